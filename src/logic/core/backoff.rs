@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-/// Limits of the pauses. If `first` is the longer one, every pause is `longest`.
+/// Limits of the pauses. If `first` exceeds `longest`, every pause is `longest`.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff<P> {
     /// Pause after the first failure.
     pub first: P,
-    /// Pause at which the doubling ends.
+    /// Maximum pause.
     pub longest: P,
 }
 
 impl<P: Pause> Backoff<P> {
-    /// Returns the pause that follows another one. After a pause of zero, it is the first one.
+    /// Returns the pause that follows `pause`. A pause of zero is followed by [`Self::first`].
     #[must_use]
     pub fn after(self, pause: P) -> P {
         pause.times(2).max(self.first).min(self.longest)
@@ -30,7 +30,7 @@ impl<P: Pause> Backoff<P> {
 
 /// Length of a pause: a [`Duration`], or a number in the caller's unit.
 pub trait Pause: Copy + Ord {
-    /// Multiplies, and saturates.
+    /// Multiplies by `factor`, saturating on overflow.
     #[must_use]
     fn times(self, factor: u32) -> Self;
 }

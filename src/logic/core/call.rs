@@ -1,9 +1,8 @@
-//! Builds and parses the reply subjects of *calls*: requests that a client sends to another tenant, which has granted
-//! it that right.
+//! Builds and parses the reply subjects of *calls*: requests that a client sends to another tenant under a grant.
 //!
 //! The caller's broker replaces the reply subject by `_INBOX.$grant.<region>.<agent>.<ticket>`, a subject of the
-//! granting tenant, the *owner*. It names that broker, so no other one has to remember the way back, and a flood of
-//! calls takes none of the owner's reply routes.
+//! granting tenant, the *owner*. The subject names the caller's broker, so no other broker has to store a return route,
+//! and a flood of calls uses up none of the owner's reply routes.
 
 use crate::name::NodeId;
 
@@ -13,7 +12,7 @@ const PREFIX: &str = "_INBOX.$grant.";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u128);
 
-/// Parsed name of an answer.
+/// Parsed reply subject of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnswerName {
     /// Broker of the caller.
@@ -22,7 +21,7 @@ pub struct AnswerName {
     pub ticket: Ticket,
 }
 
-/// Returns true if a name is reserved for answers to calls.
+/// Returns true if a subject is reserved for responses to calls.
 #[inline]
 #[must_use]
 pub fn is_answer(name: &str) -> bool {
@@ -30,7 +29,7 @@ pub fn is_answer(name: &str) -> bool {
 }
 
 impl AnswerName {
-    /// Returns the parts of a raw name, or `None` if it is no answer.
+    /// Parses a raw name. Returns `None` if it is not the reply subject of a call.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (broker, ticket) = name.strip_prefix(PREFIX)?.rsplit_once('.')?;

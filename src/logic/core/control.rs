@@ -58,7 +58,7 @@ pub struct Outgoing {
     pub tenant: TenantKey,
     /// Broker that has issued the record.
     pub origin: BrokerIndex,
-    /// That broker's incarnation.
+    /// Incarnation of the origin.
     pub incarnation: u64,
     /// The record.
     pub record: Record,
@@ -81,7 +81,7 @@ pub enum RecordError {
     Full,
 }
 
-/// Owner of this node's routing state. It passes changes of one part to the other parts.
+/// Owner of this node's routing state. It propagates changes between the parts of that state.
 #[derive(Debug)]
 pub struct Control {
     mesh: Mesh,
@@ -92,7 +92,8 @@ pub struct Control {
     routing: Routing,
     /// Epoch and version of the bundle in force.
     version: (u64, u64),
-    /// Tenants whose paths this bundle has changed. Their lists are sent again to peers that take the bundle later.
+    /// Tenants whose paths the current bundle has changed. Their presence lists are sent again to peers that adopt the
+    /// bundle later.
     recarried: BTreeSet<TenantKey>,
     /// Tenants whose routes have changed since the last call of [`Self::take_rerouted`].
     rerouted: BTreeSet<TenantKey>,
@@ -109,7 +110,7 @@ impl Control {
         edges: Vec<Arc<Edge>>,
         crypto: Box<dyn LinkCrypto>,
     ) -> Option<Self> {
-        let brokers = Arc::new(Brokers::new(head.nodes.iter().map(|n| n.node.clone()), own));
+        let brokers = Arc::new(Brokers::new(head.nodes.iter().map(|entry| entry.node.clone()), own));
         let mut topology = Topology::new(head, brokers.own()?, incarnation, brokers, crypto);
         for edge in &edges {
             topology.add_own(edge.key(), edge.name(), edge.stated_cost());
@@ -152,8 +153,8 @@ impl Control {
         &self.interest
     }
 
-    /// Begins a new incarnation of this node. Its edges must be down. Other brokers ignore the records of the previous
-    /// incarnation. New ones are sent as the edges come up.
+    /// Begins a new incarnation of this node, whose edges must all be down. Other brokers ignore the records of the
+    /// previous incarnation. New records are sent as the edges come up.
     pub fn begin_incarnation(&mut self, incarnation: u64, crypto: Box<dyn LinkCrypto>) {
         self.interest.begin_incarnation(incarnation);
         self.mesh.topology.begin_incarnation(incarnation, crypto);
@@ -165,11 +166,12 @@ impl Control {
         self.mesh.topology.certify(certifier);
     }
 
-    /// Adds a subscription that policy has permitted. `tag` is the client's text for it, if there is one. Of the
-    /// `local_only` subscriptions, other brokers learn only of [reply inboxes](crate::mesh::inboxes).
+    /// Adds a subscription that the policy has permitted. `tag` is the client's identifier for the subscription, if
+    /// any. A `local_only` subscription is announced to other brokers only if it is a [reply
+    /// inbox](crate::mesh::inboxes).
     ///
     /// # Errors
-    /// [`Deny::Limit`] if the session has too many subscriptions, or one with this number. [`Deny::Memory`] if its
+    /// [`Deny::Limit`] if the session has too many subscriptions, or already uses this `sid`. [`Deny::Memory`] if the
     /// tenant has no memory left.
     pub fn subscribe(
         &mut self,
@@ -181,10 +183,13 @@ impl Control {
         local_only: bool,
     ) -> Result<(), Deny> {
         let tenants = &self.mesh.tables.tenants;
-        let is_at_site =
-            || permit.tenant().is_some_and(|of| may_be_site(&self.mesh, of.key(), self.mesh.topology.own()));
         // A site stores only the messages that enter there, so no other broker learns the subjects of its streams.
-        let local_only = local_only || (queue.as_ref().and_then(HomeGroup::of).is_some() && is_at_site());
+        let is_stream_subject = queue.as_ref().and_then(HomeGroup::of).is_some();
+        let local_only = local_only
+            || (is_stream_subject
+                && permit
+                    .tenant()
+                    .is_some_and(|tenant| may_be_site(&self.mesh, tenant.key(), self.mesh.topology.own())));
         let sub = Subscription::new(Arc::clone(session), sid, &permit.object().0, queue, permit.rule().is_observer());
         let announcement = match local_only {
             false => Announcement::Interest,
@@ -206,16 +211,16 @@ impl Control {
     fn reach(&mut self, tenant: TenantKey, record: &SubRecord) {
         if record.sub.queue() == Some(push_group()) {
             let broker = self.mesh.topology.own();
-            let own = Announcer::new(broker, may_be_site(&self.mesh, tenant, broker));
-            self.mesh.tables.announce_deliver_subject(tenant, record.sub.raw(), own);
+            let announcer = Announcer::new(broker, may_be_site(&self.mesh, tenant, broker));
+            self.mesh.tables.announce_deliver_subject(tenant, record.sub.raw(), announcer);
         } else if let Some(table) = self.mesh.tables.change(tenant) {
             table.add_local(record.sub.raw(), Arc::clone(&record.sub));
         }
         let tables = &mut self.mesh.tables;
         if record.sub.may_listen()
-            && let Some(of) = tables.tenants.by_key(tenant)
+            && let Some(owner) = tables.tenants.by_key(tenant)
         {
-            tables.deliver_subjects.subscribe(of, &record.sub);
+            tables.deliver_subjects.subscribe(owner, &record.sub);
             self.interest.add_candidate(&mut self.mesh, &self.presence, tenant);
         }
         if record.reach.is_announced() {
@@ -227,14 +232,14 @@ impl Control {
         }
     }
 
-    /// Makes other brokers ask for the subjects of the streams here, if `record` has changed them.
+    /// Prompts other brokers to request the subjects of the local streams, if `record` has changed these subjects.
     fn announce_stream_subject(&mut self, tenant: TenantKey, record: &SubRecord) {
         if record.sub.queue().and_then(HomeGroup::of).is_some() {
             self.presence.repeat(&self.mesh, tenant);
         }
     }
 
-    /// Ends a subscription, at once or after `max` deliveries in all. Unknown numbers are ignored.
+    /// Removes a subscription, at once or after a total of `max` deliveries. An unknown `sid` is ignored.
     pub fn unsubscribe(&mut self, session: u64, sid: u32, max: Option<u64>) {
         let Some(record) = self.subscriptions.find(session, sid) else { return };
         if max.is_some_and(|max| !record.sub.limit(max)) {
@@ -250,8 +255,8 @@ impl Control {
         }
     }
 
-    /// Removes up to [`SUBSCRIPTIONS_ENDED_MAX`] subscriptions of a session that has ended. Returns true if none is
-    /// left; otherwise the caller must call again.
+    /// Removes up to [`SUBSCRIPTIONS_ENDED_MAX`] subscriptions of a closed session. Returns true if none is left;
+    /// otherwise the caller must call again.
     #[must_use]
     pub fn close_session(&mut self, session: u64) -> bool {
         self.interest.stop_publishing(session, self.mesh.now);
@@ -302,9 +307,10 @@ impl Control {
         self.subscriptions.len()
     }
 
-    /// Notes that a bridge is up on `edge` and may carry `effective`. `peer_incarnation` is that of the broker behind
-    /// it. Returns the number of tenants with full lists to send. The caller sends this number to the peer, which then
-    /// knows when it has all lists.
+    /// Records that a bridge is up on `edge` and may carry the tenants in `effective`.
+    ///
+    /// Returns the number of tenants with full presence lists to send. The caller sends this number to the peer, so
+    /// that the peer can detect when it has received all lists.
     pub fn edge_up(&mut self, edge: EdgeKey, effective: TenantSet, peer_incarnation: u64) -> u32 {
         let Some(handle) = self.mesh.edges.get(&edge).map(|state| Arc::clone(&state.edge)) else { return 0 };
         let effective = self.mesh.allowed(&handle, &effective);
@@ -326,7 +332,7 @@ impl Control {
         self.mesh.topology.edge_up(edge);
         self.reroute();
         self.presence.announce_exclusions(&self.mesh, edge);
-        // Drops the records that were queued since, because the full lists contain them, too.
+        // Drops the records that were queued in the meantime, because the full lists contain them, too.
         self.presence.interrupt(edge, None);
         if let Some(peer) = self.brokers().index(handle.peer()) {
             self.note_incarnation(peer);
@@ -341,7 +347,7 @@ impl Control {
         lists
     }
 
-    /// Notes that the bridge of `edge` has ended.
+    /// Records that the bridge of `edge` has closed.
     pub fn edge_down(&mut self, edge: EdgeKey) {
         let Some(state) = self.mesh.edges.get_mut(&edge) else { return };
         state.edge.set_effective(TenantSet::default(), false);
@@ -349,7 +355,9 @@ impl Control {
         let peer = self.mesh.topology.brokers().index(state.edge.peer());
         self.presence.interrupt(edge, None);
         self.mesh.topology.edge_down(edge);
-        if let Some(peer) = peer.filter(|peer| self.mesh.topology.incarnation_of(*peer) == 0) {
+        if let Some(peer) = peer
+            && self.mesh.topology.incarnation_of(peer) == 0
+        {
             // The incarnation was known from the bridge only.
             self.note_incarnation(peer);
         }
@@ -364,8 +372,8 @@ impl Control {
         self.refresh_followed();
     }
 
-    /// Ends the time in which edges may come up after the start. From now on, a tenant's view can be complete without
-    /// the edges that are down.
+    /// Ends the startup grace period in which edges are expected to come up. From now on, a tenant's view can be
+    /// complete without the edges that are down.
     pub fn end_startup(&mut self) {
         if !self.mesh.is_started {
             self.mesh.is_started = true;
@@ -458,7 +466,7 @@ impl Control {
         self.interest.refresh_followed(&mut self.mesh, &self.presence);
     }
 
-    /// Notes that a session will publish for `tenant`. This holds until the session is closed.
+    /// Registers a session as a publisher for `tenant`, until the session is closed.
     pub fn publish_from(&mut self, session: u64, tenant: TenantKey) {
         self.interest.publish_from(&mut self.mesh, &self.presence, session, tenant);
     }
@@ -470,15 +478,15 @@ impl Control {
         self.interest.is_ready(&self.mesh, tenant)
     }
 
-    /// Returns true if all reachable brokers with publishers of `tenant` know the subjects of the streams that are
-    /// stored here, or if the time `until` has come.
+    /// Returns true if all reachable brokers with publishers of `tenant` have received the subjects of the local
+    /// streams, or if the deadline `until` has passed.
     #[must_use]
     pub fn is_home_known(&self, tenant: TenantKey, until: Time) -> bool {
         self.mesh.now >= until || self.interest.is_home_known(&self.mesh, tenant)
     }
 
-    /// Sets [`crate::table::Table::is_unopened`]. While it is true, other brokers get no interest from here, so they
-    /// send every message.
+    /// Sets [`crate::table::Table::is_unopened`]. While it is true, this broker sends no interest, so other brokers
+    /// forward every message to it.
     pub fn set_unopened(&mut self, tenant: TenantKey, is_unopened: bool) {
         self.mesh.tables.set_unopened(tenant, is_unopened);
         self.interest.resume(tenant);
@@ -489,12 +497,11 @@ impl Control {
         self.mesh.tables.set_lost_streams(tenant, has_lost_streams);
     }
 
-    /// Processes a request of another broker for the interest here. Ignores it if that broker's incarnation is not
-    /// known yet; the broker will ask again.
+    /// Processes another broker's request for the local interest. Ignores the request if that broker's incarnation is
+    /// not known yet; the broker will retry.
     ///
     /// # Errors
-    /// [`RecordError::Origin`] if the request names this broker. [`RecordError::Full`] if too many brokers follow
-    /// already.
+    /// [`RecordError::Origin`] if the request names this broker. [`RecordError::Full`] if there are too many followers.
     pub fn pull(
         &mut self,
         tenant: TenantKey,
@@ -511,7 +518,7 @@ impl Control {
         self.interest.pull(&self.mesh, tenant, puller, pull)
     }
 
-    /// Processes interest from another broker. Ignores it if this node did not ask for it.
+    /// Processes an interest update from another broker. Ignores updates that this node has not requested.
     pub fn update(&mut self, tenant: TenantKey, origin: BrokerIndex, incarnation: u64, update: Update) {
         if incarnation == self.presence.incarnation_of(origin) {
             self.interest.update(&mut self.mesh, &self.presence, tenant, origin, update);
@@ -535,7 +542,7 @@ impl Control {
     }
 
     /// Computes new routes if the topology has changed since the last call. Tenants with unchanged routes keep their
-    /// tables. [`Self::commit`] begins with this.
+    /// tables. [`Self::commit`] calls this first.
     pub fn follow_topology(&mut self) {
         if self.mesh.topology.take_observers_changed() {
             self.refresh_followed();
@@ -545,8 +552,8 @@ impl Control {
             let rerouted = self.routing.recompute(&mut self.mesh);
             self.rerouted(rerouted);
         }
-        let recut = self.presence.take_exclusions_changed();
-        let rerouted = self.routing.replace(&mut self.mesh, &self.presence, recut);
+        let changed_exclusions = self.presence.take_exclusions_changed();
+        let rerouted = self.routing.replace(&mut self.mesh, &self.presence, changed_exclusions);
         self.rerouted(rerouted);
     }
 
@@ -585,8 +592,8 @@ impl Control {
         self.presence.take_outgoing()
     }
 
-    /// Returns true if tables still have entries of replaced or ended (*void*) lists of interest. Then the next
-    /// [`Self::commit`] is due at once.
+    /// Returns true if the tables still have entries of replaced or withdrawn (*void*) interest lists. The next
+    /// [`Self::commit`] is then due at once.
     pub fn has_void(&self) -> bool {
         self.mesh.tables.has_void()
     }
@@ -596,7 +603,7 @@ impl Control {
         self.interest.take_routed(&mut self.mesh, &self.presence)
     }
 
-    /// Returns true if no request, answer or acknowledgement is outstanding.
+    /// Returns true if no request, response or acknowledgement is outstanding.
     pub fn is_quiet(&self) -> bool {
         self.presence.is_quiet() && self.interest.is_quiet() && self.unannounced.is_empty()
     }

@@ -1,7 +1,7 @@
 //! Counters of drops, refusals and deliveries by tenant, class and reason.
 //!
-//! They are plain atomics for metrics, and nothing here makes decisions. Counters of reasons are allocated at the first
-//! count, since most of a hundred thousand tenants are idle.
+//! The counters are plain atomics for metrics, and no decision depends on them. Per-reason counters are allocated on
+//! first use, since a broker may have a hundred thousand tenants, most of them idle.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,23 +29,24 @@ macro_rules! drops {
 }
 
 drops! {
-    /// The egress lane was full, and its class drops messages then.
+    /// The egress lane was full, and the message's class drops on overflow.
     LaneFull = "lane-full";
-    /// The tenant exceeds its memory limit on this broker, and this session or edge its part of it.
+    /// The tenant exceeds its memory limit on this broker, and this session or edge exceeds its share of that limit.
     Memory = "memory";
-    /// It came over an edge, and its tenant had too many frames waiting for processor time.
+    /// The message arrived over an edge, and its tenant had too many frames waiting for processor time.
     Behind = "behind";
-    /// It waited in a `live` lane longer than the class or its own `ttl` allows.
+    /// The message waited in a `live` lane longer than the class or its `ttl` allows.
     Aged = "aged";
-    /// It is older than the last delivered message of its publisher, or a repeat.
+    /// The message is a duplicate, or older than the last delivered message of its publisher.
     Late = "late";
-    /// It passed too many brokers.
+    /// The message passed through too many brokers.
     HopLimit = "hop-limit";
     /// The next edge does not allow the tenant.
     EdgeTenant = "edge-tenant";
     /// A target broker is not reachable for the tenant.
     NoRoute = "no-route";
-    /// A target, origin or sender handle that was never announced, or a target that is this broker or the previous one.
+    /// The frame names a target, origin or sender handle that was never announced, or its target is this broker or the
+    /// previous hop.
     BadTarget = "bad-target";
     /// The target had no member of the queue group any more.
     NoMember = "no-member";
@@ -55,71 +56,73 @@ drops! {
     TooLarge = "too-large";
     /// The tenant or its session exceeds its rate limit. The client was informed.
     Rate = "rate-limited";
-    /// A peer has more interest than this broker keeps, or too many brokers ask for it.
+    /// A peer has more interest than this broker keeps, or too many brokers request the local interest.
     Interest = "interest-full";
     /// A frame of a peer could not be decoded.
     Malformed = "malformed";
     /// The target broker began a new incarnation, or was unreachable for too long, before it acknowledged.
     TargetGone = "target-gone";
-    /// The broker at which it entered began a new incarnation before the preceding messages had arrived.
+    /// The message's origin began a new incarnation before the preceding messages had arrived.
     OriginGone = "origin-gone";
-    /// It arrived out of order, and the buffer was full. Its origin sends it again.
+    /// The message arrived out of order, and the reorder buffer was full. The origin retransmits it.
     Early = "early";
-    /// A repeat of a message that was delivered, or that waits for preceding ones.
+    /// The message duplicates one that was delivered, or that waits for its predecessors.
     Repeat = "repeat";
     /// A control message between brokers found a full lane or no route, or a copy of `ctrl` or `bulk` found no route.
-    /// It is sent again.
+    /// The message is retransmitted.
     Unsaid = "unsaid";
     /// An advisory, a copy for an observer or for QoS 0, or a message for or from a home found a full lane.
     Congested = "congested";
-    /// It is sealed with a key that this broker does not have, or this broker has no key to seal it.
+    /// The message is sealed with a key that this broker does not have, or this broker has no key to seal it.
     NoKey = "no-key";
-    /// Its tenant is sealed, but it came without a seal.
+    /// The tenant is sealed, but the message arrived without a seal.
     Unsealed = "unsealed";
-    /// Its seal does not fit its contents, its origin or this target.
+    /// The seal does not match the message's contents, its origin or this target.
     BadSeal = "bad-seal";
-    /// Its seal was seen before, or is too old to tell.
+    /// The seal was seen before, or is too old for the replay check.
     Replayed = "replayed";
-    /// Its tenant is sealed, and its target is not a member.
+    /// The tenant is sealed, and the target broker is not a member.
     SealedElsewhere = "sealed-elsewhere";
-    /// Its subscriber speaks MQTT, and its name is no topic.
+    /// The subscriber is an MQTT client, and the subject is not a valid topic.
     NoTopic = "no-topic";
-    /// It was delivered but not retained, or retained messages could not be read: the tenant's home is missing or has
-    /// refused.
+    /// The message was delivered but not retained, or retained messages could not be read, because the tenant's home is
+    /// unavailable or has refused.
     NotRetained = "not-retained";
-    /// It answers another tenant's request, which has had its answer, is too old, or has lost its grant or its caller.
+    /// The message responds to another tenant's request that already has a response, has expired, or has lost its grant
+    /// or its caller.
     Unasked = "unasked";
-    /// It has QoS 0, and its subscriber is a parked MQTT session.
+    /// The message has QoS 0, and its subscriber is a parked MQTT session.
     Parked = "parked";
-    /// Its subscriber is a parked or stored MQTT session, or another store, whose queue is full.
+    /// The subscriber is a parked or stored MQTT session, or another store, whose queue is full.
     ParkedFull = "parked-full";
-    /// It has waited for an MQTT session, and its publisher has been revoked or has lost the right for it meanwhile.
+    /// The publisher was revoked or lost its permission while the message was queued for an MQTT session.
     Revoked = "revoked";
-    /// It is for stored MQTT sessions, their store could not take it, and its publisher was not refused.
+    /// The store could not queue the message for stored MQTT sessions, and the publisher was not refused.
     NotQueued = "not-queued";
-    /// It has waited for an MQTT session or another store, and cannot be read any more.
+    /// The message was queued for an MQTT session or another store, and is no longer readable.
     Damaged = "damaged";
-    /// It was to leave or enter a confined region, whose clients have no right for it.
+    /// The message would leave or enter a confined region whose clients have no permission for it.
     Confined = "confined";
-    /// It is a reply for an inbox that no known subscriber has, and to which no request has left a route.
+    /// The message is a reply to an inbox that has neither a known subscriber nor a reply route.
     NoInbox = "no-inbox";
 }
 
 /// Loss that a drop causes. [`crate::outcome`] decides if it is a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
-    /// Nobody misses a message: it comes again, its owner has given it up, or the protocol or a rule excludes it.
+    /// No subscriber misses a message: the message is retransmitted, was abandoned by its owner, or is excluded by the
+    /// protocol or a rule.
     Nothing,
     /// No message is lost, but a retained value or a subscription was refused.
     Refusal,
-    /// An overload or a fault has cost a frame, or a message whose delivery was not promised.
+    /// An overload or a fault caused the loss of a frame, or of a message without a delivery guarantee.
     Unpromised,
-    /// An acknowledged message has not reached a receiver that still wants it.
+    /// An acknowledged message has not reached a receiver that is still subscribed.
     Owed,
 }
 
 impl Drop {
-    /// Returns true if no message is lost with the copy: it arrived before, or will be sent again.
+    /// Returns true if dropping the copy loses no message, because the message arrived before or will be retransmitted.
     pub const fn is_harmless(self) -> bool {
         matches!(self, Self::Early | Self::Repeat | Self::Unsaid)
     }
@@ -130,12 +133,12 @@ impl Drop {
         match self {
             Self::Early | Self::Repeat | Self::Unsaid | Self::Late => Harm::Nothing,
             Self::Gone | Self::Parked | Self::Revoked | Self::NoTopic | Self::NoInbox => Harm::Nothing,
-            // These classes wait without a limit, so only the publisher's own expiry ends a message.
+            // These classes have no maximum age, so only the publisher's `ttl` can expire a message.
             Self::Aged if class.is_reliable() => Harm::Nothing,
             Self::NotRetained | Self::Interest => Harm::Refusal,
-            // The publisher was refused, or nobody has waited for the copy.
+            // The publisher was refused, or no sender waited for the copy's delivery.
             Self::Rate | Self::TooLarge | Self::NoRoute | Self::Congested | Self::Unasked => Harm::Unpromised,
-            // These are faults of frames. The origin of an acknowledged message sends it again, or counts `TargetGone`.
+            // These are faults of frames. The origin of an acknowledged message retransmits it, or counts `TargetGone`.
             Self::BadTarget | Self::Malformed | Self::Replayed => Harm::Unpromised,
             Self::Aged | Self::Confined => Harm::Unpromised,
             Self::LaneFull | Self::Memory | Self::Behind | Self::NoMember | Self::TargetGone | Self::OriginGone => owed,
@@ -168,7 +171,7 @@ pub struct ClassCounters {
     pub published: Counter,
     /// Bytes of payload accepted from clients.
     pub published_bytes: Counter,
-    /// Message copies made for local sessions: each is written, dropped, or waits.
+    /// Message copies made for local sessions, including those that are still queued or were dropped.
     pub delivered: Counter,
     /// Message copies that were written to local sessions.
     pub written: Counter,
@@ -178,7 +181,7 @@ pub struct ClassCounters {
     pub relayed_in: Counter,
     /// Accepted messages without a subscriber in the mesh.
     pub unmatched: Counter,
-    /// Copies for other brokers that were lost on the way, in classes without acknowledgements.
+    /// Copies for other brokers that were lost in transit, in classes without acknowledgements.
     pub lost: Counter,
     /// Drops by reason, and then the retransmitted bytes. Both are rare, so an idle tenant has no memory for them.
     drops: Reasons<{ RETRANSMITTED + 1 }>,
@@ -188,7 +191,7 @@ pub struct ClassCounters {
 const RETRANSMITTED: usize = Drop::ALL.len();
 
 impl ClassCounters {
-    /// Counts bytes of payload that this broker sends again, as their origin.
+    /// Counts payload bytes that this broker retransmits as their origin.
     pub fn retransmitted(&self, bytes: u64) {
         self.drops.add(RETRANSMITTED, bytes);
     }
@@ -211,7 +214,10 @@ impl ClassCounters {
 
     /// Returns the reasons that have occurred, with their numbers of drops. It costs almost nothing if there are none.
     pub fn drops_by_reason(&self) -> impl Iterator<Item = (Drop, u64)> {
-        let counters = self.drops.0.get().map_or(&[][..], |counters| counters.as_slice());
+        let counters: &[Counter] = match self.drops.0.get() {
+            Some(counters) => counters.as_slice(),
+            None => &[],
+        };
         Drop::ALL.iter().copied().zip(counters.iter().map(Counter::value)).filter(|(_, count)| *count > 0)
     }
 }

@@ -227,12 +227,12 @@ impl Access {
     }
 }
 
-/// Text from a peer that is safe to log: escaped, and cut to [`LOG_FIELD_BYTES_MAX`].
+/// Text from a peer that is safe to log: escaped, and truncated to [`LOG_FIELD_BYTES_MAX`].
 pub struct Escaped<'a>(pub &'a [u8]);
 
 impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (shown, cut) = match self.0.get(..LOG_FIELD_BYTES_MAX) {
+        let (shown, is_truncated) = match self.0.get(..LOG_FIELD_BYTES_MAX) {
             Some(head) if self.0.len() > LOG_FIELD_BYTES_MAX => (head, true),
             _ => (self.0, false),
         };
@@ -249,7 +249,7 @@ impl fmt::Display for Escaped<'_> {
                 write!(f, "\\x{byte:02x}")?;
             }
         }
-        if cut { write!(f, "…({} bytes)", self.0.len()) } else { Ok(()) }
+        if is_truncated { write!(f, "…({} bytes)", self.0.len()) } else { Ok(()) }
     }
 }
 

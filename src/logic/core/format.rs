@@ -3,13 +3,13 @@
 //! A file without a version has version 1, and version 1 is written without one. A reader checks the version before
 //! anything else, because a later release may give every other byte a new meaning.
 
-/// Version of a file that names none.
+/// Version of a file without an explicit version.
 pub const FIRST: u64 = 1;
 
-/// Next step for a user who meets a [`NewerFormat`].
+/// Advice for a user who gets a [`NewerFormat`] error.
 pub const UPGRADE_HINT: &str = "a later release wrote it: upgrade glocal";
 
-/// Refusal of data that a later release wrote. The text continues the name of the file.
+/// Error for data that a later release wrote. The message is meant to follow the name of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("has format version {found}; this release reads up to version {known}")]
 pub struct NewerFormat {
@@ -39,8 +39,8 @@ pub fn after_version_line(text: &str, known: u64) -> Result<&str, NewerFormat> {
     Ok(rest)
 }
 
-/// Checks a binary file that begins with `prefix` and one digit, its version. Other files pass, so that their reader
-/// can refuse them in its own words.
+/// Checks a binary file that begins with `prefix` and one digit, its version. Other files pass, so that their parser
+/// can report a more specific error.
 ///
 /// # Errors
 /// [`NewerFormat`] if the version is above `known`.

@@ -4,7 +4,7 @@
 //! glocal_guards` (`GLOCAL_GUARDS_BUILD=1`, debug profile only) can disable guards by name. In every other build
 //! [`off`] is `false` at compile time, and there is no switch at run time.
 
-/// Guard that overlaps with other guards. Each of them must refuse alone.
+/// Security check that a test can disable. Guards overlap, and each must stop an attack without the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Guard {
     /// The sending end of an edge checks the effective set before it queues.
@@ -31,11 +31,11 @@ pub enum Guard {
     KeyForeign,
     /// A home serves only rows of the current generation that are not closed.
     Generation,
-    /// A call ends with its first answer.
+    /// A call is closed by its first response.
     OneAnswer,
-    /// The grant of a call is checked again at its answer.
+    /// The grant of a call is checked again for its response.
     AnswerGrant,
-    /// The answer to a call loses its reply subject.
+    /// The reply subject is removed from the response to a call.
     AnswerReply,
     /// A client's header `Glocal-Sender` is removed.
     Sender,
@@ -43,7 +43,7 @@ pub enum Guard {
     Outwards,
     /// Checks of the messages and filters that enter a confined region.
     Inwards,
-    /// Checks of a store on what a confined site asks for and sends.
+    /// A store's checks of the requests and messages from a confined site.
     ConfinedStore,
 }
 
@@ -77,10 +77,10 @@ static OFF: std::sync::OnceLock<Vec<Guard>> = std::sync::OnceLock::new();
 /// Disables the named guards for this process, once. Returns unknown names. Only in test builds.
 #[cfg(glocal_guards)]
 pub fn switch_off(names: &str) -> Vec<String> {
-    let wanted: Vec<&str> = names.split(',').filter(|n| !n.is_empty()).collect();
-    let known = |name: &str| NAMES.iter().find(|(known, _)| *known == name).map(|(_, guard)| *guard);
-    let _ = OFF.set(wanted.iter().filter_map(|n| known(n)).collect());
-    wanted.iter().filter(|n| known(n).is_none()).map(|n| (*n).to_owned()).collect()
+    let wanted: Vec<&str> = names.split(',').filter(|name| !name.is_empty()).collect();
+    let guard_named = |name: &str| NAMES.iter().find(|(known, _)| *known == name).map(|(_, guard)| *guard);
+    let _ = OFF.set(wanted.iter().filter_map(|name| guard_named(name)).collect());
+    wanted.iter().filter(|name| guard_named(name).is_none()).map(|name| (*name).to_owned()).collect()
 }
 
 /// Returns true if a test has disabled `guard`.

@@ -8,6 +8,12 @@ use crate::limits::HEADERS_BYTES_MAX;
 
 const FIRST_LINE: &str = "NATS/1.0";
 
+/// Size of the line break after the first line, and of the empty line that ends the block.
+const BLOCK_OVERHEAD_BYTES: usize = 4;
+
+/// Size of the colon, the space and the line break of one header.
+const HEADER_OVERHEAD_BYTES: usize = 4;
+
 /// Headers in the order of their addition. A name may occur more than once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Headers(Vec<(String, String)>);
@@ -44,9 +50,10 @@ impl Headers {
         if value.chars().any(|c| c.is_control() && c != '\t') {
             return Err(HeaderError::Value);
         }
-        // The block ends with an empty line.
-        let bytes = FIRST_LINE.len() + 4 + self.iter().map(|(n, v)| n.len() + v.len() + 4).sum::<usize>();
-        if bytes + name.len() + value.len() + 4 > HEADERS_BYTES_MAX {
+        let headers_bytes: usize =
+            self.iter().map(|(name, value)| name.len() + value.len() + HEADER_OVERHEAD_BYTES).sum();
+        let block_bytes = FIRST_LINE.len() + BLOCK_OVERHEAD_BYTES + headers_bytes;
+        if block_bytes + name.len() + value.len() + HEADER_OVERHEAD_BYTES > HEADERS_BYTES_MAX {
             return Err(HeaderError::TooLarge);
         }
         self.0.push((name.to_owned(), value.trim().to_owned()));
@@ -56,7 +63,7 @@ impl Headers {
     /// Returns the first value of `name`. Names are case-sensitive.
     #[must_use]
     pub fn value(&self, name: &str) -> Option<&str> {
-        self.iter().find(|(n, _)| *n == name).map(|(_, v)| v)
+        self.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
     }
 
     /// Iterates over names and values in order.

@@ -6,16 +6,16 @@ use std::cmp::Reverse;
 use crate::access::bundle::Home;
 use crate::mesh::routes::{BrokerIndex, Brokers, Routes};
 
-/// Broker to which the messages for a home go at present.
+/// Broker to which the messages for a home are currently routed.
 ///
-/// In a cell, it is the reachable broker with the highest term. If none has a term, the nearest standby of the
-/// cell gets the messages, and refuses them. Brokers may disagree for a moment. That is safe, because the database
-/// takes only the writes of one term, and a broker answers only under its lease.
+/// In a cell, this is the reachable broker with the highest term. If no broker has a term, the nearest standby receives
+/// the messages, and refuses them. Brokers may briefly disagree about the choice. That is safe, because the database
+/// accepts only the writes of one term, and a broker responds only while it holds the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HomeBroker {
     /// The broker. It is unreachable only if all brokers of the home are.
     pub broker: BrokerIndex,
-    /// Its term in a cell, and 0 for a single broker. `None` for a standby.
+    /// The broker's term in a cell, 0 for a single broker, or `None` for a standby.
     pub term: Option<u64>,
 }
 
@@ -29,7 +29,8 @@ impl HomeBroker {
         let ranked = home.brokers().iter().filter_map(|name| {
             let broker = brokers.index(name)?;
             let cost = if brokers.own() == Some(broker) { Some(0) } else { routes.hop(broker).map(|hop| hop.cost) };
-            let term = cost.and(routes.term(broker));
+            // The term of an unreachable broker is ignored.
+            let term = if cost.is_some() { routes.term(broker) } else { None };
             Some((Reverse(term), cost.unwrap_or(u32::MAX), broker))
         });
         ranked.min().map(|(Reverse(term), _, broker)| Self { broker, term })

@@ -1,12 +1,12 @@
 //! Builds and parses the subjects of *inquiries*: diagnostic requests about a tenant, such as for its sessions, that
-//! one particular broker answers itself.
+//! one particular broker serves.
 //!
-//! They are among the subjects for stream stores ([`crate::home::is_for_home`]), which all releases reserve. So nobody
-//! can subscribe to them, and no subscription attracts them. The name alone decides which broker gets the request.
+//! These subjects are among those for stream stores ([`crate::home::is_for_home`]), which all releases reserve. So no
+//! client can subscribe to them. The subject alone determines which broker receives the request.
 
 use crate::name::{Label, NodeId};
 
-/// Beginning of the names of inquiries. `<region>.<agent>` of the broker follows.
+/// Prefix of the subjects of inquiries. `<region>.<agent>` of the broker follows.
 pub const INQUIRY_PREFIX: &str = "$JS.API.GLOCAL.ASK.";
 
 /// Returns true if a raw name is that of an inquiry.
@@ -22,7 +22,7 @@ pub fn inquiry_name(broker: &NodeId) -> String {
     format!("{INQUIRY_PREFIX}{}.{}", broker.region(), broker.agent())
 }
 
-/// Returns the broker that an inquiry is for, or `None` if the name has none.
+/// Returns the broker to which an inquiry is addressed, or `None` if the subject does not name a valid broker.
 #[must_use]
 pub fn addressee(name: &str) -> Option<NodeId> {
     let (region, agent) = name.strip_prefix(INQUIRY_PREFIX)?.split_once('.')?;

@@ -58,7 +58,7 @@ pub use usage::*;
 pub const LABEL_BYTES_MAX: usize = 63;
 /// Longest raw name or raw filter, in bytes: long enough for any sane subject, short enough to copy cheaply.
 pub const RAW_BYTES_MAX: usize = 1024;
-/// Maximum number of tokens in a raw name or filter. It bounds the depth of every trie walk.
+/// Maximum number of tokens in a raw name or filter. It limits the depth of every trie walk.
 pub const NAME_TOKENS_MAX: usize = 128;
 /// Longest qualified name: `T.`, tenant, class and the raw part with their dots.
 pub const QUALIFIED_BYTES_MAX: usize = 2 + LABEL_BYTES_MAX + 1 + 4 + 1 + RAW_BYTES_MAX;
@@ -70,7 +70,7 @@ pub const QUEUE_GROUP_BYTES_MAX: usize = 128;
 
 /// Default largest payload of one message, in bytes; fabric-wide, set by the bundle.
 pub const MAX_PAYLOAD_BYTES_DEFAULT: u32 = 1024 * 1024;
-/// Largest payload that a bundle may allow, in bytes. It bounds the memory for reassembly.
+/// Largest payload that a bundle may allow, in bytes. It limits the memory for reassembly.
 pub const MAX_PAYLOAD_BYTES_CEILING: u32 = 8 * 1024 * 1024;
 /// Longest header block of one message, in bytes: its length field is 16 bits wide.
 pub const HEADERS_BYTES_MAX: usize = 32 * 1024;
@@ -80,11 +80,12 @@ pub const EXT_BYTES_MAX: usize = 32 * 1024;
 pub const CONTROL_BYTES_MAX_BEFORE_HELLO: usize = 4 * 1024;
 /// Largest control frame body, in bytes.
 pub const CONTROL_BYTES_MAX: usize = 64 * 1024;
-/// Longest name that a client gives itself in its hello, in bytes. It only labels logs.
+/// Longest name that a client may send in its hello, in bytes. The name only appears in logs.
 pub const CLIENT_NAME_BYTES_MAX: usize = 128;
 /// Longest host name, in bytes (RFC 1035 section 2.3.4, without the dot at the end).
 pub const HOST_BYTES_MAX: usize = 253;
-/// Longest uid of a principal, in bytes: 16 hex digits, and between brokers also the facts that a revocation needs.
+/// Longest uid of a principal, in bytes: 16 hex digits, and between brokers also the certificate fields for revocation
+/// checks.
 pub const UID_BYTES_MAX: usize = 64;
 /// Longest text of a refusal or error, in bytes: one line for a reader.
 pub const TEXT_BYTES_MAX: usize = 512;
@@ -99,7 +100,7 @@ pub const TARGETS_MAX: usize = 1024;
 pub const EDGE_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Lowest configurable limit for a lane of an edge, in bytes: a batch of small messages.
 pub const EDGE_LANE_BYTES_MIN: usize = 64 * 1024;
-/// Default size of all lanes together from which an edge is full, in bytes.
+/// Default total size of an edge's lanes at which the edge is full, in bytes.
 pub const EDGE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 /// Lowest rate an edge may be shaped to, in bits per second: below it one packet outlasts a probe's deadline.
 pub const EDGE_RATE_BITS_MIN: u64 = 64_000;
@@ -107,18 +108,19 @@ pub const EDGE_RATE_BITS_MIN: u64 = 64_000;
 pub const EDGE_RATE_BITS_MAX: u64 = 1_000_000_000_000;
 /// Bytes that one class of a session's egress may queue before the rule of its class applies.
 pub const SESSION_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Least that each tenant may queue in one class for a session that observes all tenants, in bytes: a batch of small
+/// Minimum queue size per tenant and class for a session that observes all tenants, in bytes: a batch of small
 /// messages.
 pub const OBSERVED_LANE_BYTES_MIN: usize = 64 * 1024;
 /// Default memory for queues and unacknowledged messages, in bytes. It applies where the size of the machine's memory
 /// is unknown.
 pub const MEMORY_BYTES_DEFAULT: usize = 1024 * 1024 * 1024;
-/// Lowest memory limit for a tenant that a section may set, in bytes: the steps of some sixty sessions.
+/// Lowest memory limit for a tenant that a section may set, in bytes: one [`MEMORY_STEP_BYTES`] for about sixty
+/// sessions.
 pub const TENANT_MEMORY_BYTES_MIN: usize = 1024 * 1024;
 /// Highest configurable memory of a node or tenant, in bytes: more than any machine has.
 pub const MEMORY_BYTES_MAX: usize = 1 << 44;
 /// Memory that every tenant may always reserve for sessions, subscriptions and interest, in bytes: a few sessions. A
-/// broker may take this much for each tenant beside `memory_bytes`.
+/// broker may use this amount per tenant in addition to `memory_bytes`.
 pub const TENANT_RESERVED_BYTES_MIN: usize = 256 * 1024;
 /// Memory reserved for one session, in bytes: its TLS state, its task, its routing cache and light traffic.
 pub const SESSION_RESERVED_BYTES: usize = 40 * 1024;
@@ -137,24 +139,25 @@ pub const READING_TENANT_PARTS: usize = 2;
 pub const READING_NODE_PARTS: usize = 4;
 /// Bytes charged against lane limits for every queued frame beside its length: the bookkeeping of a small frame.
 pub const QUEUED_FRAME_OVERHEAD_BYTES: usize = 128;
-/// Maximum size of answers that share one frame of a queue, in bytes.
+/// Maximum total size of the responses that share one frame of a queue, in bytes.
 pub const ANSWERS_TOGETHER_BYTES_MAX: usize = 1024;
-/// Limit for queued control frames (acks, pongs, refusals) of one session, in bytes. A client above it does not read.
+/// Limit for queued control frames (acks, pongs, refusals) of one session, in bytes. A client that exceeds it has
+/// stopped reading.
 pub const SESSION_CONTROL_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The same limit while memory is short, in bytes: the answers to a few full reads.
+/// Limit for a session's queued control frames while memory is scarce, in bytes: the responses to a few full reads.
 pub const SESSION_CONTROL_QUEUE_BYTES_MIN: usize = 256 * 1024;
 /// Burst of subscribe, unsubscribe and ping commands of one session: a full session reconnects and subscribes again.
 pub const SESSION_COMMANDS_BURST: u64 = 200_000;
-/// Rate of these commands per session after the burst, per second: more than a client that waits for its answers can
-/// send.
+/// Sustained rate of a session's subscribe, unsubscribe and ping commands, per second: more than a client can send if
+/// it waits for the responses.
 pub const SESSION_COMMANDS_PER_S: u64 = 20_000;
-/// Burst of these commands for all sessions of one tenant on one broker: ten full sessions at once.
+/// Burst of subscribe, unsubscribe and ping commands for one tenant on one broker: ten full sessions at once.
 pub const TENANT_COMMANDS_BURST: u64 = 2_000_000;
-/// Rate of these commands per tenant and broker after the burst, per second.
+/// Sustained rate of subscribe, unsubscribe and ping commands for one tenant on one broker, per second.
 pub const TENANT_COMMANDS_PER_S: u64 = 200_000;
 /// Number of commands that a session takes from its tenant's limit at once. It divides the tenant's burst.
 pub const TENANT_COMMANDS_STEP: u64 = 64;
-/// Part of a tenant's share of an edge that messages published under its grants may use: one in this many.
+/// Divisor of a tenant's share of an edge: messages that are published under the tenant's grants may use that fraction.
 pub const GRANTED_SHARE_DIVISOR: u32 = 10;
 /// Default size of a packet, the unit of scheduling, in bytes: it fits into the smallest datagram that QUIC must carry.
 pub const PACKET_BYTES_DEFAULT: usize = 1200;
@@ -164,8 +167,8 @@ pub const SPARE_LANES_MAX: usize = 64;
 pub const LANE_KEEP_FRAMES: usize = 64;
 /// Age at which a queued `live` frame is dropped instead of sent, in milliseconds: its content is outdated.
 pub const LIVE_AGE_MS_MAX: u64 = 10_000;
-/// Longest time that publishers wait for a full `live` lane of their own tenant, in milliseconds. A subscriber that
-/// reads has half emptied the lane by then. One that has stopped delays a publisher by no more than that.
+/// Longest time that publishers wait for a full `live` lane of their own tenant, in milliseconds. An active subscriber
+/// has emptied half of the lane by then, and a stalled subscriber cannot delay a publisher for longer.
 pub const PUBLISHER_WAIT_MS_MAX: u64 = 100;
 /// Longest time that a session's `ctrl` or `bulk` lane may stay full before the session is disconnected, in
 /// milliseconds.
@@ -178,15 +181,14 @@ pub const SESSIONS_MAX: usize = 100_000;
 /// Maximum number of unfinished handshakes of clients on one node. 2,000 agents that reconnect together succeed at
 /// their first attempt. A node with little free memory allows fewer.
 pub const HANDSHAKES_MAX: usize = 2_048;
-/// Number of unfinished handshakes among which a new one looks for a place to take.
+/// Number of unfinished handshakes that are examined when a new one needs to take over a slot.
 pub const HANDSHAKE_CANDIDATES_MAX: usize = 64;
 /// Number of file descriptors that clients cannot use: they are for files, name lookups, and [`OPS_CONNECTIONS_MAX`].
 pub const DESCRIPTORS_SPARE: usize = 128;
-/// Number of sessions that a tenant may hold for each free place. While only one tenant wants many, few places stay
-/// free.
+/// Number of sessions that a tenant may hold for each free slot. So a single busy tenant can use nearly all slots.
 pub const SESSIONS_PER_FREE_PLACE: usize = 8;
-/// Number of places that a broker keeps for each of its tenants. The memory that a tenant is guaranteed holds as many
-/// sessions.
+/// Number of session slots that a broker reserves for each of its tenants. A tenant's guaranteed memory suffices for
+/// this number of sessions.
 pub const TENANT_SESSIONS_KEPT: usize = 6;
 /// Maximum number of simultaneous connections to `ops_listen`: a few monitors and operators.
 pub const OPS_CONNECTIONS_MAX: usize = 32;
@@ -197,17 +199,18 @@ pub const OPS_REQUEST_MS_MAX: u64 = 30_000;
 pub const HANDSHAKE_MS_MAX: u64 = 10_000;
 /// Idle time after which a native session is probed, in milliseconds.
 pub const SESSION_PING_MS: u64 = 20_000;
-/// Maximum number of filters accepted from one origin for one tenant: ten full sessions' worth, about 200 MB where they
-/// are pulled. An origin with more filters is sent every message and matches itself, so nothing is lost.
+/// Maximum number of filters accepted from one origin for one tenant: ten full sessions' worth, about 200 MB at the
+/// follower. An origin with more filters receives every message and filters them itself, so nothing is lost.
 pub const INTEREST_FILTERS_MAX: usize = 1_000_000;
-/// Maximum number of brokers that follow the interest of one tenant at one origin: all of the largest fabric.
+/// Maximum number of brokers that follow the interest of one tenant at one origin: all brokers of the largest fabric.
 pub const INTEREST_PULLERS_MAX: usize = NODES_MAX;
 /// Maximum number of changes in the log of one tenant's interest. A broker that lags further receives the full list.
 pub const INTEREST_LOG_MAX: usize = 65_536;
 /// Maximum size of the filters and queue groups in that log, in bytes: long filters must not take more memory than
 /// short ones.
 pub const INTEREST_LOG_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Number of filters of void lists that are removed from tables at once. Those with many tokens are the most work.
+/// Number of filters of void lists that are removed from tables in one commit. It is small because filters with many
+/// tokens are slow to remove.
 pub const VOID_REMOVED_MAX: usize = 32;
 /// Memory reserved for one filter that was pulled from another broker, beside its text, in bytes: its entries in the
 /// list of its origin and in the tenant's table.
@@ -221,7 +224,7 @@ pub const INTEREST_UPDATE_BYTES_MAX: usize = 4 * 1024;
 pub const INTEREST_UPDATE_ENTRY_BYTES: usize = 32;
 /// Maximum number of unacknowledged interest messages to one broker.
 pub const INTEREST_UPDATES_WINDOW: u64 = 64;
-/// Maximum number of interest messages to one broker that are written at once. The next ones follow its
+/// Maximum number of interest messages to one broker that are written at once. Further messages wait for that broker's
 /// acknowledgement.
 pub const INTEREST_UPDATES_AT_ONCE: usize = 8;
 /// Number of interest messages in one acknowledgement: half of [`INTEREST_UPDATES_AT_ONCE`], so that a list never
@@ -236,34 +239,35 @@ pub const INTEREST_LISTINGS_MAX: usize = 16;
 pub const INTEREST_LEASE_MS: u64 = 30_000;
 /// Interval at which a broker renews a pull, in milliseconds: three times in a lease.
 pub const INTEREST_RENEW_MS: u64 = 10_000;
-/// Time after which an unanswered pull is repeated, in milliseconds. It doubles with each repetition.
+/// Time after which a pull without a response is retransmitted, in milliseconds. It doubles with each retransmission.
 pub const INTEREST_RETRY_MS: u64 = 1_000;
-/// Longest time-out for an answer to a pull, or for the acknowledgement of an answer, in milliseconds.
+/// Longest timeout for the response to a pull, or for the acknowledgement of a response, in milliseconds.
 pub const INTEREST_RETRY_MS_MAX: u64 = 8_000;
 /// Time that an origin waits for an acknowledgement of interest messages before it sends a probe, in milliseconds.
 pub const INTEREST_PROBE_MS: u64 = 1_000;
-/// Time for which a broker keeps following a tenant's interest after its last publisher has gone, in milliseconds. An
-/// agent that reconnects finds everything in place.
+/// Time for which a broker keeps following a tenant's interest after its last publisher has closed, in milliseconds. A
+/// client that reconnects therefore need not wait for the interest again.
 pub const PUBLISHER_IDLE_MS: u64 = 60_000;
-/// Maximum number of queue groups without a member that one answer to a request names. Further ones are only counted,
-/// and no other member is chosen for them.
+/// Maximum number of queue groups without a member that one response to a request names. Further groups are only
+/// counted, and no other member is chosen for them.
 pub const UNSERVED_GROUPS_MAX: usize = 256;
-/// Interval at which a broker asks another one how many `live` and `tele` messages have arrived, in milliseconds. Each
-/// question is a small frame for one tenant, class and target.
+/// Interval at which a broker queries another one for the number of received `live` and `tele` messages, in
+/// milliseconds. Each query is a small frame for one tenant, class and target.
 pub const LOSS_REPORT_MS: u64 = 5_000;
-/// The same interval while copies are missing, in milliseconds: longer than the delay of copies on another path.
+/// Interval between loss queries while copies are missing, in milliseconds: longer than the delay of copies on another
+/// path.
 pub const LOSS_REPORT_AGAIN_MS: u64 = 4_000;
-/// Time after which unanswered copies for an unreachable broker count as lost, in milliseconds.
+/// Time without a response after which the copies for an unreachable broker count as lost, in milliseconds.
 pub const LOSS_REPORT_GIVE_UP_MS: u64 = 30_000;
 /// Time that the first publish of a tenant on a broker waits for the interest of other brokers, in milliseconds: enough
-/// for one lost question and the answer to a second.
+/// for one lost request and the response to its retransmission.
 pub const PUBLISH_WAIT_MS: u64 = 2_000;
 /// Maximum number of reply routes per tenant. Each maps a reply subject to its origin broker.
 pub const REPLY_ROUTES_MAX: usize = 65_536;
 /// Lifetime of an unused reply route, in milliseconds.
 pub const REPLY_ROUTE_MS: u64 = 600_000;
-/// The same across the border of a confined region, where a route is also a permission. A full table evicts answered
-/// routes after this time, too.
+/// Lifetime of an unused reply route across the border of a confined region, where a route is also a permission, in
+/// milliseconds. A full table also evicts routes that have carried a reply after this time.
 pub const REPLY_ROUTE_SHORT_MS: u64 = 30_000;
 /// Time after which a full broker announces a reply inbox without a wildcard, in milliseconds. Most of them serve one
 /// request.
@@ -272,11 +276,12 @@ pub const INBOX_DELAY_MS: u64 = 250;
 pub const INBOX_THIN_DELAY_MS: u64 = 1_000;
 /// Longest wait of a broker's first reply for the inboxes of other brokers, in milliseconds.
 pub const INBOX_WAIT_MS: u64 = 1_000;
-/// The same for the reply to a recent request. It needs the inboxes only if its requester has moved.
+/// Longest wait for other brokers' inboxes if the reply is to a recent request, in milliseconds. Such a reply needs the
+/// inboxes only if its requester has moved.
 pub const INBOX_WAIT_MS_MIN: u64 = 200;
 
-/// Number of members or brokers of a queue group among which one message looks for a usable one. It bounds the work of
-/// a publish.
+/// Number of members or brokers of a queue group that are examined to find a usable one for a message. It limits the
+/// work of a publish.
 pub const GROUP_PROBES_MAX: usize = 64;
 /// Cost by which a broker may be farther than the nearest members of a queue group in its region, and still share their
 /// messages.
@@ -301,17 +306,18 @@ pub const FLOOD_REST_MS_MAX: u64 = 32;
 /// Longest burst of acknowledgements that is added to a send window, in microseconds of the rate: a time slice of a
 /// busy machine.
 pub const SEND_BURST_MICROS_MAX: u64 = 5_000;
-/// The same limit while the delivery rate stays high without a larger addition, in microseconds of the rate. Each
-/// addition delays other traffic.
+/// Limit for the burst that is added to a send window while the delivery rate stays high without a larger one, in
+/// microseconds of the rate. Each addition delays other traffic.
 pub const SEND_BURST_MICROS_MIN: u64 = 500;
 /// Smallest send window of one bridge, in packets: fewer would wait for each other's acknowledgements.
 pub const SEND_WINDOW_PACKETS_MIN: u64 = 8;
-/// Largest datagram of a bridge, in bytes. Above it segmentation offload ends, since ten segments would exceed 64 KiB.
+/// Largest datagram of a bridge, in bytes. Segmentation offload fails for larger ones, since ten segments would exceed
+/// 64 KiB.
 pub const BRIDGE_DATAGRAM_BYTES_MAX: u16 = 6400;
 
 /// Maximum number of certificates in one presented chain: leaf, region CA, root and one to spare.
 pub const CHAIN_CERTIFICATES_MAX: usize = 4;
-/// Largest presented certificate, in bytes. It bounds the input of the parser from an unknown peer.
+/// Largest presented certificate, in bytes. It limits the input that an unauthenticated peer can give to the parser.
 pub const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of tenants in one bundle.
 pub const TENANTS_MAX: usize = 200_000;
@@ -319,8 +325,8 @@ pub const TENANTS_MAX: usize = 200_000;
 pub const TENANT_KEYS_MAX: usize = 2 * TENANTS_MAX;
 /// Maximum number of brokers that a node numbers in one incarnation, including brokers that have left the bundle.
 pub const BROKER_INDEXES_MAX: usize = 4 * NODES_MAX;
-/// Time after a change of the bundle for which a peer may violate it unpunished, in milliseconds: the change is on its
-/// way.
+/// Grace period after a change of the bundle in which a peer's violations are tolerated, in milliseconds. The peer may
+/// not have received the change yet.
 pub const NARROWING_MS_MAX: u64 = 5_000;
 /// Maximum number of brokers in one bundle.
 pub const NODES_MAX: usize = 10_000;
@@ -362,8 +368,8 @@ pub const BUNDLE_GRACE_SECONDS: i64 = 86_400;
 /// Time for which an old section stays in force while its successor is awaited, in seconds. An operator needs time to
 /// notice it and to give the broker its bundle.
 pub const BUNDLE_AWAIT_SECONDS_MAX: i64 = 86_400;
-/// The same time if the successor has other critical extensions, in seconds: long enough for a neighbour to send it
-/// after the head.
+/// Time for which an old section stays in force if its successor has other critical extensions, in seconds: long enough
+/// for a neighbour to send the successor after the head.
 pub const BUNDLE_SWITCH_SECONDS_MAX: i64 = 5;
 /// Memory for earlier heads whose sections await successors, in bytes: thousands of ordinary heads, or six that list
 /// the maximum number of tenants.
@@ -377,8 +383,8 @@ pub const BUNDLE_DIGESTS_MAX: usize = 1_024;
 pub const RESIGN_SETTLE_SECONDS_MAX: i64 = 60;
 /// Pause of a re-signer after its first failure, in milliseconds.
 pub const RESIGN_RETRY_MS_MIN: u64 = 1_000;
-/// Longest pause of a re-signer between two attempts, in milliseconds: half of a bundle's validity holds thousands of
-/// them.
+/// Longest pause of a re-signer between two attempts, in milliseconds. Thousands of attempts still fit into half of a
+/// bundle's validity.
 pub const RESIGN_RETRY_MS_MAX: u64 = 600_000;
 /// Largest signed bundle file, in bytes.
 pub const BUNDLE_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -388,25 +394,26 @@ pub const CONFIG_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const PLAN_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Number of consecutive quick messages after which a client is polled.
 pub const BUSY_POLL_QUICK_MIN: u32 = 2;
-/// Highest value to which polls in vain raise that number. At most one dialogue in 64 then costs a window of polling in
-/// vain.
+/// Upper limit to which unsuccessful polls raise the threshold [`BUSY_POLL_QUICK_MIN`]. At most one exchange in 64 then
+/// wastes a polling window.
 pub const BUSY_POLL_QUICK_MAX: u32 = 64;
-/// DENY lines per second that the sessions of one tenant log. All are counted. The same limit holds for ALLOW lines.
+/// Maximum number of DENY log lines per second for the sessions of one tenant. The counters include the omitted
+/// refusals. The same limit holds for ALLOW lines.
 pub const DENY_LOGS_PER_SECOND: u32 = 20;
 /// Log lines per second about opened and closed sessions of one tenant: each session has two.
 pub const CONNECTION_LOGS_PER_SECOND: u32 = 50;
 /// Interval at which one line sums up omitted log lines, in milliseconds.
 pub const LOG_SUMMARY_MS: u64 = 10_000;
-/// Maximum number of log lines about withheld messages in one interval, for all tenants together. The counters have
-/// them all.
+/// Maximum number of log lines about withheld messages in one interval, for all tenants together. The counters include
+/// every withheld message.
 pub const WAITING_LINES_MAX: usize = 64;
-/// Longest field written to a log line, in bytes; the rest is cut.
+/// Longest field written to a log line, in bytes. Longer fields are truncated.
 pub const LOG_FIELD_BYTES_MAX: usize = 128;
-/// Number of subscriptions of a closed session that are ended at once: about a turn of the control task.
+/// Number of subscriptions of a closed session that are removed at once: about one turn of the control task.
 pub const SUBSCRIPTIONS_ENDED_MAX: usize = 50;
 /// Memory of a routing cache that is part of [`SESSION_RESERVED_BYTES`], in bytes: some names with a few subscribers.
 pub const CACHE_BYTES_FREE: usize = 8 * 1024;
-/// Maximum number of lists of subscribers that exist at once without memory, in each queue
+/// Maximum number of subscriber lists that may exist at once without a memory reservation, in each queue
 /// ([`crate::queue::claims::Claims`]). Lists of at most [`CACHE_BYTES_FREE`] do not count.
 pub const UNCHARGED_LISTS_MAX: usize = 1;
 /// Delay before the next address of a list or of a name is tried in parallel, in milliseconds (RFC 8305, section 5).
@@ -425,8 +432,7 @@ pub const KEEP_ALIVE_MS: u64 = 200;
 pub const MISSED_MS_MAX: u64 = 5_000;
 /// Greatest cost of one edge: the sum over any path stays far from overflow.
 pub const LINK_COST_MAX: u32 = 1_000_000;
-/// Addition to the cost of each edge of a drained broker. It outweighs all penalties, and the metric of a path for
-/// outages.
+/// Addition to the cost of each edge of a drained broker. It outweighs all penalties, and the metric of a backup path.
 pub const DRAIN_METRIC: u32 = 100_000;
 /// Round-trip time that costs as much as one more hop, in microseconds. The processing time of brokers and the jitter
 /// of a loaded machine must not move routes between links of one site.
@@ -434,8 +440,8 @@ pub const LINK_COST_MICROS: u64 = 5_000;
 /// Number of round-trip times that are remembered for one edge, about one per second unless it is calm. A cost needs
 /// half of them.
 pub const LINK_RTTS: usize = 8;
-/// Least pause before a running broker begins another incarnation because it has received a later one of its own, in
-/// milliseconds.
+/// Minimum interval between new incarnations that a running broker begins because it has received a record with a later
+/// incarnation of itself, in milliseconds.
 pub const INCARNATION_PAUSE_MS: u64 = 30_000;
 /// Largest lead of a broker's incarnation or an edge's epoch over this broker's clock, in milliseconds. Clocks that are
 /// set by hand are wrong by minutes, or by one hour where daylight saving time was forgotten.
@@ -443,13 +449,13 @@ pub const INCARNATION_AHEAD_MS_MAX: u64 = 2 * 3_600_000;
 /// Interval in which a broker checks again whether it still admits the certificates behind link keys, in milliseconds.
 /// A certificate that expires must lose its effect within 5 s.
 pub const LINK_REVIEW_MS: u64 = 3_000;
-/// Least pause between two announcements of one edge's cost, in milliseconds: routes must not follow every jitter.
+/// Minimum interval between two announcements of one edge's cost, in milliseconds: routes must not follow jitter.
 pub const LINK_COST_HOLD_MS: u64 = 10_000;
-/// Least pause between two returns of routes to a silent bridge, in milliseconds. A tenant may have no other way, so no
-/// longer.
+/// Minimum interval between two switches of routes back to a bridge that was silent, in milliseconds. It cannot be
+/// longer, because a tenant may have no other path.
 pub const LINK_RETURN_HOLD_MS: u64 = MISSED_MS_MAX;
-/// Time for which a tenant has no subscriber on a broker before other brokers are informed, in milliseconds. Agents
-/// that reconnect, or subscribe for one answer at a time, then cost them nothing.
+/// Time for which a tenant must have no subscriber on a broker before other brokers are informed, in milliseconds.
+/// Clients that reconnect, or subscribe for one response at a time, then cause no traffic.
 pub const PRESENCE_END_MS: u64 = 1_000;
 /// Interval at which neighbours compare their presence records, in milliseconds.
 pub const PRESENCE_COMPARE_MS: u64 = 10_000;
@@ -459,24 +465,25 @@ pub const PRESENCE_SUMS_MAX: usize = 2_048;
 /// Number of ticks, of about one second each, after which a broker proposes a new epoch for an edge whose agreement has
 /// become void.
 pub const LINK_TIMEOUT_TICKS: u32 = 2;
-/// Longest such wait of a calm or metered bridge, in ticks. A hub that has just started can answer this late.
+/// Upper limit of [`LINK_TIMEOUT_TICKS`] for a calm or metered bridge, in ticks. A hub that has just started can need
+/// this long to respond.
 pub const LINK_TIMEOUT_TICKS_MAX: u32 = 16;
 /// Interval at which neighbours compare their records of the fabric's edges, in milliseconds.
 pub const LINK_DIGEST_MS: u64 = 10_000;
-/// Maximum number of records that a broker lists for a neighbour, so that it does not get them again: they fill one
-/// control frame.
+/// Maximum number of records that a broker lists for a neighbour, so that the neighbour does not send them again. The
+/// list fills one control frame.
 pub const LINK_INVENTORY_MAX: usize = 7_000;
-/// Time for which a new bridge does not carry the keys of brokers that lie behind its peer, in milliseconds. Those
-/// bring their own, and a metered one dials within this time.
+/// Time for which a new bridge does not carry the keys of brokers behind its peer, in milliseconds. Those brokers send
+/// their keys themselves, and even a metered one dials within this time.
 pub const LINK_KEYS_HOLD_MS: u64 = 60_000;
 /// Shortest silence after which routes avoid an edge, in milliseconds. [`SILENT_ROUND_TRIPS`] apply if they are longer.
 pub const SILENT_MS_MIN: u64 = 1_000;
-/// The same in round trips.
+/// Silence after which routes avoid an edge, in round trips. See [`SILENT_MS_MIN`].
 pub const SILENT_ROUND_TRIPS: u64 = 4;
 /// Shortest silence after which a bridge is dead, in milliseconds. Radio links stall for seconds, and so does TCP after
 /// a few lost packets in a row. [`DEAD_ROUND_TRIPS`] apply if they are longer.
 pub const DEAD_MS_MIN: u64 = 5_000;
-/// The same in round trips.
+/// Silence after which a bridge is dead, in round trips. See [`DEAD_MS_MIN`].
 pub const DEAD_ROUND_TRIPS: u64 = 10;
 
 /// Maximum number of other brokers whose addresses a NATS client receives. It is more than any client tries, and INFO

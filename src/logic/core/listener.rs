@@ -20,27 +20,27 @@ macro_rules! listeners {
             /// All listeners, in the order of files and messages.
             pub const ALL: [Self; [$($key),*].len()] = [$(Self::$name),*];
 
-            /// Returns the key of its port in plans, in configurations and in the controller's answers.
+            /// Returns the name of the port's setting in plans, in configurations and in the controller's responses.
             pub const fn key(self) -> &'static str {
                 match self { $(Self::$name => $key,)* }
             }
 
-            /// Returns the transport. Only listeners with the same one need different ports.
+            /// Returns the transport. Only listeners with the same transport need different ports.
             pub const fn transport(self) -> Transport {
                 match self { $(Self::$name => Transport::$transport,)* }
             }
 
-            /// Returns the condition on which it is open.
+            /// Returns the condition on which the listener is open.
             pub const fn opened(self) -> OpenCondition {
                 match self { $(Self::$name => $opened,)* }
             }
 
-            /// Returns its short name in the output of commands.
+            /// Returns the listener's short name in the output of commands.
             pub const fn label(self) -> &'static str {
                 match self { $(Self::$name => $label,)* }
             }
 
-            /// Returns the key with which a plan names a forwarded address, if Glocal tells the address to others.
+            /// Returns the plan's setting for a forwarded address, if Glocal advertises this listener's address.
             pub const fn address_key(self) -> Option<&'static str> {
                 match self { $(Self::$name => $address_key,)* }
             }
@@ -63,7 +63,7 @@ listeners! {
     Http: "http_port", Tcp, OpenCondition::IfSet, "http", None;
     /// MQTT clients over TLS.
     Mqtt: "mqtt_port", Tcp, OpenCondition::IfSet, "mqtt", Some("mqtt_address");
-    /// Tunnels, native sessions and, on the controller, machines that join or renew. The ALPN chooses.
+    /// Tunnels, native sessions and, on the controller, machines that join or renew. ALPN selects the service.
     Single: "single_port", Tcp, OpenCondition::IfSet, "single", Some("single_address");
     /// HTTP proxy through which devices reach the controller's enrolment, and nothing else.
     EnrollProxy: "enroll_proxy_port", Tcp, OpenCondition::IfSet, "enroll proxy", None;
@@ -92,19 +92,20 @@ impl fmt::Display for Transport {
 /// Condition on which a listener is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenCondition {
-    /// Every broker has it.
+    /// Every broker opens the listener.
     Always {
-        /// Port if the key is absent.
+        /// Port if the setting is absent.
         default: u16,
     },
-    /// A broker has it if its key is set.
+    /// A broker opens the listener if its port is configured.
     IfSet,
-    /// The controller opens it, not the broker. Neither an apply nor a join copies its key to a configuration.
+    /// The controller opens the listener, not the broker. Neither an apply nor a join copies its setting to a
+    /// configuration.
     ByController,
 }
 
 impl Listener {
-    /// Returns the port that it has if its key is absent.
+    /// Returns the port that applies if the setting is absent.
     pub const fn default_port(self) -> Option<u16> {
         match self.opened() {
             OpenCondition::Always { default } => Some(default),
@@ -112,8 +113,8 @@ impl Listener {
         }
     }
 
-    /// Returns the lowest valid port. 0 lets the system choose, which the controller cannot do: certificates name its
-    /// port.
+    /// Returns the lowest valid port. Port 0 lets the system choose. The controller cannot use it, because certificates
+    /// name the controller's port.
     pub const fn lowest_port(self) -> u16 {
         match self.opened() {
             OpenCondition::Always { .. } | OpenCondition::IfSet => 0,
@@ -127,7 +128,7 @@ impl Listener {
     }
 }
 
-/// Ports of one broker. A listener that is always open has one. Port 0 lets the system choose.
+/// Ports of one broker. A listener that is always open always has a port. Port 0 lets the system choose.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Ports([Option<u16>; Listener::ALL.len()]);
 
@@ -142,7 +143,7 @@ impl Ports {
         self.0.get(listener as usize).copied().flatten()
     }
 
-    /// Returns the port of a listener, or 0 if it is closed. In both cases, 0 means that others cannot know a port in
+    /// Returns the port of a listener, or 0 if the listener is closed. So 0 always means that no port is known in
     /// advance.
     pub fn number(self, listener: Listener) -> u16 {
         self.get(listener).unwrap_or(0)
@@ -167,7 +168,7 @@ impl Ports {
     pub fn conflict(self, listener: Listener) -> Option<Listener> {
         let wanted = (listener.transport(), self.number(listener));
         let (first, _) = self.fixed().find(|(other, port)| (other.transport(), *port) == wanted)?;
-        (first != listener).then_some(first)
+        if first == listener { None } else { Some(first) }
     }
 }
 

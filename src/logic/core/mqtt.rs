@@ -19,7 +19,7 @@ pub mod stored;
 /// Name of the stream with a tenant's retained messages.
 pub const RETAINED_STREAM: &str = "MQTT_retained";
 
-/// Beginning of the subjects in [`RETAINED_STREAM`].
+/// Prefix of the subjects in [`RETAINED_STREAM`].
 pub const RETAINED_PREFIX: &str = "$MQTT.retained.";
 
 /// Request that stores or deletes a retained message. Its payload is one [`Retained`], and may end with a
@@ -32,7 +32,7 @@ pub const PAGE_REQUEST: &str = "$JS.API.GLOCAL.MQTT.PAGE";
 /// Number of filters that a [`PageRequest`] can have. Homes ignore further ones.
 pub const PAGE_FILTERS: usize = 2;
 
-/// Beginning of the reply subjects on which a store answers an MQTT session. They need no subscription.
+/// Prefix of the reply subjects on which a store responds to an MQTT session. They need no subscription.
 pub const ANSWER_PREFIX: &str = "$MQTT.answer.";
 
 /// Header of a retained message with the name of its response topic. Streams do not store reply subjects.
@@ -47,11 +47,11 @@ pub const RETAIN_HEADER: &str = "Glocal-Mqtt-Retain";
 /// Header with the Message Expiry Interval, in seconds.
 pub const EXPIRY_HEADER: &str = "Glocal-Mqtt-Expiry";
 
-/// Beginning of the name of a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not match
-/// it.
+/// Prefix of the subject for a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not match
+/// such a topic.
 pub const ESCAPED_DOLLAR: &str = "%24";
 
-/// First token of all these names, and the token below an agent's inbox that has its sessions.
+/// First token of MQTT's internal subjects. It is also the token below an agent's inbox in a [`session_name`].
 const TOKEN: &str = "$MQTT";
 
 /// Returns the class in which a delivery with this QoS is counted.
@@ -67,12 +67,17 @@ pub fn ruled_name(name: &str) -> &str {
     name.strip_prefix(RETAINED_PREFIX).unwrap_or(name)
 }
 
-/// Returns the filter against which access rules are matched. One for retained messages becomes a filter for their
-/// names, unless these begin with `$`, as no topic's name does.
+/// Returns the filter against which access rules are matched. A filter for retained messages loses its prefix, unless
+/// the rest begins with `$`, which the subject of a topic never does.
 #[must_use]
 pub fn ruled_filter(filter: &RawFilter) -> Cow<'_, RawFilter> {
-    let retained = (filter.tokens().next() == Some(TOKEN)).then(|| retained_names(filter)).flatten();
-    retained.filter(|names| !names.as_str().starts_with('$')).map_or(Cow::Borrowed(filter), Cow::Owned)
+    if filter.tokens().next() == Some(TOKEN)
+        && let Some(names) = retained_names(filter)
+        && !names.as_str().starts_with('$')
+    {
+        return Cow::Owned(names);
+    }
+    Cow::Borrowed(filter)
 }
 
 /// Returns a filter for all names whose retained messages `filter` matches, or `None` if it matches none.
@@ -84,7 +89,8 @@ pub fn retained_names(filter: &RawFilter) -> Option<RawFilter> {
         (TOKEN | "*", Some("retained" | "*"), Some(rest)) => rest,
         _ => return None,
     };
-    // A rest that begins with the token `T` is no filter. Its reader then needs the right on everything.
+    // A rest that begins with the token `T` is not a valid raw filter. The reader then needs permission for all
+    // subjects.
     RawFilter::parse(rest.as_bytes()).or_else(|_| RawFilter::parse(b">")).ok()
 }
 
@@ -94,7 +100,7 @@ pub fn session_name(region: &Label, agent: &Label, client_id: &str) -> String {
     format!("{INBOX_TOKEN}.{region}.{agent}.{TOKEN}.{:016x}", fnv1a(client_id.bytes()))
 }
 
-/// Returns true for a [`session_name`]. Its owner may read it whatever the tenant's rules say.
+/// Returns true for a [`session_name`]. Its owner may read it regardless of the tenant's rules.
 #[must_use]
 pub fn is_session_name(name: &str) -> bool {
     let mut tokens = name.split('.');
@@ -122,17 +128,18 @@ pub struct Retained<'m> {
     pub headers: &'m [u8],
     /// Payload. An empty one deletes the message.
     pub payload: &'m [u8],
-    /// Seconds since it was stored.
+    /// Seconds since the message was stored.
     pub age_seconds: u32,
 }
 
 impl<'m> Retained<'m> {
     /// Returns the size of a [`Page`] with only this message, in bytes.
     pub const fn page_bytes(&self) -> usize {
+        // The page's header has a version and two sequences. The message has its age and three lengths.
         1 + 2 * size_of::<u64>() + 4 * size_of::<u32>() + self.name.len() + self.headers.len() + self.payload.len()
     }
 
-    /// Appends the age, and each of the three parts after its length.
+    /// Appends the age, and then the name, the headers and the payload, each with a length prefix.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         out.put_u32(self.age_seconds);
         for part in [self.name.as_bytes(), self.headers, self.payload] {
@@ -170,7 +177,7 @@ impl Unread {
         self.first > self.last
     }
 
-    /// First byte of requests and pages. An error of the home is JSON, and so begins with another one.
+    /// First byte of requests and pages. It distinguishes a page from an error of the home, which is JSON.
     const VERSION: u8 = 1;
 
     fn encode(self, rest: &[u8]) -> Vec<u8> {
@@ -207,22 +214,22 @@ impl<'r> PageRequest<'r> {
     }
 }
 
-/// Answer to a [`PageRequest`].
+/// Response to a [`PageRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Page<'p> {
     /// Range for the next request.
     pub unread: Unread,
-    /// Messages in a row, see [`Retained::take`].
+    /// Concatenated messages, see [`Retained::take`].
     pub messages: &'p [u8],
 }
 
 impl<'p> Page<'p> {
-    /// Returns the payload of the answer.
+    /// Returns the payload of the response.
     pub fn encode(&self) -> Vec<u8> {
         self.unread.encode(self.messages)
     }
 
-    /// Reads the payload of an answer. Returns `None` for an error.
+    /// Parses the payload of a response. Returns `None` for an error response.
     #[must_use]
     pub fn decode(payload: &'p [u8]) -> Option<Self> {
         Unread::decode(payload).map(|(unread, messages)| Self { unread, messages })

@@ -1,8 +1,8 @@
 //! Validated types for names: subjects and their filters, message classes, and the ids of tenants, regions and brokers.
 //!
 //! Each type has one fallible constructor that parses its text at the boundary. Nothing is validated again after that.
-//! [`Destination::qualify`] is the only way from a client's text to a destination. A text whose first token is `T`
-//! always yields the tenant in it: only policy decides whether the caller may use it.
+//! Only [`Destination::qualify`] converts a client's text to a destination. A text whose first token is `T` always
+//! yields the tenant that it names: only the policy decides whether the caller may use that tenant.
 
 mod destination;
 mod filter;
@@ -51,7 +51,7 @@ pub enum NameError {
     /// A literal tenant id begins with the prefix of opaque ids.
     #[error("tenant id begins with the reserved prefix 'tn-'")]
     ReservedTenant,
-    /// A region or agent label is outside the same form.
+    /// A region or agent label is outside `[A-Za-z0-9][A-Za-z0-9_-]{0,62}`.
     #[error("a name has 1 to 63 ASCII letters, digits, '_' and '-', and begins with a letter or digit")]
     BadLabel,
     /// The name of a site is a word that has another meaning in names of JetStream.
@@ -85,20 +85,20 @@ pub(crate) fn check_raw(bytes: &[u8]) -> Result<&str, NameError> {
     if is_common(bytes) { std::str::from_utf8(bytes).map_err(|_| NameError::BadCharacter) } else { check_bytes(bytes) }
 }
 
-/// The same for bytes that are known to be UTF-8.
+/// Like [`check_raw`], but for text that is known to be UTF-8.
 pub(crate) fn check_raw_text(text: &str) -> Result<&str, NameError> {
     if is_common(text.as_bytes()) { Ok(text) } else { check_bytes(text.as_bytes()) }
 }
 
-/// Returns true for most valid names, and for no other text.
+/// Fast path of the grammar check. Returns true for most valid names, and never for an invalid one.
 #[inline]
 fn is_common(bytes: &[u8]) -> bool {
-    // A shorter name has no room for too many tokens.
+    // A name below this length cannot have too many tokens.
     const { assert!(2 * NAME_TOKENS_MAX <= RAW_BYTES_MAX) };
     bytes.len() < 2 * NAME_TOKENS_MAX && words::is_plain(bytes)
 }
 
-/// Checks the grammar byte by byte, and so finds the first error.
+/// Slow path of the grammar check. Goes through the name byte by byte, and returns the first error.
 fn check_bytes(bytes: &[u8]) -> Result<&str, NameError> {
     if bytes.is_empty() {
         return Err(NameError::Empty);
@@ -130,7 +130,7 @@ fn check_bytes(bytes: &[u8]) -> Result<&str, NameError> {
         return Err(NameError::TooManyTokens);
     }
     let text = std::str::from_utf8(bytes).map_err(|_| NameError::BadCharacter)?;
-    // The loop has judged all of ASCII. Only other names pay for decoding their characters.
+    // The loop has checked all ASCII characters, so only other names need to be decoded.
     if !ascii && text.chars().any(|c| c.is_control() || c.is_whitespace()) {
         return Err(NameError::BadCharacter);
     }

@@ -1,12 +1,13 @@
-//! The header `Glocal-Origin`, which tells where and when a copied message was first stored. Only stores write it.
+//! The header `Glocal-Origin`, which records where and when a replicated message was first stored. Only stores write
+//! it.
 //!
-//! Its value is `<time in ns> <sequence> <stream>@<site> <subject>`. The first source that copies a message writes it
-//! from the fields of the batch, so it does not cross the link from a site.
+//! Its value is `<time in ns> <sequence> <stream>@<site> <subject>`. The first source that replicates a message builds
+//! the header from the fields of the batch, so the header does not cross the link from a site.
 //!
-//! **Its place decides if it counts.** Stores up to 0.8.0 keep this header in a client's publish. But they remove
-//! `Glocal-Path` there, and put their own headers in front. So only a line before `Glocal-Path` comes from a store. A
-//! dead letter has its own headers in front of that line. The line then describes the message in the letter, and counts
-//! again after a redrive.
+//! **The header's position decides whether it is trusted.** Stores up to 0.8.0 keep this header in a client's publish.
+//! But they remove `Glocal-Path` there, and put their own headers in front. So only a line before `Glocal-Path` was
+//! written by a store. A dead letter has additional headers in front of that line. The line then describes the original
+//! message, and applies again after a redrive.
 
 use std::fmt;
 
@@ -20,13 +21,13 @@ pub const ORIGIN_HEADER: &str = "Glocal-Origin";
 /// Value of the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp<'a> {
-    /// Time of the first store, in nanoseconds since 1970.
+    /// Time at which the message was first stored, in nanoseconds since 1970.
     pub ns: u64,
     /// Sequence in the first stream.
     pub seq: u64,
     /// Name of the first stream.
     pub stream: &'a str,
-    /// Name of its site, or `home`.
+    /// Name of the first stream's site, or `home`.
     pub store: &'a str,
     /// Subject in the first stream.
     pub subject: &'a str,
@@ -44,12 +45,13 @@ impl<'a> Stamp<'a> {
         Self::among(lines(block))
     }
 
-    /// Returns true if a block has a store's stamp, for its own message or for the one in its dead letter.
+    /// Returns true if a block has a store's stamp, either for the message itself or for the original of a dead letter.
     #[must_use]
     pub fn is_in(block: &'a [u8]) -> bool {
         Self::before_path(lines(block)).is_some()
     }
 
+    /// Returns the stamp in the first `Glocal-Origin` header, if that header precedes `Glocal-Path`.
     fn before_path(mut headers: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
         let (name, value) = headers.find(|(name, _)| [ORIGIN_HEADER, PATH_HEADER].contains(name))?;
         let is_of_store = name == ORIGIN_HEADER && headers.any(|(name, _)| name == PATH_HEADER);

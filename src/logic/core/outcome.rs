@@ -17,18 +17,19 @@ use crate::name::Class;
 /// Meaning of a refusal or a drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nobody misses anything.
+    /// No message or operation was lost.
     Harmless,
-    /// A guard has kept out a stranger, a revoked key or a forbidden name, or a message without a promise was lost. It
-    /// is no problem.
+    /// A guard has refused an unauthenticated client, a revoked key or a forbidden subject, or a message without a
+    /// delivery guarantee was lost. This is not a problem.
     Expected,
-    /// A client is above its own share, or above a limit that its owner has set to refuse. It is a warning.
+    /// A client exceeds its share, or a limit that its owner has configured. This is a warning.
     OwnLimit,
-    /// Work that the rules allow has failed, or an owed message was dropped. It is critical while its cause lasts.
+    /// An operation that the rules allow has failed, or an acknowledged message was dropped. This is critical while the
+    /// cause lasts.
     Failed,
 }
 
-/// Thing of which a store had too little.
+/// Resource that a store has run out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreResource {
     /// The tenant's quota of stored bytes.
@@ -41,7 +42,7 @@ pub enum StoreResource {
     StreamMemory,
     /// Memory for stored MQTT sessions.
     SessionMemory,
-    /// Room for retained messages.
+    /// Capacity for retained messages.
     Retained,
     /// A limit of messages or bytes, in a stream that discards new messages.
     Stream,
@@ -56,21 +57,22 @@ impl Outcome {
     #[must_use]
     pub const fn of_drop(reason: DropReason, class: Class) -> Self {
         use DropReason as R;
-        // A publisher exceeds a limit, or a receiver is slow or has left. Nobody else suffers from that.
-        let is_own = matches!(reason, R::Rate | R::TooLarge | R::LaneFull | R::Memory | R::ParkedFull | R::NoMember);
+        // A publisher exceeds a limit, or a receiver is slow or has left. No other client is affected.
+        let is_self_inflicted =
+            matches!(reason, R::Rate | R::TooLarge | R::LaneFull | R::Memory | R::ParkedFull | R::NoMember);
         match reason.harm(class) {
             Harm::Nothing => Self::Harmless,
             Harm::Refusal => Self::OwnLimit,
-            Harm::Unpromised | Harm::Owed if is_own => Self::OwnLimit,
+            Harm::Unpromised | Harm::Owed if is_self_inflicted => Self::OwnLimit,
             Harm::Unpromised => Self::Expected,
             Harm::Owed => Self::Failed,
         }
     }
 
-    /// Returns the outcome of a refused operation or handshake, as far as its reason tells.
+    /// Returns the outcome of a refused operation or handshake, as far as the reason alone determines it.
     ///
-    /// The reason proves nothing about a client whose certificate has expired, or for whose connection there is no
-    /// room. The broker judges these where it knows the client.
+    /// The reason is not sufficient for a client whose certificate has expired, or for whose connection there is no
+    /// capacity. The broker classifies these cases where it has identified the client.
     #[must_use]
     pub const fn of_denial(reason: Deny) -> Self {
         use Deny as D;
@@ -86,13 +88,13 @@ impl Outcome {
             D::DenyList | D::NotInAllowList | D::EdgeTenant | D::SealedElsewhere | D::Role => Self::Expected,
             D::NotAStore | D::ReservedTopic | D::ReservedProperty | D::NotAdministrator => Self::Expected,
             D::ConfinedRegion | D::ConfinedTenant => Self::Expected,
-            // Identities. Anybody can cause these.
+            // Authentication failures, which any unauthenticated peer can cause.
             D::Unidentified | D::CertMalformed | D::CertNoTenant | D::CertAmbiguousTenant => Self::Expected,
             D::CertStringType | D::CertBadTenant | D::CertAmbiguousName | D::CertNodeName => Self::Expected,
             D::CertUntrusted | D::CertExpired | D::CertNotYetValid | D::CertUsage | D::CertRevoked => Self::Expected,
             D::IssuerBinding | D::NodeOnClientPort | D::ClientOnBridgePort | D::NoCertificate => Self::Expected,
             D::UnknownNode | D::Protocol => Self::Expected,
-            // The state of the bundle shows these by itself.
+            // The bundle's status already reports these problems.
             D::UnknownTenant | D::BundleExpired => Self::Expected,
             D::ShuttingDown | D::Disconnected => Self::Expected,
         }
@@ -100,7 +102,7 @@ impl Outcome {
 }
 
 impl StoreResource {
-    /// Returns the room whose lack causes an error of a store. Returns `None` if the error has another cause.
+    /// Returns the resource whose exhaustion causes an error of a store. Returns `None` if the error has another cause.
     #[must_use]
     #[rustfmt::skip]
     pub const fn of_error(kind: ErrorKind) -> Option<Self> {
@@ -114,7 +116,7 @@ impl StoreResource {
             K::MessageTooLarge | K::AboveRate | K::BatchTooLarge | K::TooManyAtomicBatches | K::TooManyFastBatches => {
                 Some(Self::Request)
             }
-            // The state of the store shows these by itself.
+            // The store's status already reports these problems.
             K::Unavailable | K::Damaged => None,
             // The request is wrong or forbidden, or one of its conditions does not hold.
             K::BadRequest | K::NotPermitted | K::InvalidConsumerConfig | K::ConsumerNameInUse | K::ConsumerNotFound

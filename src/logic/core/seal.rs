@@ -30,7 +30,7 @@ pub type Tag = [u8; 16];
 /// Collision-resistant digest of a short list.
 pub type Digest = [u8; 16];
 
-/// A tenant key in clear. Its bytes never leave the implementation.
+/// A decrypted tenant key. Its bytes never leave the implementation.
 pub trait TenantSecret: fmt::Debug + Send + Sync {
     /// Returns a random salt, or `None` if the system has no random numbers.
     fn new_salt(&self) -> Option<Salt>;
@@ -47,7 +47,7 @@ pub trait FrameCipher: fmt::Debug + Send + Sync {
     /// Encrypts `text` in place. The caller must never use a counter twice.
     fn seal(&self, counter: u64, associated: &[u8], text: &mut [u8]) -> Option<Tag>;
 
-    /// Decrypts `text` in place. Returns false if the tag does not fit. `text` must not be used then.
+    /// Decrypts `text` in place. Returns false if the tag does not match. `text` must not be used in that case.
     fn open(&self, counter: u64, associated: &[u8], tag: &Tag, text: &mut [u8]) -> bool;
 }
 
@@ -64,12 +64,12 @@ pub struct Seal {
 pub struct Keys {
     /// Key of the section in force; `None` if the section has no copy that this broker can decrypt.
     current: Option<Arc<Key>>,
-    /// The key before it, and the time until which it opens frames.
+    /// The previous key, and the time until which it may decrypt frames.
     previous: Option<(Arc<Key>, Time)>,
 }
 
 impl Keys {
-    /// Returns the key that seals.
+    /// Returns the key for sealing new frames.
     #[must_use]
     pub fn current(&self) -> Option<&Key> {
         self.current.as_deref()
@@ -78,8 +78,13 @@ impl Keys {
     /// Returns the key with this id, if it may still open frames.
     #[must_use]
     pub fn find(&self, id: TenantKeyId, now: Time) -> Option<&Key> {
-        let previous = self.previous.as_ref().filter(|(_, until)| now < *until).map(|(key, _)| &**key);
-        self.current().into_iter().chain(previous).find(|key| key.id() == id)
+        if let Some(key) = self.current()
+            && key.id() == id
+        {
+            return Some(key);
+        }
+        let (key, until) = self.previous.as_ref()?;
+        if now < *until && key.id() == id { Some(&**key) } else { None }
     }
 }
 
@@ -108,7 +113,8 @@ impl Seal {
         unwrap: impl FnOnce(&Sealing) -> Option<Box<dyn TenantSecret>>,
     ) {
         let Some(sealing) = section.sealing().filter(|sealing| sealing.member(own).is_some()) else {
-            return self.keys.store(None);
+            self.keys.store(None);
+            return;
         };
         let known = self.keys.load_full();
         let replaced = known.as_ref().and_then(|keys| keys.current.clone());

@@ -1,8 +1,8 @@
 //! The header `Glocal-Sender`, which names the verified publisher of a message. Only brokers write it.
 //!
-//! Clients differ in how they read a header block. They ignore case, trim names, end a line at a lone carriage return,
-//! or join a line that begins with a space to the one before it. So every line that any of them could take for this
-//! header is removed.
+//! Clients differ in how they parse a header block. They ignore case, trim names, end a line at a lone carriage return,
+//! or join a line that begins with a space to the one before it. A *claim* is any line that some client could interpret
+//! as this header. Every claim in a client's publish is removed.
 
 use crate::access::bundle::Region;
 use crate::access::identity::Principal;
@@ -12,7 +12,7 @@ use crate::limits::HEADERS_BYTES_MAX;
 /// Name of the header. Its value is `<tenant>/<region>/<agent>`, or only the tenant.
 pub const SENDER_HEADER: &str = "Glocal-Sender";
 
-/// Beginning of a filter whose subscriber wants the header on every message. The filter itself follows.
+/// Prefix of a filter whose subscriber wants the header on every message. The filter itself follows.
 pub const SENDER_PREFIX: &str = "$SENDER.";
 
 /// Key in the metadata of a stream that stores the header.
@@ -26,7 +26,10 @@ const LETTERS: &[u8] = b"glocalsender";
 #[must_use]
 pub fn value_of(principal: &Principal) -> String {
     let tenant = principal.tenant();
-    principal.named().map_or_else(|| tenant.to_string(), |(region, agent)| format!("{tenant}/{region}/{agent}"))
+    match principal.named() {
+        Some((region, agent)) => format!("{tenant}/{region}/{agent}"),
+        None => tenant.to_string(),
+    }
 }
 
 /// Returns the sender that a broker has written into a block.
@@ -44,7 +47,8 @@ pub fn is_claimed(block: &[u8]) -> bool {
     !block.is_empty() && has_claim(block)
 }
 
-/// Every message with headers takes this path, so it looks only at the beginnings of lines.
+/// Returns true if a block has a claim. Every message with headers takes this path, so it examines only the beginnings
+/// of lines.
 #[inline(never)]
 fn has_claim(block: &[u8]) -> bool {
     let is_hidden = !block.starts_with(b"NATS/1.0\r\n") && lines(block).next().is_some_and(hides_claim);
@@ -64,12 +68,12 @@ pub fn claims_only(block: &[u8], is_allowed: impl Fn(&str) -> bool) -> bool {
     if !is_claimed(block) {
         return true;
     }
-    let is_true = |line: &[u8]| {
+    let is_allowed_claim = |line: &[u8]| {
         let value = line.strip_prefix(SENDER_HEADER.as_bytes()).and_then(|rest| rest.strip_prefix(b": "));
         let value = value.and_then(|value| std::str::from_utf8(value.strip_suffix(b"\r\n")?).ok());
         value.is_some_and(&is_allowed)
     };
-    let others: Vec<u8> = lines(block).filter(|line| !is_true(line)).flatten().copied().collect();
+    let others: Vec<u8> = lines(block).filter(|line| !is_allowed_claim(line)).flatten().copied().collect();
     !is_claimed(&others)
 }
 
@@ -77,20 +81,22 @@ pub fn claims_only(block: &[u8], is_allowed: impl Fn(&str) -> bool) -> bool {
 #[inline]
 #[must_use]
 pub fn without(block: &[u8]) -> Option<Vec<u8>> {
-    is_claimed(block).then(|| remove_claims(block))
+    if is_claimed(block) { Some(remove_claims(block)) } else { None }
 }
 
 #[cold]
 fn remove_claims(block: &[u8]) -> Vec<u8> {
-    let first = lines(block).next().filter(|first| !hides_claim(first) && !claims(first));
-    let mut out = first.map_or_else(|| [VERSION, b"\r\n"].concat(), <[u8]>::to_vec);
+    let mut out = match lines(block).next() {
+        Some(first) if !hides_claim(first) && !claims(first) => first.to_vec(),
+        _ => [VERSION, b"\r\n"].concat(),
+    };
     for line in lines(block).skip(1).filter(|line| !claims(line)) {
         out.extend_from_slice(line);
     }
     if out.trim_ascii_end() == VERSION {
         return Vec::new();
     }
-    // The last line may have been a claim without an end.
+    // If the removed last line had no line break, the block now lacks its final empty line.
     if out.ends_with(b"\r\n") && !out.ends_with(b"\r\n\r\n") {
         out.extend_from_slice(b"\r\n");
     }
@@ -99,7 +105,7 @@ fn remove_claims(block: &[u8]) -> Vec<u8> {
 
 /// Returns a block whose first header names `sender`. Returns `None` if it would be larger than [`HEADERS_BYTES_MAX`].
 ///
-/// Lines that are no headers are left out. They could hide the sender, or become a part of its value.
+/// Lines that are not valid headers are omitted. They could hide the sender, or become a part of its value.
 #[must_use]
 pub fn with(block: &[u8], sender: &str) -> Option<Vec<u8>> {
     let is_plain = |line: &&[u8]| line.iter().all(|byte| (b' '..=b'~').contains(byte) && *byte != b':');
@@ -113,14 +119,14 @@ pub fn with(block: &[u8], sender: &str) -> Option<Vec<u8>> {
         out.extend_from_slice(line);
     }
     out.extend_from_slice(b"\r\n");
-    (out.len() <= HEADERS_BYTES_MAX).then_some(out)
+    if out.len() <= HEADERS_BYTES_MAX { Some(out) } else { None }
 }
 
 fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
     block.split_inclusive(|byte| *byte == b'\n')
 }
 
-/// Returns true if one of these lines has the header. A lone carriage return begins a line, too.
+/// Returns true if any line of `text` is a claim. A lone carriage return begins a line, too.
 fn claims(text: &[u8]) -> bool {
     let mut later = memchr::memchr2_iter(b'\r', b'\n', text).filter_map(|end| text.get(end + 1..));
     begins_with_claim(text) || later.any(begins_with_claim)

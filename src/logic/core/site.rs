@@ -1,8 +1,8 @@
 //! Parses and translates the JetStream subjects that address one particular stream store of a tenant: its main store
-//! (the *home*, by the name `home`), or a further one (a *site*).
+//! (the *home*, by the name `home`), or an additional one (a *site*).
 //!
-//! Each subject has a canonical form without the store's name, the *home's form*. Policy decides about that form, and
-//! the store gets it. So every rule holds at every site.
+//! Each subject has a canonical form without the store's name, the *home's form*. The policy checks that form, and the
+//! store receives it. So every rule applies at every site.
 //!
 //! | form for the store `plant` | home's form |
 //! | --- | --- |
@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use crate::name::prefix::{ACK_PREFIX, API_PREFIX, FLOW_PREFIX, STREAMS_PREFIX};
 use crate::name::{SiteName, count_dots, split_token};
 
-/// Beginning of the requests of a copy to its origin, in the home's form. `<stream>` follows.
+/// Prefix of a replica's requests to its origin, in the home's form. `<stream>` follows.
 pub const COPY_PREFIX: &str = "$JS.API.GLOCAL.COPY.";
 
-/// Beginning of the reply subjects of these requests.
+/// Prefix of the reply subjects of replication requests.
 pub const COPY_INBOX_PREFIX: &str = "$JS.FC.COPY.";
 
 /// Stands for all sites of a tenant in the origin of a source.
@@ -32,19 +32,19 @@ const ACK_TOKENS: usize = 7;
 /// For each key-value bucket that a site mirrors under the same name, the store that has the original.
 pub type BucketOrigins = BTreeMap<String, String>;
 
-/// Name that addresses a store.
+/// Parsed subject that addresses a particular store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addressed<'n> {
     /// Name of a site, or [`SiteName::HOME`]. The tenant need not have such a site.
     pub store: &'n str,
-    /// Beginning of the home's form.
+    /// Prefix of the home's form.
     prefix: &'static str,
     /// Rest of the home's form.
     rest: &'n str,
 }
 
 impl<'n> Addressed<'n> {
-    /// Reads a raw name or filter. Returns `None` if it names no store.
+    /// Parses a raw name or filter. Returns `None` if it names no store.
     #[inline]
     #[must_use]
     pub fn parse(name: &'n str) -> Option<Self> {
@@ -56,7 +56,8 @@ impl<'n> Addressed<'n> {
             (token, Some(rest)) => Some((token, rest)),
             (_, None) => None,
         };
-        // Each acknowledgement is parsed several times. The home's form lacks the store and the account.
+        // Fast exit for acknowledgements, which are parsed several times each. One in the home's form has two tokens
+        // fewer, because it lacks the store and the account.
         if rest.starts_with("ACK.") && count_dots(rest.as_bytes()) < 2 + ACK_TOKENS {
             return None;
         }
@@ -72,7 +73,7 @@ impl<'n> Addressed<'n> {
             (_, ("FC", rest)) => Self { store, prefix: FLOW_PREFIX, rest },
             _ => return None,
         };
-        SiteName::is_store(addressed.store).then_some(addressed)
+        if SiteName::is_store(addressed.store) { Some(addressed) } else { None }
     }
 
     /// Returns the home's form of the name.
@@ -81,7 +82,7 @@ impl<'n> Addressed<'n> {
         if self.is_publish() { Cow::Borrowed(self.rest) } else { Cow::Owned([self.prefix, self.rest].concat()) }
     }
 
-    /// Returns true for a message to a bucket, which the store is to keep.
+    /// Returns true for a publish to a bucket, as opposed to a request.
     #[must_use]
     pub const fn is_publish(&self) -> bool {
         self.prefix.is_empty()
@@ -111,11 +112,14 @@ pub fn is_of_bucket(name: &str) -> bool {
 /// Returns the home's form of a name. A name without a store is unchanged.
 #[must_use]
 pub fn home_form(name: &str) -> Cow<'_, str> {
-    Addressed::parse(name).map_or(Cow::Borrowed(name), |addressed| addressed.home_form())
+    match Addressed::parse(name) {
+        Some(addressed) => addressed.home_form(),
+        None => Cow::Borrowed(name),
+    }
 }
 
-/// Returns the name that addresses `store`, for a request, acknowledgement, name of flow control or subject of a
-/// bucket.
+/// Returns the subject that addresses `store`, for a request, an acknowledgement, a flow-control message or a publish
+/// to a bucket.
 #[must_use]
 pub fn site_form(store: &str, home_form: &str) -> String {
     if let Some(rest) = home_form.strip_prefix(ACK_PREFIX) {
@@ -138,21 +142,22 @@ pub fn api_prefix(store: &str) -> String {
 #[must_use]
 pub fn store_of_api(api: &str) -> Option<&str> {
     let store = api.strip_prefix(STREAMS_PREFIX)?.strip_suffix(".API")?;
-    (store == ALL_SITES || SiteName::is_store(store)).then_some(store)
+    if store == ALL_SITES || SiteName::is_store(store) { Some(store) } else { None }
 }
 
-/// Returns the subject of the requests for a copy of a stream at `store`.
+/// Returns the subject of the requests that replicate a stream from `store`.
 #[must_use]
 pub fn copy_subject(store: &str, stream: &str) -> String {
     site_form(store, &format!("{COPY_PREFIX}{stream}"))
 }
 
-/// Returns true for the requests of copies and for their reply subjects, in either form. Only stores may use them.
+/// Returns true for replication requests and their reply subjects, in either form. Only stores may use them.
 #[must_use]
 pub fn is_of_copy(name: &str) -> bool {
-    let addressed = Addressed::parse(name);
-    let starts_with = |prefix| addressed.map_or_else(|| name.starts_with(prefix), |name| name.starts_with(prefix));
-    starts_with(COPY_PREFIX) || starts_with(COPY_INBOX_PREFIX)
+    match Addressed::parse(name) {
+        Some(addressed) => addressed.starts_with(COPY_PREFIX) || addressed.starts_with(COPY_INBOX_PREFIX),
+        None => name.starts_with(COPY_PREFIX) || name.starts_with(COPY_INBOX_PREFIX),
+    }
 }
 
 #[cfg(test)]

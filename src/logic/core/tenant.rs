@@ -1,8 +1,8 @@
 //! The run-time state of this broker's tenants, such as the routing table and the counters of each.
 //!
-//! A session holds only its own tenant's handle, so ordinary code cannot match names of another tenant. [`Tenants`] is
-//! immutable and is replaced as a whole when the bundle changes. A tenant keeps its number and its handle until the
-//! node ends. The number of a removed tenant is not used again.
+//! A session holds only its own tenant's handle, so ordinary code cannot match subjects of another tenant. [`Tenants`]
+//! is immutable and is replaced as a whole when the bundle changes. A tenant keeps its number and its handle until the
+//! node stops. The number of a removed tenant is not reused.
 //!
 //! A tenant has a second handle for granted messages ([`Tenant::granted`]). Both share the same [`TenantState`].
 
@@ -67,23 +67,23 @@ pub struct TenantState {
     sweeps: Arc<Sweeps>,
 }
 
-/// Periodic visits of all tenants. A broker with only idle tenants leaves them out.
+/// Periodic sweeps over all tenants. A broker with only idle tenants skips them.
 #[derive(Debug, Default)]
 pub struct Sweeps {
-    /// Visit that reports suppressed log lines.
+    /// Sweep that reports suppressed log lines.
     pub lines: Sweep,
-    /// Visit that removes expired reply routes.
+    /// Sweep that removes expired reply routes.
     pub replies: Sweep,
     /// Log lines about withheld messages, and about frames with a missing or wrong seal.
     pub withheld: WaitingLines,
 }
 
-/// Number of times that a periodic visit must still run.
+/// Number of times that a periodic sweep must still run.
 #[derive(Debug, Default)]
 pub struct Sweep(AtomicU32);
 
 impl Sweep {
-    /// Asks for two visits, because the first one may come before the caller has made its change.
+    /// Requests two sweeps, because the first one may run before the caller has made its change.
     #[inline]
     pub fn request(&self) {
         if self.0.load(Ordering::Relaxed) != 2 {
@@ -91,7 +91,7 @@ impl Sweep {
         }
     }
 
-    /// Returns true if the visit must run now.
+    /// Returns true if the sweep must run now, and counts it as run.
     pub fn take(&self) -> bool {
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     }
@@ -136,11 +136,11 @@ impl Tenant {
         self.key
     }
 
-    /// Returns the handle for granted messages. Its key gives them lanes of their own on every edge.
+    /// Returns the handle for granted messages. Its key gives them separate lanes on every edge.
     ///
-    /// The handle has the same table, counters and memory. Whatever is stored by key is separate: queues of an edge,
-    /// lanes on the wire, acknowledged flows and loss reports. The first broker chooses the handle by the permit, and
-    /// the next ones by the flag of the lane.
+    /// The handle has the same table, counters and memory. All state that is indexed by key is separate: queues of an
+    /// edge, lanes on the wire, acknowledged flows and loss reports. The origin chooses the handle by the permit, and
+    /// later brokers by the flag of the lane.
     #[must_use]
     pub fn granted(self: &Arc<Self>) -> &Arc<Self> {
         if self.key.is_granted() {
@@ -208,7 +208,8 @@ impl TenantState {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Returns how often the tenant has left the bundle and come back. It has lost its subscriptions each time.
+    /// Returns how often the tenant was removed from the bundle and added again. It has lost its subscriptions each
+    /// time.
     pub fn returns(&self) -> u32 {
         self.returns.load(Ordering::Acquire)
     }
@@ -235,16 +236,18 @@ impl TenantState {
         self.lines().note_client((reason, is_within_share), client.owner_hash(), || client.short_name(), now);
     }
 
-    /// Counts one more session. Returns false and counts none if the tenant has reached the limit of its section, or if
-    /// the session would take one of the node's last `places`, of which `open` are taken. The last places are kept for
-    /// other `tenants`.
+    /// Counts one more session. Returns false and counts nothing if the tenant has reached the limit of its section, or
+    /// if the remaining slots are reserved for other `tenants`. `places` are the node's slots, of which `open` are
+    /// taken.
     #[must_use]
     pub fn enter(&self, places: Places, open: usize, tenants: &Tenants) -> bool {
         let max = self.section.load().sessions_max;
-        let counts = || tenants.by_id.values().map(|tenant| tenant.session_count() as usize);
-        let may_enter = |held: u32| (max == 0 || held < max) && places.admits(held as usize, open, counts());
-        let more = |held: u32| if may_enter(held) { held.checked_add(1) } else { None };
-        self.sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        let increment = |held: u32| {
+            let is_within_limit = max == 0 || held < max;
+            let counts = tenants.by_id.values().map(|tenant| tenant.session_count() as usize);
+            if is_within_limit && places.admits(held as usize, open, counts) { held.checked_add(1) } else { None }
+        };
+        self.sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
     /// Counts one session less, after [`Self::enter`].
@@ -284,7 +287,7 @@ impl TenantState {
         self.lines.get_or_init(Box::default)
     }
 
-    /// Returns the same limiters, or `None` if there was no log line yet.
+    /// Like [`Self::lines`], but returns `None` if there was no log line yet.
     pub fn lines_so_far(&self) -> Option<&TenantLines> {
         self.lines.get().map(|lines| &**lines)
     }
@@ -303,7 +306,8 @@ impl TenantState {
         }
     }
 
-    /// Counts a frame with a missing or wrong seal that came from the neighbour `peer`, and logs a few.
+    /// Counts a frame with a missing or wrong seal that arrived from the neighbour `peer`, and logs it at a limited
+    /// rate.
     #[cold]
     pub fn note_unopened(&self, class: Class, reason: DropReason, peer: &NodeId, now: Time) {
         self.counters.class(class).dropped(reason, 1);
@@ -318,7 +322,7 @@ impl TenantState {
         }
     }
 
-    /// Logs a few of the things that confined brokers send without a right.
+    /// Logs, at a limited rate, that a confined broker has sent `what` without permission.
     #[cold]
     pub fn note_confined(&self, origin: &NodeId, what: &str, now: Time) {
         if self.lines().seals.allow(now) {
@@ -353,7 +357,7 @@ pub struct Tenants {
     bounds: RateBounds,
     /// Memory of all sessions together.
     pool: Arc<Pool>,
-    /// Visits that any of the tenants needs.
+    /// Sweeps that any of the tenants has requested.
     pub sweeps: Arc<Sweeps>,
 }
 
@@ -373,7 +377,7 @@ impl Tenants {
             .zip(0u32..)
             .map(|(section, key)| Arc::new(Tenant::new(TenantKey(key), section, &pool, &sweeps)))
             .collect();
-        let by_id = by_key.iter().map(|t| (t.id().clone(), Arc::clone(t))).collect();
+        let by_id = by_key.iter().map(|tenant| (tenant.id().clone(), Arc::clone(tenant))).collect();
         Self { by_id, by_key, removed: BTreeMap::new(), bounds: RateBounds::default(), pool, sweeps }
     }
 
@@ -445,7 +449,7 @@ impl Tenants {
         }
     }
 
-    /// Limits the rate of every tenant to the bounds of this broker. This affects existing sessions too, and is kept by
+    /// Limits the rate of every tenant to this broker's maximums. This affects existing sessions too, and is kept by
     /// [`Self::renew`].
     #[must_use]
     pub fn bounded(self, bounds: RateBounds) -> Self {
@@ -460,7 +464,7 @@ impl Tenants {
         &self.pool
     }
 
-    /// Sets the memory bounds, for existing sessions too.
+    /// Sets the memory limits, for existing sessions too.
     #[must_use]
     pub fn holding(self, bounds: MemoryBounds) -> Self {
         self.pool.set(bounds);
@@ -486,7 +490,7 @@ impl Tenants {
         self.by_id.get(id).or_else(|| self.by_key(*self.removed.get(id)?))
     }
 
-    /// Returns the time at which the next grant expires; `None` if none of them does.
+    /// Returns the time at which the next grant expires; `None` if no grant has an expiry.
     #[must_use]
     pub fn next_grant_end(&self) -> Option<UnixTime> {
         self.iter()

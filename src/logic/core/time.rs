@@ -15,6 +15,7 @@ pub use timers::Timers;
 const ERA_YEARS: i64 = 400;
 const ERA_DAYS: i64 = 146_097;
 const JULIAN_DAY_OF_1970: i32 = 2_440_588;
+const SECONDS_PER_DAY: i64 = 86_400;
 
 /// Monotonic instant, in microseconds since a start that the caller chose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,8 +71,8 @@ impl UnixTime {
 impl fmt::Display for UnixTime {
     /// Writes RFC 3339 in UTC: `2026-05-01T00:00:00Z`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let days = self.0.div_euclid(86_400);
-        let seconds = self.0.rem_euclid(86_400);
+        let days = self.0.div_euclid(SECONDS_PER_DAY);
+        let seconds = self.0.rem_euclid(SECONDS_PER_DAY);
         let (year, month, day) = civil(days);
         let hour = seconds / 3600;
         let minute = seconds / 60 % 60;

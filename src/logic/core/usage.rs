@@ -1,8 +1,9 @@
-//! Usage of each tenant, for bills: what its clients have sent and got, what it stores, and what it sends over edges.
+//! Records the usage of each tenant for billing: the messages that its clients send and receive, its stored bytes, and
+//! its traffic over edges.
 //!
-//! A broker counts in a [`Tally`], and moves the counts into the [`Record`] of the present day. Each run and each day
-//! begins a record with a random id, and its figures only grow. So a record can be sent twice or come back from a
-//! backup, and nothing counts twice. A [`Summary`] adds the records of all brokers.
+//! A broker counts in a [`Tally`], and moves the counts into the [`Record`] of the current day. Each run and each day
+//! begins a record with a random id, whose figures only grow. So a record can be sent twice or restored from a backup
+//! without being counted twice. A [`Summary`] adds the records of all brokers.
 
 mod calendar;
 mod day;
@@ -65,7 +66,7 @@ impl Volume {
         Self { messages: 1, bytes: payload.len() as u64 }
     }
 
-    /// Adds another one.
+    /// Adds another volume.
     #[inline]
     pub const fn add(&mut self, more: Self) {
         self.messages += more.messages;
@@ -73,7 +74,7 @@ impl Volume {
     }
 }
 
-/// Counts of one tenant since the last sample. They take no memory before the first one.
+/// Counts of one tenant since the last sample. The counters are allocated on first use.
 #[derive(Debug, Default)]
 pub struct Tally(OnceLock<Box<[AtomicU64; FIGURES.len()]>>);
 
@@ -98,7 +99,7 @@ impl Tally {
         self.add_volume([Figure::DeliveredMessages, Figure::DeliveredBytes], volume);
     }
 
-    /// Counts stored messages that clients have asked for one by one.
+    /// Counts stored messages that clients have requested individually.
     pub fn fetch(&self, volume: Volume) {
         self.add_volume([Figure::FetchedMessages, Figure::FetchedBytes], volume);
     }
@@ -111,15 +112,15 @@ impl Tally {
         }
     }
 
-    /// Returns the counts, and begins again at 0.
+    /// Returns the counts, and resets them to 0.
     pub fn take(&self) -> Counts {
         let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
         self.0.get().map(|counters| counters.each_ref().map(take)).unwrap_or_default()
     }
 }
 
-/// Returns false for the names that only a store reads: requests, acknowledgements and flow control. A write to a
-/// bucket at a site is no such request.
+/// Returns true if messages with this subject count as usage. Requests to a store, acknowledgements and flow control do
+/// not count. A write to a bucket at a site does.
 #[inline]
 #[must_use]
 pub fn is_counted(name: &str) -> bool {

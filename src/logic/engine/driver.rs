@@ -1,9 +1,10 @@
 //! Runs the broker's control plane (the *control half*). It applies commands such as subscribe, publishes the resulting
 //! routing tables, and queues frames for clients and other brokers.
 //!
-//! One task owns it. It applies a batch of commands, publishes the tables once, and only then puts the answers into the
-//! sessions' lanes. So a client that reads "subscribed" is subscribed. Records for other brokers go into the tenant's
-//! own `ctrl` lane, in order. Records without room wait here and are sent first.
+//! One task owns the driver. It applies a batch of commands, publishes the tables once, and only then queues the
+//! responses in the sessions' lanes. So a subscription is in force when its client reads the confirmation. Records for
+//! other brokers are queued in the tenant's `ctrl` lane, in order. If that lane is full, they wait in the driver and
+//! are sent before newer ones.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -42,7 +43,7 @@ pub use change::{Change, NewIncarnation, Renewal};
 pub const FOLLOW_MS: u64 = 100;
 
 /// Interval in milliseconds at which edges drop messages of tenants above their memory limit. Sessions use the same
-/// one.
+/// interval.
 const SHED_MS: u64 = 1_000;
 
 /// Command for the control half.
@@ -60,16 +61,16 @@ pub enum Command {
         permit: Permit<Read>,
         /// Queue group.
         queue: Option<QueueGroup>,
-        /// True if other brokers learn of it only if it is a reply inbox.
+        /// True if the subscription is hidden from other brokers, unless it is a reply inbox.
         local_only: bool,
     },
-    /// End a subscription, now or after some deliveries.
+    /// Remove a subscription, now or after some deliveries.
     Unsubscribe {
         /// Session.
         session: u64,
         /// Client's subscription number.
         sid: u32,
-        /// Total number of deliveries after which it ends.
+        /// Total number of deliveries after which the subscription is removed.
         max: Option<u64>,
     },
     /// The client of a session waits until its subscriptions are in force, so its reply inboxes are announced without
@@ -78,7 +79,7 @@ pub enum Command {
         /// Session.
         session: u64,
     },
-    /// The session is gone.
+    /// The session has closed.
     CloseSession {
         /// Session.
         session: u64,
@@ -106,16 +107,16 @@ pub enum Command {
         /// Number of lists.
         lists: u32,
     },
-    /// The bridge is gone.
+    /// The bridge has closed.
     EdgeDown {
         /// Edge.
         edge: EdgeKey,
     },
-    /// A presence record, which tells where a tenant has subscribers, has arrived over an edge.
+    /// A presence record, which states where a tenant has subscribers, has arrived over an edge.
     Record {
         /// Edge.
         edge: EdgeKey,
-        /// Tenant of its lane.
+        /// Tenant in whose lane the record arrived.
         tenant: TenantKey,
         /// Broker that the record is about.
         origin: BrokerIndex,
@@ -143,11 +144,11 @@ pub enum Command {
         /// Edge.
         edge: EdgeKey,
     },
-    /// The peer of a bridge that is up has fallen silent, or answers again.
+    /// The peer of a bridge that is up has stopped responding, or responds again.
     Silence {
         /// Edge.
         edge: EdgeKey,
-        /// True if the peer does not answer.
+        /// True if the peer does not respond.
         is_silent: bool,
     },
     /// A session is about to publish for a tenant for the first time. It must wait until [`Control::is_ready`] returns
@@ -166,39 +167,39 @@ pub enum Command {
         /// Longest wait in milliseconds.
         wait_ms: u64,
     },
-    /// The home here waits until [`Control::is_home_known`] returns true.
+    /// The local home waits until [`Control::is_home_known`] returns true.
     AwaitInterest {
         /// Tenant.
         tenant: TenantKey,
         /// End of the wait.
         until: Time,
     },
-    /// The home here has stored streams of a tenant whose subjects it has not read, or has read them now.
+    /// The local home has streams of a tenant whose subjects it has not loaded yet, or has now loaded them.
     SetUnopened {
         /// Tenant.
         tenant: TenantKey,
         /// True while the subjects are unknown.
         is_unopened: bool,
     },
-    /// The store here has lost the streams of a tenant, or the operator has settled that.
+    /// The local store has lost the streams of a tenant, or the operator has resolved the loss.
     SetLostStreams {
         /// Tenant.
         tenant: TenantKey,
-        /// True until the operator has settled the loss.
+        /// True until the operator has resolved the loss.
         are_lost: bool,
     },
-    /// This broker is active in its cell in this term, or with 0 stands by.
+    /// This broker is active in its cell in this term. Term 0 means that it is a standby.
     Term(u64),
     /// A control message for this broker has arrived from another broker of the tenant's mesh.
     RoutedControl(RoutedControl),
     /// The bundle, the configuration or the tenants of an edge have changed.
     Change(Change),
-    /// The time for the edges to come up is over.
+    /// The startup grace period for edges to come up is over.
     EndStartup,
 }
 
 impl Command {
-    /// Returns the commands that end the subscriptions with their last delivery in `batch`, and removes them there.
+    /// Drains the subscriptions that had their last delivery in `batch`, and returns the commands that remove them.
     pub fn end_finished(batch: &mut Batch) -> impl Iterator<Item = Self> {
         batch.finished.drain(..).map(|(session, sid)| Self::Unsubscribe { session, sid, max: None })
     }
@@ -245,7 +246,7 @@ pub enum Outcome {
     LinkRefused(LinkError),
 }
 
-/// Control half with its unsent answers and records.
+/// The control half, with its unsent responses and records.
 #[derive(Debug)]
 pub struct Driver {
     control: Control,
@@ -297,10 +298,11 @@ impl Driver {
         self.shared.links().is_empty()
     }
 
-    /// Returns true if records or link-state messages wait for room. Then the driver must be called again soon.
+    /// Returns true if records or link-state messages wait for queue capacity. The driver must then be called again
+    /// soon.
     pub fn is_waiting(&self) -> bool {
         !self.pending.is_empty()
-            || self.shared.links().iter().any(|l| self.control.topology().is_waiting(l.edge().key()))
+            || self.shared.links().iter().any(|link| self.control.topology().is_waiting(link.edge().key()))
     }
 
     /// Does periodic work. Must be called about once a second, before [`Driver::commit`]. `unix_ms` is the wall clock
@@ -335,7 +337,7 @@ impl Driver {
                     // A newer bridge takes over. Announced and queued records belong to the lanes of the old one.
                     self.apply(Command::EdgeDown { edge });
                 }
-                self.pending.retain(|(e, _), _| *e != edge);
+                self.pending.retain(|(pending_edge, _), _| *pending_edge != edge);
                 if let Some(link) = self.shared.link(edge) {
                     link.outbox().with(Outbox::clear);
                     link.set_silent(false);
@@ -345,7 +347,7 @@ impl Driver {
             Command::EdgeReady { edge, lists } => self.control.edge_ready(edge, lists),
             Command::EdgeDown { edge } => {
                 self.control.edge_down(edge);
-                self.pending.retain(|(e, _), _| *e != edge);
+                self.pending.retain(|(pending_edge, _), _| *pending_edge != edge);
                 if let Some(link) = self.shared.link(edge) {
                     link.inbox().with(|lanes| lanes.clear(&self.shared.tenants()));
                     link.forget_credit(&self.shared);
@@ -394,7 +396,7 @@ impl Driver {
         }
     }
 
-    /// Handles a routed control message. An invalid one is the fault of its origin, not of the peer, so it is only
+    /// Handles a routed control message. An invalid message is the fault of its origin, not of the peer, so it is only
     /// counted.
     fn on_routed_control(&mut self, routed: &RoutedControl) {
         let tenant = routed.tenant.key();
@@ -415,8 +417,8 @@ impl Driver {
         }
     }
 
-    /// Requests missing interest again, and repeats unconfirmed interest. Must be called about every [`FOLLOW_MS`]
-    /// milliseconds, before [`Self::commit`].
+    /// Requests missing interest again, retransmits unacknowledged interest, and sheds queued messages above the memory
+    /// limits. Must be called about every [`FOLLOW_MS`] milliseconds, before [`Self::commit`].
     pub fn follow(&mut self, now: Time) {
         self.control.tick(now);
         if now >= self.shed_at {
@@ -435,7 +437,7 @@ impl Driver {
         }
     }
 
-    /// Counts and answers the refusal of a subscription, or the end of one that is no longer permitted.
+    /// Counts and reports to the client that a subscription is refused, or is no longer permitted.
     fn refuse_subscription(&mut self, session: Arc<SessionHandle>, sid: u32, filter: String, reason: Deny) {
         let tenant = session.principal().tenant().as_str();
         if let Some(tenant) = self.shared.tenant(tenant) {
@@ -452,8 +454,8 @@ impl Driver {
         self.answers.push((session, denied.into()));
     }
 
-    /// Notes that a peer has fallen silent, or answers again. Routes without an alternative stay, but the home must not
-    /// deliver messages of consumers over them.
+    /// Records that a peer has stopped responding, or responds again. Routes without an alternative stay, but the home
+    /// must not deliver messages of consumers over them.
     fn set_silent(&mut self, edge: EdgeKey, is_silent: bool) {
         self.control.topology_mut().set_silent(edge, is_silent);
         if self.shared.link(edge).is_some_and(|link| link.set_silent(is_silent)) {
@@ -461,12 +463,12 @@ impl Driver {
         }
     }
 
-    /// Publishes the changes, then sends the records, then the answers.
+    /// Publishes the changes, then sends the records, then the responses.
     pub fn commit(&mut self, now: Time) {
         self.control.at(now);
         self.control.follow_topology();
         for (broker, incarnation) in self.control.take_incarnations() {
-            // This precedes everything that names the new incarnation.
+            // These must be updated before any table or record that names the new incarnation is published.
             reliable::incarnations(&self.shared, broker, incarnation);
             loss_report::incarnations(&self.shared, broker, incarnation);
         }
@@ -489,7 +491,7 @@ impl Driver {
         for routed in self.control.routed() {
             let tenants = self.shared.tenants();
             let Some(tenant) = tenants.by_key(routed.tenant) else { continue };
-            // A lost message is counted. The broker that misses the answer repeats its request.
+            // A lost message is counted. The broker that misses the response retransmits its request.
             let _sent = routed::send(&self.shared, tenant, routed.target, &interest::body(&routed.message), now);
         }
         self.pump(now);
@@ -501,7 +503,7 @@ impl Driver {
         }
     }
 
-    /// Appends records to those that wait, which must not be overtaken.
+    /// Appends records to the pending ones, which they must not overtake.
     fn queue_records(&mut self, records: Vec<Outgoing>) {
         for record in records {
             self.pending.entry((record.edge, record.tenant)).or_default().push_back(record);
@@ -523,12 +525,13 @@ impl Driver {
         }
     }
 
-    /// Sends records that waited for room. Returns true if some are left. Then the driver must be called again soon.
+    /// Sends pending records as far as the lanes accept them. Returns true if some are left. The driver must then be
+    /// called again soon.
     pub fn pump(&mut self, now: Time) -> bool {
         let shared = &self.shared;
         let mut overflowed = Vec::new();
         self.pending.retain(|(edge, tenant), queue| {
-            let Some(link) = shared.link(*edge).filter(|l| l.edge().may_send(*tenant)) else { return false };
+            let Some(link) = shared.link(*edge).filter(|link| link.edge().may_send(*tenant)) else { return false };
             let sent = link.inbox().push_batch(|lanes| {
                 while let Some(record) = queue.front() {
                     let (frame, handles) = interest::frame(record);
@@ -547,7 +550,7 @@ impl Driver {
         });
 
         for (edge, tenant) in overflowed {
-            // Nothing after the gap was sent, so a new full list repairs it.
+            // Too many records are pending. None of them was sent, so a new full list can replace them all.
             self.pending.remove(&(edge, tenant));
             self.control.resend(edge, tenant);
             let records = self.control.commit();

@@ -1,8 +1,8 @@
-//! Answers *inquiries*: diagnostic requests to one broker about a tenant, such as for its busiest sessions or for the
+//! Serves *inquiries*: diagnostic requests to one broker about a tenant, such as for its busiest sessions or for the
 //! route of a message. `docs/reference/protocol.md` describes their JSON.
 //!
-//! A broker answers only from its own state, and asks no other broker. The asker goes from broker to broker, and joins
-//! the answers. Each broker decides for itself what the asker may see ([`Asker`]).
+//! A broker responds only from its local state, and queries no other broker. The requester queries the brokers one by
+//! one, and merges the responses. Each broker decides independently what the requester may see ([`Asker`]).
 
 pub mod reach;
 pub mod stored;
@@ -16,39 +16,40 @@ use glocal_core::name::NodeId;
 use glocal_core::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 
-/// Number of sites that `glocal stream create` asks whether they serve MQTT, for its warning.
+/// Maximum number of sites that `glocal stream create` queries for MQTT support, for its warning.
 const MQTT_WARNED_SITES_MAX: usize = 8;
 
-/// Question for one broker.
+/// Request of an inquiry to one broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 pub enum Question {
-    /// The brokers of the tenant. The answer is a [`reach::Reach`].
+    /// Lists the brokers of the tenant. The response is a [`reach::Reach`].
     Brokers,
-    /// The busiest sessions. The answer is a [`usage::Report`].
+    /// Lists the busiest sessions. The response is a [`usage::Report`].
     Usage(usage::Query),
-    /// Ends a session. The answer is its [`usage::Row`], without figures.
+    /// Closes a session. The response is its [`usage::Row`], without figures.
     Disconnect {
         /// Number of the session.
         session: u64,
-        /// The [`usage::Session::run`] that the asker has seen. The broker refuses another one than its own.
+        /// The [`usage::Session::run`] that the requester has seen. The broker refuses the request if its current run
+        /// differs.
         run: Option<String>,
     },
-    /// Ends stored MQTT sessions. The answer is a [`stored::Ended`], and follows the commit.
+    /// Deletes stored MQTT sessions. The response is a [`stored::Ended`], and follows the commit.
     EndStored(stored::Selection),
-    /// The next step of a message. The answer is a [`trace::Step`].
+    /// Traces the next step of a message. The response is a [`trace::Step`].
     Trace(trace::Probe),
-    /// The site that the broker is. The answer is an [`OwnSite`].
+    /// Identifies the site that the broker hosts. The response is an [`OwnSite`].
     Site,
-    /// The effects of `confine_sites`. The answer is a [`reach::ConfinementEffects`].
+    /// Lists the effects of `confine_sites`. The response is a [`reach::ConfinementEffects`].
     Confinement,
 }
 
-/// Answer to [`Question::Site`].
+/// Response to [`Question::Site`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OwnSite {
-    /// Name of the site; `None` if the broker is no site of the tenant.
+    /// Name of the site; `None` if the broker is not a site of the tenant.
     pub site: Option<String>,
     /// Brokers of the tenant's first sites.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -59,7 +60,7 @@ pub struct OwnSite {
 }
 
 impl OwnSite {
-    /// Returns the answer of the broker `node`.
+    /// Returns the response of the broker `node`.
     #[must_use]
     pub fn of(tenant: &Tenant, node: &NodeId) -> Self {
         let section = tenant.section();
@@ -69,14 +70,14 @@ impl OwnSite {
     }
 }
 
-/// Rights of an asker in one tenant.
+/// Permission level of a requester in one tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     /// May trace its own messages.
     Agent,
-    /// May also see and end the tenant's sessions, and trace the messages of its other agents.
+    /// May also see and close the tenant's sessions, and trace the messages of its other agents.
     Administrator,
-    /// May also know of observers from other tenants. The operator of the broker has this rank.
+    /// May also see observers from other tenants. The operator of the broker has this rank.
     Superuser,
 }
 
@@ -85,7 +86,7 @@ pub enum Rank {
 pub struct Asker {
     /// Principal in the tenant, with its role on this broker.
     pub principal: Arc<Principal>,
-    /// Rights.
+    /// Permission level.
     pub rank: Rank,
 }
 
@@ -96,12 +97,12 @@ impl Asker {
         Self { principal: Arc::new(Principal::operator(tenant.id().clone())), rank: Rank::Superuser }
     }
 
-    /// Returns the asker for a sender that has `role` on this broker. Returns `None` if it may ask nothing about the
-    /// tenant.
+    /// Returns the requester for a sender that has `role` on this broker. Returns `None` if the sender may make no
+    /// inquiry about the tenant.
     #[must_use]
     pub fn of(tenant: &Tenant, sender: &Principal, role: Role) -> Option<Self> {
         if sender.tenant() != tenant.id() {
-            return (role == Role::Superuser).then(|| Self::operator(tenant));
+            return if role == Role::Superuser { Some(Self::operator(tenant)) } else { None };
         }
         let rank = match role {
             Role::Superuser => Rank::Superuser,
@@ -111,7 +112,7 @@ impl Asker {
         Some(Self { principal: Arc::new(sender.clone().in_role(role)), rank })
     }
 
-    /// Returns true if the asker may ask this question.
+    /// Returns true if the requester may make this inquiry.
     #[must_use]
     pub fn may_ask(&self, question: &Question) -> bool {
         let is_about_itself = matches!(question, Question::Trace(probe) if probe.agent.is_none());
@@ -124,7 +125,7 @@ fn agent_name(principal: &Principal) -> Option<String> {
     principal.named().map(|(region, agent)| format!("{region}/{agent}"))
 }
 
-/// Mistake in a question. Its text is for the asker.
+/// Error in an inquiry. Its text is shown to the requester.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuestionError {
     /// The class of a trace is unknown.

@@ -1,8 +1,8 @@
 //! The authenticated identity (*principal*) of a client or broker, taken from its verified certificate.
 //!
 //! [`leaf_name`] reads the parsed attributes of a subject, never a printed DN. The caller has verified the chain of the
-//! leaf. The issuer comes from the verified path, not from the presented chain. The names in the certificate override
-//! any name that a client gives itself.
+//! leaf. The issuer is taken from the verified path, not from the presented chain. The names in the certificate
+//! override any name that a client claims.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -28,8 +28,8 @@ pub use leaf::{CertificateFacts, LeafName, certificate_facts, leaf_name, put_lea
 pub struct KeyId(pub [u8; 32]);
 
 impl KeyId {
-    /// Returns the ids for which this one stands. One that ends in zeros is only the beginning of an id, as brokers
-    /// announce it.
+    /// Returns the range of ids that this id can denote. An id that ends in zeros is a truncated id, as brokers
+    /// announce it, and matches every id with that prefix.
     #[must_use]
     pub(crate) fn candidates(self) -> RangeInclusive<Self> {
         let mut last = self;
@@ -68,8 +68,8 @@ macro_rules! hex_impls {
 }
 hex_impls!(KeyId, Fingerprint);
 
-/// Returns true in the last quarter of a certificate's life, but at most [`ENDING_SECONDS_MAX`] before its end. A
-/// client that renews by itself has a new certificate by then.
+/// Returns true in the last quarter of a certificate's lifetime, but at most [`ENDING_SECONDS_MAX`] before it expires.
+/// A client that renews automatically has a new certificate by then.
 #[must_use]
 pub fn ends_soon(not_before: UnixTime, not_after: UnixTime, now: UnixTime) -> bool {
     let quarter = not_after.0.saturating_sub(not_before.0) / 4;
@@ -85,7 +85,7 @@ pub enum Role {
     Internal,
     /// Client of any other tenant in the bundle.
     Tenant,
-    /// As `Tenant`, on a broker that does not check the names within the only tenant of the fabric.
+    /// Like `Tenant`, but on a broker that does not check subjects within the fabric's only tenant.
     Unchecked,
     /// Broker, on an edge only.
     Node,
@@ -165,8 +165,8 @@ impl Principal {
         Self::without_leaf(tenant, Role::Tenant)
     }
 
-    /// Returns the principal of a sender that its own broker has identified. It is a TENANT, the role with the fewest
-    /// rights.
+    /// Returns the principal of a remote sender, as announced by the sender's broker. The role is TENANT, which has the
+    /// fewest permissions.
     #[must_use]
     pub fn announced(tenant: TenantId, region: Option<Label>, agent: Option<Label>) -> Self {
         Self { region, agent, ..Self::anonymous(tenant) }
@@ -211,7 +211,7 @@ impl Principal {
         self.agent.as_ref()
     }
 
-    /// Returns the beginning of a `CN=` that is no label.
+    /// Returns a prefix of the `CN=` if the `CN=` is not a valid label.
     pub fn unusable_name(&self) -> Option<&str> {
         self.unusable_name.as_deref()
     }
@@ -260,10 +260,11 @@ impl Principal {
     /// Returns the expiry, if the certificate [ends soon](ends_soon).
     pub fn ending(&self, now: UnixTime) -> Option<UnixTime> {
         let not_after = self.not_after?;
-        ends_soon(self.not_before?, not_after, now).then_some(not_after)
+        if ends_soon(self.not_before?, not_after, now) { Some(not_after) } else { None }
     }
 
-    /// Returns true if both are equal except for their expiry, which moves when the certificate of a CA is renewed.
+    /// Returns true if both principals are equal except for their expiry, which changes when a CA's certificate is
+    /// renewed.
     pub fn is_same_but_for_expiry(&self, other: &Self) -> bool {
         Self { not_after: other.not_after, ..self.clone() } == *other
     }
@@ -271,18 +272,27 @@ impl Principal {
     /// Returns `<region>/<agent>`, or the `uid` of a certificate that lacks one of them.
     #[must_use]
     pub fn short_name(&self) -> String {
-        self.named().map_or_else(|| self.uid(), |(region, agent)| format!("{region}/{agent}"))
+        match self.named() {
+            Some((region, agent)) => format!("{region}/{agent}"),
+            None => self.uid(),
+        }
     }
 
     /// Returns the `uid` of log lines: the first 16 hex digits of the leaf's fingerprint, or `-` without one.
     pub fn uid(&self) -> String {
-        self.fingerprint.map_or_else(|| "-".to_owned(), |f| f.uid())
+        match self.fingerprint {
+            Some(fingerprint) => fingerprint.uid(),
+            None => "-".to_owned(),
+        }
     }
 }
 
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let label = |l: &Option<Label>| l.as_ref().map_or("-".to_owned(), ToString::to_string);
+        let label = |label: &Option<Label>| match label {
+            Some(label) => label.to_string(),
+            None => "-".to_owned(),
+        };
         write!(
             f,
             "CrescoIdentity{{tenant={}, region={}, agent={}, uid={}}}",

@@ -1,13 +1,12 @@
 //! Translates alternative forms of subjects into Glocal's own: the flat names of Cresco (Glocal's predecessor), names
 //! without a message class, and names that all tenants share.
 //!
-//! `Naming::translate` turns them into ordinary names before anything else looks at them. So policy decides about
-//! qualified names only, and every broker uses the same name for a message, in whatever mode it runs.
+//! `Naming::translate` turns them into ordinary names before any other processing. So the policy sees only qualified
+//! names, and every broker uses the same name for a message, regardless of its mode.
 //!
 //! Cresco's inbox of an agent is `<region>_<agent>`, and in namespaced fabrics `T.<tenant>.<region>_<agent>`. The
-//! regions for the mapping are those of the brokers in the bundle's head, which is the same at all brokers. Each
-//! subscription remembers its `NameForm`, so a client of a flat broker reads the name that another one wrote, byte for
-//! byte.
+//! mapping uses the regions of the brokers in the bundle's head, which is the same at all brokers. Each subscription
+//! remembers its `NameForm`, so a subscriber at a flat broker receives exactly the name that the publisher wrote.
 //!
 //! | mode | a flat name is | other raw names are |
 //! | --- | --- | --- |
@@ -16,12 +15,12 @@
 //! | transition | mapped | of the caller's tenant |
 //! | strict | refused | of the caller's tenant |
 //!
-//! Cresco's rules allow `<tenant>`, `<tenant>.…`, inboxes of the own region and reply subjects. `T.<own tenant>.…` is
-//! allowed, too. A flat name `<tenant>.…` of another tenant belongs to that tenant if the caller has a right there,
-//! such as a grant. Otherwise the answer does not depend on whether the tenant exists.
+//! Cresco's rules allow `<tenant>`, `<tenant>.…`, inboxes of the caller's region and reply subjects. `T.<own tenant>.…`
+//! is allowed, too. A flat name `<tenant>.…` of another tenant belongs to that tenant if the caller has a permission
+//! there, such as a grant. Otherwise the response does not reveal whether the tenant exists.
 //!
-//! Shared names are in a tenant of their own, `tn-shared`, to which no certificate can belong. Only the names in
-//! `broker_shared_destinations` may be used there. They take only `live` and `tele`, because in the other classes a
+//! Shared names belong to a reserved tenant, `tn-shared`, which no certificate can name. Only the names in
+//! `broker_shared_destinations` may be used there. They allow only `live` and `tele`, because in the other classes a
 //! slow subscriber of one tenant could delay publishers of others.
 
 use std::borrow::Cow;
@@ -44,7 +43,7 @@ pub enum NamingMode {
     Flat,
     /// Flat and namespaced names together.
     Transition,
-    /// As `Namespaced`, but names that `Transition` would map are refused instead of being read as raw names.
+    /// Like `Namespaced`, but names that `Transition` would map are refused instead of being read as raw names.
     Strict,
 }
 
@@ -54,7 +53,7 @@ pub struct Naming {
     mode: NamingMode,
     /// Names that all tenants share, each with all names below it.
     shared: BTreeSet<String>,
-    /// Regions of the fabric's brokers. Every broker knows them, so all brokers read a flat name in the same way.
+    /// Regions of the fabric's brokers. All brokers have the same set, so they interpret flat names identically.
     regions: BTreeSet<Label>,
 }
 
@@ -134,8 +133,11 @@ impl Naming {
     /// Returns true if all tenants share a name, or all names that a filter matches.
     #[must_use]
     pub fn shares(&self, text: &str) -> bool {
-        let mut above = text.match_indices('.').filter_map(|(dot, _)| text.get(..dot));
-        !self.shared.is_empty() && (self.shared.contains(text) || above.any(|name| self.shared.contains(name)))
+        if self.shared.is_empty() {
+            return false;
+        }
+        let mut prefixes = text.match_indices('.').filter_map(|(dot, _)| text.get(..dot));
+        self.shared.contains(text) || prefixes.any(|prefix| self.shared.contains(prefix))
     }
 
     /// Returns true if flat names are mapped or refused, instead of being read as raw names.
@@ -153,18 +155,18 @@ impl Naming {
         if self.mode == NamingMode::Namespaced && self.shared.is_empty() {
             return Ok(Translated::unchanged(text, None));
         }
-        // The parser refuses other bytes afterwards.
+        // The parser refuses invalid UTF-8 later.
         let Ok(name) = std::str::from_utf8(text) else { return Ok(Translated::unchanged(text, None)) };
         if self.shares(name) {
             return Ok(Translated::new(format!("T.{}.{class}.{name}", TenantId::SHARED), NameForm::Raw));
         }
-        let is_flat = self.mode == NamingMode::Flat;
+        let unmapped_form = if self.mode == NamingMode::Flat { Some(NameForm::Flat) } else { None };
         match (self.mode, qualified_rest(text).is_some()) {
             (NamingMode::Namespaced, _) => Ok(Translated::unchanged(text, None)),
             (_, true) => self.add_class(name, class),
             (_, false) => match self.inbox(name)? {
                 Some(inbox) => self.mapped(inbox, NameForm::Flat),
-                None => Ok(Translated::unchanged(text, is_flat.then_some(NameForm::Flat))),
+                None => Ok(Translated::unchanged(text, unmapped_form)),
             },
         }
     }
@@ -221,15 +223,19 @@ impl Naming {
         if (raw == TENANT_REQUESTS && access == Access::Write) || raw.starts_with(STREAMS_PREFIX) {
             return Ok(());
         }
-        // So do reply subjects and advisories.
+        // Reply subjects and advisories belong to the protocol too.
         if first == principal.tenant().as_str() || first == REPLY_TOKEN || first == ADVISORY_TOKEN {
             return Ok(());
         }
-        let inbox = (first == INBOX_TOKEN).then(|| (tokens.next(), tokens.next(), tokens.next()));
-        let (Some((Some(region), Some(agent), None)), Some(own)) = (inbox, principal.named()) else {
+        // Any other name must be an inbox in the principal's region. Only its owner may read an inbox.
+        if first != INBOX_TOKEN {
+            return Err(Deny::OutsideTenant);
+        }
+        let (Some(region), Some(agent), None) = (tokens.next(), tokens.next(), tokens.next()) else {
             return Err(Deny::OutsideTenant);
         };
-        match (region == own.0.as_str(), agent == own.1.as_str() || access == Access::Write) {
+        let Some((client_region, client_agent)) = principal.named() else { return Err(Deny::OutsideTenant) };
+        match (region == client_region.as_str(), agent == client_agent.as_str() || access == Access::Write) {
             (true, true) => Ok(()),
             (true, false) => Err(Deny::InboxOwner),
             (false, _) => Err(Deny::OutsideTenant),

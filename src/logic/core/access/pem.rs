@@ -6,16 +6,16 @@
 
 use crate::text::decode;
 
-/// Returns true if the mode of a file lets everybody read or write it. Such a file must not hold a private key.
+/// Returns true if a file's mode is world-readable or world-writable. Such a file must not hold a private key.
 ///
-/// The bits of the group do not count: volume managers share secrets through a group, and an ACL shows its mask there.
+/// The group bits are ignored: volume managers share secrets through a group, and an ACL shows its mask there.
 #[must_use]
 pub const fn is_open_to_everybody(mode: u32) -> bool {
     mode & 0o006 != 0
 }
 
-/// Returns true if a text that should be a path looks like the contents of a key file: PEM, PEM in base64, or the lines
-/// between the marks of PEM. Such a text must not appear in an error.
+/// Returns true if a text that should be a path looks like the contents of a key file: PEM, PEM in base64, or the body
+/// of a PEM block. Such a text must not appear in an error.
 #[must_use]
 pub fn looks_like_key(text: &str) -> bool {
     /// Length of the shortest key in base64, one for Ed25519.
@@ -78,7 +78,10 @@ pub fn private_key(bytes: &[u8]) -> Result<String, PemError> {
     if keys().any(|key| !key.is_encrypted) {
         return Ok(text);
     }
-    Err(keys().next().map_or(PemError::Missing("private key"), |key| PemError::Encrypted(key.line)))
+    match keys().next() {
+        Some(key) => Err(PemError::Encrypted(key.line)),
+        None => Err(PemError::Missing("private key")),
+    }
 }
 
 const BEGIN: &str = "-----BEGIN ";
@@ -99,6 +102,7 @@ fn text_of(bytes: &[u8]) -> Result<String, PemError> {
     decode(bytes).map(|decoded| decoded.text).map_err(|_| PemError::Binary)
 }
 
+/// Lists the PEM blocks of a text, and reports the first boundary line that a parser would miss.
 fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
     let mut blocks: Vec<Block> = Vec::new();
     let mut is_open = false;
@@ -114,22 +118,22 @@ fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
             if !rest.trim().is_empty() {
                 return Err(PemError::Unbroken(number));
             }
-            if let Some(open) = blocks.last().filter(|_| is_open) {
+            if is_open && let Some(open) = blocks.last() {
                 return Err(PemError::Endless(open.line));
             }
             is_open = true;
             let is_encrypted = label.starts_with("ENCRYPTED");
             blocks.push(Block { label: label.to_owned(), line: number, is_encrypted });
-        } else if let Some(open) = blocks.last_mut().filter(|_| is_open) {
+        } else if is_open && let Some(open) = blocks.last_mut() {
             let ended = line.strip_prefix(END).and_then(|rest| rest.strip_prefix(open.label.as_str()));
             is_open = !ended.is_some_and(|rest| rest.starts_with(DASHES));
             open.is_encrypted |= line.starts_with("Proc-Type:") && line.contains("ENCRYPTED");
         }
     }
-    match blocks.last().filter(|_| is_open) {
-        Some(open) => Err(PemError::Endless(open.line)),
-        None => Ok(blocks),
+    if is_open && let Some(open) = blocks.last() {
+        return Err(PemError::Endless(open.line));
     }
+    Ok(blocks)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::str::Chars;
 
 use crate::limits::SINK_BYTES_MAX;
 
-/// One sink: some tenants may read or write some names that are not their own.
+/// One sink: a permission for some tenants to read or write certain subjects of other tenants.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Sink {
     source: Box<str>,
@@ -64,7 +64,7 @@ pub enum SinkError {
     /// The destination contains `>`.
     #[error("has '>' in its destination; write '*', which stands for any characters, also dots")]
     Tail,
-    /// The word after the last colon is no access.
+    /// The word after the last colon is not a valid access.
     #[error("does not end in ':write', ':read' or ':any' after its last colon")]
     UnknownAccess,
 }
@@ -88,12 +88,12 @@ impl Sink {
         };
         let source = source.trim();
         let destination = destination.trim();
-        let is_of_tenants = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '*' | '?');
+        let is_pattern_character = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '*' | '?');
         if source.is_empty() {
             Err(SinkError::NoSource)
         } else if destination.is_empty() {
             Err(SinkError::NoDestination)
-        } else if !source.chars().all(is_of_tenants) {
+        } else if !source.chars().all(is_pattern_character) {
             Err(SinkError::BadSource)
         } else if destination.contains('>') {
             Err(SinkError::Tail)
@@ -104,12 +104,12 @@ impl Sink {
         }
     }
 
-    /// Returns the pattern for the tenants that have the right.
+    /// Returns the pattern for the tenants that have the permission.
     pub const fn source(&self) -> &str {
         &self.source
     }
 
-    /// Returns true if clients of `tenant` have this right: to write if `write` is true, otherwise to read.
+    /// Returns true if clients of `tenant` have this permission: to write if `write` is true, otherwise to read.
     #[must_use]
     pub fn allows(&self, tenant: &str, write: bool) -> bool {
         let is_allowed = match self.access {
@@ -120,14 +120,14 @@ impl Sink {
         is_allowed && fits(&self.source, tenant, |_| true)
     }
 
-    /// Returns true if the right includes the published name `text`.
+    /// Returns true if the permission includes the published subject `text`.
     #[must_use]
     pub fn names(&self, text: &str) -> bool {
         fits(&self.destination, text, |_| true)
     }
 
-    /// Returns true if the right includes every name that `filter` matches. It may return false for some such filters,
-    /// but never true for another one.
+    /// Returns true if the permission includes every subject that `filter` matches. The check is conservative: it has
+    /// false negatives, but no false positives.
     ///
     /// A wildcard of a filter stands for any characters, so only a `*` of the destination may cover it.
     #[must_use]
@@ -144,8 +144,9 @@ impl fmt::Display for Sink {
 
 /// Returns true if `pattern` matches the whole text. `?` matches only characters for which `is_one` returns true.
 ///
-/// After a mismatch, only the last `*` takes one more character. Earlier ones need not change, because the last one can
-/// take all characters that they would. So the work is at most the product of both lengths.
+/// After a mismatch, the search backtracks only to the last `*`, which consumes one more character. Earlier wildcards
+/// need not change, because the last one can consume all characters that they would. So the work is at most the product
+/// of both lengths.
 fn fits(pattern: &str, text: &str, is_one: impl Fn(char) -> bool) -> bool {
     let mut pattern = pattern.chars();
     let mut text = text.chars();
@@ -159,7 +160,7 @@ fn fits(pattern: &str, text: &str, is_one: impl Fn(char) -> bool) -> bool {
                 last = Some((pattern.clone(), before.clone()));
                 text = before;
             }
-            // The text is too short, also for a `*` with more characters.
+            // The text is too short, and extending a `*` would only leave less of it.
             (Some(_), None) => return false,
             (Some(expected), Some(found)) if expected == found || expected == '?' && is_one(found) => {}
             (_, Some(_)) => {

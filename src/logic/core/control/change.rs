@@ -1,8 +1,9 @@
 //! Updates the routing state of a running broker when a newer bundle arrives, or when an *edge* (a connection to
 //! another broker) may carry other tenants.
 //!
-//! Removed rights end in the same commit: afterwards nothing is routed, sent or accepted by the older bundle. New
-//! rights take effect edge by edge, when both ends have agreed. Unchanged tenants keep their lanes and tables.
+//! Removed permissions are revoked in the same commit: afterwards nothing is routed, sent or accepted under the older
+//! bundle. New permissions take effect edge by edge, when both ends have agreed. Unchanged tenants keep their lanes and
+//! tables.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,14 +19,14 @@ use crate::policy::Policy;
 use crate::queue::session::SessionHandle;
 use crate::time::Time;
 
-/// Existing subscription that the newer policy refuses. It has ended.
+/// Subscription that was removed because the newer policy refuses it.
 #[derive(Debug)]
 pub struct Refused {
     /// The session.
     pub session: Arc<SessionHandle>,
     /// The client's number for the subscription.
     pub sid: u32,
-    /// Its filter.
+    /// The subscription's filter.
     pub filter: String,
     /// Reason for refusing.
     pub reason: Deny,
@@ -58,9 +59,12 @@ impl Control {
             self.version = version;
             self.recarried.clear();
         }
-        let same =
-            |(key, now): &(&TenantKey, &Carried)| self.mesh.carried.get(key).is_some_and(|c| c.edges == now.edges);
-        self.recarried.extend(carried.iter().filter(|of| !same(of)).map(|(key, _)| *key));
+        for (tenant, Carried { edges: allowed, .. }) in &carried {
+            let is_unchanged = self.mesh.carried.get(tenant).is_some_and(|before| before.edges == *allowed);
+            if !is_unchanged {
+                self.recarried.insert(*tenant);
+            }
+        }
         self.mesh.carried = carried;
         self.mesh.topology.renew(head, brokers);
         let before = std::mem::replace(&mut self.mesh.tables.tenants, Arc::clone(policy.tenants()));
@@ -71,7 +75,7 @@ impl Control {
         }
         self.note_incarnations();
         let refused = self.reauthorize(policy);
-        for tenant in before.iter().filter(|t| policy.tenants().by_id(t.id().as_str()).is_none()) {
+        for tenant in before.iter().filter(|tenant| policy.tenants().by_id(tenant.id().as_str()).is_none()) {
             self.presence.forget_tenant(tenant.key());
             self.interest.forget_tenant(tenant.key());
             self.mesh.tables.empty(tenant);
@@ -97,7 +101,7 @@ impl Control {
         let accepted = handle.accepted();
         let lost: Vec<_> = accepted.minus(&accepts).iter().collect();
         let unsent: Vec<_> = sent.minus(&sends).iter().collect();
-        let come: Vec<_> = accepts.minus(&accepted).iter().collect();
+        let gained: Vec<_> = accepts.minus(&accepted).iter().collect();
         let newly_sent: Vec<_> = sends.minus(&sent).iter().collect();
         handle.change(sends, accepts, now);
         if !lost.is_empty() {
@@ -107,14 +111,14 @@ impl Control {
             state.finished.remove(tenant);
             state.awaited.remove(tenant);
         }
-        for tenant in &come {
+        for tenant in &gained {
             state.finished.remove(tenant);
             state.awaited.insert(*tenant);
         }
         for tenant in lost.iter().chain(&unsent) {
             self.presence.interrupt(edge, Some(*tenant));
         }
-        if !(lost.is_empty() && come.is_empty()) {
+        if !lost.is_empty() || !gained.is_empty() {
             self.reroute();
             self.presence.announce_exclusions(&self.mesh, edge);
         }
@@ -125,7 +129,8 @@ impl Control {
         unsent.into_iter().map(|tenant| Narrowed { edge, tenant }).collect()
     }
 
-    /// Notes that the peer of `edge` now has the same bundle. Sends statements again that it could not use before.
+    /// Records that the peer of `edge` now has the same bundle. Retransmits the presence lists that the peer could not
+    /// use before.
     pub fn peer_has_bundle(&mut self, edge: EdgeKey) {
         // An edge that is down carries no tenant.
         let sends = self.mesh.carries(edge);
@@ -134,8 +139,8 @@ impl Control {
         }
     }
 
-    /// Returns the tenants whose routes confine a region that their new section does not. Paths through that region
-    /// open, as with a new edge.
+    /// Returns the tenants whose current routes confine a region that is no longer confined in their new section. Paths
+    /// through that region open, as with a new edge.
     fn released_tenants(&self) -> Vec<TenantKey> {
         let mut released = Vec::new();
         for tenant in self.mesh.tables.tenants.iter() {
@@ -168,6 +173,7 @@ impl Control {
         narrowed
     }
 
+    /// Restricts a live edge to the tenants that the bundle allows. Returns the tenants that are no longer sent.
     fn narrow_to_bundle(&mut self, key: EdgeKey, now: Time) -> Vec<Narrowed> {
         let Some(state) = self.mesh.live(key) else { return Vec::new() };
         let sent = state.edge.effective();
@@ -182,11 +188,11 @@ impl Control {
         self.edge_change(key, sends, accepts, now)
     }
 
-    /// Checks every existing subscription with the policy, and ends those that it refuses.
+    /// Checks every existing subscription against the policy, and removes the refused ones.
     fn reauthorize(&mut self, policy: &Policy) -> Vec<Refused> {
         let mut refused = Vec::new();
-        for (record, answer) in self.subscriptions.reauthorize(policy) {
-            match answer {
+        for (record, decision) in self.subscriptions.reauthorize(policy) {
+            match decision {
                 Ok(reach) => self.rescope(&record, reach.tenants()),
                 Err(reason) => {
                     let session = Arc::clone(record.sub.session());
@@ -199,14 +205,14 @@ impl Control {
         refused
     }
 
-    /// Moves a subscription from the tenants in its record to these.
+    /// Moves a subscription from the tenants in its record to `tenants`.
     fn rescope(&mut self, record: &SubRecord, tenants: &[TenantKey]) {
-        let was: BTreeSet<_> = record.reach.tenants().iter().collect();
-        let is: BTreeSet<_> = tenants.iter().collect();
-        for tenant in was.difference(&is) {
+        let before: BTreeSet<_> = record.reach.tenants().iter().collect();
+        let after: BTreeSet<_> = tenants.iter().collect();
+        for tenant in before.difference(&after) {
             self.stop_reaching(**tenant, record);
         }
-        for tenant in is.difference(&was) {
+        for tenant in after.difference(&before) {
             self.reach(**tenant, record);
         }
     }

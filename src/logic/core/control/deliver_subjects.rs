@@ -1,9 +1,9 @@
 //! Matches the deliver subjects of JetStream push consumers with the subscriptions on this broker to exactly these
 //! subjects.
 //!
-//! A store announces its deliver subjects as interest of a reserved queue group. They attract no messages, so they are
-//! in no table. When a subject and a subscription meet, in either order, the session gets a
-//! [listener](crate::queue::listeners) for that store.
+//! A store announces its deliver subjects as interest of a reserved queue group. These entries must attract no
+//! messages, so they are not in any routing table. Once both a deliver subject and a matching subscription exist, the
+//! session gets a [listener](crate::queue::listeners) for that store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,8 @@ pub(super) struct Announcer {
 
 impl Announcer {
     pub(super) fn new(broker: BrokerIndex, may_be_site: bool) -> Self {
-        Self { broker, site: may_be_site.then_some(broker) }
+        let site = if may_be_site { Some(broker) } else { None };
+        Self { broker, site }
     }
 }
 
@@ -36,7 +37,7 @@ impl Announcer {
 #[derive(Debug)]
 struct Subject {
     site: Option<BrokerIndex>,
-    /// Broker of each list that has the subject. A list that is sent again has it twice for a while.
+    /// Origin of each interest list that has the subject. An origin appears twice while it retransmits its list.
     announcements: Vec<BrokerIndex>,
     /// Subscriptions that listen, by session and number.
     subs: BTreeMap<(u64, u32), Arc<Subscription>>,
@@ -45,7 +46,8 @@ struct Subject {
 impl Subject {
     fn add(&mut self, tenant: &Tenant, sub: &Arc<Subscription>) {
         if self.subs.len() >= SUBJECT_LISTENERS_MAX {
-            return tenant.counters().class(Class::Ctrl).dropped(Drop::Interest, 1);
+            tenant.counters().class(Class::Ctrl).dropped(Drop::Interest, 1);
+            return;
         }
         let session = sub.session();
         self.subs.insert((session.id(), sub.sid()), Arc::clone(sub));
@@ -65,26 +67,27 @@ impl Subject {
     }
 }
 
-/// Deliver subjects of all tenants. Several stores may have the same one.
+/// Deliver subjects of all tenants. Several stores may have the same subject.
 #[derive(Debug, Default)]
 pub(super) struct DeliverSubjects(BTreeMap<(TenantKey, RawFilter), Vec<Subject>>);
 
 impl DeliverSubjects {
-    /// Adds an announcement of a subject. `table` is the tenant's newest one.
+    /// Adds an announcement of a subject. `table` is the tenant's newest routing table.
     pub(super) fn announce(&mut self, tenant: &Tenant, table: &Table, filter: &RawFilter, by: Announcer) {
         let stores = self.0.entry((tenant.key(), filter.clone())).or_insert_with(|| Vec::with_capacity(1));
         if let Some(subject) = stores.iter_mut().find(|subject| subject.site == by.site) {
-            return subject.announcements.push(by.broker);
+            subject.announcements.push(by.broker);
+            return;
         }
         let mut subject = Subject { site: by.site, announcements: vec![by.broker], subs: BTreeMap::new() };
-        // One more than the maximum is counted as dropped.
+        // Taking one subscription more than the limit makes `add` count the overflow as a drop.
         for sub in table.exact_subscriptions(filter).take(SUBJECT_LISTENERS_MAX + 1).filter(|sub| sub.may_listen()) {
             subject.add(tenant, sub);
         }
         stores.push(subject);
     }
 
-    /// Removes a broker's announcement of a subject. The last one of a store ends its listeners.
+    /// Removes a broker's announcement of a subject. A store's listeners are removed with its last announcement.
     pub(super) fn withdraw(&mut self, tenant: TenantKey, filter: &RawFilter, broker: BrokerIndex) {
         let key = (tenant, filter.clone());
         let Some(stores) = self.0.get_mut(&key) else { return };
@@ -109,7 +112,7 @@ impl DeliverSubjects {
         }
     }
 
-    /// Notes the end of such a subscription.
+    /// Removes a subscription that was passed to [`Self::subscribe`].
     pub(super) fn unsubscribe(&mut self, tenant: TenantKey, sub: &Subscription) {
         for subject in self.0.get_mut(&(tenant, sub.raw().clone())).into_iter().flatten() {
             if subject.subs.remove(&(sub.session().id(), sub.sid())).is_some() {
@@ -118,8 +121,8 @@ impl DeliverSubjects {
         }
     }
 
-    /// Forgets a tenant that has left the bundle. Its subscriptions have ended before.
+    /// Forgets a tenant that has left the bundle. Its subscriptions have already been removed.
     pub(super) fn forget_tenant(&mut self, tenant: TenantKey) {
-        self.0.retain(|(of, _), _| *of != tenant);
+        self.0.retain(|(owner, _), _| *owner != tenant);
     }
 }

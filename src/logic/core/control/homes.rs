@@ -5,7 +5,7 @@ use crate::home_broker::HomeBroker;
 use crate::keys::TenantKey;
 use crate::mesh::routes::BrokerIndex;
 
-/// Returns the brokers of a tenant's home, without this one.
+/// Returns the brokers of a tenant's home, except the local broker.
 pub(super) fn remote_homes(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
     let Some(tenant) = mesh.tables.tenants.by_key(tenant) else { return Vec::new() };
     let section = tenant.section();
@@ -14,7 +14,7 @@ pub(super) fn remote_homes(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
     brokers.filter(|broker| *broker != mesh.topology.own()).collect()
 }
 
-/// Returns the brokers of a tenant's sites, without this one.
+/// Returns the brokers of a tenant's sites, except the local broker.
 pub(super) fn remote_sites(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
     let Some(tenant) = mesh.tables.tenants.by_key(tenant) else { return Vec::new() };
     let section = tenant.section();
@@ -22,11 +22,14 @@ pub(super) fn remote_sites(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
     brokers.filter(|broker| *broker != mesh.topology.own()).collect()
 }
 
-/// Returns true if the tenant has sites, and a broker does not belong to its home. A new site may announce a deliver
-/// subject before its name is known here, so the list of sites does not decide.
+/// Returns true if the tenant has sites, and `broker` does not belong to the tenant's home. The list of sites is not
+/// searched, because a new site may announce a deliver subject before the local bundle lists it.
 pub(super) fn may_be_site(mesh: &Mesh, tenant: TenantKey, broker: BrokerIndex) -> bool {
     let Some(section) = mesh.tables.tenants.by_key(tenant).map(|tenant| tenant.section()) else { return false };
-    let Some(terms) = section.streams.as_ref().filter(|_| !section.sites().is_empty()) else { return false };
+    if section.sites().is_empty() {
+        return false;
+    }
+    let Some(terms) = section.streams.as_ref() else { return false };
     mesh.topology.brokers().name(broker).is_some_and(|name| !terms.home.contains(name))
 }
 
@@ -36,16 +39,18 @@ pub(super) fn find_home_broker(mesh: &Mesh, tenant: TenantKey) -> Option<HomeBro
     HomeBroker::find(&section.streams.as_ref()?.home, mesh.topology.brokers(), &mesh.tables.routes(tenant))
 }
 
-/// Returns true if a broker of a tenant's cell is reachable, but none is active. Any name may then belong to a stream.
+/// Returns true if a broker of a tenant's cell is reachable, but none is active. Any subject may then belong to a
+/// stream.
 pub(super) fn awaits_takeover(mesh: &Mesh, tenant: TenantKey, home_broker: Option<HomeBroker>) -> bool {
     let is_reached = |broker| broker == mesh.topology.own() || mesh.tables.routes(tenant).hop(broker).is_some();
     home_broker.is_some_and(|home_broker| home_broker.is_standby() && is_reached(home_broker.broker))
 }
 
-/// Returns the broker that stores the tenant's streams now, if that is another one and in reach.
+/// Returns the broker that currently stores the tenant's streams, if it is remote and reachable.
 pub(super) fn active_remote_home(mesh: &Mesh, tenant: TenantKey) -> Option<BrokerIndex> {
-    let home_broker = find_home_broker(mesh, tenant).filter(|home_broker| !home_broker.is_standby())?;
-    mesh.tables.routes(tenant).hop(home_broker.broker).map(|_| home_broker.broker)
+    let home_broker = find_home_broker(mesh, tenant)?;
+    let is_serving = !home_broker.is_standby() && mesh.tables.routes(tenant).hop(home_broker.broker).is_some();
+    if is_serving { Some(home_broker.broker) } else { None }
 }
 
 /// Returns true if an edge that is down separates this broker from the tenant's home.

@@ -1,5 +1,5 @@
-//! Announces the [reply inboxes](crate::mesh::inboxes) of this broker's clients. Those that are likely to end soon wait
-//! first.
+//! Announces the [reply inboxes](crate::mesh::inboxes) of this broker's clients. Inboxes that are likely to be
+//! short-lived are announced only after a delay.
 
 use std::collections::BTreeMap;
 
@@ -31,14 +31,16 @@ impl Control {
         let delay_ms = if self.mesh.inbox_scope(tenant).is_thin {
             INBOX_THIN_DELAY_MS
         } else if has_wildcard {
-            return self.interest.add(tenant, record.interest());
+            // An inbox with a wildcard serves many requests, so it is announced at once.
+            self.interest.add(tenant, record.interest());
+            return;
         } else {
             INBOX_DELAY_MS
         };
         self.unannounced.insert((record.sub.session().id(), record.sub.sid()), self.mesh.now.plus_millis(delay_ms));
     }
 
-    /// Withdraws an inbox that has ended.
+    /// Withdraws an inbox whose subscription was removed.
     pub(super) fn remove_inbox(&mut self, tenant: TenantKey, record: &SubRecord) {
         if self.unannounced.remove(&(record.sub.session().id(), record.sub.sid())).is_none() {
             self.interest.remove(tenant, record.interest());
@@ -67,8 +69,8 @@ impl Control {
         }
     }
 
-    /// Notes that a publisher of `tenant` replies to an inbox that is not here. It must wait until
-    /// [`Self::knows_inboxes`].
+    /// Records that a publisher of `tenant` replies to a remote inbox. The publisher must wait until
+    /// [`Self::knows_inboxes`] returns true.
     pub fn reply_from(&mut self, tenant: TenantKey) {
         self.interest.reply_from(&mut self.mesh, &self.presence, tenant);
     }

@@ -1,19 +1,17 @@
 //! Exchanges *interest*, the filters of a tenant's subscribers, with other brokers. A broker with a publisher of the
-//! tenant *follows* each *origin*, a broker with subscribers: it requests the list of that broker, and then gets its
-//! changes.
+//! tenant *follows* each *origin*, a broker with subscribers: it requests the origin's list of filters, and then
+//! receives the changes to that list.
 //!
 //! The view of a tenant is complete if all neighbours have sent their known presence, and every reachable origin has
-//! sent its list. An origin with an incomplete list here receives all messages and filters them itself.
+//! sent its list. An origin whose list is incomplete here receives all messages and filters them itself.
 //!
-//! A broker without a publisher follows only the tenant's home and sites, while a subscription may listen to a push
-//! consumer. So it learns the deliver subjects.
-//!
-//! It also follows the home after each presence record of the home ([`survey`]), and keeps the lists of brokers that
-//! are cut off.
+//! A broker without a publisher follows only the tenant's home and sites, to learn their deliver subjects. It does so
+//! while a local subscription may listen to a push consumer. Such a broker also follows the home after each presence
+//! record of the home ([`survey`]), and keeps the lists of brokers that an outage has made unreachable.
 //!
 //! If the home is a cell, all its brokers are followed. When one of them takes over (begins a *term*), its list is
-//! requested again. The news of the term may overtake the subjects of its streams, and until these have arrived, nobody
-//! may be told that there are no responders.
+//! requested again. The announcement of the term may overtake the subjects of the streams. Until the subjects have
+//! arrived, no client may get a "no responders" error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,9 +50,9 @@ pub enum Message {
 /// A message with its tenant and target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutedControl {
-    /// Tenant that pays for it.
+    /// Tenant to which the message is charged.
     pub tenant: TenantKey,
-    /// Broker that receives it.
+    /// Broker that receives the message.
     pub target: BrokerIndex,
     /// The message.
     pub message: Message,
@@ -71,7 +69,7 @@ impl RoutedControl {
 struct TenantInterest {
     local: Local,
     streams: Streams,
-    /// True if the list includes the interest of observers of all tenants. This begins with the first request.
+    /// True if the list includes the interest of observers of all tenants. The first follower's request sets it.
     joined: bool,
     following: Option<Following>,
     /// Number of subscriptions here that may listen to a push consumer.
@@ -102,8 +100,8 @@ struct Following {
     /// inboxes.
     replies_since: Option<Time>,
     publishers: BTreeSet<u64>,
-    /// Time of the last reason to follow: the end of a publisher, a presence record of the home, or the return of an
-    /// origin.
+    /// Time of the latest reason to keep following: a publisher closed, the home sent a presence record, or an origin
+    /// became reachable again.
     idle: Time,
     origins: BTreeMap<BrokerIndex, FollowedOrigin>,
     /// Broker of the home at the last refresh.
@@ -131,7 +129,7 @@ impl Following {
             && let Some(followed) = self.origins.get_mut(&broker)
         {
             followed.pulled.doubt();
-            // Its list as a standby has none of the streams and stored sessions.
+            // The list that the broker had as a standby lacks the streams and stored sessions.
             followed.pulled.set_baseline(false);
         }
     }
@@ -145,8 +143,9 @@ impl Following {
         self.origins.iter().filter_map(outdated).collect()
     }
 
+    /// Returns the time at which following stops, or `None` while there are publishers.
     fn ends_at(&self) -> Option<Time> {
-        self.publishers.is_empty().then(|| self.idle.plus_millis(PUBLISHER_IDLE_MS))
+        if self.publishers.is_empty() { Some(self.idle.plus_millis(PUBLISHER_IDLE_MS)) } else { None }
     }
 }
 
@@ -160,22 +159,22 @@ struct FollowedOrigin {
 /// Reason for following an origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
-    /// It has subscribers or streams. It gets every message until its list is complete.
+    /// The origin has subscribers or streams. It receives every message until its list is complete.
     Subscribers,
-    /// It has only observers.
+    /// The origin has only observers.
     Observers,
-    /// It may have reply inboxes. Only a reply waits for its list.
+    /// The origin may have reply inboxes. Only replies wait for its list.
     Inboxes,
 }
 
 impl FollowedOrigin {
-    /// Returns true if the view is incomplete without it.
+    /// Returns true if a complete view requires this origin's list.
     const fn counts(&self) -> bool {
         self.in_reach && matches!(self.purpose, Purpose::Subscribers)
     }
 
-    /// Returns true if its list decides which messages it wants. No better list can come from a broker that is out of
-    /// reach.
+    /// Returns true if messages for the origin are filtered by its list. For an unreachable origin, the last complete
+    /// list is the best one available.
     const fn is_known(&self) -> bool {
         if self.in_reach {
             matches!(self.pulled.trust(), Trust::Current | Trust::Unconfirmed)
@@ -184,12 +183,12 @@ impl FollowedOrigin {
         }
     }
 
-    /// Notes that a request leaves for the origin. Each one replaces the lease.
+    /// Records that a request is sent to the origin. Each request replaces the lease.
     fn note_request(&mut self, mesh: &Mesh, origin: BrokerIndex) {
         self.pulled.set_long_lease(mesh.metered_edges(origin).any(|state| state.up));
     }
 
-    /// Replaces the lists that have ended in the table.
+    /// Replaces the origin's superseded lists in the routing table by its current list.
     fn replace_ended(&mut self, tables: &mut Tables, tenant: TenantKey, origin: BrokerIndex) {
         let ended = self.pulled.take_ended();
         if !ended.is_empty() {
@@ -203,9 +202,9 @@ impl FollowedOrigin {
         self.replace_ended(tables, tenant, origin);
     }
 
-    /// Ends the stream of an origin, and makes its list void. Adds the request for the origin to `routed`.
+    /// Closes the update stream of an origin, and makes its list void. Adds the closing request to `routed`.
     fn end(&mut self, tables: &mut Tables, tenant: TenantKey, origin: BrokerIndex, routed: &mut Vec<RoutedControl>) {
-        // An origin out of reach ends the stream itself, when its lease expires.
+        // An unreachable origin closes the stream itself, when the lease expires.
         if self.in_reach
             && let Some(pull) = self.pulled.end()
         {
@@ -226,7 +225,7 @@ pub struct Interests {
     observers: Local,
     /// The tenants for which sessions publish.
     publishing: BTreeMap<u64, BTreeSet<TenantKey>>,
-    /// Tenants with messages for brokers that follow them.
+    /// Tenants with pending updates for their followers.
     busy: BTreeSet<TenantKey>,
     /// Tenants that may need new requests to other brokers.
     curious: BTreeSet<TenantKey>,
@@ -238,7 +237,8 @@ pub struct Interests {
 }
 
 impl Interests {
-    /// Begins a new incarnation. Its stream numbers are greater, with room for a thousand streams per millisecond.
+    /// Begins a new incarnation, whose stream numbers exceed those of earlier ones. The gap allows a thousand streams
+    /// per millisecond.
     pub(super) const fn begin_incarnation(&mut self, incarnation: u64) {
         self.next_stream = incarnation.wrapping_shl(STREAMS_PER_INCARNATION_BITS);
     }
@@ -266,8 +266,9 @@ impl Interests {
         }
     }
 
-    /// Adds an observer of all tenants. Brokers that follow a tenant learn of it in that tenant's lanes. Returns true
-    /// if it is the first one: then the caller must announce to all brokers that this one observes.
+    /// Adds an observer of all tenants. Brokers that follow a tenant learn of the observer in that tenant's lanes.
+    /// Returns true for the first observer: the caller must then announce to all brokers that this broker has
+    /// observers.
     pub(super) fn observe(&mut self, interest: &Interest) -> bool {
         let was_none = self.observers.sum().count == 0;
         if self.observers.add(interest.clone()).is_some() {
@@ -303,10 +304,10 @@ impl Interests {
         }
     }
 
-    /// Ends the streams to and from a broker that is in another incarnation than before.
+    /// Closes the update streams to and from a broker whose incarnation has changed.
     ///
-    /// A restarted broker has forgotten its followers. It may have no presence, and a quick restart may never show as
-    /// an outage here. Its old list would then count as current until the next renewal.
+    /// A restarted broker has lost its followers. It may have no presence, and a quick restart may never be detected as
+    /// an outage here. Its old list would otherwise count as current until the next renewal.
     pub(super) fn end_incarnation(&mut self, mesh: &mut Mesh, presences: &Presences, broker: BrokerIndex) {
         let mut voided = Vec::new();
         for (tenant, state) in &mut self.tenants {
@@ -372,7 +373,7 @@ impl Interests {
         }
     }
 
-    /// Counts the end of such a subscription.
+    /// Reverses [`Self::add_candidate`] when the subscription is removed.
     pub(super) fn remove_candidate(&mut self, tenant: TenantKey) {
         if let Some(state) = self.tenants.get_mut(&tenant) {
             state.candidates = state.candidates.saturating_sub(1);
@@ -394,7 +395,7 @@ impl Interests {
         self.is_view_complete(mesh, tenant) && awaited.all(|followed| followed.pulled.is_complete())
     }
 
-    /// Returns true if all reachable brokers with publishers know the subjects of the streams that are stored here.
+    /// Returns true if all reachable brokers with publishers have received the subjects of the local streams.
     pub(super) fn is_home_known(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
         let routes = mesh.tables.routes(tenant);
         self.tenants
@@ -402,7 +403,7 @@ impl Interests {
             .is_none_or(|state| state.streams.unaware_of_home().all(|broker| routes.hop(broker).is_none()))
     }
 
-    /// Removes a session that has ended from the publishers.
+    /// Removes a closed session from the publishers.
     pub(super) fn stop_publishing(&mut self, session: u64, now: Time) {
         for tenant in self.publishing.remove(&session).unwrap_or_default() {
             if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
@@ -446,7 +447,7 @@ impl Interests {
         Ok(())
     }
 
-    /// Processes interest from another broker. Ignores it if this node did not ask for it.
+    /// Processes an interest update from another broker. Ignores updates that this node has not requested.
     pub(super) fn update(
         &mut self,
         mesh: &mut Mesh,
@@ -457,15 +458,15 @@ impl Interests {
     ) {
         let Some(followed) = self.followed(tenant, origin) else { return };
         let trust_before = followed.pulled.trust();
-        let taken = followed.pulled.take(update, mesh.now, INTEREST_FILTERS_MAX);
+        let outcome = followed.pulled.take(update, mesh.now, INTEREST_FILTERS_MAX);
         let trust = followed.pulled.trust();
-        let UpdateOutcome { changes, list: number, answer, overfull, broken } = taken;
+        let UpdateOutcome { changes, list: number, answer, overfull, broken } = outcome;
         if answer.is_some() {
             followed.note_request(mesh, origin);
         }
         let changes_streams = changes.iter().any(Change::is_of_home);
-        let by = Announcer::new(origin, may_be_site(mesh, tenant, origin));
-        mesh.tables.change_remote(ListId { tenant, origin, number }, by, changes);
+        let announcer = Announcer::new(origin, may_be_site(mesh, tenant, origin));
+        mesh.tables.change_remote(ListId { tenant, origin, number }, announcer, changes);
         followed.replace_ended(&mut mesh.tables, tenant, origin);
         self.visits.wake(tenant, Time::IMMEDIATELY);
         if overfull {
@@ -485,7 +486,8 @@ impl Interests {
         }
     }
 
-    /// Follows exactly the brokers that are present now, and sets the state of the table accordingly.
+    /// Recomputes the set of followed origins from the current presence, and updates the tenant's routing table with
+    /// the origins whose lists are still missing or outdated.
     pub(super) fn refresh(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         // Messages for observing brokers are always filtered by their known interest.
         let mut unsynced = presences.present(tenant);
@@ -500,8 +502,9 @@ impl Interests {
         let sites = if may_listen { remote_sites(mesh, tenant) } else { Vec::new() };
         let present_stores: BTreeSet<_> =
             homes.iter().copied().chain(sites).filter(|store| unsynced.binary_search(store).is_ok()).collect();
-        if let Some(state) =
-            self.tenants.get_mut(&tenant).filter(|state| state.candidates > 0 && !present_stores.is_empty())
+        if !present_stores.is_empty()
+            && let Some(state) = self.tenants.get_mut(&tenant)
+            && state.candidates > 0
         {
             state.following.get_or_insert_with(|| Following::of_home(mesh.now));
         }
@@ -533,8 +536,7 @@ impl Interests {
             });
 
             let account = || mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
-            // Publishers have gone ahead without a broker that appears only now, so all its subscriptions are new to
-            // them.
+            // If publishers have already proceeded without an origin, all its subscriptions count as new to them.
             let is_publishing = following.is_whole && mesh.now >= following.since.plus_millis(PUBLISH_WAIT_MS);
             for origin in present {
                 let followed = following.origins.entry(origin).or_insert_with(|| {
@@ -642,7 +644,8 @@ impl Interests {
             let Some(Following { origins, home_broker, .. }) = ended else { continue };
             let routes = mesh.tables.routes(tenant);
             if state.needs_home(mesh, tenant) || origins.keys().any(|origin| routes.is_remembered(*origin)) {
-                // The refresh ends all lists but those of the home and of brokers that are cut off.
+                // The refresh drops all lists except those of the home and of brokers that an outage has made
+                // unreachable.
                 state.following = Some(Following { origins, home_broker, ..Following::of_home(now) });
             } else {
                 for (origin, mut followed) in origins {
@@ -679,7 +682,8 @@ impl Interests {
     /// Returns the number of filters of other brokers that are stored for `tenant`.
     #[must_use]
     pub fn remote_filters(&self, tenant: TenantKey) -> usize {
-        self.following(tenant).map_or(0, |f| f.origins.values().map(|followed| followed.pulled.list().len()).sum())
+        let Some(following) = self.following(tenant) else { return 0 };
+        following.origins.values().map(|followed| followed.pulled.list().len()).sum()
     }
 
     /// Returns true if the interest of other brokers in `tenant` is followed, because there is a publisher here.
@@ -688,17 +692,21 @@ impl Interests {
         self.following(tenant).is_some_and(|following| following.is_whole)
     }
 
-    /// Returns true if no request, answer or acknowledgement is outstanding.
+    /// Returns true if no request, response or acknowledgement is outstanding.
     pub(super) fn is_quiet(&self) -> bool {
-        let follows = |f: &Following| f.origins.values().all(|o| !o.in_reach || o.pulled.is_quiet());
-        let is_quiet = |s: &TenantInterest| s.streams.is_quiet() && s.following.as_ref().is_none_or(follows);
-        self.routed.is_empty() && self.tenants.values().all(is_quiet)
+        let mut followings = self.tenants.values().filter_map(|state| state.following.as_ref());
+        self.routed.is_empty()
+            && self.tenants.values().all(|state| state.streams.is_quiet())
+            && followings
+                .all(|following| following.origins.values().all(|origin| !origin.in_reach || origin.pulled.is_quiet()))
     }
 
     /// Returns true if all neighbours have sent their known presence, and all reachable brokers with subscribers have
     /// sent their lists.
     fn is_view_complete(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
-        let is_known = |f: &Following| f.is_whole && f.origins.values().all(|o| !o.counts() || o.pulled.is_complete());
-        mesh.is_presence_complete(tenant) && self.following(tenant).is_some_and(is_known)
+        let Some(following) = self.following(tenant) else { return false };
+        mesh.is_presence_complete(tenant)
+            && following.is_whole
+            && following.origins.values().all(|origin| !origin.counts() || origin.pulled.is_complete())
     }
 }

@@ -23,17 +23,17 @@ pub(super) struct EdgeState {
     pub(super) up: bool,
     /// The incarnation in the peer's hello; zero while the bridge is down.
     pub(super) peer_incarnation: u64,
-    /// Number of tenants of which the peer sends full lists.
+    /// Number of tenants for which the peer will send full presence lists.
     pub(super) expected: Option<u32>,
-    /// Tenants of which the peer has sent the full list.
+    /// Tenants for which the peer has sent the full list.
     pub(super) finished: BTreeSet<TenantKey>,
     /// True if the peer has sent all lists that it had when the bridge came up, even if the edge was narrowed since.
     pub(super) complete: bool,
-    /// Tenants that came to the edge while the bridge was up, and of which the peer has not sent the list yet.
+    /// Tenants that were added to the edge while the bridge was up, and whose lists the peer has not sent yet.
     pub(super) awaited: BTreeSet<TenantKey>,
-    /// True if the presence that the peer knew differed at the last comparison.
+    /// True if the peer's digest of presence differed at the last comparison.
     pub(super) differs: bool,
-    /// Last digest of presence that the peer has got, if the bridge is metered.
+    /// Last digest of presence that was sent to the peer, if the bridge is metered.
     pub(super) last_digest: LastDigest,
     /// Position among the edge's tenants at which the next exchange of their digests begins.
     pub(super) summed: usize,
@@ -64,7 +64,7 @@ impl EdgeState {
 
     /// Returns true if the peer has sent all lists that it had when the bridge came up.
     pub(super) fn has_all(&self) -> bool {
-        self.complete || self.expected.is_some_and(|n| self.finished.len() >= n as usize)
+        self.complete || self.expected.is_some_and(|lists| self.finished.len() >= lists as usize)
     }
 
     fn in_sync(&self, tenant: TenantKey) -> bool {
@@ -76,9 +76,9 @@ impl EdgeState {
 #[derive(Debug)]
 pub(super) struct Carried {
     pub(super) edges: Arc<BTreeSet<Label>>,
-    /// The same for tenants with the same edges.
+    /// Identifier of the set of edges. Tenants with the same edges have the same number.
     pub(super) number: usize,
-    /// Computed at its first use, because most tenants are idle.
+    /// Brokers with which the tenant's reply inboxes are exchanged. Computed lazily, because most tenants are idle.
     inboxes: OnceLock<Arc<InboxScope>>,
 }
 
@@ -103,7 +103,7 @@ pub(super) struct Mesh {
     pub(super) carried: BTreeMap<TenantKey, Carried>,
     pub(super) tables: Tables,
     pub(super) now: Time,
-    /// True once the edges have had their time to come up.
+    /// True once the startup grace period for edges to come up is over.
     pub(super) is_started: bool,
 }
 
@@ -129,14 +129,14 @@ impl Mesh {
         self.edges.get_mut(&edge).filter(|state| state.up)
     }
 
-    /// Returns the metered edges to a broker. Only such an edge shows that the broker knows the long intervals of
+    /// Returns the metered edges to a broker. Only such an edge proves that the broker supports the long intervals of
     /// metered edges.
     pub(super) fn metered_edges(&self, broker: BrokerIndex) -> impl Iterator<Item = &EdgeState> {
         let name = self.topology.brokers().name(broker);
         self.edges.values().filter(move |state| state.edge.is_metered() && Some(state.edge.peer()) == name)
     }
 
-    /// Returns true if this broker or the other one is an end of a metered edge of the tenant.
+    /// Returns true if this broker or `other` is an endpoint of a metered edge of the tenant.
     pub(super) fn has_metered_edge(&self, tenant: TenantKey, other: BrokerIndex) -> bool {
         let Some(tenant) = self.tables.tenants.by_key(tenant) else { return false };
         let section = tenant.section();
@@ -177,26 +177,27 @@ impl Mesh {
     pub(super) fn allowed(&self, edge: &Edge, set: &TenantSet) -> TenantSet {
         let tenants = &self.tables.tenants;
         let allows = |tenant: &TenantKey| {
-            let held = tenants.by_key(*tenant).filter(|t| tenants.by_id(t.id().as_str()).is_some());
-            held.is_some_and(|tenant| tenant.section().edges.contains(edge.name()))
+            let Some(tenant) = tenants.by_key(*tenant) else { return false };
+            let is_in_bundle = tenants.by_id(tenant.id().as_str()).is_some();
+            is_in_bundle && tenant.section().edges.contains(edge.name())
         };
         set.iter().filter(allows).collect()
     }
 
-    /// Returns the incarnation that a broker is in: the one of its link key, or of its hello if that is later.
+    /// Returns a broker's current incarnation: the later of the incarnations in its link key and in its hello.
     pub(super) fn incarnation_of(&self, broker: BrokerIndex) -> u64 {
-        let is_of = |peer| self.topology.brokers().index(peer) == Some(broker);
+        let is_broker = |peer| self.topology.brokers().index(peer) == Some(broker);
         let in_hellos =
-            self.edges.values().filter(|state| is_of(state.edge.peer())).map(|state| state.peer_incarnation);
+            self.edges.values().filter(|state| is_broker(state.edge.peer())).map(|state| state.peer_incarnation);
         in_hellos.fold(self.topology.incarnation_of(broker), u64::max)
     }
 
     /// Returns true if all neighbours have sent the known presence of a tenant.
     pub(super) fn is_presence_complete(&self, tenant: TenantKey) -> bool {
-        self.edges.values().all(|e| !e.up || !e.edge.may_receive(tenant) || e.in_sync(tenant))
+        self.edges.values().all(|state| !state.up || !state.edge.may_receive(tenant) || state.in_sync(tenant))
     }
 
-    /// Returns true if the time for edges to come up is over, or all are up.
+    /// Returns true if the startup grace period is over, or all edges are up.
     pub(super) fn is_started(&self) -> bool {
         self.is_started || self.edges.values().all(|state| state.up)
     }

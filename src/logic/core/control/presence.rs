@@ -30,13 +30,13 @@ fn record(subject: &Subject, Presence { seq, present, .. }: Presence) -> Record 
 struct TenantPresence {
     /// Number of announced subscriptions here.
     holders: usize,
-    /// Number of the last statement of this broker; zero before the first one.
+    /// Sequence number of this broker's last statement; zero before the first one.
     seq: u64,
-    /// True if other brokers know that there are subscribers here.
+    /// True if this broker has announced that it has subscribers.
     is_announced: bool,
     /// Time of the last statement of this broker.
     announced_at: Time,
-    /// Statements of other brokers, and of this one about its edges.
+    /// Statements of other brokers, and this broker's statements about its edges.
     view: View,
     /// Early statements. Each names an incarnation that its broker is not yet known to be in. Only the last one about
     /// each subject is kept, with the edge over which it arrived. The bundle limits the number of subjects.
@@ -49,10 +49,10 @@ impl TenantPresence {
         Presence { incarnation, seq: self.seq, present: self.is_announced }
     }
 
-    /// Returns the last statements of all brokers. This one is `own`, in `incarnation`.
+    /// Returns the last statements of all brokers. `own` and `incarnation` identify the local broker.
     fn statements(&self, own: BrokerIndex, incarnation: u64) -> impl Iterator<Item = (Subject, Presence)> {
-        let own = (Subject::Subscribers(own), self.own(incarnation));
-        self.view.iter().chain(Some(own).filter(|(_, said)| said.seq > 0))
+        let local = if self.seq > 0 { Some((Subject::Subscribers(own), self.own(incarnation))) } else { None };
+        self.view.iter().chain(local)
     }
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Presences {
     incarnations: BTreeMap<BrokerIndex, u64>,
     /// Brokers whose incarnation has changed since the last call of [`Self::take_incarnations`].
     incarnations_changed: BTreeSet<BrokerIndex>,
-    /// Tenants without subscribers here, each with the time at which this is announced.
+    /// Tenants that have lost their last local subscriber, each with the time at which the loss is announced.
     deserted: Timers<TenantKey>,
     /// Tenants whose excluded edges have changed since the last call of [`Self::take_exclusions_changed`].
     exclusions_changed: BTreeSet<TenantKey>,
@@ -101,16 +101,18 @@ impl Presences {
 
     /// Announces again that the tenant has subscribers here, unless this was announced a short time ago.
     pub(super) fn repeat(&mut self, mesh: &Mesh, tenant: TenantKey) {
-        let is_due = |state: &TenantPresence| mesh.now >= state.announced_at.plus_millis(PRESENCE_REPEAT_MS);
-        if self.tenants.get(&tenant).is_some_and(|state| state.is_announced && is_due(state)) {
+        if let Some(state) = self.tenants.get(&tenant)
+            && state.is_announced
+            && mesh.now >= state.announced_at.plus_millis(PRESENCE_REPEAT_MS)
+        {
             self.announce(mesh, tenant, true);
         }
     }
 
     /// Returns true if another broker is known to have subscribers of a tenant.
     pub(super) fn is_present(&self, tenant: TenantKey, broker: BrokerIndex) -> bool {
-        let said = self.tenants.get(&tenant).and_then(|state| state.view.of(&Subject::Subscribers(broker)));
-        said.is_some_and(|said| said.present)
+        let statement = self.tenants.get(&tenant).and_then(|state| state.view.of(&Subject::Subscribers(broker)));
+        statement.is_some_and(|statement| statement.present)
     }
 
     /// Announces to all brokers of the tenant's mesh whether it has subscribers here.
@@ -123,8 +125,8 @@ impl Presences {
         self.flood(mesh, tenant, &Subject::Subscribers(mesh.topology.own()), presence, None);
     }
 
-    /// Announces tenants that have had no subscriber for [`PRESENCE_END_MS`]. So a subscriber that soon returns causes
-    /// no messages.
+    /// Withdraws the presence of tenants that have had no subscriber for [`PRESENCE_END_MS`]. Because of the delay, a
+    /// subscriber that soon reconnects causes no traffic.
     pub(super) fn announce_unsubscribed(&mut self, mesh: &Mesh) {
         while let Some(tenant) = self.deserted.pop(mesh.now) {
             if self.tenants.get(&tenant).is_some_and(|state| state.holders == 0 && state.is_announced) {
@@ -133,16 +135,15 @@ impl Presences {
         }
     }
 
-    /// Returns true if other brokers know which tenants have subscribers here.
+    /// Returns true if no withdrawal of presence is pending.
     pub(super) fn is_quiet(&self) -> bool {
         self.deserted.first().is_none()
     }
 
-    /// Returns the other brokers that are known to have subscribers of a tenant, in order.
+    /// Returns the other brokers that are known to have subscribers of a tenant, sorted by index.
     pub(super) fn present(&self, tenant: TenantKey) -> Vec<BrokerIndex> {
         let present = self.tenants.get(&tenant).into_iter().flat_map(|state| state.view.present());
-        let broker = |subject: &Subject| matches!(subject, Subject::Subscribers(_)).then(|| subject.broker());
-        present.filter_map(broker).collect()
+        present.filter(|subject| matches!(subject, Subject::Subscribers(_))).map(|subject| subject.broker()).collect()
     }
 
     /// Returns the excluded edges of a tenant.
@@ -164,8 +165,8 @@ impl Presences {
         std::mem::take(&mut self.outgoing)
     }
 
-    /// Forgets a tenant that has left the bundle. The numbers of its statements continue if it returns in the same
-    /// incarnation.
+    /// Forgets a tenant that has left the bundle. Its sequence number is kept, in case the tenant is added again during
+    /// this incarnation.
     pub(super) fn forget_tenant(&mut self, tenant: TenantKey) {
         if let Some(state) = self.tenants.change(tenant) {
             *state = TenantPresence { seq: state.seq, ..TenantPresence::default() };
@@ -173,7 +174,7 @@ impl Presences {
         self.outgoing.retain(|record| record.tenant != tenant);
     }
 
-    /// Sends a statement over every edge that allows the tenant, except the one that it came by.
+    /// Sends a statement over every edge that allows the tenant, except `from`, the edge on which it arrived.
     fn flood(&mut self, mesh: &Mesh, tenant: TenantKey, subject: &Subject, presence: Presence, from: Option<EdgeKey>) {
         for state in mesh.edges.values() {
             if state.up && Some(state.edge.key()) != from && state.edge.may_send(tenant) {
@@ -182,8 +183,8 @@ impl Presences {
         }
     }
 
-    /// Sends a statement over one edge. Leaves it out if the statement's broker can be reached only through this edge:
-    /// the brokers there have it already, and would refuse it.
+    /// Sends a statement over one edge. Skips it if the statement's origin is reachable only through this edge, because
+    /// the brokers on that side already have the statement, and would refuse it.
     fn send(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, subject: &Subject, presence: Presence) {
         let origin = subject.broker();
         if origin == mesh.topology.own() || mesh.tables.routes(tenant).may_announce(edge, origin) {
@@ -192,7 +193,7 @@ impl Presences {
         }
     }
 
-    /// Sends a record for the neighbour alone.
+    /// Sends a record that the neighbour does not forward.
     fn send_to_neighbour(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, record: Record) {
         let origin = mesh.topology.own();
         let incarnation = mesh.topology.incarnation();
@@ -218,15 +219,16 @@ impl Presences {
         true
     }
 
-    /// Drops the records for a bridge that has ended, or those of one tenant that the edge does not carry any more.
+    /// Drops the queued records for an edge: all of them if its bridge has closed, or those of a `tenant` that the edge
+    /// no longer carries.
     pub(super) fn interrupt(&mut self, edge: EdgeKey, tenant: Option<TenantKey>) {
         self.outgoing.retain(|record| record.edge != edge || tenant.is_some_and(|tenant| record.tenant != tenant));
     }
 
-    /// Takes a record that came over an edge in a lane of the tenant.
+    /// Processes a record that arrived over an edge in a lane of the tenant.
     ///
     /// # Errors
-    /// The reason if it was not taken; nothing has changed then.
+    /// The reason for refusing the record. Nothing has changed in that case.
     pub(super) fn record(
         &mut self,
         mesh: &mut Mesh,

@@ -14,14 +14,16 @@ use crate::mesh::routes::{BrokerIndex, Confined, OriginsByEdge, PlannedEdge, Rou
 use crate::mesh::topology::Topology;
 use crate::name::Label;
 
-/// Edges that decide a tenant's routes: those of the bundle, without excluded ones; and of this node's own edges those
-/// that carry the tenant now.
+/// Set of edges that determines a tenant's routes. Tenants with equal sets form a [`Group`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Usable {
+    /// [`Carried::number`] of the edges that the bundle allows.
     allowed: usize,
+    /// This node's edges that currently carry the tenant.
     own: BTreeSet<EdgeKey>,
+    /// Edges from which other brokers exclude the tenant.
     excluded: BTreeSet<Label>,
-    /// A tenant with confined sites has routes of its own.
+    /// The tenant, if it has confined sites. Such a tenant shares its routes with no other tenant.
     confining: Option<TenantKey>,
 }
 
@@ -36,7 +38,7 @@ struct Group {
 }
 
 impl Group {
-    /// Gives the group's routes to its tenants, and adds those for which this is a change to `rerouted`.
+    /// Assigns the group's routes to its tenants, and adds the tenants whose routes have changed to `rerouted`.
     fn set_routes(&self, mesh: &mut Mesh, rerouted: &mut Vec<TenantKey>) {
         for tenant in &self.tenants {
             if mesh.tables.set_routes(*tenant, &self.routes) {
@@ -46,7 +48,7 @@ impl Group {
     }
 }
 
-/// The routes of all tenants. Functions that change them return the tenants that have other routes now.
+/// The routes of all tenants. Each method that changes routes returns the affected tenants.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     groups: BTreeMap<Usable, Group>,
@@ -65,7 +67,7 @@ impl Routing {
         self.regroup(mesh, |group| group.routes.is_outdated(now))
     }
 
-    /// Computes the routes of some groups again.
+    /// Recomputes the routes of the groups for which `is_due` returns true.
     fn regroup(&mut self, mesh: &mut Mesh, is_due: impl Fn(&Group) -> bool) -> Vec<TenantKey> {
         let incarnations = signed_incarnations(&mesh.topology);
         let mut rerouted = Vec::new();
@@ -79,15 +81,15 @@ impl Routing {
         rerouted
     }
 
-    /// Sorts all tenants by the edges that they may use, and gives each its routes: after an edge of this node came or
-    /// went, or carries other tenants.
+    /// Regroups all tenants by the edges that they may use, and assigns their routes. Called after an edge of this node
+    /// has come up, gone down, or changed its tenants.
     pub(super) fn renew(&mut self, mesh: &mut Mesh, presences: &Presences) -> Vec<TenantKey> {
         self.groups.clear();
         let tenants = mesh.tables.tenants.iter().map(|tenant| tenant.key()).collect();
         self.place(mesh, presences, tenants)
     }
 
-    /// Moves tenants to the groups where they belong now.
+    /// Moves tenants to the groups that match their current edges.
     pub(super) fn replace(
         &mut self,
         mesh: &mut Mesh,
@@ -104,7 +106,7 @@ impl Routing {
         self.place(mesh, presences, tenants)
     }
 
-    /// Puts tenants that are in no group where they belong, and computes the routes there.
+    /// Adds ungrouped tenants to their groups, and computes the routes of these groups.
     fn place(&mut self, mesh: &mut Mesh, presences: &Presences, tenants: BTreeSet<TenantKey>) -> Vec<TenantKey> {
         let incarnations = signed_incarnations(&mesh.topology);
         let mut moved: BTreeMap<Usable, (Arc<BTreeSet<Label>>, BTreeSet<TenantKey>)> = BTreeMap::new();
@@ -125,7 +127,8 @@ impl Routing {
             let mut routes = routes_over(mesh, &usable, &group, &incarnations);
             let mut seen: Option<Arc<Routes>> = None;
             for before in group.tenants.iter().map(|tenant| mesh.tables.routes(*tenant)) {
-                // A broker is missed if any tenant of the group has lost it. Most of them had the same routes.
+                // A broker counts as missing if any tenant of the group has lost its route to it. Most tenants had the
+                // same routes, which are merged only once.
                 if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &before)) {
                     routes = routes.after(&before, mesh.now);
                     seen = Some(before);
@@ -142,7 +145,8 @@ impl Routing {
 /// Returns the edges that decide the routes of a tenant now.
 fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usable, Arc<BTreeSet<Label>>)> {
     let unguarded = off(Guard::EdgeSender);
-    // The set of the edge decides, not the receiver's check: each must hold without the other.
+    // This reads the edge's tenant set instead of calling the receiver's check, so that each guard works without the
+    // other.
     let carries = |edge: &Edge| edge.accepted().contains(tenant) || unguarded;
     let own = mesh.edges.values().filter(|state| state.up && carries(&state.edge));
     let own = own.map(|state| state.edge.key()).collect();
@@ -155,7 +159,7 @@ fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usab
     let is_own = |edge: &Label| mesh.topology.ends(edge).is_some_and(|ends| ends.contains(&mesh.topology.own()));
     let excluded = presences.excluded(tenant).filter(|edge| !is_own(edge)).collect();
     let section = mesh.tables.tenants.by_key(tenant)?.section();
-    let confining = (!section.sites().is_empty() && section.confines_sites()).then_some(tenant);
+    let confining = if !section.sites().is_empty() && section.confines_sites() { Some(tenant) } else { None };
     Some((Usable { allowed: *number, own, excluded, confining }, Arc::clone(edges)))
 }
 
@@ -168,10 +172,11 @@ fn confined_brokers(mesh: &Mesh, tenant: TenantKey) -> Option<Arc<Confined>> {
 fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<Vec<u64>>) -> Routes {
     let Usable { own, excluded, .. } = usable;
     // All tenants of a group have the same edges, so the section of any one names the metered ones.
-    let section = group.tenants.first().and_then(|tenant| mesh.tables.tenants.by_key(*tenant)).map(|of| of.section());
+    let any_tenant = group.tenants.first().and_then(|tenant| mesh.tables.tenants.by_key(*tenant));
+    let section = any_tenant.map(|tenant| tenant.section());
     let metered: BTreeSet<&str> = section.iter().flat_map(|section| section.metered_edges()).collect();
     let links = links(mesh, &group.allowed, excluded, own, &metered, |known, own| match own {
-        // A tenant without another way keeps its route, because the bridge is still up.
+        // A tenant without an alternative path keeps this route, because the bridge is still up.
         Some(own) if mesh.topology.is_avoided(own) => Some(LINK_COST_MAX),
         Some(_) => known.or(Some(1)),
         None => known,
@@ -184,8 +189,8 @@ fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<V
         .with_cuts(mesh.topology.own(), planned(mesh, usable, &group.allowed))
 }
 
-/// Returns the edges that would carry the tenants if they were up. An edge that a configuration closes for them is no
-/// fault.
+/// Returns the edges that would carry the tenants if they were up. Edges whose configuration excludes the tenants are
+/// omitted, because their absence is not an outage.
 fn planned<'m>(
     mesh: &'m Mesh,
     usable: &'m Usable,
@@ -208,13 +213,14 @@ fn behind_edges(
     carrying: &BTreeSet<EdgeKey>,
     confined: Option<&Confined>,
 ) -> OriginsByEdge {
-    let may = |(key, state): &(&EdgeKey, &EdgeState)| !state.up || carrying.contains(*key);
-    let own = mesh.edges.iter().filter(may).map(|(key, _)| *key).collect();
+    let may_have_carried = |(key, state): &(&EdgeKey, &EdgeState)| !state.up || carrying.contains(*key);
+    let own = mesh.edges.iter().filter(may_have_carried).map(|(key, _)| *key).collect();
     let links = links(mesh, allowed, &BTreeSet::new(), &own, &BTreeSet::new(), |_, _| Some(1));
     behind(mesh.topology.brokers().len(), mesh.topology.own(), &links, confined)
 }
 
-/// Returns the edges that may be used, with their costs; this node's own only where they carry the tenants now.
+/// Returns the usable edges with their costs. An edge of this node is included only if it is in `own`. `cost` maps an
+/// edge's announced cost, and its key if the edge is local, to the cost for routing; `None` omits the edge.
 fn links(
     mesh: &Mesh,
     allowed: &BTreeSet<Label>,
@@ -231,12 +237,15 @@ fn links(
         let own = handles.get(name).map(|edge| Arc::clone(edge));
         let cost = cost(announced, own.as_ref().map(|edge| edge.key()))?;
         let is_metered = metered.contains(name.as_str());
-        (!is_own || own.is_some()).then_some(RouteEdge { a, b, cost, own, is_metered })
+        if is_own && own.is_none() {
+            return None;
+        }
+        Some(RouteEdge { a, b, cost, own, is_metered })
     };
     usable.filter_map(link).collect()
 }
 
-/// Returns the incarnations of all brokers that are known by their keys, by number; zero where none is.
+/// Returns the incarnation in each broker's link key, by broker index; zero if no key is known.
 fn signed_incarnations(topology: &Topology) -> Arc<Vec<u64>> {
     let mut incarnations = vec![0; topology.brokers().len()];
     for (broker, incarnation) in topology.incarnations() {

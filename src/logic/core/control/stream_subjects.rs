@@ -1,11 +1,12 @@
-//! Remembers the subjects of streams that other brokers store. During a network partition (a *cut*), they show whether
-//! a publish has missed a stream.
+//! Caches the subjects of streams that other brokers store. During a network partition, the cache shows whether a
+//! published message has missed a stream.
 //!
-//! The interest of a home ends with the last publisher here, and with a restart. The subjects of its streams must
-//! outlast both: only they tell a publisher in a cut that its message has missed a stream. The node keeps them on disk.
+//! This broker drops the home's interest when the last local publisher closes, and at a restart. The subjects of the
+//! streams must survive both, because a publisher in a partition has no other means to learn that its message has
+//! missed a stream. The node keeps them on disk.
 //!
-//! A tenant's subjects are *unknown* before this broker has reached its home for the first time, and from each new
-//! presence record of the home until its list has arrived. Every subject then counts as stored.
+//! A tenant's subjects are *unknown* until this broker first reaches the tenant's home, and from each new presence
+//! record of the home until the home's list has arrived. Every subject then counts as stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,15 +18,15 @@ use crate::name::RawFilter;
 use crate::quota::memory::Reserved;
 use crate::table::FarStreams;
 
-/// Subjects of a tenant's streams, in order.
+/// Sorted subjects of a tenant's streams.
 pub type Subjects = Arc<[RawFilter]>;
 
 #[derive(Debug, Default)]
 struct Remembered {
     subjects: Subjects,
-    /// True if the home may have other subjects.
+    /// True if the home may have changed its subjects since they were cached.
     is_doubted: bool,
-    /// True if a presence record of the home has arrived while the home was out of reach.
+    /// True if a presence record of the home arrived while the home was unreachable.
     is_postponed: bool,
     memory: Option<Reserved>,
 }
@@ -61,9 +62,11 @@ impl StreamSubjects {
         self.tenants.get(&tenant).is_some_and(|remembered| remembered.is_doubted)
     }
 
-    /// Notes that the subjects must be asked for when the home is in reach. Returns false if none are remembered.
+    /// Records that the subjects must be requested once the home is reachable. Returns false if none are cached.
     pub(super) fn postpone(&mut self, tenant: TenantKey) -> bool {
-        self.tenants.get_mut(&tenant).map(|remembered| remembered.is_postponed = true).is_some()
+        let Some(remembered) = self.tenants.get_mut(&tenant) else { return false };
+        remembered.is_postponed = true;
+        true
     }
 
     /// Returns true once after [`Self::postpone`].
@@ -83,8 +86,8 @@ impl StreamSubjects {
         }
     }
 
-    /// Replaces the subjects of a tenant by `subjects`, which are in order. If there is no room for them, they become
-    /// unknown.
+    /// Replaces the subjects of a tenant by `subjects`, which must be sorted. If they exceed the limit or the tenant's
+    /// memory, the subjects become unknown.
     pub(super) fn replace<'s>(
         &mut self,
         tables: &mut Tables,
@@ -117,7 +120,7 @@ impl StreamSubjects {
         }
     }
 
-    /// Charges the subjects to their tenant. Returns false if it has no room.
+    /// Charges the subjects to their tenant. Returns false if the tenant has too little memory left.
     fn reserve(&mut self, tables: &Tables, key: TenantKey, subjects: &[RawFilter]) -> bool {
         let Some(tenant) = tables.tenants.by_key(key) else { return false };
         let bytes = subjects.iter().map(|subject| INTEREST_RESERVED_BYTES + subject.as_str().len()).sum();

@@ -32,12 +32,12 @@ impl SubRecord {
         }
     }
 
-    /// Returns the entries for the list of a tenant. Two kinds of subscription are marked by two entries that divide
-    /// the classes between them. Brokers of earlier releases take the two for an ordinary subscription.
+    /// Returns the entries for a tenant's interest list. Two kinds of subscription are encoded as a pair of entries
+    /// that split the classes between them. Brokers of earlier releases treat such a pair as one ordinary subscription.
     ///
-    /// - A lossy subscription has one entry for [`ClassSet::RELIABLE`].
-    /// - A subscription that only looks like a reply inbox must reach all brokers. Only an entry for all classes is an
-    ///   inbox.
+    /// - A lossy subscription has a separate entry for [`ClassSet::RELIABLE`].
+    /// - A subscription that only looks like a reply inbox must reach all brokers. Splitting it achieves this, because
+    ///   only an entry for all classes counts as an inbox.
     pub(super) fn entries(&self) -> impl Iterator<Item = Interest> + use<> {
         let mut interest = self.interest();
         let split_off = if interest.is_inbox() {
@@ -47,15 +47,16 @@ impl SubRecord {
         } else {
             None
         };
-        let second = split_off.map(|classes| {
+        let mut second = None;
+        if let Some(classes) = split_off {
             interest.classes = classes.complement();
-            Interest { classes, ..interest.clone() }
-        });
+            second = Some(Interest { classes, ..interest.clone() });
+        }
         std::iter::once(interest).chain(second)
     }
 }
 
-/// Form in which other brokers learn of a subscription.
+/// Form in which a subscription is announced to other brokers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Announcement {
     None,
@@ -115,11 +116,13 @@ impl ReachedTenants {
     }
 }
 
-/// Gives the classes of a session the weights that its tenant has, or the default ones.
+/// Sets a session's class weights to those of its tenant, or to the defaults if the tenant is unknown.
 fn weigh(tenants: &Tenants, session: &SessionHandle) {
-    let tenant = tenants.by_id(session.principal().tenant().as_str());
-    let weights = tenant.map_or(EdgeTerms::DEFAULT, |tenant| tenant.section().terms).class_weights;
-    session.inbox().with(|lanes| lanes.set_weights(weights));
+    let terms = match tenants.by_id(session.principal().tenant().as_str()) {
+        Some(tenant) => tenant.section().terms,
+        None => EdgeTerms::DEFAULT,
+    };
+    session.inbox().with(|lanes| lanes.set_weights(terms.class_weights));
 }
 
 /// All subscriptions, by session and number.
@@ -142,8 +145,8 @@ impl Subscriptions {
     ) -> Result<SubRecord, Deny> {
         let session = Arc::clone(sub.session());
         let subs = self.sessions.entry(session.id()).or_default();
-        // The broker's own sessions are exempt: a home ignores refusals, and would lose a stream's subject for good.
-        // The tenant's quotas limit its subscriptions.
+        // The broker's internal sessions are exempt, because a home ignores refusals and would permanently lose a
+        // stream's subject. The tenant's quotas limit these subscriptions instead.
         let is_full = subs.len() >= SESSION_SUBSCRIPTIONS_MAX && session.principal().role() != Role::Internal;
         if is_full || subs.contains_key(&sub.sid()) {
             return Err(Deny::Limit);
@@ -177,7 +180,7 @@ impl Subscriptions {
         self.sessions.get(&session).into_iter().flat_map(BTreeMap::values).map(|record| &record.sub)
     }
 
-    /// Removes one subscription of a session that has ended, or the session if it has none.
+    /// Removes and returns one subscription of a closed session. Removes the session's entry once it is empty.
     pub(super) fn close(&mut self, session: u64) -> Option<SubRecord> {
         let record = self.sessions.get_mut(&session).and_then(BTreeMap::pop_first);
         if self.sessions.get(&session).is_some_and(BTreeMap::is_empty) {
@@ -196,9 +199,9 @@ impl Subscriptions {
         self.sessions.values().map(BTreeMap::len).sum()
     }
 
-    /// Asks policy again for every subscription, and removes those that it refuses. Returns the changed subscriptions
-    /// as they were, each with its new reach or with the reason of the refusal. Sessions get the weights that their
-    /// tenant has now.
+    /// Checks every subscription against the policy again, and removes the refused ones. Returns the previous record of
+    /// each changed subscription, with its new reach or the reason for the refusal. Also updates the sessions' class
+    /// weights.
     pub(super) fn reauthorize(&mut self, policy: &Policy) -> Vec<(SubRecord, Result<ReachedTenants, Deny>)> {
         let mut changed = Vec::new();
         for subs in self.sessions.values_mut() {

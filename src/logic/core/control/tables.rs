@@ -35,9 +35,9 @@ pub(super) struct Tables {
     pub(super) tenants: Arc<Tenants>,
     /// Changed tables that are not published yet.
     pending: BTreeMap<TenantKey, Table>,
-    /// Void lists of interest whose entries are still in the tables, in the order of their removal. A list can have a
-    /// million filters, so they are removed in pieces. Searches pass over them: a table knows the number of each
-    /// origin's current list.
+    /// Void interest lists whose entries are still in the tables, in the order of their removal. A list can have a
+    /// million filters, so the entries are removed in batches. Lookups skip them, because a table records the number of
+    /// each origin's current list.
     void: VecDeque<(ListId, List)>,
     pub(super) deliver_subjects: DeliverSubjects,
 }
@@ -55,8 +55,7 @@ impl Tables {
         Some(table)
     }
 
-    /// Returns the table of a tenant, for changes that leave the results of all searches the same. Then the table keeps
-    /// its generation.
+    /// Returns the table of a tenant, for changes that affect no lookup result. The table keeps its generation.
     fn change_unseen(&mut self, key: TenantKey) -> Option<&mut Table> {
         let tenant = self.tenants.by_key(key)?;
         Some(self.pending.entry(key).or_insert_with(|| Table::clone(&tenant.table())))
@@ -81,8 +80,10 @@ impl Tables {
 
     /// Reads the newest table of a tenant.
     fn read<R>(&self, tenant: TenantKey, read: impl Fn(&Table) -> R) -> Option<R> {
-        let published = || self.tenants.by_key(tenant).map(|tenant| read(&tenant.table()));
-        self.pending.get(&tenant).map(&read).or_else(published)
+        if let Some(table) = self.pending.get(&tenant) {
+            return Some(read(table));
+        }
+        self.tenants.by_key(tenant).map(|tenant| read(&tenant.table()))
     }
 
     /// Returns the routes in a tenant's newest table, published or not.
@@ -95,10 +96,12 @@ impl Tables {
         if self.routes(tenant).is_same(routes) {
             return false;
         }
-        self.change(tenant).map(|table| table.set_routes(Arc::clone(routes))).is_some()
+        let Some(table) = self.change(tenant) else { return false };
+        table.set_routes(Arc::clone(routes));
+        true
     }
 
-    /// Sets the brokers of which the interest is not known, and whether the view of the mesh is complete.
+    /// Sets the brokers whose interest is unknown or outdated, and whether the view of the mesh is complete.
     pub(super) fn set_sync(
         &mut self,
         tenant: TenantKey,
@@ -177,8 +180,8 @@ impl Tables {
         self.read(tenant, |table| table.list(origin)).unwrap_or_default()
     }
 
-    /// Removes up to [`VOID_REMOVED_MAX`] entries of a void list. Searches pass over them, so no search has another
-    /// result afterwards, and the table keeps its generation.
+    /// Removes up to [`VOID_REMOVED_MAX`] entries of a void list. Lookups already skip these entries, so the table
+    /// keeps its generation.
     fn remove_void(&mut self) {
         let Some((id, mut list)) = self.void.pop_front() else { return };
         for (interest, members) in std::iter::from_fn(|| list.pop()).take(VOID_REMOVED_MAX) {

@@ -1,18 +1,18 @@
 //! Counts the messages that are lost between two brokers, end to end, in the classes without acknowledgements: `live`
 //! and `tele`.
 //!
-//! A broker that crashes, or a bridge that fails, loses the messages that it holds, and a crashed broker also loses its
-//! counters. So the broker at which messages entered counts the copies in its lanes for each other broker. From time to
-//! time it sends a question through the same lanes, behind these copies: how many have arrived? Copies that are missing
-//! in two answers in a row are lost. They are counted once, wherever they were lost. [`Sent`] is the side that asks,
-//! [`Counts`] the other one.
+//! A crashing broker or a failing bridge loses the messages that it holds, and a crashed broker also loses its
+//! counters. So the origin counts the copies that it queues for each target. Periodically it sends a query through the
+//! same lanes, behind these copies, and the target responds with the number of copies that have arrived. Copies that
+//! are missing in two consecutive responses are lost. They are counted once, wherever they were lost. [`Sent`] is the
+//! origin's state, and [`Counts`] is the target's.
 //!
-//! A copy that its target drops as late has not arrived. A stalled bridge can hold it for longer than its origin waits,
-//! so only this rule makes the count independent of timing.
+//! A copy that its target drops as late does not count as arrived. A stalled bridge can hold a copy for longer than the
+//! origin waits, so only this rule makes the count independent of timing.
 //!
-//! A question can wait for hours in a slow lane. So a missing answer proves a loss only if the target is out of reach.
+//! A query can wait for hours in a slow lane. So a missing response proves a loss only if the target is unreachable.
 //!
-//! This never touches or slows a message: a copy costs one addition at either end.
+//! Loss reports never modify or delay a message. Each copy costs one addition at the origin and one at the target.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,31 +30,32 @@ use crate::time::Time;
 /// Classes without acknowledgements.
 pub const CLASSES: [Class; 2] = [Class::Live, Class::Tele];
 
-/// Interval of the questions after [`LOSS_REPORT_GIVE_UP_MS`] without an answer, in milliseconds. The earlier ones
-/// probably still wait in a lane.
+/// Interval between queries after [`LOSS_REPORT_GIVE_UP_MS`] without a response, in milliseconds. It is long because
+/// the earlier queries are probably still in a lane.
 const UNANSWERED_PAUSE_MS: u64 = 30_000;
 
 /// Copies for one target broker.
 #[derive(Debug, Default)]
 pub struct Sent {
     copies: u64,
-    /// Incarnation of the target in its last answer; zero before the first one.
+    /// Incarnation of the target in its last response; zero before the first one.
     incarnation: u64,
     /// Copies that arrived at earlier incarnations of the target.
     earlier: u64,
     arrived: u64,
     lost: u64,
-    /// Copies that were missing in the last answer and do not count as lost yet.
+    /// Copies that were missing in the last response and do not count as lost yet.
     missing: u64,
-    /// Number of copies that the last answer covers.
+    /// Number of copies that the last response covers.
     covered: u64,
+    /// Time of the last query.
     asked: Time,
-    /// Time since which an answer is awaited.
+    /// Time of the first query since the last response.
     waiting: Option<Time>,
 }
 
 impl Sent {
-    /// Notes `copies` that go into a lane, ahead of the next question.
+    /// Counts `copies` that are queued in a lane, ahead of the next query.
     pub const fn add(&mut self, copies: u64) {
         self.copies += copies;
     }
@@ -74,7 +75,7 @@ impl Sent {
         (self.copies, self.arrived, self.lost)
     }
 
-    /// Returns true if the next question is due. It is due sooner while copies are missing.
+    /// Returns true if the next query is due. The interval is shorter while copies are missing.
     #[must_use]
     pub fn is_due(&self, now: Time) -> bool {
         let pause = if self.is_overdue(now) {
@@ -91,21 +92,21 @@ impl Sent {
         self.waiting.is_some_and(|since| now >= since.plus_millis(LOSS_REPORT_GIVE_UP_MS))
     }
 
-    /// Returns the number of copies so far, for a question. Must be called under the lock of the lane that the question
-    /// goes into.
+    /// Records a query, and returns the number of copies so far. Must be called under the lock of the lane in which the
+    /// query is queued.
     pub fn ask(&mut self, now: Time) -> u64 {
         self.asked = now;
         self.waiting.get_or_insert(now);
         self.copies
     }
 
-    /// Takes the answer of the target in `incarnation`: `received` copies have arrived, of the `copies` that were sent
-    /// before the question. Returns the number of newly lost copies, or `None` if the answer is impossible.
+    /// Processes the response of the target in `incarnation`: `received` copies have arrived, of the `copies` that were
+    /// sent before the query. Returns the number of newly lost copies, or `None` if the response is inconsistent.
     pub fn answer(&mut self, incarnation: u64, copies: u64, received: u64) -> Option<u64> {
         if copies > self.copies || received > self.copies {
             return None;
         }
-        // The answer was overtaken by a newer one.
+        // The response was overtaken by a newer one.
         if incarnation < self.incarnation || copies < self.covered {
             return Some(0);
         }
@@ -125,7 +126,7 @@ impl Sent {
         Some(lost)
     }
 
-    /// Returns the number of copies that are lost because an unreachable target has not answered for too long.
+    /// Returns the number of copies that count as lost because an unreachable target has not responded for too long.
     pub fn give_up(&mut self, now: Time) -> u64 {
         if !self.is_overdue(now) {
             return 0;
@@ -153,14 +154,14 @@ pub struct LossReports {
     active: AtomicBool,
 }
 
-/// Returns the index of a class in [`CLASSES`], or `None` if it is acknowledged.
+/// Returns the index of a class in [`CLASSES`], or `None` for a class with acknowledgements.
 fn place(class: Class) -> Option<usize> {
     CLASSES.iter().position(|known| *known == class)
 }
 
 impl LossReports {
-    /// Notes `copies` that go into a lane for each of `targets`. Returns true if the tenant was settled before, so that
-    /// the caller must begin to ask for it.
+    /// Counts `copies` that are queued for each of `targets`. Returns true if the tenant had no outstanding copies
+    /// before. The caller must then start sending queries for the tenant.
     pub fn send(&self, class: Class, targets: impl Iterator<Item = BrokerIndex>, copies: u64) -> bool {
         let Some(sent) = place(class).and_then(|place| self.sent.get(place)) else { return false };
         let mut sent = sent.lock();
@@ -175,14 +176,14 @@ impl LossReports {
         place(class).and_then(|place| self.sent.get(place)).map(|sent| look(&mut sent.lock()))
     }
 
-    /// Returns true if no copy is open. The next [`Self::send`] then returns true again.
+    /// Returns true if no copy is outstanding. The next [`Self::send`] then returns true again.
     pub fn rest(&self) -> bool {
         let is_open = |sent: &Mutex<BTreeMap<BrokerIndex, Sent>>| sent.lock().values().any(|sent| !sent.is_settled());
-        // This comes first, so that a concurrent copy is not forgotten.
+        // The flag is cleared before the check, so that a concurrently sent copy is not missed.
         self.active.store(false, Ordering::Relaxed);
-        let rests = !self.sent.iter().any(is_open);
-        self.active.store(!rests, Ordering::Relaxed);
-        rests
+        let is_settled = !self.sent.iter().any(is_open);
+        self.active.store(!is_settled, Ordering::Relaxed);
+        is_settled
     }
 
     /// Begins another incarnation of this broker, for which other brokers count from zero. Returns the numbers of
@@ -195,7 +196,8 @@ impl LossReports {
         self.sent.each_ref().map(open)
     }
 
-    /// Forgets counts that carry a later incarnation of a broker than `incarnation`: the broker never had it.
+    /// Forgets counts that refer to a later incarnation of a broker than `incarnation`, because that later incarnation
+    /// never existed.
     pub fn forget_later_incarnation(&self, broker: BrokerIndex, incarnation: u64) {
         for sent in &self.sent {
             if let Some(sent) = sent.lock().get_mut(&broker).filter(|sent| sent.incarnation > incarnation) {

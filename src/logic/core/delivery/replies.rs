@@ -2,7 +2,7 @@
 //! and unused ones expire.
 //!
 //! A client may forward a request, by publishing another one with the same reply subject. That request *inherits* the
-//! route: it names the broker of the first requester, and the reply goes to both brokers.
+//! route: it names the broker of the first requester, and the reply is sent to both brokers.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::mesh::routes::BrokerIndex;
 use crate::quota::memory::{Account, Reserved, Trim as _};
 use crate::time::Time;
 
-/// Lifetime of the record of a request that is still on its way to the responder, in milliseconds. The request and its
+/// Lifetime of the record of a request that is still in transit to the responder, in milliseconds. The request and its
 /// reply may both wait at a congested edge.
 pub const IN_TRANSIT_MS: u64 = 600_000;
 
-/// Session that waits for answers of a home.
+/// Session that waits for responses from a home.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     /// Reply subject.
@@ -69,7 +69,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// Returns false if nobody is likely to use the route again.
+    /// Returns false if the route is unlikely to be used again.
     fn is_wanted(&self, now: Time) -> bool {
         let is_done = self.is_answered && now >= self.used.plus_millis(REPLY_ROUTE_SHORT_MS);
         !is_done && !self.is_expired(now)
@@ -97,18 +97,21 @@ impl RouteMap {
         let _ = self.reserve(0);
     }
 
-    /// Removes at least a quarter of the routes, so that one walk makes room for many new ones. Unwanted routes go
-    /// first. Then the brokers with the most routes lose those that were not used for the longest time.
+    /// Removes at least a quarter of the routes, so that one pass frees capacity for many new ones. Routes that are
+    /// unlikely to be used are removed first. Then the brokers with the most routes lose their least recently used
+    /// ones.
     fn evict(&mut self, now: Time) {
         let kept_max = self.routes.len() * 3 / 4;
         let mut uses: HashMap<BrokerIndex, Vec<Time>> = HashMap::new();
         for entry in self.routes.values().filter(|entry| entry.is_wanted(now)) {
             uses.entry(entry.route.origin).or_default().push(entry.used);
         }
-        let part = fair_part(uses.values().map(Vec::len).collect(), kept_max);
+        let share = fair_part(uses.values().map(Vec::len).collect(), kept_max);
+        // For each broker above its share, find the last use of the newest route that must be evicted.
         let mut last_evicted: HashMap<BrokerIndex, Time> = HashMap::new();
-        for (origin, uses) in uses.iter_mut().filter(|(_, uses)| uses.len() > part) {
-            last_evicted.insert(*origin, *uses.select_nth_unstable_by_key(part, |used| Reverse(*used)).1);
+        for (origin, uses) in uses.iter_mut().filter(|(_, uses)| uses.len() > share) {
+            let (_, cutoff, _) = uses.select_nth_unstable_by_key(share, |used| Reverse(*used));
+            last_evicted.insert(*origin, *cutoff);
         }
 
         let is_recent = |entry: &Entry| last_evicted.get(&entry.route.origin).is_none_or(|last| entry.used > *last);
@@ -116,15 +119,18 @@ impl RouteMap {
         self.routes.shrink_to(2 * self.routes.len());
     }
 
-    /// Reserves memory for the routes and `more` bytes. Returns false if there is no room.
+    /// Reserves memory for the routes and `more` bytes. Returns false if the tenant has too little memory left.
     fn reserve(&mut self, more: usize) -> bool {
         self.memory.as_mut().is_none_or(|memory| memory.cover(self.bytes + more))
     }
 
-    /// Returns false if there is no room for one more route.
+    /// Returns true if the limits allow one more route, and reserves its memory.
     fn has_capacity(&mut self, subject: &str) -> bool {
         let more = held_bytes(subject);
-        let bytes_max = self.memory.as_ref().map_or(usize::MAX, |memory| memory.limit() / REPLY_ROUTES_RESERVED_PARTS);
+        let bytes_max = match &self.memory {
+            Some(memory) => memory.limit() / REPLY_ROUTES_RESERVED_PARTS,
+            None => usize::MAX,
+        };
         self.routes.len() < REPLY_ROUTES_MAX && self.bytes + more <= bytes_max && self.reserve(more)
     }
 }
@@ -175,13 +181,13 @@ impl ReplyRoutes {
         true
     }
 
-    /// Returns the broker that has asked with a reply subject. The route may have expired since the last sweep.
+    /// Returns the broker that sent the request with a reply subject. The route may have expired since the last sweep.
     #[must_use]
     pub fn origin_of(&self, subject: &str) -> Option<BrokerIndex> {
         self.held.lock().routes.get(subject).map(|entry| entry.route.origin)
     }
 
-    /// Returns the broker of the first requester that has asked with a reply subject. The route may have expired, too.
+    /// Returns the broker of the first requester with a reply subject. The route may have expired since the last sweep.
     #[must_use]
     pub fn requester_of(&self, subject: &str) -> Option<BrokerIndex> {
         let route = self.held.lock().routes.get(subject)?.route;
@@ -197,8 +203,8 @@ impl ReplyRoutes {
     #[must_use]
     #[inline]
     pub fn are_awaited(&self, subject: &str, now: Time) -> bool {
-        let is_held = || self.held.lock().routes.get(subject).is_some_and(|entry| !entry.is_expired(now));
-        !self.is_empty() && is_held()
+        // The check for an empty map avoids the lock.
+        !self.is_empty() && self.held.lock().routes.get(subject).is_some_and(|entry| !entry.is_expired(now))
     }
 
     /// Returns the time since the route of `subject` was stored or last used, in milliseconds.
@@ -207,7 +213,7 @@ impl ReplyRoutes {
         self.held.lock().routes.get(subject).map(|entry| now.micros_since(entry.used) / 1000)
     }
 
-    /// Returns the route of `subject` and extends its time.
+    /// Returns the route of `subject`, and restarts its lifetime.
     #[must_use]
     pub fn find(&self, subject: &str, now: Time) -> Option<ReplyRoute> {
         if self.is_empty() {

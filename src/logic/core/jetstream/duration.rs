@@ -1,6 +1,6 @@
-//! Parses durations in the form of Go, as headers and requests of JetStream have them.
+//! Parses durations in Go's syntax, which JetStream uses in headers and requests.
 
-/// Parses a duration as Go writes it, such as `1h30m` or `1.5s`.
+/// Parses a duration such as `1h30m` or `1.5s` into nanoseconds.
 #[must_use]
 pub fn duration_ns(text: &str) -> Option<u64> {
     const UNITS: [(&str, f64); 7] =
@@ -8,8 +8,9 @@ pub fn duration_ns(text: &str) -> Option<u64> {
     let mut text = text.strip_prefix('+').unwrap_or(text);
     let mut seconds = 0.0;
     while !text.is_empty() {
-        let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        // The first match counts, so "ms" stands before "m".
+        let unit_start = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
+        let (number, rest) = text.split_at(unit_start);
+        // The first match wins, so "ms" must precede "m" in `UNITS`.
         let (rest, unit) = UNITS.iter().find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
         seconds += number.parse::<f64>().ok()? * unit;
         text = rest;

@@ -1,10 +1,11 @@
 //! Catalogue of the errors of the JetStream API, with the numbers and texts of nats-server, which NATS clients compare.
 //!
-//! The number and the code together give the kind of an error. Glocal decides by kinds, and never by descriptions.
+//! The number and the code together determine the kind of an error. Glocal's code matches on kinds, never on
+//! descriptions.
 
 use crate::limits::{ATOMIC_BATCH_BYTES_MAX, ATOMIC_BATCH_MESSAGES_MAX, PUBLISH_ACKS_MAX, STREAM_REQUEST_BYTES_MAX};
 
-/// Error in an answer of the home.
+/// Error in a response of the JetStream API.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{description} ({err_code})")]
 pub struct ApiError {
@@ -12,7 +13,7 @@ pub struct ApiError {
     pub code: u16,
     /// Number of the error.
     pub err_code: u64,
-    /// Text for people.
+    /// Human-readable description.
     pub description: String,
 }
 
@@ -26,22 +27,22 @@ macro_rules! catalogue {
         }
 
         impl ErrorKind {
-            /// All kinds, by their numbers. Of two kinds with one number, the general one is first.
+            /// All kinds, sorted by number. If two kinds share a number, the general one is first.
             pub const ALL: &[Self] = &[$(Self::$kind,)*];
 
-            /// Returns the number, which answers have as `err_code`.
+            /// Returns the number, which is `err_code` in responses.
             #[must_use]
             pub const fn number(self) -> u64 {
                 match self { $(Self::$kind => $number,)* }
             }
 
-            /// Returns the class as an HTTP status, which answers have as `code`.
+            /// Returns the class as an HTTP status, which is `code` in responses.
             #[must_use]
             pub const fn code(self) -> u16 {
                 match self { $(Self::$kind => $code,)* }
             }
 
-            /// Returns the general description. An answer may have a more exact one.
+            /// Returns the general description. A response may have a more specific one.
             #[must_use]
             pub const fn description(self) -> &'static str {
                 match self { $(Self::$kind => $text,)* }
@@ -146,7 +147,7 @@ catalogue! {
     SourceFilter, source_filter = 400 / 10145, "source transform source: invalid subject";
     SourceTransform, source_transform = 400 / 10146, "source transform: invalid mapping destination";
     SourceFiltersOverlap, source_filters_overlap = 400 / 10147, "source filters can not overlap";
-    /// Its settings differ from those of the request.
+    /// The existing consumer's settings differ from those of the request.
     ConsumerExists, consumer_exists = 400 / 10148, "consumer already exists";
     /// Only an update gets this error.
     ConsumerMissing, consumer_missing = 400 / 10149, "consumer does not exist";
@@ -206,7 +207,7 @@ catalogue! {
     ScheduleTimeZone, schedule_time_zone = 400 / 10223, "message schedules time zone is invalid";
 }
 
-/// Defines constructors for errors whose description is more exact than that of their kind.
+/// Defines constructors for errors whose description is more specific than that of their kind.
 macro_rules! wordings {
     ($($constructor:ident($($argument:ident: $type:ty),*) = $kind:ident, $text:literal;)*) => {
         impl ApiError {
@@ -255,7 +256,7 @@ wordings! {
 }
 
 impl ErrorKind {
-    /// Returns the kind of an answer's error. With an unknown code, it is the general kind of the number.
+    /// Returns the kind of a response's error. For an unknown code, returns the general kind of the number.
     #[must_use]
     pub fn of(code: u16, number: u64) -> Option<Self> {
         let mut kinds = Self::with_number(number);
@@ -269,7 +270,7 @@ impl ErrorKind {
 }
 
 impl ApiError {
-    /// Returns an error with a description of its own.
+    /// Returns an error with a custom description.
     pub fn new(kind: ErrorKind, description: impl Into<String>) -> Self {
         Self { code: kind.code(), err_code: kind.number(), description: description.into() }
     }

@@ -1,4 +1,4 @@
-//! The note with which `glocal forward` tells the store of its stream why it waits.
+//! Encodes the *note* with which `glocal forward` reports to the store of its stream why it is blocked.
 //!
 //! A note is a header of a pull request without a reply subject. So it needs only the permission to pull, and stores
 //! before 0.10.0 ignore it. It has no free text, because a database's error message can quote a row.
@@ -7,14 +7,14 @@ use std::fmt;
 
 /// Header with a [`Note`]. Any other value, such as [`NO_NOTE`], withdraws the previous note.
 pub const NOTE_HEADER: &str = "Glocal-Forward-Note";
-/// Value of [`NOTE_HEADER`] from a forward that does not wait.
+/// Value of [`NOTE_HEADER`] from a forward that is not blocked.
 pub const NO_NOTE: &str = "none";
-/// Time after which a store forgets a note that was not repeated, in milliseconds.
+/// Time after which a store discards a note that was not renewed, in milliseconds.
 pub const NOTE_LIFE_MS: u64 = 60_000;
 /// Key in the metadata of each consumer that a forward has created. Its value identifies the receiver's fabric.
 pub const ROOT_KEY: &str = "forward_root";
 
-/// Reason why a forward waits. Its text form is the cause and the optional SQLSTATE, such as `login 28P01`.
+/// Reason why a forward is blocked. Its text form is the cause and the optional SQLSTATE, such as `login 28P01`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Note {
     /// Kind of failure.
@@ -64,7 +64,10 @@ impl From<Cause> for Note {
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.cause.code())?;
-        self.sqlstate.map_or(Ok(()), |sqlstate| write!(f, " {sqlstate}"))
+        if let Some(sqlstate) = self.sqlstate {
+            write!(f, " {sqlstate}")?;
+        }
+        Ok(())
     }
 }
 
@@ -85,11 +88,12 @@ impl Cause {
 }
 
 impl Sqlstate {
-    /// Returns `None` for a text of any other form.
+    /// Parses an error code. Returns `None` unless the text has exactly five digits or capital letters.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let bytes: [u8; 5] = text.as_bytes().try_into().ok()?;
-        bytes.iter().all(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase()).then_some(Self(bytes))
+        let is_valid = bytes.iter().all(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase());
+        if is_valid { Some(Self(bytes)) } else { None }
     }
 }
 

@@ -1,5 +1,5 @@
-//! Status lines with which the broker ends or refuses a JetStream pull request. Most share the code 409, so only their
-//! texts tell them apart.
+//! Status lines with which the broker completes or refuses a JetStream pull request. Most share the code 409, and
+//! differ only in their texts.
 
 macro_rules! status_lines {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $text:literal;)*) => {
@@ -36,19 +36,19 @@ status_lines! {
     PermissionDenied = 403, "Permission Denied";
     /// A pull that does not wait has found no message.
     NoMessages = 404, "No Messages";
-    /// The time of a pull is over.
+    /// The pull has expired.
     RequestTimeout = 408, "Request Timeout";
     /// The home has restarted or moved, and has lost the pull. The client pulls again.
     LeadershipChange = 409, "Leadership Change";
     /// The consumer was deleted while the pull waited.
     ConsumerDeleted = 409, "Consumer Deleted";
-    /// The consumer takes no pulls.
+    /// The consumer is a push consumer, and accepts no pulls.
     PushBased = 409, "Consumer is push based";
     /// Too many pulls wait at the consumer.
     MaxWaiting = 409, "Exceeded MaxWaiting";
     /// The next message is larger than the rest of the pull's `max_bytes`.
     MaxBytes = 409, "Message Size Exceeds MaxBytes";
-    /// The pull has all its messages, but not all its bytes.
+    /// The pull has received its batch of messages before reaching its `max_bytes`.
     BatchCompleted = 409, "Batch Completed";
     /// An acknowledgement is not for the latest delivery of its message.
     StaleDelivery = 409, "Stale Delivery";

@@ -1,7 +1,8 @@
 //! Limits that keep a broker's whole process within its configured `memory_bytes`.
 
-/// Memory that is set aside for one session beside its reservation, in bytes. Its client can make it hold this much
-/// even without room: a TLS record and the beginning of an operation as input, and one step of output.
+/// Memory that is set aside for one session in addition to its reservation, in bytes. A client can make its session
+/// hold this amount even if no memory is free: a TLS record and the beginning of an operation as input, and one step of
+/// output.
 pub const SESSION_BUFFER_BYTES: usize = 40 * 1024;
 /// Memory that a node must have for each session, in bytes. Sessions with full buffers then take two thirds of it, and
 /// leave the rest to messages, handshakes and the store.
@@ -9,25 +10,25 @@ pub const NODE_BYTES_PER_SESSION: usize = 120 * 1024;
 /// Lower bound for the number of sessions that [`NODE_BYTES_PER_SESSION`] allows. On a small node, reservations limit
 /// them instead.
 pub const SESSIONS_WITH_ANY_MEMORY: usize = 1_000;
-/// Divisor of a node's memory: messages always have that part, however much is reserved and set aside.
+/// Divisor of a node's memory: this fraction is always available for messages, regardless of reservations.
 pub const MESSAGES_NODE_PARTS: usize = 8;
 /// Divisor of the free memory: messages leave that part to the allocator, which rounds each size up by as much as a
 /// quarter.
 pub const ROUNDING_PARTS: usize = 5;
-/// Divisor of a node's memory: tenants that use little of it may together take that part more when it is used up.
+/// Divisor of a node's memory: when it is exhausted, tenants with low usage may together exceed it by this fraction.
 pub const LIGHT_NODE_PARTS: usize = 16;
-/// Divisor of the memory for messages: that part is kept for the bursts of sessions that read.
+/// Divisor of the memory for messages: this fraction is kept for bursts to sessions that are actively reading.
 pub const BURSTS_KEPT_PARTS: usize = 16;
 /// Divisor of the memory for messages: a queue may grow to that part while only the memory for bursts is left.
 pub const BURST_PARTS: usize = 64;
 /// Divisor of the memory for messages. When they take more than that part, queued frames are copied, so that none keeps
 /// a larger buffer in memory.
 pub const TIGHT_PARTS: usize = 8;
-/// Number of a tenant's names that may each read one large message without room. With one, a client that stops within
-/// its message would stop all others.
+/// Number of a tenant's client identities that may each send one large message while no memory is free. With only one,
+/// a client that stalls within its message would block all others.
 pub const READING_NAMES_WITHOUT_CAPACITY: usize = 2;
 /// Divisor of the memory that a tenant can still reserve: the routing caches for messages of other brokers take at most
-/// that part. So they get a quarter of all, however many subjects a client there makes up.
+/// this fraction. So they use at most a quarter of the total, however many subjects a remote client uses.
 pub const FAR_CACHES_FREE_PARTS: usize = 3;
 /// Divisor of the memory that a tenant may reserve: its reply routes take at most that part, and leave the rest to
 /// sessions.
@@ -36,7 +37,7 @@ pub const REPLY_ROUTES_RESERVED_PARTS: usize = 8;
 pub const TCP_HANDSHAKE_BYTES: usize = 80 * 1024;
 /// Divisor of a node's memory: the handshakes of a listener may take that part even if no memory is free.
 pub const HANDSHAKES_NODE_PARTS: usize = 32;
-/// Number of unfinished handshakes that a listener allows with any memory.
+/// Number of unfinished handshakes that a listener allows regardless of memory.
 pub const HANDSHAKES_MIN: usize = 16;
 /// Memory of one lane of a sealed tenant from one origin, in bytes: its replay window and its derived key.
 pub const SEALED_LANE_RESERVED_BYTES: usize = 9 * 1024;

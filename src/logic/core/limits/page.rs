@@ -1,5 +1,4 @@
-//! Limits of the operators' status page in the browser, and of the scan of consumers' backlogs (the *survey*) that it
-//! shares with the metrics.
+//! Limits of the dashboard.
 
-/// Maximum number of rows in one answer: more would only slow the browser.
+/// Maximum number of rows in one response: more would only slow the browser.
 pub const PAGE_ROWS_MAX: usize = 500;

@@ -3,8 +3,8 @@
 
 /// Budget of one turn on the processor, in units of about 10 ns ([`crate::quota::work`]): 200 µs.
 pub const TURN_WORK: u32 = 20_000;
-/// Processor time of turns on one thread after which it polls its sockets, in nanoseconds. A busy runtime polls them
-/// only after 61 tasks, and new input would wait for as many turns.
+/// Processor time of turns on one thread after which the thread polls its sockets, in nanoseconds. A busy runtime polls
+/// them only after 61 tasks, so new input would otherwise wait for 61 turns.
 pub const TURNS_NANOS_MAX: u64 = 100_000;
 /// Number of expired calls or reply routes that the control task frees between two rounds.
 pub const SWEPT_ENTRIES_MAX: usize = 256;
@@ -14,11 +14,11 @@ pub const SINK_BYTES_PER_WORK: usize = 2;
 pub const BYTES_PER_WORK: usize = 64;
 /// Work of a table node that a search visits, in units.
 pub const WORK_TABLE_NODE: u32 = 10;
-/// Maximum number of table nodes that are visited to find the subscription on which a requester waits for its answer,
-/// so that it can be informed that there are no responders. An inbox is found after a few nodes. Sessions with
-/// thousands of combined wildcards are not informed.
+/// Maximum number of table nodes that are visited to find the subscription on which a requester waits for its response,
+/// in order to send it a "no responders" status. An inbox is found after a few nodes. Sessions with thousands of
+/// combined wildcards get no such status.
 pub const OWN_SEARCH_NODES_MAX: u32 = 1_000;
-/// Least work that a search does before it pauses, in units, so that it ends however full its turns are.
+/// Minimum work that a search does before it yields, in units, so that it makes progress even in exhausted turns.
 pub const SEARCH_WORK_MIN: u32 = 1_000;
 /// Work of a subscription that a search finds, in units.
 pub const WORK_FOUND: u32 = 10;

@@ -4,9 +4,9 @@
 //! client has reconnected elsewhere, or has passed its inbox on in a payload. So inboxes are also announced as
 //! interest.
 //!
-//! Inboxes come and go with connections, and a fabric can have a thousand sites on paid links. So brokers are of two
-//! kinds. A *thin* broker gets only the inboxes of its own region. A *full* broker gets all inboxes, except those of
-//! confined regions.
+//! Inboxes are created and removed with every connection, and a fabric can have a thousand sites on metered links. To
+//! limit this traffic, brokers are of two kinds. A *thin* broker gets only the inboxes of its own region. A *full*
+//! broker gets all inboxes, except those of confined regions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,19 +21,19 @@ use crate::name::{Label, NodeId, REPLY_TOKEN};
 #[must_use]
 pub fn is_inbox(text: &str) -> bool {
     let Some(rest) = text.strip_prefix(REPLY_TOKEN).and_then(|rest| rest.strip_prefix('.')) else { return false };
-    let is_wide = matches!(rest.as_bytes(), [b'*' | b'>'] | [b'*', b'.', ..]);
-    !is_wide && !is_answer(text)
+    let is_wildcard = matches!(rest.as_bytes(), [b'*' | b'>'] | [b'*', b'.', ..]);
+    !is_wildcard && !is_answer(text)
 }
 
-/// The brokers with which this one exchanges the inboxes of one tenant. All brokers derive it from the same signed
-/// section.
+/// The brokers with which the local broker exchanges the inboxes of one tenant. All brokers derive their scopes from
+/// the same signed section.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct InboxScope {
     /// True if this broker is thin.
     pub(crate) is_thin: bool,
-    /// Brokers that get the inboxes of this one.
+    /// Brokers that receive the local inboxes.
     pub(crate) readers: BTreeSet<BrokerIndex>,
-    /// Brokers that this one follows for their inboxes, even if they have no other subscribers.
+    /// Brokers that the local broker follows for their inboxes, even if they have no other subscribers.
     pub(crate) origins: BTreeSet<BrokerIndex>,
 }
 
@@ -63,7 +63,7 @@ impl InboxScope {
             if is_same_region || (!is_thin(other, name) && !is_confined(own_name)) {
                 scope.readers.insert(other);
             }
-            // Following a broker costs it the renewals of a lease, even if it has no client.
+            // Metered leaves are not followed, because lease renewals would cause traffic even if they have no client.
             let is_metered = metered_leaves.contains(&other) && !is_home(name);
             if !is_metered && (is_same_region || (!scope.is_thin && !is_confined(name))) {
                 scope.origins.insert(other);
@@ -73,8 +73,8 @@ impl InboxScope {
     }
 }
 
-/// Returns the brokers that have only metered edges. The centre of a star of such edges is not among them: it has more
-/// neighbours than one of its neighbours has.
+/// Returns the brokers that have only metered edges. The centre of a star of such edges is excluded. It is recognised
+/// by having more neighbours than one of its neighbours.
 fn metered_leaves(section: &Section, edges: &[(&Label, [BrokerIndex; 2])]) -> BTreeSet<BrokerIndex> {
     let metered: BTreeSet<&str> = section.metered_edges().collect();
     let mut neighbours: BTreeMap<BrokerIndex, BTreeSet<BrokerIndex>> = BTreeMap::new();

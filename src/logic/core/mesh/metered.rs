@@ -1,10 +1,10 @@
-//! Limits how often a neighbouring broker gets digests of routing state over a *metered edge*, a connection that is
-//! paid by the byte. It gets a digest only if that has changed, or after [`METERED_REST_MS`].
+//! Limits how often digests of routing state are sent over a *metered edge*, a connection that is paid by the byte. A
+//! digest is sent only if it has changed, or after [`METERED_REST_MS`].
 
 use crate::limits::METERED_REST_MS;
 use crate::time::Time;
 
-/// Last digest that a neighbour has got.
+/// Last digest that was sent to a neighbour.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LastDigest {
     root: Option<u64>,
@@ -12,7 +12,7 @@ pub(crate) struct LastDigest {
 }
 
 impl LastDigest {
-    /// Returns true if a digest is worth its bytes, and then notes it as sent.
+    /// Returns true if the digest `root` has changed or is overdue, and then records it as sent.
     pub(crate) fn renew(&mut self, root: u64, now: Time) -> bool {
         let is_due = self.root != Some(root) || self.is_overdue(now);
         if is_due {

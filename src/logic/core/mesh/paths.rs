@@ -11,8 +11,8 @@ pub struct Path<E> {
     pub edges: Vec<E>,
 }
 
-/// Returns the cheapest path from `start` to each broker that it reaches, by Dijkstra's algorithm. Each edge comes with
-/// its ends and its cost.
+/// Returns the cheapest path from `start` to each reachable broker, by Dijkstra's algorithm. Each item of `edges` is an
+/// edge with its endpoints and its cost.
 pub fn cheapest_from<B: Copy + Ord, E: Copy + Ord>(
     start: B,
     edges: impl IntoIterator<Item = (E, [B; 2], u64)>,

@@ -1,9 +1,9 @@
-//! Decides whether a tenant can get from one broker to another. Routing, `trace`, `edges` and the checks of plan
-//! changes all ask this module, so they cannot disagree.
+//! Decides whether a tenant has a path from one broker to another. Routing, `trace`, `edges` and the checks of plan
+//! changes all use this module, so they cannot disagree.
 //!
 //! A path uses only edges that allow the tenant. It may begin or end in a confined region, but never passes through
-//! one. So with the edges `hq/hub – north/relay – plant/b1`, a confined site in `north` takes the path between hub and
-//! plant away. Reachability is symmetric, but not transitive: both still reach the relay.
+//! one. So with the edges `hq/hub – north/relay – plant/b1`, a confined site in `north` removes the path between hub
+//! and plant. Reachability is symmetric, but not transitive: both still reach the relay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ impl<B: Copy + Ord> Graph<B> {
         Self { neighbours, confined: BTreeMap::new() }
     }
 
-    /// Replaces the confined brokers. Each comes with its region.
+    /// Replaces the confined brokers. `confined` maps each of them to its region.
     pub(crate) fn with_confined(self, confined: BTreeMap<B, Label>) -> Self {
         Self { confined, ..self }
     }
@@ -110,10 +110,10 @@ impl<'g, B: Copy + Ord> Transit<'g, B> {
         Self { confined, inside }
     }
 
-    /// Returns true if a path that has come to `from` may continue to its neighbour `to`.
+    /// Returns true if a path that has reached `from` may continue to its neighbour `to`.
     ///
-    /// A path never returns to the part of the region in which it began. Each broker routes by the target alone, so
-    /// such a detour would also take the messages of outside origins out of the region.
+    /// A path never re-enters the part of the region in which it began. Each broker routes by the target alone, so such
+    /// a detour would also carry messages from outside origins back out of the region.
     pub fn allows(&self, from: B, to: B) -> bool {
         if self.inside.contains(&from) {
             return true;
@@ -129,8 +129,8 @@ pub fn edges_of<'h>(head: &'h Head, section: &Section) -> impl Iterator<Item = &
     head.edges.iter().filter(move |edge| allowed.contains(&edge.name))
 }
 
-/// Returns the brokers that may have sessions of a tenant: those of its regions and edges, except for the mere relays
-/// of a sealed tenant.
+/// Returns the brokers that may have sessions of a tenant: those of its regions and edges, except for brokers that only
+/// relay a sealed tenant.
 #[must_use]
 pub fn brokers_of<'h>(head: &'h Head, section: &Section) -> BTreeSet<&'h NodeId> {
     let regions: BTreeSet<&Label> = section.issuers.iter().flat_map(|issuer| &issuer.regions).collect();

@@ -13,7 +13,7 @@ pub fn has_expired(interval_seconds: u64, age_ms: u64) -> bool {
 
 /// Returns the interval for a copy whose age begins again at 0. The result is 0 if no whole second is left.
 ///
-/// It is rounded down, so that a message cannot outlive its interval by being passed on.
+/// The result is rounded down, so that forwarding cannot extend a message's lifetime.
 #[must_use]
 pub fn renewed_seconds(interval_seconds: u64, age_ms: u64) -> u64 {
     interval_seconds.max(1).saturating_sub(age_ms.saturating_sub(MQTT_EXPIRY_SLACK_MS).div_ceil(1000))

@@ -1,13 +1,15 @@
 //! Encodes the messages that are queued for stored MQTT sessions. It also marks the directly routed (*live*) copy of
-//! such a message, so that sessions which get it from the store ignore that copy.
+//! such a message, so that sessions which receive the message from the store ignore that copy.
 //!
-//! The encoding is stored, and travels between stores. All numbers are big-endian.
+//! The encoding is stored on disk, and sent between stores. All numbers are big-endian.
 
 use bytes::{Buf as _, BufMut as _};
 
 /// Header of a live copy that some MQTT sessions must ignore, because they get the message from a session store.
 pub const QUEUED_HEADER: &str = "Glocal-Mqtt-Queued";
 
+// Bits in the flags byte of an encoded message.
+const QOS_MASK: u8 = 0b11;
 const WILL: u8 = 1 << 2;
 const GREETING: u8 = 1 << 3;
 const RETAINED: u8 = 1 << 4;
@@ -16,11 +18,11 @@ const MARKED: u8 = 1 << 5;
 /// Connection that has retained a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writer {
-    /// Hash of its agent and client id.
+    /// Hash of the connection's agent and client id.
     pub client: u64,
-    /// Number that tells it from the other connections of this client.
+    /// Number that distinguishes this connection from the client's other connections.
     pub connection: u32,
-    /// Its age at the publish. Unlike a time, an age needs no common clock.
+    /// Age of the connection at the publish. Unlike a timestamp, an age needs no common clock.
     pub age_ms: u64,
 }
 
@@ -38,14 +40,15 @@ impl Writer {
     }
 }
 
-/// Facts that a broker appends to a [request to retain a message](super::RETAIN_REQUEST). Homes of 0.7.0 ignore them.
+/// Metadata that a broker appends to a [request to retain a message](super::RETAIN_REQUEST). Homes of 0.7.0 ignore it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Provenance {
     /// Connection that has published the message.
     pub writer: Writer,
-    /// Incarnation of its broker.
+    /// Incarnation of the connection's broker.
     pub incarnation: u64,
-    /// Monotonic time of that broker, in milliseconds. The home compares it only with that of its other requests.
+    /// Monotonic time of that broker, in milliseconds. The home compares it only with the times in the same broker's
+    /// other requests.
     pub sent_ms: u64,
     /// True if the message is the connection's will. Brokers of 0.8.0 neither send nor read this.
     pub is_will: bool,
@@ -100,12 +103,13 @@ pub struct Message<'m> {
 }
 
 impl<'m> Message<'m> {
-    /// Returns a byte of flags, the writer, the id, four parts after their lengths, and the payload.
+    /// Returns the encoding: a byte of flags, the optional writer and id, four parts with length prefixes, and the
+    /// payload.
     pub fn encode(&self) -> Vec<u8> {
         let parts = [self.author, self.name.as_bytes(), self.reply, self.headers];
-        let writer_bytes = if self.writer.is_some() { 20 } else { 0 };
-        let id_bytes = if self.id == 0 { 0 } else { 8 };
-        let part_bytes: usize = parts.iter().map(|part| 2 + part.len()).sum();
+        let writer_bytes = if self.writer.is_some() { 2 * size_of::<u64>() + size_of::<u32>() } else { 0 };
+        let id_bytes = if self.id == 0 { 0 } else { size_of::<u64>() };
+        let part_bytes: usize = parts.iter().map(|part| size_of::<u16>() + part.len()).sum();
         let mut out = Vec::with_capacity(1 + writer_bytes + id_bytes + part_bytes + self.payload.len());
 
         let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
@@ -126,11 +130,14 @@ impl<'m> Message<'m> {
         out
     }
 
-    /// Reverses [`Self::encode`]. Returns `None` for other bytes.
+    /// Reverses [`Self::encode`]. Returns `None` for malformed input.
     #[must_use]
     pub fn decode(mut rest: &'m [u8]) -> Option<Self> {
         let flags = rest.try_get_u8().ok()?;
-        let qos = Some(flags & 3).filter(|qos| *qos <= 2)?;
+        let qos = flags & QOS_MASK;
+        if qos > 2 {
+            return None;
+        }
         let writer = if flags & RETAINED == 0 { None } else { Some(Writer::take(&mut rest)?) };
         let id = if flags & MARKED == 0 { 0 } else { rest.try_get_u64().ok()? };
         let mut part = || {
@@ -155,7 +162,7 @@ pub enum StoredReceivers {
     None,
     /// Persistent sessions with a subscription of QoS 1 or 2.
     Persistent,
-    /// All sessions that the store knows.
+    /// All sessions that are registered at the store.
     All,
 }
 
@@ -164,10 +171,9 @@ pub enum StoredReceivers {
 pub struct Mark {
     /// Sessions that must ignore the copy.
     pub takers: StoredReceivers,
-    /// Session of the publisher, or 0 for a store. So the mark has no effect if a subscriber publishes the same headers
-    /// again.
+    /// Session of the publisher, or 0 for a store. It voids the mark if a subscriber republishes the same headers.
     pub session: u64,
-    /// Number that the queued copy has, too, or 0.
+    /// Id that the live copy shares with the queued copy, or 0.
     pub id: u64,
 }
 

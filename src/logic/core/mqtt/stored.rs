@@ -14,10 +14,10 @@ use crate::jetstream::ApiError;
 use crate::name::{Class, RawFilter};
 use crate::time::Time;
 
-/// Subject of the requests whose refusal their sender can act on.
+/// Subject of the requests that the store may refuse, because their sender can handle a refusal.
 pub const REFUSABLE_SUBJECT: &str = "$JS.API.GLOCAL.MQTT.SESSION";
 
-/// Subject of the other requests. They wait for a slow store, and are repeated after a failed commit.
+/// Subject of all other requests. They wait for a slow store, and are retried after a failed commit.
 pub const PATIENT_SUBJECT: &str = "$JS.MQTT.SESSION";
 
 /// Number of packet ids for the entries of a queue. The higher ids are for messages that are not stored.
@@ -32,14 +32,14 @@ pub fn packet_id(seq: u64) -> u16 {
 /// State of a tenant's session store on this broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StoreState {
-    /// This broker has none. Sessions are in memory, and retained messages at the home.
+    /// This broker has no session store. Sessions are in memory, and retained messages are at the home.
     #[default]
     Off,
-    /// Its sessions are not known yet, so publishers must wait.
+    /// The store has not loaded its sessions yet, so publishers must wait.
     Opening,
-    /// It works.
+    /// The store is working.
     Open,
-    /// It can queue nothing now. Clients without a stored session go on without it.
+    /// The store currently cannot queue messages. Clients without a stored session continue without the store.
     Degraded,
 }
 
@@ -53,13 +53,13 @@ impl StoreState {
 pub struct Interest(pub u8);
 
 impl Interest {
-    /// Nobody wants the name.
+    /// No session subscribes to the subject.
     pub const NONE: Self = Self(0);
-    /// A persistent session at this store wants it with QoS 1 or 2.
+    /// A persistent session at this store subscribes with QoS 1 or 2.
     pub const HERE: Self = Self(1);
-    /// An MQTT session at another store wants it.
+    /// An MQTT session at another store subscribes.
     pub const PEER: Self = Self(2);
-    /// A persistent session at another store wants it with QoS 1 or 2.
+    /// A persistent session at another store subscribes with QoS 1 or 2.
     pub const PERSISTENT_AT_PEER: Self = Self(4);
 
     /// Returns true if the sets have a common member.
@@ -89,8 +89,8 @@ pub struct Attachment {
 pub struct Subscription {
     /// Filter as the client wrote it.
     pub text: Box<str>,
-    /// Filters of the names that it matches and that the client may read. One with a leading wildcard is last, if there
-    /// is any. A shared subscription has none: it stays live.
+    /// Filters for the subjects that the subscription matches and that the client may read. A filter with a leading
+    /// wildcard is last. A shared subscription has no filters, because it receives only live copies.
     pub filters: Box<[RawFilter]>,
     /// Byte of options, as in a `SUBSCRIBE` of MQTT 5.
     pub options: u8,
@@ -100,6 +100,7 @@ pub struct Subscription {
     pub wants_sender: bool,
 }
 
+// The bits of `options` are defined in MQTT 5.0, section 3.8.3.1.
 impl Subscription {
     /// Returns the highest QoS of its messages.
     pub const fn qos(&self) -> u8 {
@@ -147,20 +148,21 @@ pub struct Open {
     pub key: Arc<str>,
     /// An encoded [`crate::access::identity::Credential`] of the client.
     pub credential: Bytes,
-    /// Number that tells this connection from others with the same key.
+    /// Number that distinguishes this connection from others with the same key.
     pub connection: u32,
-    /// True if an earlier session must end.
+    /// True if an existing session must be discarded (Clean Start).
     pub is_clean: bool,
     /// Time for which the session outlives the connection.
     pub expiry_seconds: u32,
     /// Will, which the store publishes if the broker is killed.
     pub will: Option<Will>,
-    /// Time until which the session takes the live copies from other brokers, so that the store must not queue these
-    /// for it.
+    /// Time until which the session accepts live copies from other brokers. Until then, the store must not queue these
+    /// messages for the session.
     pub live_until: Time,
 }
 
-/// Packet id of a publish with QoS 2, and the facts that tell its repeat from a new message with the same id.
+/// Packet id of a publish with QoS 2, and the fields that distinguish a retransmission from a new message with the same
+/// id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenId {
     /// Packet id.
@@ -180,37 +182,37 @@ pub struct Publish {
     pub here: StoredReceivers,
     /// Receivers at other stores.
     pub elsewhere: StoredReceivers,
-    /// Key of the publisher's session, if it speaks MQTT.
+    /// Key of the publisher's session, if the publisher is an MQTT client.
     pub key: Option<Arc<str>>,
-    /// Present if the message has QoS 2 and the session is persistent. The store knows its repeat until the release of
-    /// the id.
+    /// Present if the message has QoS 2 and the session is persistent. The store detects retransmissions until the id
+    /// is released.
     pub packet_id: Option<OpenId>,
-    /// True if it is a live copy from another broker.
+    /// True if the message is a live copy from another broker.
     pub is_arrival: bool,
     /// Time of the request.
     pub sent_at: Time,
-    /// Time of the publisher's oldest unanswered message before this one. If the store may have failed to queue that
-    /// one, it refuses this one, too, so that their repeats keep their order.
+    /// Time of the publisher's oldest earlier message that has no response yet. If the store may have failed to queue
+    /// that message, it also refuses this one, so that their retransmissions stay in order.
     pub follows_since: Option<Time>,
 }
 
-/// Answer to a publish that is in all its queues.
+/// Response to a publish that is in all its queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Enqueued {
-    /// Reason why the message is not retained, although it asks for that.
+    /// Reason why the message was not retained despite its retain flag.
     pub unretained: Option<Box<ApiError>>,
 }
 
 /// Contents of [`Request::End`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct End {
-    /// Number by which the broker finds the asker.
+    /// Number by which the broker finds the requester.
     pub ticket: u64,
-    /// Client whose sessions end: the part of an [`Open::key`] before its first space.
+    /// Client whose sessions are deleted: the part of an [`Open::key`] before its first space.
     pub owner: Box<str>,
     /// Client id of the session; `None` for all.
     pub client_id: Option<Box<str>>,
-    /// Name of the asker, for the log.
+    /// Name of the requester, for the log.
     pub by: Box<str>,
 }
 
@@ -226,29 +228,29 @@ pub struct Ended {
 /// Request to a session store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Begins or resumes a session. The answer is [`Event::Opened`] or [`Event::Declined`].
+    /// Begins or resumes a session. The response is [`Event::Opened`] or [`Event::Declined`].
     Open(Attachment, Open),
-    /// Adds or replaces subscriptions. The answer is [`Event::Subscribed`].
+    /// Adds or replaces subscriptions. The response is [`Event::Subscribed`].
     Subscribe(Attachment, Vec<NewSubscription>),
-    /// Ends subscriptions. The answer is [`Event::Subscribed`].
+    /// Removes subscriptions. The response is [`Event::Subscribed`].
     Unsubscribe {
-        /// Period of the connection that asks.
+        /// Attachment of the requesting connection.
         attachment: Attachment,
         /// [`Subscription::text`] of each subscription.
         texts: Vec<Box<str>>,
     },
-    /// Reports the client's answers to deliveries.
+    /// Reports the client's acknowledgements of deliveries.
     Acknowledge(Attachment, Vec<Acknowledgement>),
-    /// Ends a period.
+    /// Detaches a connection from the store.
     Close {
-        /// Period that ends.
+        /// Attachment to close.
         attachment: Attachment,
-        /// Time for which the session stays.
+        /// Time after which the session expires.
         expiry_seconds: u32,
     },
-    /// Ends the session with this key, unless it has a connection.
+    /// Deletes the session with this key, unless it has a connection.
     Discard(Arc<str>),
-    /// Ends persistent sessions for an operator or an administrator. The answer is [`Notice::Ended`].
+    /// Deletes persistent sessions for an operator or an administrator. The response is [`Notice::Ended`].
     End(Arc<End>),
     /// Deletes the void or unwanted will of a session and a connection.
     EndWill {
@@ -257,12 +259,12 @@ pub enum Request {
         /// [`Open::connection`] of the connection.
         connection: u32,
     },
-    /// Queues a message for its receivers, and retains it if it asks for that. The answer is [`Enqueued`]. A refusal
-    /// goes to the reply subject, as that of any other request does.
+    /// Queues a message for its receivers, and retains it if it has the retain flag. The response is [`Enqueued`]. A
+    /// refusal is sent to the reply subject, as for any other request.
     Publish(Publish),
-    /// The same for the will of a connection, whose stored will ends in the same commit. The store never refuses it:
-    /// without room, it answers at once and queues the will later. A retained will without receivers here has reached
-    /// all connected subscribers as a live copy.
+    /// Like [`Self::Publish`], but for the will of a connection. The stored will is deleted in the same commit. The
+    /// store never refuses a will: if it is full, it responds at once and queues the will later. A retained will
+    /// without receivers here has reached all connected subscribers as a live copy.
     Will {
         /// Message of the will, and its receivers.
         publish: Publish,
@@ -275,7 +277,7 @@ pub enum Request {
         key: Arc<str>,
         /// Packet id of the publish.
         packet_id: u16,
-        /// Receiver of the answer [`Event::Released`]. With `None`, there is no answer.
+        /// Receiver of the response [`Event::Released`]. With `None`, there is no response.
         attachment: Option<Attachment>,
     },
 }
@@ -293,7 +295,8 @@ impl Request {
 
     /// Returns true for a publish with QoS 0.
     pub fn is_unpromised(&self) -> bool {
-        matches!(self, Self::Publish(publish) if Message::decode(&publish.message).is_some_and(|one| one.qos == 0))
+        let Self::Publish(publish) = self else { return false };
+        Message::decode(&publish.message).is_some_and(|message| message.qos == 0)
     }
 
     /// Returns the approximate size of the request in bytes.
@@ -314,9 +317,9 @@ impl Request {
 /// Step of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acknowledgement {
-    /// The entry with this sequence needs nothing more.
+    /// The delivery of the entry with this sequence is complete.
     Done(u64),
-    /// The client has sent `PUBREC` for the entry with this sequence. The answer is [`Event::Received`].
+    /// The client has sent `PUBREC` for the entry with this sequence. The response is [`Event::Received`].
     Received(u64),
     /// The client has sent `PUBCOMP` for this packet id.
     Complete(u16),
@@ -333,13 +336,13 @@ pub struct Delivery {
     pub is_retained: bool,
     /// True if the message gets the header with its sender.
     pub wants_sender: bool,
-    /// True if an earlier connection may have got it.
+    /// True if an earlier connection may have received the message.
     pub is_repeat: bool,
     /// True if the entry was queued no later than the retained values for the newest subscription.
     pub is_initial: bool,
-    /// Time at which the store has made the event, which then waits for a commit.
+    /// Time at which the store created the event. The event then waits for a commit.
     pub made_at: Time,
-    /// Time that the message had spent in queues by then.
+    /// Time that the message had spent in queues at `made_at`.
     pub age_ms: u64,
     /// Subscription identifiers, four bytes each.
     pub ids: Bytes,
@@ -354,7 +357,7 @@ pub struct Opened {
     pub is_present: bool,
     /// True if the session is on disk.
     pub is_persistent: bool,
-    /// Its subscriptions.
+    /// The session's subscriptions.
     pub subscriptions: Vec<Subscription>,
     /// Packet ids of deliveries that need a `PUBREL`.
     pub releasing: Vec<u16>,
@@ -367,17 +370,17 @@ pub enum Event {
     Opened(Box<Opened>),
     /// This broker has no session store, or none yet.
     Declined,
-    /// The period has ended. A persistent session is as the last commit has left it.
+    /// The attachment is closed. A persistent session keeps the state of the last commit.
     Detached,
-    /// A change of subscriptions is in force, except those with these texts, for which there is no room.
+    /// A change of subscriptions has taken effect, except for the subscriptions with these texts, which exceed a limit.
     Subscribed(Vec<Box<str>>),
     /// A message for the client.
     Delivery(Box<Delivery>),
     /// A retained value or its deletion, for a new subscription that may have missed the live copy. It is in no queue.
     Value(Box<Delivery>),
-    /// The delivery with this packet id will not be repeated, so its `PUBREL` may leave.
+    /// The delivery with this packet id will not be retransmitted, so its `PUBREL` may be sent.
     Received(u16),
-    /// The packet id of a publish is free, so its `PUBCOMP` may leave.
+    /// The packet id of a publish is free, so its `PUBCOMP` may be sent.
     Released(u16),
 }
 
@@ -386,7 +389,7 @@ pub enum Event {
 pub enum Notice {
     /// An event for a connection.
     Event(Attachment, Event),
-    /// The rows were read. The store has exactly these interests.
+    /// The store has loaded its rows, and has exactly these interests.
     Loaded(Vec<(RawFilter, Interest)>),
     /// The interest in a filter has changed.
     Interest(RawFilter, Interest),
@@ -394,7 +397,7 @@ pub enum Notice {
     State(StoreState),
     /// Messages were dropped.
     Dropped {
-        /// Class in which they count. It is `live` if nobody was promised them.
+        /// Class in which the drops are counted. It is `live` for messages without a delivery guarantee.
         class: Class,
         /// Reason for the drop.
         reason: DropReason,

@@ -40,7 +40,7 @@ impl Class {
     /// Returns the class with this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|c| c.as_str() == name)
+        Self::ALL.into_iter().find(|class| class.as_str() == name)
     }
 
     /// Returns the wire code, 0 to 3.
@@ -53,7 +53,7 @@ impl Class {
         self as usize
     }
 
-    /// Returns the entry of this class in a list with one for each class.
+    /// Returns this class's entry in a per-class array.
     pub const fn of<T>(self, list: &[T; 4]) -> &T {
         let [live, ctrl, tele, bulk] = list;
         match self {
@@ -64,7 +64,7 @@ impl Class {
         }
     }
 
-    /// Returns the entry of this class in a list with one for each class, for changes.
+    /// Returns this class's entry in a per-class array, mutably.
     pub const fn of_mut<T>(self, list: &mut [T; 4]) -> &mut T {
         let [live, ctrl, tele, bulk] = list;
         match self {
@@ -122,7 +122,7 @@ impl ClassSet {
     /// Returns the set with these bits, one per class code, or `None` if it is empty or has unknown bits.
     #[must_use]
     pub const fn from_bits(bits: u8) -> Option<Self> {
-        if bits == 0 || bits > 0b1111 { None } else { Some(Self(bits)) }
+        if bits == 0 || bits > Self::ALL.0 { None } else { Some(Self(bits)) }
     }
 
     /// Returns the set as bits, one per class code.
@@ -284,7 +284,7 @@ impl<'a> Destination<'a> {
     }
 
     fn parse_rest(rest: &'a [u8]) -> Result<Self, NameError> {
-        // In ActiveMQ a comma joins destinations, so a name that begins with one tenant could go on to another.
+        // In ActiveMQ a comma joins destinations, so a name that begins with one tenant could also address another.
         if rest.contains(&b',') && !off(Guard::Composite) {
             return Err(NameError::Composite);
         }
@@ -325,10 +325,13 @@ impl<'a> Destination<'a> {
         self.qualified
     }
 
-    /// Returns the name as clients with this form read it.
+    /// Formats the name for a client that expects `form`.
     #[must_use]
     pub fn text(&self, form: NameForm) -> Cow<'a, str> {
-        let flat = || flat_inbox(self.raw.0).map_or(Cow::Borrowed(self.raw.0), Cow::Owned);
+        let flat = || match flat_inbox(self.raw.0) {
+            Some(inbox) => Cow::Owned(inbox),
+            None => Cow::Borrowed(self.raw.0),
+        };
         match form {
             NameForm::Raw => Cow::Borrowed(self.raw.0),
             NameForm::Qualified => Cow::Owned(self.to_string()),

@@ -48,10 +48,10 @@ impl RawFilter {
 
     /// Returns true if the filter has no wildcard.
     pub(crate) fn is_literal(&self) -> bool {
-        self.tokens().all(|t| t != "*" && t != ">")
+        self.tokens().all(|token| token != "*" && token != ">")
     }
 
-    /// Returns true if `name` matches. Routing uses tables; this is their reference in tests.
+    /// Returns true if `name` matches. Routing uses tables instead, which tests check against this function.
     #[must_use]
     pub fn matches(&self, name: RawName<'_>) -> bool {
         tokens::matches(self.tokens(), name.tokens())
@@ -69,20 +69,20 @@ impl RawFilter {
         tokens::overlaps(self.tokens(), other.tokens())
     }
 
-    /// Returns the filter of the names that both filters match. Returns `None` if there are none, or if it would be too
-    /// long.
+    /// Returns the intersection of two filters. Returns `None` if it is empty, or too long for a filter.
     #[must_use]
     pub fn common(&self, other: &Self) -> Option<Self> {
         if !self.overlaps(other) {
             return None;
         }
         let mut common = Vec::new();
-        let mut ones = self.tokens();
-        let mut others = other.tokens();
-        while let (Some(first), Some(second)) = (ones.next(), others.next()) {
+        let mut left = self.tokens();
+        let mut right = other.tokens();
+        while let (Some(first), Some(second)) = (left.next(), right.next()) {
+            // At each position, the more specific token wins. After a `>`, the rest of the other filter applies.
             match (first, second) {
-                (">", token) => common.extend(std::iter::once(token).chain(others.by_ref())),
-                (token, ">") => common.extend(std::iter::once(token).chain(ones.by_ref())),
+                (">", token) => common.extend(std::iter::once(token).chain(right.by_ref())),
+                (token, ">") => common.extend(std::iter::once(token).chain(left.by_ref())),
                 ("*", token) | (token, _) => common.push(token),
             }
         }
@@ -209,7 +209,7 @@ impl fmt::Display for Filter {
             TenantPattern::Any => f.write_str("T.*.")?,
         }
         // The syntax has only one class or all of them.
-        let mut classes = Class::ALL.into_iter().filter(|c| self.classes.contains(*c));
+        let mut classes = Class::ALL.into_iter().filter(|class| self.classes.contains(*class));
         match (classes.next(), classes.next()) {
             (Some(class), None) => write!(f, "{class}.{}", self.raw),
             _ => write!(f, "*.{}", self.raw),

@@ -11,10 +11,10 @@ use crate::limits::HOST_BYTES_MAX;
 /// [`NameError::BadHost`].
 pub fn check_host(text: &str) -> Result<&str, NameError> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    let good = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
-    let has_good_length = (1..=HOST_BYTES_MAX).contains(&text.len());
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+    let has_valid_length = (1..=HOST_BYTES_MAX).contains(&text.len());
     // An IPv4 address passes as a name. Names are tested with their brackets, which only IPv6 may have.
-    let is_name = has_good_length && text.bytes().all(good) && !text.starts_with('-');
+    let is_name = has_valid_length && text.bytes().all(is_name_byte) && !text.starts_with('-');
     if is_name || bare.parse::<core::net::Ipv6Addr>().is_ok() { Ok(bare) } else { Err(NameError::BadHost) }
 }
 

@@ -148,7 +148,7 @@ impl PartialOrd for NodeId {
 pub struct QueueGroup(Arc<Box<str>>);
 
 impl QueueGroup {
-    /// Returns a group of the broker itself.
+    /// Returns a group that is reserved for the broker. The name is not validated.
     pub(crate) fn reserved(name: &'static str) -> Self {
         Self(Arc::new(Box::from(name)))
     }

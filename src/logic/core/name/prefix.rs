@@ -1,13 +1,13 @@
 //! Prefixes of the subjects of the JetStream protocol, in their form without a domain.
 
-/// Beginning of all names of the JetStream protocol.
+/// Prefix of all subjects of the JetStream protocol.
 pub const STREAMS_PREFIX: &str = "$JS.";
 
-/// Beginning of the names of requests.
+/// Prefix of the subjects of API requests.
 pub const API_PREFIX: &str = "$JS.API.";
 
-/// Beginning of the names to which clients send acknowledgements.
+/// Prefix of the subjects to which clients send acknowledgements.
 pub const ACK_PREFIX: &str = "$JS.ACK.";
 
-/// Beginning of the names under which a session's broker speaks to the home about the session's pulls.
+/// Prefix of the flow-control subjects, on which a session's broker informs the home about the session's pulls.
 pub const FLOW_PREFIX: &str = "$JS.FC.";

@@ -1,11 +1,11 @@
-//! The validated name of a *site*, a further stream store of a tenant. NATS clients use it as a JetStream domain.
+//! The validated name of a *site*, an additional stream store of a tenant. NATS clients use it as a JetStream domain.
 
 use std::borrow::Borrow;
 use std::fmt;
 
 use super::{Label, NameError};
 
-/// Words that follow `$JS.` in other names, and the name of the home.
+/// Names that no site may have: the name of the home, and the tokens that follow `$JS.` in other subjects.
 const RESERVED: [&str; 5] = [SiteName::HOME, "API", "ACK", "FC", "EVENT"];
 
 /// Name of a site within its tenant, which NATS clients use as a JetStream domain. It has the grammar of a [`Label`].
@@ -15,7 +15,7 @@ const RESERVED: [&str; 5] = [SiteName::HOME, "API", "ACK", "FC", "EVENT"];
 pub struct SiteName(Label);
 
 impl SiteName {
-    /// Name of the home, wherever a site can be named.
+    /// Name that selects the home wherever a site's name is expected.
     pub const HOME: &'static str = "home";
 
     /// Parses the name of a site.

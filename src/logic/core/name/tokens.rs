@@ -55,13 +55,14 @@ pub(crate) fn overlaps<'f, 'o>(
         match (filter.next(), other.next()) {
             // A `>` needs at least one token, so `a.>` and `a` do not overlap.
             (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
-            (Some(mine), Some(other)) if mine == "*" || other == "*" || mine == other => {}
+            (Some(left), Some(right)) if left == "*" || right == "*" || left == right => {}
             _ => return false,
         }
     }
 }
 
-/// Compares tokens. Only those for which `is_one` returns true stand for one token.
+/// Returns true if `filter` matches the tokens `others`. A token for which `is_one` returns false may stand for several
+/// tokens, so only `>` matches it.
 #[inline]
 fn fits<'f, 'o>(
     mut filter: impl Iterator<Item = &'f str>,
@@ -71,7 +72,7 @@ fn fits<'f, 'o>(
     loop {
         match (filter.next(), others.next()) {
             (Some(">"), Some(_)) | (None, None) => return true,
-            (Some(mine), Some(other)) if (mine == "*" || mine == other) && is_one(other) => {}
+            (Some(pattern), Some(token)) if (pattern == "*" || pattern == token) && is_one(token) => {}
             _ => return false,
         }
     }

@@ -24,7 +24,7 @@ pub(super) fn find_dot(bytes: &[u8]) -> Option<usize> {
 #[must_use]
 pub fn count_dots(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<WORD_BYTES>();
-    // The product adds up all bytes in its highest one.
+    // Multiplying by 0x0101… sums all bytes of a word into its highest byte.
     let count = |word: &[u8; WORD_BYTES]| (dots(u64::from_le_bytes(*word)) >> 7).wrapping_mul(repeat(1)) >> 56;
     let in_words: u64 = words.iter().map(count).sum();
     let in_rest: usize = rest.iter().map(|byte| usize::from(*byte == b'.')).sum();
@@ -47,7 +47,7 @@ pub(super) fn is_plain(bytes: &[u8]) -> bool {
 
 /// Returns a mask that is not 0 if a word has two dots in a row, or a byte that is not graphic ASCII.
 const fn flaws_of(word: u64) -> u64 {
-    // These sums carry into the next byte only from a byte that is a flaw itself.
+    // The additions carry into the next byte only from a byte that is already invalid.
     let below = !word.wrapping_add(repeat(0x80 - b'!'));
     let above = word.wrapping_add(repeat(0x7f - b'~')) | word;
     let dots = dots(word);
@@ -56,6 +56,7 @@ const fn flaws_of(word: u64) -> u64 {
 
 /// Returns the mask of the dots in a word.
 const fn dots(word: u64) -> u64 {
+    // Dots become zero bytes. The addition sets the high bit of every byte whose low seven bits are not zero.
     let difference = word ^ repeat(b'.');
     !(((difference & !HIGH_BITS) + !HIGH_BITS) | difference) & HIGH_BITS
 }

@@ -1,4 +1,5 @@
-//! Remembers which clients one cause has hit lately. Each client has one entry, so a client cannot push out another.
+//! Tracks which clients were recently refused for one cause. Each client has one entry, so a client cannot evict
+//! another.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,7 +12,7 @@ use crate::time::Time;
 pub struct RefusedClients {
     /// Name and last refusal, by the hash of the name.
     clients: BTreeMap<u64, (String, Time)>,
-    /// Last refusal of a client for which there was no entry left.
+    /// Time of the last refusal that was not recorded because the map was full.
     overflowed_at: Option<Time>,
 }
 
@@ -20,12 +21,12 @@ pub struct RefusedClients {
 pub struct ClientNames {
     /// The names, sorted.
     pub names: Vec<String>,
-    /// True if there are further ones, whose number is not known.
+    /// True if an unknown number of further names is missing.
     pub is_partial: bool,
 }
 
 impl RefusedClients {
-    /// Notes a refusal of the client whose name has this hash. `name` is called only for a new one.
+    /// Records a refusal of the client whose name has this hash. `name` is called only for a new client.
     pub fn note(&mut self, hash: u64, name: impl FnOnce() -> String, now: Time) {
         if let Some((_, at)) = self.clients.get_mut(&hash) {
             *at = now;
@@ -44,7 +45,7 @@ impl RefusedClients {
         ClientNames { is_partial: self.overflowed_at.is_some_and(is_recent), ..names.collect() }
     }
 
-    /// Returns the time of the last refusal that is not forgotten.
+    /// Returns the time of the latest recorded refusal.
     #[must_use]
     pub fn last(&self) -> Option<Time> {
         self.clients.values().map(|(_, at)| *at).chain(self.overflowed_at).max()

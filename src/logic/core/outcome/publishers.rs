@@ -1,7 +1,7 @@
-//! Remembers the clients whose messages go nowhere: nobody receives them, or the rules refuse them all. Both usually
-//! mean a mistyped topic.
+//! Tracks the clients whose messages are never delivered, because they have no receiver or the rules refuse them all.
+//! Both cases usually mean a mistyped topic.
 //!
-//! Entries belong to client identities and not to sessions, because MQTT 3.1.1 ends the connection with each refusal.
+//! Entries belong to client identities and not to sessions, because MQTT 3.1.1 closes the connection at each refusal.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,22 +12,22 @@ use crate::deny::Deny;
 use crate::limits::{PROBLEM_RECENT_MS, RAW_BYTES_MAX, REFUSED_CLIENTS_MAX};
 use crate::time::Time;
 
-/// Number of refusals in a row from which a client is listed. A single mistyped command is no problem.
+/// Number of consecutive refusals after which a client is listed. A single mistyped command is not a problem.
 const REFUSALS_MIN: u32 = 3;
 /// Time for which a client with both accepted and refused publishes counts as working, in milliseconds.
 const WORKING_MS: u64 = 5 * 60 * 1000;
-/// Time for which refusals add up, in milliseconds. Some devices publish only once an hour.
+/// Time for which refusals accumulate, in milliseconds. Some devices publish only once an hour.
 const COUNTED_MS: u64 = 24 * 60 * 60 * 1000;
-/// Time after which another subject replaces an example that has not recurred, in milliseconds. Each change costs a
-/// report.
+/// Time after which another subject replaces an example that has not recurred, in milliseconds. Each change causes a
+/// new health report.
 const EXAMPLE_MS: u64 = 5 * 60 * 1000;
 
-/// A client whose messages go nowhere.
+/// A client whose messages are never delivered.
 #[derive(Clone, Debug)]
 pub struct FailingPublisher {
-    /// Its identity, as `<region>/<name>`.
+    /// The client's identity, as `<region>/<name>`.
     pub client: String,
-    /// The subject of one such message, as the client has chosen it.
+    /// An example of the undelivered subjects, as the client wrote it.
     pub subject: Box<[u8]>,
     /// Time of the last message with this subject.
     pub at: Time,
@@ -64,7 +64,8 @@ impl FailingPublishers {
         }
     }
 
-    /// Returns the clients with recent such messages. Forgets those for whose subject `is_repaired` returns true.
+    /// Returns the clients whose recent messages had no receiver. Forgets those for whose subject `is_repaired` returns
+    /// true.
     pub fn unreceived(&self, is_repaired: impl Fn(&[u8]) -> bool, now: Time) -> Vec<FailingPublisher> {
         // The searches of `is_repaired` must not hold up publishers.
         let all = self.unreceived.lock().clone();
@@ -79,7 +80,7 @@ impl FailingPublishers {
         listed
     }
 
-    /// Records a refused publish, if its subject is the cause. Limits have problems of their own.
+    /// Records a refused publish, if its subject is the cause. Exceeded limits are reported as separate problems.
     pub fn note_refused(
         &self,
         hash: u64,
@@ -91,7 +92,7 @@ impl FailingPublishers {
     ) {
         let is_by_rule = matches!(reason, Deny::NotInAllowList | Deny::DenyList);
         let is_by_name = matches!(reason, Deny::MalformedName | Deny::ReservedTopic);
-        // Libraries try API requests that they can do without.
+        // Client libraries send optional API requests, whose refusal is harmless.
         if !(is_by_rule || is_by_name) || subject.starts_with(b"$JS.") {
             return;
         }
@@ -102,7 +103,8 @@ impl FailingPublishers {
                 known.example.refresh(subject, now);
             }
             known => {
-                // A publish that earlier rules have accepted says nothing about the present ones.
+                // An entry without refusals means that a publish was accepted. That counts only under the current
+                // rules.
                 let is_working = known.is_some_and(|known| known.policy_epoch == policy_epoch);
                 if all.len() >= REFUSED_CLIENTS_MAX && !all.contains_key(&hash) {
                     return;
@@ -115,7 +117,8 @@ impl FailingPublishers {
         }
     }
 
-    /// Records an accepted publish of the client with this hash. Its session keeps `seen_runs`, which begins at 0.
+    /// Records an accepted publish of the client with this hash. `seen_runs` is the session's copy of the number of
+    /// runs, initially 0.
     #[inline]
     pub fn note_accepted(&self, hash: u64, seen_runs: &mut u64) {
         let runs = self.runs.load(Ordering::Relaxed);
@@ -133,13 +136,14 @@ impl FailingPublishers {
         let mut all = self.refused.lock();
         let kept_ms = if all.len() < REFUSED_CLIENTS_MAX { COUNTED_MS } else { PROBLEM_RECENT_MS };
         all.retain(|_, known| known.example.is_within(kept_ms, now));
-        let failing =
-            all.values().filter(|known| known.count >= REFUSALS_MIN && known.example.at >= known.working_until);
+        let mut failing = Vec::new();
+        for known in all.values() {
+            let is_failing = known.count >= REFUSALS_MIN && known.example.at >= known.working_until;
+            if is_failing && known.example.is_within(PROBLEM_RECENT_MS, now) {
+                failing.push(known.example.clone());
+            }
+        }
         failing
-            .map(|known| &known.example)
-            .filter(|example| example.is_within(PROBLEM_RECENT_MS, now))
-            .cloned()
-            .collect()
     }
 }
 
@@ -162,7 +166,7 @@ impl FailingPublisher {
     }
 }
 
-/// A malformed subject can have any length.
+/// Truncates a subject to [`RAW_BYTES_MAX`], because a malformed subject can have any length.
 fn clipped(subject: &[u8]) -> &[u8] {
     subject.get(..RAW_BYTES_MAX).unwrap_or(subject)
 }

@@ -1,9 +1,9 @@
-//! Refuses at a confined broker what the brokers outside its region would drop.
+//! Refuses operations at a confined broker if the brokers outside its region would drop their messages.
 //!
-//! They give the region only the permissions of the tenant's own clients there, and trust no role that it claims.
-//! Grants and superusers can exceed these permissions. Without this check, such a publish would be acknowledged and
-//! then dropped, and such a subscription would stay silent. The check serves honest clients; security does not depend
-//! on it.
+//! The outside brokers give the region only the permissions of the tenant's clients in that region, and trust no role
+//! that it claims. Grants and superusers can exceed these permissions. Without this check, a publish beyond them would
+//! be acknowledged and then dropped, and a subscription would receive nothing. The check serves honest clients;
+//! security does not depend on it.
 
 use super::{Operation, Permit, Policy, Rule};
 use crate::access::identity::{Principal, Role};
@@ -20,7 +20,8 @@ impl Policy {
         let client: &Principal = &permit.principal;
         let needs_no_role = || permit.object.decide(self, &client.clone().in_role(Role::Tenant)).is_ok();
         let works = match permit.rule {
-            // The broker admits only the tenant's clients of its region. Any other one is the asker of a trace.
+            // The broker admits only the tenant's clients of its region. A client of another region can only appear in
+            // a trace.
             Rule::Own => client.region() != Some(name) || needs_no_role(),
             Rule::Superuser if O::ACCESS == Access::Write => needs_no_role() && permit.object.works_in(region, client),
             _ => permit.object.works_in(region, client),

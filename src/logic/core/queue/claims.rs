@@ -1,12 +1,13 @@
 //! Limits how many messages are fanned out at once while their tenant is out of memory, because each needs a list of
 //! its subscribers. Further messages wait in order.
 //!
-//! The list of a message's subscribers is kept until all of them have the message, which may take many turns. Without
-//! memory, [`UNCHARGED_LISTS_MAX`] lists of one queue may exist at once, and the next messages wait.
+//! The list of a message's subscribers is kept until all of them have the message, which may take many turns. If the
+//! tenant has no memory for the lists, each message needs a *claim* in a queue. Only the first [`UNCHARGED_LISTS_MAX`]
+//! claims of a queue may have a list.
 //!
 //! Each tenant has a queue for publishes of its sessions, and one for stored messages in each reliable class. Each data
-//! stream of a bridge has a queue for its lanes. So messages of other brokers never wait for a publish here, which may
-//! itself wait for these brokers.
+//! stream of a bridge has a queue for its lanes. This avoids a deadlock: messages of other brokers never wait for a
+//! local publish, which may itself wait for these brokers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ struct Waiting {
     claims: VecDeque<(u64, Option<Arc<SessionHandle>>)>,
 }
 
-/// Place in the queue. It is given up on drop.
+/// Position in the queue. It is released on drop.
 #[derive(Debug)]
 pub struct Claim {
     queue: Arc<Claims>,
@@ -45,7 +46,7 @@ impl Claim {
         Self { queue: Arc::clone(queue), number }
     }
 
-    /// Returns true if its owner may have a list now.
+    /// Returns true if the claim's owner may build its list of subscribers now.
     pub fn is_due(&self) -> bool {
         self.queue.0.lock().claims.iter().take(UNCHARGED_LISTS_MAX).any(|(number, _)| *number == self.number)
     }
@@ -55,15 +56,16 @@ impl Drop for Claim {
     fn drop(&mut self) {
         let mut waiting = self.queue.0.lock();
         let claims = &mut waiting.claims;
-        let Ok(place) = claims.binary_search_by_key(&self.number, |(number, _)| *number) else { return };
-        let ended = claims.remove(place);
-        // If this claim was due, one more has moved up among the due ones.
+        let Ok(position) = claims.binary_search_by_key(&self.number, |(number, _)| *number) else { return };
+        let removed = claims.remove(position);
+        // If this claim was due, its removal makes the next waiting claim due.
         let next = match claims.get(UNCHARGED_LISTS_MAX - 1) {
-            Some((_, session)) if place < UNCHARGED_LISTS_MAX => session.clone(),
+            Some((_, session)) if position < UNCHARGED_LISTS_MAX => session.clone(),
             _ => None,
         };
+        // The lock is released before any session is dropped or woken.
         drop(waiting);
-        drop(ended);
+        drop(removed);
         if let Some(session) = next {
             session.retry();
         }

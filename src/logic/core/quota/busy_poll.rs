@@ -1,15 +1,15 @@
 //! Busy polling for a peer's next message, as an alternative to sleep.
 //!
-//! To sleep and be woken costs more processor time than a short poll, and causes most of the latency (compare
-//! `SO_BUSY_POLL` in Linux). Polling pays off only in a dialogue: the peer has sent a message, was answered, and is
-//! about to send the next one. Its response time after an answer is measured without polling, too. Polling begins after
-//! several quick responses in a row. Each poll in vain doubles that number, up to a limit. A stream in one direction
-//! never polls.
+//! Sleeping and being woken costs more processor time than a short poll, and causes most of the latency (compare
+//! `SO_BUSY_POLL` in Linux). Polling pays off only in a request-response exchange: the peer has sent a message, has
+//! received a response, and is about to send the next message. The time from a response to the peer's next message is
+//! measured even without polling. Polling begins after several consecutive quick messages. Each unsuccessful poll
+//! doubles the required number, up to a limit. A one-way stream never causes polling.
 
 use crate::limits::{BUSY_POLL_QUICK_MAX, BUSY_POLL_QUICK_MIN};
 use crate::time::Time;
 
-/// State of the dialogue with one peer.
+/// State of the request-response exchange with one peer.
 #[derive(Clone, Debug)]
 pub struct BusyPoll {
     /// True if the peer has sent something since the last write to it.
@@ -28,7 +28,7 @@ pub struct BusyPoll {
 pub enum Outcome {
     /// The peer sent a message in time.
     Hit,
-    /// The peer did not.
+    /// The polling window expired without a message.
     Miss,
 }
 
@@ -42,7 +42,8 @@ impl BusyPoll {
     /// Notes that the peer has sent something. Returns the result of polling for it, if there was polling.
     pub fn on_read(&mut self, now: Time) -> Option<Outcome> {
         self.has_received = true;
-        let is_quick = now < self.until.take()?;
+        let until = self.until.take()?;
+        let is_quick = now < until;
         self.quick = if is_quick { self.quick.saturating_add(1) } else { 0 };
         if !std::mem::take(&mut self.polls) {
             return None;
@@ -50,8 +51,8 @@ impl BusyPoll {
         Some(self.finish(if is_quick { Outcome::Hit } else { Outcome::Miss }))
     }
 
-    /// Notes a write to the peer. Returns true if polling for `window_micros` from now on is worth while: the write was
-    /// an answer, and the last answers had quick responses.
+    /// Records a write to the peer. Returns true if polling for the next `window_micros` is worthwhile: the write was a
+    /// response, and the peer followed the previous responses quickly with new messages.
     pub fn on_written(&mut self, window_micros: u64, now: Time) -> bool {
         if !std::mem::take(&mut self.has_received) || window_micros == 0 {
             return false;
@@ -70,7 +71,7 @@ impl BusyPoll {
         self.polls
     }
 
-    /// Ends polling when its time is over, and returns the result then.
+    /// Stops polling if the window has expired, and then returns [`Outcome::Miss`].
     pub fn look(&mut self, now: Time) -> Option<Outcome> {
         if !self.polls || self.until.is_some_and(|until| now < until) {
             return None;

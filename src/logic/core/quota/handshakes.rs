@@ -1,14 +1,14 @@
 //! Limits the number of unfinished handshakes, and chooses which one to evict, so that a flood of connections cannot
 //! lock out other clients.
 //!
-//! Any host that reaches a port can open connections, so those without a verified certificate share a pool of fixed
-//! size. When the pool is full, a new handshake evicts one from the network that holds most places. So a flood from one
-//! network competes with itself, and a client from any other one gets in at once. Between networks with equally many
-//! places, a handshake is closed only while the broker waits for its peer. So a rush of honest clients wastes none of
-//! the broker's work.
+//! Any host that reaches a port can open connections, so connections without a verified certificate share a pool with a
+//! fixed number of slots. When the pool is full, a new handshake evicts one from the network that holds the most slots.
+//! So a flood from one network competes with itself, and a client from any other network is admitted at once. Between
+//! networks with equally many slots, a handshake is evicted only while the broker waits for its peer. So a burst of
+//! honest clients wastes none of the broker's work.
 //!
-//! A new handshake looks at no more than [`HANDSHAKE_CANDIDATES_MAX`] places, spread over the pool. So its cost does
-//! not grow with the pool, and a network that holds many places is found.
+//! A new handshake examines at most [`HANDSHAKE_CANDIDATES_MAX`] slots, spread over the pool. So its cost does not grow
+//! with the pool, and it still finds a network that holds many slots.
 
 // Addresses are only values here; nothing opens a socket.
 use core::net::{IpAddr, Ipv6Addr};
@@ -18,7 +18,8 @@ use hashbrown::HashMap;
 use crate::limits::HANDSHAKE_CANDIDATES_MAX;
 use crate::time::Time;
 
-/// Source of connections that counts as one: an IPv4 address, or an IPv6 /64, all of which one client can use.
+/// Source of connections for fairness: an IPv4 address, or an IPv6 /64, because one client can use all addresses of a
+/// /64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Network(IpAddr);
 
@@ -31,20 +32,20 @@ impl From<IpAddr> for Network {
     }
 }
 
-/// Place of one handshake in its pool, and its number.
+/// Slot of one handshake in its pool, with a number that distinguishes it from other users of that slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     place: usize,
     number: u64,
 }
 
-/// Reason for which a handshake gets no place.
+/// Reason why a handshake gets no slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoPlace {
-    /// The broker works on all other handshakes, and none has a weaker claim to its place.
+    /// The pool is full, and no handshake can be evicted: none is idle or belongs to a network with more slots.
     Refused,
-    /// Too many closed handshakes have not ended yet, and each still holds a file descriptor. Try again when one has
-    /// ended.
+    /// Too many evicted handshakes have not terminated yet, and each still holds a file descriptor. Retry when one has
+    /// terminated.
     Wait,
 }
 
@@ -52,14 +53,14 @@ pub enum NoPlace {
 #[derive(Debug)]
 pub struct HandshakePool<T> {
     places: Vec<Option<Held<T>>>,
-    /// Indexes of empty places.
+    /// Indexes of empty slots.
     free: Vec<usize>,
-    /// Number of places that each network holds.
+    /// Number of slots that each network holds.
     networks: HashMap<Network, usize>,
-    /// Number of handshakes that the pool has closed and that have not ended yet.
+    /// Number of evicted handshakes that have not terminated yet.
     closing: usize,
     next_number: u64,
-    /// Index of the first place at which the last new handshake has looked.
+    /// Index of the first slot that the last search for a victim has examined.
     next_candidate: usize,
 }
 
@@ -89,11 +90,11 @@ impl<T> HandshakePool<T> {
         self.places.len() - self.free.len()
     }
 
-    /// Takes a place for `handshake` in a pool of `max` places. Returns its ticket and, if the pool was full, the
-    /// handshake that the caller must close for it.
+    /// Takes a slot for `handshake` in a pool of `max` slots. Returns its ticket and, if the pool was full, the evicted
+    /// handshake, which the caller must close.
     ///
-    /// `idle_from` returns the time from which a handshake may be closed for a new one with an equal claim, or `None`
-    /// while the broker works on it.
+    /// `idle_from` returns the time from which a handshake counts as idle, or `None` while the broker works on it. An
+    /// idle handshake can be evicted even by a network with equally many slots.
     ///
     /// # Errors
     /// [`NoPlace`].
@@ -105,12 +106,13 @@ impl<T> HandshakePool<T> {
         now: Time,
         idle_from: impl Fn(&T) -> Option<Time>,
     ) -> Result<(Ticket, Option<T>), NoPlace> {
-        let closed = if self.held() < max {
+        let evicted = if self.held() < max {
             None
         } else if self.closing < max {
-            let victim = self.victim(network, now, idle_from).and_then(|victim| self.remove(victim));
-            self.closing += usize::from(victim.is_some());
-            Some(victim.ok_or(NoPlace::Refused)?)
+            let ticket = self.victim(network, now, idle_from).ok_or(NoPlace::Refused)?;
+            let victim = self.remove(ticket).ok_or(NoPlace::Refused)?;
+            self.closing += 1;
+            Some(victim)
         } else {
             return Err(NoPlace::Wait);
         };
@@ -123,20 +125,20 @@ impl<T> HandshakePool<T> {
             Some(free) => *free = held,
             None => self.places.push(held),
         }
-        Ok((Ticket { place, number }, closed))
+        Ok((Ticket { place, number }, evicted))
     }
 
-    /// Gives back the place of a handshake that has ended, even if the pool has already closed it.
+    /// Releases the slot of a handshake that has terminated. Must also be called for an evicted handshake.
     pub fn leave(&mut self, ticket: Ticket) {
         if self.remove(ticket).is_none() {
             self.closing = self.closing.saturating_sub(1);
         }
     }
 
-    /// Returns the handshake whose place a new one from `network` takes. Among the candidates from the networks with
-    /// most places, including the new one, it is the one that has been idle for longest.
+    /// Returns the handshake to evict for a new one from `network`. Among the candidates from the networks with the
+    /// most slots, counting the new handshake, this is the one that has been idle for longest.
     fn victim(&mut self, network: Network, now: Time, idle_from: impl Fn(&T) -> Option<Time>) -> Option<Ticket> {
-        let count = |name: Network| self.networks.get(&name).map_or(0, |held| *held) + usize::from(name == network);
+        let count = |source: Network| self.networks.get(&source).copied().unwrap_or(0) + usize::from(source == network);
         let step = (self.places.len() / HANDSHAKE_CANDIDATES_MAX).max(1);
         self.next_candidate = (self.next_candidate + 1) % step;
         let places = self.places.iter().enumerate().skip(self.next_candidate);
@@ -146,8 +148,8 @@ impl<T> HandshakePool<T> {
             let idle = idle_from(&held.handshake).unwrap_or(Time(u64::MAX));
             Some((std::cmp::Reverse(count(held.network)), idle, held.number, place))
         });
-        let (std::cmp::Reverse(most), idle, number, place) = ranked.min()?;
-        (count(network) < most || idle <= now).then_some(Ticket { place, number })
+        let (std::cmp::Reverse(victim_count), idle, number, place) = ranked.min()?;
+        if count(network) < victim_count || idle <= now { Some(Ticket { place, number }) } else { None }
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<T> {

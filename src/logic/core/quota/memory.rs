@@ -7,24 +7,24 @@
 //! for each tenant with frames in it; a flow of messages that are kept until they are acknowledged; and a session that
 //! reads a large message ([`Reading`]).
 //!
-//! When a tenant holds more than its limit, the lanes of its largest holders, those above an equal part, count as full.
-//! Each class has its own rule for a full lane. Smaller holders are not affected. When the pool is nearly used up, the
-//! limit of each tenant is an equal part of the pool, so the largest tenants are limited first. Its last sixteenth is
-//! for short queues. When the pool is used up, every holder is limited to one step, unless its tenant is *light*: it
-//! uses little of the pool.
+//! When a tenant exceeds its limit, the lanes of its largest holders, those above an equal share, count as full. Each
+//! class has its own rule for a full lane. Smaller holders are not affected. When the pool is nearly used up, the limit
+//! of each tenant is an equal share of the pool, so the largest tenants are limited first. The last sixteenth of the
+//! pool is kept for short queues. When the pool is used up, every holder is limited to one step, unless its tenant is
+//! *light*: it uses little of the pool.
 //!
 //! Guarantees:
-//! - Charged memory is returned with the lanes.
-//! - A tenant below its part is not limited before that last sixteenth. For messages that it reads the limit is half of
-//!   that part.
-//! - Use beyond the pool is bounded: one step for every holder, room that was granted before, one message for each
-//!   otherwise empty lane and flow, two messages for each tenant that are being read, and a part for all light tenants.
+//! - Charged memory is released with the lanes.
+//! - A tenant below its share is not limited until only the last sixteenth is left. For messages that the tenant's
+//!   sessions read, the limit is half of that share.
+//! - Use beyond the pool is bounded: one step for every holder, capacity that was granted earlier, one message for each
+//!   otherwise empty lane and flow, two partly read messages for each tenant, and one share for all light tenants.
 //!
 //! A payload for many targets is charged to each of them in full. Memory that stays in use beside messages is reserved
 //! by tenants ([`Reserved`]), or set aside by the node ([`SetAside`]).
 //!
-//! A batch checks the remaining space once, and charges once for everything that it has queued. Once a second, the task
-//! of a blocked session drops the messages above the session's part.
+//! A batch checks the remaining capacity once, and charges once for everything that it has queued. Once a second, the
+//! task of a blocked session drops the messages above the session's share.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -159,8 +159,8 @@ impl Pool {
         self.bounds().node_bytes / LIGHT_NODE_PARTS / self.usage.holders.load(Ordering::Relaxed).max(1)
     }
 
-    /// Returns the limit of one tenant: its configured limit, or an equal part of the pool if that is smaller and the
-    /// pool is nearly used up.
+    /// Returns the limit of one tenant: its configured limit, or an equal share of the pool if that is smaller and more
+    /// than seven eighths of the pool are used.
     fn budget(&self, used: usize) -> usize {
         let node_bytes = self.unreserved();
         let tenant_bytes = self.bounds().tenant_bytes;
@@ -172,7 +172,7 @@ impl Pool {
 }
 
 /// Returns the part of the memory for messages that long queues may take. Stalled sessions would otherwise use it all
-/// up, and leave no room for the bursts of sessions that read.
+/// up, and leave no capacity for bursts to active sessions.
 const fn shared_out(pool_bytes: usize) -> usize {
     pool_bytes - pool_bytes / BURSTS_KEPT_PARTS
 }
@@ -184,7 +184,7 @@ pub struct Account {
     usage: Usage,
     /// Limit from the tenant's section. The node's limit for any tenant applies, too.
     own_max: AtomicUsize,
-    /// True if each of its clients may reserve only a part, see [`NameClaim`].
+    /// True if each of the tenant's client identities may reserve only a share, see [`NameClaim`].
     limits_names: AtomicBool,
     /// Part of the reserved memory that has an owner.
     names: Mutex<BytesByOwner>,
@@ -209,7 +209,10 @@ impl Account {
     /// Changes the limit from the tenant's section, in bytes; `None` for no such limit. Sessions apply it from their
     /// next batch on.
     pub(crate) fn set_own(&self, bytes: Option<u64>) {
-        let bytes = bytes.map_or(usize::MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let bytes = match bytes {
+            Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
+            None => usize::MAX,
+        };
         self.own_max.store(bytes, Ordering::Relaxed);
     }
 
@@ -226,12 +229,13 @@ impl Account {
     /// Returns the number of bytes that one holder may have before its lanes count as full; `usize::MAX` if there is no
     /// shortage.
     pub fn room(&self) -> usize {
-        let in_all = self.pool.used();
+        let pool_used = self.pool.used();
         let pool_bytes = self.pool.unreserved();
-        if in_all <= shared_out(pool_bytes) || self.used() < self.pool.light_bytes() {
-            self.part(in_all)
-        } else if in_all < pool_bytes {
-            self.part(in_all).min(pool_bytes / BURST_PARTS).max(MEMORY_STEP_BYTES)
+        if pool_used <= shared_out(pool_bytes) || self.used() < self.pool.light_bytes() {
+            self.part(pool_used)
+        } else if pool_used < pool_bytes {
+            // Only the memory for bursts is left, so queues must stay short.
+            self.part(pool_used).min(pool_bytes / BURST_PARTS).max(MEMORY_STEP_BYTES)
         } else {
             MEMORY_STEP_BYTES
         }
@@ -253,11 +257,14 @@ impl Account {
         self.part(self.pool.used())
     }
 
+    /// Returns the tenant's limit for messages, given the bytes `in_all` that the whole pool has charged.
     fn budget(&self, in_all: usize) -> usize {
         let unreserved = self.max() - self.reserved().min(self.max() / 2);
         self.pool.budget(in_all).min(unreserved)
     }
 
+    /// Returns the limit of one holder: an equal share of the tenant's budget, or `usize::MAX` while the tenant is
+    /// within that budget.
     fn part(&self, in_all: usize) -> usize {
         let budget = self.budget(in_all);
         if self.used() <= budget {
@@ -282,7 +289,7 @@ impl Account {
     }
 }
 
-/// Memory that one holder has charged to its tenant. It is given back on drop.
+/// Memory that one holder has charged to its tenant. It is released on drop.
 #[derive(Debug)]
 pub struct Charge {
     account: Arc<Account>,

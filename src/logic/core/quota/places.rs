@@ -18,17 +18,18 @@ pub struct Places {
 impl Places {
     /// Divides `limit` file descriptors, of which the broker itself has opened `own`.
     ///
-    /// Clients cannot use a part of them, which is for files, name lookups and operators. A handshake may take two
-    /// descriptors: its own, and that of the one that was closed for it and has not ended yet.
+    /// Some descriptors are kept for files, name lookups and operators. A handshake may need two descriptors: one for
+    /// itself, and one for the evicted handshake that has not terminated yet.
     #[must_use]
     pub fn of(limit: usize, own: usize) -> Self {
-        let rest = limit.saturating_sub(own);
-        let rest = rest - (rest / 4).min(DESCRIPTORS_SPARE);
-        let handshakes = (rest / 16).min(HANDSHAKES_MAX);
-        Self { handshakes, sessions: (rest - 2 * handshakes).min(SESSIONS_MAX) }
+        let available = limit.saturating_sub(own);
+        let spare = (available / 4).min(DESCRIPTORS_SPARE);
+        let for_clients = available - spare;
+        let handshakes = (for_clients / 16).min(HANDSHAKES_MAX);
+        Self { handshakes, sessions: (for_clients - 2 * handshakes).min(SESSIONS_MAX) }
     }
 
-    /// Returns the places that also fit into a node's memory.
+    /// Returns these limits, reduced to the number of sessions that fit into a node's memory.
     #[must_use]
     pub fn within(self, node_bytes: usize) -> Self {
         let sessions = (node_bytes / NODE_BYTES_PER_SESSION).max(SESSIONS_WITH_ANY_MEMORY);
@@ -38,20 +39,25 @@ impl Places {
     /// Returns true if a tenant with `held` sessions may open another one while there are `open` sessions in all.
     /// `tenants` has the number of sessions of each tenant that the broker serves.
     ///
-    /// Some places are kept for the first sessions of each tenant. Beyond these, a tenant's bound shrinks with the
-    /// number of free places. A tenant that is alone gets eight ninths of all places; two tenants get eight
-    /// seventeenths each.
+    /// Some slots are reserved for the first sessions of each tenant. Beyond these, a tenant's limit shrinks with the
+    /// number of free slots. A single tenant gets eight ninths of all slots; two tenants get eight seventeenths each.
     #[must_use]
     pub fn admits(&self, held: usize, open: usize, tenants: impl ExactSizeIterator<Item = usize>) -> bool {
         let free = self.sessions.saturating_sub(open);
-        // Only the places that a lone tenant leaves are kept, so the number of tenants does not lower its bound.
+        // Only the slots that a single tenant would leave free are reserved, so idle tenants do not lower its limit.
         let kept_max = self.sessions / (SESSIONS_PER_FREE_PLACE + 1);
         let kept_for_each = (kept_max / tenants.len().max(1)).clamp(1, TENANT_SESSIONS_KEPT);
         if held < kept_for_each {
             return free > 0;
         }
-        let unused = || tenants.map(|sessions| kept_for_each.saturating_sub(sessions)).sum::<usize>();
-        held < free.saturating_mul(SESSIONS_PER_FREE_PLACE) && (free > kept_max || free > unused())
+        if held >= free.saturating_mul(SESSIONS_PER_FREE_PLACE) {
+            return false;
+        }
+        if free > kept_max {
+            return true;
+        }
+        let unused_reserved: usize = tenants.map(|sessions| kept_for_each.saturating_sub(sessions)).sum();
+        free > unused_reserved
     }
 }
 

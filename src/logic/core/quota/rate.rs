@@ -100,7 +100,7 @@ impl TokenBucket {
         self.balance = self.balance.saturating_sub(scaled(n));
     }
 
-    /// Gives back `n` tokens that were taken and not used, up to the burst.
+    /// Returns `n` unused tokens to the bucket, up to the burst.
     pub fn refund(&mut self, n: u64) {
         self.balance = self.balance.saturating_add(scaled(n)).min(scaled(self.burst));
     }
@@ -111,8 +111,8 @@ impl TokenBucket {
         u64::try_from(self.balance / SCALE).unwrap_or(0)
     }
 
-    /// Returns the number of tokens that classes with waiting publishers leave to the other classes: an eighth of the
-    /// burst, at most [`RATE_FLOOR_MICROS`] of the rate. Without `leaves`, that is zero.
+    /// Returns the number of tokens that classes with waiting publishers must leave for the other classes: an eighth of
+    /// the burst, at most [`RATE_FLOOR_MICROS`] of the rate. Returns zero if `leaves` is false.
     fn floor(&self, leaves: bool) -> u64 {
         if leaves { (self.burst / 8).min(self.earned_in(RATE_FLOOR_MICROS)) } else { 0 }
     }
@@ -134,7 +134,8 @@ fn scaled(tokens: u64) -> i64 {
     i64::try_from(tokens.min(TOKENS_MAX)).unwrap_or(i64::MAX).saturating_mul(SCALE)
 }
 
-/// Two buckets that grant together or not at all: for messages and for bytes per second. All pairs have this order.
+/// Two buckets that grant together or not at all: one for messages and one for bytes. Every array of two amounts has
+/// this order.
 #[derive(Clone, Debug, Default)]
 struct Dual([Option<TokenBucket>; 2]);
 
@@ -143,12 +144,17 @@ impl Dual {
         self.0.iter_mut().zip(amounts).filter_map(|(bucket, n)| Some((bucket.as_mut()?, n)))
     }
 
-    /// Returns the microseconds until both would grant the request. With `leaves`, each must also keep its part for
-    /// classes whose publishers cannot wait.
+    /// Returns the microseconds until both buckets would grant the request. If `leaves` is true, each bucket must also
+    /// keep its floor for classes whose publishers cannot wait.
     fn wait_micros(&mut self, request: [u64; 2], leaves: bool, now: Time) -> u64 {
-        let wait =
-            |(bucket, n): (&mut TokenBucket, u64)| bucket.wait_micros(n.saturating_add(bucket.floor(leaves)), now);
-        self.with(request).filter(|(_, n)| *n > 0).map(wait).max().unwrap_or(0)
+        let mut longest_micros = 0;
+        for (bucket, tokens) in self.with(request) {
+            if tokens > 0 {
+                let needed = tokens.saturating_add(bucket.floor(leaves));
+                longest_micros = bucket.wait_micros(needed, now).max(longest_micros);
+            }
+        }
+        longest_micros
     }
 
     /// Takes from both even if a balance becomes negative.
@@ -158,7 +164,7 @@ impl Dual {
         }
     }
 
-    /// Gives back tokens that were taken and not used.
+    /// Returns unused tokens to both buckets.
     fn refund(&mut self, unused: [u64; 2]) {
         for (bucket, tokens) in self.with(unused) {
             bucket.refund(tokens);

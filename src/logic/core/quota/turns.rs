@@ -1,15 +1,15 @@
 //! Shares processor time fairly among tenants, by choosing whose work gets the next *turn* (a short time slice).
 //!
 //! Connections with work to do, and requests to the control task, wait in the queue of their tenant. Only a fixed
-//! number of them run at once: each needs a free place. The place goes to the waiting tenant that has used the least
-//! processor time for its weight. So a tenant with a thousand busy sessions has one share, and a tenant that is alone
-//! may use all places. The caller measures the time after each turn. A tenant is not compensated for idle time
-//! (start-time fair queueing, Goyal, Vin and Cheng, 1996).
+//! number of them run at once: each needs a free slot. The slot is given to the waiting tenant that has used the least
+//! processor time for its weight. So a tenant with a thousand busy sessions has one share, and a single busy tenant may
+//! use all slots. The caller measures the time after each turn. A tenant is not compensated for idle time (start-time
+//! fair queueing, Goyal, Vin and Cheng, 1996).
 //!
-//! Only the ratio of the weights matters. So the clients without a known tenant have the weight of the lightest tenant,
-//! and a change of a weight cancels all leads, which were measured on the old scale.
+//! Only the ratio of the weights matters. So the clients without a known tenant have the lowest weight of any tenant. A
+//! change of a weight resets the used time of all tenants, because that time was measured on the old scale.
 //!
-//! The queues have no limit of their own: each task of a tenant queues one item at a time.
+//! The queues need no limit, because each task of a tenant queues one item at a time.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -32,9 +32,11 @@ pub struct Usage {
     pub nanos: u64,
 }
 
-/// Processor time divided by the weight, in nanoseconds with 20 fractional bits. So even a turn of a microsecond counts
-/// for the largest weight.
+/// Processor time divided by the weight, in nanoseconds with [`FRACTION_BITS`] fractional bits.
 type VirtualTime = u128;
+
+/// Precision of [`VirtualTime`], in bits: even a turn of a microsecond counts for a tenant with the largest weight.
+const FRACTION_BITS: u32 = 20;
 
 /// Queues of waiting work, and the processor time that each payer has used. `C` is the waiting item, such as a
 /// connection.
@@ -45,11 +47,11 @@ pub struct Turns<C> {
     payers: HashMap<Payer, Queue<C>>,
     /// Payers with a queue, ordered by a lower bound of their used time.
     order: BinaryHeap<Reverse<(VirtualTime, Payer)>>,
-    /// Used time of the payer that received the latest place.
+    /// Used time of the payer that received the latest slot.
     level: VirtualTime,
     /// Number of payers above which idle ones are removed, except those that have used more time than `level`.
     payers_max: usize,
-    /// Least weight of the tenants that were charged since the last change of a weight.
+    /// Lowest weight of the tenants that were charged since the last change of a weight.
     least_weight: Option<u32>,
 }
 
@@ -81,7 +83,7 @@ impl<C> Turns<C> {
     }
 
     /// Appends a connection to the queue of its payer. A payer gains nothing from idle time: it then counts as having
-    /// used at least as much as the payer that received the latest place.
+    /// used at least as much as the payer that received the latest slot.
     pub fn wait(&mut self, payer: Payer, connection: C) {
         let new = || Queue { taken: 0, weight: None, waiting: VecDeque::new(), running: 0 };
         let queue = self.payers.entry(payer).or_insert_with(new);
@@ -94,7 +96,7 @@ impl<C> Turns<C> {
         queue.waiting.push_back(connection);
     }
 
-    /// Returns the next connection to run, if there is a place for it; see [`Self::finish`] and [`Self::release`].
+    /// Returns the next connection to run, if a slot is free; see [`Self::finish`] and [`Self::release`].
     pub fn admit(&mut self) -> Option<C> {
         if self.admitted >= self.places {
             return None;
@@ -118,11 +120,12 @@ impl<C> Turns<C> {
         }
     }
 
-    /// Ends a turn and charges its `usage`. `admitted` is the payer in whose queue the connection has waited. It
+    /// Completes a turn and charges its `usage`. `admitted` is the payer in whose queue the connection has waited. It
     /// differs from the payer of the turn if the tenant became known in this turn. A connection that has more to do is
-    /// passed as `again`. The place stays taken until [`Self::release`].
+    /// passed as `again`. The slot stays taken until [`Self::release`].
     pub fn finish(&mut self, admitted: Payer, usage: Usage, again: Option<C>) {
-        // Queued while the payer still counts as running. Otherwise it would be treated as having been idle.
+        // The connection is queued while its payer still counts as running. Otherwise the payer would count as having
+        // been idle.
         if let Some(connection) = again {
             self.wait(usage.payer, connection);
         }
@@ -145,12 +148,12 @@ impl<C> Turns<C> {
             if queue.weight.is_some() || self.least_weight.is_none() {
                 self.cancel_leads();
             }
-            self.least_weight = Some(self.least_weight.map_or(weight, |least| least.min(weight)));
+            self.least_weight = Some(self.least_weight.unwrap_or(weight).min(weight));
             queue = self.payers.entry(payer).or_insert_with(new);
             queue.weight = Some(weight);
         }
         let weight = if payer.is_some() { weight } else { self.least_weight.unwrap_or(1) };
-        queue.taken += (VirtualTime::from(nanos) << 20) / VirtualTime::from(weight.max(1));
+        queue.taken += (VirtualTime::from(nanos) << FRACTION_BITS) / VirtualTime::from(weight.max(1));
 
         if self.payers.len() > self.payers_max {
             // An idle payer at or below the level would be raised to it anyway, so its entry holds no information.
@@ -159,7 +162,7 @@ impl<C> Turns<C> {
         }
     }
 
-    /// Lets all payers begin at the same level, and forgets their weights.
+    /// Resets the used time of all payers to the current level, and forgets their weights.
     #[cold]
     fn cancel_leads(&mut self) {
         let level = self.level;
@@ -176,12 +179,12 @@ impl<C> Turns<C> {
         self.order.is_empty()
     }
 
-    /// Returns true if nothing waits, and at most one place is taken.
+    /// Returns true if nothing waits, and at most one slot is taken.
     pub fn is_last(&self) -> bool {
         self.is_idle() && self.admitted <= 1
     }
 
-    /// Frees a place.
+    /// Frees a slot.
     pub fn release(&mut self) {
         self.admitted = self.admitted.saturating_sub(1);
     }

@@ -16,7 +16,7 @@ use crate::quota::memory::{Account, Reserved};
 /// Number of lanes of a tenant: each class, for its own and for granted messages.
 const LANES: usize = 2 * Class::ALL.len();
 
-/// Lane of a tenant. Each origin has a derived key for each.
+/// Lane of a tenant. Each origin has a separate derived key for each lane.
 #[derive(Clone, Copy, Debug)]
 pub struct Lane {
     /// Class of the messages.
@@ -64,7 +64,7 @@ struct Receiving {
     /// Key of the last frame that was accepted.
     derived: Option<Derived>,
     window: Window,
-    /// Reservation for both, from the first frame on.
+    /// Memory reservation for the key and the window, made at the first frame.
     memory: Option<Reserved>,
 }
 
@@ -79,7 +79,7 @@ pub struct Key {
     secret: Box<dyn TenantSecret>,
     members: Box<[NodeId]>,
     sending: [Mutex<Sending>; LANES],
-    /// By member. An entry is made for the member's first frame.
+    /// State of each member's lanes, allocated at the member's first frame.
     receiving: Box<[OnceLock<Box<ReceivingLanes>>]>,
     memory: Arc<Account>,
 }
@@ -135,11 +135,11 @@ impl Key {
         Some(Sealer { salt, counter: sending.counter, cipher })
     }
 
-    /// Opens a frame of `origin` once. `position` is the origin's incarnation and the frame's counter. `open` must
-    /// authenticate both with the given key.
+    /// Decrypts a frame of `origin`, and refuses replays. `position` is the origin's incarnation and the frame's
+    /// counter. `open` must authenticate both with the given key.
     ///
     /// # Errors
-    /// [`DropReason::BadSeal`] or [`DropReason::Replayed`]. Nothing has changed then.
+    /// [`DropReason::BadSeal`] or [`DropReason::Replayed`]. Nothing has changed in that case.
     pub fn open(
         &self,
         origin: &NodeId,
@@ -151,7 +151,7 @@ impl Key {
         let state = self.receiving_from(origin, lane).ok_or(DropReason::BadSeal)?;
         let known = state.lock().derived.clone().filter(|derived| derived.salt == salt);
         let derived = known.or_else(|| self.derive(origin, lane, salt)).ok_or(DropReason::BadSeal)?;
-        // The lock is not held meanwhile, because a large frame takes a millisecond.
+        // The lock is not held during decryption, because a large frame takes a millisecond.
         if !open(&*derived.cipher) {
             return Err(DropReason::BadSeal);
         }
@@ -163,7 +163,8 @@ impl Key {
         }
         state.derived = Some(derived);
         if state.memory.is_none() {
-            // The members of a tenant limit this memory, so an authentic frame is never refused for it.
+            // The number of members limits this memory, so it is reserved by force. An authentic frame is never refused
+            // for lack of memory.
             state.memory.insert(Reserved::new(Arc::clone(&self.memory))).force(SEALED_LANE_RESERVED_BYTES);
         }
         Ok(())
@@ -176,7 +177,7 @@ impl Key {
 
     fn derive(&self, origin: &NodeId, lane: Lane, salt: Salt) -> Option<Derived> {
         let sender = if lane.is_granted { "granted" } else { "own" };
-        // No name contains a space.
+        // No name contains a space, so the fields are unambiguous.
         let info = format!("glocal lane key 1 {} {origin} {} {sender}", self.tenant, lane.class.as_str());
         Some(Derived { salt, cipher: self.secret.derive(&salt, info.as_bytes())? })
     }

@@ -17,7 +17,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Records a counter. Returns false if it was recorded before, or if it is too old to tell.
+    /// Records a counter. Returns false if it was recorded before, or is older than the window.
     pub(super) fn accept(&mut self, incarnation: u64, counter: u64) -> bool {
         if incarnation < self.incarnation {
             return false;
@@ -29,6 +29,7 @@ impl Window {
             return false;
         }
 
+        // Clear the words that the window advances over, because they still hold older counters.
         let newest_word = self.highest / WORD_BITS;
         let passed = (counter / WORD_BITS).saturating_sub(newest_word);
         for number in (1..=passed.min(WORDS)).map(|step| newest_word + step) {

@@ -1,4 +1,5 @@
-//! The members of one queue group that match a name, and which of their brokers share its messages.
+//! Collects the members of one queue group that match a subject, and selects the brokers that share the group's
+//! messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,15 +39,15 @@ impl GroupMatch {
         self.remotes.len() + usize::from(!self.locals.is_empty()) > 1
     }
 
-    /// Returns true if all its members are at unreachable brokers.
+    /// Returns true if all members are at unreachable brokers.
     pub(super) fn is_unreached(&self) -> bool {
         self.locals.is_empty() && self.remotes.is_empty()
     }
 
     /// Returns the position of the next message in the rotation.
     ///
-    /// Each match counts for itself, so messages to other subjects cannot take every other turn. A match may serve only
-    /// one message, so it begins at a position that the hash of `seed` selects.
+    /// Each match has a separate counter, so messages to other subjects cannot skew the rotation. A match may serve
+    /// only one message, so the rotation begins at a position that the hash of `seed` selects.
     pub(super) fn next_turn(&self, seed: u64) -> u64 {
         let turn = match self.turn.load(Ordering::Relaxed) {
             0 => mix(seed),
@@ -58,18 +59,18 @@ impl GroupMatch {
 
     /// Adds a broker with members, or further members of a known broker.
     pub(super) fn add_remote(&mut self, remote: RemoteMembers) {
-        let place = |one: &RemoteMembers| (one.cost, one.broker);
-        match self.remotes.binary_search_by_key(&place(&remote), place) {
-            Ok(at) => {
-                if let Some(known) = self.remotes.get_mut(at) {
+        let sort_key = |entry: &RemoteMembers| (entry.cost, entry.broker);
+        match self.remotes.binary_search_by_key(&sort_key(&remote), sort_key) {
+            Ok(index) => {
+                if let Some(known) = self.remotes.get_mut(index) {
                     known.members += remote.members;
                 }
             }
-            Err(at) => self.remotes.insert(at, remote),
+            Err(index) => self.remotes.insert(index, remote),
         }
     }
 
-    /// Marks the brokers that share the messages with the nearest members. It must follow the last
+    /// Marks the brokers that share the messages with the nearest members. Must be called after the last
     /// [`Self::add_remote`].
     pub(super) fn mark_candidates(&mut self, routes: &Routes) {
         if !self.is_spread() {
@@ -96,15 +97,15 @@ impl GroupMatch {
 pub struct RemoteMembers {
     /// The broker.
     pub broker: BrokerIndex,
-    /// Approximate number of its members.
+    /// Approximate number of members at the broker.
     pub members: u32,
-    /// Cost of the path to it.
+    /// Cost of the path to the broker.
     pub cost: u32,
     /// True if the path is paid by the byte.
     pub(super) is_metered: bool,
-    /// True if it is a candidate for a message that a local member could take.
+    /// True if the broker is a candidate for a message that a local member could take.
     pub(super) shares_with_locals: bool,
-    /// True if it is a candidate for any other message.
+    /// True if the broker is a candidate for a message that no local member can take.
     pub(super) shares_without_locals: bool,
 }
 

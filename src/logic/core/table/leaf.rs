@@ -32,14 +32,14 @@ pub struct RemoteInterest {
 /// Subscribers of one filter.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Leaf {
-    /// None.
+    /// No subscriber.
     #[default]
     Empty,
     /// One local subscription.
     Local(Arc<Subscription>),
     /// One remote broker.
     Remote(RemoteInterest),
-    /// Several.
+    /// Several subscribers.
     Many(Arc<Many>),
 }
 
@@ -59,8 +59,12 @@ pub(super) fn key(sub: &Subscription) -> SubKey {
     (sub.session().id(), sub.sid())
 }
 
+/// Returns the range of all keys after `after`, or of all keys for `None`.
 fn beyond<K>(after: Option<K>) -> (Bound<K>, Bound<K>) {
-    (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
+    match after {
+        Some(after) => (Bound::Excluded(after), Bound::Unbounded),
+        None => (Bound::Unbounded, Bound::Unbounded),
+    }
 }
 
 impl Leaf {
@@ -100,7 +104,8 @@ impl Leaf {
         }
     }
 
-    /// Applies a change in the form for several subscribers. Returns to the compact form if one is left.
+    /// Converts the leaf to [`Many`] and applies a change. Converts it back to a compact variant if at most one
+    /// subscriber is left.
     fn many(&mut self, change: impl FnOnce(&mut Many)) {
         let mut many = Arc::<Many>::default();
         match std::mem::take(self) {
@@ -121,9 +126,9 @@ impl Leaf {
     /// Returns the local subscriptions after `after`, by session and number.
     pub(super) fn locals_after(&self, after: Option<SubKey>) -> impl Iterator<Item = &Arc<Subscription>> {
         let (one, many) = match self {
-            Self::Local(sub) => (Some(sub).filter(|sub| after.is_none_or(|after| key(sub) > after)), None),
+            Self::Local(sub) if after.is_none_or(|after| key(sub) > after) => (Some(sub), None),
             Self::Many(many) => (None, Some(many.locals.range(beyond(after)))),
-            Self::Empty | Self::Remote(_) => (None, None),
+            Self::Empty | Self::Local(_) | Self::Remote(_) => (None, None),
         };
         one.into_iter().chain(many.into_iter().flatten().map(|(_, sub)| sub))
     }
@@ -137,11 +142,9 @@ impl Leaf {
     /// Returns the interest of remote brokers after `after`, in order.
     pub(super) fn remotes_after(&self, after: Option<&RemoteInterest>) -> impl Iterator<Item = &RemoteInterest> {
         let (one, many) = match self {
-            Self::Remote(interest) => {
-                (Some(interest).filter(|interest| after.is_none_or(|after| *interest > after)), None)
-            }
+            Self::Remote(interest) if after.is_none_or(|after| interest > after) => (Some(interest), None),
             Self::Many(many) => (None, Some(many.remotes.range::<RemoteInterest, _>(beyond(after)))),
-            Self::Empty | Self::Local(_) => (None, None),
+            Self::Empty | Self::Local(_) | Self::Remote(_) => (None, None),
         };
         one.into_iter().chain(many.into_iter().flatten().map(|(interest, ())| interest))
     }

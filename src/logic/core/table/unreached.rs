@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use crate::mesh::routes::BrokerIndex;
 
-/// Unreachable subscribers to one name. Observers do not count, nor do brokers for which the message is kept.
+/// Unreachable subscribers of one subject. Observers do not count, nor do brokers for which the message is buffered.
 #[derive(Debug, Default)]
 pub struct Unreached {
     /// Number of copies that each message loses: one for the plain subscribers of each broker, and one for each queue
-    /// group without a member in reach.
+    /// group without a reachable member.
     pub copies: usize,
-    /// Brokers that are known to want the name.
+    /// Brokers that are known to have a matching subscriber.
     pub known: BTreeSet<BrokerIndex>,
     /// Brokers that have subscribers whose filters are not known here.
     pub presumed: Vec<BrokerIndex>,
@@ -28,7 +28,7 @@ impl Unreached {
 /// Knowledge about the streams of a tenant whose home is another broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FarStreams {
-    /// Any subject may be stored: this broker has never reached the home, or has not got its latest subjects.
+    /// Any subject may be stored: this broker has never reached the home, or has not received its latest subjects.
     #[default]
     Unknown,
     /// No subject is stored.

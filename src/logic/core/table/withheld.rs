@@ -1,6 +1,6 @@
 //! Counts the messages that are withheld from subscriptions which match a subject, but whose clients may not read it.
 //!
-//! A search notes them once in its result. Each message then adds a fixed number of sums to the counters.
+//! A lookup sums them once, by reason, in its result. Each message then only adds these few sums to the counters.
 //!
 //! A plain subscription misses every message. A queue group misses a message only if no other member can take it, and
 //! then counts once.
@@ -17,7 +17,7 @@ use crate::name::QueueGroup;
 /// Copies of one message that are withheld for one reason.
 #[derive(Clone, Debug)]
 pub struct Withholding {
-    /// Reason.
+    /// Reason for withholding the copies.
     pub reason: Deny,
     /// One of the subscribers, for the log.
     pub subscriber: Arc<Principal>,
@@ -25,7 +25,7 @@ pub struct Withholding {
     pub copies: u64,
 }
 
-/// Withheld copies of each message with one name.
+/// Copies that are withheld from each message with one subject.
 #[derive(Debug, Default)]
 pub struct Withheld {
     /// Copies for plain subscriptions, by reason.
@@ -42,7 +42,7 @@ impl Withheld {
         &self.plain
     }
 
-    /// Returns the copies that a message of a publisher on this broker loses.
+    /// Returns the copies that are withheld from a message of a local publisher.
     pub fn at_origin(&self) -> impl Iterator<Item = &Withholding> {
         self.plain.iter().chain(&self.unserved)
     }

@@ -7,7 +7,7 @@ const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 pub struct Decoded {
     /// The text.
     pub text: String,
-    /// True if a line was not UTF-8 and was read as Latin-1. This is a guess: no byte tells Latin-1 from Latin-2.
+    /// True if a line was not UTF-8 and was read as Latin-1. This is a guess, because the bytes could also be Latin-2.
     pub has_latin1: bool,
 }
 
@@ -17,10 +17,10 @@ pub enum DecodeError {
     /// The file has the byte order mark of UTF-32.
     #[error("is in UTF-32; save the file as UTF-8")]
     Utf32,
-    /// A line has half a character.
+    /// A line has an incomplete UTF-16 character.
     #[error("is not valid UTF-16, as which the file begins; save the file as UTF-8")]
     Utf16(usize),
-    /// A line has a zero, which no text contains.
+    /// A line has a NUL character, which no text contains.
     #[error("has a zero byte, so the file is binary, or mixes UTF-16 with another encoding; save it as UTF-8 text")]
     Zero(usize),
 }
@@ -49,7 +49,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, DecodeError> {
         None => utf8_or_latin1(bytes),
     };
     let text = plain_lines(&decoded.text);
-    // Any bytes are valid Latin-1, so only a zero gives a binary file away.
+    // Any bytes are valid Latin-1, so only a NUL reveals a binary file.
     if let Some((before, _)) = text.split_once('\0') {
         return Err(DecodeError::Zero(last_line(before)));
     }
@@ -82,10 +82,10 @@ pub enum ByteOrder {
     Big,
 }
 
-/// Bytes of UTF-16 have an incomplete character.
+/// Error for UTF-16 with an incomplete character.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokenUtf16 {
-    /// The text before it.
+    /// The text before the incomplete character.
     pub before: String,
 }
 
@@ -140,7 +140,7 @@ impl ByteOrder {
 fn utf8_or_latin1(bytes: &[u8]) -> Decoded {
     let mut decoded = Decoded { text: String::with_capacity(bytes.len()), has_latin1: false };
     for line in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
-        // The mark goes first: in a line that is read as Latin-1, it would become three letters.
+        // The mark is removed first, because in a line that is read as Latin-1 it would become three characters.
         let line = line.strip_prefix(UTF8_MARK).unwrap_or(line);
         if let Ok(line) = std::str::from_utf8(line) {
             decoded.text.push_str(line);

@@ -17,7 +17,8 @@ pub fn hex(bytes: &[u8]) -> String {
     Hex(bytes).to_string()
 }
 
-/// Parses digits in any case. Returns `None` for an odd number of them, or for any other character.
+/// Parses hexadecimal digits in upper or lower case. Returns `None` for an odd number of digits, or for any other
+/// character.
 ///
 /// The result is the only copy of the bytes in the heap, so a caller can erase a secret.
 pub fn parse_hex(text: &str) -> Option<Vec<u8>> {

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-/// Returns true if a terminal would obey the character instead of showing it: the controls C0, DEL and C1, the controls
-/// for the direction of writing, and the separators of lines. Joiners are printable, because scripts and emoji need
+/// Returns true if a terminal would interpret the character instead of showing it: the controls C0, DEL and C1, the
+/// controls for the direction of writing, and line separators. Joiners are printable, because scripts and emoji need
 /// them.
 #[must_use]
 pub fn is_unprintable(c: char) -> bool {
@@ -46,7 +46,8 @@ fn escape(bytes: &[u8], kept: &[char]) -> String {
 pub fn printable_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for c in json.chars() {
-        // Valid JSON has lower characters only as white space between values, where an escape is not allowed.
+        // In valid JSON, characters below the space occur only as white space between values, where an escape is not
+        // allowed.
         if c >= ' ' && is_unprintable(c) {
             let _ = write!(text, "\\u{:04x}", u32::from(c));
         } else {
@@ -87,7 +88,7 @@ pub fn shell_word(bytes: impl AsRef<[u8]>) -> String {
     word
 }
 
-/// Leaves the single quotes of a word for a command that prints the bytes.
+/// Appends a command substitution that prints the bytes, closing the word's single quotes around it.
 fn push_printf(word: &mut String, bytes: &[u8]) {
     word.push_str("'\"$(printf '");
     for byte in bytes {

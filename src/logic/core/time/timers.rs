@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Time;
 
-/// Keys in the order of their deadlines. Each key has at most one.
+/// Keys in the order of their deadlines. Each key has at most one deadline.
 #[derive(Debug)]
 pub struct Timers<K> {
     order: BTreeSet<(Time, K)>,
@@ -27,7 +27,9 @@ impl<K: Copy + Ord> Timers<K> {
         if let Some(old) = old {
             self.order.remove(&(old, key));
         }
-        self.order.extend(time.map(|time| (time, key)));
+        if let Some(time) = time {
+            self.order.insert((time, key));
+        }
     }
 
     /// Sets the deadline of a key, unless it has an earlier one.

@@ -1,11 +1,12 @@
-//! Ends a broker's record when its clock shows another day, and keeps stored sizes off the days that only a wrong clock
-//! has shown.
+//! Closes a broker's usage record when the date changes, and withdraws stored sizes from days that resulted only from a
+//! wrong clock.
 //!
-//! A message that is counted on a wrong day is still counted once. A size on a wrong day would be billed in addition.
+//! A message that is counted on a wrong day is still counted only once. But a stored size on a wrong day would be
+//! billed as an additional day.
 
 use super::{Day, Record};
 
-/// Memory of how a broker has come to its present day.
+/// The broker's last change of date, which is needed to recognise a correction of the clock.
 #[derive(Debug, Default)]
 pub struct Calendar {
     /// The day before the latest change, unless that change was a correction of the clock.
@@ -13,12 +14,14 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    /// Returns the record that has ended, and those of the days between it and `next`. These get the sizes of `latest`.
+    /// Changes the date to `next`. Returns the record `ended`, and records for the days between it and `next`, which
+    /// get the stored sizes of `latest`.
     pub fn turn(&mut self, mut ended: Record, latest: &Record, next: Day, random: impl FnMut() -> u32) -> Vec<Record> {
         let day = ended.heading.day;
-        // Midnight may pass while the clock is wrong.
+        // A correction returns to the previous date, or to the day after it if midnight passed while the clock was
+        // wrong.
         let is_correction = self.came_from.is_some_and(|from| (0..=1).contains(&(next.0 - from.0)));
-        self.came_from = (!is_correction && next != day).then_some(day);
+        self.came_from = if !is_correction && next != day { Some(day) } else { None };
         let mut records = latest.sizes_under(ended.heading).fill_pause(next, random);
         if is_correction || next < day {
             ended.withdraw_sizes();

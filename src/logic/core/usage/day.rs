@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::time::{UnixTime, civil, days_since_1970};
 
+/// Length of a day, in seconds.
 const SECONDS: i64 = 86_400;
 
 /// Number of days since 1970.
@@ -17,7 +18,7 @@ impl Day {
         Self(time.0.div_euclid(SECONDS))
     }
 
-    /// Returns its first second.
+    /// Returns the day's first second.
     #[must_use]
     pub const fn start(self) -> UnixTime {
         UnixTime(self.0 * SECONDS)
@@ -29,15 +30,18 @@ impl Day {
         let (year, rest) = text.split_once('-')?;
         let (month, day) = rest.split_once('-')?;
         let days = days_since_1970(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?)?;
-        (days >= 0).then_some(Self(days))
+        if days >= 0 { Some(Self(days)) } else { None }
     }
 
     /// Returns the first and the last day of its month.
     #[must_use]
     pub fn month(self) -> (Self, Self) {
-        let first = self.0 - civil(self.0).2 + 1;
-        let in_next = first + 31;
-        (Self(first), Self(in_next - civil(in_next).2))
+        let (_, _, day_of_month) = civil(self.0);
+        let first = self.0 - day_of_month + 1;
+        // No month has more than 31 days, so this day lies in the next month.
+        let in_next_month = first + 31;
+        let (_, _, day_of_next_month) = civil(in_next_month);
+        (Self(first), Self(in_next_month - day_of_next_month))
     }
 
     /// Returns all days from this one to `last`.

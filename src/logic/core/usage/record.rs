@@ -1,6 +1,7 @@
-//! The usage at one broker in one part of a day, and its text. `docs/internals/formats.md` has the layout.
+//! The usage record of one broker for one part of a day, and its text format. `docs/internals/formats.md` has the
+//! layout.
 //!
-//! A later line replaces an earlier one of the same tenant. So a broker appends only the tenants that have changed.
+//! A later line replaces an earlier line of the same tenant. So a broker appends only the tenants that have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -14,10 +15,10 @@ const VERSION: u64 = 1;
 /// Longest name of a tenant, store or edge that a record may have, in bytes.
 const NAME_BYTES: usize = 200;
 
-/// The way in which a record has ended.
+/// Reason why a record was closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecordEnd {
-    /// The broker still counts in it.
+    /// The broker is still adding to the record.
     #[default]
     Open,
     /// The broker has run until the next day.
@@ -26,7 +27,7 @@ pub enum RecordEnd {
     Stopped,
     /// The broker was killed or restored, so its last counts are missing.
     Killed,
-    /// The day lies between a killed record and the next start. After a restore, the broker may have run on it.
+    /// The day lies between a killed record and the next start. After a restore, the broker may have run on that day.
     Unknown,
 }
 
@@ -38,30 +39,33 @@ const ENDINGS: [(RecordEnd, &str); 5] = [
     (RecordEnd::Unknown, "unknown"),
 ];
 
-/// All of a record but its rows.
+/// Metadata of a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Heading {
-    /// Its day.
+    /// Day that the record covers.
     pub day: Day,
-    /// Random number.
+    /// Random number that distinguishes the records of one day.
     pub id: u32,
     /// True if the broker's previous record was killed.
     pub follows_loss: bool,
-    /// Number of its changes.
+    /// Number of changes to the record.
     pub revision: u64,
-    /// Its end.
+    /// Reason why the record was closed.
     pub ending: RecordEnd,
 }
 
 impl Heading {
-    /// Returns its name among the records of a broker.
+    /// Returns the record's name, which is unique among the records of a broker.
     #[must_use]
     pub fn name(&self) -> String {
         format!("{}.{:08x}", self.day, self.id)
     }
 
     fn line(&self) -> String {
-        let ending = ENDINGS.iter().find(|(ending, _)| *ending == self.ending).map_or("", |(_, word)| word);
+        let ending = match ENDINGS.iter().find(|(ending, _)| *ending == self.ending) {
+            Some((_, word)) => *word,
+            None => "",
+        };
         format!("= {} {:08x} {} {} {ending}\n", self.day, self.id, u8::from(self.follows_loss), self.revision)
     }
 
@@ -88,7 +92,7 @@ pub struct Row {
     pub edges: BTreeMap<String, u64>,
 }
 
-/// A row within its text.
+/// A parsed row that borrows from the record's text.
 pub(super) struct Line<'t> {
     pub(super) tenant: &'t str,
     pub(super) since: i64,
@@ -116,17 +120,19 @@ impl<'t> Line<'t> {
     }
 }
 
+/// Returns the word if it is a valid name of a tenant, store or edge.
 fn name(word: &str) -> Option<&str> {
-    ((1..=NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic())).then_some(word)
+    let is_valid = (1..=NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid { Some(word) } else { None }
 }
 
-/// Reason why a text is no record.
+/// Reason why a text is not a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// A later release has written it.
+    /// A later release has written the record.
     #[error(transparent)]
     Newer(#[from] NewerFormat),
-    /// It has no whole beginning.
+    /// The version line or the first heading is missing or incomplete.
     #[error("is no record of usage")]
     Damaged,
 }
@@ -139,29 +145,35 @@ pub(super) fn body(text: &str) -> Result<&str, RecordError> {
     Ok(rest)
 }
 
-/// Returns the head in a line, if it is one.
+/// Parses a line as a heading. Returns `None` for any other line.
 pub(super) fn heading_in(line: &str) -> Option<Heading> {
     Heading::parse(line.strip_prefix("= ")?)
 }
 
-/// Splits the texts of several records.
+/// Splits concatenated records at the lines that begin a record.
 pub fn split_records(text: &str) -> impl Iterator<Item = &str> {
-    let starts = text.match_indices(MAGIC).map(|(at, _)| at);
-    let mut starts = starts.filter(|at| *at == 0 || text.as_bytes().get(at - 1) == Some(&b'\n')).peekable();
-    std::iter::from_fn(move || text.get(starts.next()?..starts.peek().copied().unwrap_or(text.len())))
+    let matches = text.match_indices(MAGIC).map(|(offset, _)| offset);
+    let mut starts =
+        matches.filter(|offset| *offset == 0 || text.as_bytes().get(offset - 1) == Some(&b'\n')).peekable();
+    std::iter::from_fn(move || {
+        let start = starts.next()?;
+        let end = starts.peek().copied().unwrap_or(text.len());
+        text.get(start..end)
+    })
 }
 
-/// A tenant's id, and the time before which the bundle revokes whole regions of it. A tenant that is added again has
-/// the time of its removal there, so it counts apart from the earlier one, whatever the broker's clock shows.
+/// A tenant's id, and the time before which the bundle revokes the certificates of its regions. For a tenant that was
+/// added again, this is the time of the removal. So the new tenant is counted separately from the earlier one,
+/// regardless of the broker's clock.
 type Key = (String, i64);
 
 /// The usage at one broker in one part of a day.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Its head.
+    /// Metadata of the record.
     pub heading: Heading,
     rows: BTreeMap<Key, Row>,
-    /// Rows that have changed since the last text.
+    /// Rows that have changed since the last call of [`Self::take_changes`].
     changed: BTreeSet<Key>,
 }
 
@@ -172,12 +184,15 @@ impl Record {
         Self { heading: Heading { day, id, ..Heading::default() }, ..Self::default() }
     }
 
-    /// Reads a text up to its last whole change. A crash can leave anything behind that.
+    /// Parses a record up to its last complete change. A crash can leave arbitrary bytes after that change.
     ///
     /// # Errors
     /// [`RecordError`].
     pub fn parse(text: &str) -> Result<Self, RecordError> {
-        let (mut heading, mut rows, mut unconfirmed) = (None, BTreeMap::new(), Vec::new());
+        let mut heading = None;
+        let mut rows = BTreeMap::new();
+        // Rows count only once a heading follows them, which completes a change.
+        let mut unconfirmed = Vec::new();
         for line in body(text)?.split_inclusive('\n').map_while(|line| line.strip_suffix('\n')) {
             if let Some(found) = heading_in(line) {
                 heading = Some(found);
@@ -201,8 +216,12 @@ impl Record {
             return;
         }
         let row = self.rows.entry(key.clone()).or_default();
-        row.counts.iter_mut().zip(sample.counts).for_each(|(count, more)| *count = count.saturating_add(more));
-        row.stored = stored.or(row.stored.take());
+        for (count, more) in row.counts.iter_mut().zip(sample.counts) {
+            *count = count.saturating_add(more);
+        }
+        if stored.is_some() {
+            row.stored = stored;
+        }
         for (edge, more) in sample.edges {
             let bytes = row.edges.entry(edge).or_default();
             *bytes = bytes.saturating_add(more);
@@ -226,8 +245,8 @@ impl Record {
         format!("{MAGIC}{VERSION}\n{}{}", lines(self.rows.iter()), self.heading.line())
     }
 
-    /// Returns the records for the days between this one and `next`, on which the broker has not counted. Stored bytes
-    /// carry over.
+    /// Returns records for the days between this record and `next`, on which the broker was not running. The stored
+    /// sizes carry over.
     pub fn fill_pause(&self, next: Day, mut random: impl FnMut() -> u32) -> Vec<Self> {
         if next.0 - self.heading.day.0 > USAGE_PAUSE_DAYS_MAX {
             return Vec::new();
@@ -261,12 +280,14 @@ impl Record {
         removed
     }
 
-    /// Returns the better of two versions of a record. The one that a restored broker has ended may lack counts that
-    /// the other has.
+    /// Returns the more complete of two versions of a record. The version that a restored broker has closed may lack
+    /// counts that the other version has.
     #[must_use]
     pub fn merged(self, other: Self) -> Self {
-        let rank =
-            |one: &Self| (one.heading.revision, !matches!(one.heading.ending, RecordEnd::Open | RecordEnd::Killed));
+        let rank = |record: &Self| {
+            let is_closed_cleanly = !matches!(record.heading.ending, RecordEnd::Open | RecordEnd::Killed);
+            (record.heading.revision, is_closed_cleanly)
+        };
         let (mut better, worse) = if rank(&other) > rank(&self) { (other, self) } else { (self, other) };
         if better.heading.ending == RecordEnd::Open && worse.heading.ending != RecordEnd::Open {
             better.heading.ending = RecordEnd::Killed;

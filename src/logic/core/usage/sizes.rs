@@ -5,18 +5,20 @@ use hashbrown::HashMap;
 
 use super::{Heading, RecordEnd};
 
-/// Bytes in each store, by the number of its sum and that of its name.
+/// Bytes in each store, by the index of its sum and the number of the store's name.
 pub(super) type Sizes = HashMap<(usize, usize), u64>;
 
+/// Stored sizes in one broker's records for one day.
 #[derive(Debug, Default)]
 pub(super) struct DaySizes {
-    /// The highest sizes that the broker has measured, if it has run.
+    /// The highest sizes that the broker has measured, if it ran on that day.
     measured: Option<Sizes>,
-    /// The lowest sizes that it has carried over, when it took the day for part of a pause.
+    /// The lowest sizes that the broker has carried over, if it assumed that it was not running on that day.
     carried: Option<Sizes>,
 }
 
 impl DaySizes {
+    /// Adds the sizes of one record. Ignores a record whose sizes were withdrawn, which the size 0 marks.
     pub(super) fn add(&mut self, heading: Heading, sizes: Sizes) {
         let is_withdrawn = sizes.values().any(|bytes| *bytes == 0);
         if is_withdrawn {
@@ -34,6 +36,7 @@ impl DaySizes {
         }
     }
 
+    /// Returns the measured sizes, or the carried ones if the broker has measured none.
     pub(super) fn chosen(self) -> Sizes {
         self.measured.or(self.carried).unwrap_or_default()
     }

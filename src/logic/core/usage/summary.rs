@@ -25,15 +25,15 @@ pub enum By {
 pub struct Sum {
     /// Tenant id.
     pub tenant: String,
-    /// True if this tenant was removed. A present one may have the same id.
+    /// True if this tenant was removed. A current tenant may have the same id.
     pub is_removed: bool,
-    /// Name of the broker, day or edge; empty for the whole.
+    /// Name of the broker, day or edge; empty for the tenant's total.
     pub part: String,
     /// The figures.
     pub counts: Counts,
     /// Bytes of messages on edges.
     pub edge_bytes: u64,
-    /// Stored bytes on the day with most.
+    /// Highest stored bytes of any day.
     pub peak_stored_bytes: u64,
     /// Sum of the stored bytes of all days.
     pub stored_byte_days: u64,
@@ -42,13 +42,13 @@ pub struct Sum {
 /// Reason why a day's figures may be too low.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GapKind {
-    /// The broker has not sent all its records. They may still come.
+    /// The broker has not sent all its records. They may still arrive.
     Missing,
     /// The broker has lost counts, or a record is damaged.
     Marked,
 }
 
-/// Days in a row on which one broker's figures may be too low.
+/// Consecutive days on which one broker's figures may be too low.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// Name of the broker.
@@ -61,7 +61,7 @@ pub struct Gap {
     pub to: Day,
 }
 
-/// Numbers for names, so that a row of a record allocates nothing.
+/// Interns names as numbers, so that adding a row of a record allocates nothing.
 #[derive(Debug, Default)]
 struct Names(HashMap<String, usize>);
 
@@ -72,11 +72,11 @@ impl Names {
     }
 }
 
-/// Sums of records, which must come in the order of their days.
+/// Sums of records, which must be added in the order of their days.
 #[derive(Debug, Default)]
 pub struct Summary {
     by: By,
-    /// The only tenant that is shown. It does not see a removed one with its id.
+    /// The only tenant that is shown. The usage of a removed tenant with the same id is hidden from it.
     only: Option<String>,
     removals: BTreeMap<String, UnixTime>,
     names: Names,
@@ -84,7 +84,7 @@ pub struct Summary {
     /// Index in `sums`, by tenant, removal and part.
     places: HashMap<(usize, bool, usize), usize>,
     day: Day,
-    /// Stored sizes on that day, by broker.
+    /// Stored sizes on `day`, by broker.
     sizes: HashMap<usize, DaySizes>,
     today: Option<Day>,
     headings: BTreeMap<String, BTreeMap<Day, Vec<Heading>>>,
@@ -97,12 +97,13 @@ impl Summary {
         Self { by, only, removals, ..Self::default() }
     }
 
-    /// Leaves out the stored sizes of days that have not come yet. Only a wrong clock writes them.
+    /// Omits the stored sizes of future days, which only a wrong clock can produce.
     pub const fn set_today(&mut self, today: Day) {
         self.today = Some(today);
     }
 
-    /// Adds the whole text of a record. A damaged one marks its day. Returns true if it has a row that is shown.
+    /// Adds the whole text of a record. A damaged record marks its day as incomplete. Returns true if the record has a
+    /// row that is shown.
     pub fn add(&mut self, broker: &str, day: Day, text: &str) -> bool {
         if day != self.day {
             self.end_day();
@@ -114,19 +115,24 @@ impl Summary {
             By::Tenant | By::Edge => String::new(),
         };
         let part = (self.names.number(&part), part.as_str());
-        let (mut heading, mut is_whole, mut is_shown) = (None, true, false);
+        let mut heading = None;
+        let mut is_whole = true;
+        let mut is_shown = false;
         let mut sizes = Sizes::new();
         for line in body(text).unwrap_or_default().lines() {
             if let Some(found) = heading_in(line) {
                 heading = Some(found);
             } else if self.only.as_ref().is_none_or(|only| line.split(' ').next() == Some(only)) {
-                let line = Line::parse(line);
-                is_whole &= line.is_some();
-                is_shown |= line.is_some_and(|line| self.add_line(&line, part, &mut sizes));
+                match Line::parse(line) {
+                    Some(line) => is_shown |= self.add_line(&line, part, &mut sizes),
+                    None => is_whole = false,
+                }
             }
         }
-        let heading =
-            heading.filter(|_| is_whole).unwrap_or(Heading { ending: RecordEnd::Killed, ..Heading::default() });
+        let heading = match heading {
+            Some(heading) if is_whole => heading,
+            _ => Heading { ending: RecordEnd::Killed, ..Heading::default() },
+        };
         if self.today.is_none_or(|today| day <= today) {
             self.sizes.entry(self.names.number(broker)).or_default().add(heading, sizes);
         }
@@ -143,7 +149,9 @@ impl Summary {
             for (edge, bytes) in &line.edges {
                 let part = (self.names.number(edge), *edge);
                 let place = self.place(line.tenant, is_removed, part);
-                self.sums.get_mut(place).into_iter().for_each(|sum| grow(&mut sum.edge_bytes, *bytes));
+                if let Some(sum) = self.sums.get_mut(place) {
+                    grow(&mut sum.edge_bytes, *bytes);
+                }
             }
             return true;
         }
@@ -158,6 +166,7 @@ impl Summary {
         true
     }
 
+    /// Returns the index of a sum in `sums`, and creates the sum if it is new.
     fn place(&mut self, tenant: &str, is_removed: bool, (number, part): (usize, &str)) -> usize {
         *self.places.entry((self.names.number(tenant), is_removed, number)).or_insert_with(|| {
             self.sums.push(Sum { tenant: tenant.to_owned(), is_removed, part: part.to_owned(), ..Sum::default() });
@@ -165,6 +174,7 @@ impl Summary {
         })
     }
 
+    /// Adds the stored sizes of the current day to the sums.
     fn end_day(&mut self) {
         // Both brokers of a cell may report the same store.
         let mut stores = Sizes::new();
@@ -187,7 +197,10 @@ impl Summary {
     pub fn gaps(&self, broker: &str, days: impl Iterator<Item = Day>, latest: Option<Day>, today: Day) -> Vec<Gap> {
         let mut gaps: Vec<Gap> = Vec::new();
         for day in days {
-            let headings = self.headings.get(broker).and_then(|days| days.get(&day)).map_or(&[][..], Vec::as_slice);
+            let headings: &[Heading] = match self.headings.get(broker).and_then(|days| days.get(&day)) {
+                Some(headings) => headings.as_slice(),
+                None => &[],
+            };
             let Some(kind) = judge(headings, day >= today, latest > Some(day)) else { continue };
             match gaps.last_mut().filter(|last| last.kind == kind && last.to.0 + 1 == day.0) {
                 Some(last) => last.to = day,
@@ -206,14 +219,16 @@ impl Summary {
     }
 }
 
-/// A stolen broker can report any number.
+/// Adds with saturation, because a compromised broker can report any number.
 const fn grow(sum: &mut u64, more: u64) {
     *sum = sum.saturating_add(more);
 }
 
+/// Returns the kind of gap that the headings of one broker and day show, if any. `has_later` is true if the broker has
+/// records of later days.
 fn judge(headings: &[Heading], is_today: bool, has_later: bool) -> Option<GapKind> {
     let count = |ending| headings.iter().filter(|heading| heading.ending == ending).count();
-    // A restored broker does not know the days that it has run through, but the controller may have their records.
+    // A restored broker has no records of the days on which it ran after the backup, but the controller may have them.
     let is_unknown = count(RecordEnd::Unknown) > 0 && count(RecordEnd::Midnight) == 0;
     let open = count(RecordEnd::Open);
     let is_abandoned = open > 1 || (open == 1 && has_later && !is_today);
@@ -221,5 +236,5 @@ fn judge(headings: &[Heading], is_today: bool, has_later: bool) -> Option<GapKin
     {
         return Some(GapKind::Marked);
     }
-    (headings.is_empty() || (open == 1 && !is_today)).then_some(GapKind::Missing)
+    if headings.is_empty() || (open == 1 && !is_today) { Some(GapKind::Missing) } else { None }
 }

@@ -1,10 +1,10 @@
 //! Tracks which tenants can be routed over a *dedicated edge*, a link between two brokers with a separate connection
 //! for each tenant. Both ends must allow the tenant, and its connection must be up.
 //!
-//! When the bridge comes up, all allowed tenants count as carried for [`TENANT_CONNECTION_MS_MAX`], while their
-//! connections are opened. In this time their lanes fill within the limits, and no view of the mesh counts as complete.
-//! After that, or when its connection is lost, a tenant without a connection is not carried, and its routes lead
-//! elsewhere.
+//! When the bridge comes up, all allowed tenants count as carried for a grace period of [`TENANT_CONNECTION_MS_MAX`],
+//! while their connections are opened. In this time their lanes fill within the limits, and no view of the mesh counts
+//! as complete. After the grace period, or when its connection is lost, a tenant without a connection is not carried,
+//! and its routes use other edges.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,9 @@ use crate::limits::TENANT_CONNECTION_MS_MAX;
 /// State of the tenants' connections of one bridge, for routing.
 #[derive(Debug)]
 pub struct Dedicated {
-    /// Tenants without a connection, during the time for the first one.
+    /// Tenants that are still opening their first connection.
     waiting: BTreeSet<TenantKey>,
+    /// End of the grace period.
     until: Time,
     up: BTreeSet<TenantKey>,
 }
@@ -48,8 +49,7 @@ impl Dedicated {
         self.up.contains(&tenant)
     }
 
-    /// Ends the time for first connections, if it is over. Returns true if some tenants are no longer carried because
-    /// of that.
+    /// Ends the grace period if it has expired. Returns true if some tenants are no longer carried as a result.
     pub fn tick(&mut self, now: Time) -> bool {
         let is_over = now >= self.until && !self.waiting.is_empty();
         if is_over {
@@ -60,7 +60,7 @@ impl Dedicated {
 
     /// Returns the time at which [`Self::tick`] must be called, if there is one.
     pub fn wake_at(&self) -> Option<Time> {
-        (!self.waiting.is_empty()).then_some(self.until)
+        if self.waiting.is_empty() { None } else { Some(self.until) }
     }
 
     /// Returns the tenants of `set` that are carried.

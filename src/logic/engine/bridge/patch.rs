@@ -1,16 +1,16 @@
-//! Compresses a new version of the signed rules against one that its receiver holds, the *base*. Most of a bundle stays
-//! the same in a change, so a revocation among a hundred sites then takes some hundred bytes.
+//! Compresses a new version of the signed rules against a version that the receiver holds, the *base*. Most of a bundle
+//! stays the same in a change, so a revocation among a hundred sites then takes a few hundred bytes.
 //!
-//! A patch is one frame of Zstandard with the base as its prefix. It proves nothing: the receiver verifies the restored
-//! bytes.
+//! A patch is one Zstandard frame with the base as its prefix. A patch is not authenticated: the receiver verifies the
+//! restored bytes.
 
 use zstd_safe::{CCtx, CParameter, DCtx};
 
-/// Maximum size of a head, section or bundle file that travels as a patch, in bytes. Making one takes a few
-/// milliseconds then.
+/// Maximum size of a head, section or bundle file that is sent as a patch, in bytes. At this size, making a patch takes
+/// a few milliseconds.
 const BUNDLE_PATCHED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The window holds a base and a new version of the largest size.
+/// Base-2 logarithm of Zstandard's window, which must hold a base and a new version of the largest size.
 const WINDOW_LOG: u32 = (2 * BUNDLE_PATCHED_BYTES_MAX).ilog2();
 
 /// Returns the patch from `base` to `new`. Returns `None` if one of them is too large.
@@ -21,7 +21,7 @@ pub fn make(base: &[u8], new: &[u8]) -> Option<Vec<u8>> {
     }
     let mut context = CCtx::try_create()?;
     context.set_parameter(CParameter::WindowLog(WINDOW_LOG)).ok()?;
-    // The usual search remembers too few places of a large base.
+    // The default match finder indexes too few positions of a large base.
     context.set_parameter(CParameter::EnableLongDistanceMatching(true)).ok()?;
     context.ref_prefix(base).ok()?;
     let mut patch = Vec::with_capacity(zstd_safe::compress_bound(new.len()));
@@ -29,7 +29,7 @@ pub fn make(base: &[u8], new: &[u8]) -> Option<Vec<u8>> {
     Some(patch)
 }
 
-/// Reverses [`make`]. Returns `None` for other bytes. With another base, the result may be wrong instead.
+/// Reverses [`make`]. Returns `None` for a malformed patch. With the wrong base, the result may be wrong instead.
 #[must_use]
 pub fn restore(base: &[u8], patch: &[u8]) -> Option<Vec<u8>> {
     let bytes = usize::try_from(zstd_safe::get_frame_content_size(patch).ok()??).ok()?;

@@ -36,7 +36,7 @@ pub enum Change {
         /// Current time.
         now: Time,
     },
-    /// This node begins another incarnation, since the mesh knows a later one.
+    /// This node begins another incarnation, because the mesh has a record of a later one.
     NewIncarnation(Box<NewIncarnation>),
     /// This node has a new certificate, and keeps its incarnation.
     Certificate(Box<dyn LinkCertifier>),
@@ -50,7 +50,7 @@ pub enum Change {
 /// New incarnation of this node, already stored.
 #[derive(Debug)]
 pub struct NewIncarnation {
-    /// Its number.
+    /// Number of the incarnation.
     pub incarnation: u64,
     /// Signer for the node's edges in this incarnation.
     pub crypto: Box<dyn LinkCrypto>,
@@ -63,9 +63,9 @@ pub struct NewIncarnation {
 pub struct Renewal {
     /// Bundle.
     pub bundle: Arc<Bundle>,
-    /// Policy for its tenants, with a later epoch.
+    /// Policy for the bundle's tenants, with a later epoch.
     pub policy: Arc<Policy>,
-    /// Its brokers.
+    /// The bundle's brokers.
     pub brokers: Arc<Brokers>,
     /// All links since the node's start, indexed by edge key. Links of removed edges are retired.
     pub links: Vec<Arc<Link>>,
@@ -74,7 +74,7 @@ pub struct Renewal {
 }
 
 impl Driver {
-    /// Returns the log lines for subscriptions that a change has ended, escaped, each with its session.
+    /// Returns the escaped log lines for the subscriptions that a change has removed, each with its session.
     pub fn take_denials(&mut self) -> Vec<(Arc<SessionHandle>, String)> {
         std::mem::take(&mut self.denials)
     }

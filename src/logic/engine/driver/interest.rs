@@ -1,5 +1,5 @@
-//! Encodes and decodes the frames with which brokers tell each other where a tenant has subscribers (*presence*), and
-//! with which filters (*interest*).
+//! Encodes and decodes the frames with which brokers announce to each other where a tenant has subscribers
+//! (*presence*), and with which filters (*interest*).
 
 use bytes::BytesMut;
 use glocal_core::control::{Message, Outgoing};
@@ -11,6 +11,11 @@ use glocal_wire::control as wire;
 
 use crate::message::encoder::append;
 use crate::shared::link::Handles;
+
+/// Wire code of [`Start::Anew`]. An update without a start has the code 0.
+const START_ANEW: u8 = 1;
+/// Wire code of [`Start::Kept`].
+const START_KEPT: u8 = 2;
 
 /// Returns the frame of a record for a neighbour, and the handles that it uses.
 pub(crate) fn frame(outgoing: &Outgoing) -> (BytesMut, Handles) {
@@ -48,8 +53,8 @@ pub(crate) fn body(message: &Message) -> wire::Control {
             number: update.number,
             start: match update.start {
                 None => 0,
-                Some(Start::Anew) => 1,
-                Some(Start::Kept) => 2,
+                Some(Start::Anew) => START_ANEW,
+                Some(Start::Kept) => START_KEPT,
             },
             changes: update.changes.iter().flat_map(changes).collect(),
             complete: update.complete.map(sum),
@@ -93,8 +98,8 @@ pub(crate) fn update(body: &wire::InterestUpdate) -> Option<Update> {
         stream: body.stream,
         number: body.number,
         start: match body.start {
-            1 => Some(Start::Anew),
-            2 => Some(Start::Kept),
+            START_ANEW => Some(Start::Anew),
+            START_KEPT => Some(Start::Kept),
             _ => None,
         },
         changes,

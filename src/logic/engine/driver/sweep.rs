@@ -1,6 +1,7 @@
-//! Frees expired reply routes and *calls* (open requests to other tenants) in small pieces, one tenant after the other.
+//! Frees expired reply routes and *calls* (open requests to other tenants) in small batches, one tenant after the
+//! other.
 //!
-//! It only frees memory, since an expired entry is never used.
+//! A sweep only reclaims memory, since an expired entry is never used.
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::REPLY_ROUTE_SHORT_MS;
@@ -16,7 +17,7 @@ pub(super) enum Unswept {
 }
 
 impl Driver {
-    /// Frees one piece. Returns true if the caller should call again without a pause.
+    /// Frees one batch. Returns true if the caller should call again without a pause.
     pub fn sweep(&mut self, now: Time) -> bool {
         let Some(table) = self.unswept.pop_front() else { return false };
         let is_left = match table {
@@ -29,13 +30,13 @@ impl Driver {
         !self.unswept.is_empty()
     }
 
-    /// Notes the tables that [`Self::sweep`] must visit.
+    /// Queues the tables that [`Self::sweep`] must visit.
     pub(super) fn plan_sweeps(&mut self, now: Time) {
         let mut tables = Vec::from(std::mem::take(&mut self.unswept));
         tables.extend(self.shared.calls.expired(now).into_iter().map(Unswept::Calls));
         let tenants = self.tenants();
         if now >= self.sweeps_at && tenants.sweeps.replies.take() {
-            // This visits every tenant.
+            // This scan visits every tenant, so it runs only at an interval.
             self.sweeps_at = now.plus_millis(REPLY_ROUTE_SHORT_MS / 2);
             for tenant in tenants.iter().filter(|tenant| !tenant.replies().is_empty()) {
                 tables.push(Unswept::Replies(tenant.key()));

@@ -1,7 +1,7 @@
 //! Reports which of a tenant's brokers are reachable from this broker, and at which *edges* (links between brokers) the
 //! network is partitioned.
 //!
-//! The tenant's routes decide which brokers are reached. The edges only explain why the others are not. A broker
+//! The tenant's routes decide which brokers are reachable. The edges only explain why the others are not. A broker
 //! belongs to the tenant if one of its edges allows the tenant, or if its region may have agents of the tenant. Other
 //! brokers are never named.
 
@@ -17,27 +17,27 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{INQUIRY_TENANTS_MAX, TRACE_LISTED_MAX};
 use crate::shared::Shared;
 
-/// Brokers of a tenant, as one of them sees them.
+/// Brokers of a tenant, as seen from one of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reach {
-    /// Brokers that can be asked, including this one. Brokers that only relay a sealed tenant have none of its
-    /// sessions.
+    /// Brokers that can be queried, including this one. Brokers that only relay a sealed tenant are omitted, because
+    /// they have none of its sessions.
     pub brokers: Vec<String>,
-    /// Edges that keep the tenant from further brokers.
+    /// Edges that separate this broker from other brokers of the tenant.
     pub cuts: Vec<Cut>,
-    /// For a superuser, the tenants with most messages at this broker.
+    /// For a superuser, the tenants with the most messages at this broker.
     pub tenants: Vec<String>,
     /// Number of further tenants.
     pub more_tenants: usize,
-    /// Types of the extensions of sections that this broker knows. Brokers up to 0.6.0 name none.
+    /// Types of section extensions that this broker supports. Brokers up to 0.6.0 list none.
     pub extensions: Vec<u16>,
-    /// Brokers of each store that keeps the tenant's MQTT sessions, also those out of reach. `None` from brokers up to
-    /// 0.7.0.
+    /// Brokers of each store that keeps the tenant's MQTT sessions, including unreachable ones. `None` from brokers up
+    /// to 0.7.0.
     pub session_stores: Option<Vec<Vec<String>>>,
 }
 
-/// Edge from a reached broker to one that is not reached.
+/// Edge from a reachable broker to an unreachable one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cut {
@@ -48,23 +48,23 @@ pub struct Cut {
     /// True if the edge allows the tenant, but leads out of a confined region.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_confined: bool,
-    /// Explanation for people.
+    /// Human-readable explanation.
     pub text: String,
-    /// Brokers of the tenant behind it.
+    /// Brokers of the tenant behind the edge.
     pub behind: Vec<String>,
 }
 
-/// Effects of `confine_sites` on a tenant's brokers, whether it is set or not. The texts are for people.
+/// Effects that `confine_sites` has or would have on a tenant's brokers, as human-readable texts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConfinementEffects {
-    /// True if the plan or the tenant's file has set it.
+    /// True if the plan or the tenant's file has set `confine_sites`.
     pub is_in_force: bool,
-    /// Paths that it takes away.
+    /// Paths that confinement removes.
     pub cut_off: Vec<String>,
-    /// Warning about the brokers that it leaves unconfined.
+    /// Warning about the brokers that remain unconfined.
     pub unconfined: Option<String>,
-    /// Note about the relays, which it cannot confine.
+    /// Note about the relays, which cannot be confined.
     pub relays: Option<String>,
 }
 
@@ -81,7 +81,7 @@ impl ConfinementEffects {
     }
 }
 
-/// Reason why an edge leads no further.
+/// Reason why the tenant cannot cross an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
     Down,
@@ -104,8 +104,12 @@ impl Reach {
     #[must_use]
     pub fn of(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Self {
         let section = tenant.section();
-        let stores = section.stores().filter(|_| section.mqtt().is_some());
-        let stores = stores.map(|store| store.terms.home.brokers().iter().map(ToString::to_string).collect());
+        let mut session_stores: Vec<Vec<String>> = Vec::new();
+        if section.mqtt().is_some() {
+            for store in section.stores() {
+                session_stores.push(store.terms.home.brokers().iter().map(ToString::to_string).collect());
+            }
+        }
         let sealing = section.sealing();
         let reached = reached(shared, tenant);
         let members = reached.iter().filter(|node| sealing.as_ref().is_none_or(|keys| keys.member(node).is_some()));
@@ -113,12 +117,12 @@ impl Reach {
             brokers: members.map(ToString::to_string).collect(),
             cuts: cuts(shared, tenant, edges),
             extensions: KNOWN_EXTENSIONS.to_vec(),
-            session_stores: Some(stores.collect()),
+            session_stores: Some(session_stores),
             ..Self::default()
         }
     }
 
-    /// Adds the tenants that a superuser can ask about at this broker.
+    /// Adds the tenants that a superuser can query at this broker.
     #[must_use]
     pub fn with_tenants(self, shared: &Shared) -> Self {
         let messages = |tenant: &Tenant| {
@@ -127,7 +131,7 @@ impl Reach {
         };
         let all = shared.tenants();
         let open = all.iter().filter(|tenant| !tenant.id().is_shared() && tenant.seal().check_write().is_ok());
-        // A confined broker refuses questions about the tenant, so it is only counted.
+        // This broker refuses inquiries about a tenant that confines it, so such tenants are counted but not listed.
         let (confining, open): (Vec<_>, Vec<_>) =
             open.partition(|tenant| tenant.section().confined_region(shared.node.region()).is_some());
         let mut ranked: Vec<_> =
@@ -141,8 +145,8 @@ impl Reach {
     }
 }
 
-/// Returns the edges that keep a tenant from some of its brokers. Those that are down come first. Every such broker is
-/// named, but many edges share one entry.
+/// Returns the edges that separate this broker from other brokers of a tenant. Edges that are down come first. Every
+/// unreachable broker is named, but edges beyond the limit of the list share one entry.
 #[must_use]
 pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     let section = tenant.section();
@@ -175,8 +179,8 @@ pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     }
     found.sort_by_key(|(obstacle, ..)| *obstacle);
 
-    // An edge that was never meant for the tenant is not to blame while one of its own is down. An island stands for
-    // its brokers.
+    // If a failed edge explains an island, omit the edges to it that the plan never allowed. An island is identified by
+    // its first broker.
     let down = found.iter().filter(|(obstacle, ..)| *obstacle == Obstacle::Down);
     let explained: BTreeSet<_> = down.map(|(.., behind)| behind.first()).collect();
     found.retain(|(obstacle, .., behind)| *obstacle != Obstacle::Plan || !explained.contains(&behind.first()));
@@ -216,7 +220,7 @@ pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     cuts
 }
 
-/// Returns the brokers of a tenant to which no edges lead from here, so that [`cuts`] has no edge to blame.
+/// Returns the brokers of a tenant that no path of edges connects with this broker. [`cuts`] cannot report them.
 #[must_use]
 pub fn unconnected(shared: &Shared, tenant: &Tenant, head: &Head) -> Vec<String> {
     let graph = Graph::new(head.edges.iter().map(|edge| [&edge.a, &edge.b]));
@@ -232,8 +236,9 @@ fn reached(shared: &Shared, tenant: &Tenant) -> BTreeSet<NodeId> {
     reached.map(|(node, _)| node.clone()).collect()
 }
 
-/// Groups of brokers that are not reached, and that edges connect with each other.
+/// *Islands*: the connected components of the unreachable brokers.
 struct Islands<'h> {
+    /// Index of each broker's island.
     numbers: BTreeMap<&'h NodeId, usize>,
     /// The tenant's brokers on each island.
     wanted: Vec<Vec<&'h NodeId>>,
@@ -259,6 +264,7 @@ impl<'h> Islands<'h> {
 
     /// Returns the tenant's brokers on the island of `node`.
     fn around(&self, node: &NodeId) -> &[&'h NodeId] {
-        self.numbers.get(node).and_then(|number| self.wanted.get(*number)).map_or(&[], Vec::as_slice)
+        let island = self.numbers.get(node).and_then(|number| self.wanted.get(*number));
+        island.map(Vec::as_slice).unwrap_or_default()
     }
 }

@@ -1,7 +1,7 @@
-//! Ends stored MQTT sessions for an operator or an administrator.
+//! Deletes stored MQTT sessions for an operator or an administrator.
 //!
-//! The store's own task queues the request, and then tells the connections of these sessions. So the store counts their
-//! queues before they close, and they learn the reason before the store lets them go.
+//! The store's task first queues the request, and then disconnects these sessions. So the store counts their queues
+//! before they close, and the connections learn the reason before the store detaches them.
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use super::agent_name;
 use crate::session::home_port::Port;
 use crate::shared::Shared;
 
-/// Stored sessions of one client. An unknown field is refused, because ignoring it could end more sessions than the
-/// asker means.
+/// Selects stored sessions of one client. An unknown field is refused, because ignoring it could delete more sessions
+/// than the requester intends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Selection {
@@ -28,16 +28,16 @@ pub struct Selection {
     pub client_id: Option<String>,
 }
 
-/// Answer to [`super::Question::EndStored`].
+/// Response to [`super::Question::EndStored`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
-    /// Number of sessions that have ended.
+    /// Number of deleted sessions.
     pub sessions: u64,
-    /// Number of messages that had waited for them.
+    /// Number of messages that were queued for these sessions.
     pub messages: u64,
 }
 
-/// Request for a store, with the sessions in memory that end with the stored ones.
+/// Request for a store, with the in-memory sessions that must close when the stored ones are deleted.
 #[derive(Debug)]
 pub struct EndCommand {
     tenant: Arc<Tenant>,
@@ -46,7 +46,7 @@ pub struct EndCommand {
 }
 
 impl EndCommand {
-    /// Queues the request, and ends the connections. Only the task of the store may call this.
+    /// Queues the request, and closes the connections. Only the task of the store may call this.
     pub fn give(self, shared: &Shared, now: Time) {
         let caller = Port::open(shared, self.tenant).caller();
         shared.reliable.home.tell_sessions(shared, &caller, Request::End(Arc::new(self.end)), None, false, now);
@@ -69,7 +69,8 @@ impl Selection {
         Err(QuestionError::Client(self.agent.clone()))
     }
 
-    /// Returns the order for this broker's store, whose answer has the `ticket`. It visits all sessions of the tenant.
+    /// Returns the command for this broker's store, whose response carries the `ticket`. This scans all sessions of the
+    /// tenant.
     #[must_use]
     pub fn order(&self, shared: &Shared, tenant: Arc<Tenant>, ticket: u64, by: &str) -> EndCommand {
         // A session without a connection can have a part in memory, too: its shared subscriptions, or its delayed will.

@@ -1,9 +1,10 @@
 //! Computes this broker's step of a *trace*: a dry run that shows where a published message would go, or why it would
 //! stop. No message is sent.
 //!
-//! A step asks the policy, searches the table, and reads the routes and lanes that a publish uses. It changes and
-//! counts nothing. Every broker asks the policy again, so an agent learns only about names to which it may publish. It
-//! gets the number of subscribers, as in the acknowledgement of a publish, and the names of its own sessions only.
+//! A step checks the policy, searches the table, and reads the routes and lanes that a publish uses. It changes and
+//! counts nothing. Every broker checks the policy again, so an agent learns only about subjects to which it may
+//! publish. The agent gets the number of subscribers, as in the acknowledgement of a publish, but the names of only its
+//! own sessions.
 
 mod grants;
 mod lanes;
@@ -44,11 +45,11 @@ use crate::shared::Shared;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Probe {
-    /// Name as its publisher writes it.
+    /// Subject as its publisher writes it.
     pub subject: String,
     /// Class for a raw name; `live` by default.
     pub class: Option<String>,
-    /// Publisher, `<region>/<agent>`; the asker by default.
+    /// Publisher, `<region>/<agent>`; the requester by default.
     pub agent: Option<String>,
     /// Target brokers, if the message arrives over an edge. `None` if it is published at this broker.
     pub targets: Option<Vec<String>>,
@@ -64,33 +65,33 @@ pub struct Step {
     pub node: String,
     /// Tenant of the trace.
     pub tenant: String,
-    /// Name as its publisher writes it.
+    /// Subject as its publisher writes it.
     pub subject: String,
     /// Class of the message.
     pub class: String,
     /// Number of matching subscriptions here, without observers.
     pub subscriber_count: usize,
-    /// Number of those among them that are in queue groups, and so may not get this message.
+    /// Number of the matching subscriptions that are in queue groups, and so may not get this message.
     pub member_count: usize,
-    /// Number of matching subscriptions of other tenants. It is zero unless a superuser asks.
+    /// Number of matching subscriptions of other tenants. It is zero unless the requester is a superuser.
     pub observer_count: usize,
-    /// The first subscribers that the asker may know.
+    /// The first subscribers that the requester may see.
     pub subscribers: Vec<Subscriber>,
-    /// Broker of the tenant's home or site, if it takes the message.
+    /// Broker of the tenant's home or site, if that store receives the message.
     pub home: Option<String>,
     /// Name of the site, if that broker is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
-    /// True if the home answers the message, and stores nothing.
+    /// True if the home handles the message as a request, and stores nothing.
     pub is_request: bool,
     /// True if the probe names an agent that has no session here.
     pub lacks_publisher: bool,
-    /// Rule for a fleet that lets the publisher write the name, if the asker may know it.
+    /// Rule for a fleet that lets the publisher write the subject, if the requester may see that rule.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allowed_by: Option<String>,
     /// Next edges.
     pub onward: Vec<Onward>,
-    /// The first queues in which the message would wait. It is late there, but not lost.
+    /// The first queues in which the message would be delayed, though not lost.
     pub queues: Vec<Queue>,
     /// Reasons why the message does not reach some or all receivers.
     pub stops: Vec<Stop>,
@@ -98,7 +99,7 @@ pub struct Step {
     pub stops_omitted: usize,
     /// Filters that resemble the subject, if nothing matches.
     pub similar: Vec<String>,
-    /// Reasons to doubt the result, for people.
+    /// Human-readable caveats about the result.
     pub notes: Vec<String>,
 }
 
@@ -128,9 +129,9 @@ pub struct Onward {
     pub edge: String,
     /// Broker at its other end.
     pub to: String,
-    /// True if that broker only relays the sealed tenant, and cannot be asked.
+    /// True if that broker only relays the sealed tenant, and cannot be queried.
     pub is_relay: bool,
-    /// Target brokers behind it.
+    /// Target brokers behind the edge.
     pub targets: Vec<String>,
     /// Bytes that wait in the tenant's lane of this class.
     pub queued_bytes: usize,
@@ -140,11 +141,11 @@ pub struct Onward {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Queue {
-    /// Edge for which it would wait; `None` in the queue of a subscriber.
+    /// Edge for which the message would wait; `None` for the queue of a subscriber.
     pub edge: Option<String>,
     /// Age of the oldest message in the queue.
     pub delay_ms: u64,
-    /// Explanation for people.
+    /// Human-readable explanation.
     pub text: String,
 }
 
@@ -155,7 +156,7 @@ pub struct Stop {
     /// `refused`, `revoked`, `rule`, `other-tenant`, `no-subscriber`, `wrong-class`, `edge-tenant`, `edge-down`,
     /// `no-edge`, `confined`, `no-home` or `lane-full`.
     pub cause: String,
-    /// Explanation for people.
+    /// Human-readable explanation.
     pub text: String,
 }
 
@@ -166,7 +167,7 @@ pub struct Tracer<'t> {
     pub shared: &'t Shared,
     /// Tenant of the inquiry.
     pub tenant: &'t Arc<Tenant>,
-    /// Asker, which must be allowed to ask for the probe.
+    /// Requester, which must be allowed to trace the probe.
     pub asker: &'t Asker,
     /// Role of the tenant's agents on this broker.
     pub role: Role,
@@ -178,7 +179,7 @@ pub struct Tracer<'t> {
     pub date: UnixTime,
 }
 
-/// Returns the end of a list of `length` items, of which only the first [`TRACE_LISTED_MAX`] are shown.
+/// Returns the suffix for a list of `length` items, of which only the first [`TRACE_LISTED_MAX`] are shown.
 fn and_more(length: usize) -> String {
     match length.saturating_sub(TRACE_LISTED_MAX) {
         0 => String::new(),
@@ -202,8 +203,10 @@ impl Tracer<'_> {
     /// # Errors
     /// [`QuestionError`], if the class or the agent is malformed.
     pub fn step(&self, probe: &Probe) -> Result<Step, QuestionError> {
-        let class = probe.class.as_deref().map_or(Some(Class::Live), Class::from_name);
-        let class = class.ok_or(QuestionError::Class)?;
+        let class = match probe.class.as_deref() {
+            Some(name) => Class::from_name(name).ok_or(QuestionError::Class)?,
+            None => Class::Live,
+        };
         let publisher = self.publisher(probe)?;
         let mut step = Step {
             node: self.shared.node.to_string(),
@@ -228,8 +231,10 @@ impl Tracer<'_> {
     /// Adds a warning to the first step if the probe names an agent without a session here. Rules apply to any name,
     /// even a mistyped one.
     pub fn doubt_publisher(&self, probe: &Probe, bundle: &Bundle, step: &mut Step) {
-        let is_asked = probe.agent.is_some() && probe.targets.is_none();
-        let Some(publisher) = self.publisher(probe).ok().filter(|_| is_asked) else { return };
+        if probe.agent.is_none() || probe.targets.is_some() {
+            return;
+        }
+        let Ok(publisher) = self.publisher(probe) else { return };
         let Some((region, agent)) = publisher.named() else { return };
         if self.shared.session_registry.has_session(self.tenant.key(), |other| other.named() == publisher.named()) {
             return;
@@ -256,6 +261,7 @@ impl Tracer<'_> {
         Ok(Arc::new(Principal::announced(self.tenant.id().clone(), Some(region), Some(agent)).in_role(self.role)))
     }
 
+    /// Authorises and routes the message as a publish would, and records the results in `step`.
     fn follow(&self, publisher: &Arc<Principal>, class: Class, probe: &Probe, step: &mut Step) -> Result<(), Deny> {
         let policy = self.shared.policy();
         let translated = policy.translate(publisher, Some(class), probe.subject.as_bytes())?;
@@ -331,7 +337,7 @@ impl Tracer<'_> {
             let copy = HomeCopy::from_anywhere(self.shared, self.tenant, name, found);
             copy.filter(|copy| !probe.has_site || copy.taker != ReceivingStore::Home)?
         };
-        // The copy of an inquiry would tell whether a broker of any name exists.
+        // Showing the store for an inquiry's subject would reveal whether a broker of that name exists.
         if (copy.group != HomeGroup::Serves && copy.taker != ReceivingStore::Lost) || is_inquiry(name.as_str()) {
             return None;
         }
@@ -364,15 +370,15 @@ impl Tracer<'_> {
         home_broker.is_some_and(|home_broker| home_broker.is_standby())
     }
 
-    /// Returns the other brokers that may get a copy. Those with members of a queue group all count.
+    /// Returns the other brokers that may get a copy. All brokers with members of a queue group are included.
     fn targets(&self, found: &Match) -> BTreeSet<BrokerIndex> {
         let plain = found.edges.iter().flat_map(|edge| &edge.brokers).chain(&found.missed).copied();
         let shown = plain.filter(|broker| self.asker.rank == Rank::Superuser || !found.observers.contains(broker));
         shown.chain(found.groups.iter().flat_map(|group| &group.remotes).map(|remote| remote.broker)).collect()
     }
 
-    /// Returns the named brokers. Names that are not in the bundle are ignored, like those that the tenant never
-    /// reached, so that the asker cannot search for brokers.
+    /// Returns the named brokers. Brokers that the tenant has never reached are ignored like names that are not in the
+    /// bundle, so that the requester cannot probe for brokers.
     fn indexes(&self, names: &[String]) -> BTreeSet<BrokerIndex> {
         let brokers = self.shared.brokers();
         let table = self.tenant.table();
@@ -385,7 +391,7 @@ impl Tracer<'_> {
         self.shared.brokers().name(broker).map(ToString::to_string).unwrap_or_default()
     }
 
-    /// Returns true if the asker may know the name of a subscriber.
+    /// Returns true if the requester may see the identity of a subscriber.
     fn may_know(&self, subscriber: &Principal) -> bool {
         let is_itself = subscriber.named().is_some() && subscriber.named() == self.asker.principal.named();
         subscriber.tenant() == self.tenant.id() && (is_itself || self.asker.rank >= Rank::Administrator)
@@ -402,17 +408,18 @@ impl Tracer<'_> {
             let session = sub.session();
             let backlog = session.inbox().with(|lanes| lanes.backlog(class));
             let is_known = self.may_know(session.principal());
-            let agent = || agent_name(session.principal());
             if self.is_behind(backlog) {
-                let who = agent()
-                    .filter(|_| is_known)
-                    .map(|agent| format!("session {} of {agent}", session_name(self.shared, session.id())));
-                let who = who.unwrap_or_else(|| "a subscriber".to_owned());
+                let who = match agent_name(session.principal()) {
+                    Some(agent) if is_known => {
+                        format!("session {} of {agent}", session_name(self.shared, session.id()))
+                    }
+                    _ => "a subscriber".to_owned(),
+                };
                 self.list_slow_subscriber(&who, class, backlog, step);
             }
             if is_known && step.subscribers.len() < TRACE_LISTED_MAX {
                 step.subscribers.push(Subscriber {
-                    agent: agent(),
+                    agent: agent_name(session.principal()),
                     session: session.id(),
                     session_name: session_name(self.shared, session.id()),
                     filter: shown_filter(sub, true),
@@ -429,13 +436,15 @@ impl Tracer<'_> {
         }
     }
 
-    /// Lists the subscribers that the tenant's rules keep from the name. Inboxes of other agents are withheld from
-    /// every wide filter.
+    /// Lists the subscribers from which the tenant's rules withhold the subject. Withheld inboxes of other agents are
+    /// not listed, because every wide filter matches them.
     fn list_withheld(&self, found: &Match, name: RawName<'_>, step: &mut Step) {
         let withheld = found.withheld.iter().flat_map(|withheld| withheld.at_origin());
         for copy in withheld.filter(|copy| matches!(copy.reason, Deny::DenyList | Deny::NotInAllowList)) {
-            let agent = agent_name(&copy.subscriber).filter(|_| self.may_know(&copy.subscriber));
-            let who = agent.unwrap_or_else(|| "a subscriber".to_owned());
+            let who = match agent_name(&copy.subscriber) {
+                Some(agent) if self.may_know(&copy.subscriber) => agent,
+                _ => "a subscriber".to_owned(),
+            };
             let others = if copy.copies > 1 { format!(" and {} more", copy.copies - 1) } else { String::new() };
             let why = self.explain_rule(copy.reason, &copy.subscriber, false, name);
             step.stop("rule", format!("{who}{others} may not read this name: {why}"));
@@ -456,7 +465,8 @@ impl Tracer<'_> {
         }
     }
 
-    /// A plan may keep parts of a fabric apart on purpose. So this is only a note while the message has a receiver.
+    /// Lists the tenant's brokers to which the plan has no path. A plan may separate parts of a fabric on purpose, so
+    /// this is only a note if the message has a receiver.
     fn list_unconnected(&self, is_unexplained: bool, step: &mut Step) {
         let brokers = unconnected(self.shared, self.tenant, self.edges.head);
         if brokers.is_empty() {
@@ -489,7 +499,7 @@ impl Tracer<'_> {
                 step.similar = similar::filters(self.shared, self.tenant, &self.asker.principal, name);
                 "no subscription and no stream within reach matches this name"
             };
-            // Behind a cut there may be a subscriber, so the cut is the only certain cause.
+            // There may be a subscriber behind a partition, so the partition is the only certain cause.
             if step.stops.is_empty() {
                 step.stop("no-subscriber", text.to_owned());
             } else {

@@ -1,7 +1,7 @@
 //! Builds the usage reports that list the busiest tenants, clients (*agents*) and sessions of a broker.
 //!
-//! A broker sorts and cuts its lists before it makes any text, so a report costs little more than one pass over the
-//! samples.
+//! A broker sorts and truncates its lists before it formats any text, so a report costs little more than one pass over
+//! the samples.
 
 mod holders;
 
@@ -25,7 +25,7 @@ pub use crate::shared::devices::split_session_key;
 pub use crate::shared::session_registry::{Counts, Figures};
 use crate::shared::session_registry::{Sample, UsageRow};
 
-/// Order of a list. The largest value comes first.
+/// Sort order of a list. The largest value comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Sort {
@@ -49,7 +49,7 @@ pub enum Sort {
 }
 
 impl Sort {
-    /// All orders.
+    /// All sort orders.
     pub const ALL: [Self; 8] = [
         Self::Messages,
         Self::Bytes,
@@ -61,7 +61,7 @@ impl Sort {
         Self::Drops,
     ];
 
-    /// Returns the name in flags and questions.
+    /// Returns the name that flags and inquiries use.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Messages => "messages",
@@ -75,7 +75,7 @@ impl Sort {
         }
     }
 
-    /// Returns the value that decides the order, and the one that decides among equals: the total, for a rate.
+    /// Returns the sort key: the primary value and a tie-breaker, which for a rate is the total.
     #[must_use]
     pub fn key(self, figures: &Figures) -> (u64, u64) {
         let counted = |count: fn(&Counts) -> u64| (count(&figures.per_s), count(&figures.total));
@@ -101,13 +101,13 @@ impl FromStr for Sort {
     }
 }
 
-/// Order and length of the lists.
+/// Sort order and length of the lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Query {
-    /// Order.
+    /// Sort order.
     pub sort: Sort,
-    /// Number of rows in each list. More than [`USAGE_ROWS_MAX`] count as that many.
+    /// Number of rows in each list, capped at [`USAGE_ROWS_MAX`].
     pub limit: usize,
 }
 
@@ -117,11 +117,12 @@ impl Default for Query {
     }
 }
 
-/// The first rows of some lists.
+/// Usage report, with the top rows of each list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// Lengths of the whole lists. An agent counts again for each further broker whose list was cut before it.
+    /// Lengths of the full lists. An agent at several brokers is counted more than once if their truncated lists omit
+    /// it.
     pub counts: Lengths,
     /// Tenants with sessions.
     pub tenants: Vec<Row>,
@@ -132,7 +133,7 @@ pub struct Report {
     /// MQTT sessions in the stores.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stored: Vec<Stored>,
-    /// Names that hold most in these stores.
+    /// Client identities with the highest usage in these stores.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<Holder>,
     /// The stores that are nearest to a limit.
@@ -143,7 +144,7 @@ pub struct Report {
     pub silent_stores: Vec<String>,
 }
 
-/// Lengths of the lists before they were cut.
+/// Lengths of the lists before they were truncated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lengths {
@@ -155,9 +156,9 @@ pub struct Lengths {
     pub sessions: usize,
     /// Number of MQTT sessions in the stores.
     pub stored: usize,
-    /// Number of names that hold anything in these stores. Brokers up to 0.8.0 do not tell it.
+    /// Number of client identities with any usage in these stores. Brokers up to 0.8.0 do not report it.
     pub holders: usize,
-    /// Number of the stores. Brokers up to 0.8.0 do not tell it.
+    /// Number of stores. Brokers up to 0.8.0 do not report it.
     pub stores: usize,
 }
 
@@ -170,7 +171,7 @@ pub struct Row {
     /// `<region>/<agent>`; `None` for a tenant, and for clients without a name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agent: Option<String>,
-    /// Brokers with its sessions.
+    /// Brokers at which the row's sessions are connected.
     pub nodes: Vec<String>,
     /// Usage.
     #[serde(flatten)]
@@ -186,9 +187,9 @@ pub struct Row {
 pub struct Session {
     /// Name for `glocal disconnect`.
     pub name: String,
-    /// Number at its broker.
+    /// Number of the session at its broker.
     pub id: u64,
-    /// Mark of the broker's run. Numbers repeat after a restart, but the mark changes.
+    /// Identifier of the broker's run. Session numbers repeat after a restart, but this identifier changes.
     pub run: String,
     /// `native`, `nats`, `http` or `mqtt`.
     pub protocol: String,
@@ -197,13 +198,13 @@ pub struct Session {
     pub client_id: Option<String>,
     /// Address of the client; `None` for a parked MQTT session.
     pub remote: Option<String>,
-    /// Beginning of the certificate's fingerprint, as in log lines.
+    /// Prefix of the certificate's fingerprint, as in log lines.
     pub uid: String,
     /// Serial number of the certificate, in hex digits.
     pub serial: Option<String>,
-    /// Seconds since it began.
+    /// Age of the session, in seconds.
     pub age_s: u64,
-    /// Filters of its first subscriptions.
+    /// Filters of the session's first subscriptions.
     pub filters: Vec<String>,
 }
 
@@ -217,7 +218,7 @@ pub struct Stored {
     pub node: String,
     /// `<region>/<agent>` of a client with a name.
     pub agent: Option<String>,
-    /// Beginning of the certificate's fingerprint, for a client without a name.
+    /// Prefix of the certificate's fingerprint, for a client without a name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
     /// Client id; `None` for another store.
@@ -229,13 +230,13 @@ pub struct Stored {
     pub peer_sessions: Option<u64>,
     /// True if the receiver reads the queue now.
     pub connected: bool,
-    /// Seconds since the connection of a client has ended.
+    /// Seconds since the client disconnected.
     pub absent_s: Option<u64>,
     /// Entries that the receiver has not acknowledged.
     pub backlog: u64,
-    /// Their size.
+    /// Size of the unacknowledged entries.
     pub backlog_bytes: u64,
-    /// Messages that a limit has ever kept from the receiver.
+    /// Total number of messages for the receiver that were dropped at a limit.
     pub dropped: u64,
 }
 
@@ -253,8 +254,8 @@ impl Report {
         }
     }
 
-    /// Sorts and cuts the lists about stores. Sessions are sorted by their drops or their backlogs, and among equals
-    /// other stores come first.
+    /// Sorts and truncates the lists about stores. Sessions are sorted by their drops or their backlogs. In a tie, the
+    /// queues for other stores come first.
     pub fn cut_stored(&mut self, query: Query) {
         let size = |row: &Stored| if query.sort == Sort::Drops { row.dropped } else { row.backlog_bytes };
         self.stored.sort_by_key(|row| (Reverse(size(row)), row.peer.is_none()));
@@ -266,8 +267,8 @@ impl Report {
         self.stores.truncate(limit);
     }
 
-    /// Returns the report of this broker, without the sessions' filters. Sessions that have ended since their sample
-    /// are left out.
+    /// Returns the report of this broker, without the sessions' filters. Sessions that have closed since their sample
+    /// are omitted.
     #[must_use]
     pub fn of(shared: &Shared, samples: &[Arc<Sample>], query: Query, now: Time) -> Self {
         let (tenant_count, tenants) = first(samples, |sample| std::slice::from_ref(&sample.tenant), query);
@@ -293,7 +294,7 @@ impl Report {
         }
     }
 
-    /// Joins the reports of several brokers. An agent's sum lacks the brokers in whose lists it is not among the first.
+    /// Merges the reports of several brokers. An agent's sum lacks the brokers whose truncated lists omit that agent.
     #[must_use]
     pub fn join(reports: Vec<Self>, query: Query) -> Self {
         let mut all = Self::default();
@@ -351,7 +352,7 @@ impl Row {
     }
 }
 
-/// Returns the mark of this broker's run: the last digits of its incarnation, which counts milliseconds.
+/// Returns the identifier of this broker's run: the last six hex digits of its incarnation, which counts milliseconds.
 #[must_use]
 pub fn run_mark(shared: &Shared) -> String {
     format!("{:06x}", shared.incarnation() & 0xff_ffff)
@@ -362,9 +363,9 @@ pub(super) fn session_name(shared: &Shared, number: u64) -> String {
     format!("{}:{number}.{}", shared.node, run_mark(shared))
 }
 
-/// Returns the filter of a subscription for reports. Reply subjects are cut, because whoever knows one can forge
-/// replies. So are names of other tenants if the report `may_travel`, because it may cross edges that do not carry
-/// those.
+/// Returns the filter of a subscription for reports. Reply subjects are masked, because a client that knows one can
+/// forge replies. If the report `may_travel`, subjects of other tenants are masked too, because the report may cross
+/// edges that do not carry these tenants.
 #[must_use]
 pub fn shown_filter(sub: &Subscription, may_travel: bool) -> String {
     if sub.raw().tokens().next() == Some(REPLY_TOKEN) {
@@ -378,7 +379,7 @@ pub fn shown_filter(sub: &Subscription, may_travel: bool) -> String {
     }
 }
 
-/// Returns the length of one list of all samples, and its first lines in order.
+/// Returns the total length of one list over all samples, and its top rows in sort order.
 fn first(
     samples: &[Arc<Sample>],
     list: fn(&Sample) -> &[UsageRow],
@@ -392,10 +393,9 @@ fn first(
         for line in list(sample) {
             let key = query.sort.key(&line.figures);
             if best.len() < limit || best.last().is_some_and(|(least, ..)| key > *least) {
-                // Among equals, the earlier line stays ahead. So idle rows keep their places from one report to the
-                // next.
-                let place = best.partition_point(|(other, ..)| *other >= key);
-                best.insert(place, (key, sample.key, line));
+                // In a tie, the earlier row stays ahead. So idle rows keep their positions from one report to the next.
+                let position = best.partition_point(|(other, ..)| *other >= key);
+                best.insert(position, (key, sample.key, line));
                 best.truncate(limit);
             }
         }

@@ -5,11 +5,11 @@
 //!
 //! One such message can have as many copies as the tenant has subscriptions. So its author only queues it. An
 //! [`AdvisoryPublisher`] publishes the queue in order and in the tenant's own turns, as a client would: through the
-//! same policy and routing, with pauses in the middle of a large fan-out, and waiting for room. The queues are charged
+//! same policy and routing, with pauses in the middle of a large fan-out, and with backpressure. The queues are charged
 //! to the tenant's memory.
 //!
-//! - Advisories about sessions are limited in rate and memory. The next one reports how many were left out.
-//! - The queue of the streams takes every message. The home limits it: it lets the tenant's streams wait while
+//! - Advisories about sessions are limited in rate and memory. The next advisory reports how many were omitted.
+//! - The queue of the streams accepts every message. The home limits its size by pausing the tenant's streams while
 //!   [`Advisor::unsent_bytes`] is large.
 
 use std::collections::VecDeque;
@@ -49,13 +49,14 @@ pub struct Advisor {
 pub enum Next {
     /// Work is left for another turn.
     Turn,
-    /// A receiver has no room. The next turn is due at this time, or when the publisher's session is woken.
+    /// A receiver's queue is full. The next turn is due at this time, or when the publisher's session is woken.
     Wait(Time),
     /// The queue is empty. The caller must pass the publisher to [`Advisor::rest`].
     Rest,
 }
 
-/// Subject matter of a queue. A flood of republished messages delays no advisory about a session.
+/// Kind of a queue. The queues are separate, so that a flood of republished messages delays no advisory about a
+/// session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Topic {
     Sessions,
@@ -65,7 +66,7 @@ enum Topic {
 #[derive(Debug, Default)]
 struct Queues {
     all: HashMap<(TenantKey, Topic), Box<Queue>>,
-    /// Publishers that have got messages since the last poll.
+    /// Publishers that have received messages since the last poll.
     woken: Vec<AdvisoryPublisher>,
 }
 
@@ -78,25 +79,29 @@ impl Lanes for Queues {
 #[derive(Debug)]
 struct Queue {
     messages: VecDeque<Queued>,
-    /// Size of these messages and of the publisher's current one, in bytes.
+    /// Size of the queued messages and of the publisher's current message, in bytes.
     bytes: usize,
     charge: Charge,
-    /// `None` while the publisher has turns.
+    /// The idle publisher; `None` while the publisher is running.
     publisher: Option<AdvisoryPublisher>,
-    /// Rate of advisories about sessions.
+    /// Rate limiter for advisories about sessions.
     limiter: LineLimit,
-    /// Number of those that had no room since the last one.
+    /// Number of advisories about sessions that were omitted because the queue was full, since the last queued one.
     unqueued: u64,
 }
 
 impl Queue {
-    /// Returns the number of omitted advisories about sessions if one more may be queued. Otherwise counts that one.
+    /// Admits one advisory about a session, and returns the number of advisories omitted before it. Returns `None` if
+    /// this advisory must be omitted, too.
     fn admit(&mut self, now: Time) -> Option<u64> {
         if self.bytes >= SESSION_ADVISORIES_BYTES_MAX {
             self.unqueued += 1;
             return None;
         }
-        self.limiter.allow(now).then(|| self.limiter.take_left_out() + std::mem::take(&mut self.unqueued))
+        if !self.limiter.allow(now) {
+            return None;
+        }
+        Some(self.limiter.take_left_out() + std::mem::take(&mut self.unqueued))
     }
 
     fn set_bytes(&mut self, bytes: usize) {
@@ -134,7 +139,7 @@ impl Advisor {
 
     /// Queues a message that a stream has stored, for the class `bulk`.
     pub fn republish(&self, tenant: &Arc<Tenant>, name: &str, headers: Bytes, payload: Bytes, now: Time) {
-        // A raw name could be one that tenants share.
+        // The subject is qualified, because a raw name could be mistaken for one that tenants share.
         let name = format!("T.{}.bulk.{name}", tenant.id());
         self.push(tenant, Topic::Streams, Queued { name, class: Class::Bulk, headers, payload }, now);
     }
@@ -145,7 +150,7 @@ impl Advisor {
         self.queues.with(|queues| queues.all.get(&(tenant, Topic::Streams)).map_or(0, |queue| queue.bytes))
     }
 
-    /// Waits for publishers that have got messages. The caller must give each of them [turns](Self::turn).
+    /// Waits for publishers that have received messages. The caller must give each of them [turns](Self::turn).
     pub fn poll_woken(&self, cx: &Context<'_>) -> Poll<Vec<AdvisoryPublisher>> {
         self.queues.poll_drain(cx, |queues| Some(std::mem::take(&mut queues.woken))).map(Option::unwrap_or_default)
     }
@@ -154,7 +159,8 @@ impl Advisor {
     pub fn turn(&self, publisher: &mut AdvisoryPublisher, now: Time, effects: &mut Effects) -> Next {
         effects.begin(0);
         let next = publisher.owed.take().unwrap_or_else(|| self.publish_queue(publisher, now, effects));
-        // A publisher that waits or rests must not keep a list of subscribers that is not charged.
+        // A waiting or idle publisher must not keep an uncharged list of subscribers, so it first needs turns to free
+        // the list.
         if publisher.client.settle(&mut effects.batch.work) {
             publisher.owed = Some(next);
             return Next::Turn;
@@ -162,7 +168,7 @@ impl Advisor {
         next
     }
 
-    /// Takes a publisher back. It is woken again at once if a message has come since its last turn.
+    /// Parks a publisher whose queue was empty. It is woken again at once if a message has arrived since its last turn.
     pub fn rest(&self, publisher: AdvisoryPublisher) {
         self.queues.push_batch(|queues| match queues.all.get_mut(&(publisher.tenant().key(), publisher.topic)) {
             Some(queue) if queue.messages.is_empty() => queue.publisher = Some(publisher),

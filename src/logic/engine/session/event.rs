@@ -6,23 +6,23 @@
 pub enum Event {
     /// The session was opened.
     Connect,
-    /// The session has ended.
+    /// The session has closed.
     Disconnect {
-        /// Reason for the end.
+        /// Reason for closing.
         reason: String,
     },
     /// An operation was refused.
     Denied {
         /// `read` or `write`.
         access: &'static str,
-        /// Subject as the client wrote it, possibly cut.
+        /// Subject as the client wrote it, possibly truncated.
         subject: String,
         /// Code from the catalogue of deny reasons.
         code: &'static str,
     },
     /// The session reads more slowly than messages arrive for it.
     SlowConsumer {
-        /// Number of messages that it has lost so far for this reason.
+        /// Number of messages that the session has lost so far for this reason.
         dropped: u64,
     },
 }

@@ -1,14 +1,14 @@
 //! Connects a tenant's stream store to the broker's routing through an internal session, the *port*. The tenant's main
-//! store (*home*) and its further stores (*sites*) use the same kind of port.
+//! store (*home*) and its additional stores (*sites*) use the same kind of port.
 //!
 //! A port subscribes to the subjects of streams, announces the deliver subjects of consumers, sends responses, and
 //! requests messages for sources and mirrors.
 //!
-//! The home never waits for room. Answers without room wait in an outbox for their broker and lane, so a slow broker
-//! delays no other.
+//! The home never blocks on a full queue. Responses that cannot be sent wait in an outbox for their broker and lane, so
+//! a slow broker delays no other.
 //!
-//! One answer can cost a search among the tenant's subscriptions, and one step of a keeper can make thousands. So a
-//! port sends only for [`HOME_SEND_WORK_MAX`] in one turn of the home, and keeps the rest in order.
+//! One response can cost a search among the tenant's subscriptions, and one step of a keeper can produce thousands of
+//! responses. So a port spends at most [`HOME_SEND_WORK_MAX`] in one turn of the home, and queues the rest in order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -49,8 +49,7 @@ mod stream_copies;
 
 pub use stream_copies::StreamCopyRequest;
 
-/// Message for one requester, as a port sends it. It is the form in which a home's answers and those to inquiries enter
-/// the mesh.
+/// Message for one requester. A port sends both the home's responses and the responses to inquiries in this form.
 #[derive(Clone, Debug)]
 pub struct Response {
     /// Requester.
@@ -63,16 +62,16 @@ pub struct Response {
     pub headers: Bytes,
     /// Payload.
     pub payload: Bytes,
-    /// True for messages and statuses of a consumer. They travel in `bulk`, all other answers in `ctrl`.
+    /// True for messages and statuses of a consumer. They are sent in `bulk`, and all other responses in `ctrl`.
     pub is_delivery: bool,
 }
 
-/// Lane of an answer.
+/// Lane of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
     Answers,
     Deliveries,
-    /// Confirmations for other tenants. They never delay the tenant's own answers.
+    /// Confirmations for other tenants. They never delay the tenant's own responses.
     Granted,
 }
 
@@ -87,19 +86,19 @@ impl Response {
     }
 }
 
-/// Event that concerns the deliveries of consumers, or the requests of copies.
+/// Event that concerns the deliveries of consumers, or replication requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     /// No session gets the delivery with this reply subject, which may be empty.
     Undelivered(Address, String),
-    /// A broker has no route, is behind a silent edge, or has no room for deliveries (true), or can take them again
-    /// (false).
+    /// A broker cannot receive deliveries (true), or can receive them again (false). It cannot if it has no route, is
+    /// behind a silent edge, or its window is full.
     Congested(BrokerIndex, bool),
-    /// A broker has lost its route or has restarted. Its pulls must end.
+    /// A broker has lost its route or has restarted. Its pulls must be cancelled.
     Lost(BrokerIndex),
-    /// A store that was asked is out of reach (false), or must be asked again (true). `None` is the home.
+    /// The origin store of a replication is unreachable (false), or needs a new request (true). `None` is the home.
     Reachable(Option<SiteName>, bool),
-    /// The way to such a store begins with an edge of this pace. [`Self::Reachable`] follows.
+    /// The path to the origin store of a replication begins with an edge of this pace. [`Self::Reachable`] follows.
     Paced(Option<SiteName>, Pace),
 }
 
@@ -117,23 +116,23 @@ pub struct Port {
     last_sid: u32,
     /// True if the store has lost streams of the tenant, so that its list of subjects is incomplete.
     has_lost_streams: bool,
-    /// Answers that wait for room, each with the time at which it is given up.
+    /// Responses that wait for capacity, each with its deadline.
     outboxes: BTreeMap<(BrokerIndex, Lane), VecDeque<(Time, Response)>>,
-    /// Size of these answers in bytes.
+    /// Size of the responses in `outboxes`, in bytes.
     bytes: usize,
-    /// Answers for which the turn had no time left.
+    /// Responses that were deferred because the turn's work budget was spent.
     unsent: VecDeque<Response>,
     unsent_bytes: usize,
-    /// True if the last [`Self::retry`] had no time for all outboxes.
+    /// True if the last [`Self::retry`] spent its work budget before it had served all outboxes.
     is_retrying: bool,
     charge: Charge,
-    /// Size of the answers that the caller holds back, in bytes.
+    /// Size of the responses that the caller holds back, in bytes.
     held_bytes: usize,
-    /// Other brokers from which pulls have come, each with its incarnation while a route leads to it.
+    /// Other brokers that have sent pulls, each with its incarnation while it is reachable.
     origins: BTreeMap<BrokerIndex, Option<u64>>,
-    /// Those of them that are behind a silent edge.
+    /// The brokers in `origins` that are behind a silent edge.
     silent: BTreeSet<BrokerIndex>,
-    /// Stores that copies have asked, each with its connection while there is one.
+    /// Stores to which replication requests were sent, each with its connection while it is reachable.
     stores: BTreeMap<Option<SiteName>, Option<stream_copies::StoreConnection>>,
     reports: Vec<Report>,
 }
@@ -170,8 +169,8 @@ impl Port {
         }
     }
 
-    /// Returns the commands after which the home gets exactly the names of `filters`. `None` means that the subjects of
-    /// the tenant's streams are unknown. The commands must take effect before those of the next call.
+    /// Returns the commands that subscribe the home to exactly `filters`. `None` means that the subjects of the
+    /// tenant's streams are unknown. The commands must take effect before those of the next call.
     pub fn subscribe(&mut self, shared: &Shared, filters: Option<&[RawFilter]>) -> Vec<Command> {
         let is_site = self.tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some());
         if is_site {
@@ -179,7 +178,8 @@ impl Port {
         }
         let mut wanted: BTreeSet<_> =
             filters.into_iter().flatten().map(|filter| (HomeGroup::Serves, filter.clone())).collect();
-        // Other brokers then keep the subjects that they remember. A site gets no messages from them.
+        // This catch-all makes other brokers keep their cached subjects. A site that has lost streams needs none,
+        // because it receives no messages from other brokers.
         if filters.is_none() || (self.has_lost_streams && !is_site) {
             wanted.extend(RawFilter::parse(b">").into_iter().map(|all| (HomeGroup::Unknown, all)));
         }
@@ -190,31 +190,32 @@ impl Port {
             commands.push(command);
             self.subscribed.push(((group, raw), self.last_sid));
         }
-        // Old filters end last, so a name that an old and a new one match is never without subscription.
+        // Old filters are removed last, so a subject that both an old and a new filter match always has a subscription.
         let session = self.session.id();
         commands.extend(ended.into_iter().map(|(_, sid)| Command::Unsubscribe { session, sid, max: None }));
         commands
     }
 
-    /// Notes whether the store has lost streams of the tenant. [`Self::subscribe`] must follow. Returns the command for
-    /// a change.
+    /// Records whether the store has lost streams of the tenant. [`Self::subscribe`] must follow. Returns a command if
+    /// the state has changed.
     pub fn set_lost_streams(&mut self, are_lost: bool) -> Option<Command> {
         let has_changed = std::mem::replace(&mut self.has_lost_streams, are_lost) != are_lost;
-        has_changed.then(|| Command::SetLostStreams { tenant: self.tenant.key(), are_lost })
+        if has_changed { Some(Command::SetLostStreams { tenant: self.tenant.key(), are_lost }) } else { None }
     }
 
     /// Returns true if only a lost stream could store a subject.
     #[must_use]
     pub fn is_of_lost_stream(&self, subject: &str) -> bool {
-        let is_taken = |name| {
-            self.subscribed.iter().any(|((group, raw), _)| *group == HomeGroup::Serves && subject_takes(raw, name))
-        };
-        self.has_lost_streams
-            && RawName::parse(subject.as_bytes()).is_ok_and(|name| may_be_stored(name) && !is_taken(name))
+        if !self.has_lost_streams {
+            return false;
+        }
+        let Ok(name) = RawName::parse(subject.as_bytes()) else { return false };
+        may_be_stored(name)
+            && !self.subscribed.iter().any(|((group, raw), _)| *group == HomeGroup::Serves && subject_takes(raw, name))
     }
 
-    /// Returns the command after which brokers know that a subject is a deliver subject, or that it is none. Returns
-    /// `None` if nothing changes.
+    /// Returns the command that announces a deliver subject, or withdraws it if `is_used` is false. Returns `None` if
+    /// nothing changes.
     pub fn announce(&mut self, shared: &Shared, subject: Arc<str>, is_used: bool) -> Option<Command> {
         if !is_used {
             let sid = self.announced.remove(&subject)?;
@@ -238,8 +239,8 @@ impl Port {
         Some(Command::Subscribe { session, sid: self.last_sid, tag: Box::default(), permit, queue, local_only: false })
     }
 
-    /// Returns true if the caller may hold back one more answer until other brokers know the subscriptions. It must
-    /// then call [`Self::release`] for the same payload.
+    /// Returns true if the caller may hold back one more response until other brokers have learnt the subscriptions.
+    /// The caller must then call [`Self::release`] for the same payload.
     pub const fn hold(&mut self, payload: &[u8]) -> bool {
         let has_capacity = self.held_bytes < HOME_HELD_BYTES_MAX;
         if has_capacity {
@@ -248,24 +249,23 @@ impl Port {
         has_capacity
     }
 
-    /// Ends the wait of an answer that was held back.
+    /// Reverses [`Self::hold`] when the response is sent.
     pub const fn release(&mut self, payload: &[u8]) {
         self.held_bytes = self.held_bytes.saturating_sub(payload.len() + HOME_MESSAGE_OVERHEAD_BYTES);
     }
 
-    /// Returns the session as a caller, through which the rights of the tenant's agents can be found.
+    /// Returns the session as a caller, through which the permissions of the tenant's agents can be looked up.
     #[must_use]
     pub fn caller(&self) -> Caller {
         Caller::new(Arc::clone(&self.sender), Arc::clone(&self.tenant))
     }
 
-    /// Ends the session. Returns the command that removes its subscriptions, and the answers for which there was no
-    /// time.
+    /// Closes the session. Returns the command that removes its subscriptions, and the deferred responses.
     pub fn close(self) -> (Command, VecDeque<Response>) {
         (Command::CloseSession { session: self.session.id() }, self.unsent)
     }
 
-    /// Sends an answer, or keeps it for a later turn. The caller begins a turn with [`Batch::work`].
+    /// Sends a response, or defers it to a later turn. The caller begins a turn with [`Batch::work`].
     pub fn send(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
         if self.unsent.is_empty() && has_time(batch) {
             return self.send_now(shared, answer, now, batch);
@@ -275,7 +275,7 @@ impl Port {
         self.charge.set_held(self.bytes + self.unsent_bytes);
     }
 
-    /// Sends an answer, after the waiting ones for the same broker and lane.
+    /// Sends a response, or queues it behind the waiting responses for the same broker and lane.
     fn send_now(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
         batch.work.add(WORK_PUBLISH);
         let lane = self.lane(&answer);
@@ -311,17 +311,18 @@ impl Port {
         if lane == Lane::Granted { bytes_max / GRANTED_SHARE_DIVISOR as usize } else { bytes_max }
     }
 
-    /// Notes a pull from another broker. [`Self::follow_routes`] must then follow every change of the routes.
+    /// Starts tracking a broker that has sent a pull, and reports changes of its reachability. The caller must then
+    /// call [`Self::follow_routes`] after every change of the routes.
     pub fn watch(&mut self, shared: &Shared, origin: BrokerIndex) {
         let reach = self.reach(origin);
         let link = self.tenant.table().routes().hop(origin).and_then(|hop| shared.link(hop.edge.key()));
         let is_silent = link.is_some_and(|link| link.is_silent()) || shared.reliable.silenced.read().contains(&origin);
-        let is_news = if is_silent { self.silent.insert(origin) } else { self.silent.remove(&origin) };
+        let has_silence_changed = if is_silent { self.silent.insert(origin) } else { self.silent.remove(&origin) };
         let old = self.origins.insert(origin, reach);
         if old.flatten().is_some() && old != Some(reach) {
             self.reports.push(Report::Lost(origin));
         }
-        if old != Some(reach) || is_news {
+        if old != Some(reach) || has_silence_changed {
             self.report_congestion(origin);
         }
     }
@@ -345,28 +346,28 @@ impl Port {
         self.reports.push(Report::Congested(origin, is_congested));
     }
 
-    /// Returns true if answers wait. Then [`Self::retry`] must be called soon.
+    /// Returns true if responses are waiting. [`Self::retry`] must then be called soon.
     pub fn is_waiting(&self) -> bool {
         !self.outboxes.is_empty() || !self.unsent.is_empty()
     }
 
-    /// Returns true if answers wait only for the processor. Then [`Self::retry`] should follow without a pause.
+    /// Returns true if responses wait only for processor time. [`Self::retry`] should then follow without a pause.
     pub fn is_behind(&self) -> bool {
         self.is_retrying || !self.unsent.is_empty()
     }
 
-    /// Returns the size of the answers for which there was no time, in bytes. The caller must limit it.
+    /// Returns the size of the deferred responses, in bytes. The caller must limit it.
     pub const fn unsent_bytes(&self) -> usize {
         self.unsent_bytes
     }
 
-    /// Sends waiting answers for one turn.
+    /// Sends waiting responses for one turn.
     pub fn retry(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
         batch.work.begin();
         let before = self.bytes;
         self.retry_outboxes(shared, now, batch);
         self.is_retrying = !has_time(batch) && (1..before).contains(&self.bytes);
-        // At least one answer leaves, however much the full outboxes have cost.
+        // At least one deferred response is sent, even if the outboxes have used the whole budget.
         while let Some(answer) = self.unsent.pop_front() {
             self.unsent_bytes -= answer.bytes();
             self.send_now(shared, answer, now, batch);
@@ -378,7 +379,7 @@ impl Port {
         self.charge.set_held(self.bytes + self.unsent_bytes);
     }
 
-    /// Sends the answers that have room now, and gives up those that have waited too long.
+    /// Sends the responses that fit now, and drops those that have waited too long.
     fn retry_outboxes(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
         for ((origin, lane), mut outbox) in std::mem::take(&mut self.outboxes) {
             while has_time(batch)
@@ -408,7 +409,7 @@ impl Port {
 
     /// Returns true if a response that was due at `until` waits only for a slow path.
     fn may_wait_longer(&self, shared: &Shared, answer: &Response, until: Time, now: Time) -> bool {
-        // Consumers stop while their deliveries wait. Other responses keep coming, so they need a time limit.
+        // Consumers pause while their deliveries wait. Other responses keep arriving, so they need a time limit.
         let has_time_left = answer.is_delivery || now < until.plus_millis(TRANSIT_WAIT_MS_MAX);
         has_time_left && shared.transit.is_delayed(self.tenant.key(), answer.to.origin, now)
     }
@@ -418,7 +419,7 @@ impl Port {
         std::mem::take(&mut self.reports)
     }
 
-    /// Collects the copy of an answer. Returns a reason if the answer is lost instead.
+    /// Adds the copy of a response to the batch. Returns a drop reason if the response is lost instead.
     fn try_send(
         &self,
         shared: &Shared,
@@ -427,14 +428,15 @@ impl Port {
         batch: &mut Batch,
     ) -> Result<Option<DropReason>, Full> {
         let Response { to, shown, reply, headers, payload, .. } = answer;
-        // The next broker would close the bridge, for all tenants.
+        // An oversized frame would make the next broker close the bridge, for all tenants.
         if payload.len() > shared.max_payload_bytes as usize || headers.len() > HEADERS_BYTES_MAX {
             return Ok(Some(DropReason::TooLarge));
         }
         let shown = shown.as_deref().unwrap_or_default();
         let are_names = [shown, reply].iter().all(|name| name.is_empty() || RawName::parse_text(name).is_ok());
-        let Some(inbox) = RawName::parse_text(&to.inbox).ok().filter(|_| are_names) else {
-            return Ok(Some(DropReason::Malformed));
+        let inbox = match RawName::parse_text(&to.inbox) {
+            Ok(inbox) if are_names => inbox,
+            _ => return Ok(Some(DropReason::Malformed)),
         };
         let destination = Destination::of(self.tenant.id(), answer.class(), inbox);
         let tenant = if self.lane(answer) == Lane::Granted { self.tenant.granted() } else { &self.tenant };
@@ -455,7 +457,7 @@ impl Port {
         }
         let table = self.tenant.table();
         let routes = table.routes();
-        // A broker that was lost a short time ago may return, so its answers are stored.
+        // A broker that has only just become unreachable may return, so its responses are kept.
         if !routes.is_routed_or_missed(to.origin) {
             return Ok(Some(DropReason::NoRoute));
         }
@@ -465,19 +467,19 @@ impl Port {
         Ok(None)
     }
 
-    /// Counts and reports an answer if it was lost.
+    /// Counts and reports a response if it was lost.
     fn finish(&mut self, answer: Response, lost: Option<DropReason>) {
         let Some(reason) = lost else { return };
         self.tenant.counters().class(answer.class()).dropped(reason, 1);
-        // A message that can never be sent keeps its lease. Otherwise it would be the next message of its consumer for
-        // ever.
+        // A message that can never be sent keeps its lease. Otherwise it would be redelivered at once, and block its
+        // consumer for ever.
         if answer.is_delivery && !matches!(reason, DropReason::TooLarge | DropReason::Malformed) {
             self.reports.push(Report::Undelivered(answer.to, answer.reply));
         }
     }
 }
 
-/// Returns true if a port may send one more answer in this turn.
+/// Returns true if a port may send one more response in this turn.
 fn has_time(batch: &Batch) -> bool {
     batch.work.units() < HOME_SEND_WORK_MAX
 }

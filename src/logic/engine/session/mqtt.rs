@@ -7,17 +7,17 @@
 //!
 //! - It reads its own lanes, which hold records and not packets. All its output is in [`Effects::replies`]. The caller
 //!   waits for [`MqttSession::poll_work`] and [`MqttSession::wakes_at`], and then calls [`MqttSession::work`].
-//! - It outlives its connection. After [`MqttSession::part`], the caller goes on with those three until
+//! - It outlives its connection. After [`MqttSession::part`], the caller keeps calling those three methods until
 //!   [`MqttSession::is_over`]. Meanwhile the will is published, and a persistent session is parked. A new connection
-//!   takes the parked state away.
+//!   takes over the parked state.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `state`, `terms`, `end` | state of a session; options of `CONNECT`; reasons for an end |
+//! | `state`, `terms`, `end` | state of a session; options of `CONNECT`; reasons for closing |
 //! | `connect`, `takeover` | `CONNECT`, and the takeover at this and at other brokers |
 //! | `input`, `subscribe` | the other packets |
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
-//! | `repeats`, `share` | publishes that a client sends again; shared subscriptions |
+//! | `repeats`, `share` | retransmitted publishes; shared subscriptions |
 //! | `output`, `outbox`, `reading`, `recent` | deliveries, with retained messages |
 //! | `site_states` | the topics that show which sites are reachable |
 //! | `store`, `attachment`, `register`, `overlap` | the session at a broker with a session store |
@@ -79,16 +79,20 @@ use parked::ParkedState;
 use state::{Phase, State};
 use terms::ConnectOptions;
 
-/// One MQTT connection, and its session for as long as no other connection has it.
+/// Time without a packet that each second of Keep Alive allows, in milliseconds. MQTT prescribes one and a half times
+/// the Keep Alive.
+const SILENCE_MS_PER_KEEP_ALIVE_SECOND: u64 = 1_500;
+
+/// One MQTT connection, and its session until another connection takes that over.
 #[derive(Debug)]
 pub struct MqttSession {
     identity: Identity,
     /// Source of the client id for a client without one.
     random: u64,
-    /// The client, as far as its `CONNECT` was read.
+    /// Options from the client's `CONNECT`, as far as the packet has been read.
     terms: ConnectOptions,
     handle: Option<Arc<SessionHandle>>,
-    /// The session while it has this connection, and again when it has ended.
+    /// The session's state while this connection is open, and again after the session has ended.
     state: Option<Box<State>>,
     parked_state: Arc<ParkedState>,
     parked_index: u64,
@@ -122,7 +126,7 @@ impl MqttSession {
         }
     }
 
-    /// Reads the version from the first bytes of a client that is refused, so that the refusal has its form.
+    /// Reads the protocol version from the first bytes of a refused client, so that the refusal can use that version.
     pub fn learn_level(&mut self, first_bytes: &[u8]) {
         if let Some(version) = version_of(first_bytes) {
             self.terms.version = version;
@@ -134,21 +138,29 @@ impl MqttSession {
         self.state.as_ref().is_some_and(|state| matches!(state.phase, Phase::Connected))
     }
 
-    /// Returns the time without a packet after which the client is given up, in milliseconds; `None` if it wants no
-    /// limit.
+    /// Returns the time without a packet after which the client is disconnected, in milliseconds; `None` if the client
+    /// has disabled Keep Alive.
     pub fn silence_ms(&self) -> Option<u64> {
-        (self.terms.keep_alive > 0).then(|| u64::from(self.terms.keep_alive) * 1_500)
+        if self.terms.keep_alive == 0 {
+            return None;
+        }
+        Some(u64::from(self.terms.keep_alive) * SILENCE_MS_PER_KEEP_ALIVE_SECOND)
     }
 
     /// Waits until [`Self::work`] has something to do, or until input that waits may be passed again. `has_capacity` is
     /// true if the connection can take more output.
     pub fn poll_work(&self, cx: &Context<'_>, has_capacity: bool) -> Poll<()> {
         if !self.has_parted {
-            return self.state.as_ref().map_or(Poll::Pending, |state| state.poll_work(cx, has_capacity));
+            let Some(state) = self.state.as_ref() else { return Poll::Pending };
+            return state.poll_work(cx, has_capacity);
         }
-        // Under the lock, so that the waker of this task cannot replace that of a connection which has taken the
-        // session.
-        self.parked_state.lock().as_ref().map_or(Poll::Ready(()), |state| state.poll_work(cx, false))
+        // The lock is held during the poll, so that this task's waker cannot replace the waker of a connection that
+        // has taken over the session.
+        let parked_state = self.parked_state.lock();
+        match parked_state.as_ref() {
+            Some(state) => state.poll_work(cx, false),
+            None => Poll::Ready(()),
+        }
     }
 
     /// Returns the time at which [`Self::work`] must be called even without an event.
@@ -159,11 +171,12 @@ impl MqttSession {
     /// Does one turn of work: appends acknowledgements, and about `room_bytes` of messages, to the replies.
     ///
     /// # Errors
-    /// The reason to end the connection. There is none after [`Self::part`].
+    /// The reason to close the connection. There is none after [`Self::part`].
     pub fn work(&mut self, room_bytes: usize, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
         effects.batch.work.begin();
         if !self.has_parted {
-            return self.state.as_mut().map_or(Ok(()), |state| state.work(room_bytes, now, effects));
+            let Some(state) = self.state.as_mut() else { return Ok(()) };
+            return state.work(room_bytes, now, effects);
         }
         let mut parked_state = self.parked_state.lock();
         if let Some(ended) = parked_state.take_if(|state| state.work_away(now, effects)) {
@@ -172,7 +185,7 @@ impl MqttSession {
         Ok(())
     }
 
-    /// Tells the machine that its connection has ended. A later call can end a parked session.
+    /// Informs the machine that its connection has closed. A later call can discard a parked session.
     pub fn part(&mut self, disconnect_kind: DisconnectKind, now: Time) {
         let mut parked_state = self.parked_state.lock();
         if !std::mem::replace(&mut self.has_parted, true) {
@@ -188,7 +201,8 @@ impl MqttSession {
         self.parked_state.lock().as_ref().is_some_and(|state| state.is_kept())
     }
 
-    /// Returns true if nothing is left to do after [`Self::part`]: the session has ended, or another connection has it.
+    /// Returns true if nothing is left to do after [`Self::part`]: the session has ended, or another connection has
+    /// taken it over.
     pub fn is_over(&self) -> bool {
         self.has_parted && self.parked_state.lock().is_none()
     }
@@ -244,7 +258,7 @@ impl Machine for MqttSession {
         MQTT_HANDSHAKE_MS_MAX
     }
 
-    /// A device has no pulls.
+    /// Does nothing, because MQTT clients have no pulls.
     fn tend(&mut self, _now: Time, _effects: &mut Effects) -> Option<Time> {
         None
     }
@@ -253,10 +267,10 @@ impl Machine for MqttSession {
         self.state.as_mut().is_some_and(|state| state.client.forget(work))
     }
 
-    /// Only clients send probes.
+    /// Does nothing, because in MQTT only clients send pings.
     fn probe(&self, _number: u64, _out: &mut BytesMut) {}
 
-    /// MQTT has no such announcement.
+    /// Does nothing, because MQTT cannot announce a shutdown.
     fn write_shutdown(&self, _grace_ms: u32, _out: &mut BytesMut) {}
 
     fn write_error(&self, end: &MqttEnd, out: &mut BytesMut) {

@@ -4,16 +4,15 @@
 //! The caller verifies signatures and digests. This module keeps the original bytes, and decides which sections are in
 //! force and which may be sent over an edge.
 //!
-//! **A newer head can come without a tenant's newer section**, since neighbours that do not carry the tenant pass on
-//! the head alone. Every version of a section has the same [`SectionId`], which the head lists. So there are four
-//! cases:
+//! **A newer head can arrive without a tenant's newer section**, since neighbours that do not carry the tenant forward
+//! only the head. Every version of a section has the same [`SectionId`], which the head lists. So there are four cases:
 //! - The head lists the digest: the section is unchanged.
-//! - It lists the id with another digest: the section has a successor. Until this arrives, the old one stays in force,
-//!   for at most [`BUNDLE_AWAIT_SECONDS_MAX`].
-//! - It lists only the id's lineage: the successor has other critical extensions, and this broker may be unable to read
-//!   it. The old section stays for at most [`BUNDLE_SWITCH_SECONDS_MAX`], so that sessions outlive the moment between
-//!   head and section.
-//! - It lists neither: the tenant was removed. Its section ends at once.
+//! - The head lists the id with another digest: the section has a successor. Until the successor arrives, the old
+//!   section stays in force, for at most [`BUNDLE_AWAIT_SECONDS_MAX`].
+//! - The head lists only the id's lineage: the successor has other critical extensions, and this broker may be unable
+//!   to read it. The old section stays for at most [`BUNDLE_SWITCH_SECONDS_MAX`], so that sessions survive the delay
+//!   between the head and the section.
+//! - The head lists neither: the tenant was removed, and its section is dropped at once.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -34,7 +33,7 @@ pub struct SignedHead {
     pub digest: [u8; 32],
     /// Bytes that were signed.
     pub bytes: Bytes,
-    /// Ed25519 signature over these bytes.
+    /// Ed25519 signature over `bytes`.
     pub signature: Bytes,
     /// DER of the bundle key's certificate.
     pub certificate: Bytes,
@@ -54,26 +53,26 @@ pub struct EncodedSection {
 /// Relation of a head to the one that is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeadRelation {
-    /// It is newer.
+    /// The head is newer than the held one.
     Newer,
-    /// It is identical.
+    /// The heads are identical.
     Same,
-    /// It is older.
+    /// The head is older than the held one.
     Older,
-    /// It has the same epoch and version but different contents: two heads were signed under one version.
+    /// The head has the same epoch and version but different contents: two heads were signed under one version.
     Equivocates,
-    /// It belongs to another fabric.
+    /// The head belongs to another fabric.
     Foreign,
 }
 
 /// Sections that await their successors, with the last head that listed them. This head verifies them after a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SupersededSections {
-    /// The head.
+    /// The last head that listed the sections.
     pub signed: Arc<SignedHead>,
-    /// The time at which the sections end if no successor has arrived.
+    /// The time at which the sections expire if no successor has arrived.
     pub until: UnixTime,
-    /// True if this time has passed. The tenants are then unknown until their new sections arrive.
+    /// True if `until` has passed. The tenants are then unknown until their new sections arrive.
     pub ended: bool,
     /// The sections, by tenant.
     pub pieces: BTreeMap<TenantId, EncodedSection>,
@@ -84,11 +83,11 @@ pub struct SupersededSections {
 pub struct Awaited<'h> {
     /// The tenant.
     pub tenant: &'h TenantId,
-    /// The edges of its old section. Neighbours at their other ends may pass on the new one.
+    /// The edges of the old section. The peers on these edges may forward the new section.
     pub edges: &'h [Label],
-    /// The time at which the old section ends.
+    /// The time at which the old section expires.
     pub until: UnixTime,
-    /// True if it has ended.
+    /// True if the old section has expired.
     pub ended: bool,
 }
 
@@ -106,10 +105,10 @@ pub struct HeldBundle {
 }
 
 impl HeldBundle {
-    /// Creates the holding from a head and its sections.
+    /// Creates the held bundle from a head and its sections.
     ///
     /// # Errors
-    /// The invariant that does not hold.
+    /// Fails if the head and the sections violate an invariant of [`Bundle`].
     pub fn new(signed: SignedHead, pieces: Vec<EncodedSection>) -> Result<Self, BundleError> {
         let listed = pieces.iter().map(|piece| (piece.digest, Arc::clone(&piece.section))).collect();
         let bundle = Arc::new(Bundle::assemble(signed.head.clone(), listed)?);
@@ -118,11 +117,11 @@ impl HeldBundle {
         Ok(Self { signed: Arc::new(signed), pieces, by_digest, earlier: Vec::new(), before: BTreeMap::new(), bundle })
     }
 
-    /// Adds stored sections that await successors. They end at their stored time, but at most
+    /// Adds stored sections that await successors. They expire at their stored time, but at most
     /// [`BUNDLE_AWAIT_SECONDS_MAX`] after `now`.
     ///
     /// # Errors
-    /// The invariant that does not hold.
+    /// Fails if the result violates an invariant of [`Bundle`].
     pub fn restored(mut self, earlier: Vec<SupersededSections>, now: UnixTime) -> Result<Self, BundleError> {
         self.earlier = earlier;
         for group in &mut self.earlier {
@@ -191,13 +190,14 @@ impl HeldBundle {
         }
     }
 
-    /// Returns the holding after a head and sections have arrived together. A newer head comes into force. Sections are
-    /// taken if the head in force lists them. Missing sections stay in force as the module comment describes. With
-    /// `complete`, the sections are all that this broker should hold: missing ones end at once, unless they have
-    /// changed since that head.
+    /// Returns the held bundle after a head and sections have arrived together.
+    ///
+    /// A newer head takes effect. Sections are accepted if the head in force lists them. Missing sections stay in force
+    /// as the module comment describes. If `complete` is true, `pieces` has all sections that this broker should hold.
+    /// Missing sections are then dropped at once, unless they have changed since the head `signed`.
     ///
     /// # Errors
-    /// The invariant that does not hold.
+    /// Fails if the result violates an invariant of [`Bundle`].
     pub fn renewed(
         &self,
         signed: SignedHead,
@@ -206,7 +206,7 @@ impl HeldBundle {
         now: UnixTime,
     ) -> Result<Self, BundleError> {
         let mut next = self.clone();
-        let whole = complete.then(|| signed.head.clone());
+        let complete_head = if complete { Some(signed.head.clone()) } else { None };
         if self.standing(&signed.head, &signed.digest) == HeadRelation::Newer {
             let signed = std::mem::replace(&mut next.signed, Arc::new(signed));
             let pieces = std::mem::take(&mut next.pieces);
@@ -215,13 +215,13 @@ impl HeldBundle {
         }
         let listed = pieces.into_iter().filter(|piece| next.signed.head.section(&piece.digest).is_some());
         next.pieces.extend(listed.map(|piece| (piece.section.tenant.clone(), piece)));
-        next.match_successors(whole.as_ref())
+        next.match_successors(complete_head.as_ref())
     }
 
-    /// Returns this holding with additional sections.
+    /// Returns this bundle with additional sections.
     ///
     /// # Errors
-    /// [`BundleError::UnlistedSection`] if the head does not list one of them, or the invariant that does not hold.
+    /// [`BundleError::UnlistedSection`] if the head does not list one of the sections, or another violated invariant.
     pub fn with(&self, pieces: impl IntoIterator<Item = EncodedSection>) -> Result<Self, BundleError> {
         let mut next = self.clone();
         for piece in pieces {
@@ -234,10 +234,10 @@ impl HeldBundle {
         next.match_successors(None)
     }
 
-    /// Returns this holding without the sections that have awaited a successor for too long; `None` if there are none.
+    /// Returns this bundle without the sections that have awaited a successor for too long; `None` if there are none.
     ///
     /// # Errors
-    /// The invariant that does not hold.
+    /// Fails if the result violates an invariant of [`Bundle`].
     pub fn expired(&self, now: UnixTime) -> Option<Result<Self, BundleError>> {
         let is_over = |group: &SupersededSections| !group.ended && group.until <= now;
         if !self.earlier.iter().any(is_over) {
@@ -252,7 +252,8 @@ impl HeldBundle {
         Some(next.reassembled())
     }
 
-    /// Moves the earlier sections whose ids the head does not list into groups that end soon.
+    /// Moves the earlier sections whose ids the head does not list into groups that expire within
+    /// [`BUNDLE_SWITCH_SECONDS_MAX`].
     fn shorten_switches(&mut self, now: UnixTime) {
         let listed: HashSet<SectionId> = self.signed.head.sections.iter().filter_map(|entry| entry.id).collect();
         let soon = UnixTime(now.0.saturating_add(BUNDLE_SWITCH_SECONDS_MAX));
@@ -263,8 +264,10 @@ impl HeldBundle {
         }
     }
 
-    /// Decides for each earlier section whether it is listed again, awaits its successor, or has ended. Sections that
-    /// `whole` lists and that are not held are not meant for this broker.
+    /// Decides for each earlier section whether it is listed again, awaits its successor, or is dropped.
+    ///
+    /// `whole` is a head that arrived with all sections for this broker. A missing successor that it lists is not meant
+    /// for this broker, and is therefore not awaited.
     fn match_successors(mut self, whole: Option<&Head>) -> Result<Self, BundleError> {
         let head = &self.signed.head;
         let successors: HashMap<_, SectionDigest> =
@@ -277,13 +280,16 @@ impl HeldBundle {
         for mut group in groups {
             for (tenant, piece) in std::mem::take(&mut group.pieces) {
                 match self.pieces.get(&tenant) {
+                    // The unchanged section has arrived again.
                     Some(new) if new.digest == piece.digest => {}
+                    // The head still lists the section, which is therefore current.
                     None if head.section(&piece.digest).is_some() => {
                         self.pieces.insert(tenant, piece);
                     }
                     None if awaits(&piece) => {
                         group.pieces.insert(tenant, piece);
                     }
+                    // The section was replaced or removed.
                     _ => {
                         self.before.insert(tenant, piece.section.edges.clone());
                     }
@@ -311,17 +317,18 @@ impl HeldBundle {
         self.earlier.drain(..surplus);
     }
 
+    /// Rebuilds the digest index and the bundle from the sections that are in force.
     fn reassembled(mut self) -> Result<Self, BundleError> {
-        let of = |piece: &EncodedSection| (piece.digest, Arc::clone(&piece.section));
-        let listed = self.pieces.values().map(of).collect();
+        let with_digest = |piece: &EncodedSection| (piece.digest, Arc::clone(&piece.section));
+        let listed = self.pieces.values().map(with_digest).collect();
         let in_force = self.earlier.iter().filter(|group| !group.ended);
-        let earlier = in_force.flat_map(|group| group.pieces.values().map(of)).collect();
+        let earlier = in_force.flat_map(|group| group.pieces.values().map(with_digest)).collect();
         self.by_digest = self.pieces.values().map(|piece| (piece.digest, piece.section.tenant.clone())).collect();
         self.bundle = Arc::new(Bundle::assemble_with_earlier(self.signed.head.clone(), listed, earlier)?);
         Ok(self)
     }
 
-    /// Returns true if both have the same head and the same sections, including those that have ended.
+    /// Returns true if both bundles have the same head and the same sections, including expired ones.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let earlier = |of: &Self| -> Vec<SectionDigest> {
@@ -343,22 +350,22 @@ impl HeldBundle {
     #[must_use]
     pub fn may_cross(&self, section: &Section, edge: &Label) -> bool {
         let tenant = &section.tenant;
-        let mut held =
-            self.pieces.get(tenant).into_iter().chain(self.earlier.iter().filter_map(|g| g.pieces.get(tenant)));
+        let superseded = self.earlier.iter().filter_map(|group| group.pieces.get(tenant));
+        let mut held = self.pieces.get(tenant).into_iter().chain(superseded);
         section.edges.contains(edge)
             || self.before.get(tenant).is_some_and(|edges| edges.contains(edge))
             || held.any(|piece| piece.section.edges.contains(edge))
     }
 
-    /// Returns true if a section that arrived over an edge is taken. The head must list it, it must not be held yet,
-    /// and it must be allowed on the edge. `configured` is true if the edge's configuration has the tenant.
+    /// Returns true if a section that arrived over an edge is accepted. The section must be listed in the head, not yet
+    /// held, and allowed on the edge. `configured` is true if the edge's configuration has the tenant.
     #[must_use]
     pub fn admits(&self, piece: &EncodedSection, edge: &Label, configured: bool) -> bool {
         configured && self.wants(&piece.digest) && self.may_cross(&piece.section, edge)
     }
 
-    /// Returns the held sections that may be sent over an edge. `configured` tells which tenants the edge's
-    /// configuration has.
+    /// Returns the held sections that may be sent over an edge. `configured` returns true for the tenants in the edge's
+    /// configuration.
     #[must_use]
     pub fn offers(&self, edge: &Label, configured: impl Fn(&TenantId) -> bool) -> Vec<SectionDigest> {
         let fits = |piece: &&EncodedSection| configured(&piece.section.tenant) && self.may_cross(&piece.section, edge);
@@ -366,7 +373,7 @@ impl HeldBundle {
     }
 }
 
-/// Returns the time at which a section ends if its successor is awaited from `now` on.
+/// Returns the time at which a section expires if its successor is awaited from `now` on.
 const fn await_until(now: UnixTime) -> UnixTime {
     UnixTime(now.0.saturating_add(BUNDLE_AWAIT_SECONDS_MAX))
 }

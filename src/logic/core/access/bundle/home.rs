@@ -1,8 +1,9 @@
 //! The entry in the signed rules that names a tenant's *home*, which stores its streams. A home is one broker, or a
 //! *cell* of brokers that share a database.
 //!
-//! The plain form of a section has room for one broker. A cell puts its first broker there, and all of them into a
-//! critical extension. So a broker that does not know cells refuses the section, and other sections keep their bytes.
+//! The basic encoding of a section has a field for only one broker. A cell stores its first broker in that field, and
+//! all its brokers in a critical extension. So a broker that does not support cells refuses the section, and the
+//! encoding of other sections is unchanged.
 
 use std::fmt;
 
@@ -29,10 +30,13 @@ impl Home {
     pub fn cell(mut brokers: Vec<NodeId>) -> Option<Self> {
         brokers.sort_unstable();
         brokers.dedup();
-        (1..=CELL_BROKERS_MAX).contains(&brokers.len()).then_some(Self::Cell(Cell(brokers)))
+        if brokers.is_empty() || brokers.len() > CELL_BROKERS_MAX {
+            return None;
+        }
+        Some(Self::Cell(Cell(brokers)))
     }
 
-    /// Returns its brokers, in ascending order. There is at least one.
+    /// Returns the home's brokers, in ascending order. There is at least one.
     #[must_use]
     pub fn brokers(&self) -> &[NodeId] {
         match self {
@@ -41,7 +45,7 @@ impl Home {
         }
     }
 
-    /// Returns true if a broker is one of them.
+    /// Returns true if a broker belongs to the home.
     #[must_use]
     pub fn contains(&self, broker: &NodeId) -> bool {
         self.brokers().contains(broker)
@@ -60,20 +64,21 @@ impl Home {
         self.is_cell() == has_database && self.contains(broker)
     }
 
-    /// Returns true if both have the same stored streams. A broker has one database, so cells with a common broker do.
+    /// Returns true if both homes have the same stored streams. A broker has only one database, so two cells with a
+    /// common broker share their streams.
     #[must_use]
     pub fn has_store_of(&self, other: &Self) -> bool {
         self.is_cell() == other.is_cell() && self.brokers().iter().any(|broker| other.contains(broker))
     }
 
-    /// Returns the extension of a cell. Its bytes are the names of the brokers, with commas between them.
+    /// Returns the extension of a cell, which holds the comma-separated names of the brokers.
     fn to_extension(&self) -> Option<Extension> {
         let Self::Cell(Cell(brokers)) = self else { return None };
         let names: Vec<_> = brokers.iter().map(NodeId::to_string).collect();
         Some(Extension { kind: CELL, critical: true, bytes: names.join(",").into_bytes() })
     }
 
-    /// Reads a cell from the names of its brokers, with commas between them.
+    /// Parses a cell from the comma-separated names of its brokers.
     #[must_use]
     pub fn parse_cell(names: &str) -> Option<Self> {
         let brokers = names.split(',').take(CELL_BROKERS_MAX + 1).map(|name| NodeId::parse(name.trim()).ok());
@@ -109,8 +114,8 @@ impl Section {
         self.streams = terms;
     }
 
-    /// Completes the home of a decoded section from its extension. One that does not fit fails the checks of the
-    /// bundle.
+    /// Completes the home of a decoded section from its extension. An extension that does not match the home is left
+    /// for the bundle's validation to reject.
     pub fn complete_home(&mut self) {
         let names = self.extension(CELL).and_then(|bytes| std::str::from_utf8(bytes).ok());
         if let Some(cell) = names.and_then(Home::parse_cell)
@@ -121,6 +126,7 @@ impl Section {
         }
     }
 
+    /// Checks that the section has exactly the cell extension that its home requires.
     pub(super) fn check_home(&self) -> Result<(), BundleError> {
         let found = self.extensions.iter().find(|extension| extension.kind == CELL);
         let expected = self.streams.as_ref().and_then(|terms| terms.home.to_extension());

@@ -1,9 +1,9 @@
 //! Records the rates that the plan states for the *lines* of brokers. A line is a link that all edges of its broker
 //! share, except those with a line of their own.
 //!
-//! Each tenant's section has the lines of the ends of its edges. The extension has one entry of text for each such
-//! broker, `line BROKER UPLINK DOWNLINK`, and one for each excepted edge, `own EDGE`. Rates are in bits per second, and
-//! 0 is none.
+//! Each tenant's section lists the lines of the brokers on the tenant's edges. The extension has one text entry for
+//! each such broker, `line BROKER UPLINK DOWNLINK`, and one for each excepted edge, `own EDGE`. Rates are in bits per
+//! second, and 0 means no limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,9 +16,9 @@ use crate::text::BitRate;
 /// Stated rates of one broker's line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LineRate {
-    /// Limit for all that the broker sends.
+    /// Limit on the broker's total outgoing traffic.
     pub uplink_bits_per_s: Option<u64>,
-    /// Limit for all that the broker receives.
+    /// Limit on the broker's total incoming traffic.
     pub downlink_bits_per_s: Option<u64>,
 }
 
@@ -42,7 +42,7 @@ impl fmt::Display for LineRate {
 pub struct StatedLines {
     /// Brokers with at least one stated rate.
     pub rates: BTreeMap<NodeId, LineRate>,
-    /// Edges that do not use the lines of their ends.
+    /// Edges that have a separate line, and do not use the lines of their brokers.
     pub own_edges: BTreeSet<Label>,
 }
 
@@ -63,12 +63,18 @@ impl StatedLines {
         }
     }
 
-    /// Returns `None` for an entry that it cannot read. It ignores further fields, which a later release may add.
+    /// Adds one entry, or returns `None` if it is malformed. Ignores extra fields, which a later release may add.
     fn decode_entry(&mut self, entry: &str) -> Option<()> {
-        let limit = |bits: u64| (bits > 0).then(|| bits.clamp(EDGE_RATE_BITS_MIN, EDGE_RATE_BITS_MAX));
+        let limit = |bits: u64| match bits {
+            0 => None,
+            _ => Some(bits.clamp(EDGE_RATE_BITS_MIN, EDGE_RATE_BITS_MAX)),
+        };
         let mut fields = entry.split(' ');
         match fields.next()? {
-            "own" => _ = self.own_edges.insert(Label::parse(fields.next()?).ok()?),
+            "own" => {
+                let edge = Label::parse(fields.next()?).ok()?;
+                self.own_edges.insert(edge);
+            }
             "line" => {
                 let broker = NodeId::parse(fields.next()?).ok()?;
                 let uplink = limit(fields.next()?.parse().ok()?);
@@ -84,7 +90,7 @@ impl StatedLines {
 }
 
 impl Section {
-    /// Returns the lines of the ends of the tenant's edges.
+    /// Returns the lines of the brokers on the tenant's edges.
     #[must_use]
     pub fn lines(&self) -> StatedLines {
         let mut lines = StatedLines::default();
@@ -92,7 +98,7 @@ impl Section {
         lines
     }
 
-    /// Stores the lines of the ends of the tenant's edges. Without any, the section has no such extension.
+    /// Stores the lines of the brokers on the tenant's edges. Omits the extension if there are none.
     pub fn set_lines(&mut self, lines: &StatedLines) {
         self.extensions.retain(|extension| extension.kind != LINES);
         let rates = lines.rates.iter().map(|(broker, rate)| {
@@ -109,7 +115,7 @@ impl Section {
 }
 
 impl Bundle {
-    /// Returns the lines in all sections here.
+    /// Returns the merged lines of all sections that this broker holds.
     #[must_use]
     pub fn lines(&self) -> StatedLines {
         // Tenants with the same edges have the same bytes, which are parsed once.

@@ -1,7 +1,7 @@
 //! Records in the signed rules which *edges* (connections between brokers) are metered, that is, paid by the byte.
 //!
-//! The common head of the rules has no room for further fields, so the section of each tenant names the metered ones
-//! among its edges.
+//! The encoding of the bundle's head cannot be extended, so each tenant's section lists which of the tenant's edges are
+//! metered.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ impl Section {
         names.into_iter().flat_map(|names| names.split(','))
     }
 
-    /// Sets the [`Self::metered_edges`]. Without any, the section has no such extension.
+    /// Sets the [`Self::metered_edges`]. Omits the extension if there are none.
     pub fn set_metered_edges(&mut self, edges: &BTreeSet<&Label>) {
         self.extensions.retain(|extension| extension.kind != METERED_EDGES);
         if edges.is_empty() {
@@ -29,7 +29,7 @@ impl Section {
 }
 
 impl Bundle {
-    /// Returns true if one of the sections here calls an edge metered.
+    /// Returns true if any section that this broker holds lists the edge as metered.
     #[must_use]
     pub fn is_metered(&self, edge: &Label) -> bool {
         self.sections().any(|section| section.metered_edges().any(|name| name == edge.as_str()))

@@ -18,22 +18,22 @@ pub struct MqttTerms {
     pub session_seconds: u32,
     /// Maximum number of messages that wait for one session.
     pub backlog_messages: u32,
-    /// Maximum size of these messages in bytes.
+    /// Maximum total size of the messages that wait for one session.
     pub backlog_bytes: u64,
-    /// Part of the store's quota for all queues.
+    /// Share of the store's quota for all queues.
     pub queues_percent: u8,
-    /// Part of the store's quota for retained messages.
+    /// Share of the store's quota for retained messages.
     pub retained_percent: u8,
-    /// Part of that for the retained messages of one agent.
+    /// Share of the retained messages' quota that one agent may use.
     pub retained_agent_percent: u8,
 }
 
 /// Limits of the retained messages at each store of a tenant. They also apply without stored sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetainedTerms {
-    /// Part of the store's quota.
+    /// Share of the store's quota for retained messages.
     pub percent: u8,
-    /// Part of that for one agent.
+    /// Share of the retained messages' quota that one agent may use.
     pub agent_percent: u8,
 }
 
@@ -65,8 +65,8 @@ impl Default for MqttTerms {
 }
 
 impl Section {
-    /// Returns the terms of stored MQTT sessions. Returns `None` if the sessions are in memory. Later releases may add
-    /// bytes.
+    /// Returns the limits of stored MQTT sessions, or `None` if sessions are kept in memory. Ignores trailing bytes,
+    /// which later releases may add.
     #[must_use]
     pub fn mqtt(&self) -> Option<MqttTerms> {
         let mut bytes = self.extension(STORED_MQTT)?;
@@ -103,7 +103,8 @@ impl Section {
         }
     }
 
-    /// Sets [`Self::retained`], after [`Self::set_mqtt`]. The defaults need no extension, so they change no section.
+    /// Sets [`Self::retained`]. Call this after [`Self::set_mqtt`]. The default limits need no extension, so they leave
+    /// the section's encoding unchanged.
     pub fn set_retained(&mut self, terms: RetainedTerms) {
         self.extensions.retain(|extension| extension.kind != RETAINED_LIMITS);
         if terms != self.retained() {

@@ -20,15 +20,17 @@ impl Bundle {
     #[must_use]
     pub fn lacks(&self, older: &Head, pieces: &[EncodedSection]) -> Option<NotInForce> {
         let mut differs = !is_renewal(self.head(), older);
-        let mut revocations = older.revocations.iter().filter(|one| !self.node_revocations.includes(one)).count();
+        let mut revocations = older.revocations.iter().filter(|entry| !self.node_revocations.includes(entry)).count();
         for piece in pieces.iter().filter(|piece| self.head().section(&piece.digest).is_none()) {
-            // A section that has not arrived is reported as awaited.
-            let held = self.tenant(&piece.section.tenant);
-            let Some(held) = held.filter(|held| self.head().section(&held.digest).is_some()) else { continue };
+            // Skip tenants whose current section has not arrived. They are reported separately, as awaited.
+            let Some(held) = self.tenant(&piece.section.tenant) else { continue };
+            if self.head().section(&held.digest).is_none() {
+                continue;
+            }
             differs |= !is_tenants_change(&held.section, &piece.section);
-            revocations += piece.section.revocations.iter().filter(|one| !held.revocations.includes(one)).count();
+            revocations += piece.section.revocations.iter().filter(|entry| !held.revocations.includes(entry)).count();
         }
-        differs.then_some(NotInForce { revocations })
+        if differs { Some(NotInForce { revocations }) } else { None }
     }
 }
 
@@ -51,11 +53,11 @@ fn is_tenants_change(newer: &Section, older: &Section) -> bool {
 }
 
 impl Section {
-    /// Returns the section that administrators have made of this one, if they have made `newer`.
+    /// Returns this section with the parts that administrators can change taken from `newer`.
     #[must_use]
     pub fn with_changes_of(&self, newer: &Self) -> Self {
         let mut changed = self.with_part(newer.part(), newer.administrators.revision);
-        // The extension outlasts the rules that have needed it.
+        // The fleet extension stays even after the rules that required it have been removed.
         if newer.has_fleets() {
             changed.add_fleets();
         }

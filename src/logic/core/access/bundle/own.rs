@@ -1,26 +1,25 @@
-//! Keeps a client to its own replies and consumers, where no filter can say so.
+//! Confines a client to its own replies and consumers, which filters alone cannot express.
 //!
-//! NATS libraries make up the names of their inboxes, and those of the consumers with which they watch a bucket. A rule
-//! can allow such names only by a wildcard, which also covers those of other clients. So a rule by purpose adds a
-//! *mark*, an allow rule that gives no right by itself. A client with this mark
+//! NATS libraries generate random names for their inboxes, and for the consumers with which they watch a bucket. A rule
+//! can allow such names only by a wildcard, which also covers the names of other clients. So a rule by purpose adds a
+//! *mark*, an allow rule that grants no permission by itself. A client with this mark
 //!
-//! - may subscribe to a made-up inbox, and gets only the answers of stores to its own session there;
-//! - finds in a bucket only the consumers that it has made, and among the names of streams only those that it may ask
-//!   about.
+//! - may subscribe to a generated inbox, where it receives only the stores' responses to its own session;
+//! - sees only the consumers that it has created in a bucket, and only the names of streams that it may query.
 //!
-//! Earlier releases pass the mark on, and ignore it.
+//! Earlier releases preserve the mark, but ignore it.
 
 use super::{AgentRule, Section};
 use crate::access::identity::Principal;
 use crate::deny::Deny;
 use crate::name::{REPLY_TOKEN, RawFilter, RawName};
 
-/// Shortest token that counts as made up. NATS libraries use 22 bytes, and Glocal's own 16.
+/// Minimum length of a token that counts as randomly generated. NATS libraries use 22 bytes, and Glocal's library 16.
 const MADE_UP_BYTES_MIN: usize = 16;
 
 impl AgentRule {
-    /// Filter of the allow rule for reading that keeps its clients to their own replies and consumers. No client can
-    /// read it.
+    /// Filter of the allow rule for reading that confines clients to their own replies and consumers. No client can
+    /// read this subject.
     pub const OWN_MARK: &str = "$JS.FC.OWN";
 
     /// Returns true for a rule with [`Self::OWN_MARK`].
@@ -37,22 +36,21 @@ impl Section {
         self.tenant == *principal.tenant() && self.allow_rules(principal, false).any(AgentRule::is_own_mark)
     }
 
-    /// Returns true if a client may subscribe to a filter without an allow rule, to get the answers to its own session.
+    /// Returns true if a client may subscribe to a filter without an allow rule, to receive responses to its session.
     pub(crate) fn may_await_answers(&self, principal: &Principal, filter: &RawFilter) -> bool {
         is_made_up(filter.tokens()) && self.keeps_to_own(principal)
     }
 
-    /// Returns true if a client may subscribe to a filter only for that reason.
+    /// Returns true if [`Self::may_await_answers`] permits a subscription that the rules would refuse.
     pub(crate) fn is_only_for_answers(&self, principal: &Principal, filter: &RawFilter) -> bool {
         self.may_await_answers(principal, filter)
             && self.check_rules(principal, false, |allowed| allowed.covers(filter)).is_err()
     }
 
-    /// Works as [`Self::check_delivery`] for the inbox of an answer that goes to one session, and to no other
-    /// subscriber.
+    /// Like [`Self::check_delivery`], but for the inbox of a response that is delivered to only one session.
     ///
     /// # Errors
-    /// The reason for withholding the answer.
+    /// The reason for withholding the response.
     pub fn check_answer(&self, principal: &Principal, inbox: RawName<'_>) -> Result<(), Deny> {
         match self.check_delivery(principal, inbox) {
             Err(Deny::NotInAllowList) if is_made_up(inbox.tokens()) && self.keeps_to_own(principal) => Ok(()),
@@ -61,6 +59,7 @@ impl Section {
     }
 }
 
+/// Returns true if the tokens name a reply subject with a randomly generated second token.
 fn is_made_up<'n>(mut tokens: impl Iterator<Item = &'n str>) -> bool {
     tokens.next() == Some(REPLY_TOKEN) && tokens.next().is_some_and(|token| token.len() >= MADE_UP_BYTES_MIN)
 }

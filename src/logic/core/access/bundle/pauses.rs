@@ -1,9 +1,9 @@
 //! Records in the signed rules which of a tenant's sites are *paused*: their brokers admit no client of the tenant for
 //! a short time.
 //!
-//! The operator's command pauses a site before it removes it. Then nothing new arrives, and the home can take the last
-//! messages. A pause ends by itself, so neither a command that is killed nor a link that breaks can lock the site's
-//! clients out.
+//! The operator's command pauses a site before removing it. No new messages arrive during the pause, so the home can
+//! fetch the remaining ones. A pause expires automatically, so neither a killed command nor a broken link can lock the
+//! site's clients out. The extension has this layout:
 //!
 //! ```text
 //! end i64 · names of the sites, with commas between them
@@ -15,15 +15,15 @@ use crate::name::{NodeId, SiteName};
 use crate::time::UnixTime;
 
 impl Section {
-    /// Returns the end of a site's pause, by the signer's clock.
+    /// Returns the time at which a site's pause expires, by the signer's clock.
     #[must_use]
     pub fn pause_of(&self, site: &SiteName) -> Option<UnixTime> {
         let (end, names) = self.extension(PAUSED_SITES)?.split_first_chunk()?;
         let is_named = names.split(|byte| *byte == b',').any(|name| name == site.as_str().as_bytes());
-        is_named.then(|| UnixTime(i64::from_le_bytes(*end)))
+        if is_named { Some(UnixTime(i64::from_le_bytes(*end))) } else { None }
     }
 
-    /// Pauses these sites, and no others. Without any, the section has no such extension.
+    /// Pauses exactly these sites until `end`. Omits the extension if there are none.
     pub fn set_pause(&mut self, sites: &[&SiteName], end: UnixTime) {
         self.extensions.retain(|extension| extension.kind != PAUSED_SITES);
         if sites.is_empty() {
@@ -37,13 +37,18 @@ impl Section {
 }
 
 impl Bundle {
-    /// Returns true if a broker is a paused site of the tenant. `held_seconds` is the time since it has taken this
-    /// bundle, so its clock need not agree with the signer's.
+    /// Returns true if a broker is a paused site of the tenant. `held_seconds` is the time since the broker accepted
+    /// this bundle, so the broker's clock need not agree with the signer's.
     #[must_use]
     pub fn is_paused(&self, tenant: &str, broker: &NodeId, held_seconds: u64) -> bool {
-        let section = self.section(tenant).filter(|section| section.extension(PAUSED_SITES).is_some());
-        let end = section.and_then(|section| section.pause_of(section.store_at(broker)?.site?));
-        end.is_some_and(|end| self.head().issued.0.saturating_add_unsigned(held_seconds) < end.0)
+        let Some(section) = self.section(tenant) else { return false };
+        if section.extension(PAUSED_SITES).is_none() {
+            return false;
+        }
+        let Some(site) = section.store_at(broker).and_then(|store| store.site) else { return false };
+        let Some(end) = section.pause_of(site) else { return false };
+        let signer_now = self.head().issued.0.saturating_add_unsigned(held_seconds);
+        signer_now < end.0
     }
 }
 

@@ -1,8 +1,8 @@
 //! Carries the certificates of the regions' intermediate CAs in the signed rules, for devices that present only their
 //! leaf certificate.
 //!
-//! They grant nothing. A broker uses one as if the client had sent it, and still needs a path to a root and the
-//! issuer's entry.
+//! These certificates confer no trust. A broker uses one as if the client had sent it, and still requires a
+//! certification path to a root, and the issuer's entry in the bundle.
 
 use bytes::{Buf as _, BufMut as _};
 
@@ -21,7 +21,7 @@ impl Section {
         })
     }
 
-    /// Sets [`Self::region_cas`]. Without any, the section has no such extension.
+    /// Sets [`Self::region_cas`]. Omits the extension if there are none.
     pub fn set_region_cas<'c>(&mut self, cas: impl IntoIterator<Item = (&'c Label, &'c [u8])>) {
         self.extensions.retain(|extension| extension.kind != REGION_CAS);
         let mut bytes = Vec::new();
@@ -36,12 +36,14 @@ impl Section {
     }
 }
 
+/// Reads one field with a 16-bit length prefix.
 fn take_part<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let length = bytes.try_get_u16_le().ok()?;
     bytes.split_off(..usize::from(length))
 }
 
-/// A part that is too long becomes an empty one. No broker would accept such a certificate.
+/// Writes one field with a 16-bit length prefix. An oversized field is written as empty, because no broker would accept
+/// a certificate of that size anyway.
 fn put_part(bytes: &mut Vec<u8>, part: &[u8]) {
     let length = u16::try_from(part.len()).unwrap_or(0);
     bytes.put_u16_le(length);

@@ -2,9 +2,10 @@
 //! the *re-signer*.
 //!
 //! This module signs nothing itself. A renewed head differs from the old one only in version and dates, and in sections
-//! that their tenants have changed (see [`super::TenantRequest`]). Its version is new: higher than that of the head in
-//! force, and than every version that was reserved for signing before. There is no renewal if a newer bundle is known
-//! that could not be taken, or if the clock is clearly wrong: it would undo the operator's decision.
+//! that their tenants have changed (see [`super::TenantRequest`]). Its version is higher than that of the head in
+//! force, and than every version that was reserved for signing before. There is no renewal if the broker has seen a
+//! newer bundle that it could not accept, or if the clock is clearly wrong, because a renewal could then undo the
+//! operator's decision.
 
 use super::Head;
 use crate::backoff::Backoff;
@@ -12,20 +13,20 @@ use crate::limits::{RESIGN_RETRY_MS_MAX, RESIGN_RETRY_MS_MIN, RESIGN_SETTLE_SECO
 use crate::name::NodeId;
 use crate::time::UnixTime;
 
-/// A re-signer waits one part in this many of the bundle's validity after its start. A newer bundle can arrive
-/// meanwhile.
+/// After its start, a re-signer waits for the bundle's validity period divided by this number, so that a newer bundle
+/// can arrive first.
 const SETTLE_PART: i64 = 8;
 
 /// State of a re-signer besides the head in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignerState {
-    /// Epoch that its key is certified for.
+    /// Epoch for which the signing key is certified.
     pub key_epoch: u64,
-    /// Epoch and version of the newest bundle whose signature it has verified, even if the bundle could not be taken.
+    /// Epoch and version of the newest bundle with a verified signature, even if that bundle could not be accepted.
     pub newest_seen: (u64, u64),
-    /// Epoch and version that it reserved last. They are stored on disk before it signs.
+    /// Most recently reserved epoch and version. They are stored on disk before signing.
     pub set_aside: (u64, u64),
-    /// Time since its start, in whole seconds.
+    /// Uptime of the re-signer, in whole seconds.
     pub up_for_seconds: u64,
 }
 
@@ -36,7 +37,7 @@ pub enum Resign {
     Wait(UnixTime),
     /// Reserve the version of this head, then sign it.
     Sign(Box<Head>),
-    /// Sign nothing, for a reason that may pass.
+    /// Sign nothing, for a reason that may be temporary.
     Hold(ResignHold),
 }
 
@@ -55,7 +56,7 @@ pub enum ResignHold {
     /// The key is certified for a different epoch.
     #[error("the signing key is of another epoch than the bundle")]
     OtherEpoch,
-    /// A newer bundle is known but could not be taken.
+    /// The broker has seen a newer bundle but could not accept it.
     #[error("this broker has seen a newer bundle, but could not use it")]
     Outrun,
     /// The version is already the highest possible.
@@ -87,16 +88,19 @@ pub fn resign(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> 
     if let Err(hold) = may_sign(own, held, state, now) {
         return Resign::Hold(hold);
     }
-    let half = held.half_life();
-    if now < half {
-        return Resign::Wait(half);
+    let half_life = held.half_life();
+    if now < half_life {
+        return Resign::Wait(half_life);
     }
-    let settle = RESIGN_SETTLE_SECONDS_MAX.min(lifetime(held) / SETTLE_PART);
-    let unsettled = settle.saturating_sub(i64::try_from(state.up_for_seconds).unwrap_or(i64::MAX));
-    if unsettled > 0 {
-        return Resign::Wait(UnixTime(now.0.saturating_add(unsettled)));
+    let settle_seconds = RESIGN_SETTLE_SECONDS_MAX.min(lifetime(held) / SETTLE_PART);
+    let remaining_seconds = settle_seconds.saturating_sub(i64::try_from(state.up_for_seconds).unwrap_or(i64::MAX));
+    if remaining_seconds > 0 {
+        return Resign::Wait(UnixTime(now.0.saturating_add(remaining_seconds)));
     }
-    successor(own, held, state, now).map_or_else(Resign::Hold, |head| Resign::Sign(Box::new(head)))
+    match successor(own, held, state, now) {
+        Ok(head) => Resign::Sign(Box::new(head)),
+        Err(hold) => Resign::Hold(hold),
+    }
 }
 
 /// Returns the head after the one in force, with the same contents and validity. The re-signer must reserve its
@@ -120,8 +124,9 @@ pub fn amendment(own: &NodeId, held: &Head, state: &SignerState) -> Result<Head,
     if state.newest_seen > (held.epoch, held.version) {
         return Err(ResignHold::Outrun);
     }
-    let set_aside = if state.set_aside.0 == held.epoch { state.set_aside.1 } else { 0 };
-    let version = held.version.max(set_aside).checked_add(1).ok_or(ResignHold::Exhausted)?;
+    let (reserved_epoch, reserved_version) = state.set_aside;
+    let last_reserved = if reserved_epoch == held.epoch { reserved_version } else { 0 };
+    let version = held.version.max(last_reserved).checked_add(1).ok_or(ResignHold::Exhausted)?;
     Ok(Head { version, ..held.clone() })
 }
 
@@ -143,7 +148,7 @@ const fn lifetime(head: &Head) -> i64 {
     head.expires.0.saturating_sub(head.issued.0)
 }
 
-/// Returns the pause after `failures` failures in a row, in milliseconds. It doubles up to a maximum.
+/// Returns the backoff after `failures` consecutive failures, in milliseconds. It doubles up to a maximum.
 #[must_use]
 pub fn resign_pause_ms(failures: u32) -> u64 {
     Backoff { first: RESIGN_RETRY_MS_MIN, longest: RESIGN_RETRY_MS_MAX }.nth(failures.saturating_sub(1))

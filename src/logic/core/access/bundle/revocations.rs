@@ -15,7 +15,7 @@ use crate::time::UnixTime;
 const WHOLE_CA: &[u8] = b"stolen";
 
 impl Revocation {
-    /// Returns the entry that says that a retired CA was stolen, see [`Bundle::is_stolen`].
+    /// Returns the entry that marks a retired CA as stolen, see [`Bundle::is_stolen`].
     #[must_use]
     pub fn of_stolen_ca(issuer: KeyId) -> Self {
         Self::Serial { issuer, serial: WHOLE_CA.to_vec() }
@@ -57,8 +57,8 @@ impl Bundle {
         self.revocations_of(&leaf.tenant, leaf.node.is_some()).any(|index| index.covers(leaf, issuer))
     }
 
-    /// Returns the earliest start of validity with which a leaf of this name is not revoked. Returns `None` if any
-    /// start will do.
+    /// Returns the earliest start of validity with which a leaf of this identity is not revoked. Returns `None` if no
+    /// revocation by date applies.
     #[must_use]
     pub fn revoked_before(&self, tenant: &TenantId, region: &Label, agent: &Label, is_node: bool) -> Option<UnixTime> {
         self.revocations_of(tenant, is_node).filter_map(|index| index.date(region, Some(agent))).max()
@@ -67,19 +67,19 @@ impl Bundle {
     /// Works as [`Self::revoked_before`], without the revocations of whole regions.
     #[must_use]
     pub fn revoked_by_name_before(&self, leaf: &LeafName) -> Option<UnixTime> {
-        let (region, _) = leaf.region.as_ref().zip(leaf.agent.as_ref())?;
+        let (Some(region), Some(_)) = (&leaf.region, &leaf.agent) else { return None };
         let date = |index: &RevocationIndex| index.before.get(&leaf.agent)?.get(region).copied();
         self.revocations_of(&leaf.tenant, leaf.node.is_some()).filter_map(date).max()
     }
 
-    /// Returns true if a thief may have had this CA of a tenant. Nothing that its certificates have left behind may
-    /// take effect. Their holders are not revoked: they can still get a certificate of the new CA.
+    /// Returns true if this CA of a tenant may be compromised. No state that was created with its certificates may take
+    /// effect. The holders of those certificates are not revoked: they can still get a certificate from the new CA.
     #[must_use]
     pub fn is_stolen(&self, tenant: &TenantId, issuer: KeyId) -> bool {
         self.tenant(tenant).is_some_and(|entry| entry.revocations.has_serial(issuer, WHOLE_CA))
     }
 
-    /// Returns true if a client has lost its admission only because a rekey has replaced the CA of its region.
+    /// Returns true if a client is refused only because a rekey has replaced the CA of its region.
     #[must_use]
     pub fn has_only_retired(&self, leaf: &LeafName, issuer: KeyId) -> bool {
         let (Some(section), Some(region)) = (self.section(leaf.tenant.as_str()), &leaf.region) else { return false };
@@ -94,20 +94,24 @@ impl Bundle {
         !self.head().revocations.is_empty() || self.sections().any(|section| !section.revocations.is_empty())
     }
 
-    /// Returns true if the bundle revokes a broker, or a client of a tenant of both, that the `other` one does not.
+    /// Returns true if this bundle has a revocation that `other` lacks, for a broker or for a client of a tenant that
+    /// is in both bundles.
     #[must_use]
     pub fn revokes_more_than(&self, other: &Self) -> bool {
-        let has_more = |own: &[Revocation], index: &RevocationIndex| own.iter().any(|one| !index.includes(one));
-        let in_section = |own: &Section| {
-            let same = other.tenant(&own.tenant).filter(|entry| !entry.section.has_replaced(&own.tenant, own));
-            same.is_some_and(|entry| has_more(&own.revocations, &entry.revocations))
+        let has_more =
+            |listed: &[Revocation], index: &RevocationIndex| listed.iter().any(|entry| !index.includes(entry));
+        let section_has_more = |section: &Section| {
+            let Some(entry) = other.tenant(&section.tenant) else { return false };
+            !entry.section.has_replaced(&section.tenant, section) && has_more(&section.revocations, &entry.revocations)
         };
-        has_more(&self.head().revocations, &other.node_revocations) || self.sections().any(|own| in_section(own))
+        has_more(&self.head().revocations, &other.node_revocations)
+            || self.sections().any(|section| section_has_more(section))
     }
 
     fn revocations_of(&self, tenant: &TenantId, is_node: bool) -> impl Iterator<Item = &RevocationIndex> {
         let of_tenant = self.tenant(tenant).map(|entry| &entry.revocations);
-        of_tenant.into_iter().chain(is_node.then_some(&self.node_revocations))
+        let of_nodes = if is_node { Some(&self.node_revocations) } else { None };
+        of_tenant.into_iter().chain(of_nodes)
     }
 }
 
@@ -120,7 +124,7 @@ pub(super) struct RevocationIndex {
 }
 
 impl RevocationIndex {
-    /// Indexes revocations of `owner`, which errors name.
+    /// Builds the index. `owner` returns the name of the list's owner for error messages.
     ///
     /// # Errors
     /// [`BundleError::Serial`] if a serial number has leading zeros, is empty or is too long.

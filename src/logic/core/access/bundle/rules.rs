@@ -22,11 +22,11 @@ pub enum Extent {
     All,
 }
 
-/// Beginning of the filter in the encoded form of a grant for requests. No client can subscribe to such names.
+/// Prefix of the filter in the encoded form of a grant for requests. No client can subscribe to such subjects.
 const REQUEST_MARK: &str = "$JS.FC.REQUEST.";
 
 impl GrantAccess {
-    /// Returns the access with these two rights, which are all that the encoding has.
+    /// Returns the access with these two permissions, which are the only ones in the encoding.
     #[must_use]
     pub const fn of(subscribes: bool, publishes: bool) -> Self {
         match (subscribes, publishes) {
@@ -49,7 +49,7 @@ impl GrantAccess {
         matches!(self, Self::Write | Self::Any | Self::Request)
     }
 
-    /// Returns its word in a plan: `read`, `write`, `any` or `request`.
+    /// Returns the keyword that a plan uses: `read`, `write`, `any` or `request`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -62,10 +62,10 @@ impl GrantAccess {
 }
 
 impl Grant {
-    /// Returns the grant as it is encoded: one for requests becomes a grant to read names that nobody can read.
+    /// Returns the grant as it is encoded: a grant for requests becomes a read grant for unreadable subjects.
     ///
-    /// So brokers of earlier releases give no right by it, and their commands pass it on unchanged. Returns `None` if
-    /// the filter is too long for that.
+    /// Brokers of earlier releases therefore derive no permission from it, and their commands preserve it unchanged.
+    /// Returns `None` if the filter is too long for the prefix.
     #[must_use]
     pub fn encoded(&self) -> Option<Self> {
         if self.access != GrantAccess::Request {
@@ -78,14 +78,17 @@ impl Grant {
     /// Reverses [`Self::encoded`].
     #[must_use]
     pub fn decoded(self) -> Self {
-        let marked = self.filter.as_str().strip_prefix(REQUEST_MARK).filter(|_| self.access == GrantAccess::Read);
+        if self.access != GrantAccess::Read {
+            return self;
+        }
+        let marked = self.filter.as_str().strip_prefix(REQUEST_MARK);
         match marked.and_then(|filter| RawFilter::parse(filter.as_bytes()).ok()) {
             Some(filter) => Self { access: GrantAccess::Request, filter, ..self },
             None => self,
         }
     }
 
-    /// Returns true if the grant has ended.
+    /// Returns true if the grant has expired.
     #[must_use]
     pub fn has_expired(&self, now: UnixTime) -> bool {
         self.expires.is_some_and(|end| end <= now)
@@ -96,11 +99,15 @@ impl fmt::Display for Grant {
     /// Writes `read weather.> by tenantB until 2026-05-01T00:00:00Z`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} by {}", self.access.as_str(), self.filter, self.tenant)?;
-        self.expires.map_or(Ok(()), |end| write!(f, " until {end}"))
+        if let Some(expires) = self.expires {
+            write!(f, " until {expires}")?;
+        }
+        Ok(())
     }
 }
 
-/// Name that no client can read. An allow rule for it gives no right, but ends the rights of clients without any other.
+/// Subject that no client can read. An allow rule for it grants nothing, but removes the default permissions of clients
+/// that have no other allow rule.
 const NOBODY: &str = "$JS.FC.NOBODY";
 
 impl AgentRule {
@@ -162,7 +169,7 @@ impl Section {
     ) -> Result<(), Deny> {
         let mut has_allow = false;
         let mut allowed = false;
-        for rule in self.rules.iter().filter(|r| r.write == write && applies(r, principal)) {
+        for rule in self.rules.iter().filter(|rule| rule.write == write && applies(rule, principal)) {
             match (rule.deny, rule.filled(principal).is_some_and(&fits)) {
                 (true, true) => return Err(Deny::DenyList),
                 (true, false) => {}
@@ -187,7 +194,7 @@ impl Section {
         self.rules.iter().filter(move |rule| !rule.deny && rule.write == write && applies(rule, principal))
     }
 
-    /// Returns the first allow rule that gives a name to a principal.
+    /// Returns the first allow rule that permits a subject to a principal.
     #[must_use]
     pub fn allowing_rule<'s>(
         &'s self,
@@ -199,13 +206,16 @@ impl Section {
         self.allow_rules(principal, write).find(matches)
     }
 
-    /// Explains why the allow rules refuse a name or filter, if they give all names below it.
+    /// Explains why the allow rules refuse a subject or filter, if they permit all subjects below it.
     #[must_use]
     pub fn explain_refusal(&self, principal: &Principal, write: bool, name: &[u8]) -> Option<String> {
         let below = RawFilter::parse(&[name, b".>"].concat()).ok()?;
         let covers = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.covers(&below));
         let explanation = explain_miss(below.as_str(), str::from_utf8(name).ok()?)?;
-        self.allow_rules(principal, write).any(covers).then(|| format!("the allowed filter {explanation}"))
+        if !self.allow_rules(principal, write).any(covers) {
+            return None;
+        }
+        Some(format!("the allowed filter {explanation}"))
     }
 
     /// Returns the part of a filter that each allow rule lets a principal read. The parts can overlap, and deny rules
@@ -257,11 +267,11 @@ impl Section {
 
     /// Returns the first grant that gives `caller` this access.
     pub(crate) fn grant(&self, caller: &TenantId, write: bool, fits: impl Fn(&RawFilter) -> bool) -> Option<&Grant> {
-        let covers = |g: &&Grant| if write { g.access.publishes() } else { g.access.subscribes() };
-        self.grants.iter().filter(covers).find(|g| g.tenant == *caller && fits(&g.filter))
+        let has_access = |grant: &&Grant| if write { grant.access.publishes() } else { grant.access.subscribes() };
+        self.grants.iter().filter(has_access).find(|grant| grant.tenant == *caller && fits(&grant.filter))
     }
 
-    /// Returns the first grant by which `caller` gets an answer to a request.
+    /// Returns the first grant that lets `caller` send a request to this subject and receive the response.
     #[must_use]
     pub fn request_grant(&self, caller: &TenantId, name: RawName<'_>) -> Option<&Grant> {
         let mut for_requests = self.grants.iter().filter(|grant| grant.access == GrantAccess::Request);
@@ -321,10 +331,10 @@ impl Section {
     }
 }
 
-/// Returns the name against which rules are matched: that of a retained MQTT message loses its prefix.
+/// Returns the subject against which rules are matched. The subject of a retained MQTT message loses its prefix.
 ///
-/// No topic has a name that begins with `$`. Such a name keeps the prefix, so that a right on the broker's own names
-/// gives none here.
+/// No topic maps to a subject that begins with `$`. Such a subject keeps the prefix, so that a permission on the
+/// broker's reserved subjects does not extend to retained messages.
 #[inline]
 pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
     let ruled = ruled_name(name.as_str());
@@ -337,6 +347,7 @@ pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
 
 fn applies(rule: &AgentRule, principal: &Principal) -> bool {
     // A client must not escape the rules for its fleet by a dot in its name. Each deny rule applies to it anyway.
-    let written = principal.unusable_name().filter(|_| !rule.deny);
-    rule.selects(principal.region().map(Label::as_str), principal.agent().map(Label::as_str).or(written))
+    let unusable_name = if rule.deny { None } else { principal.unusable_name() };
+    let agent = principal.agent().map(Label::as_str).or(unusable_name);
+    rule.selects(principal.region().map(Label::as_str), agent)
 }

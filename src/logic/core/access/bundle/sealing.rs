@@ -9,7 +9,7 @@ use super::{BundleError, Extension, SEALED, Section, Site};
 use crate::limits::SEAL_MEMBERS_MAX;
 use crate::name::NodeId;
 
-/// Random id of a tenant key. Every change of the members or of their leaf keys brings a new one.
+/// Random id of a tenant key. A new id is generated whenever the members or their leaf keys change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TenantKeyId(pub [u8; 8]);
 
@@ -27,7 +27,7 @@ pub struct Sealing {
 pub struct Member {
     /// The broker.
     pub node: NodeId,
-    /// Its copy of the tenant key; `None` if it has not joined yet, or is revoked.
+    /// The broker's copy of the tenant key; `None` if the broker has not joined yet, or is revoked.
     pub copy: Option<KeyCopy>,
 }
 
@@ -74,7 +74,7 @@ impl Sealing {
             members.push(member);
         }
         let is_valid = rest.is_empty() && !members.is_empty() && members.is_sorted_by(|a, b| a.node < b.node);
-        is_valid.then_some(Self { key_id: TenantKeyId(*key_id), members })
+        if is_valid { Some(Self { key_id: TenantKeyId(*key_id), members }) } else { None }
     }
 }
 
@@ -119,12 +119,15 @@ impl Section {
         self.is_sealed() && self.sealing().is_none_or(|sealing| sealing.member(node).is_none())
     }
 
+    /// Checks that the extension is valid and critical, and that every broker with a store of the tenant is a member.
     pub(super) fn check_sealing(&self) -> Result<(), BundleError> {
         if !self.is_sealed() {
             return Ok(());
         }
-        let sealing = self.sealing().filter(|_| self.critical_types().contains(&SEALED));
-        let sealing = sealing.ok_or_else(|| BundleError::Sealing(self.tenant.clone()))?;
+        let sealing = match self.sealing() {
+            Some(sealing) if self.critical_types().contains(&SEALED) => sealing,
+            _ => return Err(BundleError::Sealing(self.tenant.clone())),
+        };
         let mut homes = self.streams.iter().flat_map(|terms| terms.home.brokers());
         if let Some(home) = homes.find(|home| sealing.member(home).is_none()) {
             return Err(BundleError::SealedHome(self.tenant.clone(), home.clone()));

@@ -1,8 +1,8 @@
 //! Encodes a tenant's *sites* in the signed rules. A site is a further stream store on one broker, besides the tenant's
 //! main store, its *home*.
 //!
-//! The sites are in a critical extension, because a broker that does not know sites would store their messages at the
-//! home.
+//! The sites are in a critical extension, because a broker that does not support sites would store their messages at
+//! the home.
 //!
 //! ```text
 //! sites by name, each: length u8 · name · length u8 · broker · generation u32 · bytes u64 · streams u32 · consumers u32
@@ -19,7 +19,7 @@ use crate::name::{NodeId, SiteName};
 pub struct Site {
     /// Name within the tenant.
     pub name: SiteName,
-    /// Broker and quotas. A checked bundle has no cell here.
+    /// Broker and quotas. In a validated bundle, a site is never a cell.
     pub terms: StreamTerms,
 }
 
@@ -47,7 +47,7 @@ impl Site {
         Self { name, terms: StreamTerms::new(broker) }
     }
 
-    /// Returns its broker. Each site of a checked bundle has one.
+    /// Returns the site's broker. Each site of a validated bundle has one.
     #[must_use]
     pub const fn broker(&self) -> Option<&NodeId> {
         match &self.terms.home {
@@ -100,7 +100,7 @@ fn to_extension(sites: &[Site]) -> Option<Extension> {
     for site in sites {
         site.encode(&mut bytes);
     }
-    (!sites.is_empty()).then_some(Extension { kind: SITES, critical: true, bytes })
+    if sites.is_empty() { None } else { Some(Extension { kind: SITES, critical: true, bytes }) }
 }
 
 impl Section {
@@ -111,7 +111,7 @@ impl Section {
         &self.sites
     }
 
-    /// Sets the sites, together with their extension. Without any, the section has no such extension.
+    /// Sets the sites, together with their extension. Omits the extension if there are no sites.
     pub fn set_sites(&mut self, mut sites: Vec<Site>) {
         sites.sort_by(|a, b| a.name.cmp(&b.name));
         self.extensions.retain(|extension| extension.kind != SITES);
@@ -145,12 +145,14 @@ impl Section {
         self.streams.as_ref().map(|terms| Store { site: None, terms })
     }
 
-    /// Completes the sites of a decoded section from its extension. A malformed one fails the checks of the bundle.
+    /// Completes the sites of a decoded section from its extension. A malformed extension is left for the bundle's
+    /// validation to reject.
     pub fn complete_sites(&mut self) {
         let mut bytes = self.extension(SITES).unwrap_or_default();
         self.sites = std::iter::from_fn(|| Site::decode(&mut bytes)).take(SITES_MAX + 1).collect();
     }
 
+    /// Checks that the sites are valid and match their extension, and that no broker belongs to two stores.
     pub(super) fn check_sites(&self) -> Result<(), BundleError> {
         if self.sites.len() > SITES_MAX {
             return Err(BundleError::TooMany("sites", self.sites.len()));

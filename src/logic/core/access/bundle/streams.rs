@@ -11,8 +11,8 @@ use crate::limits::{CONSUMERS_DEFAULT, STREAM_BYTES_DEFAULT, STREAMS_DEFAULT};
 pub struct StreamTerms {
     /// Brokers that store the streams.
     pub home: Home,
-    /// 1 for the first home, and one more for each move to another store. A home starts empty only in generation 1, so
-    /// that two brokers cannot write two histories.
+    /// Starts at 1, and increases with each move to another store. A home may start empty only in generation 1, so that
+    /// two brokers cannot write diverging histories.
     pub generation: u32,
     /// Maximum size of all stored messages, in bytes.
     pub stream_bytes: u64,
@@ -35,7 +35,7 @@ impl StreamTerms {
         }
     }
 
-    /// Returns true if no number is zero. A tenant that may store nothing has no home.
+    /// Returns true if the generation and all quotas are positive. A tenant that may store nothing has no home at all.
     pub(crate) const fn is_valid(&self) -> bool {
         self.generation > 0 && self.stream_bytes > 0 && self.streams_max > 0 && self.consumers_max > 0
     }

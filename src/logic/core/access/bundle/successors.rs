@@ -1,12 +1,13 @@
 //! Keeps a new tenant that reuses the name of a removed one from inheriting its permissions. Such a *successor*
 //! inherits nothing that tenants' administrators have signed.
 //!
-//! Grants name their receiver, and the re-signer puts an administrator's grants back into each section of the operator.
-//! The operator may not know these grants, and the re-signer may miss the bundle without the tenant. So the operator
-//! lists the successors in their own sections, and in those with administrators. A change by administrators keeps this
-//! list, and thus shows which tenant of a name they meant.
+//! Grants identify their grantee by name, and the re-signer restores an administrator's grants into each section that
+//! the operator signs. The operator may be unaware of these grants, and the re-signer may miss the bundle that removed
+//! the tenant. So the operator lists each successor in the successor's section, and in all sections with
+//! administrators. A change by administrators preserves this list, which thus shows whether a grant was meant for the
+//! old or the new tenant.
 //!
-//! An entry has a hash in place of the name, because a section must not list other tenants.
+//! An entry has a hash in place of the name, because a section must not reveal other tenants.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ impl Section {
         Some(UnixTime(i64::from_le_bytes(time.try_into().ok()?)))
     }
 
-    /// Lists those of the fabric's successors that this section needs. Each has the time at which its predecessor was
+    /// Stores the successors that are relevant to this section, each with the time at which its predecessor was
     /// removed.
     pub fn set_successors(&mut self, successors: &BTreeMap<TenantId, UnixTime>) {
         let has_administrators = !self.administrators.agents.is_empty();
@@ -44,7 +45,8 @@ impl Section {
         self.extensions.sort_by_key(|extension| extension.kind);
     }
 
-    /// Returns true if `name` stands for another tenant here than in an `earlier` section of this name.
+    /// Returns true if `name` refers to a different tenant in this section than in `earlier`, an older version of the
+    /// section.
     #[must_use]
     pub fn has_replaced(&self, name: &TenantId, earlier: &Self) -> bool {
         self.predecessor_removed(name).is_some_and(|removed| earlier.predecessor_removed(name) != Some(removed))
@@ -58,6 +60,7 @@ impl Section {
         part
     }
 
+    /// Hashes a tenant's name, salted with the part of the nonce that is not published as the section's id.
     fn tag(&self, name: &TenantId) -> [u8; HALF_BYTES] {
         let secret = self.nonce.iter().copied().skip(size_of::<SectionId>());
         fnv1a(secret.chain(name.as_str().bytes())).to_le_bytes()

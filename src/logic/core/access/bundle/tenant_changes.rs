@@ -1,8 +1,7 @@
 //! Detects and restores the changes of tenants' administrators that a newer bundle would undo.
 //!
-//! An operator signs without contact to a broker, so the new bundle can have an older revision of a tenant's part than
-//! the brokers. Every broker notices this. The re-signer puts the tenant's part into the operator's section, and signs
-//! the result.
+//! An operator signs offline, so the new bundle can have an older revision of a tenant's part than the brokers hold.
+//! Every broker detects this. The re-signer merges the newer part into the operator's section, and signs the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,10 +26,11 @@ pub struct Restored {
 }
 
 impl TenantChanges {
-    /// Takes the changes of a bundle that has come into force. Forgets tenants that were removed or replaced, or have
-    /// no administrators.
+    /// Records the changes in a bundle that has taken effect. Forgets tenants that were removed or replaced, or have no
+    /// administrators.
     pub fn follow(&mut self, bundle: &Bundle) {
-        // A rekey keeps the changes that the controller knows. Any others may be those of a thief.
+        // A rekey keeps the changes that the controller has recorded. Any others may have been signed with a stolen
+        // key.
         if bundle.head().epoch > self.epoch {
             *self = Self { epoch: bundle.head().epoch, sections: BTreeMap::new() };
         }
@@ -57,13 +57,14 @@ impl TenantChanges {
             .filter(|tenant| bundle.section(tenant.as_str()).is_some_and(|section| self.is_undone(section)))
     }
 
-    /// Returns the sections that bring the lacking changes back. A section that awaits its successor is left out until
-    /// that arrives.
+    /// Returns the sections that restore the missing changes. A section that awaits its successor is skipped until the
+    /// successor arrives.
     #[must_use]
     pub fn restored(&self, bundle: &Bundle) -> Vec<Restored> {
         let restore = |tenant: &TenantId| {
             let known = self.sections.get(tenant)?;
             let entry = bundle.tenant(tenant)?;
+            // The head does not list the digest of a section that awaits its successor.
             bundle.head().section(&entry.digest)?;
             let section = entry.section.with_part(entry.section.part_from(known), known.administrators.revision);
             bundle.check_section(&section).ok()?;

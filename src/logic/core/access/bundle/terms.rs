@@ -71,7 +71,9 @@ impl fmt::Display for EdgeTerms {
         for (class, cap) in Class::ALL.iter().zip(self.class_bytes_per_s) {
             parts.extend(cap.map(|cap| format!("{class} at most {cap} bytes/s")));
         }
-        f.write_str(if parts.is_empty() { "default" } else { "" })?;
+        if parts.is_empty() {
+            return f.write_str("default");
+        }
         f.write_str(&parts.join("; "))
     }
 }

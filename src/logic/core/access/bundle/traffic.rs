@@ -1,8 +1,9 @@
 //! Records the rates and metrics that the plan sets for edges.
 //!
-//! The head of the bundle has no room for further fields, so each tenant's section has the settings of its own edges.
-//! The extension has one line of text for each end of an edge: `EDGE BROKER RATE TENANT_RATE METRIC`. The line of a
-//! drained broker ends with `drained`, and its metric includes [`DRAIN_METRIC`], so that release 0.10.0 drains it too.
+//! The encoding of the bundle's head cannot be extended, so each tenant's section has the settings of the tenant's
+//! edges. The extension has one line of text for each end of an edge: `EDGE BROKER RATE TENANT_RATE METRIC`. The line
+//! of a drained broker ends with `drained`, and its metric includes [`DRAIN_METRIC`], so that release 0.10.0 drains the
+//! broker too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -70,11 +71,11 @@ impl Section {
         self.extension(EDGE_TRAFFIC).map(decode_all).unwrap_or_default()
     }
 
-    /// Stores those of the settings that are about the tenant's edges. Without any, the section has no such extension.
+    /// Stores the settings that concern the tenant's edges. Omits the extension if there are none.
     pub fn set_edge_traffic(&mut self, all: &TrafficByEnd) {
         self.extensions.retain(|extension| extension.kind != EDGE_TRAFFIC);
-        let own = all.iter().filter(|((edge, _), _)| self.edges.contains(edge));
-        let lines: Vec<_> = own.map(|((edge, broker), traffic)| encode(edge, broker, traffic)).collect();
+        let relevant = all.iter().filter(|((edge, _), _)| self.edges.contains(edge));
+        let lines: Vec<_> = relevant.map(|((edge, broker), traffic)| encode(edge, broker, traffic)).collect();
         if lines.is_empty() {
             return;
         }
@@ -84,8 +85,8 @@ impl Section {
 }
 
 impl Bundle {
-    /// Returns the traffic settings of all sections here. While a change spreads, sections can disagree, and the
-    /// stricter settings apply.
+    /// Returns the merged traffic settings of all sections that this broker holds. While a change propagates, sections
+    /// can disagree, and the stricter settings apply.
     #[must_use]
     pub fn edge_traffic(&self) -> TrafficByEnd {
         // Tenants with the same edges have the same bytes, which are parsed once.
@@ -112,9 +113,12 @@ fn decode_all(bytes: &[u8]) -> TrafficByEnd {
     String::from_utf8_lossy(bytes).lines().filter_map(decode).collect()
 }
 
-/// Parses one line. It ignores further fields, which a later release may add.
+/// Parses one line, in which a rate of 0 means no limit. Ignores extra fields, which a later release may add.
 fn decode(line: &str) -> Option<((Label, NodeId), EdgeTraffic)> {
-    let limit = |bits: u64| (bits > 0).then(|| bits.clamp(EDGE_RATE_BITS_MIN, EDGE_RATE_BITS_MAX));
+    let limit = |bits: u64| match bits {
+        0 => None,
+        _ => Some(bits.clamp(EDGE_RATE_BITS_MIN, EDGE_RATE_BITS_MAX)),
+    };
     let mut fields = line.split(' ');
     let edge = Label::parse(fields.next()?).ok()?;
     let broker = NodeId::parse(fields.next()?).ok()?;

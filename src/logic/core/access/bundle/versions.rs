@@ -3,8 +3,8 @@
 //!
 //! The operator and the re-signer both sign bundles, and the operator does not know the re-signer's last version. They
 //! therefore use different numbers. The re-signer adds 1 to the version in force. The operator signs version 1 first,
-//! and then multiples of
-//! [`BUNDLE_VERSION_STEP`]: after 1000000 the re-signer signs 1000001, 1000002 and so on, and the operator signs 2000000.
+//! and then multiples of [`BUNDLE_VERSION_STEP`]: after 1000000 the re-signer signs 1000001, 1000002 and so on, and the
+//! operator signs 2000000.
 
 use super::Bundle;
 use crate::limits::{BUNDLE_VERSION_STEP, TENANT_CHANGES_MS_MIN};
@@ -12,9 +12,9 @@ use crate::time::UnixTime;
 
 /// Returns the operator's next version, or `None` if there is no higher one.
 ///
-/// The version is above `last`, the operator's previous bundle, above the version `above`, and above all versions that
-/// a re-signer can have derived from them. The clock only widens the gap, so a wrong clock never makes it less than
-/// half a step.
+/// The result exceeds the version of `last` (the operator's previous bundle), the version `above`, and all versions
+/// that a re-signer can have derived from them. The clock can only widen the gap, so the gap is at least half a step
+/// even with a wrong clock.
 #[must_use]
 pub fn operator_version(last: Option<&Bundle>, above: u64, now: UnixTime) -> Option<u64> {
     let known = last.map_or(0, |bundle| bundle.head().version).max(above);

@@ -1,12 +1,12 @@
-//! Packs the facts by which a certificate can be revoked into the `uid` with which a broker announces a sender to other
-//! brokers.
+//! Packs the certificate fields that revocation checks need into the `uid` with which a broker announces a sender to
+//! other brokers.
 //!
 //! ```text
 //!   <16 hex digits of the fingerprint>.<base64url of: issuer [8] · start [5] · serial number>
 //! ```
 //!
-//! The `uid` is the one field that relays of every release pass on unchanged, and that a seal covers. It travels once
-//! for each lane, not with each message. It has room only for the beginning of the issuer's key id.
+//! The `uid` is the only field that relays of every release forward unchanged, and that a seal covers. It is sent once
+//! per lane, not with each message. Its size limit allows only a prefix of the issuer's key id.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,16 +15,18 @@ use super::{KeyId, Principal};
 use crate::limits::{SERIAL_BYTES_MAX, UID_BYTES_MAX};
 use crate::time::UnixTime;
 
-/// Number of the first bytes of the issuer's key id that are announced.
+/// Length of the announced prefix of the issuer's key id.
 pub(super) const ISSUER_BYTES: usize = 8;
-/// Size of the certificate's start, in seconds since 1970 and big-endian.
+/// Size of the certificate's start of validity, in seconds since 1970 and big-endian.
 const START_BYTES: usize = 5;
 const SEPARATOR: char = '.';
 
+// The longest announced `uid` must fit its field: 16 hex digits, the separator, and the base64 text.
 const _: () = assert!(16 + 1 + (4 * (ISSUER_BYTES + START_BYTES + SERIAL_BYTES_MAX)).div_ceil(3) <= UID_BYTES_MAX);
 
 impl Principal {
-    /// Returns [`Self::uid`] with the facts of the certificate, if there is one.
+    /// Returns [`Self::uid`], followed by the certificate's issuer, start of validity and serial number if there is a
+    /// certificate.
     #[must_use]
     pub fn announced_uid(&self) -> String {
         let mut uid = self.uid();
@@ -39,24 +41,25 @@ impl Principal {
         uid
     }
 
-    /// Returns the principal with the facts in an announced `uid`. It stays as it is if there are none, as from a
-    /// broker of 0.7.0.
+    /// Adds the certificate fields from an announced `uid`. Returns the principal unchanged if the `uid` has none, as
+    /// with a broker of release 0.7.0.
     pub(super) fn with_announced(self, uid: &str) -> Self {
         let Some((issuer, start, serial)) = read(uid) else { return self };
         Self { issuer: Some(issuer), not_before: Some(start), serial: Some(serial), ..self }
     }
 }
 
-/// Returns the part of an announced `uid` that [`Principal::uid`] has.
+/// Returns the prefix of an announced `uid` that equals [`Principal::uid`].
 #[must_use]
 pub fn plain_uid(announced: &str) -> &str {
     announced.split_once(SEPARATOR).map_or(announced, |(plain, _)| plain)
 }
 
+/// Decodes the issuer, the start of validity and the serial number from an announced `uid`.
 fn read(uid: &str) -> Option<(KeyId, UnixTime, Box<[u8]>)> {
     let (_, digits) = uid.split_once(SEPARATOR)?;
-    // The bits after the last whole byte are ignored. The decoder would refuse some, so zeros complete the last group
-    // of digits.
+    // The bits after the last whole byte are ignored. The decoder refuses nonzero trailing bits, so the last group is
+    // padded with zeros ("A"), and the extra bytes are truncated.
     let groups = digits.to_owned() + &"A".repeat(digits.len().next_multiple_of(4) - digits.len());
     let mut bytes = URL_SAFE_NO_PAD.decode(groups).ok()?;
     bytes.truncate(digits.len() * 6 / 8);

@@ -1,5 +1,5 @@
 //! Compact encoding of a client's identity. It is stored with MQTT sessions and messages, so that permissions and
-//! revocations can be checked long after the connection has ended.
+//! revocations can be checked long after the connection has closed.
 
 use bytes::{Buf as _, BufMut as _};
 
@@ -7,18 +7,18 @@ use super::{KeyId, LeafName, Principal, Role};
 use crate::name::{Label, TenantId};
 use crate::time::UnixTime;
 
-/// Names of a client, and the facts about its certificate by which it can be revoked.
+/// A client's identity, and the certificate fields that revocation checks need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credential {
-    /// The certificate. The encoded form lacks its end.
+    /// The certificate. The encoded form omits its expiry.
     pub leaf: LeafName,
-    /// Key that has issued it. For a client of another broker, zeros replace the part that this broker has not
-    /// announced.
+    /// Key that issued the certificate. For a client of another broker, only the announced prefix is known, and the
+    /// rest is zero.
     pub issuer: KeyId,
 }
 
 impl Credential {
-    /// Returns the certificate of a principal with its end, or `None` if it has none.
+    /// Returns the credential of a principal, including the expiry, or `None` if the principal has no certificate.
     #[must_use]
     pub fn of(principal: &Principal) -> Option<Self> {
         let not_after = principal.not_after?;
@@ -26,13 +26,13 @@ impl Credential {
         Some(Self { leaf: LeafName { not_after, ..leaf }, issuer })
     }
 
-    /// Returns the encoded credential of a principal: tenant, region, agent and serial number, each after one byte of
-    /// length, and then issuer and start of its certificate, if they are known.
+    /// Returns the encoded credential of a principal: tenant, region, agent and serial number, each with a one-byte
+    /// length prefix, and then the certificate's issuer and start of validity, if they are known.
     #[must_use]
     pub fn encode(principal: &Principal) -> Vec<u8> {
         let Principal { tenant, region, agent, serial, issuer, not_before, .. } = principal;
         let [region, agent] = [region, agent].map(|label| label.as_ref().map_or("", Label::as_str).as_bytes());
-        // Earlier releases take a text that is no label for a missing name.
+        // Earlier releases treat an invalid label as a missing name.
         let agent = principal.unusable_name().map_or(agent, str::as_bytes);
         let mut out = Vec::with_capacity(128);
         for text in [tenant.as_str().as_bytes(), region, agent, serial.as_deref().unwrap_or_default()] {
@@ -53,7 +53,8 @@ impl Credential {
         Self::encode(&names.clone().with_announced(uid))
     }
 
-    /// Reverses [`Self::encode`]. A certificate whose start is not known was issued before `used`, the time of its use.
+    /// Reverses [`Self::encode`]. If the start of validity is unknown, it is set to `used`, a time at which the
+    /// certificate was in use.
     #[must_use]
     pub fn decode(mut rest: &[u8], used: UnixTime) -> Option<Self> {
         let mut text = || {
@@ -65,8 +66,10 @@ impl Credential {
         let region = label(text()?);
         let name = text()?;
         let agent = label(name);
-        let unusable_name =
-            std::str::from_utf8(name).ok().filter(|name| agent.is_none() && !name.is_empty()).map(Box::from);
+        let unusable_name = match std::str::from_utf8(name) {
+            Ok(name) if agent.is_none() && !name.is_empty() => Some(Box::from(name)),
+            _ => None,
+        };
         let serial = text()?.to_vec();
         let (issuer, not_before) = match rest.split_first_chunk() {
             Some((issuer, mut start)) => (KeyId(*issuer), UnixTime(start.try_get_i64().ok()?)),
@@ -85,7 +88,7 @@ impl Credential {
         Some(Self { leaf, issuer })
     }
 
-    /// Returns the client as a principal. `role` is that of its tenant.
+    /// Returns the client as a principal. `role` is the role of the client's tenant.
     #[must_use]
     pub fn principal(&self, role: Role) -> Principal {
         let LeafName { tenant, region, agent, .. } = &self.leaf;

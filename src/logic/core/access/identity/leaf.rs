@@ -1,7 +1,8 @@
 //! Parser for the names in a leaf certificate in DER form.
 //!
-//! It walks the subject element by element and refuses certificates with bytes that do not parse, so that nothing hides
-//! behind an element that a lenient parser skips. The caller checks signatures, usages and chains before.
+//! The parser walks the subject element by element and refuses certificates with bytes that do not parse, so that
+//! nothing hides behind an element that a lenient parser skips. The caller must first check signatures, usages and
+//! chains.
 
 use x509_parser::asn1_rs::{Any, FromDer, Oid, Tag};
 use x509_parser::certificate::X509Certificate;
@@ -31,7 +32,7 @@ pub struct LeafName {
     pub region: Option<Label>,
     /// Agent: the one `CN=`, if it is a label.
     pub agent: Option<Label>,
-    /// Beginning of the `CN=` as it is written, if that is no label.
+    /// Prefix of the literal `CN=`, if the `CN=` is not a valid label.
     pub unusable_name: Option<Box<str>>,
     /// Broker in the URI SAN `glocal://node/<region>/<agent>`, which equals OU and CN.
     pub node: Option<NodeId>,
@@ -56,8 +57,9 @@ pub fn leaf_name(der: &[u8]) -> Result<LeafName, Deny> {
     let tenant = subject.tenant()?;
     let (region, agent) = subject.region_and_agent()?;
     let node = node_name(&certificate, region.as_ref(), agent.as_ref())?;
-    let serial = certificate.tbs_certificate.raw_serial();
-    let serial = serial.get(serial.iter().take_while(|byte| **byte == 0).count()..).unwrap_or_default();
+    let raw_serial = certificate.tbs_certificate.raw_serial();
+    let leading_zeros = raw_serial.iter().take_while(|byte| **byte == 0).count();
+    let serial = raw_serial.get(leading_zeros..).unwrap_or_default();
     if serial.len() > SERIAL_BYTES_MAX {
         return Err(Deny::CertMalformed);
     }
@@ -175,7 +177,8 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Returns more of the name than a prefix in a rule can have. An ellipsis keeps a long one from becoming a label.
+    /// Returns a prefix of the literal `CN=` that is longer than any prefix in a rule. A truncated name ends in an
+    /// ellipsis, so that it cannot become a valid label.
     fn written_name(&self) -> Option<Box<str>> {
         let name = string(self.common_names.first()?)??;
         let start = (0..=LABEL_BYTES_MAX).rev().find_map(|end| name.get(..end))?;
@@ -191,7 +194,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Returns the elements of a constructed value. All bytes must belong to one.
+/// Returns the elements of a constructed value. Trailing bytes are an error.
 fn elements(mut der: &[u8]) -> Result<Vec<Any<'_>>, Deny> {
     let mut elements = Vec::new();
     while !der.is_empty() {

@@ -1,7 +1,7 @@
 //! Follows brokers without presence for their [reply inboxes](crate::mesh::inboxes).
 //!
-//! This begins with the first reply for another broker, so a broker whose clients only publish costs the sites nothing.
-//! It ends with all other following, a minute after the last publisher.
+//! Following begins with the first reply to a remote inbox, so a broker whose clients only publish causes the sites no
+//! traffic. It stops together with all other following, a minute after the last publisher has closed.
 
 use super::{Following, Interests, Purpose};
 use crate::control::mesh::Mesh;
@@ -21,7 +21,7 @@ impl Following {
 }
 
 impl Interests {
-    /// Notes that a publisher of a tenant replies to an inbox that is not here.
+    /// Records that a publisher of a tenant replies to a remote inbox.
     pub(in crate::control) fn reply_from(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut())
             && following.is_whole

@@ -1,8 +1,8 @@
 //! Fetches the [subjects of a tenant's streams](super::super::stream_subjects) from its *home*, the broker that stores
 //! them. A *survey* is a temporary subscription to the home's list of filters, which contains these subjects.
 //!
-//! A home announces its presence again when its subjects change, and each such record begins a survey. So the subjects
-//! are known at all brokers of the tenant, and a tenant whose streams stay the same causes no messages.
+//! A home announces its presence again when its subjects change, and each such record starts a survey. So all brokers
+//! of the tenant learn the subjects, and a tenant whose streams do not change causes no traffic.
 
 use super::super::homes::{active_remote_home, remote_homes};
 use super::super::mesh::Mesh;
@@ -19,23 +19,22 @@ impl Interests {
         if only_relays(mesh, tenant) {
             return;
         }
-        // A broker that restarts in a cut gets the home's old record from its neighbours. The stored subjects are as
-        // new as that.
+        // A broker that restarts during a partition receives the home's old presence record from its neighbours. The
+        // subjects on disk are at least as recent as that record.
         if active_remote_home(mesh, tenant).is_none() && self.stream_subjects.postpone(tenant) {
             return;
         }
         let following =
             self.tenants.entry(tenant).or_default().following.get_or_insert_with(|| Following::of_home(mesh.now));
         following.idle = mesh.now;
-        // The changes of a complete list arrive by themselves.
+        // Once the home's list is complete, the home sends its changes without a further request.
         let home = active_remote_home(mesh, tenant).and_then(|home| following.origins.get(&home));
         if !home.is_some_and(|home| home.pulled.is_complete()) {
             self.stream_subjects.doubt(&mut mesh.tables, tenant);
         }
     }
 
-    /// Continues a survey that has ended without a list, if the home is in reach now. The caller must refresh the
-    /// tenant.
+    /// Resumes a survey that has not produced a list, if the home is now reachable. The caller must refresh the tenant.
     pub(super) fn survey_reached_home(&mut self, mesh: &mut Mesh, tenant: TenantKey) {
         if active_remote_home(mesh, tenant).is_none() {
             return;
@@ -43,12 +42,13 @@ impl Interests {
         if self.stream_subjects.take_postponed(tenant) || self.stream_subjects.is_doubted(tenant) {
             self.begin_survey(mesh, tenant);
         } else if !self.stream_subjects.has(tenant) {
-            // A home without streams sends no presence record. One with streams sends it next.
+            // A home without streams sends no presence record. A home with streams will send one, which starts a
+            // survey.
             self.stream_subjects.replace(&mut mesh.tables, tenant, std::iter::empty());
         }
     }
 
-    /// Remembers the subjects in the complete list of `origin`, if that is the tenant's home.
+    /// Records the stream subjects in the complete list of `origin`, if `origin` is the tenant's home.
     pub(super) fn note_stream_subjects(&mut self, mesh: &mut Mesh, tenant: TenantKey, origin: BrokerIndex) {
         if active_remote_home(mesh, tenant) != Some(origin) {
             return;
@@ -68,7 +68,7 @@ fn only_relays(mesh: &Mesh, tenant: TenantKey) -> bool {
 }
 
 impl Control {
-    /// Takes the subjects of a tenant's streams that an earlier run has stored, unless newer ones are known.
+    /// Restores the subjects of a tenant's streams that an earlier run has stored, unless newer ones are known.
     pub fn restore_stream_subjects(&mut self, tenant: &TenantId, subjects: &Subjects) {
         let Some(key) = self.mesh.tables.tenants.by_id(tenant.as_str()).map(|tenant| tenant.key()) else { return };
         if !self.interest.stream_subjects.has(key) && !remote_homes(&self.mesh, key).is_empty() {
@@ -76,16 +76,22 @@ impl Control {
         }
     }
 
-    /// Returns the changes to store since the last call. `None` removes a tenant: its subjects are unknown.
+    /// Returns the changes to persist since the last call. `None` means that the tenant's stored entry must be removed.
     pub fn take_stream_subjects(&mut self) -> Vec<(TenantId, Option<Subjects>)> {
-        let own = self.mesh.topology.brokers().name(self.mesh.topology.own());
-        let stored = |(key, subjects): (TenantKey, Option<Subjects>)| {
-            let tenant = self.mesh.tables.tenants.by_key(key)?;
-            // The brokers of a home keep the names of their streams encrypted.
-            let is_of_home =
-                tenant.section().streams.as_ref().zip(own).is_some_and(|(terms, own)| terms.home.contains(own));
-            Some((tenant.id().clone(), subjects.filter(|_| !is_of_home)))
-        };
-        self.interest.stream_subjects.take_changes().into_iter().filter_map(stored).collect()
+        let local_name = self.mesh.topology.brokers().name(self.mesh.topology.own());
+        let mut changes = Vec::new();
+        for (key, subjects) in self.interest.stream_subjects.take_changes() {
+            let Some(tenant) = self.mesh.tables.tenants.by_key(key) else { continue };
+            // A broker of the home stores the subjects encrypted, so it must not also write them in plain text.
+            let is_of_home = tenant
+                .section()
+                .streams
+                .as_ref()
+                .zip(local_name)
+                .is_some_and(|(terms, name)| terms.home.contains(name));
+            let subjects = if is_of_home { None } else { subjects };
+            changes.push((tenant.id().clone(), subjects));
+        }
+        changes
     }
 }

@@ -1,9 +1,9 @@
 //! Anti-entropy for *presence*, the records of which brokers have subscribers of a tenant. Neighbours compare digests
 //! to repair differences.
 //!
-//! They first compare one digest for each edge. If it differs, they compare one for each tenant in the tenant's own
-//! lane, and if that differs, they send the whole list. Flooding leaves nothing out, and bridges begin with whole
-//! lists. Differences are therefore errors, and this is the last resort against them.
+//! The neighbours first compare one digest per edge. If these differ, they compare one digest per tenant, in the
+//! tenant's lane. If these differ too, they send the tenant's full list. Flooding loses no records, and bridges start
+//! with full lists. So a difference indicates a fault, and this comparison is only the last resort.
 //!
 //! The digest of an edge is a sum with one share for each tenant. A comparison computes only the shares that may have
 //! changed.
@@ -45,7 +45,7 @@ impl Tracked {
     }
 
     pub(super) fn change(&mut self, tenant: TenantKey) -> Option<&mut TenantPresence> {
-        self.states.contains_key(&tenant).then(|| self.open(tenant))
+        if self.states.contains_key(&tenant) { Some(self.open(tenant)) } else { None }
     }
 
     pub(super) fn change_all(&mut self) -> impl Iterator<Item = (&TenantKey, &mut TenantPresence)> {
@@ -64,10 +64,13 @@ impl Presences {
     fn updated_root(&mut self, mesh: &mut Mesh, edge: EdgeKey) -> u64 {
         for tenant in std::mem::take(&mut self.tenants.outdated) {
             let share = self.share(mesh, tenant);
-            let difference = share.wrapping_sub(self.tenants.shares.insert(tenant, share).unwrap_or(0));
-            for (_, root) in mesh.edges.values_mut().map(|state| &mut state.root).filter(|(of, _)| of.contains(tenant))
-            {
-                *root = root.wrapping_add(difference);
+            let previous_share = self.tenants.shares.insert(tenant, share).unwrap_or(0);
+            let difference = share.wrapping_sub(previous_share);
+            for state in mesh.edges.values_mut() {
+                let (carried, root) = &mut state.root;
+                if carried.contains(tenant) {
+                    *root = root.wrapping_add(difference);
+                }
             }
         }
         let Some(state) = mesh.edges.get_mut(&edge) else { return 0 };
@@ -85,27 +88,31 @@ impl Presences {
     /// Returns the part of one tenant in the digest of every edge that carries it; zero if nothing is known of the
     /// tenant.
     fn share(&self, mesh: &Mesh, tenant: TenantKey) -> u64 {
-        let known = mesh.tables.tenants.by_key(tenant).map(|known| (known.id(), self.sum(mesh, tenant)));
-        known.filter(|(_, sum)| *sum != 0).map_or(0, |(id, sum)| hash(id.as_str(), &[sum]))
+        let Some(known) = mesh.tables.tenants.by_key(tenant) else { return 0 };
+        match self.sum(mesh, tenant) {
+            0 => 0,
+            sum => hash(known.id().as_str(), &[sum]),
+        }
     }
 
-    /// Returns the digest of one tenant: of brokers with subscribers, and of excluded edges.
+    /// Returns the digest of one tenant's statements about subscribers and excluded edges.
     fn sum(&self, mesh: &Mesh, tenant: TenantKey) -> u64 {
         let Some(state) = self.tenants.get(&tenant) else { return 0 };
         let name = |broker| mesh.topology.brokers().name(broker).map(ToString::to_string).unwrap_or_default();
-        let of = |subject: &Subject| match subject {
+        let subject_text = |subject: &Subject| match subject {
             Subject::Subscribers(broker) => name(*broker),
             Subject::Edge(exclusion) => format!("{} {}", name(exclusion.end), exclusion.edge),
         };
-        // Number zero stands for a statement that is void since its broker began a new incarnation.
-        let known = state.statements(mesh.topology.own(), mesh.topology.incarnation()).filter(|(_, said)| said.seq > 0);
+        // Sequence number zero marks a statement that became void when its broker began a new incarnation.
+        let statements = state.statements(mesh.topology.own(), mesh.topology.incarnation());
+        let known = statements.filter(|(_, statement)| statement.seq > 0);
         let hashes = known.map(|(subject, Presence { incarnation, seq, present })| {
-            hash(&of(&subject), &[incarnation, seq, u64::from(present)])
+            hash(&subject_text(&subject), &[incarnation, seq, u64::from(present)])
         });
         hashes.fold(0, u64::wrapping_add)
     }
 
-    /// Sends every neighbour the digest, every [`PRESENCE_COMPARE_MS`].
+    /// Sends each neighbour the digest of its edge, at intervals of [`PRESENCE_COMPARE_MS`].
     pub(in super::super) fn compare(&mut self, mesh: &mut Mesh) {
         if mesh.now < self.compared.plus_millis(PRESENCE_COMPARE_MS) {
             return;
@@ -115,17 +122,17 @@ impl Presences {
         for edge in up {
             let root = self.updated_root(mesh, edge);
             let now = mesh.now;
-            // A repair needs a second difference in a row.
-            let is_due =
-                |state: &mut EdgeState| !state.edge.is_metered() || state.last_digest.renew(root, now) || state.differs;
-            if mesh.live_mut(edge).is_some_and(is_due) {
+            let Some(EdgeState { edge: handle, last_digest, differs, .. }) = mesh.live_mut(edge) else { continue };
+            // A metered edge skips unchanged digests. It still sends one after a mismatch, because a repair requires
+            // two consecutive mismatches.
+            if !handle.is_metered() || last_digest.renew(root, now) || *differs {
                 mesh.topology.send_to_neighbour(edge, NeighbourMessage::Presence { root });
             }
         }
     }
 
-    /// Processes the digest of a neighbour. One difference may come from statements in flight, so only a second one in
-    /// a row counts.
+    /// Processes the digest of a neighbour. A single mismatch may be caused by statements in flight, so only the second
+    /// consecutive mismatch starts a repair.
     pub(in super::super) fn compared(&mut self, mesh: &mut Mesh, edge: EdgeKey, root: u64) {
         let differs = root != self.updated_root(mesh, edge);
         let Some(state) = mesh.live_mut(edge) else { return };

@@ -1,9 +1,9 @@
 //! Announces the *edges* (connections between brokers) that a tenant cannot use although the signed rules allow it,
 //! because the configuration of one end excludes the tenant.
 //!
-//! Bundle and link state do not contain this. So the end announces it in the tenant's own lanes, and every broker of
-//! the tenant's mesh removes the edge from the tenant's routes. The statements are kept and sent like presence. A
-//! broker ignores statements about its own end.
+//! Neither the bundle nor the link state has this information. So the excluding broker announces it in the tenant's
+//! lanes, and every broker of the tenant's mesh removes the edge from the tenant's routes. The statements are stored
+//! and flooded like presence. A broker ignores statements about its own edges.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::mesh::interest::presence::{EdgeExclusion, Presence, Subject};
 use crate::mesh::routes::BrokerIndex;
 
 impl Presences {
-    /// Announces the tenants for which this end excludes an edge, if that has changed since the last statement.
+    /// Announces the tenants that this broker excludes from an edge, if that has changed since the last statement.
     pub(in super::super) fn announce_exclusions(&mut self, mesh: &Mesh, edge: EdgeKey) {
         let Some(state) = mesh.live(edge) else { return };
         let name = state.edge.name();
@@ -25,21 +25,25 @@ impl Presences {
             let excluded = !accepted.contains(*tenant);
             let subject = Subject::Edge(EdgeExclusion { end: mesh.topology.own(), edge: name.clone() });
             let known = self.tenants.get(tenant).and_then(|state| state.view.of(&subject));
-            if known.map_or(!excluded, |known| known.present == excluded) {
+            let was_excluded = known.is_some_and(|known| known.present);
+            if excluded == was_excluded {
                 continue;
             }
-            let seq = known.map_or(1, |known| known.seq + 1);
+            let seq = match known {
+                Some(known) => known.seq + 1,
+                None => 1,
+            };
             let presence = Presence { incarnation: mesh.topology.incarnation(), seq, present: excluded };
             self.tenants.open(*tenant).view.update(subject.clone(), presence);
             self.flood(mesh, *tenant, &subject, presence, None);
         }
     }
 
-    /// Returns true if an edge may carry a tenant and has the named end. Returns false if the bundle here lacks the
-    /// edge, or does not allow the tenant on it.
+    /// Returns true if the exclusion's edge may carry the tenant, and the excluding broker is one of its endpoints.
+    /// Returns false if the local bundle lacks the edge, or does not allow the tenant on it.
     ///
     /// # Errors
-    /// [`RecordError::Origin`] if the edge has other ends.
+    /// [`RecordError::Origin`] if the edge has other endpoints.
     pub(super) fn is_end(mesh: &Mesh, tenant: TenantKey, of: &EdgeExclusion) -> Result<bool, RecordError> {
         match mesh.topology.ends(&of.edge) {
             Some(ends) if !ends.contains(&of.end) => Err(RecordError::Origin),
@@ -55,7 +59,7 @@ impl Presences {
         }
     }
 
-    /// Keeps the statements about edges that a newer bundle allows.
+    /// Drops the statements about edges that a newer bundle no longer allows for their tenant.
     pub(in super::super) fn keep_exclusions(&mut self, carried: &BTreeMap<TenantKey, Carried>) {
         for (key, state) in self.tenants.change_all() {
             let allows = |exclusion: &EdgeExclusion| {

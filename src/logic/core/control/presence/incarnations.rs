@@ -20,14 +20,14 @@ impl Presences {
         self.incarnations.get(&broker).copied().unwrap_or(0)
     }
 
-    /// Returns the brokers whose incarnation has changed since the last call, each with the present one.
+    /// Returns the brokers whose incarnation has changed since the last call, each with its current incarnation.
     pub(in super::super) fn take_incarnations(&mut self) -> Vec<(BrokerIndex, u64)> {
         let changed = std::mem::take(&mut self.incarnations_changed).into_iter();
         changed.map(|broker| (broker, self.incarnation_of(broker))).collect()
     }
 
-    /// Notes the incarnation that a broker is in. Returns `None` if it is the same as before. Otherwise, statements for
-    /// the one before are void, and the result has every tenant for which the broker's presence has changed.
+    /// Records a broker's current incarnation. Returns `None` if it is unchanged. Otherwise, the statements of the
+    /// previous incarnation become void, and the result lists every tenant for which the broker's presence has changed.
     pub(in super::super) fn note_incarnation(
         &mut self,
         mesh: &Mesh,
@@ -40,16 +40,17 @@ impl Presences {
         }
         self.incarnations_changed.insert(broker);
         let tenants: Vec<_> = self.tenants.keys().copied().collect();
-        let mut moved = Vec::new();
+        let newer_incarnation = if incarnation > before { Some(incarnation) } else { None };
+        let mut changes = Vec::new();
         for tenant in tenants {
-            moved.extend(self.end_incarnation(tenant, broker, (incarnation > before).then_some(incarnation)));
-            moved.extend(self.process_early(mesh, tenant, broker, incarnation));
+            changes.extend(self.end_incarnation(tenant, broker, newer_incarnation));
+            changes.extend(self.process_early(mesh, tenant, broker, incarnation));
         }
-        Some(moved)
+        Some(changes)
     }
 
-    /// Forgets the statements of a broker before its incarnation `now`. Without `now`, forgets all its statements: its
-    /// later incarnation was an error, or its key is unknown.
+    /// Forgets a broker's statements from before the incarnation `now`. `None` means that the known incarnation has
+    /// decreased, because it was wrong or the broker's key is unknown. All the broker's statements are then forgotten.
     fn end_incarnation(&mut self, tenant: TenantKey, origin: BrokerIndex, now: Option<u64>) -> Option<PresenceChange> {
         let state = self.tenants.change(tenant)?;
         let ended = match now {
@@ -59,14 +60,14 @@ impl Presences {
         if ended.iter().any(|subject| matches!(subject, Subject::Edge(_))) {
             self.exclusions_changed.insert(tenant);
         }
-        ended.contains(&Subject::Subscribers(origin)).then_some(PresenceChange { tenant, origin })
+        if ended.contains(&Subject::Subscribers(origin)) { Some(PresenceChange { tenant, origin }) } else { None }
     }
 
-    /// Processes a statement from the lanes of a tenant. Keeps it if its broker is not yet known to be in the named
-    /// incarnation.
+    /// Processes a statement from the lanes of a tenant. Defers the statement if its incarnation is not the known
+    /// incarnation of its broker.
     ///
     /// # Errors
-    /// [`RecordError::Origin`] if the broker is no end of the named edge.
+    /// [`RecordError::Origin`] if the broker is not an endpoint of the named edge.
     pub(super) fn receive(
         &mut self,
         mesh: &Mesh,
@@ -121,10 +122,13 @@ impl Presences {
             }
             false
         });
-        // They were checked on arrival. At most one of them is about subscribers.
-        let moved = of_incarnation
-            .into_iter()
-            .map(|(subject, edge, presence)| self.receive(mesh, edge, tenant, subject, presence));
-        moved.filter_map(|moved| moved.ok().flatten()).last()
+        // The statements were validated on arrival. At most one of them is about subscribers.
+        let mut change = None;
+        for (subject, edge, presence) in of_incarnation {
+            if let Ok(Some(received)) = self.receive(mesh, edge, tenant, subject, presence) {
+                change = Some(received);
+            }
+        }
+        change
     }
 }

@@ -10,18 +10,18 @@ use smallvec::SmallVec;
 use crate::limits::MEMORY_STEP_BYTES;
 use crate::quota::memory::{Account, Charge};
 
-/// Memory of one flow of one tenant, for kept and early messages together. Its limits are in the tenant's accounts,
-/// which all must have room.
+/// Memory budget of one flow of one tenant, for unacknowledged and out-of-order messages together. The limits are those
+/// of the tenant's accounts, which must all have free capacity.
 ///
-/// The flow charges whole steps and checks the accounts once in a step, so it rarely touches shared counters. An empty
-/// flow has room for any one message, so it never stalls.
+/// The budget charges and checks the accounts only in steps of [`MEMORY_STEP_BYTES`], so it rarely touches shared
+/// counters. An empty flow accepts one message of any size, so it never stalls.
 #[derive(Debug)]
 pub struct Budget {
     used: AtomicUsize,
-    /// Bytes that it may take before the next check.
+    /// Bytes that the flow may use before the accounts are checked again.
     credit: AtomicUsize,
     charges: Mutex<SmallVec<[Charge; 2]>>,
-    /// True if there was no room for a message since the last [`Self::take_short`].
+    /// True if a message did not fit since the last [`Self::take_short`].
     was_short: AtomicBool,
 }
 
@@ -37,23 +37,25 @@ impl Budget {
         }
     }
 
-    /// Returns true if there is room for `bytes` more.
+    /// Returns true if the budget allows `bytes` more.
     #[must_use]
     pub fn fits(&self, bytes: usize) -> bool {
         let used = self.used();
-        let more = used.saturating_add(bytes);
-        if used == 0 || more <= MEMORY_STEP_BYTES || bytes <= self.credit.load(Ordering::Relaxed) {
+        let total = used.saturating_add(bytes);
+        if used == 0 || total <= MEMORY_STEP_BYTES || bytes <= self.credit.load(Ordering::Relaxed) {
             return true;
         }
-        let room = self.charges.lock().iter().map(|charge| charge.account().room()).min().unwrap_or(usize::MAX);
-        match room.checked_sub(more) {
-            Some(left) => self.credit.store(bytes.saturating_add(left.min(MEMORY_STEP_BYTES)), Ordering::Relaxed),
-            None => self.was_short.store(true, Ordering::Relaxed),
-        }
-        more <= room
+        let capacity = self.charges.lock().iter().map(|charge| charge.account().room()).min().unwrap_or(usize::MAX);
+        let Some(spare) = capacity.checked_sub(total) else {
+            self.was_short.store(true, Ordering::Relaxed);
+            return false;
+        };
+        self.credit.store(bytes.saturating_add(spare.min(MEMORY_STEP_BYTES)), Ordering::Relaxed);
+        true
     }
 
-    /// Takes room without a check. The caller has asked for it, or replaces a message that had room.
+    /// Reserves `bytes` without a check. The caller has called [`Self::fits`], or replaces a message that was already
+    /// charged.
     pub fn take(&self, bytes: usize) {
         // A concurrent call can only cause an early check.
         let credit = self.credit.load(Ordering::Relaxed);
@@ -62,7 +64,7 @@ impl Budget {
         self.charge(before, before.saturating_add(bytes));
     }
 
-    /// Gives back room.
+    /// Releases `bytes` that [`Self::take`] has reserved.
     pub fn give(&self, bytes: usize) {
         let before = self.used.fetch_sub(bytes, Ordering::Relaxed);
         self.charge(before, before.saturating_sub(bytes));
@@ -73,7 +75,7 @@ impl Budget {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Returns true if there was no room for a message since the last call.
+    /// Returns true if a message did not fit since the last call.
     pub fn take_short(&self) -> bool {
         self.was_short.swap(false, Ordering::Relaxed)
     }

@@ -1,10 +1,10 @@
 //! Receiving side of reliable delivery between brokers: it restores the order of messages and drops duplicates. For
 //! each *origin* (sending broker), it keeps the last delivered position and the messages that arrived out of order.
 //!
-//! A message is delivered after its predecessor, even on different paths. Several readers may receive messages of one
-//! origin at once. While one of them has delivered a message that is not yet in the sessions' lanes, the others only
-//! keep theirs. So the order in the lanes is the order of the sequence numbers. Messages are acknowledged when they are
-//! in all lanes.
+//! A message is delivered after its predecessor, even if they took different paths. Several readers may receive
+//! messages of one origin at once. While one reader has delivered a message that is not yet in the sessions' lanes, the
+//! other readers only buffer their messages. So the order in the lanes is the order of the sequence numbers. Messages
+//! are acknowledged when they are in all lanes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,17 +39,18 @@ pub struct Deliverer(pub u64);
 /// Action for a message that has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Its turn has come. Deliver it and call [`Incoming::delivered`], or keep it.
+    /// The message is next in sequence. Deliver it and call [`Incoming::delivered`], or buffer it with
+    /// [`Incoming::keep`].
     Deliver,
-    /// It is out of order. Keep it.
+    /// The message is out of order. Buffer it with [`Incoming::keep`].
     Early,
-    /// It has arrived before.
+    /// The message is a duplicate.
     Repeat,
-    /// It is from an earlier incarnation of its origin.
+    /// The message is from an earlier incarnation of its origin.
     Stale,
-    /// It is out of order, and there is no room. It will be sent again.
+    /// The message is out of order, and the buffer is full. The origin will retransmit it.
     Full,
-    /// Its sequence number and distance are impossible.
+    /// The sequence number and the distance to the predecessor are inconsistent.
     Malformed,
     /// There are too many origins.
     TooMany,
@@ -74,8 +75,8 @@ struct Early<M> {
 }
 
 impl<M> Early<M> {
-    /// Adopts the distance in a later copy if it leads to an earlier predecessor: the origin has given up the messages
-    /// in between.
+    /// Adopts the distance in a retransmitted copy if it points to an earlier predecessor, because the origin has then
+    /// abandoned the messages in between.
     const fn relax(&mut self, back: u32) {
         if self.back != 0 && (back == 0 || back > self.back) {
             self.back = back;
@@ -86,8 +87,9 @@ impl<M> Early<M> {
 #[derive(Debug)]
 struct Flow<M> {
     incarnation: u64,
-    /// Last delivered message, and the last one that is known to be in all lanes.
+    /// Sequence number of the last delivered message.
     delivered: u64,
+    /// Sequence number of the last message that is known to be in all lanes.
     acknowledged: u64,
     early: BTreeMap<u64, Early<M>>,
     early_bytes: usize,
@@ -109,8 +111,8 @@ impl<M> Default for Incoming<M> {
 }
 
 impl<M> Incoming<M> {
-    /// Decides about a message that has arrived. If its origin has begun a new incarnation, kept messages of the
-    /// earlier one are moved to `ended`.
+    /// Returns the action for a received message. If the origin has begun a new incarnation, the buffered messages of
+    /// the previous one are moved to `ended`.
     pub fn offer(
         &mut self,
         position: &Position,
@@ -159,7 +161,7 @@ impl<M> Incoming<M> {
         }
     }
 
-    /// Keeps a message that is out of order, or that finds no room in a lane. [`Self::offer`] must have allowed it.
+    /// Buffers a message that is out of order, or whose lane is full. [`Self::offer`] must have allowed it.
     pub fn keep(&mut self, position: &Position, message: M, budget: &Budget) {
         let Some(flow) = self.flows.get_mut(&position.origin) else { return };
         budget.take(position.bytes);
@@ -171,7 +173,8 @@ impl<M> Incoming<M> {
         }
     }
 
-    /// Notes that `deliverer` has delivered a message. It calls [`Self::acknowledge`] when the message is in all lanes.
+    /// Records that `deliverer` has delivered a message. The deliverer must call [`Self::acknowledge`] when the message
+    /// is in all lanes.
     pub fn delivered(&mut self, origin: BrokerIndex, seq: u64, deliverer: Deliverer, budget: &Budget, now: Time) {
         let Some(flow) = self.flows.get_mut(&origin) else { return };
         flow.delivered = flow.delivered.max(seq);
@@ -183,20 +186,20 @@ impl<M> Incoming<M> {
         }
     }
 
-    /// Notes that `deliverer` has delivered a part of the next kept message. It calls [`Self::acknowledge`] when that
-    /// part is in the lanes.
+    /// Records that `deliverer` has delivered a part of the next buffered message. The deliverer must call
+    /// [`Self::acknowledge`] when that part is in the lanes.
     pub fn delivered_partly(&mut self, origin: BrokerIndex, deliverer: Deliverer, now: Time) {
         if let Some(flow) = self.flows.get_mut(&origin) {
             flow.busy = Some((deliverer, now));
         }
     }
 
-    /// Returns the next kept message, if its turn has come and `deliverer` may deliver it. It stays here until it is
-    /// delivered.
+    /// Returns the first buffered message, if it is next in sequence and `deliverer` may deliver it. The message stays
+    /// buffered until it is delivered.
     pub fn ready(&self, origin: BrokerIndex, deliverer: Deliverer, now: Time) -> Option<(u64, &M)> {
         let flow = self.flows.get(&origin).filter(|flow| flow.is_free(deliverer, now))?;
         let (seq, early) = flow.early.first_key_value()?;
-        flow.is_turn(*seq, early.back).then_some((*seq, &early.message))
+        if flow.is_turn(*seq, early.back) { Some((*seq, &early.message)) } else { None }
     }
 
     /// Notes that all messages of `origin` that `deliverer` has delivered are in all lanes. Returns the acknowledgement
@@ -214,8 +217,8 @@ impl<M> Incoming<M> {
         Some(Acknowledgement { incarnation: flow.incarnation, through: flow.acknowledged, gap })
     }
 
-    /// Notes a probe, which shows that its origin still waits. Returns true if the origin's next message is here, and
-    /// only its delivery is unfinished.
+    /// Records a probe, which shows that the origin still awaits an acknowledgement. Returns true if the origin's next
+    /// message has arrived, and only its delivery is unfinished.
     pub fn probed(&mut self, origin: BrokerIndex, incarnation: u64, now: Time) -> bool {
         let Some(flow) = self.flows.get_mut(&origin).filter(|flow| flow.incarnation == incarnation) else {
             return false;
@@ -225,8 +228,8 @@ impl<M> Incoming<M> {
         is_busy || flow.early.first_key_value().is_some_and(|(seq, early)| flow.is_turn(*seq, early.back))
     }
 
-    /// Notes a new incarnation of the origin. Returns the kept messages of earlier ones: their missing predecessors
-    /// will never arrive.
+    /// Records a new incarnation of the origin. Returns the buffered messages of earlier incarnations, whose missing
+    /// predecessors will never arrive.
     pub fn restarted(&mut self, origin: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<M> {
         let mut ended = Vec::new();
         if let Some(flow) = self.flows.get_mut(&origin).filter(|flow| flow.incarnation < incarnation) {
@@ -236,8 +239,8 @@ impl<M> Incoming<M> {
         ended
     }
 
-    /// Removes the state of an origin if it belongs to a later incarnation than `incarnation`, because the origin never
-    /// had that one. Returns the messages that were kept.
+    /// Removes the state of an origin if it belongs to a later incarnation than `incarnation`, because that later
+    /// incarnation never existed. Returns the buffered messages.
     pub fn forget_later_incarnation(&mut self, origin: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<M> {
         let mut ended = Vec::new();
         if self.flows.get(&origin).is_some_and(|flow| flow.incarnation > incarnation)
@@ -248,13 +251,13 @@ impl<M> Incoming<M> {
         ended
     }
 
-    /// Returns the origins with kept messages, and their incarnations.
+    /// Returns the origins with buffered messages, and their incarnations.
     pub fn waiting(&self) -> impl Iterator<Item = (BrokerIndex, u64)> + '_ {
-        let kept = self.flows.iter().filter(|(_, flow)| !flow.early.is_empty());
-        kept.map(|(origin, flow)| (*origin, flow.incarnation))
+        let buffering = self.flows.iter().filter(|(_, flow)| !flow.early.is_empty());
+        buffering.map(|(origin, flow)| (*origin, flow.incarnation))
     }
 
-    /// Returns true if there is no kept or unfinished message.
+    /// Returns true if no message is buffered or being delivered.
     pub fn is_idle(&self) -> bool {
         self.flows.values().all(|flow| flow.early.is_empty() && flow.busy.is_none())
     }
@@ -264,17 +267,17 @@ impl<M> Incoming<M> {
         self.flows.len()
     }
 
-    /// Gives up kept messages whose predecessors have not arrived for too long, because their origin is silent.
+    /// Moves the buffered messages of origins that have been silent for [`RELIABLE_GIVE_UP_MS`] to `ended`.
     pub fn give_up(&mut self, now: Time, budget: &Budget, ended: &mut Vec<M>) {
         for flow in self.flows.values_mut() {
             if !flow.early.is_empty() && now >= flow.last_message.plus_millis(RELIABLE_GIVE_UP_MS) {
-                // The sequence numbers stay, so that a late repeat is still recognised.
+                // The sequence numbers are kept, so that a late duplicate is still recognised.
                 flow.drop_early(budget, ended);
             }
         }
     }
 
-    /// Forgets origins that were idle for long.
+    /// Forgets origins that have been idle for [`RELIABLE_IDLE_MS`].
     pub fn sweep(&mut self, now: Time) {
         let idle = |flow: &Flow<M>| flow.early.is_empty() && now >= flow.last_message.plus_millis(RELIABLE_IDLE_MS);
         self.flows.retain(|_, flow| !idle(flow));
@@ -306,7 +309,7 @@ impl<M> Flow<M> {
         }
     }
 
-    /// Gives back the memory of kept messages and moves them to `ended`.
+    /// Releases the memory of buffered messages and moves them to `ended`.
     fn drop_early(&mut self, budget: &Budget, ended: &mut Vec<M>) {
         budget.give(std::mem::take(&mut self.early_bytes));
         ended.extend(std::mem::take(&mut self.early).into_values().map(|early| early.message));
@@ -317,7 +320,7 @@ impl<M> Flow<M> {
         back == 0 || seq.saturating_sub(u64::from(back)) <= self.delivered
     }
 
-    /// Returns true if no other deliverer is active. One that has stopped in the middle is ignored after a while.
+    /// Returns true if no other deliverer is active. A stalled deliverer is ignored after [`RELIABLE_WAIT_MS_MAX`].
     fn is_free(&self, deliverer: Deliverer, now: Time) -> bool {
         self.busy.is_none_or(|(busy, since)| busy == deliverer || now >= since.plus_millis(RELIABLE_WAIT_MS_MAX))
     }

@@ -6,7 +6,7 @@
 //! new first hop, a report of a full lane, or a probe that has arrived without it (`probing`).
 //!
 //! If a target begins a new incarnation or is unreachable for too long, its copies are returned as [`Orphan`]s. The
-//! caller sends those for a queue group to another member.
+//! caller redirects orphans for a queue group to another member.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -76,8 +76,8 @@ pub struct MessageTarget {
 pub struct Step {
     /// Distance to the previous message that this target may not have, or zero if there is none.
     pub back: u32,
-    /// Incarnation of the target. Zero if it is unknown: then the target does not deliver the copy, and only answers
-    /// with its incarnation.
+    /// Incarnation of the target, or zero if it is unknown. The target does not deliver a copy with zero, and only
+    /// responds with its incarnation.
     pub incarnation: u64,
 }
 
@@ -103,8 +103,8 @@ pub struct Sending<M> {
 pub struct Accepted<M> {
     /// Sequence number of the message.
     pub seq: u64,
-    /// Fields of the copies that must be sent now, in the order of the targets. The others follow from
-    /// [`Outgoing::due`].
+    /// Fields of the copies that must be sent now, in the order of the targets. [`Outgoing::due`] returns the remaining
+    /// copies later.
     pub steps: SmallVec<[Option<Step>; 4]>,
     /// Copies of earlier messages, which must be sent first.
     pub earlier: Vec<Sending<M>>,
@@ -119,11 +119,11 @@ pub struct Orphan<M> {
     pub bytes: usize,
     /// Queue groups that need another member.
     pub groups: Groups,
-    /// True if plain subscribers at the target do not receive it.
+    /// True if plain subscribers at the target miss the message.
     pub plain: bool,
-    /// True if subscribers other than observers do not receive it.
+    /// True if subscribers other than observers miss the message.
     pub counts: bool,
-    /// Receipt for [`Outgoing::accept`] of a replacement. Then call [`Outgoing::release`].
+    /// Receipt to pass to [`Outgoing::accept`] with a replacement. The caller must then call [`Outgoing::release`].
     pub receipt: Receipt,
 }
 
@@ -131,7 +131,7 @@ pub struct Orphan<M> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt(u64);
 
-/// Result of a receipt: every copy is acknowledged or given up.
+/// Result of a receipt whose copies are all acknowledged or abandoned.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Finished<R> {
     /// The waiting publisher.
@@ -157,10 +157,10 @@ pub enum AckError {
     /// No message was ever sent to this broker.
     #[error("the broker is not a target of this message")]
     NoTarget,
-    /// It is from an earlier incarnation of the broker.
+    /// The acknowledgement is from an earlier incarnation of the broker.
     #[error("the broker has started a new incarnation since")]
     Stale,
-    /// It covers a message that was never sent to this broker.
+    /// The acknowledgement covers a message that was never sent to this broker.
     #[error("the message was never sent to this broker")]
     NeverSent,
 }
@@ -168,11 +168,11 @@ pub enum AckError {
 /// Copies that are due now.
 #[derive(Debug)]
 pub struct Due<M> {
-    /// Copies to send, in sequence. Those of one message should share a frame.
+    /// Copies to send, in sequence. Copies of the same message should share a frame.
     pub sendings: Vec<Sending<M>>,
-    /// Copies that were given up, with their targets.
+    /// Abandoned copies, with their targets.
     pub orphans: Vec<(BrokerIndex, Orphan<M>)>,
-    /// Targets that need a probe with the current time, behind the copies. [`Outgoing::echoed`] takes its echo.
+    /// Targets that need a probe with the current time, sent after the copies. [`Outgoing::echoed`] handles the echo.
     pub probes: Vec<BrokerIndex>,
 }
 
@@ -203,6 +203,7 @@ pub struct Snapshot {
 struct Unacknowledged<M> {
     message: M,
     bytes: usize,
+    /// Number of copies that are neither acknowledged nor abandoned.
     waiting: u32,
     receipt: Receipt,
     /// Targets whose copies had to wait, if the message has several.
@@ -241,7 +242,7 @@ impl<M, R> Default for Outgoing<M, R> {
 }
 
 impl<M: Clone, R> Outgoing<M, R> {
-    /// Returns true if every message is acknowledged or given up.
+    /// Returns true if every message is acknowledged or abandoned.
     pub fn is_idle(&self) -> bool {
         self.unacknowledged.is_empty()
     }
@@ -278,8 +279,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         self.targets.contains_key(&broker)
     }
 
-    /// Returns true if the windows of all targets have room for a message of `bytes`. A target without copies accepts
-    /// any one message.
+    /// Returns true if the windows of all targets have capacity for a message of `bytes`. A target without copies
+    /// accepts one message of any size.
     #[must_use]
     pub fn room(&self, brokers: impl IntoIterator<Item = BrokerIndex>, bytes: usize, budget: &Budget) -> bool {
         let fits = |broker| self.targets.get(&broker).is_none_or(|target| target.fits(bytes, 0));
@@ -292,8 +293,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         self.kept == 0 || self.kept + bytes <= RELIABLE_KEPT_BYTES_MAX
     }
 
-    /// Returns true if the windows of all `brokers` take a message of `bytes` from `publisher` now. Otherwise the
-    /// publisher has a place in the queue of each full window, and must ask again at each tick to keep it.
+    /// Returns true if the windows of all `brokers` accept a message of `bytes` from `publisher` now. Otherwise the
+    /// publisher joins the wait queue of each full window, and must retry at each tick to keep its position.
     pub fn take_turn(
         &mut self,
         publisher: u64,
@@ -316,9 +317,9 @@ impl<M: Clone, R> Outgoing<M, R> {
         has_turn
     }
 
-    /// Widens the window of an unresponsive broker, so that it takes a message of `bytes` from `publisher`. When the
-    /// broker responds again, half of the acknowledged bytes go to publishers, and the other half narrows the window
-    /// again.
+    /// Widens the window of an unresponsive broker, so that it accepts a message of `bytes` from `publisher`. When the
+    /// broker responds again, half of the acknowledged bytes become available to publishers, and the other half narrows
+    /// the window again.
     pub fn overdraw(&mut self, broker: BrokerIndex, publisher: u64, bytes: usize) {
         if let Some(target) = self.targets.get_mut(&broker) {
             target.waiters.leave(publisher);
@@ -330,8 +331,9 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// milliseconds.
     #[must_use]
     pub fn lag(&self, broker: BrokerIndex, now: Time) -> (usize, u64) {
-        let lag = |target: &Target| Some((target.bytes, now.micros_since(target.copies.front()?.since) / 1_000));
-        self.targets.get(&broker).and_then(lag).unwrap_or_default()
+        let Some(target) = self.targets.get(&broker) else { return (0, 0) };
+        let Some(oldest) = target.copies.front() else { return (0, 0) };
+        (target.bytes, now.micros_since(oldest.since) / 1_000)
     }
 
     /// Returns the round trip to a target without queues, in milliseconds.
@@ -358,7 +360,7 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// Opens a receipt for a publisher that waits for a message with `targets` targets so far.
     pub fn receipt(&mut self, to: R, targets: u32) -> Receipt {
         self.newest_receipt += 1;
-        // The one copy stands for the caller. It keeps the receipt open until all real copies are added.
+        // The initial count of one represents the caller. It keeps the receipt open until all real copies are added.
         self.receipts.insert(self.newest_receipt, Waiting { to, copies: 1, targets });
         Receipt(self.newest_receipt)
     }
@@ -370,8 +372,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         }
     }
 
-    /// Notes that one copy under a receipt is done, or that the caller sends no more. Returns the result after the last
-    /// one.
+    /// Releases one reference to a receipt, because a copy is complete or the caller has added all copies. Returns the
+    /// result after the last reference.
     pub fn release(&mut self, receipt: Receipt) -> Option<Finished<R>> {
         let waiting = self.receipts.get_mut(&receipt.0)?;
         waiting.copies = waiting.copies.saturating_sub(1);
@@ -427,10 +429,13 @@ impl<M: Clone, R> Outgoing<M, R> {
             waiting.copies = waiting.copies.saturating_add(counting);
         }
         let mut unsent = Vec::new();
-        for one in wanted {
-            let step = self.targets.entry(one.broker).or_default().add(seq, bytes, one, now);
-            if step.is_none() && wanted.len() > 1 {
-                unsent.extend(one.way.map(|way| (one.broker, way)));
+        for target in wanted {
+            let step = self.targets.entry(target.broker).or_default().add(seq, bytes, target, now);
+            if step.is_none()
+                && wanted.len() > 1
+                && let Some(first_hop) = target.way
+            {
+                unsent.push((target.broker, first_hop));
             }
             accepted.steps.push(step);
         }
@@ -442,11 +447,11 @@ impl<M: Clone, R> Outgoing<M, R> {
         accepted
     }
 
-    /// Handles an acknowledgement by `from`. [`Self::restarted`] must know its incarnation already. Adds results of
-    /// receipts to `finished`. Returns true if there is more room now.
+    /// Handles an acknowledgement by `from`, whose incarnation must already have been passed to [`Self::restarted`].
+    /// Adds the results of completed receipts to `finished`. Returns true if capacity in the window was freed.
     ///
     /// # Errors
-    /// [`AckError`]. Nothing has changed then.
+    /// [`AckError`]. Nothing has changed in that case.
     pub fn acknowledged(
         &mut self,
         from: BrokerIndex,
@@ -493,8 +498,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         receipt
     }
 
-    /// Notes that a lane on the path had no room for message `seq`. This copy and all later ones are sent again after a
-    /// short pause.
+    /// Records that a full lane on the path has dropped message `seq`. This copy and all later ones are retransmitted
+    /// after a short pause.
     pub fn dropped(&mut self, seq: u64, now: Time) {
         for target in self.targets.values_mut() {
             target.overflowed(seq, now);
@@ -508,7 +513,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         }
     }
 
-    /// Forgets targets that were idle for long, and frees the capacity that a burst has left.
+    /// Forgets targets that have been idle for [`RELIABLE_IDLE_MS`], and frees the memory that a burst has left
+    /// allocated.
     pub fn sweep(&mut self, now: Time) {
         let idle = |target: &Target| {
             target.copies.is_empty() && now >= target.last_acknowledgement.plus_millis(RELIABLE_IDLE_MS)

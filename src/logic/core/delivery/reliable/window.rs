@@ -10,31 +10,33 @@ use crate::limits::{
     RELIABLE_WINDOW_BYTES_MIN, SLICE_BYTES_MAX,
 };
 
-/// Round trips that a message may take on a bridge that loses packets. It waits one more for each repetition of an
-/// earlier packet.
+/// Number of round trips that a message may take on a bridge that loses packets. Each retransmission of an earlier
+/// packet adds one round trip.
 const LOSSY_ROUND_TRIPS: u64 = 3;
 
-/// Unit of round-trip time for the window's growth, in microseconds. The growth is proportional to the square of the
-/// whole units.
+/// Reference round-trip time for the window's growth, in microseconds. The growth is proportional to the square of the
+/// path's round-trip time, counted in whole multiples of this value.
 const SHORT_WAY_MICROS: u64 = 50_000;
 
-/// Number of merged acknowledgements that the window covers: about as many packets as a full edge of 64 kbit/s has in
-/// its queues.
+/// Number of cumulative acknowledgements that the window must cover: about the number of packets in the queues of a
+/// saturated edge of 64 kbit/s.
 const MERGED_ACKS: usize = 8;
-/// Largest window to which they lead, in bytes. A relay's lane holds four of these.
+/// Largest window that [`MERGED_ACKS`] can require, in bytes. A relay's lane holds four such windows.
 const MERGED_BYTES_MAX: usize = RELIABLE_WINDOW_BYTES_MAX / 4;
 
 /// Congestion window of one target.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     bytes: usize,
+    /// Slow-start threshold, in bytes.
     threshold: usize,
     /// Newest message in flight at the last loss. Losses of older messages belong to the same event.
     recover: u64,
     smoothed_micros: Option<u64>,
     variance_micros: u64,
-    /// Least and last round-trip time on this path.
+    /// Lowest round-trip time on this path.
     least_micros: u64,
+    /// Latest round-trip time on this path; zero before the first measurement.
     last_micros: u64,
 }
 
@@ -63,9 +65,9 @@ impl Window {
         self.smoothed_micros
     }
 
-    /// Notes that `bytes` were acknowledged. The window grows only if it was `used`: it doubles per round trip below
-    /// the threshold, and grows by a step per round trip above it. It stops growing while its own copies wait in a
-    /// queue on the path: more of them would only wait longer.
+    /// Records that `bytes` were acknowledged. The window grows only if it was `used`: it doubles per round trip below
+    /// the threshold, and grows by a step per round trip above it. It stops growing while the copies wait in a queue on
+    /// the path, because additional copies would only add delay.
     pub(crate) fn acknowledged(&mut self, bytes: usize, used: bool) {
         if self.waits_in_queue() {
             self.threshold = self.threshold.min(self.bytes);
@@ -74,21 +76,21 @@ impl Window {
         if !used {
             return;
         }
-        let more = if self.bytes < self.threshold {
+        let growth = if self.bytes < self.threshold {
             bytes
         } else {
             self.step_bytes().saturating_mul(bytes) / self.bytes.max(1)
         };
-        self.bytes = self.bytes.saturating_add(more).min(RELIABLE_WINDOW_BYTES_MAX);
+        self.bytes = self.bytes.saturating_add(growth).min(RELIABLE_WINDOW_BYTES_MAX);
     }
 
-    /// Returns the growth per round trip above the threshold. A long way needs a larger window and has fewer round
-    /// trips to find it. So the step grows with the square of the round trip, as in TCP Hybla, up to half of the
-    /// window.
+    /// Returns the growth per round trip above the threshold. A long path needs a larger window, and has fewer round
+    /// trips in which to reach it. So the step grows with the square of the round-trip time, as in TCP Hybla, up to
+    /// half of the window.
     fn step_bytes(&self) -> usize {
-        let way_micros = if self.last_micros == 0 { 0 } else { self.least_micros };
-        let lengths = usize::try_from(way_micros / SHORT_WAY_MICROS).unwrap_or(usize::MAX);
-        let step = SLICE_BYTES_MAX.saturating_mul(lengths.saturating_pow(2));
+        let path_micros = if self.last_micros == 0 { 0 } else { self.least_micros };
+        let ratio = usize::try_from(path_micros / SHORT_WAY_MICROS).unwrap_or(usize::MAX);
+        let step = SLICE_BYTES_MAX.saturating_mul(ratio.saturating_pow(2));
         step.min(self.bytes / 2).max(SLICE_BYTES_MAX)
     }
 
@@ -102,17 +104,19 @@ impl Window {
     }
 
     /// Shrinks a grown window towards `needed` bytes, after the acknowledgement of `bytes` on a path that has become
-    /// slow. Half of the freed bytes go to publishers, so that they do not wait for long.
+    /// slow. Half of the freed bytes remain available to publishers, so that they do not stall.
     pub(crate) fn shrink(&mut self, bytes: usize, needed: usize) {
         let least = needed.max(RELIABLE_WINDOW_BYTES_FIRST).min(self.bytes);
         self.bytes = self.bytes.saturating_sub(bytes / 2).max(least);
     }
 
-    /// Grows so that the path is not idle between two acknowledgements, unless it has lost a message. The last one has
-    /// freed a message of `largest` bytes and `others` bytes more, on a path that takes `flight_max` bytes.
+    /// Grows the window so that the path is not idle between two acknowledgements, unless a message was ever lost. The
+    /// last acknowledgement has freed one message of `largest` bytes and `others` further bytes, on a path that allows
+    /// `flight_max` bytes in flight.
     ///
-    /// The window must hold two large messages. It must also hold several acknowledgements that each cover many
-    /// messages. These show a slow return path, whose delay [`Self::acknowledged`] takes for a queue of its own copies.
+    /// The window must hold two large messages. It must also cover several acknowledgements that each free many
+    /// messages. Such acknowledgements indicate a slow return path, whose delay [`Self::acknowledged`] mistakes for a
+    /// queue on the forward path.
     pub(crate) fn cover(&mut self, largest: usize, others: usize, flight_max: usize) {
         if self.recover == 0 {
             let for_large = 2 * largest + SLICE_BYTES_MAX;
@@ -121,7 +125,7 @@ impl Window {
         }
     }
 
-    /// Notes a change of the path: the measured queueing delay is void.
+    /// Discards the round-trip measurements after a change of the path.
     pub(crate) const fn rerouted(&mut self) {
         self.least_micros = u64::MAX;
         self.last_micros = 0;
@@ -139,7 +143,7 @@ impl Window {
         self.smooth(micros);
     }
 
-    /// Returns the least round trip on the present route, or `u64::MAX` before the first one.
+    /// Returns the lowest round-trip time on the current route, or `u64::MAX` before the first measurement.
     pub(crate) const fn least_micros(&self) -> u64 {
         self.least_micros
     }
@@ -163,13 +167,13 @@ impl Window {
         let smoothed = self.smoothed_micros.unwrap_or(RELIABLE_TIMEOUT_MS_FIRST * 1000);
         let expected = smoothed.saturating_add(self.variance_micros.saturating_mul(4));
         let timeout = expected.clamp(RELIABLE_TIMEOUT_MS_MIN * 1000, RELIABLE_BACKOFF_MS_MAX * 1000);
-        // Behind a long queue, more than two probes in a round trip would take the share of the messages.
-        let sparing = (smoothed / 2).min(RELIABLE_GIVE_UP_MS * 1000);
-        timeout.max(sparing).max(self.repair_micros())
+        // Behind a long queue, more than two probes per round trip would take bandwidth from the messages.
+        let probe_interval_min = (smoothed / 2).min(RELIABLE_GIVE_UP_MS * 1000);
+        timeout.max(probe_interval_min).max(self.repair_micros())
     }
 
-    /// Returns the time in which a bridge repairs its lost packets by itself. An earlier probe would only wait for
-    /// that, too.
+    /// Returns the time that a bridge needs to retransmit its lost packets. An earlier probe would only queue behind
+    /// these retransmissions.
     fn repair_micros(&self) -> u64 {
         let micros = self.least_micros.checked_mul(LOSSY_ROUND_TRIPS + 2).unwrap_or(0);
         micros.min(RELIABLE_TIMEOUT_MS_MAX * 1000)

@@ -1,10 +1,10 @@
 //! Approximate number of members of a queue group at one broker, in steps.
 //!
-//! Because of the steps a large group is not announced again each time a member comes or goes.
+//! Because of the steps, a large group is not announced again each time a member joins or leaves.
 
 /// Number of steps. The last one stands for 235 members, and is used for every count from 212 on.
 const STEPS: u8 = 24;
-/// Number of steps that are exact. Each later one stands for a quarter more than the previous one.
+/// Number of steps that are exact. Each later step stands for 25 % more members than the previous one.
 const EXACT: u8 = 8;
 
 /// Number of members of a queue group with one filter, exact up to 8, then within an eighth, and capped at 235.
@@ -18,8 +18,8 @@ impl Members {
     /// Returns the nearest step for `count` members.
     #[must_use]
     pub fn of(count: u32) -> Self {
-        let is_nearer = |step: &u8| count.saturating_mul(2) < Self(*step).count() + Self(*step + 1).count();
-        Self((1..STEPS).find(is_nearer).unwrap_or(STEPS))
+        let is_nearer_than_next = |step: &u8| count.saturating_mul(2) < Self(*step).count() + Self(*step + 1).count();
+        Self((1..STEPS).find(is_nearer_than_next).unwrap_or(STEPS))
     }
 
     /// Returns the number of the step, from 1.
@@ -35,7 +35,11 @@ impl Members {
 
     /// Returns the number of members for which the step stands.
     pub fn count(self) -> u32 {
-        (EXACT..self.0).fold(u32::from(self.0.min(EXACT)), |count, _| count + count / 4)
+        let mut count = u32::from(self.0.min(EXACT));
+        for _ in EXACT..self.0 {
+            count += count / 4;
+        }
+        count
     }
 }
 

@@ -1,12 +1,13 @@
 //! Decides when a running broker must change its *incarnation*, the number that grows with every start and orders its
 //! link-state records.
 //!
-//! If a broker's disk was wiped and its clock has gone back, it starts in an incarnation that the fabric considers
-//! over, and its records are ignored. It then begins a later one. Only a record with a signature of its own leaf key
-//! causes this, so the incarnation does not grow without end. If two brokers share one key, a pause limits the growth.
+//! If a broker's disk was wiped and its clock was set back, it starts in an incarnation that the fabric considers
+//! obsolete, and its records are ignored. It then begins a later incarnation. Only a record that the broker's own leaf
+//! key has signed causes this, so other brokers cannot drive the incarnation up. If two brokers share one key, a pause
+//! limits the growth.
 //!
-//! If a broker started while its clock was far ahead, its records are refused. It begins an earlier incarnation when a
-//! neighbour has reported that and the clock is right again.
+//! If a broker started while its clock was far ahead, its records are refused. It begins an earlier incarnation once a
+//! neighbour has reported the refusal and the clock is correct again.
 
 use crate::limits::{INCARNATION_AHEAD_MS_MAX, INCARNATION_PAUSE_MS};
 use crate::time::Time;
@@ -16,7 +17,7 @@ use crate::time::Time;
 pub struct Incarnations {
     /// Latest incarnation that a record of this broker names.
     later: u64,
-    /// Incarnation that must end, even if no later one is known.
+    /// Incarnation that the broker must leave, even if no later one is known.
     over: u64,
     /// Latest incarnation that a neighbour has refused as dated too far ahead.
     refused: u64,
@@ -26,7 +27,7 @@ pub struct Incarnations {
 /// Decision about the next incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextIncarnation {
-    /// Stay in the current one, until a report arrives or the wall clock is set.
+    /// Stay in the current incarnation, until a report arrives or the wall clock is set.
     Stay,
     /// Decide again at this time.
     Wait(Time),
@@ -40,8 +41,8 @@ impl Incarnations {
         self.later = self.later.max(incarnation);
     }
 
-    /// Notes that an incarnation must end, because its link key is certified by a certificate that the broker no longer
-    /// has. The value replaces that of the last call, which may be greater if the clock was ahead.
+    /// Records that the broker must leave an incarnation, because it no longer has the certificate that certified the
+    /// link key. The value replaces that of the last call, which may be greater if the clock was ahead.
     pub const fn leave(&mut self, incarnation: u64) {
         self.over = incarnation;
     }
@@ -55,9 +56,10 @@ impl Incarnations {
     #[must_use]
     pub fn next(&self, own: u64, unix_ms: u64, now: Time) -> NextIncarnation {
         let latest = unix_ms.saturating_add(INCARNATION_AHEAD_MS_MAX);
-        // Either clock may be wrong, this broker's or the neighbour's. So both must agree.
+        // Either this broker's clock or the neighbour's may be wrong. So the incarnation counts as ahead only if both
+        // clocks show that.
         let is_ahead = own > latest && own == self.refused;
-        // Incarnations from the time of the wrong clock are refused by other brokers, too.
+        // Ignore an incarnation from a time when the clock was far ahead, because other brokers refuse it too.
         let later = if self.later > latest { 0 } else { self.later };
         if later <= own && self.over != own && !is_ahead {
             return NextIncarnation::Stay;
@@ -69,7 +71,7 @@ impl Incarnations {
         }
     }
 
-    /// Notes that an incarnation has begun at `now`, or could not begin.
+    /// Starts the pause between incarnations. Called after every attempt to begin one, even a failed attempt.
     pub const fn begun(&mut self, now: Time) {
         self.begun = Some(now);
     }

@@ -1,8 +1,9 @@
 //! Link-state records, in which two brokers announce the state of the connection (*edge*) between them, and the exact
 //! bytes that they sign.
 //!
-//! An edge is up if both ends have signed that, and down if either has. Both signatures are for one epoch of the edge,
-//! which is one bridge. The *lesser* end is the broker with the lesser name. No record names a tenant.
+//! An edge is up if both ends have signed an up statement, and down if either end has signed a down statement. Both
+//! signatures are for one epoch of the edge, which corresponds to one bridge. The *lesser* end is the broker whose name
+//! sorts first. No record names a tenant.
 
 use super::{HomeRecord, Observer, SilenceNotice};
 use crate::name::{Label, NodeId};
@@ -30,24 +31,25 @@ pub enum LinkState {
         epoch: u64,
         /// Number of changes of the cost within the epoch.
         revision: u32,
-        /// The cost of crossing it.
+        /// Routing cost of the edge.
         cost: u32,
         /// Signatures of the lesser end, which announces the cost, and of the other end.
         ends: [Consent; 2],
     },
     /// One end has signed that the edge is down.
     Down {
-        /// Number of the bridge that ended.
+        /// Number of the bridge that has closed.
         epoch: u64,
         /// The end that has signed: 0 for the lesser one.
         by: usize,
-        /// Its signature.
+        /// Signature of that end.
         end: Consent,
     },
 }
 
 impl LinkState {
-    /// Returns the order among the states of one edge. The later one is valid. Down ends its epoch.
+    /// Returns the key that orders the states of one edge. The greatest state is valid, and `Down` is the last state of
+    /// its epoch.
     pub const fn order(&self) -> (u64, bool, u32) {
         match self {
             Self::Up { epoch, revision, .. } => (*epoch, false, *revision),
@@ -140,6 +142,8 @@ impl LinkStatement {
     }
 }
 
+/// Starts the bytes to sign with a domain separator and the fabric's name, so that a signature is valid for only one
+/// purpose and fabric.
 pub(super) fn begin(purpose: &[u8], fabric: &Label) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     field(&mut bytes, purpose);
@@ -161,7 +165,7 @@ pub trait LinkCrypto: Send + std::fmt::Debug {
     /// Signs with this broker's link key.
     fn sign(&self, bytes: &[u8]) -> Signature;
 
-    /// Returns true if the fabric currently admits the certificate behind the key for the broker in the key.
+    /// Returns true if the fabric currently admits the key's certificate for the broker that the key names.
     fn admits(&self, key: &LinkKey) -> bool;
 
     /// Returns true if the leaf of the key's chain has signed `bytes`. This does not check the chain; see

@@ -18,7 +18,7 @@ const STEP_BYTES: usize = 1024 * 1024;
 /// Maximum number of steps. The resulting 14 MiB never wait for a receive window of 16 MiB, which the peer renews in
 /// eighths.
 const STEPS_MAX: usize = 10;
-/// Number of lost packets in one round trip from which the limit shrinks.
+/// Number of lost packets in one round trip at which the limit shrinks.
 const LOST_PACKETS_MAX: u64 = 128;
 /// Time for which a bridge keeps steps that it does not need, in milliseconds. It covers the repair of losses, during
 /// which QUIC holds more bytes than are in flight.

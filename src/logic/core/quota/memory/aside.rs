@@ -1,8 +1,8 @@
 //! Fixed memory reservations of the broker itself: for handshakes, for the buffers of sessions, and for its stream
 //! store.
 //!
-//! Their owners cannot wait for room, or give it up. So their worst case is set aside before they begin, and the limit
-//! for messages is lower by that much.
+//! These owners can neither wait for memory nor release it on demand. So their worst-case usage is set aside in
+//! advance, and the limit for messages is lower by that amount.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,14 +13,14 @@ use crate::limits::{HANDSHAKES_MIN, HANDSHAKES_NODE_PARTS, ROUNDING_PARTS};
 /// Divisor of a node's memory: all loans together take at most that part.
 const LOANS_NODE_PARTS: usize = 8;
 
-/// Memory that one owner has set aside. It is given back on drop.
+/// Memory that one owner has set aside. It is released on drop.
 #[derive(Debug)]
 pub struct SetAside {
     pool: Arc<Pool>,
     bytes: usize,
 }
 
-/// Memory that is set aside for an owner that can also work without it. It is given back on drop.
+/// Memory that is set aside for an owner that can also work without it. It is released on drop.
 #[derive(Debug)]
 pub struct Loan(SetAside);
 
@@ -32,7 +32,7 @@ impl Pool {
         if self.taken() + bytes > node_bytes / 2 {
             return None;
         }
-        let add = |lent: usize| Some(lent + bytes).filter(|sum| *sum <= node_bytes / LOANS_NODE_PARTS);
+        let add = |lent: usize| if lent + bytes <= node_bytes / LOANS_NODE_PARTS { Some(lent + bytes) } else { None };
         self.lent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(Loan(self.set_aside(bytes)))
     }
@@ -60,8 +60,8 @@ impl Pool {
     pub fn handshakes_max(&self, held: usize, bytes: usize) -> usize {
         let node_bytes = self.bounds().node_bytes;
         let free = node_bytes.saturating_sub(self.taken().saturating_sub(held * bytes));
-        let most_bytes = (free / 3).max(node_bytes / HANDSHAKES_NODE_PARTS);
-        (most_bytes / bytes).max(HANDSHAKES_MIN)
+        let limit_bytes = (free / 3).max(node_bytes / HANDSHAKES_NODE_PARTS);
+        (limit_bytes / bytes).max(HANDSHAKES_MIN)
     }
 }
 

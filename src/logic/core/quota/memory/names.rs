@@ -1,10 +1,11 @@
 //! Keeps one client from reserving all the memory of its tenant, which would lock the other clients out.
 //!
-//! One certificate name may hold as much as the tenant can still reserve. So a gateway gets half. The same name can
-//! take a further quarter in the tenant's store, so a larger part here would leave the others nothing.
+//! One client identity may hold as much memory as the tenant can still reserve. So a single gateway gets half. The same
+//! identity can take a further quarter in the tenant's store, so a larger share here would leave nothing for other
+//! clients.
 //!
-//! Routing caches and the bodies of HTTP count in every tenant. Connections, subscriptions, wills and parked sessions
-//! count in tenants with stored MQTT sessions, which serve fleets of devices.
+//! Routing caches and HTTP bodies count towards this limit in every tenant. Connections, subscriptions, wills and
+//! parked sessions count only in tenants with stored MQTT sessions, which serve fleets of devices.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,10 +15,10 @@ use hashbrown::HashMap;
 use super::Account;
 use crate::limits::{FAR_CACHES_FREE_PARTS, TENANT_RESERVED_BYTES_MIN};
 
-/// Party within a tenant for which memory counts.
+/// Party within a tenant to which memory is attributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Owner {
-    /// All sessions of one client, by the hash of its name.
+    /// All sessions of one client, by the hash of its identity.
     Client(u64),
     /// The clients of all other brokers together.
     OtherBrokers,
@@ -30,13 +31,13 @@ pub(super) struct BytesByOwner(HashMap<Owner, usize>);
 /// Result of [`Account::claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClaimOutcome {
-    /// No limit for names applies.
+    /// No limit per client identity applies.
     Free,
-    /// The bytes count for the name until [`Account::unclaim`].
+    /// The bytes count against the client identity until [`Account::unclaim`].
     Counted,
 }
 
-/// Bytes that count for one name until it is dropped. It reserves nothing itself.
+/// Bytes that count against one client identity until this value is dropped. The claim reserves no memory itself.
 #[derive(Debug)]
 pub struct NameClaim {
     account: Arc<Account>,
@@ -50,7 +51,7 @@ impl BytesByOwner {
         self.0.get(&owner).copied().unwrap_or(0)
     }
 
-    /// Returns the number of further owners.
+    /// Returns the number of owners other than `owner`.
     pub(super) fn others(&self, owner: Owner) -> usize {
         self.0.len() - usize::from(self.0.contains_key(&owner))
     }
@@ -65,18 +66,19 @@ impl BytesByOwner {
 }
 
 impl Account {
-    /// Switches the limit for each name on or off. Earlier reservations do not count for it.
+    /// Switches the limit per client identity on or off. Earlier reservations do not count against it.
     pub(crate) fn set_limits_names(&self, limits_names: bool) {
         self.limits_names.store(limits_names, Ordering::Relaxed);
     }
 
-    /// Counts `bytes` that a client is about to reserve, by the hash of its name. Returns `None` if that name holds too
-    /// much.
+    /// Counts `bytes` that a client is about to reserve. `name` is the hash of its identity. Returns `None` if the
+    /// identity would exceed its share.
     pub(crate) fn claim(&self, name: Option<u64>, bytes: usize) -> Option<ClaimOutcome> {
-        let Some(name) = name.filter(|_| self.limits_names.load(Ordering::Relaxed)) else {
+        let Some(name) = name else { return Some(ClaimOutcome::Free) };
+        if !self.limits_names.load(Ordering::Relaxed) {
             return Some(ClaimOutcome::Free);
-        };
-        self.claim_for(Owner::Client(name), bytes, 0).then_some(ClaimOutcome::Counted)
+        }
+        if self.claim_for(Owner::Client(name), bytes, 0) { Some(ClaimOutcome::Counted) } else { None }
     }
 
     /// Reverses [`Self::claim`].
@@ -103,8 +105,8 @@ impl Account {
 }
 
 impl NameClaim {
-    /// Counts `bytes` for the name with this hash. Returns `None` if it holds too much. A client without a name has no
-    /// limit.
+    /// Counts `bytes` against the client identity with the hash `name`. Returns `None` if the identity would exceed its
+    /// share. A client without an identity has no limit.
     #[must_use]
     pub fn new(account: &Arc<Account>, name: Option<u64>, bytes: usize) -> Option<Self> {
         let claim = account.claim(name, bytes)?;

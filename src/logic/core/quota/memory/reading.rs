@@ -1,4 +1,4 @@
-//! Charges a session's read buffer to its tenant and its client's name, while the session receives a large message or
+//! Charges a session's read buffer to its tenant and its client identity, while the session receives a large message or
 //! waits to queue it.
 
 use std::sync::Arc;
@@ -8,40 +8,40 @@ use super::{Account, Charge, Owner};
 use crate::limits::{READING_NAMES_WITHOUT_CAPACITY, READING_NODE_PARTS, READING_TENANT_PARTS, RELIABLE_WAIT_MS_MAX};
 use crate::time::Time;
 
-/// Answer to a session that asks for memory for a large message.
+/// Response to a session's request for memory for a large message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadGrant {
-    /// The session may read the message. The room is charged.
+    /// The session may read the message. The memory is charged.
     Given,
-    /// There is no room now. The session must not read more of the message before it asks again.
+    /// No memory is free now. The session must stop reading the message, and retry later.
     Later,
-    /// The session has waited for [`RELIABLE_WAIT_MS_MAX`] and must end, since the part of a message that was read
-    /// cannot be given back.
+    /// The session has waited for [`RELIABLE_WAIT_MS_MAX`] and must be closed, because a partly read message cannot be
+    /// returned to the client.
     Never,
 }
 
 /// Memory of one session's read buffer.
 ///
-/// A session asks for the memory of a whole large message before it reads most of it. So each message that was begun
-/// can be finished, and memory does not fill with incomplete messages. A client may stop within a message, and its
-/// memory then stays in use as long as its session. So messages that are being read may take only a part of a node's
+/// A session requests the memory for a whole large message before it reads most of the message. So each started message
+/// can be finished, and memory does not fill with incomplete messages. A client may stall within a message, and its
+/// memory then stays in use as long as its session. So partly read messages may take only a fraction of a node's
 /// memory, and half of a tenant's; the rest is for messages that wait to be sent.
 ///
-/// A name gets a further buffer only if that leaves as much free as its other buffers take. So it gets about half of
-/// the room, and its first message may have any size. Without room, [`READING_NAMES_WITHOUT_CAPACITY`] names of each tenant
-/// may still read one message each.
+/// A client identity gets an additional buffer only if the remaining free memory is at least the size of its other
+/// buffers. So one identity may use about half of the capacity, and its first message may have any size. If no memory
+/// is free, [`READING_NAMES_WITHOUT_CAPACITY`] identities of each tenant may still read one message each.
 #[derive(Debug)]
 pub struct Reading {
     account: Arc<Account>,
     owner: Owner,
     charge: Charge,
     held: usize,
-    /// Time since which there is no room for the requested buffer.
+    /// Time since which the requested buffer has not been available.
     short: Option<Time>,
 }
 
 impl Reading {
-    /// Returns an account with nothing in use.
+    /// Returns the state of a session without a buffer.
     #[must_use]
     pub fn new(account: Arc<Account>, owner: Owner) -> Self {
         Self { charge: Charge::new(Arc::clone(&account)), account, owner, held: 0, short: None }
@@ -52,7 +52,7 @@ impl Reading {
         self.held
     }
 
-    /// Asks for a buffer of `bytes` in place of the current one.
+    /// Requests a buffer of `bytes` in place of the current one.
     pub fn ask(&mut self, bytes: usize, now: Time) -> ReadGrant {
         if self.claim(bytes) {
             self.short = None;
@@ -85,10 +85,11 @@ impl Reading {
         true
     }
 
-    /// Returns the room that tenant and node have left with a buffer of `bytes`. Returns `None` if it does not fit.
+    /// Returns the memory that tenant and node would have left with a buffer of `bytes`. Returns `None` if the buffer
+    /// does not fit.
     fn free_after(&self, bytes: usize) -> Option<usize> {
         let pool = &self.account.pool;
-        let free = |most: usize, used: usize| most.checked_sub(used.saturating_sub(self.held).saturating_add(bytes));
+        let free = |limit: usize, used: usize| limit.checked_sub(used.saturating_sub(self.held).saturating_add(bytes));
         let of_tenant = free(self.account.budget(pool.used()) / READING_TENANT_PARTS, self.account.used())?;
         let of_node = free(pool.unreserved() / READING_NODE_PARTS, pool.reading.load(Ordering::Relaxed))?;
         Some(of_tenant.min(of_node))

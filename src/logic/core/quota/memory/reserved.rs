@@ -1,11 +1,12 @@
 //! Reserves a tenant's long-lived memory: for sessions, subscriptions, and the filters of subscribers at other brokers.
 //!
-//! Such memory cannot be reclaimed. So it is reserved before anything is made, and a request without room is refused.
-//! Reservations take at most half of a node's memory; messages need the other half. A tenant may reserve as much as
-//! is left free after it (dynamic thresholds, Choudhury and Hahne 1998): one tenant gets half of the reservable memory,
-//! the next one half of the rest, and there is always room for one more. [`TENANT_RESERVED_BYTES_MIN`] are always free
-//! for every tenant. Queues need some seconds to make room, so while they exceed their memory, only light tenants can
-//! reserve more.
+//! This memory cannot be reclaimed. So it is reserved before anything is allocated, and a request that does not fit is
+//! refused. Reservations take at most half of a node's memory; messages need the other half.
+//!
+//! A tenant may reserve as much as remains free afterwards (dynamic thresholds, Choudhury and Hahne 1998): one tenant
+//! gets half of the reservable memory, the next one half of the rest, and there is always capacity for one more. Every
+//! tenant can always reserve [`TENANT_RESERVED_BYTES_MIN`]. Queues need a few seconds to shrink, so while they exceed
+//! their memory, only light tenants can reserve more.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,8 +23,8 @@ impl Pool {
         self.usage.reserved.load(Ordering::Relaxed)
     }
 
-    /// Returns the memory for messages, in bytes: four fifths of what is neither reserved nor set aside, but at least
-    /// an eighth of all.
+    /// Returns the memory for messages, in bytes: four fifths of the memory that is neither reserved nor set aside, but
+    /// at least an eighth of the node's memory.
     pub fn unreserved(&self) -> usize {
         let node_bytes = self.bounds().node_bytes;
         let rest = node_bytes - self.reserved().min(node_bytes / 2);
@@ -43,12 +44,14 @@ impl Account {
         self.usage.reserved.load(Ordering::Relaxed)
     }
 
-    /// Reserves `bytes`. Returns false and changes nothing if there is no room.
+    /// Reserves `bytes`. Returns false and changes nothing if they exceed the limit.
     #[must_use]
     pub fn reserve(&self, bytes: usize) -> bool {
-        let most = self.reservable(bytes);
-        let most = if self.pool.is_overdrawn() { most.min(self.pool.light_bytes()) } else { most };
-        self.reserve_within(most.max(TENANT_RESERVED_BYTES_MIN), bytes)
+        let mut limit = self.reservable(bytes);
+        if self.pool.is_overdrawn() {
+            limit = limit.min(self.pool.light_bytes());
+        }
+        self.reserve_within(limit.max(TENANT_RESERVED_BYTES_MIN), bytes)
     }
 
     /// Returns the largest total that the tenant may have after it reserves `bytes` more.
@@ -57,6 +60,7 @@ impl Account {
         (self.max() / 2).min(free.saturating_sub(bytes))
     }
 
+    /// Reserves `bytes` if the tenant's total then does not exceed `most`.
     fn reserve_within(&self, most: usize, bytes: usize) -> bool {
         let more = |reserved: usize| reserved.checked_add(bytes).filter(|sum| *sum <= most);
         let fits = self.usage.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
@@ -66,14 +70,14 @@ impl Account {
         fits
     }
 
-    /// Gives back `bytes` that were reserved.
+    /// Releases `bytes` that were reserved.
     pub fn release(&self, bytes: usize) {
         self.usage.reserved.fetch_sub(bytes, Ordering::Relaxed);
         self.pool.usage.reserved.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
-/// Reserved memory of one holder. It is given back on drop.
+/// Reserved memory of one holder. It is released on drop.
 #[derive(Debug)]
 pub struct Reserved {
     account: Arc<Account>,
@@ -94,14 +98,14 @@ impl Reserved {
         Self { account, owner: Some(owner), bytes: 0 }
     }
 
-    /// Changes the reservation to `bytes`. Returns false and changes nothing if there is no room.
+    /// Changes the reservation to `bytes`. Returns false and changes nothing if that exceeds a limit.
     #[must_use]
     pub fn resize(&mut self, bytes: usize) -> bool {
         self.resize_beyond_share(bytes, 0)
     }
 
-    /// Works as [`Self::resize`] for one message, of which at most [`Self::half_of_limit`] counts. Only the owner's
-    /// other memory must be within its share, so that a client alone can send a message of any size.
+    /// Like [`Self::resize`], but for one message, of which at most [`Self::half_of_limit`] counts. Only the owner's
+    /// other memory must be within its share, so that an otherwise idle client can send a message of any size.
     #[must_use]
     pub fn resize_for_message(&mut self, bytes: usize) -> bool {
         let bytes = bytes.min(self.half_of_limit());
@@ -113,13 +117,13 @@ impl Reserved {
         self.account.reservable(0).max(TENANT_RESERVED_BYTES_MIN)
     }
 
-    /// Returns half of the memory that the tenant may reserve now, in bytes. A holder that stays below it leaves room
-    /// for sessions.
+    /// Returns half of the memory that the tenant may reserve now, in bytes. A holder that stays below this leaves
+    /// capacity for sessions.
     pub fn half_of_limit(&self) -> usize {
         self.limit() / 2
     }
 
-    /// Changes the reservation to `bytes` even without room, for memory that is in use already.
+    /// Changes the reservation to `bytes` regardless of limits, for memory that is already in use.
     pub fn force(&mut self, bytes: usize) {
         if bytes != self.bytes && self.account.reserve_within(usize::MAX, bytes.saturating_sub(self.bytes)) {
             self.set(bytes);
@@ -130,16 +134,16 @@ impl Reserved {
     /// tenant's sessions and subscriptions.
     #[must_use]
     pub fn add_spare(&mut self, bytes: usize) -> bool {
-        let most = self.account.reservable(bytes) / SPARE_RESERVED_PARTS;
-        let fits = !self.account.pool.is_overdrawn() && self.account.reserve_within(most, bytes);
+        let limit = self.account.reservable(bytes) / SPARE_RESERVED_PARTS;
+        let fits = !self.account.pool.is_overdrawn() && self.account.reserve_within(limit, bytes);
         if fits {
             self.set(self.bytes + bytes);
         }
         fits
     }
 
-    /// Changes the reservation to whole steps for `bytes`, so that holders of many small things rarely touch shared
-    /// counters. Returns false and changes nothing if there is no room.
+    /// Changes the reservation to `bytes`, rounded up to whole steps, so that holders of many small items rarely touch
+    /// shared counters. Returns false and changes nothing if that exceeds a limit.
     #[must_use]
     pub fn cover(&mut self, bytes: usize) -> bool {
         let steps = bytes.next_multiple_of(MEMORY_STEP_BYTES);
@@ -163,7 +167,7 @@ impl Reserved {
         true
     }
 
-    /// Sets the size, and gives back the rest. The caller has reserved any growth.
+    /// Sets the size, and releases any surplus. The caller has already reserved any growth.
     fn set(&mut self, bytes: usize) {
         self.account.release(self.bytes.saturating_sub(bytes));
         self.recount(self.bytes, bytes);
@@ -172,7 +176,9 @@ impl Reserved {
 
     /// Replaces `old` bytes of the owner by `new` ones. Most requests reserve nothing, and take no lock.
     fn recount(&self, old: usize, new: usize) {
-        if let Some(owner) = self.owner.filter(|_| old != new) {
+        if old != new
+            && let Some(owner) = self.owner
+        {
             self.account.names.lock().replace(owner, old, new);
         }
     }

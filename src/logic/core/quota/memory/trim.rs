@@ -1,7 +1,7 @@
 //! Shrinks collections that use little of their capacity, to free their memory.
 //!
-//! A collection is charged by its entries, but keeps the capacity of its largest size. A peer that fills one after the
-//! other would hold memory that nobody counts.
+//! A collection is charged by its entries, but keeps the capacity of its largest size. A peer that fills one collection
+//! after another would otherwise hold memory that is not accounted for.
 
 use std::collections::VecDeque;
 use std::hash::Hash;
@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 
 use crate::limits::LANE_KEEP_FRAMES;
 
-/// Collection whose size a peer or a client decides.
+/// Collection whose size a peer or a client controls.
 pub trait Trim {
     /// Frees capacity if less than a quarter of it is used. Calling this after each removal takes constant time on
     /// average.
@@ -42,7 +42,8 @@ impl<T> Trim for VecDeque<T> {
 
 impl<K: Eq + Hash, V> Trim for HashMap<K, V> {
     fn trim(&mut self) {
-        // Removals can lower `capacity` without freeing anything, so the allocation tells the true size.
+        // Removals can lower `capacity` without freeing anything, so the true capacity is estimated from the
+        // allocation.
         let capacity = self.allocation_size() / size_of::<(K, V)>().max(1) / 2;
         if let Some(capacity) = smaller(self.len(), capacity) {
             self.shrink_to(capacity);

@@ -21,7 +21,7 @@ enum State {
 }
 
 impl Admission {
-    /// Begins a request. Its first message decides about it.
+    /// Begins a request. The result for its first message applies to the whole request.
     pub fn begin(&self) {
         *self.0.lock() = State::Undecided;
     }
@@ -40,6 +40,9 @@ impl Admission {
 
     /// Notes the result of the first message.
     pub(super) fn decide(&self, result: Result<(), Over>) {
-        *self.0.lock() = result.map_or_else(State::Refused, |()| State::Admitted);
+        *self.0.lock() = match result {
+            Ok(()) => State::Admitted,
+            Err(over) => State::Refused(over),
+        };
     }
 }

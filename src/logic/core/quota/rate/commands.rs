@@ -16,8 +16,8 @@ use crate::time::Time;
 #[derive(Debug)]
 pub struct TenantCommands {
     commands: Mutex<TokenBucket>,
-    /// One command can cause thousands of notices about listeners, and the broker repeats them. So they have their own
-    /// limit.
+    /// Separate limit for notices about listeners. One command can cause thousands of notices, and the broker sends
+    /// them again periodically.
     notices: Mutex<TokenBucket>,
 }
 
@@ -56,7 +56,7 @@ impl SessionCommands {
     /// Takes a token for one command.
     ///
     /// # Errors
-    /// The time at which the session must ask again. Nothing was taken then.
+    /// The time at which the session must retry. No token was taken in that case.
     pub fn pay(&mut self, tenant: &TenantCommands, now: Time) -> Result<(), Time> {
         self.own.take(1, now).map_err(|micros| now.plus_micros(micros))?;
         if self.stock == 0 {

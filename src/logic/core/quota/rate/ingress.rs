@@ -23,8 +23,8 @@ const CHANGE: u32 = 2;
 /// Buckets of one tenant on one broker.
 #[derive(Debug)]
 pub struct Ingress {
-    /// Number of changes, and in the lowest bit whether there is any limit. Without limits a message costs one load of
-    /// this value.
+    /// Number of changes of the limits, with [`LIMITED`] in the lowest bit. Without limits, a message costs only one
+    /// load of this value.
     state: AtomicU32,
     /// Number of acknowledgements that deliveries have paid for.
     free_acks: AtomicU32,
@@ -46,28 +46,29 @@ struct Buckets {
 pub(super) struct Lease(pub(super) [Option<u64>; 2]);
 
 impl Lease {
-    /// Uses the tokens for messages and bytes. Returns false if there are too few.
+    /// Uses the tokens for messages and bytes. Returns false and changes nothing if there are too few.
     pub(super) fn spend(&mut self, [count, bytes]: [u64; 2]) -> bool {
-        let [messages, left] = self.0;
-        let is_enough = messages.is_none_or(|n| n >= count) && left.is_none_or(|n| n >= bytes);
+        let [messages_left, bytes_left] = self.0;
+        let is_enough = messages_left.is_none_or(|left| left >= count) && bytes_left.is_none_or(|left| left >= bytes);
         if is_enough {
-            self.0 = [messages.map(|n| n - count), left.map(|n| n - bytes)];
+            self.0 = [messages_left.map(|left| left - count), bytes_left.map(|left| left - bytes)];
         }
         is_enough
     }
 
-    /// Returns the tokens to give back.
+    /// Returns the tokens to refund.
     pub(super) fn unused(self) -> [u64; 2] {
         self.0.map(|tokens| tokens.unwrap_or(0))
     }
 }
 
+/// A session's request for the tokens of one message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
     pub(super) class: Class,
     /// Messages and bytes.
     pub(super) tokens: [u64; 2],
-    /// True if the message can wait. It then leaves a part of the burst to those that cannot.
+    /// True if the message can wait. It must then leave a part of the burst for messages that cannot.
     pub(super) waits: bool,
     /// Wait that the session's own limits require, in microseconds.
     pub(super) own_micros: u64,
@@ -75,13 +76,14 @@ pub(super) struct Demand {
     pub(super) wait_micros_max: u64,
 }
 
+/// Response to a [`Demand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// The message may go on. The lease holds further tokens.
+    /// The message may proceed. The lease holds further tokens.
     Granted(Lease),
-    /// The tokens are taken, and the message may go on after this many microseconds.
+    /// The tokens are taken, and the message may proceed after this number of microseconds.
     Reserved(u64),
-    /// The request would be granted after this many microseconds, which is too long. No tokens were taken.
+    /// The request would have to wait for this number of microseconds, which is too long. No tokens were taken.
     Over(u64),
 }
 
@@ -104,8 +106,8 @@ impl Ingress {
             buckets.limits = limits;
             buckets.stale = true;
             if !limits.is_limited() {
-                // Without limits no request comes that would adapt the buckets, and later limits must begin with full
-                // ones.
+                // Without limits, no request updates the buckets. They are reset here, because later limits must start
+                // with full buckets.
                 buckets.all = Dual::default();
                 buckets.classes = Default::default();
             }
@@ -141,7 +143,7 @@ impl Ingress {
         state & LIMITED != 0
     }
 
-    /// Gives back the tokens in `held`, and then takes those for one message.
+    /// Refunds the tokens in `held`, and then takes the tokens for one message.
     pub(super) fn ask(&self, demand: &Demand, held: Lease, now: Time) -> Answer {
         let mut buckets = self.buckets.lock();
         buckets.renew(now);
@@ -164,6 +166,7 @@ impl Ingress {
 }
 
 impl Buckets {
+    /// Applies changed limits to the buckets.
     fn renew(&mut self, now: Time) {
         if !std::mem::take(&mut self.stale) {
             return;
@@ -189,6 +192,7 @@ impl Buckets {
         class.of_mut(&mut self.classes).refund(unused);
     }
 
+    /// Takes additional tokens that a session can spend without the lock.
     fn lease(&mut self, class: Class, leaves: bool, now: Time) -> Lease {
         let [messages, bytes] = self.all.spare(RATE_LEASE_MICROS, leaves, now);
         let [class_messages, class_bytes] = class.of_mut(&mut self.classes).spare(RATE_LEASE_MICROS, false, now);

@@ -1,10 +1,10 @@
 //! Rate limiter of one session. It takes tokens from the session's own buckets and from those of its tenant.
 //!
-//! Every message is charged once, even if the session tries it several times. Messages of classes without
-//! acknowledgements are granted or refused at once, unless a stream may store them or they acknowledge a stored one.
-//! All other messages wait: their tokens are reserved, and the session learns the exact time at which they are valid.
-//! So a waiting session gets its turn, however many other sessions send requests. When a session ends or limits change,
-//! reserved and unused tokens are returned.
+//! Every message is charged once, even if the session retries it several times. Messages of classes without
+//! acknowledgements are granted or refused at once, unless a stream may store them or they acknowledge a stored
+//! message. All other messages wait: their tokens are reserved, and the session learns the exact time at which they are
+//! valid. So a waiting session cannot be starved by other sessions. When a session closes or the limits change,
+//! reserved and unused tokens are refunded.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use crate::limits::RELIABLE_WAIT_MS_MAX;
 use crate::name::Class;
 use crate::time::Time;
 
-/// Reason for which a message cannot go on now.
+/// Reason why a message cannot proceed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Over {
     /// The session must try the message again at this time.
     Wait(Time),
-    /// The message is refused. It would be granted after this many milliseconds, at least one, if no other session
+    /// The message is refused. It would be granted after this number of milliseconds, at least one, if no other session
     /// takes the tokens.
     Refused(u32),
 }
@@ -31,8 +31,8 @@ pub enum Excess {
     ByClass,
     /// The message waits in every class, because a stream may store it.
     Waits,
-    /// The message acknowledges a stored one. It is never refused, and costs only its bytes if a delivery has paid for
-    /// it.
+    /// The message acknowledges a stored message. It is never refused, and costs only its bytes if a delivery has paid
+    /// for it.
     Acknowledges,
 }
 
@@ -40,17 +40,21 @@ pub enum Excess {
 #[derive(Debug)]
 pub struct RateLimiter {
     ingress: Arc<Ingress>,
+    /// Value of [`Ingress::state`] when the limits were last adopted.
     seen: u32,
+    /// The session's buckets.
     own: Dual,
     /// Unused tokens from the tenant's buckets, by class.
     stock: [Option<Lease>; 4],
     /// Cache of refusals: for each class, the smallest message size that was refused in this turn.
     dry: [Option<Dry>; 4],
+    /// Tokens that are reserved for the current message.
     reserved: Option<Reserved>,
-    /// Time since which the current message waits.
+    /// Time since which the current message has been waiting.
     since: Option<Time>,
-    /// True if the last wait ended with a refusal. The next message then waits only for reserved tokens.
+    /// True if the last wait ended with a refusal. The next message then waits only if its tokens can be reserved.
     in_vain: bool,
+    /// True if the current message has been charged.
     paid: bool,
     admission: Option<Arc<Admission>>,
 }
@@ -92,8 +96,8 @@ impl RateLimiter {
         self.admission = Some(admission);
     }
 
-    /// Charges the current message of `bytes`, unless that is done already. If it must wait, the caller repeats the
-    /// call for the same message at the returned time.
+    /// Charges the current message of `bytes`, unless it is already charged. If the message must wait, the caller
+    /// repeats the call for the same message at the returned time.
     ///
     /// # Errors
     /// [`Over`].
@@ -122,6 +126,7 @@ impl RateLimiter {
         }
     }
 
+    /// Slow path of [`Self::pay_with`], for a tenant whose limits exist or have changed.
     fn pay_some(&mut self, state: u32, class: Class, bytes: u64, excess: Excess, now: Time) -> Result<(), Over> {
         if state != self.seen {
             self.adapt(state, now);
@@ -136,8 +141,9 @@ impl RateLimiter {
             self.reserved = None;
             return self.granted();
         }
-        let admission = self.admission.as_ref().filter(|_| excess != Excess::Acknowledges);
-        if let Some(admission) = admission
+        // The first message of a request never waits, and decides about the whole request.
+        if excess != Excess::Acknowledges
+            && let Some(admission) = self.admission.as_ref()
             && admission.is_undecided()?
         {
             let admission = Arc::clone(admission);
@@ -162,12 +168,12 @@ impl RateLimiter {
         if waits { self.wait(demand, excess, now) } else { self.try_now(demand, now) }
     }
 
-    /// Ends the current message. The next call of [`Self::pay`] is for another one.
+    /// Completes the current message. The next call of [`Self::pay`] is for a new message.
     pub const fn done(&mut self) {
         self.paid = false;
     }
 
-    /// Gives back unused tokens. Must be called when the session has processed all its input.
+    /// Refunds unused tokens. Must be called when the session has processed all its input.
     pub fn refund(&mut self) {
         self.dry = [None; 4];
         for (class, lease) in Class::ALL.iter().zip(&mut self.stock) {
@@ -184,6 +190,7 @@ impl RateLimiter {
         Ok(())
     }
 
+    /// Grants or refuses a message that cannot wait.
     fn try_now(&mut self, demand: Demand, now: Time) -> Result<(), Over> {
         let Demand { class, tokens: [_, bytes], own_micros, .. } = demand;
         if let Some(dry) = class.of(&self.dry).filter(|dry| now < dry.until && bytes >= dry.bytes) {
@@ -201,6 +208,7 @@ impl RateLimiter {
         }
     }
 
+    /// Grants a message or makes it wait. Only an acknowledgement may wait longer than [`RELIABLE_WAIT_MS_MAX`].
     fn wait(&mut self, demand: Demand, excess: Excess, now: Time) -> Result<(), Over> {
         let until = self.since.unwrap_or(now).plus_millis(RELIABLE_WAIT_MS_MAX);
         let wait_micros_max = if excess == Excess::Acknowledges { u64::MAX } else { until.micros_since(now) };
@@ -212,6 +220,7 @@ impl RateLimiter {
                 self.reserved = Some(Reserved { class: demand.class, tokens: demand.tokens, until });
                 Err(Over::Wait(until))
             }
+            // The tokens are too far away to reserve. Waiting until the deadline still slows the publisher down.
             Answer::Over(_) if wait_micros_max > 0 && !self.in_vain => {
                 self.since.get_or_insert(now);
                 Err(Over::Wait(until))
@@ -224,7 +233,7 @@ impl RateLimiter {
         }
     }
 
-    /// Asks the tenant's buckets, and charges the session's own if the request was granted.
+    /// Requests tokens from the tenant's buckets, and charges the session's buckets if the request was granted.
     fn ask(&mut self, demand: Demand, now: Time) -> Answer {
         let Demand { class, tokens, .. } = demand;
         let stock = class.of_mut(&mut self.stock).take();
@@ -243,6 +252,7 @@ impl RateLimiter {
         answer
     }
 
+    /// Refunds all tokens, and adopts the tenant's changed limits.
     fn adapt(&mut self, state: u32, now: Time) {
         self.refund();
         self.cancel();
@@ -252,7 +262,7 @@ impl RateLimiter {
         self.seen = state;
     }
 
-    /// Gives back the tokens of a waiting message.
+    /// Refunds the tokens of a waiting message.
     fn cancel(&mut self) {
         if let Some(Reserved { class, tokens, .. }) = self.reserved.take() {
             self.ingress.refund(class, tokens);

@@ -9,9 +9,9 @@ use crate::limits::{RATE_BURST_MS_DEFAULT, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RA
 /// sessions on three brokers has them three times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RateLimits {
-    /// Messages per second of all its sessions together.
+    /// Messages per second of all the tenant's sessions together.
     pub messages_per_s: Option<u64>,
-    /// Bytes per second of all its sessions together: names, reply subjects, headers and payloads.
+    /// Bytes per second of all the tenant's sessions together: subjects, reply subjects, headers and payloads.
     pub bytes_per_s: Option<u64>,
     /// Time for which unused rates add up to a burst, in milliseconds.
     pub burst_ms: u32,
@@ -37,7 +37,7 @@ impl RateLimits {
         session_bytes_per_s: None,
     };
 
-    /// Returns these limits, lowered to the broker's bounds for any tenant and session.
+    /// Returns these limits, lowered to the broker's maximums for any tenant and session.
     #[must_use]
     pub fn within(self, bounds: &RateBounds) -> Self {
         Self {
@@ -58,15 +58,14 @@ impl RateLimits {
     /// Returns true if every value is within its range. A rate of zero is invalid: a tenant that may not publish has no
     /// session.
     pub(crate) fn is_valid(&self) -> bool {
-        let rate = |rate: Option<u64>, max: u64| rate.is_none_or(|rate| (1..=max).contains(&rate));
-        let percent = |percent: u8| (1..=100).contains(&percent);
-        rate(self.messages_per_s, RATE_MESSAGES_MAX)
-            && rate(self.session_messages_per_s, RATE_MESSAGES_MAX)
-            && rate(self.bytes_per_s, RATE_BYTES_MAX)
-            && rate(self.session_bytes_per_s, RATE_BYTES_MAX)
+        let is_valid_rate = |rate: Option<u64>, max: u64| rate.is_none_or(|rate| (1..=max).contains(&rate));
+        is_valid_rate(self.messages_per_s, RATE_MESSAGES_MAX)
+            && is_valid_rate(self.session_messages_per_s, RATE_MESSAGES_MAX)
+            && is_valid_rate(self.bytes_per_s, RATE_BYTES_MAX)
+            && is_valid_rate(self.session_bytes_per_s, RATE_BYTES_MAX)
             && (1..=RATE_BURST_MS_MAX).contains(&self.burst_ms)
-            && percent(self.live_percent)
-            && percent(self.ctrl_percent)
+            && (1..=100).contains(&self.live_percent)
+            && (1..=100).contains(&self.ctrl_percent)
     }
 }
 
@@ -74,11 +73,17 @@ impl fmt::Display for RateLimits {
     /// Writes the limits in words, or `none`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
-        let mut rate = |rate: Option<u64>, of: &str| parts.extend(rate.map(|rate| format!("{rate} {of}")));
-        rate(self.messages_per_s, "messages/s");
-        rate(self.bytes_per_s, "bytes/s");
-        rate(self.session_messages_per_s, "messages/s of a session");
-        rate(self.session_bytes_per_s, "bytes/s of a session");
+        let rates = [
+            (self.messages_per_s, "messages/s"),
+            (self.bytes_per_s, "bytes/s"),
+            (self.session_messages_per_s, "messages/s of a session"),
+            (self.session_bytes_per_s, "bytes/s of a session"),
+        ];
+        for (rate, unit) in rates {
+            if let Some(rate) = rate {
+                parts.push(format!("{rate} {unit}"));
+            }
+        }
         for (percent, class) in [(self.live_percent, "live"), (self.ctrl_percent, "ctrl")] {
             if percent != 100 {
                 parts.push(format!("{percent} % of them for {class}"));
@@ -87,7 +92,9 @@ impl fmt::Display for RateLimits {
         if self.is_limited() || self.burst_ms != RATE_BURST_MS_DEFAULT {
             parts.push(format!("bursts of {} ms", self.burst_ms));
         }
-        f.write_str(if parts.is_empty() { "none" } else { "" })?;
+        if parts.is_empty() {
+            return f.write_str("none");
+        }
         f.write_str(&parts.join(", "))
     }
 }
@@ -98,7 +105,7 @@ impl Default for RateLimits {
     }
 }
 
-/// Upper bounds of one broker for the limits of any tenant and session, each `None` for no bound.
+/// One broker's maximums for the rate limits of any tenant and session. `None` means no maximum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RateBounds {
     /// Messages per second of one tenant.

@@ -1,4 +1,4 @@
-//! Limits for log lines that many sessions cause together.
+//! Rate limits for log lines that many sessions cause together, and each tenant's record of its recent refusals.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +19,7 @@ pub struct LineLimit {
 }
 
 impl LineLimit {
-    /// Returns a limiter for `per_second` lines per second, and as many at once.
+    /// Returns a limiter for `per_second` lines per second, with a burst of the same size.
     #[must_use]
     pub fn new(per_second: u32) -> Self {
         let bucket = TokenBucket::new(per_second.into(), per_second.into(), Time(0));
@@ -41,7 +41,7 @@ impl LineLimit {
     }
 }
 
-/// Limiter for one log line in each [`LOG_SUMMARY_MS`]. It takes no lock, so it may be asked for every message.
+/// Limiter for one log line in each [`LOG_SUMMARY_MS`]. It takes no lock, so it may be checked for every message.
 #[derive(Debug, Default)]
 pub struct RareLine {
     /// Earliest time of the next line.
@@ -51,12 +51,12 @@ pub struct RareLine {
 impl RareLine {
     /// Returns true if a line may be written now.
     pub fn allow(&self, now: Time) -> bool {
-        let postpone = |next| (now.0 >= next).then(|| now.plus_millis(LOG_SUMMARY_MS).0);
+        let postpone = |next: u64| if now.0 >= next { Some(now.plus_millis(LOG_SUMMARY_MS).0) } else { None };
         self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
     }
 }
 
-/// Log lines of code without I/O, until the node writes them.
+/// Buffer for the log lines of code without I/O, until the node writes them.
 #[derive(Debug, Default)]
 pub struct WaitingLines(Mutex<Vec<String>>);
 
@@ -82,15 +82,15 @@ pub struct TenantLines {
     pub denials: LineLimit,
     /// ALLOW lines.
     pub allowances: LineLimit,
-    /// Lines about opened and ended sessions.
+    /// Lines about opened and closed sessions.
     pub connections: LineLimit,
     /// Lines about messages that a rule withholds.
     pub withheld: RareLine,
     /// Lines about frames with a missing or wrong seal.
     pub seals: RareLine,
-    /// Clients whose messages go nowhere.
+    /// Clients whose messages are never delivered.
     pub publishers: FailingPublishers,
-    /// Agent and name of the last DENY line for each reason.
+    /// Agent and subject of the last DENY line for each reason.
     refusals: Mutex<BTreeMap<Deny, String>>,
     /// Clients that a limit has refused, by the reason, and by whether they were within their shares.
     refused: Mutex<BTreeMap<(Deny, bool), RefusedClients>>,
@@ -102,21 +102,24 @@ impl TenantLines {
         self.refused.lock().entry(cause).or_default().note(hash, name, now);
     }
 
-    /// Returns the clients that a limit has lately refused, within or above their shares, and the time of the last
+    /// Returns the clients that a limit has recently refused, within or above their shares, and the time of the last
     /// refusal.
     pub fn refused_clients(&self, reason: Deny, is_within_share: bool, now: Time) -> Option<(ClientNames, Time)> {
         let mut refused = self.refused.lock();
         let clients = refused.get_mut(&(reason, is_within_share))?;
-        let names = Some(clients.recent(now)).filter(|names| !names.is_empty())?;
+        let names = clients.recent(now);
+        if names.is_empty() {
+            return None;
+        }
         Some((names, clients.last()?))
     }
 
-    /// Notes a refusal that is logged, for the operators' page.
+    /// Records a logged refusal for the dashboard.
     pub(crate) fn note_refusal(&self, reason: Deny, text: String) {
         self.refusals.lock().insert(reason, text);
     }
 
-    /// Returns the last note for a reason.
+    /// Returns the text of the last recorded refusal with this reason.
     pub fn last_refusal(&self, reason: Deny) -> Option<String> {
         self.refusals.lock().get(&reason).cloned()
     }

@@ -4,11 +4,12 @@ use crate::limits::FLOOD_REST_MS_MAX;
 
 /// Pause of a session between batches.
 ///
-/// A `live` or `tele` message whose edges are all full is lost anyway, and reading it soon only takes processor time
-/// from other tenants. Pauses double while batches are lost, up to [`FLOOD_REST_MS_MAX`], and halve when there is room.
-/// So a flood continues at about the rate of the edge that it needs. A batch with any target that has room never starts
-/// or lengthens a pause, so that no subscriber receives less. Frames that a full edge removes in favour of a shorter
-/// lane count as lost, too. Otherwise one of many floods would never pause.
+/// A `live` or `tele` message whose edges are all full is lost anyway, and reading it promptly only takes processor
+/// time from other tenants. The pause doubles while batches are lost, up to [`FLOOD_REST_MS_MAX`], and halves when a
+/// batch is queued. So a flood continues at about the rate of its edge.
+///
+/// A batch that any target accepts never starts or lengthens a pause, so that no subscriber receives less. Frames that
+/// a full edge evicts in favour of a shorter lane count as lost, too. Otherwise one of many floods would never pause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchPause {
     millis: u64,
@@ -18,7 +19,7 @@ impl BatchPause {
     /// Returns the pause after a batch, in milliseconds, or `None` for no pause. `lost` is true if that batch was lost.
     pub fn after(&mut self, lost: bool) -> Option<u64> {
         self.millis = if lost { (self.millis * 2).clamp(1, FLOOD_REST_MS_MAX) } else { self.millis / 2 };
-        (self.millis > 0).then_some(self.millis)
+        if self.millis > 0 { Some(self.millis) } else { None }
     }
 }
 

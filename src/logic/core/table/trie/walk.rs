@@ -6,7 +6,7 @@ use super::{Child, Trie};
 use crate::table::leaf::Leaf;
 use crate::table::tree::{Key, Value};
 
-/// Callback for a filter and its subscribers. It can end the walk.
+/// Callback for a filter and its subscribers. It returns `Break` to stop the walk.
 type Visit<'v> = &'v mut dyn FnMut(&str, &Leaf) -> ControlFlow<()>;
 
 impl Trie {
@@ -17,7 +17,7 @@ impl Trie {
     }
 }
 
-/// Visits the filters that begin with `path`. Each of its tokens has a dot before it.
+/// Visits the filters that begin with `path`, in which every token, including the first, has a leading dot.
 fn walk_child(child: &Child, path: &mut String, visit: Visit<'_>) -> ControlFlow<()> {
     match child {
         Child::Nothing => ControlFlow::Continue(()),

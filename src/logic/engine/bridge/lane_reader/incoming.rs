@@ -74,7 +74,7 @@ impl Incoming {
         self.carries.has(tenant) && self.edge.may_receive(tenant)
     }
 
-    /// Returns true if the peer may open a lane besides the `open` ones.
+    /// Returns true if the peer may open another lane, given that `open` lanes are already open.
     pub(super) fn may_open(&self, open: usize) -> bool {
         open < BRIDGE_LANES_MAX || (self.carries == Carries::All && open < self.edge.lanes_needed())
     }

@@ -1,4 +1,5 @@
-//! Versions of everything that decides the route of a relayed frame. A cached route holds while they stay the same.
+//! Versions of all state that determines the route of a relayed frame. A cached route is valid while they are
+//! unchanged.
 
 use glocal_core::tenant::Tenant;
 
@@ -13,6 +14,7 @@ pub(super) struct Versions {
     edge: u64,
 }
 
+/// Returns the current versions for the frames of a tenant on a connection.
 pub(super) fn decided_in(incoming: &Incoming, tenant: &Tenant) -> Versions {
     Versions {
         policy_epoch: incoming.shared.policy_epoch(),

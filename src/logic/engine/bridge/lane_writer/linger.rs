@@ -1,17 +1,17 @@
 //! Lets frames share a packet on a *metered edge*, a link to another broker that is paid by the byte.
 //!
-//! A packet and its acknowledgement cost more than a small message. Another frame often follows a moment later. A
+//! A packet and its acknowledgement cost more than a small message, and another frame often follows a moment later: a
 //! stored copy follows its live copy, and a response follows the receipt of its request. So the first frame after a
-//! pause waits a little. Frames of a busy edge never wait, so a publisher that awaits each acknowledgement keeps its
-//! rate.
+//! pause is delayed briefly. Frames of a busy edge are never delayed, so a publisher that awaits each acknowledgement
+//! keeps its rate.
 
 use glocal_core::limits::{METERED_PACKET_LINGER_MS, METERED_PAUSE_MS};
 use glocal_core::time::Time;
 
-/// Decides when the queued frames of an edge leave.
+/// Decides when the queued frames of an edge are sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Linger {
-    /// The last write has left frames behind, or there was none yet.
+    /// The last write has not emptied the lanes, or there was no write yet.
     #[default]
     Busy,
     /// The last write has emptied the lanes at this time.
@@ -21,7 +21,7 @@ pub(super) enum Linger {
 }
 
 impl Linger {
-    /// Returns the time until which the queued frames wait, or `None` if they leave now.
+    /// Returns the time until which the queued frames wait, or `None` if they can be sent now.
     pub(super) fn waits_until(&mut self, now: Time) -> Option<Time> {
         if let Self::IdleSince(since) = *self
             && now >= since.plus_millis(METERED_PAUSE_MS)

@@ -1,8 +1,8 @@
-//! Sends and echoes the probes with which an origin tells a lost message from a late one.
+//! Sends and echoes the probes with which an origin distinguishes a lost message from a late one.
 //!
 //! A probe is a `LossQuery` about `tele` in a lane of `ctrl` or `bulk`, because brokers of every release relay and echo
-//! that. Its field `copies` has [`PROBE_BIT`], [`BULK_BIT`] for that class, and the time of its sending. Probes are not
-//! sealed, so an echo never acknowledges a message.
+//! such a query. Its field `copies` holds [`PROBE_BIT`], [`BULK_BIT`] for that class, and the time at which the probe
+//! was sent. Probes are not sealed, so an echo never acknowledges a message.
 
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
@@ -13,8 +13,9 @@ use glocal_wire::control::{Control, LossQuery, LossReport};
 use crate::deliver::routed;
 use crate::shared::Shared;
 
-/// No real count of copies reaches this bit.
+/// Marks a query as a probe. No real count of copies reaches this bit.
 const PROBE_BIT: u64 = 1 << 63;
+/// Marks a probe for the class `bulk`. Without it, the class is `ctrl`.
 const BULK_BIT: u64 = 1 << 62;
 
 /// Returns true if the field `copies` of a query or report belongs to a probe.
@@ -28,7 +29,7 @@ pub(super) const fn parse(copies: u64) -> (Class, Time) {
     (class, Time(copies & !(PROBE_BIT | BULK_BIT)))
 }
 
-/// Queues a probe behind the tenant's messages of `class`. The origin repeats a probe that is lost.
+/// Queues a probe behind the tenant's messages of `class`. If the probe is lost, the origin sends another one.
 pub(super) fn send(shared: &Shared, tenant: &Tenant, class: Class, target: BrokerIndex, now: Time) {
     let class_bit = if class == Class::Bulk { BULK_BIT } else { 0 };
     let copies = PROBE_BIT | class_bit | now.0;
@@ -36,14 +37,15 @@ pub(super) fn send(shared: &Shared, tenant: &Tenant, class: Class, target: Broke
     routed::send_behind(shared, tenant, class, target, || Control::from(query), now);
 }
 
-/// Echoes a probe, unless the origin's next message is here already. Its acknowledgement will follow, and an echo would
-/// only cause a retransmission.
+/// Echoes a probe, unless the origin's next message has already arrived. In that case its acknowledgement will follow,
+/// and an echo would only cause a retransmission.
 pub(super) fn echo(shared: &Shared, tenant: &Tenant, origin: BrokerIndex, query: &LossQuery, now: Time) {
     let LossQuery { class, incarnation, copies } = *query;
     let (probed_class, _) = parse(copies);
     let flows = shared.reliable.known(tenant.key());
-    let is_here = flows.is_some_and(|flows| flows.of(probed_class).incoming.lock().probed(origin, incarnation, now));
-    if !is_here {
+    let has_arrived =
+        flows.is_some_and(|flows| flows.of(probed_class).incoming.lock().probed(origin, incarnation, now));
+    if !has_arrived {
         routed::send(shared, tenant, origin, &LossReport { class, incarnation, copies, received: 0 }.into(), now);
     }
 }

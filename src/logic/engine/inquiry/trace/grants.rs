@@ -1,7 +1,7 @@
 //! Explains *grants*, the permissions that one tenant gives to another, in a *trace*, the dry run of a publish.
 //!
-//! The holder of a grant learns its rights, and nothing about the subscribers of the granting tenant. An administrator
-//! learns which grants let other tenants read the subject or send requests to it.
+//! The holder of a grant learns its permissions, and nothing about the subscribers of the granting tenant. An
+//! administrator learns which grants let other tenants read the subject or send requests to it.
 
 use glocal_core::access::bundle::{Grant, GrantAccess};
 use glocal_core::name::RawName;
@@ -12,16 +12,17 @@ use crate::deliver::unreached::Missed;
 use crate::inquiry::Rank;
 use crate::limits::{CALL_MS, TRACE_LISTED_MAX};
 
-/// Note for a refused name of another tenant. It must be the same whether that tenant exists or not.
+/// Note for a refused subject of another tenant. It must not reveal whether that tenant exists.
 pub(super) const MISSING: &str =
     "another tenant's name needs a grant of that tenant, and a broker that serves both tenants; no grant covers '$JS.'";
 
 impl Tracer<'_> {
-    /// Explains a permitted publish to a name that is not the tenant's own.
+    /// Explains a permitted publish to a subject of another tenant.
     pub(super) fn explain_foreign(&self, permit: &Permit<Write<'_>>, step: &mut Step) {
         let unshown = "the publish is allowed, but the name is not the tenant's own, so its way is not shown";
         let (Rule::Grant(name), Some(owner)) = (permit.rule(), permit.tenant()) else {
-            return step.stop("other-tenant", unshown.to_owned());
+            step.stop("other-tenant", unshown.to_owned());
+            return;
         };
         let raw = permit.object().0.raw();
         let id = owner.id();
@@ -49,8 +50,8 @@ impl Tracer<'_> {
         }
     }
 
-    /// Tells an administrator of the grants with which other tenants may read or call the name. Their subscribers are
-    /// not its business.
+    /// Lists for an administrator the grants with which other tenants may read or call the subject. The subscribers of
+    /// these tenants are not shown.
     pub(super) fn list_grants(&self, name: RawName<'_>, step: &mut Step) {
         if self.asker.rank != Rank::Administrator {
             return;
@@ -68,7 +69,8 @@ impl Tracer<'_> {
                 )
             });
         }
-        if let more @ 1.. = matching.skip(TRACE_LISTED_MAX).count() {
+        let more = matching.skip(TRACE_LISTED_MAX).count();
+        if more > 0 {
             step.notes.push(format!("{more} more grants cover this name; 'glocal tenant show' lists all"));
         }
     }

@@ -1,6 +1,7 @@
 //! Describes the send queues (*lanes*) that a message would enter, for a *trace*, the dry run of a publish.
 //!
-//! A lane that drops messages is a stop. Any other backlog only delays the message, and is listed as a queue.
+//! A lane that drops messages is reported as a stop. Any other backlog only delays the message, and is reported as a
+//! queue.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,8 @@ use crate::deliver::home::HomeCopy;
 use crate::limits::{TRACE_LISTED_MAX, TRACE_WAITED_MS};
 use crate::shared::link::Link;
 
-/// Delay in an edge's lane from which a trace names it, in milliseconds. It is low, because the windows of the reliable
-/// classes keep the lanes short even on a full edge.
+/// Minimum delay in an edge's lane that a trace reports, in milliseconds. It is low, because the windows of the
+/// reliable classes keep the lanes short even on a saturated edge.
 const EDGE_WAITED_MS: u64 = 50;
 
 impl Step {
@@ -28,7 +29,7 @@ impl Step {
 }
 
 impl Tracer<'_> {
-    /// Lists a next edge with the state of its lanes. The copy for the `home` has a class of its own.
+    /// Lists a next edge with the state of its lanes. The copy for the `home` may have a different class.
     pub(super) fn list_edge(
         &self,
         next: &EdgeTargets,
@@ -39,10 +40,14 @@ impl Tracer<'_> {
     ) {
         let EdgeTargets { edge, brokers } = next;
         let key = self.tenant.key();
-        let Some(link) = self.shared.link(edge.key()).filter(|_| edge.may_send(key)) else {
-            let (cause, what) =
-                if edge.is_up() { ("edge-tenant", "does not carry the tenant") } else { ("edge-down", "is down") };
-            return step.stop(cause, format!("the edge {} to {} {what}", edge.name(), edge.peer()));
+        let link = match self.shared.link(edge.key()) {
+            Some(link) if edge.may_send(key) => link,
+            _ => {
+                let (cause, what) =
+                    if edge.is_up() { ("edge-tenant", "does not carry the tenant") } else { ("edge-down", "is down") };
+                step.stop(cause, format!("the edge {} to {} {what}", edge.name(), edge.peer()));
+                return;
+            }
         };
         step.onward.push(Onward {
             edge: edge.name().to_string(),
@@ -83,9 +88,9 @@ impl Tracer<'_> {
 
     /// Lists the targets whose acknowledgements are late. Their messages wait in a window, and not in a lane.
     fn list_windows(&self, class: Class, next: &EdgeTargets, step: &mut Step) {
-        for (of, window) in self.shared.reliable.windows(self.tenant.key(), self.now) {
+        for (window_class, window) in self.shared.reliable.windows(self.tenant.key(), self.now) {
             let delay_ms = window.oldest_micros / 1_000;
-            if of == class && next.brokers.contains(&window.target) && delay_ms >= TRACE_WAITED_MS {
+            if window_class == class && next.brokers.contains(&window.target) && delay_ms >= TRACE_WAITED_MS {
                 let text = format!(
                     "it follows {} messages of {} that {} has not acknowledged yet, the oldest for {delay_ms} ms",
                     window.unacknowledged,
@@ -101,7 +106,8 @@ impl Tracer<'_> {
         backlog.is_full || self.waited_ms(backlog) >= TRACE_WAITED_MS
     }
 
-    /// Unlike an edge, a subscriber whose lane stays full also loses messages of the reliable classes.
+    /// Lists a subscriber with a backlog. Unlike an edge, a subscriber whose lane stays full also loses messages of the
+    /// reliable classes.
     pub(super) fn list_slow_subscriber(&self, who: &str, class: Class, backlog: Backlog, step: &mut Step) {
         let text = format!("{who} does not read fast enough: {}", self.describe(class, backlog));
         if backlog.is_full || self.is_expiring(class, backlog) {
@@ -115,7 +121,8 @@ impl Tracer<'_> {
         backlog.since.map_or(0, |since| self.now.micros_since(since) / 1_000)
     }
 
-    /// A lane that drops expired messages keeps its oldest one just below the limit, so this has a margin.
+    /// Returns true if a `live` lane is dropping expired messages. Such a lane keeps its oldest message just below the
+    /// age limit, so the check uses nine tenths of the limit.
     fn is_expiring(&self, class: Class, backlog: Backlog) -> bool {
         class == Class::Live && self.waited_ms(backlog) >= LIVE_AGE_MS_MAX / 10 * 9
     }
@@ -133,15 +140,17 @@ impl Tracer<'_> {
         format!("{kib} KiB wait in its lane {}, the oldest for {waited_ms} ms{consequence}", class.as_str())
     }
 
-    /// Describes the tenant's own rate, weight and cap on an edge. The asker must learn nothing about other tenants.
+    /// Describes the tenant's rate, weight and cap on an edge. The requester must learn nothing about other tenants.
     fn describe_share(&self, link: &Link, class: Class) -> String {
         let key = self.tenant.key();
         let loads = link.inbox().with(|lanes| lanes.loads(|tenant| *tenant == key, self.now));
         let rate = BitRate::measured(loads.get(&key).map_or(0, |load| load.bytes_per_s));
         let terms = link.inbox().with(|lanes| lanes.sched().terms(key));
         let of_class = terms.class_bytes_per_s.get(class as usize).copied().flatten();
-        let cap = of_class.into_iter().chain(terms.bytes_per_s).min();
-        let cap = cap.map(|cap| format!(", and the edge caps the tenant at {cap} bytes a second")).unwrap_or_default();
+        let cap = match of_class.into_iter().chain(terms.bytes_per_s).min() {
+            Some(cap) => format!(", and the edge caps the tenant at {cap} bytes a second"),
+            None => String::new(),
+        };
         format!("the tenant gets {rate} with weight {}{cap}", self.tenant.section().weight)
     }
 }

@@ -23,22 +23,30 @@ impl Tracer<'_> {
         if let Some(rule) = forms.find_map(|name| section.denying_rule(principal, write, name)) {
             return format!("denied by the tenant's rule '{rule}'");
         }
-        let of_fleets = Vec::from_iter(section.allow_rules(principal, write).filter(|rule| rule.is_for_fleet()));
-        let effects = of_fleets.iter().take(TRACE_LISTED_MAX).map(|rule| effect(rule, principal));
-        std::iter::once(reason.template().to_owned()).chain(effects).collect::<Vec<_>>().join("; ")
-            + &super::and_more(of_fleets.len())
+        let fleet_rules = Vec::from_iter(section.allow_rules(principal, write).filter(|rule| rule.is_for_fleet()));
+        let mut parts = vec![reason.template().to_owned()];
+        for rule in fleet_rules.iter().take(TRACE_LISTED_MAX) {
+            parts.push(effect(rule, principal));
+        }
+        parts.join("; ") + &super::and_more(fleet_rules.len())
     }
 
-    /// Explains the rule that lets a publisher write a name, if that is one for a fleet.
+    /// Explains the rule that lets a publisher write a subject, if it is a rule for a fleet.
     pub(super) fn fleet_rule(&self, publisher: &Principal, name: RawName<'_>) -> Option<String> {
-        let is_shown = self.asker.rank >= Rank::Administrator && publisher.role() == Role::Tenant;
+        if self.asker.rank < Rank::Administrator || publisher.role() != Role::Tenant {
+            return None;
+        }
         let section = self.tenant.section();
-        let rule = section.allowing_rule(publisher, true, name).filter(|rule| is_shown && rule.is_for_fleet())?;
-        Some(effect(rule, publisher))
+        let rule = section.allowing_rule(publisher, true, name)?;
+        if rule.is_for_fleet() { Some(effect(rule, publisher)) } else { None }
     }
 }
 
+/// Describes the subjects that a rule allows a principal, with the rule's placeholders filled in.
 fn effect(rule: &AgentRule, principal: &Principal) -> String {
-    let names = rule.filled(principal).map_or_else(|| "nothing".to_owned(), |filled| filled.to_string());
+    let names = match rule.filled(principal) {
+        Some(filled) => filled.to_string(),
+        None => "nothing".to_owned(),
+    };
     format!("the rule '{rule}' gives it {names}")
 }

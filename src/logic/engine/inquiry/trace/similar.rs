@@ -18,16 +18,17 @@ const TRACE_SIMILAR_MAX: usize = 5;
 /// Maximum number of edits between a subject and a similar one.
 const TRACE_EDITS_MAX: usize = 3;
 
-/// Work for a visit of one subscription, beside that for its characters.
+/// Work for visiting one subscription, in addition to the work for its characters.
 const VISIT_WORK: usize = 20;
-/// Work for asking the policy, for each rule of the tenant.
+/// Work for one check of the policy, per rule of the tenant.
 const RULE_WORK: usize = 10;
 
 /// Returns the filters that are nearest to `name`, among those to which `reader` could subscribe itself. The search
-/// ends after [`TRACE_SIMILAR_WORK_MAX`]. Reply subjects are left out, because whoever knows one can forge replies.
+/// stops after [`TRACE_SIMILAR_WORK_MAX`]. Reply subjects are omitted, because a client that knows one can forge
+/// replies.
 pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>, name: RawName<'_>) -> Vec<String> {
     let policy = shared.policy();
-    // A filter that matches belongs to a broker out of reach.
+    // A filter that already matches is no typing error: it belongs to an unreachable broker.
     let may_suggest = |text: &str| {
         let filter = Filter::qualify(tenant.id(), text.as_bytes());
         filter.is_ok_and(|filter| !filter.raw().matches(name) && policy.authorize(reader, Read(filter)).is_ok())
@@ -56,7 +57,7 @@ pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>,
     nearest.into_iter().map(|(_, filter)| filter).collect()
 }
 
-/// Replaces the wildcards of a filter by the tokens of the subject at their places: `orders.*` and `odrers.new` give
+/// Replaces the wildcards of a filter by the subject's tokens at the same positions: `orders.*` and `odrers.new` give
 /// `orders.new`.
 fn filled(filter: &str, subject: &str) -> String {
     let mut tokens = subject.split('.');
@@ -80,7 +81,8 @@ fn edits(filter: &str, subject: &str, work: &mut usize) -> Option<usize> {
         return None;
     }
     *work += subject.len() * other.len();
-    Some(strsim::osa_distance(&subject.to_lowercase(), &other.to_lowercase())).filter(|edits| *edits <= max)
+    let distance = strsim::osa_distance(&subject.to_lowercase(), &other.to_lowercase());
+    if distance <= max { Some(distance) } else { None }
 }
 
 #[cfg(test)]

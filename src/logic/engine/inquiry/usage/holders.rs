@@ -1,13 +1,14 @@
-//! Rows about the limits of the stores of MQTT sessions, and about the clients that hold most of them.
+//! Report rows about the limits of the stores of MQTT sessions, and about the clients that use the most of these
+//! limits.
 
 use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-/// Part of a limit from which its holder is named as a cause, and a command is proposed against it.
+/// Share of a limit, in percent, at which its holder is named as a cause, with a command that removes the cause.
 pub const NOTABLE_PERCENT: u64 = 10;
 
-/// Room that one name holds in a store.
+/// Resources that one client identity or peer store uses in a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Holder {
@@ -18,21 +19,21 @@ pub struct Holder {
     /// `<region>/<agent>` or the uid of a client, `@<store>` for another store, or `#<hash>` for an unknown writer of
     /// retained messages.
     pub name: String,
-    /// Its largest part of one of the store's limits.
+    /// The holder's largest share of any of the store's limits.
     pub percent: u8,
-    /// Number of its sessions that the store knows.
+    /// Number of the holder's sessions at the store.
     pub sessions: u64,
-    /// Number of their subscriptions.
+    /// Number of subscriptions of these sessions.
     pub filters: u64,
-    /// Memory of both.
+    /// Memory of the sessions and subscriptions.
     pub memory_bytes: u64,
-    /// Size of its queues.
+    /// Size of the holder's queues.
     pub queued_bytes: u64,
-    /// Size of its retained messages.
+    /// Size of the holder's retained messages.
     pub retained_bytes: u64,
-    /// Messages that limits have kept from its sessions.
+    /// Number of messages for the holder's sessions that were dropped at a limit.
     pub dropped: u64,
-    /// Its requests that the store has refused for lack of room.
+    /// Number of the holder's requests that the store has refused for lack of capacity.
     pub refused: u64,
 }
 
@@ -46,15 +47,15 @@ pub struct StoreUsage {
     pub node: String,
     /// Memory of sessions and filters.
     pub memory_bytes: u64,
-    /// Its limit.
+    /// Limit of `memory_bytes`.
     pub memory_bytes_max: u64,
     /// Size of all queues.
     pub queued_bytes: u64,
-    /// Its limit.
+    /// Limit of `queued_bytes`.
     pub queued_bytes_max: u64,
     /// Size of all retained messages.
     pub retained_bytes: u64,
-    /// Its limit.
+    /// Limit of `retained_bytes`.
     pub retained_bytes_max: u64,
 }
 
@@ -65,7 +66,7 @@ pub fn is_client(name: &str) -> bool {
 }
 
 impl Holder {
-    /// Returns the key of the order in which the largest holder comes first.
+    /// Returns the sort key that puts the largest holder first.
     pub(super) const fn rank(&self) -> Reverse<(u8, u64)> {
         Reverse((self.percent, self.memory_bytes.saturating_add(self.queued_bytes).saturating_add(self.retained_bytes)))
     }
@@ -82,7 +83,7 @@ impl StoreUsage {
         ]
     }
 
-    /// Returns the key of the order in which the fullest store comes first.
+    /// Returns the sort key that puts the fullest store first: its highest utilisation, in hundredths of a percent.
     pub(super) fn rank(&self) -> Reverse<Option<u64>> {
         Reverse(self.limits().into_iter().map(|(used, max)| used.saturating_mul(10_000) / max.max(1)).max())
     }

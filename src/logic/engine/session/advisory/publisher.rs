@@ -42,7 +42,7 @@ pub struct AdvisoryPublisher {
     pub(super) client: Client,
     /// Message that has left the queue, and is not published yet.
     pub(super) current: Option<Queued>,
-    /// Result of the last turn that has published, while lists of subscribers are dropped.
+    /// Result of the last publishing turn, deferred while lists of subscribers are being freed.
     pub(super) owed: Option<Next>,
 }
 
@@ -60,7 +60,7 @@ impl AdvisoryPublisher {
         &self.tenant
     }
 
-    /// Returns the session, which is woken when there may be room.
+    /// Returns the session, which is woken when a full queue may have capacity again.
     #[must_use]
     pub const fn handle(&self) -> &Arc<SessionHandle> {
         self.client.handle()
@@ -69,7 +69,7 @@ impl AdvisoryPublisher {
     /// Publishes a message, or counts it as dropped.
     ///
     /// # Errors
-    /// The time of the next call, which must have the same message.
+    /// [`Next`] says when to retry. The next call must pass the same message.
     pub(super) fn try_publish(&mut self, message: &Queued, now: Time, effects: &mut Effects) -> Result<(), Next> {
         let Queued { name, class, headers, payload } = message;
         let outgoing = Outgoing { name: name.as_bytes(), headers, payload, class: Some(*class), ..Outgoing::default() };

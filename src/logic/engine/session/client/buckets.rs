@@ -1,13 +1,13 @@
-//! Redirects a NATS client's key-value and object operations to the buckets of the local *site*, a tenant's further
-//! stream store on this broker. Such a bucket hides the one of the same name in the main store (*home*).
+//! Redirects a NATS client's key-value and object operations to the buckets of the local *site*, a tenant's additional
+//! stream store on this broker. Such a bucket shadows the bucket of the same name in the main store (*home*).
 //!
-//! NATS clients write keys and objects with plain subjects, whatever their domain, so such a publish must reach a
-//! site's own bucket. A client without a domain must then read that bucket, too. So all plain names of such a bucket
-//! get the site's form, as if the client had a nats-server of its own. A mirror has no subjects, and hides nothing.
-//! Other protocols name their store.
+//! NATS clients write keys and objects with plain subjects, regardless of their domain, so such a publish must reach
+//! the site's bucket. A client without a domain must then read that bucket, too. So all plain subjects of such a bucket
+//! are rewritten to the site's form, as if the client had a local nats-server. A mirror has no subjects, and shadows
+//! nothing. Other protocols name their store explicitly.
 //!
-//! Some libraries do put their domain before a key, without noticing that the bucket is a mirror. Such a write goes to
-//! the origin.
+//! Some libraries do put their domain before a key, without noticing that the bucket is a mirror. Such a write is
+//! redirected to the origin.
 
 use glocal_core::home::{API_PREFIX, HomeGroup};
 use glocal_core::limits::WORK_TABLE_NODE;
@@ -24,17 +24,17 @@ use crate::limits::WORK_PULL_BYTE;
 /// Largest body of a search for streams in which a site's broker looks for the subject of a bucket, in bytes.
 const SITE_SEARCH_BYTES_MAX: usize = 2048;
 
-/// Store for a plain name.
+/// Store that receives a message with a plain subject.
 enum Choice {
     Home,
-    /// The store that this form of the name addresses.
+    /// The store that this rewritten subject addresses.
     Site(String),
     /// The site has not read the subjects of its streams yet.
     Undecided,
 }
 
 impl Client {
-    /// As [`Self::offer`], but a bucket of this broker's site hides the home's bucket of that name.
+    /// Like [`Self::offer`], but a bucket of this broker's site shadows the home's bucket of the same name.
     ///
     /// # Errors
     /// [`Unpublished`].
@@ -59,14 +59,17 @@ impl Client {
         }
     }
 
-    /// Returns `None` if this broker is no site, or if the message is about no bucket.
+    /// Chooses the store for a message. Returns `None` if this broker is not a site, or if the message concerns no
+    /// bucket.
     #[inline(never)]
     fn choose_store(&self, identity: &Identity, outgoing: &Outgoing<'_>, work: &mut Work) -> Option<Choice> {
         let tenant = &self.quota.tenant;
         let section = tenant.section();
         let site = section.store_at(&identity.shared.node)?.site?;
         let name = std::str::from_utf8(outgoing.name).ok()?;
-        if let Some(addressed) = Addressed::parse(name).filter(|name| name.is_publish() && name.store == site.as_str())
+        if let Some(addressed) = Addressed::parse(name)
+            && addressed.is_publish()
+            && addressed.store == site.as_str()
         {
             return self.choose_origin(identity, &addressed.home_form());
         }
@@ -79,9 +82,9 @@ impl Client {
         let port = identity.shared.reliable.home.port_of(tenant.key())?;
         let (subscriptions, nodes) = table.subscriptions_of(port, Class::Bulk, sample);
         work.add(nodes.saturating_mul(WORK_TABLE_NODE));
-        // A site that cannot read its streams subscribes to everything, and answers with its reason.
-        let is_own = subscriptions.iter().any(|sub| sub.queue().and_then(HomeGroup::of).is_some());
-        Some(if is_own { Choice::Site(site_form(site.as_str(), name)) } else { Choice::Home })
+        // A site that cannot read its streams subscribes to everything, and responds with the reason.
+        let is_stored_here = subscriptions.iter().any(|sub| sub.queue().and_then(HomeGroup::of).is_some());
+        Some(if is_stored_here { Choice::Site(site_form(site.as_str(), name)) } else { Choice::Home })
     }
 
     /// Returns the origin for a write that names this site, or `None` if the site does not mirror its bucket.
@@ -111,8 +114,8 @@ impl Client {
     }
 }
 
-/// Returns a subject of the bucket that a publish or a request with a plain name is about. It is the same for all of
-/// them.
+/// Returns a representative subject of the bucket that a publish or a request with a plain subject refers to. All
+/// operations on one bucket yield the same subject.
 fn sample_subject(name: &str, payload: &[u8], work: &mut Work) -> Option<String> {
     let Some(request) = name.strip_prefix(API_PREFIX) else { return sample_of_subject(name) };
     let tokens: Vec<&str> = request.splitn(5, '.').collect();
@@ -120,7 +123,8 @@ fn sample_subject(name: &str, payload: &[u8], work: &mut Work) -> Option<String>
         // Clients look for the stream of an object's chunks by their subject.
         ["STREAM", "NAMES" | "LIST"] if payload.len() <= SITE_SEARCH_BYTES_MAX => {
             work.add_many(payload.len(), WORK_PULL_BYTE);
-            return sample_of_subject(serde_json::from_slice::<Value>(payload).ok()?.get("subject")?.as_str()?);
+            let body = serde_json::from_slice::<Value>(payload).ok()?;
+            return sample_of_subject(body.get("subject")?.as_str()?);
         }
         [_, "MSG" | "DURABLE", _, stream, ..] | [_, _, stream, ..] => stream,
         _ => return None,
@@ -138,8 +142,8 @@ fn sample_of_subject(subject: &str) -> Option<String> {
 }
 
 fn sample(kind: &str, bucket: &str) -> Option<String> {
-    // This is the description of an object, or a key.
-    matches!(kind, "$KV" | "$O").then(|| format!("{kind}.{bucket}.M.x"))
+    // `M.x` is valid in both kinds of bucket: as the metadata of an object, and as a key.
+    if matches!(kind, "$KV" | "$O") { Some(format!("{kind}.{bucket}.M.x")) } else { None }
 }
 
 #[cfg(test)]

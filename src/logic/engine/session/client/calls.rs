@@ -20,12 +20,12 @@ pub(super) struct Caller {
     of_session: Arc<()>,
     /// Ticket of the call that is being published.
     ticket: Option<Ticket>,
-    /// Its reply subject in the owner's names.
+    /// Substitute reply subject of that call, in the owner's namespace.
     reply: String,
 }
 
 impl Caller {
-    /// Opens the call of a request. `tenant` is the session's own.
+    /// Opens the call for a request. `tenant` is the session's tenant.
     ///
     /// # Errors
     /// [`Unpublished::Denied`] for a reply subject that the session could not use in its own tenant, and at a limit.
@@ -64,7 +64,7 @@ impl Caller {
         self.reply.as_bytes()
     }
 
-    /// Ends the call of a request that nobody was given.
+    /// Withdraws the call of a request that was delivered to no receiver.
     #[cold]
     pub(super) fn withdraw(&mut self, identity: &Identity, resolution: &Resolution, now: Time) {
         if let Some(ticket) = self.ticket.take() {

@@ -1,4 +1,4 @@
-//! Coalesces the notices that tell a client that its unacknowledged publishes have missed a broker.
+//! Coalesces the notices that inform a client that its unacknowledged publishes have missed a broker.
 //!
 //! A flood of such publishes causes only a few frames per second.
 
@@ -9,11 +9,10 @@ use glocal_wire::control::Unreached;
 use crate::deliver::unreached::Missed;
 use crate::message::encoder::append;
 
-/// Shortest time between two notices that tell a client that its unacknowledged publishes have missed a broker, in
-/// milliseconds.
+/// Minimum interval between two batches of notices, in milliseconds.
 const UNREACHED_NOTICE_MS: u64 = 250;
 
-/// Notices that the client has not got yet.
+/// Notices that have not been sent to the client yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingNotices {
     /// One notice for each outcome. It counts all such messages, and describes the first one.
@@ -22,7 +21,7 @@ pub(super) struct PendingNotices {
 }
 
 impl PendingNotices {
-    /// Counts one message. `notice` describes it.
+    /// Counts one message. `notice` is called only for the first message with this outcome.
     pub(super) fn add(&mut self, missed: Missed, notice: impl FnOnce() -> Unreached) {
         let is_same =
             |known: &&mut Unreached| known.stream == missed.is_stream && known.delivered == missed.is_delivered;
@@ -32,7 +31,7 @@ impl PendingNotices {
         }
     }
 
-    /// Appends the notices if their time has come.
+    /// Appends the notices to `out` if the interval has passed.
     pub(super) fn write_due(&mut self, now: Time, out: &mut BytesMut) {
         if now >= self.next_at {
             self.next_at = now.plus_millis(UNREACHED_NOTICE_MS);

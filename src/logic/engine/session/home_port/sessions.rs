@@ -1,7 +1,7 @@
 //! Subscribes the store of persistent MQTT sessions to the filters whose messages it must queue, its *interests*.
 //!
-//! The filters of this store's own MQTT clients are announced to other brokers, so their messages arrive also while the
-//! clients are away. The store also queues messages for the tenant's stores at other brokers. Those filters are not
+//! The filters of this store's MQTT clients are announced to other brokers, so their messages arrive even while the
+//! clients are offline. The store also queues messages for the tenant's stores at other brokers. Those filters are not
 //! announced, because they concern only the messages that are published at this broker.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use crate::shared::Shared;
 pub(super) type Interests = BTreeMap<RawFilter, [(Interest, u32); 2]>;
 
 impl Port {
-    /// Appends the commands after which the session store has exactly these interests.
+    /// Appends the commands that subscribe the session store to exactly these interests.
     pub fn set_interests(&mut self, shared: &Shared, all: Vec<(RawFilter, Interest)>, commands: &mut Vec<Command>) {
         let mut wanted: BTreeMap<_, _> = self.interests.keys().map(|filter| (filter.clone(), Interest::NONE)).collect();
         wanted.extend(all);
@@ -38,14 +38,19 @@ impl Port {
     ) {
         let mut subs = self.interests.remove(&filter).unwrap_or_default();
         let parts = [Interest(interest.0 & Interest::HERE.0), Interest(interest.0 & !Interest::HERE.0)];
-        for ((known, sid), part) in subs.iter_mut().zip(parts).filter(|((known, _), part)| known != part) {
-            let old_sid = (*known != Interest::NONE).then_some(*sid);
+        for ((known, sid), part) in subs.iter_mut().zip(parts) {
+            if *known == part {
+                continue;
+            }
             if part != Interest::NONE {
                 commands.extend(self.subscribe_for_sessions(shared, &filter, part));
             }
-            // The old subscription ends last, so that no message is missed.
-            commands.extend(old_sid.map(|sid| Command::Unsubscribe { session: self.session.id(), sid, max: None }));
-            (*known, *sid) = (part, self.last_sid);
+            // The old subscription is removed last, so that no message is missed.
+            if *known != Interest::NONE {
+                commands.push(Command::Unsubscribe { session: self.session.id(), sid: *sid, max: None });
+            }
+            *known = part;
+            *sid = self.last_sid;
         }
         if interest != Interest::NONE {
             self.interests.insert(filter, subs);

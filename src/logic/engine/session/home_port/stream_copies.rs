@@ -1,8 +1,8 @@
-//! Transport for stream replication. It sends the requests of sources and mirrors (*copies*) to the store that has
+//! Transport for stream replication. It sends the requests of sources and mirrors (*replicas*) to the store that has
 //! their origin stream, and matches the responses.
 //!
-//! A request is never queued here, because its copy repeats it. An answer counts only if it comes from the broker that
-//! was asked last for its store, and is addressed to this port.
+//! A request is never queued here, because its replica retransmits it. A response counts only if it is addressed to
+//! this port, and comes from the broker that received the last request for its store.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::HomeGroup;
@@ -21,41 +21,45 @@ use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::home_queues::{StreamCopyAnswer, token};
 
-/// Request of a copy to its origin.
+/// Request of a replica to its origin.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamCopyRequest<'r> {
     /// Store of the origin; `None` for the home.
     pub site: Option<&'r SiteName>,
     /// Stream at that store.
     pub stream: &'r str,
-    /// One token, which the answers carry.
+    /// One token that identifies the replica in the responses.
     pub key: &'r str,
     /// Payload.
     pub payload: &'r [u8],
 }
 
-/// Connection to a store. If any part changes, the store has lost the requests or cannot answer them.
+/// Connection to a store. If any field changes, the store has lost the requests or cannot respond to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StoreConnection {
     broker: BrokerIndex,
     incarnation: u64,
     term: u64,
     own_incarnation: u64,
-    /// Pace of the first bridge on the way.
+    /// Pace of the first bridge on the path.
     pace: Pace,
-    /// Its number, unless it is fast. A copy that rests would otherwise miss a short cut, which ends its run.
+    /// Number of that bridge, unless its pace is fast. An idle replica would otherwise miss a short outage, after which
+    /// the origin stops sending.
     bridge: Option<u64>,
 }
 
 impl Port {
-    /// Sends the request of a copy. [`Self::follow_stores`] must then follow every change of the routes and of the
-    /// bundle.
+    /// Sends the request of a replica. The caller must then call [`Self::follow_stores`] after every change of the
+    /// routes and of the bundle.
     pub fn ask(&mut self, shared: &Shared, request: StreamCopyRequest<'_>, now: Time, batch: &mut Batch) {
         let site = request.site.cloned();
         let reach = self.find_store(shared, request.site);
-        // A copy takes a store for reachable until it is told otherwise.
-        let is_usual = reach.is_some_and(|reach| reach.pace == Pace::Fast);
-        if reach.is_none() || self.stores.get(&site).map_or(!is_usual, |known| *known != reach) {
+        let has_changed = match self.stores.get(&site) {
+            Some(known) => *known != reach,
+            // Without a report, a replica assumes that its store is reachable over a fast edge.
+            None => reach.is_none_or(|reach| reach.pace != Pace::Fast),
+        };
+        if reach.is_none() || has_changed {
             self.report_reach(request.site, reach);
         }
         self.stores.insert(site, reach);
@@ -69,7 +73,7 @@ impl Port {
         }
     }
 
-    /// Reports the stores that were asked, and that have been lost, found, restarted or taken over since.
+    /// Reports the origin stores that have become unreachable or reachable, have restarted, or have failed over.
     pub fn follow_stores(&mut self, shared: &Shared) {
         let mut stores = std::mem::take(&mut self.stores);
         for (site, known) in &mut stores {
@@ -89,11 +93,12 @@ impl Port {
         self.reports.push(Report::Reachable(site.cloned(), reach.is_some()));
     }
 
-    /// Returns the store that has sent an answer, if this port has asked it. Counts any other answer as dropped.
+    /// Returns the store that has sent a response, if this port has sent it a request. Counts any other response as
+    /// dropped.
     pub fn store_of(&self, shared: &Shared, answer: &StreamCopyAnswer) -> Option<&Option<SiteName>> {
         let is_addressed = answer.token == token(self.session.id(), shared.incarnation());
-        let asked = self.stores.iter().find(|(_, reach)| reach.is_some_and(|reach| reach.broker == answer.origin));
-        let store = asked.filter(|_| is_addressed).map(|(site, _)| site);
+        let queried = self.stores.iter().find(|(_, reach)| reach.is_some_and(|reach| reach.broker == answer.origin));
+        let store = if is_addressed { queried.map(|(site, _)| site) } else { None };
         if store.is_none() {
             self.tenant.counters().class(answer.class).dropped(DropReason::Gone, 1);
         }
@@ -122,7 +127,7 @@ impl Port {
         let HomeBroker { broker, term } = HomeBroker::find(home, &shared.brokers(), routes)?;
         let edge = &routes.hop(broker)?.edge;
         let pace = edge.pace();
-        let bridge = (pace != Pace::Fast).then(|| edge.bridge());
+        let bridge = if pace == Pace::Fast { None } else { Some(edge.bridge()) };
         Some(StoreConnection {
             broker,
             incarnation: routes.incarnation(broker),
@@ -133,7 +138,7 @@ impl Port {
         })
     }
 
-    /// Collects the copy of a request. Returns a reason if the request is lost instead.
+    /// Adds the copy of a request to the batch. Returns a drop reason if the request is lost instead.
     fn try_ask(
         &self,
         shared: &Shared,
@@ -143,7 +148,7 @@ impl Port {
         batch: &mut Batch,
     ) -> Result<Option<DropReason>, Full> {
         let StreamCopyRequest { site, stream, key, payload } = request;
-        // The next broker would close the bridge, for all tenants.
+        // An oversized frame would make the next broker close the bridge, for all tenants.
         if payload.len() > shared.max_payload_bytes as usize {
             return Ok(Some(DropReason::TooLarge));
         }

@@ -1,26 +1,28 @@
 //! Tracks an MQTT client's publishes of QoS 1 and 2, and decides when each gets its acknowledgement (`PUBACK` or
-//! `PUBREC`) or its refusal. These *answers* are sent in the order of the publishes.
+//! `PUBREC`) or its refusal. These responses are sent in the order of the publishes.
 //!
 //! In the table, a *store* keeps streams, and the *session store* keeps persistent MQTT sessions.
 //!
 //! | the message | is acknowledged |
 //! | --- | --- |
-//! | went to a store | after the commit; never if it was refused, or if no answer comes |
-//! | went to the session store | likewise. With that, it waits for other brokers only if no other store wants it |
+//! | went to a store | after the commit; never if the store refuses it or does not respond |
+//! | went to the session store | likewise. It also waits for other brokers, unless it is queued for another store |
 //! | has missed a stream that may store it | never |
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
-//! Two waits end after `MQTT_TIMEOUT_MS_MAX`, because a network partition would lead to an acknowledgement, too. One
+//! Two waits expire after `MQTT_TIMEOUT_MS_MAX`, because a network partition would lead to an acknowledgement, too. One
 //! is the wait for the *home*, the broker that stores the tenant's streams, if its known streams lack the topic. The
 //! other is the wait for other brokers, if this broker has a session store.
 //!
-//! A retained message also waits for the home, but only for a while: an unreachable home must not stop a *site*, a
-//! broker with a further store of the tenant.
+//! A retained message also waits for the home, but only for a limited time: an unreachable home must not stall a
+//! *site*, a broker with an additional store of the tenant.
 //!
-//! A publish that is not acknowledged leaves a note of the steps that are done, so that its retransmission skips them.
-//! In MQTT 3.1.1, a refusal ends the connection only when the stores have responded to the later publishes, because a
-//! clean session would miss these responses. For the same reason, a repeat waits until the stores have responded to its
-//! first attempt.
+//! For a publish that is not acknowledged, the completed steps are recorded, so that its retransmission skips them. In
+//! MQTT 3.1.1, a refusal closes the connection only when the stores have responded to the later publishes, because a
+//! clean session would miss these responses. For the same reason, a retransmission waits until the stores have
+//! responded to its first attempt.
+//!
+//! An *orphan* is a pending publish whose connection has closed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -44,20 +46,21 @@ use pending::{Pending, Store};
 /// Number of entries for which an empty queue keeps memory.
 const KEEP_ENTRIES: usize = 8;
 
+/// The publishes of one session that await their response.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     pending: VecDeque<Pending>,
-    /// Number of publishes that have left `pending`. The first one in it has the next number.
+    /// Number of publishes that have left `pending`. The first pending publish has the next number.
     answered: u64,
-    /// Number of the last publish that a session store was given.
+    /// Number of the last publish that was sent to the session store.
     last_queued: u64,
-    /// Copies that stores have of the current publish, while it waits.
+    /// Copies of the current publish that stores have received, while the publish is paused.
     open_copies: Copies,
     /// Packet ids of QoS 2 that were accepted and not released, each with its fingerprint.
     unreleased: BTreeMap<u16, u64>,
-    /// Publishes that have left `pending` without an answer, by their packet ids, each with its fingerprint.
+    /// Publishes that have left `pending` without a response, by their packet ids, each with its fingerprint.
     unanswered: BTreeMap<u16, (u64, ServedReceivers)>,
-    /// True if a refusal ends the last connection, or has ended it.
+    /// True if a refusal is closing the last connection, or has closed it.
     has_refused: bool,
     /// Packet ids of QoS 2 that a refusal has freed since the last `take_freed`.
     freed: Vec<u16>,
@@ -70,19 +73,19 @@ pub(super) struct Sent {
     pub(super) id: u16,
     pub(super) qos: Qos,
     pub(super) is_duplicate: bool,
-    /// Fingerprint of the message, or 0 if the client cannot repeat it.
+    /// Fingerprint of the message, or 0 if the client cannot retransmit it.
     pub(super) fingerprint: u64,
     /// Receivers that have the message from an earlier session.
     pub(super) done: Option<ServedReceivers>,
 }
 
 impl Answers {
-    /// Returns true if a new publish must wait for an answer.
+    /// Returns true if a new publish must wait until an earlier one has its response.
     pub(super) fn is_full(&self) -> bool {
         (self.pending.len() >= usize::from(MQTT_RECEIVE_MAX) || self.is_ending()) && !self.is_open()
     }
 
-    /// Returns true if the first publish is a refusal that waits to end the connection.
+    /// Returns true if the first publish is refused, and the refusal is waiting to close the connection.
     fn is_ending(&self) -> bool {
         self.has_refused && self.pending.front().is_some_and(|first| first.refusal.is_some() && !first.is_orphan)
     }
@@ -96,7 +99,7 @@ impl Answers {
         self.unreleased.len() >= usize::from(MQTT_RECEIVE_MAX) && !self.unreleased.contains_key(&id)
     }
 
-    /// Returns true if a publish must wait, because a store may still take an earlier attempt with its packet id.
+    /// Returns true if a publish must wait, because a store may still accept an earlier attempt with its packet id.
     pub(super) fn awaits_earlier(&self, id: u16) -> bool {
         let mut orphans = self.pending.iter().take_while(|pending| pending.is_orphan);
         !self.is_open() && orphans.any(|first| first.id == id && first.is_in_doubt())
@@ -104,10 +107,10 @@ impl Answers {
 
     /// Returns the number of the current publish, if it has begun.
     pub(super) fn open_number(&self) -> Option<u64> {
-        self.is_open().then_some(self.answered + self.pending.len() as u64)
+        if self.is_open() { Some(self.answered + self.pending.len() as u64) } else { None }
     }
 
-    /// Begins a publish, and returns its number. Returns `None` for a repeat that only gets its answer.
+    /// Begins a publish, and returns its number. Returns `None` for a retransmission that only needs its response.
     pub(super) fn begin(&mut self, sent: Sent, logged_topic: &str, now: Time) -> Option<u64> {
         let done = self.earlier(sent)?;
         self.pending.push_back(Pending::new(sent, done, logged_topic, now));
@@ -116,7 +119,7 @@ impl Answers {
     }
 
     /// Returns the receivers that earlier attempts of a publish have reached, or will reach. Returns `None` if an
-    /// attempt on this connection waits for its answer.
+    /// attempt on this connection still waits for its response.
     fn earlier(&mut self, sent: Sent) -> Option<ServedReceivers> {
         let Sent { id, qos, is_duplicate, fingerprint, done } = sent;
         let is_unreleased = qos == Qos::Two && self.unreleased.insert(id, fingerprint) == Some(fingerprint);
@@ -129,10 +132,11 @@ impl Answers {
             (first.id, first.fingerprint) == (id, fingerprint) && (is_unreleased || first.is_orphan)
         };
         let may_be_pending = is_unreleased || is_duplicate;
-        if let Some(first) = may_be_pending.then(|| self.pending.iter_mut().rfind(is_same)).flatten() {
+        if may_be_pending && let Some(first) = self.pending.iter_mut().rfind(is_same) {
             if !first.is_orphan {
                 return None;
             }
+            // The earlier attempt is an orphan, and this retransmission takes it over.
             first.heir = number;
             first.leaves_result = first.refusal.is_none();
             return Some(if first.leaves_result { ServedReceivers::ALL } else { first.result() });
@@ -143,10 +147,14 @@ impl Answers {
 
     /// Returns the receivers that earlier attempts of the current publish have reached.
     pub(super) fn done(&self, number: Option<u64>) -> ServedReceivers {
-        number.and(self.pending.back()).map(|last| last.done).unwrap_or_default()
+        match self.pending.back() {
+            Some(last) if number.is_some() => last.done,
+            _ => ServedReceivers::default(),
+        }
     }
 
-    /// Returns the packet id of the current publish, with the facts by which the session store knows a repeat.
+    /// Returns the packet id of the current publish, with the fields by which the session store detects a
+    /// retransmission.
     pub(super) fn open_id(&self, number: Option<u64>) -> Option<OpenId> {
         let Pending { id, fingerprint, is_duplicate, .. } = *number.and(self.pending.back())?;
         Some(OpenId { id, fingerprint, is_duplicate })
@@ -157,7 +165,7 @@ impl Answers {
         if self.last_queued <= self.answered {
             return None;
         }
-        // The repeat of a refused orphan takes its place.
+        // A refused orphan does not count, because its retransmission replaces it.
         let is_unqueued = |pending: &&Pending| {
             let is_replaced = pending.is_orphan && pending.refusal.is_some();
             !(pending.done.queues || pending.is_open || is_replaced)
@@ -165,7 +173,8 @@ impl Answers {
         self.pending.iter().find(is_unqueued).map(|pending| pending.since)
     }
 
-    /// Records that the session store has begun again, and will answer no waiting publish. The client must repeat them.
+    /// Records that the session store has restarted, and will respond to no waiting publish. The client must retransmit
+    /// them.
     pub(super) fn lose_queues(&mut self, refusal: &Refusal) {
         self.orphan();
         for pending in self.pending.iter_mut().filter(|pending| pending.awaits_queues) {
@@ -178,22 +187,23 @@ impl Answers {
         self.pending.get_mut(usize::try_from(number.checked_sub(self.answered + 1)?).ok()?)
     }
 
-    /// Records that the current message waits, after stores have got these copies. Its connection may end meanwhile.
+    /// Records that the current publish is paused, after stores have received these copies. Its connection may close
+    /// meanwhile.
     pub(super) const fn pause(&mut self, number: Option<u64>, copies: Copies) {
         if number.is_some() {
             self.open_copies = copies;
         }
     }
 
-    /// Records that the current message is published, and for whom it waits.
+    /// Records that the current message is published, and which receivers must still confirm it.
     pub(super) fn accept(&mut self, number: Option<u64>, published: &Published, is_at_store: bool, now: Time) {
         let Some(pending) = number.and_then(|number| self.find(number)) else { return };
         pending.close(published.copies);
         pending.since = now;
         pending.done.subscribers = true;
-        // A link that has just failed must not stop a publisher whose message waits for it on disk.
-        let is_safe_in_a_cut = pending.done.takers.is_far();
-        pending.awaits_brokers &= published.pending && !is_safe_in_a_cut;
+        // A link that has just failed must not stall a publisher whose message is queued on disk for the other stores.
+        let survives_partition = pending.done.takers.is_far();
+        pending.awaits_brokers &= published.pending && !survives_partition;
         pending.is_impatient = is_at_store;
         if published.copies.queued.is_none() {
             pending.done.queues = true;
@@ -210,7 +220,7 @@ impl Answers {
         }
     }
 
-    /// Records that no waiting publish may be acknowledged, and that its repeat must do everything again.
+    /// Records that no waiting publish may be acknowledged, and that its retransmission must perform all steps again.
     pub(super) fn refuse_all(&mut self, refusal: &Refusal) {
         for pending in &mut self.pending {
             pending.refuse(refusal.clone());
@@ -219,7 +229,7 @@ impl Answers {
         }
     }
 
-    /// Returns true if nothing is known that a repeat could need.
+    /// Returns true if there is no state that a retransmission could need.
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.unreleased.is_empty() && self.unanswered.is_empty()
     }
@@ -242,7 +252,7 @@ impl Answers {
         }
     }
 
-    /// Records that a stream does not take a publish.
+    /// Records that a stream has refused a publish.
     pub(super) fn refuse_storing(&mut self, number: u64, refusal: Refusal) {
         let Some(pending) = self.find(number) else { return };
         pending.refuse(refusal);
@@ -251,7 +261,7 @@ impl Answers {
         }
     }
 
-    /// Records that the session store does not take a publish.
+    /// Records that the session store has refused a publish.
     pub(super) fn refuse_queuing(&mut self, number: u64, refusal: Refusal) {
         let Some(pending) = self.find(number) else { return };
         pending.refuse(refusal);
@@ -272,8 +282,7 @@ impl Answers {
         }
     }
 
-    /// Records that the home has answered about a retained message. Returns false if the wait for that has ended
-    /// before.
+    /// Records that the home has responded about a retained message. Returns false if that wait has already expired.
     pub(super) fn end_retaining(&mut self, number: u64) -> bool {
         self.find(number).is_some_and(|pending| std::mem::take(&mut pending.awaits_retaining))
     }
@@ -316,17 +325,23 @@ impl Answers {
         if first.awaits_retaining {
             return Some(first.since.plus_millis(MQTT_RETAIN_MS_MAX));
         }
-        (first.awaits_store() || self.is_ending())
-            .then(|| first.since.plus_millis(MQTT_COMMIT_MS_MAX).max(self.extension.until))
+        if !first.awaits_store() && !self.is_ending() {
+            return None;
+        }
+        Some(first.since.plus_millis(MQTT_COMMIT_MS_MAX).max(self.extension.until))
     }
 
-    /// Ends a wait of the first publish that has lasted too long. Returns true if it was the one for its retaining.
+    /// Expires the overdue waits of the first publish. Returns true if the wait for storing it as a retained message
+    /// has expired.
     pub(super) fn expire(&mut self, now: Time, is_home_delayed: impl FnOnce() -> bool) -> bool {
         if self.pending.front().and_then(Pending::patient_until).is_some_and(|time| time <= now) {
             self.end_short_waits(now);
         }
         let is_due = self.overdue_at().is_some_and(|time| time <= now);
-        let Some(first) = self.pending.front_mut().filter(|_| is_due) else { return false };
+        if !is_due {
+            return false;
+        }
+        let Some(first) = self.pending.front_mut() else { return false };
         if first.awaits_retaining {
             first.awaits_retaining = false;
             return true;
@@ -340,6 +355,7 @@ impl Answers {
         false
     }
 
+    /// Expires the waits that last at most `MQTT_TIMEOUT_MS_MAX`, for all pending publishes.
     fn end_short_waits(&mut self, now: Time) {
         for pending in self.pending.iter_mut().filter(|pending| pending.patient_until().is_some_and(|time| time <= now))
         {
@@ -350,18 +366,18 @@ impl Answers {
         }
     }
 
-    /// Appends the answers that are due.
+    /// Appends the responses that are due.
     ///
     /// # Errors
-    /// A refusal in MQTT 3.1.1, where only the end of the connection can tell it.
+    /// A refusal in MQTT 3.1.1, which can report it only by closing the connection.
     pub(super) fn write(&mut self, terms: &ConnectOptions, out: &mut BytesMut) -> Result<(), Refusal> {
         while let Some(first) = self.pending.front().filter(|first| first.is_decided()) {
-            let ends = terms.version == Version::V3 && first.refusal.is_some() && !first.is_orphan;
-            let is_answered = !ends && !first.is_orphan;
+            let closes = terms.version == Version::V3 && first.refusal.is_some() && !first.is_orphan;
+            let is_answered = !closes && !first.is_orphan;
             if !first.is_orphan {
-                self.has_refused = ends;
+                self.has_refused = closes;
             }
-            if ends && !first.is_overdue && self.pending.iter().any(Pending::awaits_store) {
+            if closes && !first.is_overdue && self.pending.iter().any(Pending::awaits_store) {
                 break;
             }
             let Some(Pending { id, qos, topic, is_orphan, refusal, .. }) = self.pop(is_answered) else { break };
@@ -384,7 +400,7 @@ impl Answers {
         Ok(())
     }
 
-    /// Removes the first publish. Without an answer, its result stays for its repeat.
+    /// Removes the first publish. If it gets no response, its result is kept for its retransmission.
     fn pop(&mut self, is_answered: bool) -> Option<Pending> {
         let mut first = self.pending.pop_front()?;
         self.answered += 1;
@@ -397,10 +413,13 @@ impl Answers {
         // Another message may have taken the packet id since.
         if first.refusal.is_some() && self.unreleased.get(&first.id) == Some(&first.fingerprint) {
             self.unreleased.remove(&first.id);
-            self.freed.extend(is_answered.then_some(first.id));
+            if is_answered {
+                self.freed.push(first.id);
+            }
         }
         if !is_answered && first.fingerprint != 0 && first.result().is_any() {
-            // A client that repeats its messages has no more than these.
+            // A client cannot have more unacknowledged publishes than the Receive Maximum, so the oldest ids can be
+            // dropped.
             if self.unanswered.len() >= usize::from(MQTT_RECEIVE_MAX) {
                 self.unanswered.pop_first();
             }
@@ -413,14 +432,15 @@ impl Answers {
         self.has_refused
     }
 
-    /// Removes all publishes without an answer, at the end of the session.
+    /// Removes all publishes without a response, at the end of the session.
     pub(super) fn take_unanswered(&mut self) -> Vec<(PublishKey, ServedReceivers)> {
         while self.pop(false).is_some() {}
         let unanswered = std::mem::take(&mut self.unanswered);
         unanswered.into_iter().map(|(id, (fingerprint, done))| ((id, fingerprint), done)).collect()
     }
 
-    /// Records the end of the connection. The results of its publishes still decide whether a repeat is published.
+    /// Records that the connection has closed. The results of its publishes still decide whether a retransmission is
+    /// published.
     pub(super) fn orphan(&mut self) {
         for pending in &mut self.pending {
             pending.is_orphan = true;

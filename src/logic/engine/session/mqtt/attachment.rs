@@ -11,30 +11,31 @@ use crate::message::asked::PendingRequest;
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
 
-/// Longest wait of a connection for an answer of its session store, in milliseconds. It then gives the store up.
+/// Longest wait of a connection for a response of its session store, in milliseconds. The connection then stops using
+/// the store.
 const MQTT_STORE_ANSWER_MS_MAX: u64 = 15_000;
-/// Number of plain messages that follow a retained one through the store, before their publisher waits until all have
-/// passed.
+/// Maximum number of plain messages that follow a retained one through the store. Their publisher then waits until the
+/// store has processed them all.
 const MQTT_FOLLOWERS_MAX: u8 = 64;
 
-/// Attachment of the connection to the store, also called a *period*. It ends when this is dropped.
+/// Attachment of the connection to the store, also called a *period*. Dropping this value closes it.
 #[derive(Debug)]
 pub(super) struct Attached {
     shared: Arc<Shared>,
     caller: Caller,
     pub(super) attachment: Attachment,
-    /// Time for which the session stays afterwards.
+    /// Time for which the session outlives the attachment.
     pub(super) expiry_seconds: u32,
-    /// True if the session has had live copies. Its requests must not overtake these messages, or it would get them
-    /// again.
+    /// True if the session has received live copies. Its requests must not overtake these messages, or it would receive
+    /// them again.
     pub(super) is_takeover: bool,
-    /// True once the store has answered.
+    /// True once the store has responded to the opening request.
     pub(super) is_open: bool,
-    /// Number of changes of subscriptions that it has not answered.
+    /// Number of changes of subscriptions that await the store's response.
     pub(super) changes: u32,
-    /// Number of releases that it has not answered.
+    /// Number of releases that await the store's response.
     pub(super) releases: u16,
-    /// Time by which it must send its next answer.
+    /// Deadline for the store's next response.
     gives_up_at: Time,
 }
 
@@ -42,23 +43,23 @@ pub(super) struct Attached {
 /// must not overtake them by direct delivery.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ViaStore {
-    /// Number of those that the store has not answered.
+    /// Number of these publishes that await the store's response.
     unanswered: u32,
-    /// Number of those since the last retained one.
+    /// Number of plain publishes since the last retained one.
     followers: u8,
-    /// Time after which their answers count as lost.
+    /// Time after which the outstanding responses count as lost.
     until: Time,
 }
 
 /// State of a session that concerns the session store.
 #[derive(Debug, Default)]
 pub(super) struct Stored {
-    /// State of the store at the last look.
+    /// State of the store at the last check.
     pub(super) state: StoreState,
     pub(super) attached: Option<Box<Attached>>,
     /// Number of the last period.
     pub(super) attempt: u32,
-    /// Time of the next attempt, after the store has given a clean session up.
+    /// Time of the next attempt to attach, after the store has detached a clean session.
     pub(super) retries_at: Option<Time>,
     /// True if the session is on disk.
     pub(super) is_persistent: bool,
@@ -70,13 +71,14 @@ pub(super) struct Stored {
     /// Subscriptions of a resumed session that are not in the routing table yet.
     pub(super) unrestored: Vec<Subscription>,
     pub(super) via_store: ViaStore,
-    /// Number that tells the connection from others of its client.
+    /// Number that distinguishes the connection from others of its client.
     pub(super) connection: u32,
     pub(super) connected_at: Time,
     /// Number of the connection's publishes, up to 255. The first ones are *greetings*, which a slow link between
     /// stores never drops.
     pub(super) published: u8,
-    /// True if it has a will or has retained a message. Its messages with QoS 0 then keep their order with these.
+    /// True if the connection has a will or has published a retained message. Its messages with QoS 0 must then stay in
+    /// order with these.
     pub(super) is_ordered: bool,
     /// At a standby of a cell: the active broker when the connection began.
     pub(super) active: Option<HomeBroker>,
@@ -97,23 +99,27 @@ impl Attached {
         }
     }
 
-    /// Sends a request whose answer the connection waits for. The caller counts it afterwards.
+    /// Sends a request whose response the connection waits for. The caller counts the request afterwards.
     pub(super) fn ask(&mut self, request: Request, now: Time) {
-        let asked =
-            matches!(request, Request::Open(..)).then_some(PendingRequest::Open(self.attachment.attempt.into()));
-        if asked.is_some() || self.gives_up_at().is_none() {
+        let pending = match request {
+            Request::Open(..) => Some(PendingRequest::Open(self.attachment.attempt.into())),
+            _ => None,
+        };
+        if pending.is_some() || self.gives_up_at().is_none() {
             self.note_answer(now);
         }
-        self.shared.reliable.home.tell_sessions(&self.shared, &self.caller, request, asked, self.is_takeover, now);
+        self.shared.reliable.home.tell_sessions(&self.shared, &self.caller, request, pending, self.is_takeover, now);
     }
 
-    /// Gives the store time for its next answer.
+    /// Restarts the timeout for the store's next response.
     pub(super) const fn note_answer(&mut self, now: Time) {
         self.gives_up_at = now.plus_millis(MQTT_STORE_ANSWER_MS_MAX);
     }
 
+    /// Returns the deadline for the store's next response, if one is outstanding.
     pub(super) fn gives_up_at(&self) -> Option<Time> {
-        (!self.is_open || self.changes > 0 || self.releases > 0).then_some(self.gives_up_at)
+        let is_waiting = !self.is_open || self.changes > 0 || self.releases > 0;
+        if is_waiting { Some(self.gives_up_at) } else { None }
     }
 }
 
@@ -132,13 +138,13 @@ impl Drop for Attached {
 }
 
 impl ViaStore {
-    /// Returns the time until which messages are under way, if there are any.
+    /// Returns the deadline of the publishes that are passing through the store, if there are any.
     pub(super) fn ends_at(&self) -> Option<Time> {
-        (self.unanswered > 0).then_some(self.until)
+        if self.unanswered > 0 { Some(self.until) } else { None }
     }
 
-    /// Returns true if the next plain message must wait. Otherwise a steady publisher would never return to the direct
-    /// way.
+    /// Returns true if the next plain message must wait. Otherwise a steady publisher would never return to direct
+    /// delivery.
     pub(super) const fn is_full(&self) -> bool {
         self.unanswered > 0 && self.followers >= MQTT_FOLLOWERS_MAX
     }
@@ -162,7 +168,10 @@ impl ViaStore {
 
 impl Stored {
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        let attached = self.attached.as_ref().map_or(self.retries_at, |attached| attached.gives_up_at());
+        let attached = match self.attached.as_ref() {
+            Some(attached) => attached.gives_up_at(),
+            None => self.retries_at,
+        };
         attached.into_iter().chain(self.via_store.ends_at()).min()
     }
 }

@@ -1,4 +1,4 @@
-//! Runs an MQTT session after its connection has ended. It publishes the will, queues messages while a persistent
+//! Runs an MQTT session after its connection has closed. It publishes the will, queues messages while a persistent
 //! session is *parked* (waiting in memory for its client), and ends the session.
 //!
 //! A parked session empties its lanes at once, so it never makes a publisher wait. It keeps the messages of QoS 1 and 2
@@ -22,6 +22,7 @@ use crate::session::client::Effects;
 const MQTT_PARKED_BYTES_MAX: usize = 1024 * 1024;
 
 impl State {
+    /// Detaches the session from its connection. Further calls can only hasten the session's end.
     pub(super) fn part(&mut self, disconnect_kind: DisconnectKind, now: Time) {
         let since = if let Phase::Away { since, .. } = self.phase { Some(since) } else { None };
         if since.is_none() {
@@ -30,7 +31,9 @@ impl State {
             self.answers.orphan();
             self.leave_store(now);
             self.outbox.rewind();
-            self.leaving = self.leaving.as_ref().map(|_| Box::default());
+            if self.leaving.is_some() {
+                self.leaving = Some(Box::default());
+            }
             self.aliases.clear();
             self.paid_filters = 0;
             self.looks_at = None;
@@ -39,7 +42,7 @@ impl State {
             self.abandon_publish();
         }
         self.farewell.is_hurried |= disconnect_kind == DisconnectKind::Shutdown;
-        // A client that was never accepted would not know that its session is new.
+        // A client that never got its `CONNACK` has not learnt that its session is new, so that session is discarded.
         let is_unknown = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
         self.is_discarded |= disconnect_kind != DisconnectKind::Lost || is_unknown;
         self.phase = Phase::Away { since: since.unwrap_or(now), retries_at: Some(Time::IMMEDIATELY) };
@@ -56,22 +59,27 @@ impl State {
         self.terms.is_persistent() && !self.is_discarded
     }
 
-    /// Returns true if a new connection may take the session now.
+    /// Returns true if a new connection may resume the session now.
     pub(super) fn may_resume(&self, now: Time) -> bool {
-        // Until its first turn, the session may have unread refusals, or an answer for the old connection.
-        matches!(self.phase, Phase::Away { since, retries_at: None } if self.is_kept() && now < self.next_deadline(since))
+        // Until its first turn, the session may have unread refusals, or a response for the old connection.
+        let Phase::Away { since, retries_at: None } = self.phase else { return false };
+        self.is_kept() && now < self.next_deadline(since)
     }
 
-    /// Returns the time of the will, or else that of the session's end.
+    /// Returns the earlier of the times at which the will is due and the session expires.
     pub(super) fn next_deadline(&self, since: Time) -> Time {
-        let seconds = self.will.as_ref().map_or(u32::MAX, |will| will.delay_seconds).min(self.terms.expiry_seconds);
+        let seconds = match self.will.as_ref() {
+            Some(will) => will.delay_seconds.min(self.terms.expiry_seconds),
+            None => self.terms.expiry_seconds,
+        };
         since.plus_millis(u64::from(seconds) * 1_000)
     }
 
     /// Does one turn of work. Returns true if the session has ended.
     pub(super) fn work_away(&mut self, now: Time, effects: &mut Effects) -> bool {
         let Phase::Away { since, .. } = self.phase else { return false };
-        // There is no connection left to end. A reason that ends the session has set `is_discarded`.
+        // The error is ignored, because there is no connection left to close. An error that ends the session has set
+        // `is_discarded`.
         let _ = self.settle(now, effects);
         self.deferred = None;
         let has_handed_on = self.hand_on_held(since, now, effects);
@@ -80,14 +88,24 @@ impl State {
         }
 
         let is_due = |state: &Self| state.is_discarded || now >= state.next_deadline(since);
-        let retries_at = if is_due(self) { self.publish_will(since, now, effects) } else { None };
-        let retries_at = retries_at.or_else(|| self.await_will(now, effects));
-        let retries_at = if !has_handed_on || self.has_queued_shares() { Some(Time::IMMEDIATELY) } else { retries_at };
+        let mut retries_at = if is_due(self) { self.publish_will(since, now, effects) } else { None };
+        if retries_at.is_none() {
+            retries_at = self.await_will(now, effects);
+        }
+        if !has_handed_on || self.has_queued_shares() {
+            retries_at = Some(Time::IMMEDIATELY);
+        }
         self.end_stored_will(now);
-        // The next connection of the client must not overtake a message that is on its way through the session store.
-        let retries_at = retries_at.or_else(|| self.store.via_store.ends_at().filter(|_| is_due(self)));
-        // Nor may it begin while the session is handed over to that store.
-        let retries_at = retries_at.or_else(|| self.store.attached.as_ref()?.gives_up_at());
+        // The client's next connection must not overtake a message that is passing through the session store.
+        if retries_at.is_none() && is_due(self) {
+            retries_at = self.store.via_store.ends_at();
+        }
+        // The next connection must also wait while the session is handed over to that store.
+        if retries_at.is_none()
+            && let Some(attached) = self.store.attached.as_ref()
+        {
+            retries_at = attached.gives_up_at();
+        }
         self.phase = Phase::Away { since, retries_at };
         let has_ended = retries_at.is_none() && is_due(self);
         if has_ended {
@@ -105,7 +123,7 @@ impl State {
 
     /// Moves the messages from the lanes to the queue.
     fn queue(&mut self, now: Time, effects: &mut Effects) {
-        // Expired messages must not take the room of new ones.
+        // Expired messages are removed first, so that they do not use the capacity for new ones.
         while let Some(held) = self.outbox.take_expired(now) {
             effects.batch.work.add(WORK_SESSION_COPY);
             self.count_lost(held.arrival.class, DropReason::Aged, 1);

@@ -20,7 +20,7 @@ use crate::limits::{MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, WORK_SUBSCRIPTION}
 use crate::session::client::{Client, Effects, Identity};
 use crate::shared::devices::{SessionKey, TakeoverRequest};
 
-/// Interval at which a new connection looks whether the older one has given up its session, in milliseconds.
+/// Interval at which a new connection checks whether the older connection has released its session, in milliseconds.
 const MQTT_TAKEOVER_POLL_MS: u64 = 5;
 
 impl MqttSession {
@@ -44,12 +44,16 @@ impl MqttSession {
         Limits { version: None, is_v31: false, payload_bytes_max: self.identity.shared.max_payload_bytes }
     }
 
-    /// Returns false while another connection has the session.
+    /// Validates a `CONNECT`, and opens or resumes its session. Returns false while another connection has the session.
     fn on_connect(&mut self, connect: &Connect<'_>, now: Time, effects: &mut Effects) -> Result<bool, MqttEnd> {
         let tenant = self.identity.tenant();
-        let at_store = tenant.as_ref().filter(|tenant| tenant.session_store() != StoreState::Off);
-        self.terms =
-            ConnectOptions::of(connect, at_store.and_then(|tenant| Some(tenant.section().mqtt()?.session_seconds)));
+        let stored_seconds_max = match tenant.as_ref() {
+            Some(tenant) if tenant.session_store() != StoreState::Off => {
+                tenant.section().mqtt().map(|terms| terms.session_seconds)
+            }
+            _ => None,
+        };
+        self.terms = ConnectOptions::of(connect, stored_seconds_max);
         let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
         check(connect)?;
         if connect.is_proxied() {
@@ -66,7 +70,7 @@ impl MqttSession {
         }
         let will = connect.will.map(|will| self.check_will(&will, &tenant, now, effects)).transpose()?;
 
-        let assigned = connect.client_id.is_empty().then(|| format!("auto-{:016x}", self.random));
+        let assigned = if connect.client_id.is_empty() { Some(format!("auto-{:016x}", self.random)) } else { None };
         let client_id = assigned.as_deref().unwrap_or(connect.client_id);
         let Some((mut state, is_present)) = self.register_client_id(client_id, connect.is_clean, tenant, now) else {
             effects.wait(Some(now.plus_millis(MQTT_TAKEOVER_POLL_MS)));
@@ -74,7 +78,8 @@ impl MqttSession {
         };
         state.terms = self.terms;
         state.expect_repeats(connect, now);
-        // In MQTT 3.1.1, the client never learns an id that the broker has chosen, so it cannot return with it.
+        // In MQTT 3.1.1, the client never learns an id that the broker has assigned, so it cannot reconnect with that
+        // id.
         let can_return = assigned.is_none() || connect.version == Version::V5;
         let listens = if can_return && !is_present { state.subscribe_to_takeovers(effects) } else { Ok(()) };
         let takeover =
@@ -91,16 +96,16 @@ impl MqttSession {
         begun.map(|()| true)
     }
 
-    /// Returns true for a device of another region, at a broker that never reaches its streams. All its publishes would
-    /// be acknowledged as messages that no stream wants.
+    /// Returns true for a device of another region, at a broker that has no path to the tenant's streams even with all
+    /// edges up. All the device's publishes would be acknowledged without being stored.
     fn is_astray(&self, tenant: &Tenant) -> bool {
         let shared = &self.identity.shared;
         let section = tenant.section();
         let is_foreign = self.identity.principal.region().is_some_and(|region| region != shared.node.region());
-        let Some(terms) = section.streams.as_ref().filter(|_| is_foreign && section.store_at(&shared.node).is_none())
-        else {
+        if !is_foreign || section.store_at(&shared.node).is_some() {
             return false;
-        };
+        }
+        let Some(terms) = section.streams.as_ref() else { return false };
         let table = tenant.table();
         let routes = table.routes();
         let home = glocal_core::home_broker::HomeBroker::find(&terms.home, &shared.brokers(), routes);
@@ -111,7 +116,7 @@ impl MqttSession {
         MqttEnd::refused(code_of(reason), reason.text(self.identity.principal.tenant().as_str()))
     }
 
-    /// Returns a will that the client could publish now.
+    /// Validates a will. Refuses the connection unless the client could publish the will now.
     fn check_will(
         &self,
         publish: &Publish<'_>,
@@ -131,8 +136,9 @@ impl MqttSession {
         Err(MqttEnd::refused(code_of(reason), format!("the will is refused: {text}")))
     }
 
-    /// Returns a new session, or the parked one and true. Returns `None` while the session with this client id is
-    /// neither over nor ready to be resumed. So its will always precedes the messages of this connection.
+    /// Returns a new session and false, or the resumed parked session and true. Returns `None` while the session with
+    /// this client id has neither ended nor become ready to be resumed. So that session's will always precedes the
+    /// messages of this connection.
     fn register_client_id(
         &mut self,
         client_id: &str,
@@ -154,7 +160,7 @@ impl MqttSession {
         let parked_state = self.parked_sessions.get(number)?;
         let mut state = parked_state.lock().take_if(|state| !is_clean && state.may_resume(now))?;
         shared.devices.resume(&key, self.parked_index);
-        // The old machine learns that it is over.
+        // Wake the old machine, so that it notices that its session was taken over.
         state.handle().inbox().wake();
         state.client.resume(&mut self.identity);
         state.identity = self.identity.clone();
@@ -182,8 +188,8 @@ impl MqttSession {
     }
 }
 
-/// Refuses an administrator behind a proxy. A password must not give its rights, also if the name has got them after
-/// its enrolment.
+/// Refuses an administrator behind a proxy. A password must not give an administrator's permissions, even if the client
+/// became an administrator after its enrolment.
 pub(super) fn check_proxied(identity: &Identity) -> Result<(), MqttEnd> {
     if identity.tenant().is_some_and(|tenant| tenant.section().is_administrator(&identity.principal)) {
         let text = "an administrator cannot log in with a password: enrol the device under another name";
@@ -192,6 +198,7 @@ pub(super) fn check_proxied(identity: &Identity) -> Result<(), MqttEnd> {
     Ok(())
 }
 
+/// Refuses a `CONNECT` with an authentication method or an unusable client id.
 fn check(connect: &Connect<'_>) -> Result<(), MqttEnd> {
     if connect.properties.text(id::AUTHENTICATION_METHOD).is_some() {
         return Err(MqttEnd::refused(Code::BadAuthenticationMethod, "only the certificate authenticates a client"));

@@ -1,16 +1,16 @@
-//! Reasons for ending an MQTT connection or refusing an operation, and their MQTT reason codes.
+//! Reasons for closing an MQTT connection or refusing an operation, and their MQTT reason codes.
 
 use glocal_core::deny::Deny;
 use glocal_core::limits::MQTT_CONTROL_BYTES_MAX;
 use glocal_wire::mqtt::{Code, MqttError};
 
-/// Reason why the machine ends its connection.
+/// Reason why the machine closes its connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MqttEnd {
     /// The client broke the protocol.
     #[error("{0}")]
     Packet(#[from] MqttError),
-    /// The broker has refused the connection, or something that it cannot refuse in another way.
+    /// The broker has refused the connection, or an operation that it can refuse only by closing the connection.
     #[error("{}", .0.text)]
     Refused(Refusal),
     /// The client has sent `DISCONNECT`.
@@ -30,7 +30,7 @@ impl MqttEnd {
         matches!(self, Self::Packet(_))
     }
 
-    /// Returns the next step for an operator, if the same would happen to the client's next connection.
+    /// Returns advice for an operator, if the client's next connection would fail in the same way.
     pub fn remedy(&self) -> Option<&'static str> {
         match self {
             Self::Packet(MqttError::TooLarge { max, .. }) if *max != MQTT_CONTROL_BYTES_MAX => {
@@ -73,11 +73,11 @@ pub struct Refusal {
     pub(super) text: String,
 }
 
-/// Effect of the end of a connection on its session.
+/// Effect of a closed connection on its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DisconnectKind {
-    /// The session follows the options of its `CONNECT`: it is parked if it is persistent, and a will is published in
-    /// its time.
+    /// The session follows the options of its `CONNECT`: it is parked if it is persistent, and a will is published
+    /// after its delay.
     Lost,
     /// The broker cannot keep the session. A will is published at once.
     Shutdown,
@@ -99,7 +99,7 @@ pub(super) const fn code_of(reason: Deny) -> Code {
     }
 }
 
-/// Returns a code that `CONNACK` may have.
+/// Maps a reason code to one that is valid in `CONNACK`.
 pub(super) const fn for_connack(code: Code) -> Code {
     match code {
         Code::ShuttingDown | Code::KeepAliveTimeout | Code::SessionTakenOver | Code::AdministrativeAction => {
@@ -109,12 +109,12 @@ pub(super) const fn for_connack(code: Code) -> Code {
     }
 }
 
-/// Returns a code that `DISCONNECT` may have.
+/// Maps a reason code to one that is valid in `DISCONNECT`.
 pub(super) const fn for_disconnect(code: Code) -> Code {
     if matches!(code, Code::ServerUnavailable) { Code::ServerBusy } else { code }
 }
 
-/// Returns a code that `PUBACK` and `PUBREC` may have.
+/// Maps a reason code to one that is valid in `PUBACK` and `PUBREC`.
 pub(super) const fn for_publish(code: Code) -> Code {
     match code {
         Code::NotAuthorized | Code::TopicNameInvalid | Code::QuotaExceeded | Code::ImplementationSpecific => code,
@@ -122,7 +122,7 @@ pub(super) const fn for_publish(code: Code) -> Code {
     }
 }
 
-/// Returns a code that `SUBACK` may have.
+/// Maps a reason code to one that is valid in `SUBACK`.
 pub(super) const fn for_subscribe(code: Code) -> Code {
     if matches!(code, Code::TopicNameInvalid) { Code::TopicFilterInvalid } else { for_publish(code) }
 }

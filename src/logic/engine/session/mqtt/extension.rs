@@ -5,10 +5,13 @@ use glocal_core::time::Time;
 
 use crate::limits::MQTT_COMMIT_MS_MAX;
 
+/// Extension of the timeout for the home's response.
 #[derive(Debug, Default)]
 pub(super) struct Extension {
+    /// Extended deadline.
     pub(super) until: Time,
-    /// Sum of the extensions since the last response. Its limit ends the wait for a lost response on a busy path.
+    /// Sum of the extensions since the last response. It is limited, so that the wait for a lost response expires even
+    /// on a busy path.
     granted_ms: u64,
 }
 

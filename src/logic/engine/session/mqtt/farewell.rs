@@ -1,4 +1,4 @@
-//! State of an MQTT session's will while it is published, see `will`.
+//! Tracks the progress of an MQTT session's will while the module `will` publishes it.
 
 use glocal_core::name::Class;
 use glocal_core::time::Time;
@@ -6,12 +6,12 @@ use glocal_core::time::Time;
 /// Progress of a session's will.
 #[derive(Debug, Default)]
 pub(super) struct WillProgress {
-    /// True if the broker cannot keep the session, so that nothing waits for the edges.
+    /// True if the broker is shutting down, so that the will does not wait for the edges.
     pub(super) is_hurried: bool,
     pub(super) under_way: Option<UnderWay>,
 }
 
-/// Will that other brokers may still lack.
+/// Published will that other brokers may not have received yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnderWay {
     pub(super) class: Class,

@@ -60,7 +60,7 @@ impl State {
         }
     }
 
-    /// Returns false if the packet must be repeated later.
+    /// Processes one packet. Returns false if the caller must pass the packet again later.
     #[inline]
     fn on_packet(
         &mut self,
@@ -88,7 +88,7 @@ impl State {
             }
             Packet::Unsubscribe { id, filters } => self.on_unsubscribe(id, filters, effects),
             Packet::Step { step: Step::Release, .. } if self.has_many_releases() => {
-                // The next answer of the store wakes the session.
+                // The store's next response wakes the session.
                 effects.wait(None);
                 return Ok(false);
             }
@@ -109,13 +109,16 @@ impl State {
     }
 
     fn on_step(&mut self, step: Step, id: u16, code: u8, now: Time, effects: &mut Effects) {
-        let (answer, reply) = match step {
+        let (response, reply) = match step {
             Step::Release => (Step::Complete, self.on_release(id, now)),
             Step::Received if code < Code::FAILURE => (Step::Release, self.outbox.receive(id, &mut effects.batch.work)),
-            _ => return self.outbox.finish(id, step, &mut effects.batch.work),
+            _ => {
+                self.outbox.finish(id, step, &mut effects.batch.work);
+                return;
+            }
         };
         if let Reply::Now(code) = reply {
-            encode::step(&mut effects.replies, self.terms.version, answer, id, code, &[]);
+            encode::step(&mut effects.replies, self.terms.version, response, id, code, &[]);
         }
     }
 

@@ -30,7 +30,8 @@ impl<'m> Message<'m> {
     pub(super) fn outgoing(&self, number: Option<u64>) -> Outgoing<'m> {
         let Extras { reply, headers } = self.extras;
         let class = Some(if self.qos == Qos::Zero { Class::Live } else { Class::Ctrl });
-        let number = number.or((self.is_will && self.qos != Qos::Zero).then_some(WILL_NUMBER));
+        let will_number = if self.is_will && self.qos != Qos::Zero { Some(WILL_NUMBER) } else { None };
+        let number = number.or(will_number);
         Outgoing { name: self.name, reply, headers, payload: self.payload, class, number, ..Outgoing::default() }
     }
 }
@@ -42,10 +43,10 @@ pub(super) struct Extras {
     pub(super) headers: Vec<u8>,
 }
 
-/// Reason why a message has no form in the mesh.
+/// Reason why a message cannot be translated.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Untranslated {
-    /// The connection must end.
+    /// The client has violated the protocol, so the connection must be closed.
     Broken(MqttError),
     /// Only this message is refused.
     Denied(Deny),
@@ -61,7 +62,7 @@ impl From<TopicError> for Untranslated {
     }
 }
 
-/// Writes the name of a message to `name`, and returns its other parts.
+/// Writes the subject of a message to `name`, and returns its reply subject and headers.
 ///
 /// # Errors
 /// [`Untranslated`].
@@ -104,8 +105,10 @@ impl Will {
         let extras = translate(will, &mut name)?;
         let bytes = name.capacity() + extras.reply.capacity() + extras.headers.capacity() + will.payload.len();
         let mut memory = Reserved::new(Arc::clone(account));
-        let claim = NameClaim::new(account, client.name_hash(), bytes).filter(|_| memory.resize(bytes));
-        let claim = claim.ok_or(Untranslated::Denied(Deny::Memory))?;
+        let claim = NameClaim::new(account, client.name_hash(), bytes).ok_or(Untranslated::Denied(Deny::Memory))?;
+        if !memory.resize(bytes) {
+            return Err(Untranslated::Denied(Deny::Memory));
+        }
         let Publish { qos, retain, payload, properties, .. } = *will;
         let delay_seconds = properties.number(id::WILL_DELAY).unwrap_or(0);
         Ok(Self { name, extras, payload: payload.into(), qos, retain, delay_seconds, _memory: memory, _claim: claim })

@@ -19,7 +19,7 @@ use crate::session::client::Effects;
 use crate::shared::devices::TakeoverRequest;
 
 impl State {
-    /// Handles the notes and the time, and appends the answers that are due.
+    /// Handles the notes and the timeouts, and appends the responses that are due.
     pub(super) fn settle(&mut self, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
         self.take_notes(now, effects);
         self.tend_store(now, effects);
@@ -31,19 +31,22 @@ impl State {
         self.write_answers(effects)
     }
 
-    /// Ends the session if an operator or an administrator has asked for that.
+    /// Discards the session if an operator or an administrator has requested that.
     pub(super) fn follow_disconnect(&mut self) {
         if self.handle().is_disconnected() {
             self.discard(MqttEnd::refused(Code::AdministrativeAction, Deny::Disconnected.template()));
         }
     }
 
-    /// Appends the answers that are due. Returns the reason to end the connection, if there is one.
+    /// Appends the responses that are due. Returns the reason to close the connection, if there is one.
     pub(super) fn write_answers(&mut self, effects: &mut Effects) -> Result<(), MqttEnd> {
         if let Err(Refusal { code, text }) = self.answers.write(&self.terms, &mut effects.replies) {
             return Err(MqttEnd::refused(code, format!("MQTT 3.1.1 cannot refuse a publish in another way: {text}")));
         }
-        self.end.take().map_or(Ok(()), Err)
+        match self.end.take() {
+            Some(end) => Err(end),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn take_notes(&mut self, now: Time, effects: &mut Effects) {
@@ -63,10 +66,12 @@ impl State {
                     Some(PendingRequest::Commit(number)) => self.on_commit(number, &payload),
                     Some(PendingRequest::Retain(number)) => self.on_retained(number, &payload, now),
                     Some(PendingRequest::Page(number)) => self.on_page(number, &payload, now),
-                    Some(asked @ (PendingRequest::Queued(_) | PendingRequest::Ordered(_))) => {
-                        let outcome =
-                            Verdict::refusal_of_sessions(&payload).map_or_else(|| Ok(Enqueued::default()), Err);
-                        self.on_queued(asked, outcome);
+                    Some(request @ (PendingRequest::Queued(_) | PendingRequest::Ordered(_))) => {
+                        let outcome = match Verdict::refusal_of_sessions(&payload) {
+                            Some(refusal) => Err(refusal),
+                            None => Ok(Enqueued::default()),
+                        };
+                        self.on_queued(request, outcome);
                     }
                     Some(PendingRequest::Open(attempt)) => {
                         if let Some(refusal) = Verdict::refusal_of_sessions(&payload) {
@@ -76,8 +81,8 @@ impl State {
                     Some(PendingRequest::Ticket(_)) | None => {}
                 },
                 Note::Queued { key, queued } => {
-                    if let Some(asked) = PendingRequest::parse(&key) {
-                        self.on_queued(asked, Ok(queued));
+                    if let Some(request) = PendingRequest::parse(&key) {
+                        self.on_queued(request, Ok(queued));
                     }
                 }
                 Note::Discarded { key, bytes } => {
@@ -92,8 +97,8 @@ impl State {
         }
     }
 
-    /// Ends the connection if a new one has claimed its client id. One that waits for a session store gets its
-    /// `CONNACK` first. Otherwise two clients with one id could push each other out for ever.
+    /// Closes the connection if a new connection has claimed its client id. A connection that waits for a session store
+    /// gets its `CONNACK` first. Otherwise two clients with one id could evict each other for ever.
     fn follow_claim(&mut self) {
         if matches!(self.phase, Phase::Greeting(_)) && self.store.attached.is_some() {
             return;
@@ -133,20 +138,21 @@ impl State {
     }
 
     fn on_retained(&mut self, number: u64, payload: &[u8], now: Time) {
-        // A wait that has ended is counted already.
+        // An expired wait has already been counted. A publish with the number 0 never waits.
         let is_uncounted = self.answers.end_retaining(number) || number == 0;
         match Verdict::read(payload) {
             Verdict::Committed => return self.answers.on_retained(number),
             verdict if verdict.is_of_old_home() => self.note_old_home(now),
-            // A home that cannot work is like one out of reach.
+            // An unavailable home is treated like an unreachable one.
             Verdict::NoStream | Verdict::Refused(Some(ErrorKind::Unavailable | ErrorKind::NotEnabled), _) => {}
             Verdict::Refused(_, refusal) => self.refuse_retaining(number, refusal),
         }
         self.count_not_retained(usize::from(is_uncounted));
     }
 
-    /// Tells a client of MQTT 5 that its message is published, but not retained. One of 3.1.1 could only lose its
-    /// connection. It would then repeat the message without end, and subscribers and streams would get each repeat.
+    /// Informs an MQTT 5 client that its message is published, but not retained. An MQTT 3.1.1 client could only be
+    /// disconnected. It would then retransmit the message for ever, and subscribers and streams would get every
+    /// duplicate.
     pub(super) fn refuse_retaining(&mut self, number: u64, Refusal { code, text }: Refusal) {
         if self.terms.version == Version::V5 {
             self.answers

@@ -1,8 +1,9 @@
 //! Encodes the messages for an MQTT client as packets. It tracks the deliveries that the client has not acknowledged,
 //! and those that wait to be sent.
 //!
-//! No packet leaves after its message has expired, not even a repeat: nobody knows whether the earlier connection has
-//! written it. A repeat of QoS 2 that is given up becomes a `PUBREL`, because the client may hold its packet id.
+//! No packet is sent after its message has expired, not even a retransmission, because it is unknown whether the
+//! earlier connection has written the packet. An abandoned retransmission of QoS 2 becomes a `PUBREL`, because the
+//! client may hold its packet id.
 
 use std::collections::VecDeque;
 
@@ -22,8 +23,8 @@ use super::terms::ConnectOptions;
 use crate::limits::MEMBERS_PER_WORK;
 use crate::message::record::{Record, Retain};
 
-/// Size of the unacknowledged deliveries of a persistent session from which it gets no further one, in bytes. They stay
-/// in memory.
+/// Size of a persistent session's unacknowledged deliveries at which it gets no further delivery, in bytes. These
+/// deliveries stay in memory.
 const MQTT_UNANSWERED_BYTES_MAX: usize = 1024 * 1024;
 
 /// Number of entries for which an empty queue keeps memory.
@@ -33,11 +34,11 @@ const KEEP_ENTRIES: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Arrival {
     pub(super) class: Class,
-    /// Time at which it has reached the session.
+    /// Time at which the message reached the session.
     pub(super) at: Time,
-    /// Time that it has waited elsewhere before.
+    /// Time that the message had waited elsewhere before.
     pub(super) age_ms: u64,
-    /// Present if it has come from the session store.
+    /// Present if the message was delivered by the session store.
     pub(super) entry: Option<Entry>,
 }
 
@@ -51,11 +52,12 @@ impl Arrival {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
     pub(super) seq: u64,
-    /// Id in the mark of its live copy, or 0.
+    /// Id in the mark of the message's live copy, or 0.
     pub(super) id: u64,
-    /// True if an earlier connection may have got it.
+    /// True if an earlier connection may have received the message.
     pub(super) is_repeat: bool,
-    /// True if its packet id comes from its sequence, and the store keeps it until the client has answered.
+    /// True if the packet id is derived from the sequence, and the store keeps the entry until the client has
+    /// acknowledged it.
     pub(super) has_packet_id: bool,
     pub(super) kind: EntryKind,
 }
@@ -63,7 +65,7 @@ pub(super) struct Entry {
 /// Origin of an entry of the session store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EntryKind {
-    /// A client has published it.
+    /// A message that a client has published.
     Message,
     /// A retained value that the store has read for a new subscription.
     InitialValue,
@@ -74,26 +76,27 @@ pub(super) enum EntryKind {
 /// State that the session store keeps for a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoredDelivery {
-    /// It has none.
+    /// The store keeps nothing.
     Nothing,
-    /// It has the entry with this sequence.
+    /// The store keeps the entry with this sequence.
     Entry(u64),
-    /// It must commit the client's `PUBREC` before `PUBREL` may leave. Otherwise it could send the message again after
-    /// a kill.
+    /// The store must commit the client's `PUBREC` before `PUBREL` may be sent. Otherwise it could send the message
+    /// again after a crash.
     Receipt,
-    /// It has the packet id, until `PUBCOMP`.
+    /// The store keeps the packet id, until `PUBCOMP`.
     PacketId,
 }
 
-/// Answer to a step of QoS 2.
+/// Response to a step of QoS 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
+    /// The response is sent at once, with this reason code.
     Now(Code),
-    /// It follows the commit of the session store.
+    /// The response follows the commit of the session store.
     AfterCommit,
 }
 
-/// Record with its own memory.
+/// Record that owns its bytes.
 #[derive(Debug)]
 pub(super) struct OwnedRecord {
     bytes: Box<[u8]>,
@@ -127,11 +130,13 @@ struct Unanswered {
     id: u16,
     /// Packet that the client must send next.
     awaits: Step,
-    /// The message, while a persistent session may have to send it again, or another member of its share may get it.
+    /// The message, while a persistent session may have to retransmit it, or another member of its shared subscription
+    /// may get it.
     held: Option<OwnedRecord>,
     kept: StoredDelivery,
 }
 
+/// Unacknowledged and waiting deliveries of one session.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// Messages that have left the lanes, and wait for a packet id or for a connection.
@@ -140,7 +145,7 @@ pub(super) struct Outbox {
     /// Deliveries in the order of their packet ids.
     unanswered: VecDeque<Unanswered>,
     unanswered_bytes: usize,
-    /// Number of the last entries of `unanswered` that the current connection has not got.
+    /// Number of entries at the end of `unanswered` that have not been sent on the current connection.
     unsent: usize,
     /// Memory that the tenant grants one holder, as of the last `set_capacity`; `None` before that. `usize::MAX` if there
     /// is no shortage.
@@ -148,10 +153,10 @@ pub(super) struct Outbox {
     last_id: u16,
     /// Number of the lowest packet ids that belong to the session store.
     stored_ids: u16,
-    /// True while deliveries from before the session was stored are unanswered. The store's entries could collide with
-    /// their packet ids.
+    /// True while deliveries from before the session was stored are unacknowledged. The store's entries could collide
+    /// with their packet ids.
     is_draining: bool,
-    /// News for the session store.
+    /// Acknowledgements that have not been reported to the session store yet.
     acknowledgements: Vec<Acknowledgement>,
     topic: Vec<u8>,
 }
@@ -196,8 +201,13 @@ impl Outbox {
         let packet = Packet { record, arrival, id, is_duplicate: false };
         packet.write(terms, now, &mut self.topic, out)?;
         if record.qos != Qos::Zero {
-            let held = (terms.is_persistent() || record.share.is_some()).then(|| OwnedRecord::new(record, arrival));
-            self.unanswered_bytes += held.as_ref().map_or(0, OwnedRecord::held_bytes);
+            let held = if terms.is_persistent() || record.share.is_some() {
+                let held = OwnedRecord::new(record, arrival);
+                self.unanswered_bytes += held.held_bytes();
+                Some(held)
+            } else {
+                None
+            };
             let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
             self.unanswered.push_back(Unanswered { id, awaits, held, kept: StoredDelivery::Nothing });
             self.last_id = id;
@@ -219,28 +229,33 @@ impl Outbox {
         }
         let id = packet_id(entry.seq);
         let packet = Packet { record, arrival, id, is_duplicate: entry.is_repeat };
-        packet.write(terms, now, &mut self.topic, out).inspect_err(|_| self.give_up(entry, record.qos))?;
+        if let Err(reason) = packet.write(terms, now, &mut self.topic, out) {
+            self.give_up(entry, record.qos);
+            return Err(reason);
+        }
         let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
         self.unanswered.push_back(Unanswered { id, awaits, held: None, kept: StoredDelivery::Entry(entry.seq) });
         Ok(())
     }
 
-    /// Records that the client does not get an entry. If an earlier connection has got it, the client may still hold
-    /// its packet id.
+    /// Records that an entry is not delivered. If an earlier connection has received it, the client may still hold its
+    /// packet id, which must then be released.
     pub(super) fn give_up(&mut self, entry: Entry, qos: Qos) {
         let needs_release = entry.is_repeat && entry.has_packet_id && qos == Qos::Two;
         let acknowledgement = if needs_release { Acknowledgement::Received } else { Acknowledgement::Done };
         self.acknowledgements.push(acknowledgement(entry.seq));
     }
 
-    /// Handles `PUBREC`. After a commit, [`Self::release`] sends the answer.
+    /// Handles `PUBREC`. If the response must follow a commit, [`Self::release`] sends it.
     pub(super) fn receive(&mut self, id: u16, work: &mut Work) -> Reply {
         let found = self.position(id, work).and_then(|position| self.unanswered.get_mut(position));
         let Some(delivery) = found.filter(|delivery| delivery.awaits != Step::Ack) else {
             return Reply::Now(Code::PacketIdNotFound);
         };
         delivery.awaits = Step::Complete;
-        self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, OwnedRecord::held_bytes);
+        if let Some(held) = delivery.held.take() {
+            self.unanswered_bytes -= held.held_bytes();
+        }
         if let StoredDelivery::Entry(seq) = delivery.kept {
             delivery.kept = StoredDelivery::Receipt;
             self.acknowledgements.push(Acknowledgement::Received(seq));
@@ -248,7 +263,7 @@ impl Outbox {
         if delivery.kept == StoredDelivery::Receipt { Reply::AfterCommit } else { Reply::Now(Code::Success) }
     }
 
-    /// Appends the `PUBREL` of a delivery that the session store will not repeat.
+    /// Appends the `PUBREL` of a delivery that the session store will not retransmit.
     pub(super) fn release(&mut self, id: u16, terms: &ConnectOptions, out: &mut BytesMut) {
         match self.unanswered.iter_mut().find(|delivery| (delivery.id, delivery.kept) == (id, StoredDelivery::Receipt))
         {
@@ -260,7 +275,7 @@ impl Outbox {
         }
     }
 
-    /// Plans the `PUBREL` for a delivery of an earlier connection.
+    /// Schedules the `PUBREL` for a delivery of an earlier connection.
     pub(super) fn resume_release(&mut self, id: u16) {
         self.unanswered.push_back(Unanswered {
             id,
@@ -271,8 +286,8 @@ impl Outbox {
         self.unsent += 1;
     }
 
-    /// Leaves the lower packet ids to the session store. The others begin at a `random` place: the session outlives
-    /// this outbox, so the client may still hold ids of an earlier one.
+    /// Reserves the lower packet ids for the session store. The other ids start at a `random` offset: the session
+    /// outlives this outbox, so the client may still hold ids of an earlier outbox.
     pub(super) fn leave_ids_to_store(&mut self, random: u32) {
         if self.stored_ids == 0 && self.unanswered.is_empty() {
             self.last_id = STORED_PACKET_IDS + packet_id(random.into()) - 1;
@@ -285,7 +300,7 @@ impl Outbox {
         std::mem::take(&mut self.acknowledgements)
     }
 
-    /// Forgets all that the session store will send again. Its other entries become plain messages.
+    /// Forgets the deliveries that the session store will retransmit. The store's other entries become plain messages.
     pub(super) fn forget_entries(&mut self) {
         self.acknowledgements = Vec::new();
         self.unanswered.retain(|delivery| delivery.kept == StoredDelivery::Nothing);
@@ -295,16 +310,17 @@ impl Outbox {
         self.backlog_bytes = self.backlog.iter().map(OwnedRecord::held_bytes).sum();
     }
 
-    /// Returns the time at which the first waiting message has come, if it is an entry of the session store.
+    /// Returns the arrival time of the first waiting message, if it is an entry of the session store.
     pub(super) fn entries_since(&self) -> Option<Time> {
         self.backlog.front().filter(|held| held.arrival.entry.is_some()).map(|held| held.arrival.at)
     }
 
-    /// Handles a packet that ends a delivery. Ignores one that no delivery waits for.
+    /// Handles a packet that completes a delivery. Ignores a packet that no delivery waits for.
     #[inline]
     pub(super) fn finish(&mut self, id: u16, step: Step, work: &mut Work) {
-        let is_awaited = |position: &usize| self.unanswered.get(*position).is_some_and(|found| found.awaits == step);
-        if let Some(position) = self.position(id, work).filter(is_awaited) {
+        if let Some(position) = self.position(id, work)
+            && self.unanswered.get(position).is_some_and(|delivery| delivery.awaits == step)
+        {
             self.remove(position);
         }
     }
@@ -316,9 +332,14 @@ impl Outbox {
     }
 
     fn remove(&mut self, position: usize) {
-        self.unsent -= usize::from(position + self.unsent >= self.unanswered.len());
+        let is_unsent = position + self.unsent >= self.unanswered.len();
+        if is_unsent {
+            self.unsent -= 1;
+        }
         let Some(Unanswered { id, held, kept, .. }) = self.unanswered.remove(position) else { return };
-        self.unanswered_bytes -= held.as_ref().map_or(0, OwnedRecord::held_bytes);
+        if let Some(held) = &held {
+            self.unanswered_bytes -= held.held_bytes();
+        }
         match kept {
             StoredDelivery::Nothing => {}
             StoredDelivery::Entry(seq) => self.acknowledgements.push(Acknowledgement::Done(seq)),
@@ -332,7 +353,7 @@ impl Outbox {
         }
     }
 
-    /// Records the end of the connection. The next one gets all unanswered deliveries again.
+    /// Records that the connection has closed. All unacknowledged deliveries are retransmitted on the next connection.
     pub(super) fn rewind(&mut self) {
         self.unsent = self.unanswered.len();
     }
@@ -341,8 +362,9 @@ impl Outbox {
         self.unsent > 0 && self.unanswered.len() - self.unsent < terms.unanswered_max
     }
 
-    /// Appends the next packet that an earlier connection has left unanswered, if [`Self::may_resend`]. Gives the
-    /// delivery up if `may_read` refuses its name, and returns the reason if the client cannot take it.
+    /// Retransmits the next packet that an earlier connection has left unacknowledged. Requires [`Self::may_resend`].
+    /// Abandons the delivery if `may_read` refuses its subject, or if the packet cannot be written. In the second case,
+    /// returns the class and the reason for the drop.
     pub(super) fn resend(
         &mut self,
         terms: &ConnectOptions,
@@ -370,13 +392,16 @@ impl Outbox {
         written.err()?
     }
 
-    /// Drops the message of a delivery. One of QoS 2 stays for its `PUBREL`.
+    /// Drops the message of a delivery. A delivery of QoS 2 stays until its `PUBREL` is complete.
     fn give_up_repeat(&mut self, position: usize) {
         let Some(delivery) = self.unanswered.get_mut(position).filter(|found| found.awaits == Step::Received) else {
-            return self.remove(position);
+            self.remove(position);
+            return;
         };
         delivery.awaits = Step::Complete;
-        self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, OwnedRecord::held_bytes);
+        if let Some(held) = delivery.held.take() {
+            self.unanswered_bytes -= held.held_bytes();
+        }
     }
 
     /// Returns the number of waiting messages, and their size in bytes.
@@ -388,12 +413,12 @@ impl Outbox {
         !self.backlog.is_empty()
     }
 
-    /// Appends a message to those that wait.
+    /// Appends a message to the backlog.
     pub(super) fn hold(&mut self, record: &Record<'_>, arrival: Arrival) {
         self.hold_at(self.backlog.len(), record, arrival);
     }
 
-    /// Puts a message at a position among those that wait.
+    /// Inserts a message into the backlog at a position.
     pub(super) fn hold_at(&mut self, position: usize, record: &Record<'_>, arrival: Arrival) {
         let held = OwnedRecord::new(record, arrival);
         self.backlog_bytes += held.held_bytes();
@@ -412,12 +437,12 @@ impl Outbox {
 
     /// Removes the first waiting message, if it has expired and the session store does not keep it.
     pub(super) fn take_expired(&mut self, now: Time) -> Option<OwnedRecord> {
-        self.backlog.front().filter(|held| held.arrival.entry.is_none() && held.has_expired(now))?;
-        self.take_held()
+        let first = self.backlog.front()?;
+        if first.arrival.entry.is_none() && first.has_expired(now) { self.take_held() } else { None }
     }
 
-    /// Returns the number of unanswered deliveries and waiting messages. The next two functions count positions in this
-    /// order.
+    /// Returns the number of unacknowledged deliveries and waiting messages. [`Self::movable`] and
+    /// [`Self::remove_moved`] count positions in this order.
     pub(super) fn len(&self) -> usize {
         self.unanswered.len() + self.backlog.len()
     }
@@ -425,7 +450,8 @@ impl Outbox {
     /// Returns the message at a position, unless its delivery with QoS 2 has begun.
     pub(super) fn movable(&self, position: usize) -> Option<&OwnedRecord> {
         match self.unanswered.get(position) {
-            Some(delivery) => delivery.held.as_ref().filter(|_| delivery.awaits == Step::Ack),
+            Some(delivery) if delivery.awaits == Step::Ack => delivery.held.as_ref(),
+            Some(_) => None,
             None => self.backlog.get(position - self.unanswered.len()),
         }
     }
@@ -433,7 +459,11 @@ impl Outbox {
     /// Removes the message at a position.
     pub(super) fn remove_moved(&mut self, position: usize) {
         match position.checked_sub(self.unanswered.len()) {
-            Some(position) => self.backlog_bytes -= self.backlog.remove(position).map_or(0, |held| held.held_bytes()),
+            Some(position) => {
+                if let Some(held) = self.backlog.remove(position) {
+                    self.backlog_bytes -= held.held_bytes();
+                }
+            }
             None => self.remove(position),
         }
     }
@@ -482,7 +512,7 @@ impl Packet<'_> {
         Ok(())
     }
 
-    /// Returns the rest of a Message Expiry Interval.
+    /// Returns the remaining part of a Message Expiry Interval.
     fn seconds_left(&self, seconds: u32, now: Time) -> Result<u32, DropReason> {
         let age_ms = self.arrival.age_ms_at(now);
         if has_expired(seconds.into(), age_ms) {

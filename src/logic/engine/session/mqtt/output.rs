@@ -1,7 +1,7 @@
 //! Sending side of an MQTT session: turns queued and retained messages into packets.
 //!
-//! Messages of `ctrl` and `bulk` stay in their lanes while the client's Receive Maximum is used up. So they slow their
-//! publishers, like those for any slow subscriber. Messages of the other classes pass them.
+//! Messages of `ctrl` and `bulk` stay in their lanes while the client's Receive Maximum is used up. So they apply
+//! backpressure to their publishers, as for any slow subscriber. Messages of the other classes overtake them.
 
 use std::task::{Context, Poll};
 
@@ -29,7 +29,7 @@ use crate::message::asked::PendingRequest;
 use crate::message::record::{Record, Retain};
 use crate::session::client::{Effects, Identity};
 
-/// Interval between looks at lanes that the client does not empty, in milliseconds.
+/// Interval between checks of lanes that the client does not drain, in milliseconds.
 const POLL_INTERVAL_MS: u64 = 1_000;
 
 /// Output of one turn.
@@ -81,7 +81,7 @@ impl State {
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        let own = match self.phase {
+        let phase_deadlines = match self.phase {
             Phase::Greeting(_) => [None; 4],
             Phase::Connected => [
                 self.looks_at,
@@ -93,14 +93,12 @@ impl State {
                 [retries_at.or_else(|| Some(self.next_deadline(since))), None, None, None]
             }
         };
-        own.into_iter()
-            .chain([
-                self.answers.wakes_at(),
-                self.store.wakes_at(),
-                self.overlap.as_ref().and_then(|overlap| overlap.wakes_at()),
-            ])
-            .flatten()
-            .min()
+        let other_deadlines = [
+            self.answers.wakes_at(),
+            self.store.wakes_at(),
+            self.overlap.as_ref().and_then(|overlap| overlap.wakes_at()),
+        ];
+        phase_deadlines.into_iter().chain(other_deadlines).flatten().min()
     }
 
     /// Does one turn of work for a session with a connection.
@@ -120,7 +118,7 @@ impl State {
             delivered: Volume::default(),
         };
         self.look_at_sites(&mut turn);
-        // A long queue must not delay the news of an outage.
+        // Site states are sent first, so that a long queue does not delay the notification of an outage.
         self.send_site_states(&mut turn);
         self.send_held(&mut turn);
         let is_left = self.send_lanes(&mut turn);
@@ -187,7 +185,7 @@ impl State {
     }
 
     /// Returns true if a published message poses as the state of a site, and counts it as withheld. Other protocols and
-    /// brokers of earlier releases accept such names.
+    /// brokers of earlier releases accept such subjects.
     #[inline]
     fn withholds_forgery(&self, name: &[u8]) -> bool {
         let is_forged = is_site_state(name);
@@ -197,8 +195,8 @@ impl State {
         is_forged
     }
 
-    /// Sends what an earlier connection has left unanswered, and then the messages that have waited. The rules may have
-    /// changed since.
+    /// Retransmits the deliveries that an earlier connection has left unacknowledged, and then sends the backlog. Both
+    /// are checked again, because the rules may have changed.
     fn send_held(&mut self, turn: &mut TurnOutput<'_>) {
         while turn.has_capacity() && self.outbox.may_resend(&self.terms) {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
@@ -224,8 +222,8 @@ impl State {
         }
     }
 
-    /// Puts the messages in the lanes before the entries of the session store, if they have come earlier. This keeps
-    /// the order of a publisher's messages on both ways, and a long queue in the store does not stop the lanes.
+    /// Moves messages from the lanes ahead of the entries of the session store, if they arrived earlier. This keeps a
+    /// publisher's messages in order across both paths, and a long queue in the store does not block the lanes.
     fn hold_older(&mut self, turn: &mut TurnOutput<'_>) {
         let Some(since) = self.outbox.entries_since() else { return };
         let is_older = |lanes: &SessionLanes, class: &Class| lanes.since(*class).is_some_and(|at| at <= since);
@@ -245,9 +243,12 @@ impl State {
     fn send_lanes(&mut self, turn: &mut TurnOutput<'_>) -> bool {
         loop {
             let takes_reliable = self.outbox.is_open(&self.terms) && !self.outbox.has_backlog();
-            // A note may be an earlier message of the same publisher, from the session store.
-            let is_due = || turn.has_capacity() && (self.store.attached.is_none() || !self.handle().has_notes());
-            let choose = |lanes: &SessionLanes| next_lane(lanes, takes_reliable).filter(|_| is_due());
+            let choose = |lanes: &SessionLanes| {
+                let class = next_lane(lanes, takes_reliable)?;
+                // A pending note may carry an earlier message of the same publisher, from the session store.
+                let is_due = turn.has_capacity() && (self.store.attached.is_none() || !self.handle().has_notes());
+                if is_due { Some(class) } else { None }
+            };
             let (frame, arrival) = match self.pop_frame(choose, turn.now) {
                 Ok(popped) => popped,
                 Err(is_left) => return is_left,
@@ -266,7 +267,7 @@ impl State {
     /// Removes the first frame of the lane that `choose` returns.
     ///
     /// # Errors
-    /// If there is none: true if other frames are left.
+    /// Fails if no frame was removed. The error is true if the lanes still have frames.
     pub(super) fn pop_frame(
         &self,
         choose: impl Fn(&SessionLanes) -> Option<Class>,
@@ -274,10 +275,13 @@ impl State {
     ) -> Result<(QueuedFrame, Arrival), bool> {
         let mut drops = Drops::new();
         let popped = self.handle().inbox().with(|lanes| {
-            // A lane has no frame if all of them have expired.
-            let mut chosen =
-                std::iter::from_fn(|| choose(lanes).map(|class| (class, lanes.pop_frame(class, now, &mut drops))));
-            let popped = chosen.find_map(|(class, frame)| Some((class, frame?)));
+            // A chosen lane yields no frame if all its frames have expired. The choice is then repeated.
+            let mut popped = None;
+            while popped.is_none()
+                && let Some(class) = choose(lanes)
+            {
+                popped = lanes.pop_frame(class, now, &mut drops).map(|frame| (class, frame));
+            }
             lanes.charge_memory();
             popped.ok_or_else(|| !lanes.is_empty())
         });
@@ -291,13 +295,16 @@ impl State {
     fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut TurnOutput<'_>) {
         let is_second_copy = self.overlap.as_mut().is_some_and(|overlap| overlap.is_second_copy(record, arrival));
         if is_second_copy || self.withholds_forgery(record.name) || !self.note_value(record, arrival) {
-            return arrival.entry.into_iter().for_each(|entry| self.outbox.give_up(entry, record.qos));
+            if let Some(entry) = arrival.entry {
+                self.outbox.give_up(entry, record.qos);
+            }
+            return;
         }
         self.send(record, arrival, turn);
     }
 
-    /// Notes a retained message while a subscription is new. Returns false for a value that is older than one that the
-    /// client has.
+    /// Records a retained message while a subscription is new. Returns false for a value that is older than one that
+    /// the client has already received.
     #[inline]
     fn note_value(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
         let Some(recent) = &mut self.recent else { return true };
@@ -310,8 +317,8 @@ impl State {
         true
     }
 
-    /// Sends the values that the session store has offered, and whose live copies have not come. `is_left` is true if
-    /// the lanes have messages, which may be such copies.
+    /// Sends the values that the session store has offered, and whose live copies have not arrived. `is_left` is true
+    /// if the lanes still have messages, which may be these live copies.
     fn send_offered(&mut self, is_left: bool, turn: &mut TurnOutput<'_>) {
         let Some(mut recent) = self.recent.take() else { return };
         while !is_left
@@ -387,11 +394,13 @@ impl State {
         rest.is_empty()
     }
 
-    /// Asks the home for the next retained messages. A subscription that is not answered yet may still be refused.
+    /// Requests the next retained messages from the home. It waits while a `SUBACK` is deferred, because that
+    /// subscription may still be refused.
     fn ask_for_page(&mut self, now: Time, effects: &mut Effects) {
         let is_home_delayed = || transit::is_home_delayed(&self.identity.shared, self.client.tenant(), now);
-        if let silent @ 1.. = self.reading.expire(now, is_home_delayed) {
-            self.count_not_retained(silent);
+        let timed_out = self.reading.expire(now, is_home_delayed);
+        if timed_out > 0 {
+            self.count_not_retained(timed_out);
         }
         while self.deferred.is_none()
             && !effects.batch.work.is_spent()
@@ -416,14 +425,14 @@ impl State {
         }
     }
 
-    /// Frees the memory of lanes that the client does not empty, and gives the client up after a while.
+    /// Frees the memory of lanes that the client does not drain, and disconnects a client that stays stuck.
     fn look(&mut self, is_left: bool, now: Time) -> Result<(), MqttEnd> {
         if self.looks_at.take_if(|time| *time <= now).is_some() {
             let mut drops = Drops::new();
             let is_stuck = self.handle().inbox().with(|lanes| {
                 lanes.shed(now, &mut drops);
-                // A stuck session loses messages until the next look. Its queue groups must prefer their other members
-                // before.
+                // A stuck session loses messages until the next check. So it is marked early, to make its queue groups
+                // prefer their other members.
                 self.handle().set_parked(lanes.is_stuck(now.plus_millis(2 * POLL_INTERVAL_MS)));
                 lanes.is_stuck(now)
             });
@@ -457,5 +466,9 @@ fn may_read(identity: &Identity, name: &[u8]) -> bool {
         return false;
     };
     let checked = tenant.section().check_delivery(&identity.principal, name);
-    checked.inspect_err(|reason| tenant.counters().withhold(*reason, 1)).is_ok()
+    if let Err(reason) = checked {
+        tenant.counters().withhold(reason, 1);
+        return false;
+    }
+    true
 }

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 
 use super::state::State;
 
-/// State of one session after its connection has ended. The old machine works on it until a new connection takes it.
+/// State of one session after its connection has closed. The old machine keeps running it until a new connection takes
+/// it over.
 pub(super) type ParkedState = Mutex<Option<Box<State>>>;
 
 /// One [`ParkedState`] for each MQTT machine of a broker, by index.

@@ -4,8 +4,8 @@
 //! kbit/s for 32 s. So an origin sends only as much as its path delivers in one round trip and [`QUEUE_MICROS`], and
 //! keeps the rest of its window.
 //!
-//! The round-trip time is that of the route. An origin that starts behind a standing queue would measure a longer one
-//! than the others, and would take their shares.
+//! The round-trip time is taken from the route instead of being measured. An origin that starts behind a standing queue
+//! would measure a longer time than the other origins, and would take their shares.
 
 /// Queueing delay at which the limit settles, in microseconds. It covers two repairs of a lost packet on a satellite
 /// link, and the wait of an acknowledgement on a slow return path.

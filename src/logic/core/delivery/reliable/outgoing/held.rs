@@ -5,9 +5,11 @@ use crate::limits::RELIABLE_TICK_MS;
 use crate::time::Time;
 
 impl<M, R> Outgoing<M, R> {
-    /// Restarts the time-outs of targets whose first copy is still in a lane of this broker. No acknowledgement can
-    /// arrive for it, a probe would only queue behind it, and the target is not silent. `since` returns the time
-    /// at which the first frame in the lane of a path was queued. Must be called before [`Self::due`].
+    /// Restarts the timeouts of targets whose first copy is still in a lane of this broker. Such a copy cannot have
+    /// been acknowledged yet, so the target is not unresponsive, and a probe would only queue behind the copy.
+    ///
+    /// `since` returns the time at which the oldest frame in the lane of a path was queued. Must be called before
+    /// [`Self::due`].
     pub fn hold(&mut self, now: Time, since: impl Fn(FirstHop) -> Option<Time>) {
         for target in self.targets.values_mut() {
             let Some(sent) = target.first_in_flight().and_then(|copy| copy.sent) else { continue };

@@ -1,18 +1,17 @@
-//! Loss detection for one target: tells a lost message from a late one.
+//! Loss detection for one target: distinguishes a lost message from a late one.
 //!
 //! Bridges are reliable streams, and a tenant's share of one can be a few kbit/s. So a timeout proves nothing, and only
 //! sends a *probe*. A probe travels behind the messages in their lanes, and the target echoes it behind its
 //! acknowledgements. An echo without the acknowledgement of an earlier message means that one of the two was lost.
 //!
 //! A probe can overtake messages that a broker has collected but not queued yet. So the first such echo only raises a
-//! suspicion. The proof is the echo of a probe that was sent after that. A probe is identified by the time at which it
-//! was sent.
+//! suspicion, which the echo of a later probe must confirm. A probe is identified by the time at which it was sent.
 
 use crate::limits::{RELIABLE_BACKOFF_MS_MAX, RELIABLE_GIVE_UP_MS};
 use crate::time::Time;
 
-/// The pause between probes is at least the time without progress divided by this. Probes pile up behind a slow
-/// message, and their number then grows only logarithmically.
+/// The pause between probes is at least the time without progress divided by this number. So the number of probes that
+/// queue behind a slow message grows only logarithmically.
 const BACKOFF_DIVISOR: u64 = 4;
 
 /// State of the loss detection for the oldest unacknowledged copy.
@@ -21,7 +20,7 @@ pub(super) struct Probing {
     /// Start of the wait for an acknowledgement.
     since: Time,
     last_probe: Time,
-    /// Time of a probe that does not wait for the timeout.
+    /// Time at which a probe is due regardless of the timeout.
     hastened: Option<Time>,
     suspected_at: Option<Time>,
     /// Time of the first proof of a loss.
@@ -29,7 +28,7 @@ pub(super) struct Probing {
 }
 
 impl Probing {
-    /// Starts the wait anew, after progress or on a new path.
+    /// Restarts the timeout, after progress or on a new path.
     pub(super) fn restart(&mut self, now: Time) {
         *self = Self { since: now, ..Self::default() };
     }
@@ -39,7 +38,7 @@ impl Probing {
         self.since = now;
     }
 
-    /// Asks for a probe at the time `at`, before the timeout.
+    /// Schedules a probe at the time `at`, before the timeout.
     pub(super) fn hasten(&mut self, at: Time) {
         self.hastened.get_or_insert(at);
     }
@@ -52,7 +51,7 @@ impl Probing {
         }
     }
 
-    /// Notes that a full lane explains the losses so far. They are then no reason to give the copy up.
+    /// Records that a full lane explains the losses so far, so that they do not count towards abandoning the copy.
     pub(super) const fn excuse(&mut self) {
         self.lost_since = None;
     }
@@ -77,17 +76,19 @@ impl Probing {
         }
     }
 
-    /// Returns true if `probe` can be one that has followed the transmission at the time `sent`.
+    /// Returns true if `probe` is a plausible time for a probe that followed the transmission at the time `sent`.
     pub(super) fn has_followed(&self, probe: Time, sent: Time) -> bool {
         sent < probe && probe <= self.last_probe
     }
 
     /// Handles the echo of a probe that has followed the copy. Returns true if it proves a loss.
     pub(super) fn echoed(&mut self, probe: Time, now: Time) -> bool {
-        if self.suspected_at.take_if(|at| probe >= *at).is_none() {
+        let is_confirmed = self.suspected_at.is_some_and(|suspected_at| probe >= suspected_at);
+        if !is_confirmed {
             self.suspect(now);
             return false;
         }
+        self.suspected_at = None;
         self.lost_since.get_or_insert(now);
         true
     }

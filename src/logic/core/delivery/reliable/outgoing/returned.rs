@@ -9,8 +9,8 @@ use crate::mesh::routes::BrokerIndex;
 use crate::name::QueueGroup;
 
 impl<M: Clone, R> Outgoing<M, R> {
-    /// Notes the incarnation of a broker. Returns the copies that its earlier one has not acknowledged. An older
-    /// incarnation has no effect.
+    /// Records the incarnation of a broker. Returns the copies that the previous incarnation has not acknowledged. An
+    /// incarnation that is not newer has no effect.
     pub fn restarted(&mut self, broker: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<Orphan<M>> {
         let Some(target) = self.targets.get_mut(&broker).filter(|target| target.incarnation < incarnation) else {
             return Vec::new();
@@ -18,7 +18,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         let was_unknown = target.incarnation == 0;
         target.incarnation = incarnation;
         if was_unknown {
-            // Copies without an incarnation only made the target announce its own.
+            // The target has not delivered the copies without an incarnation, so they must be retransmitted.
             target.rewind(0);
             return Vec::new();
         }
@@ -27,8 +27,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         self.give_up(broker, budget)
     }
 
-    /// Notes that a broker is in `incarnation` and never had a later one. Copies for a later one are sent again, after
-    /// the next call of [`Self::restarted`].
+    /// Records that a broker is in `incarnation` and never had a later one. Copies for a later incarnation are
+    /// retransmitted after the next call of [`Self::restarted`].
     pub fn forget_later_incarnation(&mut self, broker: BrokerIndex, incarnation: u64) {
         if let Some(target) = self.targets.get_mut(&broker).filter(|target| target.incarnation > incarnation) {
             target.incarnation = 0;
@@ -45,7 +45,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         copies.into_iter().filter_map(|copy| self.orphan(copy, budget)).collect()
     }
 
-    /// Ends a copy that was removed from its target.
+    /// Turns a copy that was removed from its target into an orphan, and releases its reference to the message.
     fn orphan(&mut self, copy: UnackedCopy, budget: &Budget) -> Option<Orphan<M>> {
         let message = self.unacknowledged.get(&copy.seq)?.message.clone();
         let receipt = self.copy_done(copy.seq, copy.counts, budget);
@@ -53,8 +53,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         Some(Orphan { message, bytes, groups, plain, counts, receipt })
     }
 
-    /// Removes and returns all copies when this broker begins another incarnation. Those of each target are in
-    /// sequence, and must be accepted again.
+    /// Removes and returns all copies when this broker begins a new incarnation. Each target's copies are in sequence,
+    /// and the caller must pass them to [`Self::accept`] again.
     pub fn restart(&mut self, budget: &Budget) -> Vec<(BrokerIndex, Orphan<M>)> {
         let brokers: Vec<_> = self.targets.keys().copied().collect();
         let mut orphans = Vec::new();
@@ -65,13 +65,13 @@ impl<M: Clone, R> Outgoing<M, R> {
         orphans
     }
 
-    /// Notes that `from` has no member of `group` for message `seq`, which it must acknowledge all the same. Returns
-    /// `None` if the copy was not for that group.
+    /// Records that `from` has no member of `group` for message `seq`. The target must still acknowledge the message.
+    /// Returns `None` if the copy was not for that group.
     pub fn no_member(&mut self, from: BrokerIndex, seq: u64, group: &QueueGroup) -> Option<Orphan<M>> {
         let target = self.targets.get_mut(&from)?;
-        let at = target.copies.binary_search_by_key(&seq, |copy| copy.seq).ok()?;
-        let copy = target.copies.get_mut(at)?;
-        let found = copy.groups.iter().position(|g| g == group)?;
+        let index = target.copies.binary_search_by_key(&seq, |copy| copy.seq).ok()?;
+        let copy = target.copies.get_mut(index)?;
+        let found = copy.groups.iter().position(|listed| listed == group)?;
         let groups = SmallVec::from_iter([copy.groups.remove(found)]);
         let message = self.unacknowledged.get(&seq)?;
         let receipt = message.receipt;
@@ -94,7 +94,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         for broker in brokers {
             let Some(target) = self.targets.get_mut(&broker) else { continue };
             let Ok(at) = target.copies.binary_search_by_key(&seq, |copy| copy.seq) else { continue };
-            // Copies that were sent after it refer to it as their predecessor.
+            // Later copies name this one as their predecessor, so they must be retransmitted.
             target.rewind(at);
             let Some(copy) = target.copies.remove(at) else { continue };
             target.bytes -= copy.bytes;

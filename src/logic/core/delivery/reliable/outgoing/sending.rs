@@ -5,14 +5,14 @@ use super::{Accepted, Budget, Due, FirstHop, MessageTarget, Outgoing, Route, Sen
 use crate::mesh::routes::BrokerIndex;
 use crate::time::Time;
 
-/// Bytes that one response of a target releases. It limits the work in a bridge's turn. The next tick sends the rest.
+/// Maximum number of bytes that are sent after one response of a target. This limits the work in a bridge's turn. The
+/// next tick sends the rest.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-/// Least size with which a copy counts against [`RESPONSE_BYTES_MAX`].
+/// Minimum size with which a copy counts against [`RESPONSE_BYTES_MAX`].
 const COPY_COST_BYTES_MIN: usize = 512;
 
 impl<M: Clone, R> Outgoing<M, R> {
-    /// Returns the copies and probes to send now, and the copies that are given up. `route` returns the route to a
-    /// broker.
+    /// Returns the copies and probes to send now, and the abandoned copies. `route` returns the route to a broker.
     pub fn due(&mut self, now: Time, budget: &Budget, route: impl Fn(BrokerIndex) -> Option<Route>) -> Due<M> {
         let busy = self.targets.iter().filter(|(_, target)| !target.copies.is_empty());
         let busy: Vec<_> = busy.map(|(broker, _)| *broker).collect();
@@ -40,21 +40,23 @@ impl<M: Clone, R> Outgoing<M, R> {
         due
     }
 
-    /// Releases the waiting copies of a new message that share their first hop with one that leaves now.
+    /// Releases the waiting copies of a new message that share their first hop with a copy that is sent now.
     pub(super) fn join_steps(&mut self, accepted: &mut Accepted<M>, wanted: &[MessageTarget], now: Time) {
         let leaving = wanted.iter().zip(&accepted.steps).filter(|(_, step)| step.is_some());
-        for way in leaving.filter_map(|(one, _)| one.way) {
-            self.release_over(way, accepted.seq, now, &mut accepted.earlier);
+        for first_hop in leaving.filter_map(|(target, _)| target.way) {
+            self.release_over(first_hop, accepted.seq, now, &mut accepted.earlier);
         }
         self.add_companions(&mut accepted.earlier, now);
+        // The copies are sorted, so those of the new message are last. They belong in `steps`, not in `earlier`.
         while let Some(copy) = accepted.earlier.pop_if(|copy| copy.seq == accepted.seq) {
             let mut steps = wanted.iter().zip(&mut accepted.steps);
-            if let Some((_, step)) = steps.find(|(one, _)| one.broker == copy.target) {
+            if let Some((_, step)) = steps.find(|(target, _)| target.broker == copy.target) {
                 *step = Some(copy.step);
             }
         }
     }
 
+    /// Adds one target's due copies, probe and orphans to `due`. Stops adding copies when `bytes_left` is used up.
     fn visit(
         &mut self,
         broker: BrokerIndex,
@@ -68,10 +70,14 @@ impl<M: Clone, R> Outgoing<M, R> {
         match target.look(route, now) {
             Outlook::Open => {}
             Outlook::Unreachable => return,
-            Outlook::Blocked { seq } => return due.orphans.extend(self.refuse(seq, [broker], budget)),
+            Outlook::Blocked { seq } => {
+                due.orphans.extend(self.refuse(seq, [broker], budget));
+                return;
+            }
             Outlook::Gone => {
                 let orphans = self.give_up(broker, budget);
-                return due.orphans.extend(orphans.into_iter().map(|orphan| (broker, orphan)));
+                due.orphans.extend(orphans.into_iter().map(|orphan| (broker, orphan)));
+                return;
             }
         }
 
@@ -91,20 +97,22 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// number. A message for many targets then crosses each edge once. The fastest of these targets sets the pace, so a
     /// slow one delays no other.
     fn add_companions(&mut self, sendings: &mut Vec<Sending<M>>, now: Time) {
-        let mut at = 0;
-        while let Some(&Sending { seq, target, .. }) = sendings.get(at) {
-            if let Some(way) = self.targets.get(&target).and_then(|target| target.way) {
-                self.release_over(way, seq, now, sendings);
+        // The loop also visits the copies that `release_over` appends.
+        let mut index = 0;
+        while let Some(&Sending { seq, target, .. }) = sendings.get(index) {
+            if let Some(first_hop) = self.targets.get(&target).and_then(|target| target.way) {
+                self.release_over(first_hop, seq, now, sendings);
             }
-            at += 1;
+            index += 1;
         }
         sendings.sort_by_key(|sending| sending.seq);
     }
 
-    /// Releases the unsent copies of message `seq` that take `way`, each after the earlier copies for its target.
+    /// Releases the unsent copies of message `seq` whose first hop is `way`, each after the earlier copies for its
+    /// target.
     fn release_over(&mut self, way: FirstHop, seq: u64, now: Time, sendings: &mut Vec<Sending<M>>) {
         let Some(stored) = self.unacknowledged.get_mut(&seq) else { return };
-        let released: Vec<_> = stored.unsent.extract_if(.., |(_, its_way)| *its_way == way).collect();
+        let released: Vec<_> = stored.unsent.extract_if(.., |(_, first_hop)| *first_hop == way).collect();
         for (broker, _) in released {
             let Some(target) = self.targets.get_mut(&broker).filter(|target| target.way == Some(way)) else { continue };
             while let Some((copy, step)) = target.next_through(seq, now)

@@ -13,8 +13,8 @@ use crate::delivery::reliable::window::Window;
 use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_GIVE_UP_MS, RELIABLE_SILENT_MS_MAX};
 use crate::time::Time;
 
-/// Time for which a copy may only have been overtaken, in milliseconds. Tasks number their messages before they queue
-/// them.
+/// Reordering tolerance, in milliseconds: a gap at the target suggests a loss only after this time. Concurrent tasks
+/// number their messages before they queue them, so a copy can be overtaken.
 const REORDER_MS: u64 = 100;
 
 /// Copy of a message that its target has not acknowledged.
@@ -36,7 +36,7 @@ pub(super) struct UnackedCopy {
 /// Copy that its target has acknowledged.
 pub(super) struct DoneCopy {
     pub(super) seq: u64,
-    /// True if the receipt waits for it.
+    /// True if the publisher's receipt waits for this copy.
     pub(super) counts: bool,
 }
 
@@ -46,9 +46,9 @@ pub(super) enum Outlook {
     Open,
     /// There is no route now.
     Unreachable,
-    /// The path carries other messages, but not the first one, which must be given up.
+    /// The path delivers later messages, but not the first one, `seq`, which must be abandoned.
     Blocked { seq: u64 },
-    /// All copies must be given up.
+    /// All copies must be abandoned.
     Gone,
 }
 
@@ -57,10 +57,11 @@ pub(super) enum Outlook {
 pub(super) struct Target {
     pub(super) incarnation: u64,
     pub(super) copies: VecDeque<UnackedCopy>,
-    /// Number of `copies` in flight, from the first.
+    /// Number of copies in flight. These are a prefix of `copies`.
     pub(super) sent: usize,
-    /// Size of all copies, and of those in flight.
+    /// Size of all copies.
     pub(super) bytes: usize,
+    /// Size of the copies in flight, in bytes.
     pub(super) flight: usize,
     pub(super) newest_sent: u64,
     pub(super) window: Window,
@@ -81,15 +82,15 @@ pub(super) struct Target {
     not_before: Time,
     /// Probe that has proved the loss of the first copy, or of its acknowledgement.
     proof: Option<Time>,
-    /// True if the first copy must be sent again.
+    /// True if the first copy must be retransmitted.
     missing: bool,
     /// True if the target has later copies, but not the first one.
     has_gap: bool,
 }
 
 impl Target {
-    /// Returns true if the window takes a message of `bytes` after the `ahead` bytes of other publishers. An empty
-    /// window takes any one message.
+    /// Returns true if the window has capacity for a message of `bytes`, after reserving `ahead` bytes for other
+    /// publishers. An empty window accepts one message of any size.
     pub(super) const fn fits(&self, bytes: usize, ahead: usize) -> bool {
         let taken = self.bytes + ahead;
         taken == 0 || taken + bytes <= self.window.bytes() + self.overdraft
@@ -123,12 +124,15 @@ impl Target {
         });
         self.bytes += bytes;
 
-        // Only `look` adopts another path, because all earlier copies must take it first.
+        // Only `look` switches to another path, because all earlier copies must be sent on that path first.
         if wanted.way.is_none() || self.way != wanted.way {
             return None;
         }
-        // Copies before it are sent first.
-        if self.missing || self.sent + 1 < self.copies.len() { None } else { self.next(now).map(|(_, step)| step) }
+        // Earlier copies that are lost or still unsent must be sent first.
+        if self.missing || self.sent + 1 < self.copies.len() {
+            return None;
+        }
+        self.next(now).map(|(_, step)| step)
     }
 
     /// Removes the copies up to `through`, adds them to `done`, and adapts the window. Returns their size in bytes.
@@ -169,11 +173,13 @@ impl Target {
         freed_bytes
     }
 
-    /// Ends the repair of a first copy that is now acknowledged. If the next one has also left before the probe, it is
-    /// lost, too.
+    /// Completes the repair of a first copy that is now acknowledged. If the next copy was also sent before the probe
+    /// that proved the loss, that copy is lost too, and all copies are retransmitted.
     fn end_repair(&mut self, now: Time) {
-        let next_sent = self.first_in_flight().and_then(|copy| copy.sent);
-        if next_sent.zip(self.proof).is_some_and(|(sent, probe)| sent < probe) {
+        if let Some(next_sent) = self.first_in_flight().and_then(|copy| copy.sent)
+            && let Some(probe) = self.proof
+            && next_sent < probe
+        {
             self.rewind(0);
         }
         self.forget_loss(now);
@@ -185,10 +191,11 @@ impl Target {
         self.probing.restart(now);
     }
 
-    /// Notes if the target has later copies, but not the first one.
+    /// Records whether the target has later copies, but not the first one.
     pub(super) fn note_gap(&mut self, has_gap: bool, now: Time) {
         self.has_gap = has_gap;
-        // Reports of the gap continue until a retransmission arrives, so they say nothing about it.
+        // The target reports the gap until a retransmission arrives, so a report is no evidence that the retransmission
+        // was lost.
         let original = self.first_in_flight().filter(|copy| !copy.is_retransmission);
         if has_gap && let Some(sent) = original.and_then(|copy| copy.sent) {
             self.probing.suspect(now.max(sent.plus_millis(REORDER_MS)));
@@ -211,30 +218,35 @@ impl Target {
 
     /// Notes that a lane on the path had no capacity for message `seq`.
     pub(super) fn overflowed(&mut self, seq: u64, now: Time) {
-        let Ok(at) = self.copies.binary_search_by_key(&seq, |copy| copy.seq) else { return };
-        let Some(copy) = self.copies.get(at).filter(|_| at < self.sent) else { return };
+        let Ok(index) = self.copies.binary_search_by_key(&seq, |copy| copy.seq) else { return };
+        let is_in_flight = index < self.sent;
+        if !is_in_flight {
+            return;
+        }
+        let Some(copy) = self.copies.get(index) else { return };
         let pause_micros = self.window.round_trip_micros().unwrap_or(0).max(RELIABLE_FULL_LANE_MS * 1000);
         let resumes_at = now.plus_micros(pause_micros.min(self.window.timeout_micros()));
-        if at == 0 {
+        if index == 0 {
             self.probing.excuse();
         }
         if copy.is_retransmission {
             // The report may be about an earlier transmission, so a probe decides.
-            return self.probing.hasten(resumes_at);
+            self.probing.hasten(resumes_at);
+            return;
         }
         self.window.lost(seq, self.newest_sent);
-        self.rewind(at);
+        self.rewind(index);
         self.flight_limit.overflowed(self.flight);
         self.not_before = resumes_at;
     }
 
-    /// Returns the round trip without queues. The route's cost and the least measurement are both upper bounds for it:
-    /// the first includes metrics, and the second may include the queues of other senders.
+    /// Returns the round-trip time without queueing. The route's cost and the lowest measurement are both upper bounds:
+    /// the cost includes configured metrics, and the measurement may include the queues of other senders.
     pub(super) fn idle_round_trip_micros(&self) -> u64 {
         self.route_micros.min(self.window.least_micros())
     }
 
-    /// Adopts the current route, and checks if copies must be given up.
+    /// Adopts the current route, and checks whether copies must be abandoned.
     pub(super) fn look(&mut self, route: Option<Route>, now: Time) -> Outlook {
         let has_lasted = |since: Time, millis| now >= since.plus_millis(millis);
         if has_lasted(self.last_acknowledgement, RELIABLE_SILENT_MS_MAX) {
@@ -247,7 +259,7 @@ impl Target {
         self.route_micros = round_trip_ms.saturating_mul(1000);
         let has_returned = self.unreachable_since.take().is_some();
         if self.way != Some(way) {
-            // Copies on the old path may be lost, so all are sent again without a probe.
+            // Copies on the old path may be lost, so all are retransmitted without a probe.
             self.way = Some(way);
             self.window.rerouted();
             self.not_before = now;
@@ -257,7 +269,11 @@ impl Target {
             self.probing.hasten(now);
         }
 
-        match self.first_in_flight().filter(|_| self.missing && self.probing.is_fruitless(now)) {
+        let has_repair_failed = self.missing && self.probing.is_fruitless(now);
+        if !has_repair_failed {
+            return Outlook::Open;
+        }
+        match self.first_in_flight() {
             Some(first) if self.has_gap => Outlook::Blocked { seq: first.seq },
             // A target that acknowledges the retransmissions has the copy, and waits for a subscriber.
             Some(_) if has_lasted(self.last_acknowledgement, RELIABLE_GIVE_UP_MS) => Outlook::Gone,
@@ -300,20 +316,25 @@ impl Target {
         self.transmit(self.sent, now)
     }
 
-    /// Returns the next copy up to message `seq` regardless of those limits, unless the target recovers from a loss.
+    /// Returns the next unsent copy up to message `seq`, ignoring the limits for bytes in flight. Returns `None` while
+    /// the target is unreachable or copies await retransmission.
     pub(super) fn next_through(&mut self, seq: u64, now: Time) -> Option<(&UnackedCopy, Step)> {
         let is_new = self.copies.get(self.sent).is_some_and(|copy| copy.seq <= seq && copy.sent.is_none());
         if is_new && self.unreachable_since.is_none() { self.transmit(self.sent, now) } else { None }
     }
 
+    /// Marks the copy at index `at` as sent, and returns it with its additional fields.
     fn transmit(&mut self, at: usize, now: Time) -> Option<(&UnackedCopy, Step)> {
         if self.sent == 0 {
             self.forget_loss(now);
         }
-        let before = at.checked_sub(1).and_then(|before| self.copies.get(before)).map(|copy| copy.seq);
+        let previous_seq = at.checked_sub(1).and_then(|index| self.copies.get(index)).map(|copy| copy.seq);
         let copy = self.copies.get_mut(at)?;
         // If the distance does not fit its field, the copy waits until it is the first one.
-        let back = u32::try_from(before.map_or(0, |before| copy.seq - before)).ok()?;
+        let back = match previous_seq {
+            Some(previous_seq) => u32::try_from(copy.seq - previous_seq).ok()?,
+            None => 0,
+        };
         if at == self.sent {
             self.sent += 1;
             self.flight += copy.bytes;

@@ -1,15 +1,17 @@
 //! The queue of publishers that wait for the window of one target. It serves them in the order of their arrival.
 //!
-//! A publisher may use only the capacity that those ahead of it do not need. So all proceed at once when much capacity
-//! is freed. A waiting publisher asks again at each tick. One that stops asking loses its place.
+//! A publisher may use only the capacity that the publishers ahead of it do not need. So all publishers proceed at once
+//! when enough capacity is freed. A waiting publisher retries at each tick, and loses its position if it stops
+//! retrying.
 
 use std::collections::BTreeMap;
 
 use crate::time::Time;
 
-/// Time for which a publisher keeps its place without asking, in milliseconds: many ticks, also on a busy machine.
+/// Time for which a publisher keeps its position without retrying, in milliseconds. It spans many ticks, even on a busy
+/// machine.
 const PLACE_MS: u64 = 250;
-/// Number of publishers for which capacity is reserved. It limits the work of each request.
+/// Maximum number of publishers for which capacity is reserved. This limits the work for each request.
 const RESERVED_MAX: usize = 32;
 
 #[derive(Debug)]
@@ -46,7 +48,7 @@ impl Waiters {
         ahead.filter(|waiter| !waiter.has_expired(now)).map(|waiter| waiter.bytes).sum()
     }
 
-    /// Appends a publisher, or renews its place.
+    /// Appends a publisher to the queue, or renews its position.
     pub(super) fn wait(&mut self, publisher: u64, bytes: usize, now: Time) {
         let next = self.by_ticket.last_key_value().map_or(0, |(ticket, _)| ticket + 1);
         let ticket = *self.tickets.entry(publisher).or_insert(next);

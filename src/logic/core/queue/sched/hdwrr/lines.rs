@@ -8,7 +8,8 @@ use crate::name::Class;
 use crate::time::Time;
 
 impl Hdwrr {
-    /// Makes the lanes need the credit of a line, or ends that with `None`. The caller must wake the drainer.
+    /// Makes the lanes depend on the credit of a line. `None` removes that dependency. The caller must wake the
+    /// drainer.
     pub fn set_credit_window(&mut self, direction: Direction, window: Option<CreditWindow>) {
         if !self.credits.set_window(direction, window) {
             return;

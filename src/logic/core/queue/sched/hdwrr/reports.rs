@@ -1,4 +1,4 @@
-//! Reads the state of an edge's queues for reports. The scheduler itself needs none of this.
+//! Reads the state of an edge's queues for reports. Scheduling decisions do not use these functions.
 
 use super::Hdwrr;
 use crate::keys::TenantKey;
@@ -6,7 +6,7 @@ use crate::name::Class;
 use crate::time::Time;
 
 impl Hdwrr {
-    /// Returns each tenant with queued frames, and the time at which its oldest one was queued, in any order.
+    /// Returns each tenant with queued frames, and the time at which its oldest frame was queued, in any order.
     pub fn waiting_since(&self) -> impl Iterator<Item = (TenantKey, Time)> {
         self.flows.iter().filter_map(|(tenant, flow)| {
             let oldest = Class::ALL.into_iter().filter_map(|class| flow.lanes.lane(class).since()).min()?;
@@ -14,8 +14,8 @@ impl Hdwrr {
         })
     }
 
-    /// Returns true if three quarters of the limit for all lanes are used, and three quarters of the tenant's part of
-    /// it. The tenant can then lose frames although none of its lanes is full.
+    /// Returns true if the edge has used three quarters of its limit for all lanes, and the tenant three quarters of
+    /// its share of that limit. The tenant can then lose frames although none of its lanes is full.
     #[must_use]
     pub fn fills_its_part(&self, tenant: TenantKey) -> bool {
         let is_edge_full = self.sums.held > self.config.held_bytes_max / 4 * 3;

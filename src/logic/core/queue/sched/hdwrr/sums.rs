@@ -9,9 +9,11 @@ use crate::quota::memory::Pool;
 /// Totals over all tenants, updated after each change of a queue.
 #[derive(Debug, Default)]
 pub(super) struct Sums {
-    /// Number of tenants with queued bytes that take turns.
+    /// Number of tenants that have queued bytes and are being scheduled.
     pub(super) active: usize,
+    /// Queued bytes.
     pub(super) bytes: usize,
+    /// Bytes that count against the edge's memory limit.
     pub(super) held: usize,
     /// Sent bytes of unfinished frames.
     pub(super) begun: usize,

@@ -1,13 +1,13 @@
 //! Computes the *headroom* of the congestion window: the bytes allowed in flight beyond `rate × least round trip`. It
 //! is counted in microseconds at that rate.
 //!
-//! Headroom finds a rate that has grown, and makes up for lost packets and for a delay that varies. It grows ever
-//! faster while the fastest packet of each round did not wait. A queue takes it away again. `path_micros` is the round
-//! trip without a queue of the sender's own.
+//! Headroom probes for a higher rate, and compensates for packet loss and jitter. Its growth doubles in each round in
+//! which the fastest packet met no queue, and it shrinks when a queue appears. `path_micros` is the round-trip time
+//! without a queue that the sender itself has caused.
 
 use super::round::RoundSample;
 
-/// The first headroom, and the queue that counts as none, as parts of the round trip.
+/// Divisor of the round-trip time. It gives the initial headroom, and the largest queueing delay that is ignored.
 const FIRST_ONE_IN: u64 = 64;
 /// Number of rounds without growth after headroom has overrun a path that shows no queue, such as a policer.
 const PAUSE_ROUNDS: u8 = 24;
@@ -19,7 +19,7 @@ pub(super) struct Headroom {
     /// Growth in the last round.
     step_micros: u64,
     paused_rounds: u8,
-    /// Smoothed distance between short and long round trips.
+    /// Smoothed difference between short and long round trips.
     jitter_micros: u64,
 }
 
@@ -32,13 +32,13 @@ impl Headroom {
         self.jitter_micros
     }
 
-    /// Notes how much the round trips of a round with a full window differed.
+    /// Updates the smoothed jitter with the spread of the round trips in a round with a full window.
     pub(super) fn measure_jitter(&mut self, round: &RoundSample, path_micros: u64) {
         let jitter_micros = round.jitter_micros().min(path_micros);
         self.jitter_micros = (self.jitter_micros * 7 + jitter_micros) / 8;
     }
 
-    /// Returns true if even the fastest packet of the round has waited.
+    /// Returns true if even the fastest packet of the round was delayed by a queue.
     pub(super) const fn finds_queue(&self, round: &RoundSample, path_micros: u64) -> bool {
         self.queue_micros(round, path_micros) > path_micros / FIRST_ONE_IN
     }
@@ -47,28 +47,30 @@ impl Headroom {
         round.least_rtt_micros.saturating_sub(path_micros.saturating_add(self.jitter_micros / 2))
     }
 
-    /// Applies a round with a full window and without congestion.
+    /// Adjusts the headroom after a round with a full window and without congestion.
     pub(super) fn fit(&mut self, round: &RoundSample, path_micros: u64) {
         self.paused_rounds = self.paused_rounds.saturating_sub(1);
         if self.finds_queue(round, path_micros) {
             self.micros = self.micros.saturating_sub(self.queue_micros(round, path_micros) / 2);
             self.step_micros = 0;
         } else if self.paused_rounds == 0 {
-            // At most a quarter more than is in flight now, so that a full path gets only a short queue.
+            // Allow at most a quarter of the round trip beyond the headroom in use, so that a saturated path gets only
+            // a short queue.
             let used_micros = round.mean_rtt_micros().saturating_sub(path_micros);
-            let most = used_micros.saturating_add(path_micros / 4).min(path_micros);
-            self.step_micros = self.step_micros.saturating_mul(2).max(path_micros / FIRST_ONE_IN).min(most);
-            self.micros = self.micros.saturating_add(self.step_micros).min(most);
+            let limit_micros = used_micros.saturating_add(path_micros / 4).min(path_micros);
+            self.step_micros = self.step_micros.saturating_mul(2).max(path_micros / FIRST_ONE_IN).min(limit_micros);
+            self.micros = self.micros.saturating_add(self.step_micros).min(limit_micros);
         }
     }
 
-    /// Gives up the headroom because of a long queue.
+    /// Resets the headroom because of a long queue.
     pub(super) const fn give_up(&mut self) {
         self.micros = 0;
         self.step_micros = 0;
     }
 
-    /// Gives up the headroom because of heavy loss.
+    /// Resets the headroom because of heavy loss. If the headroom was large enough to have caused the loss, its growth
+    /// also pauses.
     pub(super) const fn on_overrun(&mut self, path_micros: u64) {
         if self.micros >= path_micros / 8 {
             self.paused_rounds = PAUSE_ROUNDS;

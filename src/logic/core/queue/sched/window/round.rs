@@ -4,11 +4,13 @@
 use super::Delivered;
 use crate::time::Time;
 
-/// Least length of a round, in microseconds. Shorter rounds would measure how a busy peer bundles acknowledgements.
+/// Minimum length of a round, in microseconds. Shorter rounds would only measure how a busy peer batches
+/// acknowledgements.
 const ROUND_MICROS_MIN: u64 = 20_000;
-/// A round is congested if more than one of this many bytes was lost. Radio links lose less without being full.
+/// A round is congested if it loses more than one byte in this number. Radio links lose fewer bytes even without
+/// congestion.
 const LOST_ONE_IN: u64 = 8;
-/// Fewest lost packets that make a round congested. In a small window, fewer are chance.
+/// Minimum number of lost packets that makes a round congested. In a small window, fewer losses can be random.
 const LOST_PACKETS_MIN: u64 = 4;
 
 /// Acknowledgements and losses since a point in time.
@@ -19,14 +21,15 @@ pub(super) struct RoundSample {
     lost_bytes: u64,
     /// True if a router has marked a packet as congested (RFC 3168).
     is_marked: bool,
-    /// True if the sender did not use its window at some time.
+    /// True if the sender was application-limited at some time, and did not fill its window.
     pub(super) is_limited: bool,
     pub(super) least_rtt_micros: u64,
     greatest_rtt_micros: u64,
     /// Longest round trip of any packet, also of those that were acknowledged together with later ones.
     longest_rtt_micros: u64,
-    /// Greatest distance from a round trip to a later and longer one, and to a later and shorter one.
+    /// Largest increase from one round trip to a later one.
     rise_micros: u64,
+    /// Largest decrease from one round trip to a later one.
     fall_micros: u64,
     /// Sum of the round trips of all bytes.
     rtt_sum: u64,
@@ -63,7 +66,7 @@ impl RoundSample {
         self.longest_rtt_micros = self.longest_rtt_micros.max(rtt_micros);
     }
 
-    /// Returns the distance between the shortest and the longest round trip of its packets.
+    /// Returns the difference between the shortest and the longest round trip of the round's packets.
     pub(super) const fn spread_micros(&self) -> u64 {
         self.longest_rtt_micros.saturating_sub(self.least_rtt_micros)
     }
@@ -90,7 +93,8 @@ impl RoundSample {
         self.rtt_sum / self.bytes.max(1)
     }
 
-    /// Returns by how much the round trips went both up and down. A queue that only grows or shrinks is no jitter.
+    /// Returns the amount by which the round trips both rose and fell. A queue that only grows or only shrinks does not
+    /// count as jitter.
     pub(super) fn jitter_micros(&self) -> u64 {
         self.rise_micros.min(self.fall_micros)
     }

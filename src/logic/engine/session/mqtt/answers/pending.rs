@@ -1,4 +1,5 @@
-//! State of one publish of QoS 1 or 2 that has no answer yet: who has its message, and for whom it waits.
+//! State of one publish of QoS 1 or 2 that has no response yet: the receivers that have its message, and those that
+//! must still confirm it.
 
 use glocal_core::time::Time;
 use glocal_wire::control::clip;
@@ -10,8 +11,8 @@ use crate::limits::MQTT_TIMEOUT_MS_MAX;
 use crate::message::queued::Copies;
 use crate::shared::repeats::ServedReceivers;
 
-/// Length of the topic that the log names after a refused publish of MQTT 3.1.1, in bytes. Each unanswered publish
-/// keeps that much.
+/// Length of the topic that the log shows after a refused publish of MQTT 3.1.1, in bytes. Each pending publish stores
+/// up to this amount.
 const MQTT_LOGGED_TOPIC_BYTES_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -19,25 +20,26 @@ pub(super) struct Pending {
     pub(super) id: u16,
     pub(super) qos: Qos,
     pub(super) fingerprint: u64,
-    /// True if the client has set the DUP flag, or the session knows an earlier attempt.
+    /// True if the client has set the DUP flag, or the session has recorded an earlier attempt.
     pub(super) is_duplicate: bool,
     /// Receivers that have the message from this attempt or an earlier one. [`Self::result`] adds the stream.
     pub(super) done: ServedReceivers,
-    /// Number of the repeat that has taken this publish over, or 0.
+    /// Number of the retransmission that has taken this publish over, or 0.
     pub(super) heir: u64,
-    /// True if that repeat gets the result of this publish. The repeat of a refused one is an attempt of its own.
+    /// True if that retransmission inherits the result of this publish. The retransmission of a refused publish is a
+    /// separate attempt.
     pub(super) leaves_result: bool,
-    /// True if it waits for no store any more.
+    /// True if the publish no longer waits for any store.
     pub(super) is_overdue: bool,
-    /// Beginning of the topic, if only the log can tell a refusal.
+    /// Prefix of the topic, if a refusal can be explained only in the log.
     pub(super) topic: Box<str>,
     pub(super) since: Time,
-    /// True if its connection has ended. Only its repeat gets an answer.
+    /// True if the publish's connection has closed. Only its retransmission gets a response.
     pub(super) is_orphan: bool,
-    /// True until the message is published or refused. Notes about it may come earlier.
+    /// True until the message is published or refused. Notes about it may arrive earlier.
     pub(super) is_open: bool,
     pub(super) awaits_brokers: bool,
-    /// True if the wait for other brokers ends after `MQTT_TIMEOUT_MS_MAX`.
+    /// True if the wait for other brokers expires after `MQTT_TIMEOUT_MS_MAX`.
     pub(super) is_impatient: bool,
     pub(super) store: Store,
     pub(super) awaits_queues: bool,
@@ -48,15 +50,17 @@ pub(super) struct Pending {
 /// State of a publish at the store of streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Store {
+    /// The store's response is outstanding.
     Awaited,
-    /// The home has a copy, although none of its known streams has the name.
+    /// The home was sent a copy, although none of its known streams has the subject.
     Guessed,
+    /// The store has committed the message.
     Committed,
-    /// The home has not answered about a `Guessed` copy in time.
+    /// The home has not responded about a `Guessed` copy in time.
     Unheard,
-    /// The stream has refused the message, or is out of reach.
+    /// The stream has refused the message, or is unreachable.
     Refused,
-    /// No stream has the name, or this attempt has sent no copy.
+    /// No stream has the subject, or this attempt has sent no copy.
     None,
 }
 
@@ -86,7 +90,7 @@ impl Pending {
         }
     }
 
-    /// Ends the attempt. From here on, it waits only for the stores that have got these copies.
+    /// Completes the attempt. From now on, the publish waits only for the stores that have received these copies.
     pub(super) fn close(&mut self, Copies { is_at_home, is_guess, queued }: Copies) {
         self.is_open = false;
         if !is_at_home {
@@ -105,7 +109,7 @@ impl Pending {
         self.refusal.get_or_insert_with(|| Box::new(refusal));
     }
 
-    /// Takes the result of the attempt that this repeat has waited for.
+    /// Adopts the result of the attempt that this retransmission has waited for.
     pub(super) fn inherit(&mut self, first: &mut Self) {
         self.done = first.result();
         self.store = first.store;
@@ -114,6 +118,7 @@ impl Pending {
         self.refusal = first.refusal.take();
     }
 
+    /// Returns true if the publish needs no further confirmation, so that it can be acknowledged or refused.
     pub(super) fn is_decided(&self) -> bool {
         if self.is_open || self.refusal.is_some() {
             return !self.is_open && !self.is_in_doubt();
@@ -123,21 +128,23 @@ impl Pending {
         is_safe && !self.awaits_retaining && !self.awaits_queues
     }
 
-    /// Returns true if the client will repeat the message, and a store has yet to say whether it needs that repeat.
+    /// Returns true if the client will retransmit the message, and a store has yet to report whether it has the first
+    /// attempt.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_orphan && self.refusal.is_some() && self.awaits_store()
     }
 
-    /// Returns the time at which its short waits end, if it has some.
+    /// Returns the time at which the waits with the timeout `MQTT_TIMEOUT_MS_MAX` expire, if there are any.
     pub(super) fn patient_until(&self) -> Option<Time> {
         let waits = self.store == Store::Guessed || (self.awaits_brokers && self.is_impatient);
-        waits.then(|| self.since.plus_millis(MQTT_TIMEOUT_MS_MAX))
+        if waits { Some(self.since.plus_millis(MQTT_TIMEOUT_MS_MAX)) } else { None }
     }
 
     pub(super) fn awaits_store(&self) -> bool {
         (self.store == Store::Awaited || self.awaits_queues) && !self.is_overdue
     }
 
+    /// Returns the receivers that a retransmission can skip.
     pub(super) fn result(&self) -> ServedReceivers {
         if self.refusal.is_none() && self.store != Store::Awaited && !self.awaits_queues {
             return ServedReceivers::ALL;
