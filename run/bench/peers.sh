@@ -13,7 +13,7 @@ source "$HERE/../lib.sh"
 source "$HERE/peers/brokers-lib.sh"
 
 PEERS=nats-2.9,nats-2.15,zenoh,mosquitto,activemq
-ROWS=pair-16,pair-256,pair-1024,request,connect,idle,link,link-1024,link-65536,link-bulk,link-request,transit,fanout
+ROWS=pair-16,pair-256,pair-1024,request,connect,idle,link,link-1024,link-65536,link-traced,link-small-bulk,link-bulk,link-request,transit,fanout
 usage() {
     cat <<END
 usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW,…] [--many N] [--mtu N] [--defaults] [--write] [--install-only]
@@ -65,7 +65,7 @@ done
 for row in ${ROWS//,/ }; do
     case $row in
         pair-16 | pair-256 | pair-1024 | request | connect | idle | transit | fanout) ;;
-        link | link-1024 | link-65536 | link-bulk | link-request) ;;
+        link | link-1024 | link-65536 | link-traced | link-small-bulk | link-bulk | link-request) ;;
         *) die "there is no row '$row'" "see run/bench/peers.sh --help" ;;
     esac
 done
@@ -205,11 +205,13 @@ if wanted link || wanted transit; then
             mosquitto) start_mosquitto_link mosquitto-bridge && LINKS+=" mosquitto-bridge" ;;
         esac
     done
-    # Only the NATS protocol can name a class to any broker, and Mosquitto's bridge carries no responses.
+    # Only the NATS protocol can pass headers to any broker, and Mosquitto's bridge carries no responses.
     NATS_LINKS=$(grep -o '[^ ]*nats[^ ]*' <<<"$LINKS")
     if wanted link,; then turns link "$LINKS" pair --count "$COUNT"; fi
     if wanted link-1024; then turns link-1024 "$LINKS" pair --size 1024 --count "$COUNT"; fi
     if wanted link-65536; then turns link-65536 "$LINKS" pair --size 65536 --count "$((COUNT / 50))"; fi
+    if wanted link-traced; then turns link-traced "$NATS_LINKS" pair --traced --count "$COUNT"; fi
+    if wanted link-small-bulk; then turns link-small-bulk "$NATS_LINKS" pair --bulk --count "$COUNT"; fi
     if wanted link-bulk; then turns link-bulk "$NATS_LINKS" pair --size 1024 --bulk --count "$COUNT"; fi
     if wanted link-request; then turns link-request "${LINKS/ mosquitto-bridge/}" request --count "$((COUNT / 80))"; fi
     if wanted transit; then turns transit glocal-mesh-transit pair --count "$COUNT"; fi

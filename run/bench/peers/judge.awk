@@ -97,6 +97,8 @@ END {
     table("link", "across one link, 256 B", link)
     table("link-1024", "across one link, 1 KiB", link)
     table("link-65536", "across one link, 64 KiB", link)
+    table("link-traced", "across one link, 256 B with trace headers", link)
+    table("link-small-bulk", "across one link, 256 B in bulk", link)
     table("link-bulk", "across one link, 1 KiB in bulk", link)
     table("link-request", "request/reply across one link", "p99 µs=p99_us/1:%.0f;CPU µs each, both brokers=both_cpu/1:%.0f;p50 µs=p50_us/1:%.0f")
     table("transit", "across two links, 256 B", "thousand messages/s=per_s/1000:%.0f;CPU s per million, publisher's broker=" cpu "/1:%.3f;subscriber's=far_cpu_s_per_million/1:%.3f;between=middle_cpu_s_per_million/1:%.3f")

@@ -171,7 +171,7 @@ impl TargetGroups<'_> {
     }
 }
 
-/// Message for prepared copies: small, without reply subject and time to live, in an unacknowledged class.
+/// Message for prepared copies: small, without reply subject and time to live.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plain<'m> {
     pub(crate) tenant: &'m Arc<Tenant>,

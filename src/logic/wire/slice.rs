@@ -7,7 +7,7 @@
 //! [delta slice](DeltaWriter) (flag 16) has data of its lane in a shorter form.
 //!
 //! [`SliceReader`] decodes one stream without delaying or copying payload. [`LaneBuffer`] reassembles the frames of one
-//! lane and copies only frames that span several chunks. Both allocate memory only for received bytes. The bridge
+//! lane and copies only frames that span several chunks. Both allocate memory in proportion to the received bytes. The bridge
 //! manages the lanes, their permissions and their total memory.
 
 use std::collections::BTreeMap;
@@ -30,6 +30,9 @@ pub const SLICE_HEADER_BYTES: usize = 12;
 const OPEN_FIXED_BYTES: usize = 2;
 /// Maximum length of an open header.
 pub const OPEN_HEADER_BYTES_MAX: usize = OPEN_FIXED_BYTES + LABEL_BYTES_MAX;
+
+/// Most memory that an incomplete frame takes for each of its bytes that has arrived.
+const RESERVED_PER_ARRIVED_BYTE: usize = 4;
 
 const FLAG_OPEN: u8 = 1;
 const FLAG_RESET: u8 = 2;
@@ -422,9 +425,24 @@ impl LaneBuffer {
             match peek(&self.partial, &self.limits)?.saturating_sub(self.partial.len()) {
                 0 => return Ok(Some(std::mem::take(&mut self.partial).freeze())),
                 _ if chunk.is_empty() => return Ok(None),
-                missing => self.partial.extend_from_slice(&chunk.split_to(missing.min(chunk.len()))),
+                missing => self.append(chunk, missing),
             }
         }
+    }
+
+    /// Moves up to `missing` bytes from `chunk` to the incomplete frame.
+    fn append(&mut self, chunk: &mut Bytes, missing: usize) {
+        let piece = chunk.split_to(missing.min(chunk.len()));
+        if self.partial.capacity() - self.partial.len() < piece.len() {
+            // Each growth copies the bytes so far, so a large frame should need few. But the peer can announce any
+            // length, and must not get much more memory than it has sent.
+            let arrived = self.partial.len() + piece.len();
+            let capacity = (self.partial.len() + missing).min(arrived * RESERVED_PER_ARRIVED_BYTE);
+            let mut larger = BytesMut::with_capacity(capacity);
+            larger.extend_from_slice(&self.partial);
+            self.partial = larger;
+        }
+        self.partial.extend_from_slice(&piece);
     }
 
     /// Returns the number of bytes of the incomplete frame.

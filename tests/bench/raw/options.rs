@@ -99,6 +99,9 @@ pub(crate) struct Pair {
     /// on.
     #[arg(long)]
     pub(crate) bulk: bool,
+    /// Sends the headers of W3C Trace Context with each message, as OpenTelemetry does. It needs the NATS protocol.
+    #[arg(long)]
+    pub(crate) traced: bool,
 }
 
 #[derive(Debug, Args)]

@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use glocal_wire::nats::CLASS_HEADER;
 
 use crate::client::{BUFFER_BYTES, Client, Dialer, SILENCE};
 use crate::counter::Counter;
@@ -14,6 +15,8 @@ pub(crate) const SUBJECT: &str = "bench.subject.00000000";
 /// Filter for all subjects. They differ from [`SUBJECT`] in their digits.
 const SUBJECTS: &str = "bench.subject.*";
 const DIGITS: usize = 8;
+const TRACE_HEADERS: &[u8] =
+    b"traceparent: 00-5f2c81d7a94e43b6bc17e3a8d9426f1e-9d41c7a25be3f816-01\r\ntracestate: vendor=9d41c7a25be3f816\r\n";
 /// Maximum number of bytes in flight.
 const WINDOW_BYTES: u64 = 4 * 1024 * 1024;
 /// Maximum number of messages in flight.
@@ -26,10 +29,11 @@ pub(crate) fn run(pair: &Pair) -> Result<()> {
     subscriber.subscribe(if pair.subjects > 1 { SUBJECTS } else { SUBJECT }, 1, false)?;
     let mut publisher = dialer.connect(&pair.target.server).context("the publisher")?;
     let payload = vec![b'x'; pair.size];
-    let message = if pair.bulk {
-        dialer.protocol.bulk_message(SUBJECT, &payload)?
-    } else {
+    let lines = header_lines(pair);
+    let message = if lines.is_empty() {
         dialer.protocol.message(SUBJECT, b"", &payload)?
+    } else {
+        dialer.protocol.message_with_headers(SUBJECT, &lines, &payload)?
     };
     let message_bytes = await_path(&mut publisher, &mut subscriber, &message)?;
     let mut counter = Counter::new(dialer.protocol, message_bytes, BUFFER_BYTES);
@@ -55,6 +59,18 @@ pub(crate) fn run(pair: &Pair) -> Result<()> {
         sending.join().map_err(|_| anyhow!("the publisher has failed"))?.and(received).map(|()| report)
     })?;
     report.with("size", pair.size).print()
+}
+
+fn header_lines(pair: &Pair) -> Vec<u8> {
+    let mut lines = Vec::new();
+    if pair.traced {
+        lines.extend_from_slice(TRACE_HEADERS);
+    }
+    if pair.bulk {
+        lines.extend_from_slice(CLASS_HEADER);
+        lines.extend_from_slice(b": bulk\r\n");
+    }
+    lines
 }
 
 #[derive(Debug, Default)]

@@ -7,10 +7,10 @@ use glocal_core::name::Class;
 use glocal_wire::control::{Control, Hello, PROTOCOL_VERSION, Ping, Pong, Subscribe};
 use glocal_wire::data::{DataHead, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
+use glocal_wire::nats::HEADER_VERSION;
 use glocal_wire::nats::client::{
     ClientLimits, ServerNext, ServerOp, encode_hpub_into, encode_pub_into, encode_sub_into, next_server_op,
 };
-use glocal_wire::nats::{CLASS_HEADER, HEADER_VERSION};
 
 mod mqtt;
 
@@ -129,10 +129,10 @@ impl Protocol {
         Ok(out.to_vec())
     }
 
-    /// Returns one publish in the class `bulk`.
-    pub(crate) fn bulk_message(self, name: &str, payload: &[u8]) -> Result<Vec<u8>> {
-        ensure!(self == Self::Nats, "--bulk needs --protocol nats");
-        let headers = [HEADER_VERSION, b"\r\n", CLASS_HEADER, b": bulk\r\n\r\n"].concat();
+    /// Returns one publish with these lines in its header block.
+    pub(crate) fn message_with_headers(self, name: &str, lines: &[u8], payload: &[u8]) -> Result<Vec<u8>> {
+        ensure!(self == Self::Nats, "--bulk and --traced need --protocol nats");
+        let headers = [HEADER_VERSION, b"\r\n", lines, b"\r\n"].concat();
         let mut out = BytesMut::new();
         encode_hpub_into(&mut out, name.as_bytes(), b"", &headers, payload).map_err(|error| anyhow!("{error}"))?;
         Ok(out.to_vec())

@@ -137,7 +137,7 @@ fn byte_days(days: &[(i64, u64, u64)]) -> u64 {
         let ended = record(day, 1, peak, RecordEnd::Midnight);
         match days.get(index + 1) {
             Some(next) => {
-                records.extend(calendar.turn(ended, &record(day, 0, last, RecordEnd::Open), Day(next.0), || 1))
+                records.extend(calendar.turn(ended, &record(day, 0, last, RecordEnd::Open), Day(next.0), || 1));
             }
             None => records.push(ended),
         }

@@ -241,6 +241,7 @@ impl LaneReader {
     /// The reason to close the bridge. `arrivals` holds the results up to the error.
     pub fn on_chunk(&mut self, mut chunk: Bytes, now: Time, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
         self.incoming.now.store(now.0, Ordering::Relaxed);
+        arrivals.batch.reserve_for_input(chunk.len());
         while let Some(event) = self.slices.next_event(&mut chunk)? {
             match event {
                 SliceEvent::Open { lane, class, tenant, is_granted } => {

@@ -419,9 +419,7 @@ fn collect(
     };
     if admitted {
         let whole = bytes + tail.as_ref().map_or(0, |tail| tail.len()) + QUEUED_FRAME_OVERHEAD_BYTES;
-        let (reserved, free) = target.reliable(class);
-        *reserved += whole;
-        *free = free.saturating_sub(whole);
+        target.reserve(class, whole);
     }
     let (is_counted, payload_bytes) = (message.is_counted(), message.payload.len());
     let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted, seq: 0, is_counted, payload_bytes };

@@ -12,7 +12,7 @@
 //! the turn is over. The caller then repeats the call with the same [`Progress`]. That value records the completed
 //! steps, so no receiver gets a second copy.
 //!
-//! Repeated small messages in unacknowledged classes bypass this module, see [`crate::deliver::batch::Prepared`].
+//! Repeated small messages bypass this module, see [`crate::deliver::batch::Prepared`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! It is a sliding window protocol with cumulative acknowledgements, end to end between a message's origin and each
 //! target. Relays only forward: the origin keeps the message, and only the origin retransmits it.
 //!
-//! - A message of a session here is stored by `crate::deliver::publish`.
+//! - A message of a session here is stored by `crate::deliver::publish`, or by the fast path in `prepared`.
 //! - A message of another broker is delivered in sequence (`arrive`) and acknowledged once it is in all lanes
 //!   ([`flush`]).
 //! - Messages without an acknowledgement are probed for, and retransmitted if they are lost ([`tick`]).
@@ -30,13 +30,15 @@ use crate::shared::Shared;
 use crate::shared::flows::{OwedAck, Waiting};
 
 mod arrival;
+mod prepared;
 mod probe;
 mod request;
 mod retransmit;
 mod sending;
 pub(crate) mod windows;
 
-pub(crate) use arrival::{Arrived, arrive};
+pub(crate) use arrival::{Arrived, arrive, arrive_with};
+pub(crate) use prepared::PreparedPublisher;
 pub(crate) use request::{is_kept, unserved};
 pub(crate) use retransmit::{Retransmitter, begin_incarnation, incarnations, no_responders, on_routed};
 pub use retransmit::{poll_work, tick};

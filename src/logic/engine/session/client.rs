@@ -22,6 +22,7 @@ use bytes::BytesMut;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::mqtt::session_group;
+use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::{Class, Filter, QueueGroup};
 use glocal_core::policy::Read;
 use glocal_core::queue::inbox::Inbox;
@@ -35,7 +36,7 @@ use glocal_core::time::Time;
 use crate::deliver::batch::{Batch, Prepared};
 use crate::deliver::publish::Progress;
 use crate::deliver::queued::MqttFacts;
-use crate::deliver::reliable;
+use crate::deliver::reliable::{self, PreparedPublisher};
 use crate::driver::Command;
 use crate::limits::WORK_OPERATION;
 use crate::message::matches::MatchCache;
@@ -345,17 +346,32 @@ impl Client {
         if self.publishes.announced_last != Some(tenant.key().own())
             || tenant.replies().are_awaited(resolution.name.name().as_str(), now)
             || effects.batch.must_wait(&self.quota.tenant, now).is_some()
-            || !self.quota.pay_at_once(class, bytes as u64, now)
+            || self.quota.limiter.pay(class, bytes as u64, now).is_err()
         {
             return false;
         }
 
-        // The message is accepted. No step below can fail.
+        let seq = self.publishes.last_number(class) + 1;
+        let plain = Plain { tenant, class, seq, body };
+        let whole = || Message { headers, payload, seq, ..resolution.pattern(&self.sender, shared.incarnation()) };
+        let is_wanted = if class.is_reliable() {
+            // A session store that is still opening may turn out to want the message.
+            if self.has_deferred_wait || tenant.session_store() == StoreState::Opening {
+                return false;
+            }
+            let publisher =
+                PreparedPublisher { shared, session: &self.session, prepared, routes: &resolution.found.routes };
+            let Ok(is_wanted) = publisher.publish(&plain, &whole(), now, &mut effects.batch) else { return false };
+            self.publishes.waiting = None;
+            is_wanted
+        } else {
+            effects.batch.send(prepared, &plain, whole)
+        };
+
+        self.quota.limiter.done();
+        self.publishes.number_next(class);
         effects.batch.work.add(WORK_OPERATION);
         effects.batch.work.add_bytes(bytes);
-        let seq = self.publishes.number_next(class);
-        let whole = || Message { headers, payload, seq, ..resolution.pattern(&self.sender, shared.incarnation()) };
-        let is_wanted = effects.batch.send(prepared, &Plain { tenant, class, seq, body }, whole);
         self.publishes.accepted.add(tenant, class, payload.len(), is_wanted);
         resolution.note_withheld(now);
         if !effects.batch.finished.is_empty() {

@@ -522,12 +522,14 @@ impl NatsSession {
     #[inline]
     fn try_fast_path(&mut self, rest: &[u8], limits: &NatsLimits, now: Time, effects: &mut Effects) -> Option<usize> {
         let client = self.client.as_mut()?;
-        if self.options.verbose || self.options.pedantic {
+        // A pedantic client needs no check here: only subjects that have passed the general path have prepared copies.
+        if self.options.verbose {
             return None;
         }
-        let PlainPub { subject, payload, tail, bytes } = PlainPub::split(rest, limits)?;
-        let body = Body { headers: b"", payload, nats_tail: tail };
-        client.offer_plain(&self.identity, None, subject, body, now, effects).then_some(bytes)
+        let PlainPub { subject, headers, payload, tail, bytes } = PlainPub::split(rest, limits)?;
+        let class = class_of(headers).ok()?;
+        let body = Body { headers, payload, nats_tail: tail };
+        client.offer_plain(&self.identity, class, subject, body, now, effects).then_some(bytes)
     }
 
     fn count_fault(&self, error: &NatsError) {
@@ -548,6 +550,7 @@ const fn work_of(op: &Op<'_>) -> u32 {
 }
 
 /// Returns the class that the headers select, or `None` if they select none.
+#[inline]
 fn class_of(headers: &[u8]) -> Result<Option<Class>, Deny> {
     if headers.is_empty() {
         return Ok(None);

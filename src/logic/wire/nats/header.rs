@@ -30,7 +30,7 @@ pub fn header_value<'a>(block: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
 fn after_line(block: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut from = 0;
     loop {
-        let end = from + block.get(from..)?.iter().position(|byte| *byte == b'\r')?;
+        let end = from + memchr::memchr(b'\r', block.get(from..)?)?;
         if let Some(after) = block.get(end..).and_then(|rest| rest.strip_prefix(b"\r\n")) {
             return block.get(..end).map(|line| (line, after));
         }

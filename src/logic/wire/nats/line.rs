@@ -135,14 +135,17 @@ pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tok
 /// Maximum number of digits of a size for [`PlainPub::split`]. All payload limits have fewer.
 const USUAL_DIGITS: usize = 8;
 
-/// A complete PUB without reply subject and with one space before each argument, as client libraries write it.
+/// A complete PUB or HPUB without reply subject and with one space before each argument, as client libraries write it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlainPub<'a> {
     /// Subject; its grammar is not checked.
     pub subject: &'a [u8],
+    /// Header block; empty for PUB.
+    pub headers: &'a [u8],
     /// Payload.
     pub payload: &'a [u8],
-    /// The payload's size, CR LF, the payload and CR LF. Any message with this payload ends with the same bytes.
+    /// For PUB: the payload's size, CR LF, the payload and CR LF. Any message with this payload and without headers
+    /// ends with the same bytes. Empty for HPUB.
     pub tail: &'a [u8],
     /// Length of the operation in bytes.
     pub bytes: usize,
@@ -154,34 +157,64 @@ impl<'a> PlainPub<'a> {
     #[inline]
     #[must_use]
     pub fn split(buffer: &'a [u8], limits: &NatsLimits) -> Option<Self> {
-        let line_max = limits.control_line_bytes_max;
-        let payload_max = limits.payload_bytes_max?;
-        let rest = buffer.strip_prefix(b"PUB ")?;
-        let (subject, rest) = rest.split_at_checked(token_bytes(rest))?;
-        let tail = rest.strip_prefix(b" ")?;
-        let mut size = 0;
-        let mut digits = 0;
-        let mut rest = tail;
-        while let [digit @ b'0'..=b'9', after @ ..] = rest {
-            size = size * 10 + usize::from(digit - b'0');
-            digits += 1;
-            rest = after;
-            // This limit also keeps `size` from overflowing.
-            if digits > USUAL_DIGITS {
-                return None;
-            }
-        }
-        let (payload, rest) = rest.strip_prefix(b"\r\n")?.split_at_checked(size)?;
-        let rest = rest.strip_prefix(b"\r\n")?;
-        let is_usual = digits > 0 && !subject.is_empty() && subject.len() + USUAL_DIGITS + 2 <= line_max;
+        let Some(arguments) = buffer.strip_prefix(b"PUB ") else { return Self::split_with_headers(buffer, limits) };
+        let (subject, tail) = usual_subject(arguments, limits)?;
+        let (payload, rest) = usual_message(tail, limits)?;
         let tail = tail.get(..tail.len() - rest.len())?;
-        // Subscribers get `tail` unchanged, so the size must be in the encoder's format, without leading zeros.
-        let has_leading_zero = digits > 1 && tail.first() == Some(&b'0');
-        if !is_usual || size > payload_max || has_leading_zero {
+        Some(Self { subject, headers: b"", payload, tail, bytes: buffer.len() - rest.len() })
+    }
+
+    fn split_with_headers(buffer: &'a [u8], limits: &NatsLimits) -> Option<Self> {
+        if !limits.headers {
             return None;
         }
-        Some(Self { subject, payload, tail, bytes: buffer.len() - rest.len() })
+        let (subject, sizes) = usual_subject(buffer.strip_prefix(b"HPUB ")?, limits)?;
+        let (header_bytes, rest) = usual_size(sizes)?;
+        let (message, rest) = usual_message(rest.strip_prefix(b" ")?, limits)?;
+        let (headers, payload) = message.split_at_checked(header_bytes)?;
+        Some(Self { subject, headers, payload, tail: b"", bytes: buffer.len() - rest.len() })
     }
+}
+
+/// Returns the first argument and the bytes after its space. Returns `None` if two sizes might not fit the line.
+#[inline(always)]
+fn usual_subject<'a>(arguments: &'a [u8], limits: &NatsLimits) -> Option<(&'a [u8], &'a [u8])> {
+    let (subject, rest) = arguments.split_at_checked(token_bytes(arguments))?;
+    if subject.is_empty() || subject.len() + 2 * (USUAL_DIGITS + 2) > limits.control_line_bytes_max {
+        return None;
+    }
+    Some((subject, rest.strip_prefix(b" ")?))
+}
+
+/// Returns the size at the start of `text`, and the bytes after it.
+#[inline(always)]
+fn usual_size(text: &[u8]) -> Option<(usize, &[u8])> {
+    let mut size = 0;
+    let mut digits = 0;
+    let mut rest = text;
+    while let [digit @ b'0'..=b'9', after @ ..] = rest {
+        size = size * 10 + usize::from(digit - b'0');
+        digits += 1;
+        rest = after;
+        // This limit also keeps `size` from overflowing.
+        if digits > USUAL_DIGITS {
+            return None;
+        }
+    }
+    // Subscribers may get the size unchanged, so it must be written as the encoder writes it.
+    let has_leading_zero = digits > 1 && text.first() == Some(&b'0');
+    if digits == 0 || has_leading_zero { None } else { Some((size, rest)) }
+}
+
+/// Reads a size, CR LF, a message of that size and CR LF. Returns the message and the bytes after the operation.
+#[inline(always)]
+fn usual_message<'a>(text: &'a [u8], limits: &NatsLimits) -> Option<(&'a [u8], &'a [u8])> {
+    let (size, rest) = usual_size(text)?;
+    if size > limits.payload_bytes_max? {
+        return None;
+    }
+    let (message, rest) = rest.strip_prefix(b"\r\n")?.split_at_checked(size)?;
+    Some((message, rest.strip_prefix(b"\r\n")?))
 }
 
 /// Returns the number of bytes before the first space or control character.

@@ -41,9 +41,9 @@ proptest! {
         if let Some(plain) = PlainPub::split(&text, &OPEN) {
             let op = Op::Pub { subject: plain.subject, reply: b"", payload: plain.payload };
             prop_assert_eq!(next_op(&text, &OPEN), Ok(Next::Op { op, bytes: plain.bytes }));
-let template = MsgTemplate::new(b"s", b"1").unwrap();
-let mut tail = BytesMut::new();
-let mut whole = BytesMut::new();
+            let template = MsgTemplate::new(b"s", b"1").unwrap();
+            let mut tail = BytesMut::new();
+            let mut whole = BytesMut::new();
             prop_assert_eq!(template.write_tail_into(&mut tail, plain.tail), template.write_into(&mut whole, b"", &payload));
             prop_assert_eq!(tail, whole);
         } else {
@@ -51,6 +51,27 @@ let mut whole = BytesMut::new();
             prop_assert!(!is_plain || payload.len() > MAX as usize, "{}", head);
         }
         prop_assert_eq!(PlainPub::split(&text[..head.len() + payload.len()], &OPEN), None, "incomplete");
+    }
+
+    #[test]
+    fn plain_publishes_with_headers_equal_general_ones(
+        message in prop::collection::vec(any::<u8>(), 0..1_200),
+        header_bytes in 0..100_usize,
+        (between, zeros, reply) in ("[ \t]{1,2}", "0{0,1}", "( r)?"),
+    ) {
+        let head = format!("HPUB a.b{reply} {zeros}{header_bytes}{between}{}\r\n", message.len());
+        let text = [head.as_bytes(), &message, b"\r\nPING\r\n"].concat();
+        if let Some(PlainPub { subject, headers, payload, tail, bytes }) = PlainPub::split(&text, &OPEN) {
+            let op = Op::Hpub { subject, reply: b"", headers, payload };
+            prop_assert_eq!(next_op(&text, &OPEN), Ok(Next::Op { op, bytes }));
+            prop_assert!(tail.is_empty());
+        } else {
+            let is_plain = between == " " && zeros.is_empty() && reply.is_empty();
+            let is_valid = (header_bytes..=MAX as usize).contains(&message.len());
+            prop_assert!(!is_plain || !is_valid, "{}", head);
+        }
+        prop_assert_eq!(PlainPub::split(&text, &NatsLimits::open(MAX, false)), None, "headers were not announced");
+        prop_assert_eq!(PlainPub::split(&text[..head.len() + message.len()], &OPEN), None, "incomplete");
     }
 }
 

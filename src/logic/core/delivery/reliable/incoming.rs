@@ -32,6 +32,11 @@ pub struct Position {
     pub bytes: usize,
 }
 
+/// Returns true if a message can have the number `seq`, and a predecessor at the distance `back`. Numbers begin at 1.
+pub(super) fn is_possible(seq: u64, back: u32) -> bool {
+    u64::from(back) < seq && seq < u64::MAX
+}
+
 /// Identifier of a deliverer: the reader of one stream, or the periodic task for waiting messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deliverer(pub u64);
@@ -121,7 +126,7 @@ impl<M> Incoming<M> {
         now: Time,
         ended: &mut Vec<M>,
     ) -> Verdict {
-        if position.seq == 0 || position.seq == u64::MAX || u64::from(position.back) >= position.seq {
+        if !is_possible(position.seq, position.back) {
             return Verdict::Malformed;
         }
         if !self.flows.contains_key(&position.origin) && self.flows.len() >= RELIABLE_FLOWS_MAX {

@@ -81,6 +81,14 @@ pub struct Step {
     pub incarnation: u64,
 }
 
+impl Step {
+    /// Returns true if a correct origin can send this step with the sequence number `seq`.
+    #[must_use]
+    pub fn is_possible_for(self, seq: u64) -> bool {
+        super::incoming::is_possible(seq, self.back)
+    }
+}
+
 /// Copy to send now.
 #[derive(Clone, Debug)]
 pub struct Sending<M> {

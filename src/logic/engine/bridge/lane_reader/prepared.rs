@@ -3,16 +3,24 @@
 //! A frame with the same extensions and subject as an earlier one has the same targets, so it is forwarded without
 //! being decoded. A route records the [`Versions`] of the policy, the routing table and the edge, and is used only
 //! while they are unchanged. So the fast path cannot outlive the checks that the general path has made.
+//!
+//! In a reliable class, the extensions also have each target's step. The cached route then replaces only the decoding
+//! and the search: order, duplicates and acknowledgements are handled as on the general path.
 
 use std::sync::Arc;
 
+use glocal_core::call::is_answer;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::loss_report::{self, Counts};
+use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::mark_of;
+use glocal_core::mqtt::stored::{Interest, StoreState};
 use glocal_core::name::{Destination, OwnedName};
 use glocal_core::quota::work::Work;
 use glocal_core::table::Withholding;
+use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
 use glocal_wire::data::{DataFrame, PlainRelay};
 use glocal_wire::frame::FrameLimits;
 use smallvec::SmallVec;
@@ -21,10 +29,14 @@ use super::relay::{Addressed, Decision};
 use super::versions::{Versions, decided_in};
 use super::{Incoming, Lane, LaneTurn};
 use crate::deliver::batch::Prepared;
-use crate::deliver::reliable;
+use crate::deliver::reliable::{self, Arrived};
 use crate::message::cache::{Cache, Value};
 use crate::message::sender::{Delivered, Sender};
-use crate::message::{Body, Message, Plain};
+use crate::message::{Body, Message, Plain, TargetGroups};
+
+/// Longest distance to a message's predecessor for which a route is cached. Each distance needs its own entry, and an
+/// origin that publishes to a few targets in turn uses only short ones.
+const CACHED_BACK_MAX: u32 = 8;
 
 /// Cached route of all plain frames with the same extensions and name.
 #[derive(Debug)]
@@ -38,6 +50,8 @@ pub(super) struct CachedRoute {
     /// For messages with local subscribers: the sequence numbers delivered for this sender, and the counts of messages
     /// received from its broker.
     here: Option<(Arc<Delivered>, Counts)>,
+    /// Position of this broker in the origin's sequence, if it is a target in a reliable class.
+    step: Option<Step>,
     prepared: Prepared,
     /// Copies that local subscribers may not read.
     withheld: Box<[Withholding]>,
@@ -45,6 +59,55 @@ pub(super) struct CachedRoute {
 }
 
 impl Value for CachedRoute {}
+
+impl CachedRoute {
+    /// Returns the message in the form of the general path.
+    #[inline]
+    fn message<'m>(&'m self, plain: &Plain<'m>) -> Message<'m> {
+        let Plain { tenant, class, seq, body: Body { headers, payload, .. } } = *plain;
+        let destination = Destination::of(tenant.id(), class, self.name.name());
+        let pattern = Message::pattern(tenant, destination, &self.sender, self.incarnation);
+        Message { headers, payload, seq, hops: self.hops, ..pattern }
+    }
+
+    #[inline]
+    fn note_withheld(&self, tenant: &Tenant, now: Time) {
+        if !self.withheld.is_empty() {
+            tenant.note_withheld(self.name.name(), &self.withheld, now);
+        }
+    }
+
+    /// Passes on a message of a reliable class. Returns false, and does nothing, if it needs the general path.
+    #[inline(never)]
+    fn take_reliable(&self, plain: &Plain<'_>, turn: &mut LaneTurn<'_>) -> bool {
+        let LaneTurn { incoming, tenant, now, deliverer, .. } = *turn;
+        let batch = &mut turn.arrivals.batch;
+        // A session store that is still opening may turn out to want the message.
+        if let Some(step) = self.step
+            && (!step.is_possible_for(plain.seq) || tenant.session_store() == StoreState::Opening)
+        {
+            return false;
+        }
+
+        tenant.counters().class(plain.class).relayed_in.add(1);
+        batch.begin();
+        batch.send_to_edges(&self.prepared, plain);
+        if let Some(step) = self.step {
+            let message = self.message(plain);
+            let arrived = Arrived { shared: &incoming.shared, message: &message, groups: &[], step, deliverer };
+            reliable::arrive_with(&arrived, now, batch, |batch| {
+                let has_capacity = batch.has_capacity_for(&self.prepared, &message, now);
+                if has_capacity {
+                    batch.send_to_sessions(&self.prepared, plain, || self.message(plain));
+                    self.note_withheld(tenant, now);
+                }
+                has_capacity
+            });
+        }
+        reliable::flush_if_large(batch, &incoming.shared, now);
+        true
+    }
+}
 
 /// Cached routes of a lane. The key is the part that all frames of a route have in common.
 pub(super) type RouteCache = Cache<CachedRoute>;
@@ -55,29 +118,34 @@ impl Lane {
     pub(super) fn take_prepared(&mut self, bytes: &[u8], turn: &mut LaneTurn<'_>) -> Option<usize> {
         let LaneTurn { incoming, tenant, now, .. } = *turn;
         let shared = &incoming.shared;
-        let batch = &mut turn.arrivals.batch;
         let relay = PlainRelay::split(bytes, &FrameLimits::open(shared.max_payload_bytes))?;
         let place = self.route_cache.place((relay.fixed, relay.middle))?;
         let route = self.route_cache.get(place)?;
 
         let is_current =
             route.decided_in == decided_in(incoming, tenant) && route.prepared.is_current(route.incarnation);
-        let known = self.senders.get_mut(&route.handle)?;
-        if relay.seq <= known.last_seq {
-            // The general path handles repeated and late sequence numbers.
-            return None;
-        }
         // Some MQTT sessions ignore a marked message.
         let is_marked = !relay.headers.is_empty() && route.here.is_some() && mark_of(relay.headers).is_some();
         if !is_current || !Prepared::takes(relay.payload) || is_marked {
             return None;
         }
 
-        known.last_seq = relay.seq;
+        let PlainRelay { seq, headers, payload, .. } = relay;
+        let plain = Plain { tenant, class: self.class, seq, body: Body { headers, payload, nats_tail: b"" } };
+        if self.class.is_reliable() {
+            return route.take_reliable(&plain, turn).then_some(relay.frame_bytes);
+        }
+
+        let known = self.senders.get_mut(&route.handle)?;
+        if seq <= known.last_seq {
+            // The general path handles repeated and late sequence numbers.
+            return None;
+        }
+        known.last_seq = seq;
         let counters = tenant.counters().class(self.class);
         counters.relayed_in.add(1);
         if let Some((delivered, received)) = &route.here {
-            if !delivered.note(self.class, relay.seq) {
+            if !delivered.note(self.class, seq) {
                 // A later message of the sender has arrived over another edge.
                 counters.dropped(DropReason::Late, 1);
                 return Some(relay.frame_bytes);
@@ -85,17 +153,9 @@ impl Lane {
             loss_report::arrived(received, self.class);
         }
 
-        let PlainRelay { seq, headers, payload, .. } = relay;
-        let plain = Plain { tenant, class: self.class, seq, body: Body { headers, payload, nats_tail: b"" } };
-        let whole = || {
-            let destination = Destination::of(tenant.id(), self.class, route.name.name());
-            let pattern = Message::pattern(tenant, destination, &route.sender, route.incarnation);
-            Message { headers, payload, seq, hops: route.hops, ..pattern }
-        };
-        batch.send(&route.prepared, &plain, whole);
-        if !route.withheld.is_empty() {
-            tenant.note_withheld(route.name.name(), &route.withheld, now);
-        }
+        let batch = &mut turn.arrivals.batch;
+        batch.send(&route.prepared, &plain, || route.message(&plain));
+        route.note_withheld(tenant, now);
         reliable::flush_if_large(batch, shared, now);
         Some(relay.frame_bytes)
     }
@@ -111,7 +171,10 @@ impl Lane {
     ) {
         let Decision { source, targets, decided_in } = decision;
         let is_common = !message.redelivered && !message.groups_only && message.reply_token.is_none();
-        if !is_common || self.class.is_reliable() || !Prepared::takes(message.payload) {
+        if !is_common || !Prepared::takes(message.payload) {
+            return;
+        }
+        if self.class.is_reliable() && (message.shown.is_some() || !have_short_steps(targets)) {
             return;
         }
         // A dropped target must be counted for each message, which only the general path does.
@@ -135,7 +198,8 @@ impl Lane {
         let Some(handle) = frame.ext.fields().sender else { return };
         let Some(prepared) = self.prepare(incoming, message, targets) else { return };
 
-        let here = targets.iter().any(|target| target.broker == incoming.shared.own);
+        let own_target = targets.iter().find(|target| target.broker == incoming.shared.own);
+        let here = own_target.is_some();
         // The subscribers here are the entry that `prepare` has just looked up.
         let found = if here { self.cache.entries.last() } else { None };
         let withheld: Box<[_]> = match found.and_then(|found| found.withheld.as_ref()) {
@@ -150,6 +214,7 @@ impl Lane {
             handle,
             incarnation: message.incarnation,
             here: here.then(|| (Arc::clone(&source.delivered), Arc::clone(&source.received))),
+            step: own_target.map(|target| target.step),
             prepared,
             withheld,
             decided_in,
@@ -170,6 +235,12 @@ impl Lane {
         } else {
             None
         };
+        // Only the general path gives the session store its copy, and hands a reply to its caller.
+        let is_for_store = here.is_some_and(|found| found.queued.has(Interest::HERE));
+        if message.destination.class().is_reliable() && (is_for_store || is_answer(message.destination.raw().as_str()))
+        {
+            return None;
+        }
         let mut prepared = Prepared::new(here.iter().flat_map(|found| &found.sessions), message)?;
         let onward: SmallVec<[BrokerIndex; 4]> =
             targets.iter().map(|target| target.broker).filter(|broker| !is_here(broker)).collect();
@@ -181,9 +252,19 @@ impl Lane {
                 return None;
             }
             for edge in by_edge {
-                prepared.add_edge(shared, &edge.edge, &edge.brokers, &[], message)?;
+                let behind = targets.iter().filter(|target| edge.brokers.contains(&target.broker));
+                let behind =
+                    behind.map(|target| TargetGroups { step: target.step, ..TargetGroups::plain(target.broker) });
+                prepared.add_edge(shared, &edge.edge, &behind.collect::<Vec<_>>(), message)?;
             }
         }
         Some(prepared)
     }
+}
+
+/// Returns true if all targets have the same short distance to their previous message. Other combinations of distances
+/// seldom repeat, so their routes would only displace useful ones.
+fn have_short_steps(targets: &[Addressed]) -> bool {
+    let Some(back) = targets.first().map(|target| target.step.back) else { return false };
+    back <= CACHED_BACK_MAX && targets.iter().all(|target| target.step.back == back)
 }

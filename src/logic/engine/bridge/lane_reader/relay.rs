@@ -47,7 +47,7 @@ pub(super) struct Addressed {
     /// Queue groups that the broker serves.
     pub(super) groups: Vec<QueueGroup>,
     /// Position in the broker's sequence, in a reliable class.
-    step: Step,
+    pub(super) step: Step,
 }
 
 /// Routing decision of the general path for one frame.

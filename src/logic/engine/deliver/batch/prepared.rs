@@ -2,8 +2,11 @@
 //! same route.
 //!
 //! A route prepares one copy for each target ([`Prepared::new`]). A *plain* message has no reply subject and no time to
-//! live, its payload is small, and its class is not acknowledged. [`Batch::send`] writes such a message into each
-//! prepared copy without encoding names, extensions or handles again.
+//! live, and its payload is small. [`Batch::send`] writes such a message into each prepared copy without encoding
+//! names, extensions or handles again.
+//!
+//! In a reliable class, the copies for sessions and for edges are written separately, because each needs its own
+//! admission: capacity in the sessions' lanes, and a place in the sequence of each target broker.
 //!
 //! Sessions with equal copies form a fan-out group. A message is written once for the whole group, and the lanes of its
 //! sessions share the memory.
@@ -11,14 +14,16 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use glocal_core::delivery::reliable::outgoing::{FirstHop, Step};
 use glocal_core::limits::{BYTES_PER_WORK, QUEUED_FRAME_OVERHEAD_BYTES, TARGETS_MAX};
 use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::queue::sched::QueuedFrame;
-use glocal_core::queue::session::Subscription;
+use glocal_core::queue::session::{Dialect, Subscription};
 use glocal_core::table::SessionTarget;
 use glocal_core::tenant::Tenant;
+use glocal_core::time::Time;
 use glocal_wire::data::DataTemplate;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
@@ -75,6 +80,8 @@ struct EdgeCopy {
     template: DataTemplate,
     link: Arc<Link>,
     handles: Handles,
+    /// Target brokers, each with the step that the template has for it in a reliable class.
+    targets: SmallVec<[(BrokerIndex, Step); 1]>,
     /// Version of the edge's tenant sets at the time of preparation.
     version: u64,
 }
@@ -97,7 +104,8 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     /// Prepares copies for sessions. `pattern` has the fields that all messages have in common. Returns `None` if a
-    /// frame cannot be encoded, if a subscription wants the sender, or if there are too many copies for one turn.
+    /// frame cannot be encoded, if a subscription wants the sender, or if there are too many copies for one turn. In a
+    /// reliable class, it also does so if a subscription may lose messages, or is that of an MQTT session.
     pub(crate) fn new<'p>(
         sessions: impl Iterator<Item = &'p SessionTarget> + Clone,
         pattern: &Message<'_>,
@@ -107,8 +115,12 @@ impl Prepared {
         }
         let mut prepared =
             Self { incarnation: pattern.incarnation, is_counted: pattern.is_counted(), ..Self::default() };
+        let is_reliable = pattern.destination.class().is_reliable();
         for SessionTarget { session, form, subs } in sessions {
             if subs.iter().any(|sub| sub.wants_sender()) {
+                return None;
+            }
+            if is_reliable && (session.dialect() == Dialect::Mqtt || subs.iter().any(|sub| !sub.needs_capacity())) {
                 return None;
             }
             let encoder = encoder::of(session);
@@ -123,7 +135,8 @@ impl Prepared {
 
         let named: usize = prepared.sessions.iter().map(|copy| copy.subs.len().saturating_sub(1)).sum();
         prepared.named_work_bytes = named * WORK_NAMED as usize * BYTES_PER_WORK;
-        if prepared.sessions.len() >= FANOUT_SESSIONS_MIN {
+        // The frames of a group bypass the account of reserved capacity, which a reliable class needs.
+        if prepared.sessions.len() >= FANOUT_SESSIONS_MIN && !is_reliable {
             prepared.form_groups();
         }
         Some(prepared)
@@ -163,14 +176,13 @@ impl Prepared {
         self.groups = Some(alike.into_iter().map(|(template, subs)| FanoutGroup { template, subs }).collect());
     }
 
-    /// Adds the copies for brokers behind one edge. Those in `observers` only observe. Returns `None` if the edge does
-    /// not carry the tenant or every plain message, if the tenant is sealed, or if a frame cannot be encoded.
+    /// Adds the copies for brokers behind one edge. Returns `None` if the edge does not carry the tenant or every plain
+    /// message, if the tenant is sealed, or if a frame cannot be encoded.
     pub(crate) fn add_edge(
         &mut self,
         shared: &Shared,
         edge: &Edge,
-        brokers: &[BrokerIndex],
-        observers: &[BrokerIndex],
+        targets: &[TargetGroups<'_>],
         pattern: &Message<'_>,
     ) -> Option<()> {
         // Read before the tenant is checked below, so that a change in between makes the copies outdated.
@@ -179,14 +191,28 @@ impl Prepared {
         if edge.max_payload_bytes() < SHARED_PAYLOAD_BYTES_MIN || pattern.tenant.seal().is_on() {
             return None;
         }
-        for brokers in brokers.chunks(TARGETS_MAX) {
-            let targets: SmallVec<[TargetGroups<'_>; 4]> = brokers.iter().copied().map(TargetGroups::plain).collect();
-            let template = encoder::relay_template(&targets, pattern)?;
-            let handles = Handles::of(pattern, brokers.iter().copied());
-            self.edges.push(EdgeCopy { template, link: Arc::clone(&link), handles, version });
+        for targets in targets.chunks(TARGETS_MAX) {
+            let template = encoder::relay_template(targets, pattern)?;
+            let handles = Handles::of(pattern, targets.iter().map(|target| target.broker));
+            let targets = targets.iter().map(|target| (target.broker, target.step)).collect();
+            self.edges.push(EdgeCopy { template, link: Arc::clone(&link), handles, targets, version });
         }
-        self.is_wanted_elsewhere |= brokers.iter().any(|broker| !observers.contains(broker));
+        self.is_wanted_elsewhere |= targets.iter().any(|target| target.counts);
         if edge.may_send(pattern.tenant.key()) { Some(()) } else { None }
+    }
+
+    /// Returns each target broker with its first hop, and with the step that its template has.
+    pub(crate) fn brokers(&self) -> impl Iterator<Item = (BrokerIndex, FirstHop, Step)> + Clone {
+        self.edges.iter().flat_map(|copy| {
+            let edge = copy.link.edge();
+            let way = FirstHop { edge: edge.key(), bridge: edge.bridge() };
+            copy.targets.iter().map(move |(broker, step)| (*broker, way, *step))
+        })
+    }
+
+    /// Returns true if a subscriber that is no observer is at another broker.
+    pub(crate) const fn is_wanted_elsewhere(&self) -> bool {
+        self.is_wanted_elsewhere
     }
 
     /// Returns true if the edges and this broker's incarnation are unchanged. The caller checks the table and the
@@ -247,20 +273,39 @@ impl Batch {
         message: &Plain<'_>,
         whole: impl Fn() -> Message<'m>,
     ) -> bool {
+        let is_wanted_here = self.send_to_sessions(prepared, message, whole);
+        self.send_to_edges(prepared, message);
+        is_wanted_here || prepared.is_wanted_elsewhere
+    }
+
+    /// Returns true if the lanes of all sessions with a prepared copy can take a message of a reliable class.
+    #[inline]
+    pub(crate) fn has_capacity_for(&mut self, prepared: &Prepared, message: &Message<'_>, now: Time) -> bool {
+        let sessions = prepared.sessions.iter().filter_map(|copy| copy.subs.first()).map(|sub| sub.session());
+        self.all_have_capacity(sessions, message, now)
+    }
+
+    /// Does the part of [`Self::send`] for sessions here. In a reliable class, [`Self::has_capacity_for`] comes first.
+    #[inline(always)]
+    pub(crate) fn send_to_sessions<'m>(
+        &mut self,
+        prepared: &Prepared,
+        message: &Plain<'_>,
+        whole: impl Fn() -> Message<'m>,
+    ) -> bool {
         #[cfg(test)]
         testing::sent();
         self.beside = false;
-        let copies = prepared.sessions.len() + prepared.edges.len();
-        self.work.add_bytes(copies * (COPY_WORK_BYTES + message.body.payload.len()) + prepared.named_work_bytes);
+        let Plain { tenant, class, body, .. } = *message;
+        self.work
+            .add_bytes(prepared.sessions.len() * (COPY_WORK_BYTES + body.payload.len()) + prepared.named_work_bytes);
         match &prepared.groups {
             Some(groups) => self.send_to_groups(groups, message, prepared.is_counted),
             None if self.open.is_some() => self.scatter(),
             None => {}
         }
 
-        let mut is_wanted = prepared.is_wanted_elsewhere || prepared.groups.is_some();
-        let frame = |bytes| Frame { bytes, seq: message.seq, ..Frame::default() };
-        let Plain { tenant, class, .. } = *message;
+        let mut is_wanted = prepared.groups.is_some();
         for copy in &prepared.sessions {
             if !copy.is_taken() {
                 is_wanted |= self.deliver_whole(copy, &whole());
@@ -273,20 +318,30 @@ impl Batch {
             };
             let bytes = copy.template.write_into(&mut target.chunk, message);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
-            let frame =
-                Frame { is_counted: prepared.is_counted, payload_bytes: message.body.payload.len(), ..frame(bytes) };
+            let admitted = class.is_reliable();
+            if admitted {
+                target.reserve(class, bytes + QUEUED_FRAME_OVERHEAD_BYTES);
+            }
+            let is_counted = prepared.is_counted;
+            let frame = Frame { bytes, admitted, is_counted, payload_bytes: body.payload.len(), ..Frame::default() };
             append(&mut target.items, frame, tenant, class, |()| true, || ());
         }
-
-        for copy in &prepared.edges {
-            let Some(target) = self.links.of(&copy.link, &mut self.expected) else { continue };
-            let bytes =
-                copy.template.write_into(&mut target.chunk, message.seq, message.body.headers, message.body.payload);
-            self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
-            let same = |last: &Handles| last.are_same(&copy.handles);
-            append(&mut target.items, frame(bytes), tenant, class, same, || copy.handles.clone());
-        }
         is_wanted
+    }
+
+    /// Does the part of [`Self::send`] for other brokers.
+    #[inline(always)]
+    pub(crate) fn send_to_edges(&mut self, prepared: &Prepared, message: &Plain<'_>) {
+        let Plain { tenant, class, seq, body } = *message;
+        for copy in &prepared.edges {
+            self.work.add_bytes(COPY_WORK_BYTES + body.payload.len());
+            let Some(target) = self.links.of(&copy.link, &mut self.expected) else { continue };
+            let bytes = copy.template.write_into(&mut target.chunk, seq, body.headers, body.payload);
+            self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
+            let frame = Frame { bytes, seq, ..Frame::default() };
+            let same = |last: &Handles| last.are_same(&copy.handles);
+            append(&mut target.items, frame, tenant, class, same, || copy.handles.clone());
+        }
     }
 
     /// Delivers to subscriptions of which one has a maximum. The frame names only those that have not ended. Returns

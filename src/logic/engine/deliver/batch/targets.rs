@@ -39,6 +39,14 @@ impl<T, H> Target<T, H> {
         (shrunk(std::mem::take(&mut self.chunk)), std::mem::take(&mut self.items))
     }
 
+    /// Notes that a collected frame of a reliable class takes `bytes` of its lane's capacity.
+    #[inline]
+    pub(super) const fn reserve(&mut self, class: Class, bytes: usize) {
+        let (reserved, free) = self.reliable(class);
+        *reserved += bytes;
+        *free = free.saturating_sub(bytes);
+    }
+
     /// Returns the elements of `reserved` and `free` for a reliable class.
     pub(super) const fn reliable(&mut self, class: Class) -> (&mut usize, &mut usize) {
         let [ctrl_reserved, bulk_reserved] = &mut self.reserved;

@@ -51,12 +51,33 @@ struct Receivers<'r> {
 
 /// Processes a message for this broker. `found` are its subscribers. Returns false if the message is malformed.
 pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time, batch: &mut Batch) -> bool {
+    let Arrived { shared, message, groups, .. } = *arrived;
+    arrive_with(arrived, now, batch, |batch| match found {
+        Some(found) if found.weight() <= DELIVERED_AT_ONCE_MAX => {
+            let receivers = Receivers { found, groups };
+            deliver(shared, receivers, &mut LocalDelivery::default(), message, now, batch, |_| true).is_ok()
+        }
+        _ => false,
+    })
+}
+
+/// Same as [`arrive`], with the caller's own delivery. `deliver_at_once` is called if the message is next in sequence.
+/// It must collect all copies, or none and return false. The message is then stored, and is delivered later, in as many
+/// turns as it needs.
+#[inline]
+pub(crate) fn arrive_with(
+    arrived: &Arrived<'_, '_>,
+    now: Time,
+    batch: &mut Batch,
+    deliver_at_once: impl FnOnce(&mut Batch) -> bool,
+) -> bool {
     let Arrived { shared, message, groups, step, deliverer } = *arrived;
     let tenant = message.tenant;
     let class = message.destination.class();
     let origin = message.sender.origin();
     let counters = tenant.counters().class(class);
-    let flow = Arc::clone(shared.reliable.flows(tenant.key()).of(class));
+    let flows = shared.reliable.flows(tenant.key());
+    let flow = flows.of(class);
 
     if message.incarnation > shared.reliable.incarnation(origin) {
         // The message may be ahead of the origin's signed incarnation. If it is valid, the origin retransmits it.
@@ -66,7 +87,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     if step.incarnation != shared.incarnation() {
         // The origin does not know this incarnation yet. The acknowledgement contains it.
         counters.dropped(DropReason::Late, 1);
-        owe_ack(batch, &flow, tenant, arrived, Some(message.incarnation));
+        owe_ack(batch, flow, tenant, arrived, Some(message.incarnation));
         return true;
     }
 
@@ -76,18 +97,11 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     let mut ended = Vec::new();
     let mut incoming = flow.incoming.lock();
     let verdict = incoming.offer(&position, deliverer, budget, now, &mut ended);
-    counters.dropped(DropReason::OriginGone, ended.len() as u64);
+    if !ended.is_empty() {
+        counters.dropped(DropReason::OriginGone, ended.len() as u64);
+    }
 
-    // A message that is in sequence and has few subscribers is delivered at once, without a stored copy.
-    let is_delivered = match (verdict, found) {
-        (Verdict::Deliver, None) => return true,
-        (Verdict::Deliver, Some(found)) if found.weight() <= DELIVERED_AT_ONCE_MAX => {
-            let receivers = Receivers { found, groups };
-            deliver(shared, receivers, &mut LocalDelivery::default(), message, now, batch, |_| true).is_ok()
-        }
-        // The delivery of a stored message may take several turns.
-        _ => false,
-    };
+    let is_delivered = verdict == Verdict::Deliver && deliver_at_once(batch);
     match verdict {
         _ if is_delivered => incoming.delivered(origin, message.seq, deliverer, budget, now),
         Verdict::Deliver | Verdict::Early => {
@@ -106,7 +120,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     match verdict {
         Verdict::Malformed => return false,
         Verdict::Stale | Verdict::TooMany => {}
-        _ => owe_ack(batch, &flow, tenant, arrived, None),
+        _ => owe_ack(batch, flow, tenant, arrived, None),
     }
     true
 }

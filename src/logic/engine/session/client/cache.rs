@@ -11,13 +11,14 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::call::is_answer;
+use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::deny::Deny;
 use glocal_core::home::HomeGroup;
 use glocal_core::mesh::inboxes::is_inbox;
 use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::{Class, Destination, OwnedName};
 use glocal_core::policy::{Permit, Rule, Scope, Write};
-use glocal_core::queue::session::SessionHandle;
+use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::work::Work;
 use glocal_core::table::{FarStreams, Match};
 use glocal_core::tenant::Tenant;
@@ -27,10 +28,10 @@ use crate::deliver::answer;
 use crate::deliver::batch::Prepared;
 use crate::deliver::home::{HomeCopy, ReceivingStore};
 use crate::limits::PREPARED_COPIES_MAX;
-use crate::message::Message;
 use crate::message::cache::{Key, Value};
 use crate::message::matches::{MatchCache, Pause};
 use crate::message::sender::Sender;
+use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 
 /// Permitted destination with its subscribers. It can only be made from a permit, and holds for one policy epoch and
@@ -183,7 +184,10 @@ impl Resolution {
     fn prepare(&self, shared: &Shared, sender: &Arc<Sender>, own: &SessionHandle) -> Option<Prepared> {
         let Match { sessions, groups, edges, unreached, observers, .. } = &self.found;
         let has_other_target = self.home.is_some() || is_answer(self.name.name().as_str());
-        if self.class.is_reliable() || !groups.is_empty() || unreached.is_some() || has_other_target {
+        if !groups.is_empty() || unreached.is_some() || has_other_target {
+            return None;
+        }
+        if self.class.is_reliable() && !self.has_only_awaited_receivers(own) {
             return None;
         }
         let pattern = self.pattern(sender, shared.incarnation());
@@ -194,9 +198,25 @@ impl Resolution {
         let sessions = sessions.iter().filter(|target| own.echo() || target.session.id() != own.id());
         let mut prepared = Prepared::new(sessions, &pattern)?;
         for edge in edges {
-            prepared.add_edge(shared, &edge.edge, &edge.brokers, observers, &pattern)?;
+            let targets = edge.brokers.iter().map(|broker| TargetGroups {
+                step: Step { back: 1, incarnation: shared.reliable.incarnation(*broker) },
+                counts: !observers.contains(broker),
+                ..TargetGroups::plain(*broker)
+            });
+            prepared.add_edge(shared, &edge.edge, &targets.collect::<Vec<_>>(), &pattern)?;
         }
         Some(prepared)
+    }
+
+    /// Returns true if a message of a reliable class needs no decision of its own for any receiver. That is so if each
+    /// target broker is reachable, is not confined and must acknowledge the message, and no session store is involved.
+    fn has_only_awaited_receivers(&self, own: &SessionHandle) -> bool {
+        let Match { edges, missed, observers, lossy, speculative, queued, routes, .. } = &self.found;
+        let are_awaited = missed.is_empty() && observers.is_empty() && lossy.is_empty() && speculative.is_empty();
+        let mut brokers = edges.iter().flat_map(|edge| &edge.brokers);
+        let has_confined = brokers.any(|broker| routes.confined_region(*broker).is_some());
+        let is_for_store = own.dialect() == Dialect::Mqtt || *queued != Interest::NONE;
+        are_awaited && !has_confined && !is_for_store && !self.tenant.key().is_granted()
     }
 }
 

@@ -43,8 +43,8 @@ const SITE_OPENING_RETRY_MS: u64 = 10;
 pub(super) struct Publishes {
     /// Last sequence number in each class, by [`Class::index`]. It is 0 before the first message.
     pub(super) seqs: [u64; 4],
-    /// Time since which publishes wait for capacity. Only a completed publish of the general path clears it. So after
-    /// one timeout, further publishes to a full queue are refused at once.
+    /// Time since which publishes wait for capacity. Only a completed publish of the general path or of a reliable
+    /// class clears it. So after one timeout, further publishes to a full queue are refused at once.
     pub(super) waiting: Option<Time>,
     pub(super) accepted: Accepted,
     /// Tenants for which this session is announced as a publisher.
@@ -183,6 +183,12 @@ impl Publishes {
             caller: None,
             stores: BTreeSet::new(),
         }
+    }
+
+    /// Returns the sequence number of the last message in a class.
+    #[inline(always)]
+    pub(super) fn last_number(&self, class: Class) -> u64 {
+        self.seqs.get(class.index()).copied().unwrap_or(0)
     }
 
     /// Counts a new message, and returns its sequence number in its class.

@@ -55,17 +55,6 @@ impl PublishQuota {
         }
         Unpublished::Over { retry_after_ms, is_reported }
     }
-
-    /// Charges a publish of `bytes` bytes that will certainly be accepted. Returns false, and counts nothing, if it
-    /// must wait or is above the limit.
-    #[inline(always)]
-    pub(super) fn pay_at_once(&mut self, class: Class, bytes: u64, now: Time) -> bool {
-        let is_paid = self.limiter.pay(class, bytes, now).is_ok();
-        if is_paid {
-            self.limiter.done();
-        }
-        is_paid
-    }
 }
 
 impl Client {
