@@ -246,7 +246,7 @@ impl Oracle {
                 }
                 match &sub.queue {
                     Some(group) if !sub.observer => {
-                        groups.entry(group.clone()).or_default().push((distance, *client, *sid))
+                        groups.entry(group.clone()).or_default().push((distance, *client, *sid));
                     }
                     _ => {
                         plain.insert((*client, *sid));

@@ -66,7 +66,7 @@ pub fn usable<'f, R: Report>(
         match folder.fault() {
             Some(fault) => report.add(folder, Err(DeviceError::Unusable(fault.to_owned())))?,
             None if is_revoked => {
-                report.add(folder, Err(DeviceError::Unusable("its certificate is revoked".to_owned())))?
+                report.add(folder, Err(DeviceError::Unusable("its certificate is revoked".to_owned())))?;
             }
             None => usable.push(folder),
         }

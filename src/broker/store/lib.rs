@@ -8,7 +8,7 @@
 //! | `archive` | format of exports |
 //! | `backend`, `role` | the choice between the two databases below, and the role of a broker for its store |
 //! | `postgres` | the database of a cell: lease, takeover, commits and reads |
-//! | `embedded`, `snapshot` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
+//! | `embedded` | commits, checkpoints in redb, compaction, and reads, which see only encrypted values |
 //! | `edit`, `memtable`, `memtables`, `log`, `lag` | changes since the last checkpoint, in memory and on disk, and the signal that checkpoints fall behind |
 //! | `courtesy` | pauses in a checkpoint, which yield the CPU to small tenants |
 //! | `segment`, `ledger` | files with large values, and the count of their live bytes |

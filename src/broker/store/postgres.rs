@@ -53,7 +53,7 @@ pub(crate) use self::reading::Snapshot;
 pub use self::session::{Session, SessionError};
 pub use self::setup::Setup;
 pub(crate) use self::setup::cell_keys;
-use self::setup::{OwnerRow, POLL_INTERVAL, version_for};
+use self::setup::{OwnerRow, READ_OWNER, version_for};
 use self::statement::Call;
 use self::vacuum::{Churn, Group};
 pub use self::wording::SettingNames;
@@ -257,7 +257,7 @@ impl Postgres {
         // An empty commit consumes the next number, so that a commit with an unknown outcome cannot arrive later.
         let token = self.submit(token, COMMIT, &[(&None::<&[u8]>, Type::BYTEA)], Length::Short)?;
         let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| self.waits(token, Length::Short, age) };
-        let owner = OwnerRow::parse(&self.pool.call(POLL_INTERVAL, &[], &policy)?)?;
+        let owner = OwnerRow::parse(&self.pool.call(READ_OWNER, &[], &policy)?)?;
         let (memtable, logged) = self.replay(token)?;
         if logged.rows != owner.log_rows {
             return Err(damaged_log());

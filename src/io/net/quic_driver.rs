@@ -33,13 +33,14 @@ pub struct Driver {
     guard: DropGuard,
 }
 
-impl Driver {
-    /// Creates a driver that does not own a task yet.
-    pub fn new() -> Self {
+impl Default for Driver {
+    fn default() -> Self {
         let end = CancellationToken::new();
         Self { guard: end.clone().drop_guard(), end }
     }
+}
 
+impl Driver {
     /// Performs the handshake of a connection, and takes ownership of its task. `config` overrides the endpoint's
     /// configuration.
     pub async fn accept(
@@ -132,7 +133,7 @@ mod tests {
     #[tokio::test]
     async fn a_closed_connection_sends_its_reason_and_is_freed_while_no_time_passes() {
         let (server, client) = endpoints();
-        let driver = Driver::new();
+        let driver = Driver::default();
         let connecting = client.connect(server.local_addr().unwrap(), "localhost").unwrap();
         let (near, far) = tokio::join!(driver.accept(server.accept().await.unwrap(), None), connecting);
         let far = far.unwrap();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use glocal_core::access::bundle::EncodedSection;
 use glocal_core::name::Label;
 
-use super::{Edge, World};
+use super::World;
 
 impl World {
     /// Installs the newest bundle on broker `node`, from the file for broker `of`. The file has the sections of that

@@ -46,7 +46,7 @@ async fn carry(
     config: Arc<quinn::ServerConfig>,
     place: Box<HandshakeSlot>,
 ) {
-    let driver = Driver::new();
+    let driver = Driver::default();
     let Some((connection, chain, principal)) = shake_hands(&context, &driver, incoming, config, &place).await else {
         return quic::free_refused(driver, place).await;
     };

@@ -208,7 +208,7 @@ pub(crate) async fn serve_quic(context: Context, endpoint: quinn::Endpoint, hand
 /// Runs a session over QUIC. Its connection is freed at the end, so a closed session costs nothing.
 async fn session_quic(context: Context, incoming: quinn::Incoming, slot: Box<HandshakeSlot>) {
     let began = context.clock.now();
-    let driver = Driver::new();
+    let driver = Driver::default();
     let Some(client) = quic_handshake(&context, &driver, incoming, &slot).await else {
         return quic::free_refused(driver, slot).await;
     };

@@ -14,7 +14,7 @@ use tokio_postgres::types::Type;
 use super::failure::{Failure, number};
 use super::lease::{Claim, FencingToken, Step};
 use super::pool::{Parameters, Pool, RetryPolicy};
-use super::setup::{OwnerRow, POLL_INTERVAL, cell_keys};
+use super::setup::{OwnerRow, READ_OWNER, cell_keys};
 use super::statement::Call;
 use super::vacuum::Group;
 use super::{CellState, Postgres, now};
@@ -163,7 +163,7 @@ impl Postgres {
     }
 
     fn look(&self, pool: &Pool) -> Result<(), StoreError> {
-        let row = OwnerRow::parse(&self.ask(pool, POLL_INTERVAL, &[])?)?;
+        let row = OwnerRow::parse(&self.ask(pool, READ_OWNER, &[])?)?;
         let obstacle = cell_keys(&self.key_file, &row.master_id).err();
         self.update(|state| {
             state.lease.on_seen(row.owner, obstacle.is_none(), now());

@@ -26,10 +26,10 @@ const SCHEMA: &str = include_str!("schema.sql");
 const SERVER_VERSION_MIN: i32 = 150_000;
 
 /// Call that reads the owner row.
-pub(super) const POLL_INTERVAL: Call =
+pub(super) const READ_OWNER: Call =
     Call { function: "glocal_look", columns: "version, master_id, broker, term, beat, log_rows, is_spare" };
 
-/// Owner row of a cell, as [`POLL_INTERVAL`] returns it.
+/// Owner row of a cell, as [`READ_OWNER`] returns it.
 #[derive(Debug)]
 pub(super) struct OwnerRow {
     pub(super) owner: Owner,
@@ -126,7 +126,7 @@ impl Database {
                  created; run ALTER ROLE … SET search_path = {schema}, or give a new cell a database of its own"
             )));
         }
-        let rows = pool.call(POLL_INTERVAL, &[], &policy)?;
+        let rows = pool.call(READ_OWNER, &[], &policy)?;
         cell_keys(key_file, &OwnerRow::parse(&rows)?.master_id)?;
         Ok(setup)
     }

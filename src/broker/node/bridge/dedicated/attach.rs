@@ -1,8 +1,6 @@
 //! Verifies a QUIC connection that another broker has opened for a single tenant, and attaches it to the *bridge*, the
 //! main connection to that broker.
 
-use std::sync::Arc;
-
 use glocal_core::name::NodeId;
 use glocal_wire::control::{BridgeError, TenantAttach};
 

@@ -3,6 +3,7 @@
 
 use glocal_core::limits::MQTT_FILTERS_MAX;
 use glocal_core::mqtt::stored::{NewSubscription, Request, StoreState, Subscription};
+use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::Options;
 use glocal_wire::mqtt::names::map_filter;

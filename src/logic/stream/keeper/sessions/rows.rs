@@ -106,7 +106,7 @@ impl Keeper {
 
     pub(super) fn store_last_value(&mut self, number: Number, seq: u64, value: Option<&LastValue>) {
         let write = value.map(|LastValue { name, bytes, writer, is_unwanted, needs_repeat }| {
-            |out: &mut Vec<u8>| {
+            move |out: &mut Vec<u8>| {
                 out.bytes(name.as_bytes()).number(*bytes).number((*is_unwanted).into()).number((*needs_repeat).into());
                 if let Some(writer) = writer {
                     out.number(writer.0);

@@ -14,7 +14,7 @@ use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reading::walk::{Matched, Walk};
 use crate::keeper::{ConsumerId, Progress, StepError, done};
-use crate::protocol::{Horizon, Position, Request};
+use crate::protocol::{Horizon, Request};
 
 /// Search of the sequences after a filtered copy's horizon.
 #[derive(Clone, Copy, Debug)]
