@@ -14,7 +14,7 @@ use glocal_client::{AckPolicy, Acknowledgement, Pulled};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
 use glocal_settings::human::{duration_ns, show_duration};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::consumer::{Choice, Consumer, state};
 use super::get::{Entry, none_refused, origin_fact};
@@ -134,18 +134,20 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         // key.
         let accept = |pulled: &Pulled| Some((pulled.clone(), entry(pulled).accept(sealer.as_ref())?));
         let (accepted, entries): (Vec<_>, Vec<_>) = batch.iter().filter_map(accept).unzip();
-        // The next pull follows the acknowledgements without waiting for their responses, which saves a round trip.
-        let (all_answered, answered) = oneshot::channel();
-        let prefetches = !args.follow && !args.nak && !wait.is_zero() && taken < wanted;
-        let prefetch = async {
-            let is_due = prefetches && answered.await.is_ok();
-            Ok(if is_due { Some(worker.take_timely(wanted - taken, wait).await) } else { None })
+        let processing = process(&worker, &accepted, entries, form, acknowledgement);
+        let prefetches = !args.follow && !args.nak && !wait.is_zero() && !batch.is_empty() && taken < wanted;
+        let printed;
+        (printed, prefetched) = if prefetches {
+            worker.take_during(processing, wanted - taken, wait).await
+        } else {
+            (processing.await, None)
         };
-        let (printed, next) =
-            tokio::try_join!(process(&worker, &accepted, entries, form, acknowledgement, all_answered), prefetch)?;
-        prefetched = next;
-        if has_leases {
+        let printed = printed?;
+        if has_leases && printed.result.is_err() {
             worker.give_back(accepted.get(printed.count..).unwrap_or_default()).await;
+            if let Some(Ok(unprinted)) = &prefetched {
+                worker.give_back(unprinted).await;
+            }
         }
         printed.result?;
         if args.follow {
@@ -185,31 +187,22 @@ struct Printed {
     result: anyhow::Result<()>,
 }
 
-/// Prints messages, and acknowledges each as soon as it is printed. Signals `all_answered` with the last
-/// acknowledgement.
+/// Prints messages, and acknowledges each as soon as it is printed.
 async fn process(
     worker: &Worker<'_>,
     batch: &[Pulled],
     entries: Vec<Entry>,
     form: Form,
     answer: Option<Acknowledgement<'_>>,
-    all_answered: oneshot::Sender<()>,
 ) -> anyhow::Result<Printed> {
     // A slow reader blocks the output, so another thread prints.
     let (progress, mut results) = mpsc::channel(COMMAND_BATCH_MAX);
     let printer = tokio::task::spawn_blocking(move || print(&entries, form, &progress));
     let Some(answer) = answer else { return Ok(printer.await?) };
     let printed = Cell::new(0);
-    let mut all_answered = Some(all_answered);
     let answers = stream::poll_fn(|cx| results.poll_recv(cx)).zip(stream::iter(batch)).map(|((), pulled)| {
         printed.set(printed.get() + 1);
-        let signal = if printed.get() == batch.len() { all_answered.take() } else { None };
-        async move {
-            if let Some(signal) = signal {
-                let _ = signal.send(());
-            }
-            worker.answer(pulled, answer).await
-        }
+        worker.answer(pulled, answer)
     });
     tokio::select! {
         answered = answers.buffer_unordered(BATCH_MAX).try_collect::<()>() => answered?,

@@ -2,9 +2,10 @@
 //! acknowledgements, while the output is blocked. It retransmits acknowledgements across a restart of the store.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 use glocal_client::{Acknowledgement, BatchSize, Pulled, RequestError, StreamError, Streams};
 use serde_json::Value;
 
@@ -58,6 +59,35 @@ impl<'w> Worker<'w> {
         timely.note(batch.len(), requested_at.elapsed());
         self.timely.set(timely);
         Ok(batch)
+    }
+
+    /// Takes the next batch as [`Self::take_timely`] does, while `processing` works on the current one. So the path to
+    /// the store is not idle meanwhile. Returns no batch if the caller must pull again.
+    pub(super) async fn take_during<T>(
+        &self,
+        processing: impl Future<Output = T>,
+        size: usize,
+        wait: Duration,
+    ) -> (T, Option<anyhow::Result<Vec<Pulled>>>) {
+        let taking = pin!(self.take_timely(size, wait));
+        let processing = pin!(processing);
+        let (taken, processing) = match select(processing, taking).await {
+            Either::Left((processed, taking)) => return (processed, Some(taking.await)),
+            Either::Right(taken_first) => taken_first,
+        };
+        match taken {
+            Ok(batch) if !batch.is_empty() => {
+                let printed = Cell::new(0);
+                let processed = tokio::select! {
+                    processed = processing => processed,
+                    never = self.prolong(&batch, &printed), if lease(self.consumer).is_some() => match never {},
+                };
+                (processed, Some(Ok(batch)))
+            }
+            // The consumer may hold messages back until the current ones are acknowledged, so this is not the end.
+            Ok(_) => (processing.await, None),
+            Err(error) => (processing.await, Some(Err(error))),
+        }
     }
 
     /// Pulls up to `size` messages. The batch is empty if the home is unavailable, or has no message within `wait`.

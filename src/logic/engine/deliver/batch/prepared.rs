@@ -294,7 +294,9 @@ impl Batch {
         whole: impl Fn() -> Message<'m>,
     ) -> bool {
         #[cfg(test)]
-        testing::sent();
+        if prepared.edges.is_empty() {
+            testing::sent();
+        }
         self.beside = false;
         let Plain { tenant, class, body, .. } = *message;
         self.work
@@ -334,6 +336,8 @@ impl Batch {
     pub(crate) fn send_to_edges(&mut self, prepared: &Prepared, message: &Plain<'_>) {
         let Plain { tenant, class, seq, body } = *message;
         for copy in &prepared.edges {
+            #[cfg(test)]
+            testing::sent();
             self.work.add_bytes(COPY_WORK_BYTES + body.payload.len());
             let Some(target) = self.links.of(&copy.link, &mut self.expected) else { continue };
             let bytes = copy.template.write_into(&mut target.chunk, seq, body.headers, body.payload);

@@ -11,10 +11,27 @@ const OPTIONS: [&str; 3] = [
     r#"{"verbose":false,"pedantic":true,"headers":true}"#,
 ];
 const SUBJECTS: [&str; 6] = ["a", "b.c", "a.*", "T.tenantA.live.a", "T.tenantB.live.a", "$SYS.REQ.USER.INFO"];
+const HEADERS: [&str; 6] = [
+    "NATS/1.0\r\ntraceparent: 00-5f2c-9d41-01\r\n\r\n",
+    "NATS/1.0\r\nGlocal-Class: bulk\r\n\r\n",
+    "NATS/1.0\r\nA: b\r\nGlocal-Class: ctrl\r\n\r\n",
+    "NATS/1.0\r\nGlocal-Class: tele\r\n\r\n",
+    "NATS/1.0\r\nGlocal-Class: urgent\r\n\r\n",
+    "NATS/1.0\r\nglocal-sender: tenantA/region-a/bob\r\n\r\n",
+];
+
+fn operation(subject: &str, headers: &str, payload: &str) -> String {
+    let bytes = headers.len() + payload.len();
+    if headers.is_empty() {
+        format!("PUB {subject} {bytes}\r\n{payload}\r\n")
+    } else {
+        format!("HPUB {subject} {} {bytes}\r\n{headers}{payload}\r\n", headers.len())
+    }
+}
 
 #[derive(Clone, Debug)]
 enum Step {
-    Publish { subject: usize, bytes: usize, times: usize },
+    Publish { subject: usize, headers: &'static str, bytes: usize, times: usize },
     Other(&'static str),
     Reader { subject: usize },
     Limit { messages_per_s: u64 },
@@ -22,11 +39,9 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let bytes = prop_oneof![4 => 0..300_usize, 4 => Just(8), 1 => 4_000..4_200_usize];
-    let publish = (0..SUBJECTS.len(), bytes, 1..9_usize).prop_map(|(subject, bytes, times)| Step::Publish {
-        subject,
-        bytes,
-        times,
-    });
+    let headers = prop_oneof![Just(""), prop::sample::select(&HEADERS[..])];
+    let publish = (0..SUBJECTS.len(), headers, bytes, 1..9_usize)
+        .prop_map(|(subject, headers, bytes, times)| Step::Publish { subject, headers, bytes, times });
     let others = [
         "PING\r\n",
         "SUB a 1\r\n",
@@ -54,10 +69,10 @@ fn carry_out(steps: &[Step], options: &str, cut: usize) -> (String, String, Vec<
     let mut told = String::new();
     for step in steps.iter().chain([&Step::Reader { subject: 0 }]) {
         match step {
-            Step::Publish { subject, bytes, times } => {
+            Step::Publish { subject, headers, bytes, times } => {
                 for number in 0..*times {
                     let payload = char::from(b'0' + u8::try_from(number).unwrap()).to_string().repeat(*bytes);
-                    stream.push_str(&format!("PUB {} {bytes}\r\n{payload}\r\n", SUBJECTS[*subject]));
+                    stream.push_str(&operation(SUBJECTS[*subject], headers, &payload));
                 }
             }
             Step::Other(text) => stream.push_str(text),
@@ -104,6 +119,21 @@ fn every_publish_of_a_verbose_client_is_answered() {
         let before = sent_prepared();
         assert_eq!(alice.say(&mut node, &"PUB a 1\r\nx\r\n".repeat(9)), answer.repeat(9));
         assert_eq!(sent_prepared() - before, prepared);
+    }
+}
+
+#[test]
+fn publishes_with_headers_and_those_of_pedantic_clients_take_the_fast_path() {
+    let mut node = Node::new(1);
+    let mut bob = Nats::quiet(&mut node, "tenantA", "bob");
+    bob.say(&mut node, "SUB a 1\r\n");
+    let mut alice = Nats::connected(&mut node, "tenantA", "alice", OPTIONS[2]);
+    for headers in ["", HEADERS[0], HEADERS[1], HEADERS[2]] {
+        let publish = operation("a", headers, "x");
+        alice.say(&mut node, &publish);
+        let before = sent_prepared();
+        alice.say(&mut node, &publish.repeat(9));
+        assert_eq!(sent_prepared() - before, 9, "{headers}");
     }
 }
 
