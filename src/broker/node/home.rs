@@ -25,6 +25,7 @@ use glocal_engine::deliver::batch::Batch;
 use glocal_engine::session::home_port::Port;
 use glocal_engine::shared::home_queues::HomeEvents;
 use glocal_os::clock::unix_ns;
+use glocal_os::handoff::Handoff;
 use glocal_store::Role;
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Home};
@@ -111,7 +112,13 @@ enum Input {
 }
 
 /// Runs until the node stops and the operations that the home has accepted are stored.
-pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>) {
+pub(crate) async fn run(context: Context, requests: mpsc::Receiver<Request>) {
+    // The store's own thread may poll this future to its end. That thread must not drop the last handle of the store,
+    // because it would wait for itself. So `context` stays here.
+    Handoff::new(serve(context.clone(), requests)).await;
+}
+
+async fn serve(context: Context, mut requests: mpsc::Receiver<Request>) {
     let context = Arc::new(context);
     let mut changes = context.changes.subscribe();
     let mut roles = context.streams.store().role();

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use glocal_core::limits::STORE_CACHE_BYTES;
 use glocal_core::name::TenantId;
+use glocal_os::handoff;
 use glocal_stream::home::Track;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Rows, Store, TenantChanges, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -55,7 +56,7 @@ struct Threads {
 struct Commit {
     changes: Vec<TenantChanges>,
     result: oneshot::Sender<Result<(), CommitError>>,
-    _permit: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Local {
@@ -274,7 +275,7 @@ impl Local {
         // The commit owns the permit, so the slot stays taken even if this future is dropped.
         let permit = Arc::clone(of_track(&self.commits, track)).acquire_owned().await.map_err(StoreError::thread)?;
         let (result, outcome) = oneshot::channel();
-        let commit = Commit { changes, result, _permit: permit };
+        let commit = Commit { changes, result, permit };
         of_track(self.queues()?, track).try_send(commit).map_err(|error| match error {
             // The error must not keep the permit.
             TrySendError::Full(_) => StoreError::thread(TrySendError::Full(())),
@@ -376,10 +377,14 @@ const fn of_track<T>([sparse, backlog]: &[T; 2], track: Track) -> &T {
 
 /// Runs commits until the store is dropped.
 fn serve(encrypted: &EncryptedStore, commits: &Receiver<Commit>, checkpoints: &SyncSender<()>) {
-    for commit in commits {
-        let result = encrypted.commit(&commit.changes);
-        // The caller may have stopped waiting.
-        let _ = commit.result.send(result);
+    for Commit { changes, result, permit } in commits {
+        let committed = encrypted.commit(&changes);
+        // On an idle broker, this thread also sends the responses, which is faster than waking a worker for them.
+        handoff::wake_and_poll(|| {
+            // The caller may have stopped waiting.
+            let _ = result.send(committed);
+            drop(permit);
+        });
         announce_checkpoint(encrypted, checkpoints);
     }
 }

@@ -8,7 +8,7 @@
 //! Under load, the runtimes stay isolated. A handoff happens only if all of the following hold. Otherwise the future is
 //! woken normally.
 //!
-//! - Both futures are wrapped in [`Handoff`].
+//! - The woken future is wrapped in [`Handoff`]. So is the waking one, unless its thread calls [`wake_and_poll`].
 //! - All threads of the woken future's runtime are parked, so the future overtakes no other work.
 //! - The waking thread was itself parked less than [`AWAKE_MAX`] ago, so it has no backlog.
 //! - The woken future is *brief*. A future stops being brief when a handoff takes [`AWAKE_MAX`] or longer, and becomes
@@ -44,6 +44,22 @@ thread_local! {
 /// Records that the current thread has just been unparked. Threads that never call this perform no handoff.
 pub fn note_unpark() {
     DEADLINE.set(Some(Instant::now() + AWAKE_MAX));
+}
+
+/// Calls `wake` on a thread outside all runtimes that has just slept, such as for a disk. Then polls the futures that
+/// `wake` has woken, if the other conditions of a handoff hold.
+pub fn wake_and_poll(wake: impl FnOnce()) {
+    note_unpark();
+    let was_collecting = IS_COLLECTING.replace(true);
+    wake();
+    run_waiting();
+    IS_COLLECTING.set(was_collecting);
+}
+
+fn run_waiting() {
+    while let Some(woken) = WAITING.with_borrow_mut(VecDeque::pop_front) {
+        woken.run();
+    }
 }
 
 /// Wrapper that lets a future take part in handoffs. A thread of another runtime may poll the future, and the future's
@@ -110,9 +126,7 @@ impl<T: Send + 'static> Future for Handoff<T> {
         let result = state.take_result();
         drop(state);
 
-        while let Some(woken) = WAITING.with_borrow_mut(VecDeque::pop_front) {
-            woken.run();
-        }
+        run_waiting();
         IS_COLLECTING.set(was_collecting);
         match result {
             Some(Ok(value)) => Poll::Ready(value),

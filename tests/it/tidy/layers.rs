@@ -21,7 +21,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/io/net/", "core os"),
     ("src/client/", "core wire pki"),
     ("src/enroll/", "core pki files client"),
-    ("src/broker/store/", "core stream"),
+    ("src/broker/store/", "core stream os"),
     ("src/broker/http/", "core stream client"),
     ("src/broker/config/", "core pki settings files os client store"),
     ("src/broker/protocol/", "core engine files os"),

@@ -117,3 +117,14 @@ async fn a_stale_waker_does_not_keep_a_dropped_future() {
     assert_eq!(kept.try_recv().unwrap_err(), mpsc::TryRecvError::Disconnected);
     waker.wake();
 }
+
+#[test]
+fn a_thread_without_a_runtime_polls_the_future_that_it_wakes() {
+    let mut sleeper = Sleeper::new(this_thread);
+    let signal = sleeper.signal.take().unwrap();
+    wake_and_poll(|| {
+        DEADLINE.set(Some(Instant::now() + TIMEOUT));
+        signal.send(()).unwrap();
+    });
+    assert_eq!(sleeper.join().unwrap(), this_thread());
+}
