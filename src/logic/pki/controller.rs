@@ -1,4 +1,5 @@
-//! Encodes and reads the URL of the *controller*, the broker that renews a certificate, in that certificate.
+//! Encodes and reads the URL of the *controller*, the broker that renews a certificate, in that certificate. Also
+//! provides the minimal DER encoder that this needs.
 //!
 //! The URL is in the extension Authority Information Access (RFC 5280 section 4.2.2.1), with the access method
 //! `id-ad-cmc` (RFC 6402). So a certificate and its key are all that a renewal needs.

@@ -63,6 +63,7 @@ impl Roots {
         Self::of(self.roots.iter().chain(additional).cloned().collect()).unwrap_or_else(|| self.clone())
     }
 
+    /// Returns these roots plus the `certificates`. If one of them is not a CA certificate, adds none.
     fn with(&self, certificates: &[CertificateDer<'_>]) -> Self {
         match Self::new(certificates) {
             Ok(other) => self.and(&other),

@@ -22,8 +22,10 @@ use crate::key_id;
 pub const SECRET_BYTES: usize = 32;
 /// Size of a public key: an uncompressed point of P-256.
 pub const POINT_BYTES: usize = 65;
+/// Size of an authentication tag of AES-GCM.
+const TAG_BYTES: usize = 16;
 /// Size of a wrapped key: HPKE's `enc`, the encrypted secret, and its tag.
-pub const WRAPPED_BYTES: usize = POINT_BYTES + SECRET_BYTES + 16;
+pub const WRAPPED_BYTES: usize = POINT_BYTES + SECRET_BYTES + TAG_BYTES;
 
 /// The DER of a `SubjectPublicKeyInfo` of P-256, up to its point (RFC 5480).
 const SPKI_PREFIX: [u8; 26] = [

@@ -14,6 +14,7 @@ pub struct Findings<'f> {
     pub(crate) warnings: RefCell<Vec<Problem>>,
     /// Errors in references between tables.
     pub(crate) references: RefCell<Vec<Problem>>,
+    /// True if a table was skipped; see [`Self::note_lost_declaration`].
     lacks_declaration: Cell<bool>,
     /// Invalid names that are reported already.
     invalid_names: RefCell<BTreeSet<String>>,

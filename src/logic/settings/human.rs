@@ -14,7 +14,8 @@ const TIMES: [(&str, u64); 5] = [
     ("d", 86_400 * SECOND_NS),
 ];
 const SIZES: [(&str, u64); 4] = [(" B", 1), (" KiB", 1 << 10), (" MiB", 1 << 20), (" GiB", 1 << 30)];
-/// Longest duration in nanoseconds. Times of the API are 63 bits of nanoseconds since 1970.
+/// Longest duration in nanoseconds: a century. The API's times are 63 bits of nanoseconds since 1970, so a much longer
+/// duration would overflow them.
 pub const CENTURY: u64 = 36_500 * 86_400 * SECOND_NS;
 
 /// Parses a duration of at most `max`. A number alone means seconds.

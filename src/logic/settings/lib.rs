@@ -161,30 +161,34 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
     let mut entries = convert_table(table.get_ref(), &lines, "", &mut positions);
     let mut problems = Vec::new();
     format::take(&mut entries, file, &mut problems)?;
-    let mut only_duplicates = true;
     // The TOML parser's errors have no kinds. A duplicate key is therefore provoked here, to learn its error message in
     // any version of the parser.
     let known_duplicate = DeTable::parse("a = 0\na = 0").err();
+    let mut has_syntax_error = false;
     for error in errors {
         let span = error.span().unwrap_or(0..0);
         let place = Location::line(file, lines.line(span.start));
         let is_duplicate = known_duplicate.as_ref().is_some_and(|known| known.message() == error.message());
-        if is_duplicate && let Some(problem) = mixed_forms(text, &lines, &positions, span.start, &place) {
+        if !is_duplicate {
+            has_syntax_error = true;
+            problems.push(syntax_error(lines.text_at(text, span.start), error.message(), place));
+        } else if let Some(problem) = mixed_forms(text, &lines, &positions, span.start, &place) {
             // The parser adds the keys of this table to another one, so all further errors would mislead.
             return Err(ConfigErrors::one(problem));
-        } else if is_duplicate {
-            problems.push(duplicate(text, &lines, &positions, span, place));
         } else {
-            only_duplicates = false;
-            let line = lines.text_at(text, span.start);
-            let cause = match pasted(line) {
-                Some(cause) => cause.to_owned(),
-                None => error.message().replace('\n', "; "),
-            };
-            problems.push(Problem::new(place, "", format!("not TOML: {cause}")));
+            problems.push(duplicate(text, &lines, &positions, span, place));
         }
     }
-    if only_duplicates { Ok(Parsed { entries, problems }) } else { Err(ConfigErrors::sorted(problems)) }
+    if has_syntax_error { Err(ConfigErrors::sorted(problems)) } else { Ok(Parsed { entries, problems }) }
+}
+
+/// Describes a syntax error in a line. A known cause replaces the parser's `message`.
+fn syntax_error(line: &str, message: &str, place: Location) -> Problem {
+    let cause = match pasted(line) {
+        Some(cause) => cause.to_owned(),
+        None => message.replace('\n', "; "),
+    };
+    Problem::new(place, "", format!("not TOML: {cause}"))
 }
 
 /// Names the cause of a syntax error in a line that was pasted from a web page or a word processor.
@@ -205,8 +209,17 @@ fn pasted(line: &str) -> Option<&'static str> {
     })
 }
 
-/// Byte offset, name and path of each key in the tree.
-type Positions = Vec<(usize, String, String)>;
+/// Position of one key in the text.
+struct KeyPosition {
+    /// Byte offset of the key.
+    offset: usize,
+    name: String,
+    /// Path of the key, such as `edges[0].peer`.
+    path: String,
+}
+
+/// Positions of all keys in the tree.
+type Positions = Vec<KeyPosition>;
 
 /// Describes a duplicate key, by reference to the nearest earlier key with the same name.
 fn duplicate(
@@ -217,19 +230,21 @@ fn duplicate(
     place: Location,
 ) -> Problem {
     let name = text.get(span.clone()).unwrap_or("").trim_matches(['"', '\'']);
-    let first = positions.iter().filter(|(at, key, _)| *at < span.start && key == name).max_by_key(|(at, ..)| *at);
+    let first = positions.iter().filter(|key| key.offset < span.start && key.name == name).max_by_key(|key| key.offset);
     let after_key = text.get(span.end..).unwrap_or("");
-    let is_list_of_tables = after_key.chars().filter(|c| !c.is_whitespace()).take(3).eq("=[{".chars());
+    const LIST_OF_TABLES: &str = "=[{";
+    let is_list_of_tables =
+        after_key.chars().filter(|c| !c.is_whitespace()).take(LIST_OF_TABLES.len()).eq(LIST_OF_TABLES.chars());
     match first {
         // An example is `tenant = [{ … }]` at the end of a plan, which duplicates the key `tenant` of the last
         // `[[agent]]`.
-        Some((_, _, path)) if is_list_of_tables && path.contains('.') => {
+        Some(KeyPosition { path, .. }) if is_list_of_tables && path.contains('.') => {
             let name = shown(name);
             let message =
                 format!("{name} = […] below a [[table]] repeats a key of that table; write [[{name}]] tables");
             Problem::new(place, path.clone(), message)
         }
-        Some((at, _, path)) => {
+        Some(KeyPosition { offset: at, path, .. }) => {
             Problem::new(place, path.clone(), format!("duplicate key, first given on line {}", lines.line(*at)))
         }
         None => Problem::new(place, shown(name), "duplicate key"),
@@ -241,9 +256,10 @@ fn mixed_forms(text: &str, lines: &Lines, positions: &Positions, offset: usize, 
     let line_at = |offset| lines.text_at(text, offset).trim_start();
     let (header, _) = line_at(offset).strip_prefix("[[")?.split_once("]]")?;
     let names: Vec<&str> = header.split('.').map(|name| name.trim().trim_matches(['"', '\''])).collect();
+    // A path may have indexes, as in `tenant[0].rule`, but a header has none.
     let is_same_key = |path: &str| path.split('.').filter_map(|name| name.split('[').next()).eq(names.iter().copied());
-    let earlier = positions.iter().filter(|(at, _, path)| *at < offset && is_same_key(path));
-    let (first, name, path) = earlier.max_by_key(|(at, ..)| *at)?;
+    let earlier = positions.iter().filter(|key| key.offset < offset && is_same_key(&key.path));
+    let KeyPosition { offset: first, name, path } = earlier.max_by_key(|key| key.offset)?;
     let header = shown(&names.join("."));
     let other =
         if line_at(*first).starts_with('[') { format!("[{header}]") } else { format!("{} = […]", shown(name)) };
@@ -259,7 +275,7 @@ fn convert_table(table: &DeTable<'_>, lines: &Lines, parent: &str, positions: &m
     for (key, value) in table.iter() {
         let start = key.span().start;
         let path = join(parent, key.get_ref());
-        positions.push((start, key.get_ref().to_string(), path.clone()));
+        positions.push(KeyPosition { offset: start, name: key.get_ref().to_string(), path: path.clone() });
         let line = lines.line(start);
         let raw = convert_value(value.get_ref(), lines, lines.line(value.span().start), &path, positions);
         entries.push((start, Entry { key: key.get_ref().to_string(), line, raw }));
@@ -305,7 +321,7 @@ pub fn shown(text: &str) -> String {
     shown
 }
 
-/// Converts byte offsets to line numbers.
+/// Offsets of the newlines of a text, which convert byte offsets to line numbers.
 #[derive(Debug)]
 struct Lines(Vec<usize>);
 

@@ -48,58 +48,76 @@ pub fn has_pairs(file: &Path) -> bool {
 /// A newer `format`. All other errors are returned in [`Parsed::problems`].
 pub fn parse_pairs(text: &str, file: &Path, is_ignored: impl Fn(&str) -> bool) -> Result<Parsed, ConfigErrors> {
     let dialect = Dialect::of(file).unwrap_or(Dialect::Ini);
-    let mut parsed = Parsed { entries: Vec::new(), problems: Vec::new() };
-    let mut lines_of_keys = BTreeMap::new();
-    let mut is_read = true;
+    let parsed = Parsed { entries: Vec::new(), problems: Vec::new() };
+    let mut parser = Parser { file, dialect, parsed, key_lines: BTreeMap::new() };
+    let mut is_in_general = true;
     for Line { number, text, is_ambiguous } in logical_lines(text, dialect) {
-        let mut report = |key: &str, message: &str| {
-            parsed.problems.push(Problem::new(Location::line(file, number), shown(key), message));
-        };
         let is_whole_pem = dialect == Dialect::Properties && text.contains("-----END ");
         if text.contains("-----BEGIN ") && !is_whole_pem {
             // The next lines belong to the PEM text, and may be secret.
-            report("", "contains PEM text; write it into a file, and the path of this file here");
+            parser.report(number, "", "contains PEM text; write it into a file, and the path of this file here");
             break;
         }
         if is_ambiguous {
-            report("", "ends in '\\', which joins the next line to it; remove the '\\', or indent the next line");
+            let message = "ends in '\\', which joins the next line to it; remove the '\\', or indent the next line";
+            parser.report(number, "", message);
         }
         if let Some(section) = section(&text) {
-            is_read = section.eq_ignore_ascii_case(SECTION);
-            if !is_read {
-                parsed.entries.push(entry(section, number, RawValue::Table(Vec::new())));
+            is_in_general = section.eq_ignore_ascii_case(SECTION);
+            if !is_in_general {
+                parser.parsed.entries.push(entry(section, number, RawValue::Table(Vec::new())));
             }
-            continue;
-        }
-        if !is_read {
-            continue;
-        }
-        let Some(Pair { key, value }) = Pair::split(&text, dialect) else {
-            report("", "is not of the form key=value");
-            continue;
-        };
-        let Some(key) = unescaped(key, dialect) else {
-            report(key, BAD_ESCAPE);
-            continue;
-        };
-        if is_ignored(&key) {
-            parsed.entries.push(entry(&key, number, RawValue::Loose(String::new())));
-            continue;
-        }
-        let uncommented = without_comment(value);
-        if uncommented != value && dialect == Dialect::Properties {
-            report(&key, "has a comment behind its value; a comment needs a line of its own");
-        }
-        if let Some(first) = lines_of_keys.insert(key.clone(), number) {
-            report(&key, &format!("duplicate key, first given on line {first}"));
-        } else if let Some(value) = unescaped(unquoted(uncommented), dialect) {
-            parsed.entries.push(entry(&key, number, RawValue::Loose(value)));
-        } else {
-            report(&key, BAD_ESCAPE);
+        } else if is_in_general {
+            parser.add_pair(number, &text, &is_ignored);
         }
     }
+
+    let mut parsed = parser.parsed;
     crate::format::take(&mut parsed.entries, file, &mut parsed.problems)?;
     Ok(parsed)
+}
+
+/// Collects the entries and errors of one file.
+struct Parser<'f> {
+    file: &'f Path,
+    dialect: Dialect,
+    parsed: Parsed,
+    /// Line number of each key so far, to report duplicates.
+    key_lines: BTreeMap<String, usize>,
+}
+
+impl Parser<'_> {
+    /// Adds the `key=value` pair of a line, or reports why it is invalid.
+    fn add_pair(&mut self, line: usize, text: &str, is_ignored: impl Fn(&str) -> bool) {
+        let Some(Pair { key, value }) = Pair::split(text, self.dialect) else {
+            self.report(line, "", "is not of the form key=value");
+            return;
+        };
+        let Some(key) = unescaped(key, self.dialect) else {
+            self.report(line, key, BAD_ESCAPE);
+            return;
+        };
+        if is_ignored(&key) {
+            self.parsed.entries.push(entry(&key, line, RawValue::Loose(String::new())));
+            return;
+        }
+
+        let uncommented = without_comment(value);
+        if uncommented != value && self.dialect == Dialect::Properties {
+            self.report(line, &key, "has a comment behind its value; a comment needs a line of its own");
+        }
+        if let Some(first) = self.key_lines.insert(key.clone(), line) {
+            self.report(line, &key, &format!("duplicate key, first given on line {first}"));
+        } else if let Some(value) = unescaped(unquoted(uncommented), self.dialect) {
+            self.parsed.entries.push(entry(&key, line, RawValue::Loose(value)));
+        } else {
+            self.report(line, &key, BAD_ESCAPE);
+        }
+    }
+
+    fn report(&mut self, line: usize, key: &str, message: &str) {
+        self.parsed.problems.push(Problem::new(Location::line(self.file, line), shown(key), message));
+    }
 }
 
 const BAD_ESCAPE: &str = r"has a \u without the four hex digits of a character; write \\ for a backslash";
@@ -176,13 +194,7 @@ impl<'a> Pair<'a> {
         if dialect == Dialect::Ini {
             return line.split_once(['=', ':']).map(|(key, value)| Self { key: key.trim(), value: value.trim() });
         }
-        let mut is_escaped = false;
-        let end = line.find(|c: char| {
-            let ends_key = !is_escaped && (c == '=' || c == ':' || c.is_whitespace());
-            is_escaped = !is_escaped && c == '\\';
-            ends_key
-        });
-        let (key, rest) = line.split_at(end.unwrap_or(line.len()));
+        let (key, rest) = line.split_at(properties_key_len(line));
         let rest = rest.trim_start();
         let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
         let trimmed = value.trim_end();
@@ -190,6 +202,18 @@ impl<'a> Pair<'a> {
         let kept = if ends_in_escape(trimmed) { value.get(..=trimmed.len()).unwrap_or(value) } else { trimmed };
         Some(Self { key, value: kept })
     }
+}
+
+/// Returns the length of the key in a line of `.properties`. The key ends at the first separator that is not escaped.
+fn properties_key_len(line: &str) -> usize {
+    let mut is_escaped = false;
+    for (index, c) in line.char_indices() {
+        if !is_escaped && (c == '=' || c == ':' || c.is_whitespace()) {
+            return index;
+        }
+        is_escaped = !is_escaped && c == '\\';
+    }
+    line.len()
 }
 
 /// Replaces the escapes of `.properties`. Returns `None` for a bad `\u`.
@@ -237,8 +261,8 @@ fn unquoted(value: &str) -> &str {
     ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(value)
 }
 
-/// Returns a value without its comment, which begins with `#` or `;` after white space and outside of quotes. In a list
-/// of sinks, which is recognised by its `->`, `;` is a separator instead.
+/// Returns a value without its comment, which begins with `#` or `;` after white space and outside of quotes. In
+/// Cresco's lists of sinks, which are recognised by their `->`, `;` separates the entries instead.
 fn without_comment(value: &str) -> &str {
     for (at, mark) in value.match_indices(['#', ';']) {
         let before = value.get(..at).unwrap_or_default();

@@ -65,6 +65,7 @@ pub struct Problem {
     pub message: String,
     /// True if the file has a newer format. The message then continues a sentence that begins with the file name.
     is_newer_format: bool,
+    /// True if the value is valid, but this release does not implement it.
     is_unsupported: bool,
 }
 
@@ -94,10 +95,11 @@ impl Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_named = matches!(&self.place, Location::Override(name) if *name == self.path);
+        // The location of an override already shows its key.
+        let location_shows_key = matches!(&self.place, Location::Override(name) if *name == self.path);
         if self.is_newer_format {
             write!(f, "{} {}", self.place, self.message)
-        } else if self.path.is_empty() || is_named {
+        } else if self.path.is_empty() || location_shows_key {
             write!(f, "{}: {}", self.place, self.message)
         } else {
             write!(f, "{}: {}: {}", self.place, self.path, self.message)

@@ -1,4 +1,5 @@
 //! Parses human-readable sizes, bit rates, durations and times. All settings and flags use these parsers.
+//! [`exact_size`] formats a size so that it parses back unchanged.
 //!
 //! An ambiguous form, such as `10G` or a time without a zone, is refused with an error that explains both meanings.
 
@@ -43,6 +44,7 @@ impl UnitError {
 /// # Errors
 /// [`UnitError::Ambiguous`].
 pub fn check_grouping(text: &str) -> Result<(), UnitError> {
+    // A group of thousands has exactly three digits, and the leading group has one to three, without a leading zero.
     let is_grouped = |(whole, fraction): &(&str, &str)| {
         (1..=3).contains(&whole.len()) && !whole.starts_with('0') && fraction.len() == 3 && !fraction.contains('.')
     };
@@ -54,6 +56,7 @@ pub fn check_grouping(text: &str) -> Result<(), UnitError> {
     let Some((whole, fraction)) = numbers.filter_map(|number| number.split_once('.')).find(is_grouped) else {
         return Ok(());
     };
+    // Suggest the same fraction with fewer or more than three decimals, which is not ambiguous.
     let short = format!("{whole}.{fraction}").trim_end_matches('0').trim_end_matches('.').to_owned();
     let exact = if fraction.ends_with('0') { short } else { format!("{whole}.{fraction}0") };
     Err(UnitError::Ambiguous(format!(
@@ -166,10 +169,12 @@ pub fn parse_duration(text: &str, bare_unit: Duration) -> Result<Duration, UnitE
         return multiple(text, bare_unit);
     }
     // A single number with a unit may have a sign or an exponent, like a number without a unit.
-    let single = text.trim_end_matches(char::is_alphabetic);
-    if single.trim_end().parse::<f64>().is_ok() {
-        return multiple(single.trim_end(), time_unit(text.get(single.len()..).unwrap_or_default())?);
+    let number = text.trim_end_matches(char::is_alphabetic);
+    if number.trim_end().parse::<f64>().is_ok() {
+        return multiple(number.trim_end(), time_unit(text.get(number.len()..).unwrap_or_default())?);
     }
+
+    // Otherwise the text is a sum of terms, such as `1h 30m`.
     let mut sum = Duration::ZERO;
     let mut rest = text;
     loop {

@@ -91,6 +91,7 @@ impl Checker {
         Finding { kind: key.kind.name(), stream, sequence, missing: 0 }
     }
 
+    /// Returns true if the value decodes as a row of its kind. Records the name of a stream as a side effect.
     fn decodes(&mut self, key: Key, value: &Bytes) -> bool {
         match key.kind {
             Kind::Tenant => TenantRow::decode(value).is_some(),

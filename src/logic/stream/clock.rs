@@ -1,5 +1,5 @@
 //! Keeps a tenant's clock, which measures the age of stored messages and the delays that survive a restart. It follows
-//! the wall clock, but ignores small steps backwards.
+//! the wall clock, but ignores small steps backwards. Also converts such times to and from RFC 3339.
 
 use glocal_core::time::Time;
 use time::OffsetDateTime;
@@ -10,6 +10,7 @@ use crate::limits::CLOCK_AHEAD_NS_MAX;
 /// Earliest wall-clock time to which a tenant's clock may be set back, in nanoseconds: the start of 2026. Earlier times
 /// are not trusted, because machines without a real-time clock start in 1970.
 const CLOCK_TRUSTED_NS_MIN: u64 = 1_767_225_600_000_000_000;
+const NANOS_PER_MICRO: u64 = 1000;
 
 /// Current time, from both clocks of the machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub struct Now {
 /// normal speed instead of stepping back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clock {
-    /// Nanoseconds since 1970 at `at`.
+    /// Nanoseconds since 1970 at `updated_at`.
     pub(crate) ns: u64,
     at: Time,
     /// Time of this clock at its start, or after its last jump back.
@@ -39,10 +40,11 @@ impl Clock {
 
     /// Moves the clock forwards to the present. Returns the time that it would show without a jump of the wall clock.
     pub(crate) fn advance(&mut self, now: Now) -> u64 {
-        let passed_ns = now.time.micros_since(self.at).saturating_mul(1000);
+        let passed_ns = now.time.micros_since(self.at).saturating_mul(NANOS_PER_MICRO);
         let expected_ns = self.ns.saturating_add(passed_ns);
         self.ns = now.unix_ns.max(expected_ns);
         self.at = now.time;
+        // The clock of a new tenant has no start time until its first advance.
         if self.since_ns == 0 {
             self.since_ns = self.ns;
         }
@@ -67,8 +69,8 @@ impl Clock {
     /// Returns the time of this clock at a monotonic instant.
     pub(crate) const fn ns_at(&self, time: Time) -> u64 {
         // `micros_since` saturates, so at least one of the two is zero.
-        let ahead_ns = time.micros_since(self.at).saturating_mul(1000);
-        let behind_ns = self.at.micros_since(time).saturating_mul(1000);
+        let ahead_ns = time.micros_since(self.at).saturating_mul(NANOS_PER_MICRO);
+        let behind_ns = self.at.micros_since(time).saturating_mul(NANOS_PER_MICRO);
         self.ns.saturating_add(ahead_ns).saturating_sub(behind_ns)
     }
 
@@ -76,7 +78,7 @@ impl Clock {
     /// the past.
     pub(crate) const fn time_at(&self, ns: u64) -> Time {
         // Rounding down would wake the keeper before the work is due.
-        self.at.plus_micros(ns.saturating_sub(self.ns).div_ceil(1000))
+        self.at.plus_micros(ns.saturating_sub(self.ns).div_ceil(NANOS_PER_MICRO))
     }
 }
 

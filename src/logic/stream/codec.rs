@@ -8,7 +8,8 @@ pub(crate) trait Write {
     /// Appends bytes after their length.
     fn bytes(&mut self, bytes: &[u8]) -> &mut Self;
 
-    /// Appends a redundant zero byte to the number that was just appended, without changing its value.
+    /// Appends a redundant zero byte to the number that was just appended, without changing its value. The padding
+    /// stores one flag; see [`Read::is_padded`].
     fn pad(&mut self);
 }
 
@@ -68,6 +69,8 @@ impl<'a> Read<'a> {
 
     /// Returns true if the next number was padded by [`Write::pad`].
     pub(crate) fn is_padded(&self) -> bool {
+        // The last byte of a number is the first one without the continuation bit. It is padding if it is zero and not
+        // the only byte.
         let last = self.0.iter().enumerate().find(|(_, byte)| **byte & 0x80 == 0);
         matches!(last, Some((1.., 0)))
     }

@@ -8,7 +8,9 @@ use jiff::tz::TimeZone;
 use time::{Date, OffsetDateTime};
 
 const SECOND_NS: u64 = 1_000_000_000;
-const DAY_SECONDS: u32 = 24 * 60 * 60;
+const MINUTE_SECONDS: u32 = 60;
+const HOUR_SECONDS: u32 = 60 * MINUTE_SECONDS;
+const DAY_SECONDS: u32 = 24 * HOUR_SECONDS;
 /// Maximum number of days that a search examines. The longest gap between two leap days is eight years, and a day on
 /// which the UTC offset changes counts twice.
 const DAYS_SEARCHED: usize = 8 * 370;
@@ -16,6 +18,7 @@ const DAYS_SEARCHED: usize = 8 * 370;
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
+/// Parsed cron pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cron {
     seconds: Field,
@@ -72,7 +75,7 @@ impl Cron {
         (found.and_then(|at| u64::try_from(at).ok()?.checked_mul(SECOND_NS)), days)
     }
 
-    /// Searches each period in which the zone has one offset. Times are in seconds.
+    /// Searches each period in which the zone has one offset. Times are in seconds. Adds the examined days to `days`.
     fn search(self, from: u64, zone: &TimeZone, days: &mut usize) -> Option<i64> {
         let mut from = Timestamp::from_second(from.try_into().ok()?).ok()?;
         while *days < DAYS_SEARCHED {
@@ -123,11 +126,12 @@ impl Cron {
     /// Returns the first matching second of a day, starting at `second`.
     fn first_second(self, mut second: u32) -> Option<u32> {
         while second < DAY_SECONDS {
-            if !self.hours.has(second / 3600) {
-                second = (second / 3600 + 1) * 3600;
-            } else if !self.minutes.has(second / 60 % 60) {
-                second = (second / 60 + 1) * 60;
-            } else if !self.seconds.has(second % 60) {
+            // Skip to the start of the next hour, minute or second, whichever field fails first.
+            if !self.hours.has(second / HOUR_SECONDS) {
+                second = (second / HOUR_SECONDS + 1) * HOUR_SECONDS;
+            } else if !self.minutes.has(second % HOUR_SECONDS / MINUTE_SECONDS) {
+                second = (second / MINUTE_SECONDS + 1) * MINUTE_SECONDS;
+            } else if !self.seconds.has(second % MINUTE_SECONDS) {
                 second += 1;
             } else {
                 return Some(second);

@@ -647,13 +647,7 @@ impl Home {
         let is_slow = self.tracks.is_slow(now);
         let rests_until = self.rests_until(tenant, now);
         let Some(member) = self.members.get_mut(&tenant) else { return };
-        if member.refusal.is_some() {
-            send(&mut self.actions, tenant, member.shed(Operation::can_be_refused));
-        } else if member.stalls_at(now).is_some_and(|time| time <= now) {
-            send(&mut self.actions, tenant, member.refuse(|_| true));
-        } else if is_slow {
-            send(&mut self.actions, tenant, member.refuse(Operation::is_publish));
-        }
+        refuse_overdue(&mut self.actions, tenant, member, is_slow, now);
         member.account();
         pass_on(&mut self.actions, &mut self.faults, tenant, member, now);
 
@@ -667,18 +661,24 @@ impl Home {
             member.unsent.remove(&member.keeper.output.answers);
             send(&mut self.actions, tenant, std::mem::take(&mut member.keeper.output.answers));
         }
-        let keeper = &member.keeper;
-        if keeper.needs_commit() {
-            // Changes without a waiting response can share a later commit.
-            let due = if keeper.output.answers.is_empty() { now.plus_millis(COMMIT_DELAY_MS_MAX) } else { now };
-            let cycle = self.tracks.join(tenant, track);
-            cycle.due = earliest(cycle.due, Some(due));
-        } else if !keeper.output.answers.is_empty() || !member.decided.is_empty() {
-            // These responses and operations wait for the running commit. The size of the next cycle limits their
-            // memory.
-            self.tracks.join(tenant, track).due.get_or_insert(now.plus_millis(COMMIT_DELAY_MS_MAX));
-        }
+        join_next_commit(&mut self.tracks, tenant, track, member, now);
 
+        let stalls_at = member.stalls_at(now).filter(|time| *time > now);
+        let reports_lost_at = member.reports_lost_at();
+        let work_at = self.schedule_work(tenant, is_running, rests_until, now);
+        self.timers.set(tenant, [work_at, stalls_at, reports_lost_at, deferred_until].into_iter().flatten().min());
+    }
+
+    /// Requests a term or a turn for a tenant, if one is due. Otherwise returns the time at which to check again,
+    /// or `None` if an event will cause the next visit.
+    fn schedule_work(
+        &mut self,
+        tenant: TenantKey,
+        is_running: bool,
+        rests_until: Option<Time>,
+        now: Time,
+    ) -> Option<Time> {
+        let member = self.members.get_mut(&tenant)?;
         let mut next = None;
         match member.access {
             // A new term would depose the tenant's running commit, and an old result could be mistaken for the new one.
@@ -702,9 +702,7 @@ impl Home {
             // The turn, the end of throttling or of the hold, or the result from the store leads to the next visit.
             Access::Owned(_) | Access::Asked | Access::Reading(..) => {}
         }
-        let stalls_at = member.stalls_at(now).filter(|time| *time > now);
-        let next = [next, stalls_at, member.reports_lost_at(), deferred_until].into_iter().flatten().min();
-        self.timers.set(tenant, next);
+        next
     }
 
     /// Returns the time at which the next commit of a track is ready. Returns `None` if nothing has changed, or while a
@@ -762,6 +760,32 @@ impl Home {
             self.tracks.note_sharing(now);
         }
         self.actions.push(Action::Commit(track, commit));
+    }
+}
+
+/// Refuses the queued operations that the tenant cannot serve in time: all if its rows are unreadable or it has
+/// stalled, and its publishes if the disk is slow.
+fn refuse_overdue(actions: &mut Vec<Action>, tenant: TenantKey, member: &mut Member, is_disk_slow: bool, now: Time) {
+    if member.refusal.is_some() {
+        send(actions, tenant, member.shed(Operation::can_be_refused));
+    } else if member.stalls_at(now).is_some_and(|time| time <= now) {
+        send(actions, tenant, member.refuse(|_| true));
+    } else if is_disk_slow {
+        send(actions, tenant, member.refuse(Operation::is_publish));
+    }
+}
+
+/// Adds a tenant to the next commit, if it has changes, or responses or operations that wait for a commit.
+fn join_next_commit(tracks: &mut Tracks, tenant: TenantKey, track: Track, member: &Member, now: Time) {
+    let keeper = &member.keeper;
+    if keeper.needs_commit() {
+        // Changes without a waiting response can share a later commit.
+        let due = if keeper.output.answers.is_empty() { now.plus_millis(COMMIT_DELAY_MS_MAX) } else { now };
+        let cycle = tracks.join(tenant, track);
+        cycle.due = earliest(cycle.due, Some(due));
+    } else if !keeper.output.answers.is_empty() || !member.decided.is_empty() {
+        // These responses and operations wait for the running commit. The size of the next cycle limits their memory.
+        tracks.join(tenant, track).due.get_or_insert(now.plus_millis(COMMIT_DELAY_MS_MAX));
     }
 }
 

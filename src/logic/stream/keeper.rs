@@ -116,6 +116,8 @@ use writers::Writers;
 const ROW_CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Lowest value of the cache limit, for a tenant with little memory, in bytes. It holds the rows of one read.
 const ROW_CACHE_BYTES_MIN: u64 = 256 * 1024;
+/// The cache may take a tenant's memory limit divided by this number, within the two limits above.
+const ROW_CACHE_MEMORY_DIVISOR: u64 = 4;
 
 /// Cost of one step, and of one changed row, see [`Keeper::take_cost`].
 const STEP_COST: u64 = 32;
@@ -193,7 +195,7 @@ struct Requests {
 pub(crate) struct Keeper {
     pub(crate) quota: Quota,
     pub(crate) sites: Sites,
-    /// Limit for [`Self::memory_bytes`]. Cached rows and finished deliveries may each take a part of this size in
+    /// Limit for [`Self::memory_bytes`]. Cached rows and acknowledged deliveries may each take a part of this size in
     /// addition.
     pub(crate) memory_bytes_max: u64,
     /// True if no message may be stored, because the disk is full.
@@ -396,6 +398,7 @@ impl Keeper {
         }
         self.cache.cost += operation.cost();
         self.refusals.begin();
+        // The prefixes of requests and of acknowledgements have the same length, so one split serves both.
         let result = match operation.subject.split_at_checked("$JS.API.".len()) {
             _ if operation.mqtt.is_some() => self.serve_session(operation),
             Some(("$JS.API.", request)) => self.serve_request(request, operation),
@@ -508,7 +511,7 @@ impl Keeper {
     }
 
     fn cache_bytes_max(&self) -> u64 {
-        (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX)
+        (self.memory_bytes_max / ROW_CACHE_MEMORY_DIVISOR).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX)
     }
 
     /// Frees cached rows, old acknowledgements, idle windows and batches, and expired listeners. Returns the time for
@@ -536,6 +539,7 @@ impl Keeper {
         Progress::Done(next.map(|time| time.plus_millis(ROW_CACHE_MS)))
     }
 
+    /// Returns the job of the current operation. Creates it if necessary, which marks the operation as begun.
     fn job(&mut self) -> &mut Job {
         self.job.get_or_insert_default()
     }

@@ -50,8 +50,8 @@ pub enum Arrival {
 }
 
 impl Arrival {
-    /// Returns the drop reason to count if the home does not accept this arrival. Only the copy for stored sessions is
-    /// acknowledged without the home's response.
+    /// Returns the drop reason to count if the home does not accept this arrival. The loss of a copy for stored
+    /// sessions has its own reason, because only its publisher is acknowledged without a response from the home.
     fn reason_of_loss(&self) -> DropReason {
         match self {
             Self::Request(Request { mqtt: Some(copy), reply: None, .. }) if !copy.is_unpromised() => {
@@ -79,8 +79,7 @@ pub struct Request {
     pub mqtt: Option<Arc<stored::Request>>,
 }
 
-/// Response of a store to a replication request. A *copy* is a source or mirror that replicates one of the store's
-/// streams.
+/// Response of a store to a request of a source or mirror, which replicates one of the store's streams.
 #[derive(Debug)]
 pub struct StreamCopyAnswer {
     /// Tenant.
@@ -191,6 +190,16 @@ struct Queue {
 }
 
 impl Queue {
+    fn new(tenant: &Tenant) -> Self {
+        Self {
+            ctrl: Lane::default(),
+            bulk: Lane::default(),
+            newest: 0,
+            charge: Charge::new(Arc::clone(tenant.memory())),
+            full_since: None,
+            waiters: Vec::new(),
+        }
+    }
     /// Removes a batch from both lanes, merged in the order of arrival. The lanes separate only the capacity, and give
     /// no priority.
     fn take(&mut self) -> Vec<Arrival> {
@@ -261,6 +270,7 @@ impl<'r> QueueLimit<'r> {
     }
 }
 
+/// Wraps a request for the session store. If `asked` is set, the store responds to the caller's session.
 fn for_sessions(caller: Caller, incarnation: u64, request: stored::Request, asked: Option<PendingRequest>) -> Arrival {
     let origin = caller.sender.origin();
     let token = token(caller.sender.info.session, incarnation);
@@ -403,7 +413,7 @@ impl Queues {
     }
 
     /// Queues a control request for the session store. No limit applies, because each session has only a few such
-    /// requests.
+    /// requests. A request that must follow earlier publishes uses their lane, so that it cannot overtake them.
     pub(crate) fn tell_sessions(
         &self,
         shared: &Shared,
@@ -468,18 +478,20 @@ impl Queues {
         let _ = self.add(tenant, Class::Ctrl, bytes, QueueLimit::of(None), now, report);
     }
 
+    /// Queues the arrival that `make` builds. If its lane is full, returns [`Full`], or drops the arrival once the home
+    /// has taken nothing for [`SLOW_CONSUMER_MS_MAX`].
     fn add(
         &self,
         tenant: &Tenant,
         class: Class,
         bytes: usize,
-        room: QueueLimit<'_>,
+        limit: QueueLimit<'_>,
         now: Time,
         make: impl FnOnce() -> Arrival,
     ) -> Result<(), Full> {
         let key = tenant.key().own();
         let bytes = bytes + HOME_MESSAGE_OVERHEAD_BYTES;
-        let (bytes_max, waiter) = match room {
+        let (bytes_max, waiter) = match limit {
             QueueLimit::Shared(waiter) => (HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()), waiter),
             QueueLimit::Own(session) => (HOME_REPUBLISHED_BYTES_MAX, Some(session)),
             QueueLimit::Unlimited => (usize::MAX, None),
@@ -487,14 +499,7 @@ impl Queues {
         let added = self.0.push_batch(|Tenants { queues, news, .. }| {
             let queue = queues.entry(key).or_insert_with(|| {
                 news.tenants.push(key);
-                Queue {
-                    ctrl: Lane::default(),
-                    bulk: Lane::default(),
-                    newest: 0,
-                    charge: Charge::new(Arc::clone(tenant.memory())),
-                    full_since: None,
-                    waiters: Vec::new(),
-                }
+                Queue::new(tenant)
             });
             let lane = if class == Class::Bulk { &mut queue.bulk } else { &mut queue.ctrl };
             // An empty lane accepts a message of any size, so that a large message cannot wait forever.

@@ -92,8 +92,8 @@ impl Inquiries {
 
     fn try_push(&self, message: &Message<'_>) -> Result<(), DropReason> {
         let Message { tenant, reply, payload, sender, incarnation, .. } = *message;
-        // An agent can trick a responder into publishing to any subject, but that reply has no reply subject. Requiring
-        // one keeps agents from sending inquiries under a responder's identity.
+        // A client can trick a responder into publishing to any subject, by naming it as the reply subject. Such a
+        // reply has no reply subject of its own, so requiring one prevents inquiries under a responder's identity.
         if reply.is_empty() || tenant.key().is_granted() {
             return Err(DropReason::Malformed);
         }

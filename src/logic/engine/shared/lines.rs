@@ -35,6 +35,7 @@ struct MeteredLine {
     wire: Meter,
 }
 
+/// Arbitrary key under which the wire meter counts all traffic.
 const ALL_TENANTS: TenantKey = TenantKey(0);
 
 impl Lanes for MeteredLine {

@@ -94,10 +94,13 @@ impl Link {
     }
 }
 
+/// Incarnation of a broker whose incarnation does not matter to a frame.
+const ANY_INCARNATION: u64 = 0;
+
 /// Handles that a frame uses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Handles {
-    /// Brokers with their incarnations. Zero if the incarnation does not matter.
+    /// Brokers, each with its incarnation or [`ANY_INCARNATION`].
     pub(crate) brokers: smallvec::SmallVec<[(BrokerIndex, u64); 3]>,
     /// The sender, if the frame names one.
     pub(crate) sender: Option<Arc<Sender>>,
@@ -107,7 +110,7 @@ impl Handles {
     /// Returns the handles of a message to these brokers.
     pub(crate) fn of(message: &Message<'_>, targets: impl Iterator<Item = BrokerIndex>) -> Self {
         let origin = (message.sender.origin(), message.incarnation);
-        let brokers = std::iter::once(origin).chain(targets.map(|target| (target, 0))).collect();
+        let brokers = std::iter::once(origin).chain(targets.map(|target| (target, ANY_INCARNATION))).collect();
         Self { brokers, sender: Some(Arc::clone(message.sender)) }
     }
 
@@ -121,6 +124,7 @@ impl Handles {
     }
 }
 
+/// Handles that one lane has announced. For a broker, it also holds the announced incarnation.
 #[derive(Debug, Default)]
 struct Announced {
     brokers: HashMap<u32, u64>,
@@ -150,7 +154,7 @@ impl Announced {
     }
 
     fn knows_broker(&self, handle: u32, incarnation: u64) -> bool {
-        self.brokers.get(&handle).is_some_and(|known| incarnation == 0 || *known == incarnation)
+        self.brokers.get(&handle).is_some_and(|known| incarnation == ANY_INCARNATION || *known == incarnation)
     }
 
     /// Appends announcements for the `handles` that this lane has not announced yet.
@@ -172,8 +176,8 @@ impl Announced {
     fn add(&mut self, handles: &Handles) {
         for &(broker, incarnation) in &handles.brokers {
             let known = self.brokers.entry(broker.0).or_insert(incarnation);
-            // Zero stands for any incarnation, and must not replace a known one.
-            if incarnation != 0 {
+            // The wildcard must not replace a known incarnation.
+            if incarnation != ANY_INCARNATION {
                 *known = incarnation;
             }
         }
@@ -269,6 +273,7 @@ impl EdgeLanes {
         self.sched.push(tenant, class, frame, now, &mut self.drops)
     }
 
+    /// Queues the announcements of the handles that are new to the lane. Returns `Queued` if there are none.
     fn announce(&mut self, tenant: TenantKey, class: Class, handles: &Handles, brokers: &Brokers, now: Time) -> Pushed {
         let lane = self.announced.entry((tenant, class)).or_default();
         if lane.knows(handles) {
@@ -289,7 +294,7 @@ impl EdgeLanes {
             lane.write_missing(handles, brokers, &mut frames);
         }
 
-        // Urgent frames use the handles of brokers, but not those of senders.
+        // Urgent frames use the handles of brokers, so they must not overtake a change to those handles.
         let is_barrier = class == Class::Ctrl && (is_full || !lane.knows_brokers(handles));
         let order = if is_barrier { Placement::Barrier } else { Placement::Fifo };
         let announcement = QueuedFrame::new(frames.freeze()).pinned_as(order);
@@ -458,6 +463,7 @@ impl EdgeLanes {
     }
 }
 
+/// Number of lost frames by tenant, class and the code of the drop reason.
 type Lost = HashMap<(TenantKey, Class, &'static str), u64>;
 
 /// Counts lost frames for the edge.

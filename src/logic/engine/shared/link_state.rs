@@ -150,6 +150,7 @@ pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, 
         }
         Control::LinkInventory(wire::LinkInventory { hashes }) => neighbour(NeighbourMessage::Inventory { hashes }),
         Control::Pong(wire::Pong { token }) => {
+            // The token encodes the load; see `to_wire`.
             let load = match token {
                 0 => Load::Idle,
                 1 => Load::Nearby,
@@ -169,8 +170,11 @@ pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, 
             let end = Consent { incarnation, signature };
             Ok(of_node(&node, |node| LinkRecord::Home(HomeRecord { node, seq, term, end })))
         }
-        Control::LinkUp(wire::LinkUp { edge, epoch, revision, cost, incarnations: [a, b], signatures: [c, d] }) => {
-            let ends = [Consent { incarnation: a, signature: c }, Consent { incarnation: b, signature: d }];
+        Control::LinkUp(wire::LinkUp { edge, epoch, revision, cost, incarnations, signatures: [first, second] }) => {
+            let ends = [
+                Consent { incarnation: incarnations[0], signature: first },
+                Consent { incarnation: incarnations[1], signature: second },
+            ];
             Ok(of_edge(&edge, LinkState::Up { epoch, revision, cost, ends }))
         }
         Control::LinkDown(wire::LinkDown { edge, epoch, by, incarnation, signature }) => {

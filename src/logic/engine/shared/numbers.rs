@@ -67,6 +67,7 @@ impl Numbers {
         (sessions.secret, incarnation, sessions.tickets).hash(&mut hasher);
         drop(sessions);
         let high = hasher.finish();
+        // One more byte of input gives a second hash, for the low half.
         hasher.write_u8(0);
         Ticket(u128::from(high) << u64::BITS | u128::from(hasher.finish()))
     }
@@ -79,15 +80,17 @@ impl Numbers {
 }
 
 impl Sessions {
-    /// Allocates a free block for the numbers after `last`. Returns its first number.
-    fn take_block(&mut self, tenant: &TenantId, last: u64, places: &Range<u64>) -> u64 {
+    /// Allocates a free block for the numbers after `last`, which is 0 for a tenant's first block. Returns its first
+    /// number.
+    fn take_block(&mut self, tenant: &TenantId, last: u64, indexes: &Range<u64>) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.secret, tenant.as_str(), last).hash(&mut hasher);
         loop {
-            let place = places.start + hasher.finish() % (places.end - places.start);
-            if self.taken.insert(place) {
-                return place * BLOCK + 1;
+            let index = indexes.start + hasher.finish() % (indexes.end - indexes.start);
+            if self.taken.insert(index) {
+                return index * BLOCK + 1;
             }
+            // The block is taken, so change the hash and try again.
             hasher.write_u8(0);
         }
     }

@@ -4,8 +4,8 @@
 //! MQTT 3.1.1 has no negative acknowledgement, so the broker rejects a publish by closing the connection. The client
 //! library Paho then retransmits its unacknowledged publishes with the DUP flag, even though it requests a clean
 //! session. The broker therefore remembers for a while which receivers already have each message: subscribers, a
-//! stream, the store of retained messages, or the queues of persistent sessions. The retransmission (*repeat*) skips
-//! those receivers.
+//! stream, the store of retained messages, or the queues of persistent sessions. The retransmission skips those
+//! receivers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -105,11 +105,11 @@ impl Repeats {
         let mut tenants = self.0.lock();
         let clients = tenants.get_mut(&tenant.key())?;
         let client = clients.get_mut(key).filter(|client| now < client.until)?;
-        let done = client.publishes.remove(&publish);
+        let served = client.publishes.remove(&publish);
         if client.publishes.is_empty() {
             clients.remove(key);
         }
-        done
+        served
     }
 
     /// Records the publishes of a closing session, up to the memory limit, and extends the lifetime of the client's
@@ -133,6 +133,7 @@ impl Repeats {
         client.until = now.plus_millis(MQTT_REPEAT_MS_MAX);
         let publishes_max = free_bytes.saturating_sub(client.bytes()) / PUBLISH_BYTES;
         client.publishes.extend(publishes.into_iter().take(publishes_max));
+        // If the tenant has no memory left, the records are dropped, and the retransmissions become duplicates.
         if !client.publishes.is_empty() && client.memory.resize(client.bytes()) {
             clients.insert(key.clone(), client);
         }

@@ -210,10 +210,10 @@ impl SessionRegistry {
         losing.map(|handle| Arc::clone(handle.principal())).collect()
     }
 
-    /// Returns `one` tenant, or all that have sessions.
+    /// Returns `only` that tenant, or all tenants that have sessions.
     #[must_use]
-    pub fn tenants(&self, one: Option<TenantKey>) -> Vec<TenantKey> {
-        match one {
+    pub fn tenants(&self, only: Option<TenantKey>) -> Vec<TenantKey> {
+        match only {
             Some(tenant) => vec![tenant],
             None => self.tenants.lock().keys().copied().collect(),
         }
@@ -232,13 +232,14 @@ impl SessionRegistry {
         drop(asked);
 
         for tenant in self.tenants(one) {
-            let Some(sampled) = self.members(tenant).map(|members| members.lock().sample(tenant, now)) else {
-                continue;
-            };
+            let Some(members) = self.members(tenant) else { continue };
+            let sampled = members.lock().sample(tenant, now);
+            // `forget_if_idle` removes only members that nobody else holds.
+            drop(members);
             match sampled {
-                Ok(Some(sample)) => samples.ready.push(sample),
-                Ok(None) => self.forget_if_idle(tenant, now),
-                Err(ready_at) => samples.complete_at = samples.complete_at.max(Some(ready_at)),
+                Sampled::Ready(sample) => samples.ready.push(sample),
+                Sampled::NoSessions => self.forget_if_idle(tenant, now),
+                Sampled::PendingUntil(ready_at) => samples.complete_at = samples.complete_at.max(Some(ready_at)),
             }
         }
         samples
@@ -268,7 +269,7 @@ impl Samples {
     /// Keeps only the agents and sessions for which `keep` returns true. The totals of their tenants are not changed.
     #[must_use]
     pub fn of_agents(self, keep: impl Fn(&Principal) -> bool) -> Self {
-        let kept = |lines: &[UsageRow]| lines.iter().filter(|line| keep(&line.principal)).cloned().collect();
+        let kept = |rows: &[UsageRow]| rows.iter().filter(|row| keep(&row.principal)).cloned().collect();
         let narrowed = self.ready.iter().map(|sample| Sample {
             key: sample.key,
             tenant: sample.tenant.clone(),
@@ -277,6 +278,14 @@ impl Samples {
         });
         Self { ready: narrowed.filter(|sample| !sample.agents.is_empty()).map(Arc::new).collect(), ..self }
     }
+}
+
+/// Result of a request for one tenant's sample.
+enum Sampled {
+    Ready(Arc<Sample>),
+    NoSessions,
+    /// The rates need a second reading, which is due at this time.
+    PendingUntil(Time),
 }
 
 impl Members {
@@ -288,6 +297,8 @@ impl Members {
         self.open.is_empty() && (self.ended.is_empty() || self.is_stale(now))
     }
 
+    /// Releases one registration. `is_watched` is true if samples were requested recently; only then are the counts of
+    /// the ended session kept for the next sample.
     fn remove(&mut self, session: u64, is_watched: bool) {
         if let Some(entry) = self.open.get_mut(&session)
             && entry.holders > 1
@@ -305,10 +316,10 @@ impl Members {
         }
     }
 
-    /// Returns the current sample, or `None` if the tenant has no sessions. The error is the time at which the sample
-    /// will be ready.
-    fn sample(&mut self, key: TenantKey, now: Time) -> Result<Option<Arc<Sample>>, Time> {
+    /// Returns the current sample. Reads the counters if a reading is due.
+    fn sample(&mut self, key: TenantKey, now: Time) -> Sampled {
         if self.is_stale(now) {
+            // Rates over so long an interval would be meaningless, so this reading is only the baseline.
             self.read(key, now);
             self.sample = None;
         }
@@ -316,10 +327,11 @@ impl Members {
         if now >= due {
             self.sample = self.read(key, now).map(Arc::new);
         }
-        if self.sample.is_none() && !self.is_idle(now) {
-            return Err(due);
+        match &self.sample {
+            Some(sample) => Sampled::Ready(Arc::clone(sample)),
+            None if self.is_idle(now) => Sampled::NoSessions,
+            None => Sampled::PendingUntil(due),
         }
-        Ok(self.sample.clone())
     }
 
     /// Reads all counters. The sample has the rates since the last reading.
@@ -345,10 +357,11 @@ impl Members {
         for agent in &agents {
             tenant.figures += &agent.figures;
         }
+        // Ended sessions count in the sums, but get no rows of their own.
         sessions.truncate(self.open.len());
-        for line in sessions.iter_mut().chain(&mut agents).chain([&mut tenant]) {
-            if line.figures.per_s != Counts::default() {
-                line.figures.per_s = line.figures.per_s.per_second(millis);
+        for row in sessions.iter_mut().chain(&mut agents).chain([&mut tenant]) {
+            if row.figures.per_s != Counts::default() {
+                row.figures.per_s = row.figures.per_s.per_second(millis);
             }
         }
         Some(Sample { key, tenant, agents, sessions })
@@ -391,14 +404,14 @@ fn read(handle: &SessionHandle) -> Figures {
 /// count as one agent.
 fn by_agent(sessions: &[UsageRow]) -> Vec<UsageRow> {
     let mut agents = Vec::new();
-    let mut places = HashMap::new();
-    for line in sessions {
-        let place = *places.entry(line.principal.named()).or_insert_with(|| {
-            agents.push(UsageRow::empty(&line.principal));
+    let mut indexes = HashMap::new();
+    for row in sessions {
+        let index = *indexes.entry(row.principal.named()).or_insert_with(|| {
+            agents.push(UsageRow::empty(&row.principal));
             agents.len() - 1
         });
-        if let Some(agent) = agents.get_mut(place) {
-            agent.figures += &line.figures;
+        if let Some(agent) = agents.get_mut(index) {
+            agent.figures += &row.figures;
         }
     }
     agents

@@ -103,6 +103,7 @@ impl RowCounter {
         for present in &self.catalog {
             witnesses.extend(needed_by(*present).into_iter().map(|wanted| (wanted, *present)));
         }
+        // Index and message rows also depend on their stream's row.
         if self.catalog.contains(&TENANT_KEY) {
             let firsts = self.streams.values().filter_map(|counts| counts.first);
             witnesses.extend(firsts.map(|first| (Key::new(Kind::Stream, first.stream, 0, 0), first)));
@@ -124,6 +125,7 @@ impl RowCounter {
 }
 
 impl StreamCounts {
+    /// Returns the mismatches between the stream's state, its index, and its message and subject rows.
     fn questions(&self, stream: u32) -> Vec<Question> {
         let Some(state) = self.state else { return Vec::new() };
         let mut questions = Vec::new();
@@ -226,6 +228,8 @@ const fn all_of(kind: Kind) -> KeyRange {
     KeyRange::new(Key::new(kind, 0, 0, 0), Key::new(kind, u32::MAX, 0, 0))
 }
 
+/// Returns the missing rows among the sequences `mask` of one index block: the index row itself, or messages that it
+/// lists.
 fn gaps_in_block(rows: &BTreeMap<Key, Option<Bytes>>, index: Key, mask: u64) -> Vec<Gap> {
     let mut suspects = messages(index.stream, index.a, mask);
     let Some(value) = rows.get(&index) else {
@@ -270,6 +274,7 @@ impl Sequences {
             last.mask |= bit;
             return;
         }
+        // The last block is complete now. Merge it into the run before it, if that is adjacent and has the same bits.
         if let [.., earlier, last] = self.0.as_mut_slice()
             && earlier.last_block + 1 == last.first_block
             && earlier.mask == last.mask

@@ -59,6 +59,7 @@ impl Salvage {
             let last_subject = Key::new(Kind::Subject, key.stream, u64::MAX, u64::MAX);
             let subjects = KeyRange::new(first_subject, last_subject);
             let Some(state) = StateRow::decode(value) else { continue };
+            // `unrecorded` is 0 for a stream that keeps no subject rows.
             if state.unrecorded != 0 && self.overlaps(subjects) {
                 let state = StateRow { unrecorded: state.first.max(1), subjects: 0, ..state };
                 deleted.push(subjects);

@@ -229,6 +229,7 @@ impl ConsumerConfig {
 
         // The stream's limits also act as defaults, and take precedence over the general defaults.
         let limits = stream.consumer_limits();
+        // A push consumer without acknowledgements must not have `max_ack_pending`, so it gets no default.
         let refuses_max_ack_pending = self.is_push() && self.ack_policy == AckPolicy::None;
         if self.max_ack_pending == 0 && !refuses_max_ack_pending {
             self.max_ack_pending = limits.max_ack_pending.unwrap_or(0);
@@ -294,27 +295,11 @@ impl ConsumerConfig {
         if is_limited && self.max_deliver < count(self.backoff.len()) {
             return Err(ApiError::backoff_too_long());
         }
-        let refuse = |reason: &str| Err(ApiError::consumer_config(reason));
-        for (policy, is_set, names) in [
-            (DeliverPolicy::ByStartSequence, self.opt_start_seq > 0, "'by_start_sequence' and 'opt_start_seq'"),
-            (DeliverPolicy::ByStartTime, self.start_ns().is_some(), "'by_start_time' and 'opt_start_time'"),
-        ] {
-            if (self.deliver_policy == policy) != is_set {
-                let reason = format!("the deliver policy {names} must be set together");
-                return Err(ApiError::new(ErrorKind::InvalidDeliverPolicy, reason));
-            }
-        }
-        if self.deliver_policy == DeliverPolicy::LastPerSubject
-            && self.filter_subject.is_empty()
-            && self.filter_subjects.is_empty()
-        {
-            let reason = "the deliver policy 'last_per_subject' needs a filter subject";
-            return Err(ApiError::new(ErrorKind::InvalidDeliverPolicy, reason));
-        }
+        self.check_deliver_policy()?;
         if let Some(text) = &self.pause_until
             && clock::parse(text).is_none()
         {
-            return refuse("'pause_until' is not a time in RFC 3339");
+            return Err(ApiError::consumer_config("'pause_until' is not a time in RFC 3339"));
         }
         // A job is removed by its own acknowledgement, so a consumer must see every job and acknowledge each one.
         if stream.retention == Retention::WorkQueue {
@@ -332,6 +317,27 @@ impl ConsumerConfig {
             return Err(ApiError::consumer_config(format!(
                 "the metadata '{SYNC_KEY}' must be 'all', 'acks' or 'none'"
             )));
+        }
+        Ok(())
+    }
+
+    /// Checks that the deliver policy has the settings that it needs, and no start of another policy.
+    fn check_deliver_policy(&self) -> Result<(), ApiError> {
+        for (policy, is_set, names) in [
+            (DeliverPolicy::ByStartSequence, self.opt_start_seq > 0, "'by_start_sequence' and 'opt_start_seq'"),
+            (DeliverPolicy::ByStartTime, self.start_ns().is_some(), "'by_start_time' and 'opt_start_time'"),
+        ] {
+            if (self.deliver_policy == policy) != is_set {
+                let reason = format!("the deliver policy {names} must be set together");
+                return Err(ApiError::new(ErrorKind::InvalidDeliverPolicy, reason));
+            }
+        }
+        if self.deliver_policy == DeliverPolicy::LastPerSubject
+            && self.filter_subject.is_empty()
+            && self.filter_subjects.is_empty()
+        {
+            let reason = "the deliver policy 'last_per_subject' needs a filter subject";
+            return Err(ApiError::new(ErrorKind::InvalidDeliverPolicy, reason));
         }
         Ok(())
     }
@@ -421,7 +427,8 @@ impl ConsumerConfig {
         parse_filters(texts, ApiError::filters_overlap)
     }
 
-    /// Returns the filter for the subject of a request, if the configuration has exactly one.
+    /// Returns the only filter of the configuration, for use in the subject of a request. Returns an empty string if
+    /// there are none or several.
     pub(crate) fn filter_text(&self) -> &str {
         match (self.filter_subject.as_str(), self.filter_subjects.as_slice()) {
             ("", [one]) => one,

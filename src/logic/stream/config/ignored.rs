@@ -53,11 +53,11 @@ pub(crate) fn unknown_settings<T: Serialize + DeserializeOwned>(settings: &Map<S
             break;
         }
         let is_empty = value.as_object().is_some_and(Map::is_empty);
-        // "default" and "none" count as defaults only for known settings. A known setting refuses an arbitrary word
-        // such as "?", while an unknown one ignores it.
-        let is_choice = matches!(value.as_str(), Some("default" | "none"))
+        // A known setting may be omitted from `known` if its value is "default" or "none". To tell it from an unknown
+        // setting, try an arbitrary word: only an unknown setting accepts "?".
+        let is_unknown_choice = matches!(value.as_str(), Some("default" | "none"))
             && T::deserialize(&Map::from_iter([(key.clone(), "?".into())])).is_ok();
-        if (is_used(value) || is_choice) && !is_empty && known.get(key).is_none() {
+        if (is_used(value) || is_unknown_choice) && !is_empty && known.get(key).is_none() {
             unknown.push(shortened(key));
         }
     }

@@ -335,12 +335,24 @@ impl StreamConfig {
     }
 
     fn check(&self) -> Result<(), ApiError> {
+        if !is_name(&self.name) {
+            return Err(ApiError::stream_config("a stream's name is one word without '.', '*', '>' and slashes"));
+        }
+        self.check_ranges()?;
+        if !matches!(self.sender_setting(), None | Some("true" | "false")) {
+            return Err(ApiError::stream_config(format!("the metadata '{SENDER_KEY}' is \"true\" or \"false\"")));
+        }
+        self.check_schedules_setting()?;
+        self.check_quarantine_setting()?;
+        self.check_deletion_settings()?;
+        self.check_subjects()
+    }
+
+    /// Checks that the durations and the first sequence are within their limits.
+    fn check_ranges(&self) -> Result<(), ApiError> {
         /// Smallest `max_age`, as in nats-server.
         const SHORTEST_NS: u64 = 100_000_000;
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
-        if !is_name(&self.name) {
-            return refuse("a stream's name is one word without '.', '*', '>' and slashes");
-        }
         if self.max_age != 0 && self.max_age < SHORTEST_NS {
             return refuse("max age needs to be >= 100ms");
         }
@@ -362,11 +374,12 @@ impl StreamConfig {
         if (1..TTL_NS_MIN).contains(&self.subject_delete_marker_ttl.unsigned_abs()) {
             return refuse("subject delete marker TTL must be at least 1 second");
         }
-        if !matches!(self.sender_setting(), None | Some("true" | "false")) {
-            return Err(ApiError::stream_config(format!("the metadata '{SENDER_KEY}' is \"true\" or \"false\"")));
-        }
-        self.check_schedules_setting()?;
-        self.check_quarantine_setting()?;
+        Ok(())
+    }
+
+    /// Refuses contradicting settings for purges and discards.
+    fn check_deletion_settings(&self) -> Result<(), ApiError> {
+        let refuse = |reason: &str| Err(ApiError::stream_config(reason));
         if self.deny_purge && self.allow_rollup_hdrs {
             return refuse("roll-ups require the purge permission");
         }
@@ -376,7 +389,11 @@ impl StreamConfig {
         if self.discard_new_per_subject && self.max_msgs_per_subject <= 0 {
             return refuse("discard new per subject requires max msgs per subject > 0");
         }
+        Ok(())
+    }
 
+    /// Refuses reserved, malformed and overlapping subjects.
+    fn check_subjects(&self) -> Result<(), ApiError> {
         // A stream with a reserved subject would also store API requests, or the acknowledgements to its own
         // publishers.
         let is_reserved = |subject: &&String| {
@@ -538,9 +555,10 @@ impl StreamConfig {
         if new.mirror.is_some() && self.mirror != new.mirror {
             return Err(ApiError::mirror_fixed());
         }
-        let is_moved =
-            |source: &Origin| new.sources.iter().any(|new| new.is_same(source) && new.start() != source.start());
-        if self.sources.iter().any(is_moved) {
+        let has_new_start = |source: &Origin| {
+            new.sources.iter().any(|updated| updated.is_same(source) && updated.start() != source.start())
+        };
+        if self.sources.iter().any(has_new_start) {
             return refuse("the start of a source can not be updated: remove the source, and add it again");
         }
         if self.sealed && !new.sealed {

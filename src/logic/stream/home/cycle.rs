@@ -165,10 +165,10 @@ impl Tracks {
     /// sparse commit once it has waited for [`GIVE_WAY_TIMEOUT_US`].
     pub(super) fn gives_way_until(&self, track: Track) -> Time {
         let next = &self.backlog.next;
-        let is_patient =
+        let is_within_timeout =
             next.ready_since.is_some_and(|since| self.sparse.began < since.plus_micros(GIVE_WAY_TIMEOUT_US));
-        let gives_way = track == Track::Backlog && next.is_short && is_patient && !self.sparse.running.is_empty();
-        if gives_way { self.sparse.began.plus_micros(GIVE_WAY_US_MAX) } else { Time::IMMEDIATELY }
+        let yields = track == Track::Backlog && next.is_short && is_within_timeout && !self.sparse.running.is_empty();
+        if yields { self.sparse.began.plus_micros(GIVE_WAY_US_MAX) } else { Time::IMMEDIATELY }
     }
 
     /// Returns true if no running commit keeps a track from beginning its next one.
@@ -226,6 +226,7 @@ impl Cycle {
             let factor = if self.cell_bytes > 0 { CELL_COMMIT_FACTOR } else { 1 };
             (factor * COMMIT_BYTES_MAX, factor * COMMIT_OPERATIONS_MAX as u64, CELL_COMMIT_BYTES_MAX)
         };
+        // A long cycle counts large messages at a fraction of their cost, so that more of them fit.
         let cost =
             if self.is_long { self.cost - self.large_cost + self.large_cost / LONG_CYCLE_FACTOR } else { self.cost };
         cost >= cost_max || self.operations as u64 >= operations_max || self.cell_bytes >= bytes_max

@@ -22,6 +22,12 @@ use crate::store::{CommitError, KeyRange, Row, Term};
 
 /// Minimum interval between two log lines about a tenant's lost messages, in milliseconds.
 const LOST_LOG_MS: u64 = 60_000;
+/// Maximum number of operations in a tenant's queue: those of two commits.
+const QUEUED_OPERATIONS_MAX: usize = 2 * COMMIT_OPERATIONS_MAX;
+/// Time without a decision after which a tenant's waiting operations are refused, in milliseconds.
+const STALL_MS: u64 = 2 * COMMIT_SLOW_MS;
+/// Unsent messages may take at most a tenant's memory limit divided by this number.
+const UNSENT_MEMORY_DIVISOR: u64 = 4;
 
 /// Access to the stored rows of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +48,7 @@ struct Queued {
     operation: Operation,
 }
 
+/// State of one tenant at the home.
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) keeper: Keeper,
@@ -153,12 +160,12 @@ impl Member {
 
     pub(super) fn has_capacity(&self) -> bool {
         // Two operations always fit, however large they are.
-        self.queue.len() < 2 || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
+        self.queue.len() < 2 || (self.queue.len() < QUEUED_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
     }
 
     /// Returns true if the tenant must pause until more of its outgoing messages have been sent.
     pub(super) fn is_held(&self) -> bool {
-        self.unsent.bytes() > HOME_UNSENT_BYTES_MAX.min(self.keeper.memory_bytes_max / 4)
+        self.unsent.bytes() > HOME_UNSENT_BYTES_MAX.min(self.keeper.memory_bytes_max / UNSENT_MEMORY_DIVISOR)
     }
 
     /// Returns true if the tenant has work, and no backlog.
@@ -240,14 +247,15 @@ impl Member {
         if self.queue.is_empty() { self.keeper.wakes_at() } else { Some(Time::IMMEDIATELY) }
     }
 
-    /// Returns the time from which waiting operations are refused, unless one is decided before.
+    /// Returns the time from which waiting operations are refused, unless one is decided before. Starts the timeout if
+    /// operations wait, and clears it if none does.
     pub(super) fn stalls_at(&mut self, now: Time) -> Option<Time> {
         if self.queue.is_empty() {
             self.waits_since = None;
             return None;
         }
         let since = self.waits_since.get_or_insert(now);
-        Some(since.plus_millis(2 * COMMIT_SLOW_MS))
+        Some(since.plus_millis(STALL_MS))
     }
 
     /// Refuses the waiting operations for which `refuses` returns true, if their senders can be sent an error. All
@@ -273,7 +281,7 @@ impl Member {
         let mut refusals = Vec::new();
         for Queued { arrival, operation } in self.take_unbegun() {
             // `has_capacity` must stay true, so that the caller keeps taking the tenant's messages.
-            let fits = self.queue.len() + 1 < 2 * COMMIT_OPERATIONS_MAX
+            let fits = self.queue.len() + 1 < QUEUED_OPERATIONS_MAX
                 && self.queue_bytes + operation.bytes() < UNDECIDED_BYTES_MAX;
             if fits && !sheds(&operation) {
                 self.push(arrival, operation);
@@ -326,9 +334,13 @@ impl Member {
 
     /// Returns the damaged rows that have not been reported yet.
     pub(super) fn take_damaged(&mut self) -> Vec<Key> {
-        let mut keys = std::mem::take(&mut self.keeper.output.damaged);
-        keys.retain(|key| self.damaged.len() < DAMAGED_ROWS_MAX && self.damaged.insert(*key));
-        keys
+        let mut unreported = Vec::new();
+        for key in std::mem::take(&mut self.keeper.output.damaged) {
+            if self.damaged.len() < DAMAGED_ROWS_MAX && self.damaged.insert(key) {
+                unreported.push(key);
+            }
+        }
+        unreported
     }
 
     /// Handles a failed commit with its operations and its unsent responses. Returns the responses to send instead.
@@ -343,9 +355,9 @@ impl Member {
         // One deposed tenant fails the commit for all tenants. Only `own` shows which tenant it was, so every tenant
         // retries its operations once.
         let is_deposed = matches!(error, CommitError::Deposed(_));
-        let repeats = is_deposed && !self.was_deposed;
+        let retries_all = is_deposed && !self.was_deposed;
         self.was_deposed |= is_deposed;
-        if !repeats {
+        if !retries_all {
             // After an unknown outcome, a refusal could be wrong, so the senders get no response.
             if !matches!(error, CommitError::Unknown(_)) {
                 let reason = match error {
@@ -365,14 +377,14 @@ impl Member {
         answers
     }
 
-    /// Restarts from the stored rows, not before `from`. Requeues `repeated` and all operations that are in no commit.
-    /// Returns the status messages of the cancelled pulls.
-    pub(super) fn restart(&mut self, mut repeated: Vec<Operation>, lost: Vec<Answer>, from: Time) -> Vec<Answer> {
-        repeated.append(&mut self.decided);
-        repeated.extend(self.keeper.take_aside());
+    /// Restarts from the stored rows, not before `from`. Requeues `retried` and all operations that are in no commit.
+    /// `lost` are the responses of a failed commit. Returns the status messages of the cancelled pulls.
+    pub(super) fn restart(&mut self, mut retried: Vec<Operation>, lost: Vec<Answer>, from: Time) -> Vec<Answer> {
+        retried.append(&mut self.decided);
+        retried.extend(self.keeper.take_aside());
         // Pulls are not requeued, because the keeper either still has them or cancels them.
-        repeated.retain(|operation| !operation.is_pull() && !operation.is_flow());
-        for operation in repeated.into_iter().rev() {
+        retried.retain(|operation| !operation.is_pull() && !operation.is_flow());
+        for operation in retried.into_iter().rev() {
             self.queue_bytes += operation.bytes();
             // The arrival time is no longer known. The earliest possible time ensures that no lease expires before the
             // retry.

@@ -98,7 +98,8 @@ impl Home {
             }
             let (storage, queues) = member.keeper.survey(now);
             items += storage.consumers + storage.streams + member.keeper.copy_count() as u64;
-            if let Some(report) = member.keeper.survey_sessions(SURVEY_TENANT_QUEUES_MAX, false, now) {
+            let is_by_drops = false;
+            if let Some(report) = member.keeper.survey_sessions(SURVEY_TENANT_QUEUES_MAX, is_by_drops, now) {
                 items += report.persistent;
                 survey.mqtt.push((*tenant, report));
             }

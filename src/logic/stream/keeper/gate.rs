@@ -198,6 +198,7 @@ impl Keeper {
             return Ok(message);
         }
         let AccountId(writer) = AccountId::of_sender(permissions);
+        // A message that was not published over MQTT has only an account, so the other fields of the header are zero.
         let value = format!("{writer:016x} 0 0 0");
         if message.headers.len() + WRITER_HEADER.len() + value.len() + FRAME_BYTES > HEADERS_BYTES_MAX {
             return Err(ApiError::message_too_large());
@@ -286,6 +287,11 @@ fn check_retained(permissions: &dyn Permissions, subject: &str, directives: &Dir
     check_write(permissions, subject)?;
     // Inbox subjects must not be stored, because readers of stored messages are not checked for inbox ownership.
     let is_storable = literal(ruled_name(subject)).is_some_and(may_be_stored);
-    let may_ask = |text: &str| RawName::parse(text.as_bytes()).is_ok_and(|name| permissions.may_deliver_to(name));
-    if is_storable && directives.texts(Header::Response).all(may_ask) { Ok(()) } else { Err(ApiError::not_permitted()) }
+    let may_respond_to =
+        |text: &str| RawName::parse(text.as_bytes()).is_ok_and(|name| permissions.may_deliver_to(name));
+    if is_storable && directives.texts(Header::Response).all(may_respond_to) {
+        Ok(())
+    } else {
+        Err(ApiError::not_permitted())
+    }
 }

@@ -228,8 +228,8 @@ impl Operation {
 const fn stored_cost(bytes: u64) -> u64 {
     const FULL_PRICE_BYTES: u64 = 512;
     const BYTES_PER_COST: u64 = 8;
-    let cheap = bytes.saturating_sub(FULL_PRICE_BYTES);
-    bytes - cheap + cheap / BYTES_PER_COST
+    let discounted_bytes = bytes.saturating_sub(FULL_PRICE_BYTES);
+    bytes - discounted_bytes + discounted_bytes / BYTES_PER_COST
 }
 
 impl fmt::Debug for Operation {

@@ -64,19 +64,22 @@ impl Keeper {
     ) -> Result<bool, ApiError> {
         self.cache.visit(1);
         let stream = self.catalog.stream(stream)?;
-        let is_open = |filter: &RawFilter| permissions.readable(filter) == Extent::All;
-        let sees =
-            |filter: &RawFilter| is_open(filter) && retained_in(stream, filter).is_none_or(|names| is_open(&names));
-        if sees(filter) {
+        let may_read_all = |filter: &RawFilter| permissions.readable(filter) == Extent::All;
+        let may_read_in_stream = |filter: &RawFilter| {
+            may_read_all(filter) && retained_in(stream, filter).is_none_or(|names| may_read_all(&names))
+        };
+        if may_read_in_stream(filter) {
             return Ok(true);
         }
         if literal(filter.as_str()).is_some() {
             return Ok(false);
         }
         let subjects = &stream.filters;
-        self.cache.visit(4 * subjects.len());
+        // A wider filter is allowed if the sender may read each part that it has in common with the stream's subjects.
+        const CHECK_VISITS: usize = 4;
+        self.cache.visit(CHECK_VISITS * subjects.len());
         let mut parts = subjects.iter().filter(|subject| subject_overlaps(subject, filter)).peekable();
-        let is_readable = |subject: &RawFilter| subject.common(filter).is_some_and(|part| sees(&part));
+        let is_readable = |subject: &RawFilter| subject.common(filter).is_some_and(|part| may_read_in_stream(&part));
         // A filter outside the stream's subjects is refused, because it can match messages of former subjects.
         Ok(parts.peek().is_some() && parts.all(is_readable))
     }

@@ -165,6 +165,7 @@ impl Link {
         self.credit_frames.with(std::mem::take);
     }
 
+    /// Passes the peer's request to this broker's downlink, or grants it at once if the edge passes no downlink.
     fn on_request(&self, request: &LineRequest, shared: &Shared) {
         let is_on_line = self.inbox.with(|lanes| lanes.lines.rates.downlink.is_some());
         for credit in self.of_wire(&request.lanes, shared) {

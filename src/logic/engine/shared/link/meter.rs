@@ -33,6 +33,7 @@ pub struct TenantLoad {
     pub retransmitted_bytes: u64,
 }
 
+/// Traffic counters and recent samples of all tenants.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     active: HashMap<TenantKey, History>,
@@ -83,6 +84,7 @@ impl Meter {
         for (tenant, history) in self.active.extract_if(|_, history| history.is_idle()) {
             *self.unrecorded_bytes.entry(tenant).or_default() += history.unrecorded_bytes;
         }
+        // Free the memory of idle tenants, but leave spare capacity so that the map does not reallocate often.
         self.active.shrink_to(2 * self.active.len());
     }
 

@@ -5,7 +5,9 @@
 
 use glocal_core::time::Time;
 
-/// Score from which an edge is saturated. A sample with a queue adds 1, and one without subtracts 2.
+/// Amount that a sample without a queue subtracts from the score. A sample with a queue adds 1.
+const EMPTY_SAMPLE_PENALTY: u8 = 2;
+/// Score from which an edge is saturated.
 const SCORE_MIN: u8 = 3;
 /// Highest score. A saturation ends after at most half as many samples without a queue.
 const SCORE_MAX: u8 = 6;
@@ -18,7 +20,8 @@ pub(super) struct Saturation {
 
 impl Saturation {
     pub(super) fn sample(&mut self, has_queue: bool, now: Time) {
-        self.score = if has_queue { SCORE_MAX.min(self.score + 1) } else { self.score.saturating_sub(2) };
+        self.score =
+            if has_queue { SCORE_MAX.min(self.score + 1) } else { self.score.saturating_sub(EMPTY_SAMPLE_PENALTY) };
         if self.score == 0 {
             self.since = None;
         } else if self.score >= SCORE_MIN {

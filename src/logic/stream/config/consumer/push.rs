@@ -57,7 +57,8 @@ impl ConsumerConfig {
         if self.max_ack_pending > 0 && self.ack_policy == AckPolicy::None {
             return Err(ErrorKind::MaxAckPendingNeedsAcks.into());
         }
-        if (1..HEARTBEAT_MS_MIN * 1_000_000).contains(&self.idle_heartbeat.max(0).unsigned_abs()) {
+        let heartbeat_ns_min = HEARTBEAT_MS_MIN * 1_000_000;
+        if self.idle_heartbeat > 0 && self.idle_heartbeat.unsigned_abs() < heartbeat_ns_min {
             return Err(ErrorKind::HeartbeatTooShort.into());
         }
         if self.flow_control && self.idle_heartbeat <= 0 {

@@ -32,29 +32,52 @@ impl StreamConfig {
     /// Returns true if the stream receives only its own publishes and the messages of its sites, with unchanged
     /// subjects.
     pub(crate) fn collects_only_sites(&self) -> bool {
-        let is_of_sites =
-            |source: &Origin| source.is_of_all_sites() && source.name == self.name && source.rules().eq([(">", "")]);
-        self.is_at_sites() && self.subject_transform.is_none() && self.origins().all(is_of_sites)
+        let is_from_sites = |source: &Origin| source.is_of_all_sites() && self.is_unfiltered_namesake(source);
+        self.is_at_sites() && self.subject_transform.is_none() && self.origins().all(is_from_sites)
     }
 
     /// Refuses a mark on a stream whose messages would not be replicated between the home and the sites.
     pub(crate) fn check_mark(&self, is_at_home: bool) -> Result<(), ApiError> {
-        let name = &self.name;
-        let is_whole = |origin: &Origin| origin.name == *name && origin.rules().eq([(">", "")]);
-        let collects = self.sources.iter().any(|source| is_whole(source) && source.is_of_all_sites());
-        let mirrors_home =
-            self.mirror.as_deref().is_some_and(|mirror| is_whole(mirror) && mirror.store() == Some(SiteName::HOME));
-        let lack = match (self.mark(), is_at_home, self.is_bucket()) {
-            (None | Some("false"), ..) => return Ok(()),
-            (Some(other), ..) if other != "true" => "the value \"true\" or \"false\"".to_owned(),
-            _ if self.allow_msg_counter => "a stream without counters".to_owned(),
-            (_, true, true) if self.mirror.is_some() => "a bucket that is no mirror".to_owned(),
-            (_, true, false) if self.subjects.is_empty() || !collects => format!("subjects, and the source '{name}@*'"),
-            (_, false, true) if !mirrors_home => format!("a mirror of '{name}@home'"),
-            (_, false, false) if self.mirror.is_some() => "a stream that is no mirror".to_owned(),
-            _ => return Ok(()),
+        let unmet = match self.mark() {
+            None | Some("false") => None,
+            Some("true") if self.allow_msg_counter => Some("a stream without counters".to_owned()),
+            Some("true") if is_at_home => self.unmet_at_home(),
+            Some("true") => self.unmet_at_site(),
+            Some(_) => Some("the value \"true\" or \"false\"".to_owned()),
         };
+        let Some(lack) = unmet else { return Ok(()) };
         Err(ApiError::stream_config(format!("the metadata '{AT_SITES_KEY}' needs {lack}")))
+    }
+
+    /// Returns the requirement that a marked stream at the home does not meet. The home holds the original of a bucket,
+    /// and collects any other stream from all sites.
+    fn unmet_at_home(&self) -> Option<String> {
+        if self.is_bucket() {
+            return if self.mirror.is_some() { Some("a bucket that is no mirror".to_owned()) } else { None };
+        }
+        let name = &self.name;
+        let collects =
+            self.sources.iter().any(|source| self.is_unfiltered_namesake(source) && source.is_of_all_sites());
+        if self.subjects.is_empty() || !collects { Some(format!("subjects, and the source '{name}@*'")) } else { None }
+    }
+
+    /// Returns the requirement that a marked stream at a site does not meet. A site mirrors a bucket from the home, and
+    /// takes publishes in any other stream.
+    fn unmet_at_site(&self) -> Option<String> {
+        if !self.is_bucket() {
+            return if self.mirror.is_some() { Some("a stream that is no mirror".to_owned()) } else { None };
+        }
+        let name = &self.name;
+        let mirrors_home = self
+            .mirror
+            .as_deref()
+            .is_some_and(|mirror| self.is_unfiltered_namesake(mirror) && mirror.store() == Some(SiteName::HOME));
+        if mirrors_home { None } else { Some(format!("a mirror of '{name}@home'")) }
+    }
+
+    /// Returns true if an origin has this stream's name, and all its messages are taken with unchanged subjects.
+    fn is_unfiltered_namesake(&self, origin: &Origin) -> bool {
+        origin.name == self.name && origin.rules().eq([(">", "")])
     }
 
     /// Returns the settings for the sites, as a merge patch. A site's log does not inherit limits that would delete
@@ -88,12 +111,12 @@ impl StreamConfig {
         };
         let Value::Object(mut settings) = settings else { return Map::new() };
         // An update cannot disable these settings, so the patch lists them only if they are enabled.
-        let lasting = [
+        let irreversible = [
             ("allow_msg_ttl", self.allow_msg_ttl),
             ("allow_msg_schedules", self.allow_msg_schedules && !self.is_bucket()),
             ("deny_delete", self.deny_delete && self.is_bucket()),
         ];
-        for (key, is_enabled) in lasting {
+        for (key, is_enabled) in irreversible {
             if is_enabled {
                 settings.insert(key.to_owned(), Value::Bool(true));
             }

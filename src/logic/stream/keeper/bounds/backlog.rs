@@ -42,6 +42,12 @@ const RESERVE_SAVED_AT_ONCE_MAX: usize = 64;
 const WRITER_BYTES: u64 = 640;
 /// The row is also written whenever a log has grown by the site's capacity divided by this number.
 const SAVES_PER_CAPACITY: u64 = 64;
+/// The row is written when a writer's unsaved bytes exceed its daily bytes divided by this number.
+const UNSAVED_DIVISOR: u64 = 8;
+/// Reserves take at most the tightest limit of a stream divided by this number.
+const RESERVES_DIVISOR: u64 = 4;
+/// Cost of updating one log, in visited items.
+const UPDATE_VISITS: usize = 4;
 
 /// Backlogs of a site's marked logs.
 #[derive(Debug, Default)]
@@ -182,7 +188,7 @@ impl Log {
         ledger.charge(account, Resource::Reserve, writer.reserve_bytes() - old_bytes);
 
         self.unsaved_bytes += bytes;
-        self.is_outdated |= writer.unsaved_bytes > writer.day_bytes() / 8;
+        self.is_outdated |= writer.unsaved_bytes > writer.day_bytes() / UNSAVED_DIVISOR;
         self.is_outdated |= self.unsaved_bytes > capacity_bytes / SAVES_PER_CAPACITY;
     }
 
@@ -255,7 +261,7 @@ impl Keeper {
 
     /// Credits a log's collected and deleted messages, and removes writes older than a day from the reserves.
     fn update_backlog(&mut self, id: StreamId) {
-        self.cache.visit(4);
+        self.cache.visit(UPDATE_VISITS);
         let marked_stream = if self.catalog.marked.contains(&id) { self.catalog.streams.get(&id) } else { None };
         let Some(stream) = marked_stream else {
             let removed = self.backlogs.logs.remove(&id);
@@ -293,32 +299,23 @@ impl Keeper {
     }
 
     fn check_backlog(&mut self, id: StreamId, writer: AccountId, bytes: u64) -> Result<u64, ApiError> {
-        let (free_bytes, reserve_bytes_max) = self.last_quarter(id)?;
+        let Headroom { free_bytes, reserve_bytes_max } = self.last_quarter(id)?;
         if free_bytes >= reserve_bytes_max.saturating_add(bytes) {
             return Ok(0);
         }
         self.update_backlogs();
         self.cache.visit(self.ledger.accounts().len());
         let own_bytes = if writer == AccountId::NOBODY { 0 } else { self.ledger.held(writer, Resource::Backlog) };
-        let (mut writers, mut largest_bytes, mut reserve_bytes) = (0, 0, 0);
-        let mut unused_bytes = 0;
-        for (other, account) in self.ledger.accounts() {
-            let (backlog, reserve) = (account.held(Resource::Backlog), account.held(Resource::Reserve));
-            writers += u64::from(backlog + reserve > 0);
-            largest_bytes = largest_bytes.max(backlog);
-            if other != AccountId::NOBODY && far_exceeds(own_bytes, backlog) {
-                reserve_bytes += reserve;
-                unused_bytes += earned_bytes(reserve, backlog).saturating_sub(backlog);
-            }
-        }
+        let WriterTotals { writers, largest_bytes, reserve_bytes, unused_bytes } =
+            WriterTotals::of(&self.ledger, own_bytes);
 
         // When a disk is nearly full, the capacity estimate is too coarse to protect a small reserve from a flood.
-        let is_by_disk = self.capacity_bytes() < self.quota.bytes && own_bytes > reserve_bytes_max;
+        let is_limited_by_disk = self.capacity_bytes() < self.quota.bytes && own_bytes > reserve_bytes_max;
         // The reserves may add up to more than their limit. One writer therefore gets at most half of the limit, and
         // its last quarter is kept for small writers.
         let own_reserve_bytes = earned_bytes(self.ledger.held(writer, Resource::Reserve), own_bytes);
         let is_within_reserve = own_bytes + bytes <= own_reserve_bytes.min(reserve_bytes_max / 2);
-        let kept_bytes = if is_by_disk {
+        let kept_bytes = if is_limited_by_disk {
             reserve_bytes_max
         } else if is_within_reserve && far_exceeds(largest_bytes, own_bytes) {
             unused_bytes.min(reserve_bytes_max / 4)
@@ -337,24 +334,67 @@ impl Keeper {
         Ok(if far_exceeds(largest_bytes, own_bytes) { self.queued_bytes() } else { 0 })
     }
 
-    /// Returns the free bytes and a quarter of the tightest limit of a stream: the site's capacity, or the `max_bytes`
-    /// of a marked log.
-    fn last_quarter(&self, id: StreamId) -> Result<(u64, u64), ApiError> {
-        let capacity_bytes = self.capacity_bytes();
-        let of_site = (capacity_bytes.saturating_sub(self.used_bytes()), capacity_bytes / 4);
+    /// Returns the headroom under the tightest limit of a stream: the site's capacity, or the `max_bytes` of a marked
+    /// log.
+    fn last_quarter(&self, id: StreamId) -> Result<Headroom, ApiError> {
+        let of_site = Headroom::new(self.capacity_bytes(), self.used_bytes());
         let stream = self.catalog.stream(id)?;
         let refuses = stream.row.config.discard == Discard::New && self.catalog.marked.contains(&id);
         if refuses && let Some(max_bytes) = limit(stream.row.config.max_bytes) {
-            let of_stream = (max_bytes.saturating_sub(stream.limited_bytes()), max_bytes / 4);
-            return Ok(of_stream.min(of_site));
+            return Ok(Headroom::new(max_bytes, stream.limited_bytes()).min(of_site));
         }
         Ok(of_site)
     }
 }
 
+/// Free space under one limit. The order of the fields makes the tightest limit the smallest value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Headroom {
+    free_bytes: u64,
+    /// Maximum size of all reserves together.
+    reserve_bytes_max: u64,
+}
+
+impl Headroom {
+    const fn new(limit_bytes: u64, used_bytes: u64) -> Self {
+        Self { free_bytes: limit_bytes.saturating_sub(used_bytes), reserve_bytes_max: limit_bytes / RESERVES_DIVISOR }
+    }
+}
+
+/// Totals over a site's writers, from the view of one writer.
+#[derive(Debug, Default)]
+struct WriterTotals {
+    /// Number of writers with a backlog or a reserve.
+    writers: u64,
+    /// Largest backlog of any writer.
+    largest_bytes: u64,
+    /// Reserves of the writers whose backlog is far smaller than that of the one writer.
+    reserve_bytes: u64,
+    /// Earned part of those reserves that their writers do not use yet.
+    unused_bytes: u64,
+}
+
+impl WriterTotals {
+    /// Sums the accounts for a writer with a backlog of `own_bytes`.
+    fn of(ledger: &Ledger, own_bytes: u64) -> Self {
+        let mut totals = Self::default();
+        for (other, account) in ledger.accounts() {
+            let backlog = account.held(Resource::Backlog);
+            let reserve = account.held(Resource::Reserve);
+            totals.writers += u64::from(backlog + reserve > 0);
+            totals.largest_bytes = totals.largest_bytes.max(backlog);
+            if other != AccountId::NOBODY && far_exceeds(own_bytes, backlog) {
+                totals.reserve_bytes += reserve;
+                totals.unused_bytes += earned_bytes(reserve, backlog).saturating_sub(backlog);
+            }
+        }
+        totals
+    }
+}
+
 /// Returns a writer's reserve. The extra seventh compensates for the eighth of its count that a crash can lose.
 const fn reserve_for(written_bytes: u64) -> u64 {
-    written_bytes + written_bytes / 7
+    written_bytes + written_bytes / (UNSAVED_DIVISOR - 1)
 }
 
 /// Returns the part of a reserve that comes from collected messages. A writer cannot raise it during an outage.

@@ -119,6 +119,7 @@ impl Budget {
     pub(in crate::keeper) fn paid_at(&mut self, work: Work, to: Option<&Address>, amount: Amount, now: Time) -> Time {
         let mut micros = 0;
         self.each_bucket(work, to, amount, now, |bucket, _| {
+            // Taking no tokens changes nothing, and returns the wait in microseconds if the bucket is in debt.
             micros = micros.max(bucket.take(0, now).err().unwrap_or(0));
         });
         now.plus_micros(micros)
@@ -178,6 +179,8 @@ impl Budget {
         self.values.pauses_until(name, u64::from(self.limits.burst_ms) * 1000, now)
     }
 
+    /// Calls `visit` with each limited bucket that the work uses, and with the work's tokens in that bucket's unit.
+    /// Creates missing buckets.
     fn each_bucket(
         &mut self,
         work: Work,

@@ -6,6 +6,9 @@
 use crate::keeper::Keeper;
 use crate::store::DiskUse;
 
+/// Largest assumed ratio of a message's disk space to its size.
+const DISK_OVERHEAD_FACTOR_MAX: u64 = 4;
+
 /// Last measurement of the disk.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) struct Measured {
@@ -19,8 +22,10 @@ impl Measured {
         let DiskUse { used_bytes, room_bytes } = self.disk;
         // The files may belong mostly to other tenants, or be nearly empty. They are then a poor measure of a message's
         // overhead, so the estimate is clamped.
-        let of_files = u128::from(room_bytes) * u128::from(self.held_bytes) / u128::from(used_bytes.max(1));
-        let more_bytes = u64::try_from(of_files).unwrap_or(u64::MAX).clamp(room_bytes / 4, room_bytes);
+        let proportional_bytes = u128::from(room_bytes) * u128::from(self.held_bytes) / u128::from(used_bytes.max(1));
+        let more_bytes = u64::try_from(proportional_bytes)
+            .unwrap_or(u64::MAX)
+            .clamp(room_bytes / DISK_OVERHEAD_FACTOR_MAX, room_bytes);
         self.held_bytes.saturating_add(more_bytes)
     }
 }

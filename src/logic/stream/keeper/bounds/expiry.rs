@@ -80,7 +80,9 @@ impl Ttl {
         /// Upper limit for the size of the rewritten header line.
         const LINE_BYTES: usize = 32;
         let marker_seconds = marker_seconds(config);
-        if !matches!(self, Self::Seconds(seconds) if seconds < marker_seconds && config.max_msgs_per_subject != 1) {
+        let keeps_history = config.max_msgs_per_subject != 1;
+        let is_shorter = matches!(self, Self::Seconds(seconds) if seconds < marker_seconds);
+        if !(keeps_history && is_shorter) {
             return self;
         }
         // If a longer line did not fit, `rewrite` would drop the publisher's headers.
@@ -121,10 +123,10 @@ impl Keeper {
     /// Returns true if a message waits for its schedule, and false if it has none or has a time to live.
     pub(in crate::keeper) fn is_schedule(&self, stream: StreamId, entry: &Entry) -> Result<bool, StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        // Neither setting can be turned off, so only a stream with both needs the row.
         if entry.due_ns == 0 || !config.allow_msg_schedules {
             return Ok(false);
         }
+        // Neither setting can be turned off, so only a stream with both needs the row to tell them apart.
         if !config.allow_msg_ttl {
             return Ok(true);
         }
@@ -174,7 +176,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Deletes an expired message, and stores its marker. The stream must be settled.
+    /// Deletes an expired message, and stores its marker. The stream must be within its limits, see [`Self::settle`].
     pub(in crate::keeper) fn expire(&mut self, stream: StreamId, entry: &Entry) -> Result<(), StepError> {
         let seconds = marker_seconds(&self.catalog.stream(stream)?.row.config);
         self.copies().note_expired(stream, entry)?;
@@ -183,8 +185,8 @@ impl Keeper {
         }
 
         let ttl = duration_text(seconds);
-        let facts = [(MARKER_REASON, "MaxAge"), (Header::Ttl.name(), &ttl), (Header::Rollup.name(), "sub")];
-        let marker = self.admit_marker(stream, entry, rewrite(&[], &facts, &[]));
+        let headers = [(MARKER_REASON, "MaxAge"), (Header::Ttl.name(), &ttl), (Header::Rollup.name(), "sub")];
+        let marker = self.admit_marker(stream, entry, rewrite(&[], &headers, &[]));
         // The marker takes the place of its message, but can be larger.
         let credit_bytes = DEAD_LETTER_RESERVE_BYTES + entry.bytes;
         let allowance = Allowance { replaces_message: true, is_rollup: true, ..Allowance::credit(credit_bytes) };
@@ -211,6 +213,7 @@ impl Keeper {
             return Ok(false);
         }
         let headers = match self.message(stream, entry.seq, READ_AHEAD) {
+            // If the message is damaged, assume that it is no marker, so that watchers are still notified.
             Err(StepError::Refused(_)) => return Ok(true),
             result => result?.headers().clone(),
         };

@@ -86,17 +86,22 @@ impl Keeper {
     /// Records that a stream, the quota or the disk has no capacity for a message of this size.
     #[cold]
     pub(in crate::keeper) fn note_no_capacity(&mut self, stream: StreamId, bytes: u64, error: &ApiError) {
-        let Some(room) = capacity_of(error) else { return };
+        let Some(resource) = capacity_of(error) else { return };
         // As in the ledger, no share is larger than half of a limit.
         let is_within_share =
-            room == StoreResource::Disk || (room == StoreResource::Quota && bytes <= self.quota.bytes / 2);
-        self.refusals.note(Cause { room, is_within_share, stream: Some(stream) }, self.now).bytes = bytes;
+            resource == StoreResource::Disk || (resource == StoreResource::Quota && bytes <= self.quota.bytes / 2);
+        self.refusals.note(Cause { room: resource, is_within_share, stream: Some(stream) }, self.now).bytes = bytes;
     }
 
     /// Counts and records that the ledger has refused an account.
-    pub(in crate::keeper) fn refuse_account(&mut self, account: AccountId, room: StoreResource, is_within_share: bool) {
+    pub(in crate::keeper) fn refuse_account(
+        &mut self,
+        account: AccountId,
+        resource: StoreResource,
+        is_within_share: bool,
+    ) {
         self.ledger.refuse(account);
-        self.refusals.note(Cause { room, is_within_share, stream: None }, self.now);
+        self.refusals.note(Cause { room: resource, is_within_share, stream: None }, self.now);
     }
 
     /// Records that a site has refused a greedy writer, see [`super::backlog`].
@@ -121,14 +126,14 @@ impl Keeper {
         if self.refusals.noted.is_some() {
             return;
         }
-        let Some(room) = capacity_of(error) else { return };
-        let (room, is_within_share) = match room {
-            StoreResource::Disk if self.is_full => (room, true),
+        let Some(exhausted) = capacity_of(error) else { return };
+        let (resource, is_within_share) = match exhausted {
+            StoreResource::Disk if self.is_full => (exhausted, true),
             // The request itself exceeds the tenant's limits, for example with a stream that is larger than the quota.
             StoreResource::Disk | StoreResource::Quota => (StoreResource::Request, false),
-            _ => (room, false),
+            _ => (exhausted, false),
         };
-        self.refusals.note(Cause { room, is_within_share, stream: None }, self.now);
+        self.refusals.note(Cause { room: resource, is_within_share, stream: None }, self.now);
     }
 
     /// Ends the step of an operation. Adds its sender to the record of a refusal, if there was one.
@@ -192,6 +197,7 @@ impl Keeper {
     }
 }
 
+/// Returns the resource whose lack caused an error, or `None` for other errors.
 fn capacity_of(error: &ApiError) -> Option<StoreResource> {
     StoreResource::of_error(ErrorKind::of(error.code, error.err_code)?)
 }

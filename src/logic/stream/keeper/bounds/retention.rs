@@ -1,5 +1,8 @@
 //! Enforces the retention of streams. It deletes messages because of limits, age, acknowledgements and requests, and
 //! then removes their remaining rows.
+//!
+//! A stream is *settled* when it obeys all its rules except the maximum age. A purge only moves the stream's first
+//! sequence; the rows of the purged messages are *swept* later, one in each step.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::time::Time;
@@ -64,7 +67,8 @@ impl Keeper {
         let config = &stream.row.config;
         let is_deleted = stream.row.is_deleted;
         let is_frozen = config.sealed || stream.row.is_closed();
-        let age_ns = self.expires_ns(stream_id)?;
+        // Times at which the oldest message, the oldest message ids and the first schedule are due.
+        let expiry_ns = self.expires_ns(stream_id)?;
         let window_ns = if is_deleted { 0 } else { config.duplicate_window };
         let oldest_ids = self.ids.oldest(stream_id);
         let ids_ns = oldest_ids.map(|block| self.clock.past(block.newest_ns).saturating_add(window_ns));
@@ -73,7 +77,7 @@ impl Keeper {
             if runs_schedules { Some(state.schedule_ns.saturating_add(stream.lead_ns(&self.clock))) } else { None };
 
         let is_due = |ns: Option<u64>| ns.is_some_and(|ns| ns <= self.clock.ns);
-        if is_due(age_ns) {
+        if is_due(expiry_ns) {
             self.expire_oldest(stream_id)?;
         } else if let Some(block) = oldest_ids
             && is_due(ids_ns)
@@ -88,7 +92,7 @@ impl Keeper {
             done!(self.sweep_deleted(stream_id)?);
             return Ok(Progress::Done(None));
         } else if !self.summarize_next(stream_id)? {
-            let next_ns = [age_ns, ids_ns, schedule_ns].into_iter().flatten().min();
+            let next_ns = [expiry_ns, ids_ns, schedule_ns].into_iter().flatten().min();
             return Ok(Progress::Done(next_ns.map(|ns| self.clock.time_at(ns))));
         }
         Ok(Progress::More)
@@ -279,6 +283,7 @@ impl Keeper {
         }
 
         self.job().may_step_aside = true;
+        // `seq` and `keep` are 0 if the request does not set them. It may set at most one.
         match (request.seq, request.keep) {
             // One step is enough if no row of a subject must change, and if no message has arrived since the request
             // began.

@@ -107,7 +107,8 @@ impl Backlog {
         if matches!(self.state, QueueState::Unused) { 0 } else { self.pending + self.unacknowledged }
     }
 
-    /// Returns a key that sorts the most urgent consumer first.
+    /// Returns a key that sorts the most urgent consumer first: forwards that need attention, then stuck consumers,
+    /// then those with recent dead letters. Ties are ordered by backlog, and then by dead letters.
     pub const fn urgency(&self) -> Reverse<(bool, bool, bool, u64, u64)> {
         let is_troubled_forward = matches!(&self.forward, Some(forward) if forward.needs_attention());
         let is_giving_up = matches!(self.state, QueueState::GivingUp);
@@ -241,7 +242,7 @@ impl Consumer {
     }
 
     /// Returns true if all messages wait for a retry that a worker or the backoff has delayed deliberately. Retries
-    /// that follow each other within [`QUEUE_STUCK_MS`] do not count as resting.
+    /// that follow each other within [`QUEUE_STUCK_MS`] do not count.
     fn is_resting(&self) -> bool {
         let Some(&(end, seq)) = self.phases.waiting.first() else { return false };
         let is_delayed = self.open().get(&seq).is_some_and(|open| matches!(open.phase, Phase::Delayed(_)));
@@ -268,6 +269,8 @@ impl Consumer {
         }
     }
 
+    /// Returns the way in which the consumer is stuck, if it is. `wanted_ms` is the time for which messages have waited
+    /// for a worker without progress.
     fn why_stuck(&self, backlog: &Backlog, wanted_ms: u64, now: Time) -> Option<QueueState> {
         let phases = &self.phases;
         let has_leases = !phases.waiting.is_empty();

@@ -48,9 +48,9 @@ pub struct Totals {
     pub published: u64,
     /// Number of deliveries ever.
     pub delivered: u64,
-    /// Total number of dead letters.
+    /// Total number of acknowledged messages.
     pub acknowledged: u64,
-    /// Number of messages that were ever given up.
+    /// Total number of dead letters.
     pub dead: u64,
     /// Number of invalid acknowledgements. It is not stored.
     pub stale_acknowledgements: u64,
@@ -91,6 +91,7 @@ impl DropCounts {
     }
 }
 
+/// Returns true if the store has promised to keep the operation's message, so that dropping it counts as a loss.
 fn is_owed(operation: &Operation) -> bool {
     *operation.subject != *RETAIN_REQUEST && !operation.mqtt.as_deref().is_some_and(Request::is_unpromised)
 }
@@ -118,6 +119,7 @@ impl Keeper {
 
     /// Returns the estimated memory that the tenant must reserve for this keeper, in bytes.
     pub(crate) fn reserved_bytes(&self) -> u64 {
+        // The cache is evicted when it exceeds a quarter of the limit.
         let cached_bytes = self.cache.added_bytes.min(self.memory_bytes_max / 4);
         let held_bytes =
             self.aside.held_bytes + self.held_gets.bytes + self.sources.held_bytes + self.sources.purges.bytes();
@@ -141,8 +143,8 @@ impl Keeper {
     fn memory_bytes(&self) -> u64 {
         let catalog = &self.catalog;
         let message_bytes = catalog.open as u64 * OPEN_BYTES + catalog.chosen as u64 * CHOSEN_BYTES;
-        let config_bytes = catalog.config_bytes + self.sources.all.len() as u64 * SOURCE_BYTES;
-        let config_bytes = config_bytes + self.definitions.bytes(self.sites.all.len());
+        let source_bytes = self.sources.all.len() as u64 * SOURCE_BYTES;
+        let config_bytes = catalog.config_bytes + source_bytes + self.definitions.bytes(self.sites.all.len());
         let reader_bytes = catalog.pulls as u64 * PULL_BYTES + catalog.run_bytes as u64;
         let batch_bytes = self.atomic_bytes() + self.fast_batches.bytes();
         config_bytes + self.ids.bytes() + message_bytes + reader_bytes + batch_bytes + self.advisories.bytes()
@@ -173,14 +175,17 @@ impl Keeper {
         bytes: u64,
     ) -> Result<(), ApiError> {
         let Err(error) = self.check_memory(bytes) else { return Ok(()) };
+        // The general limit is six eighths. Publishers may fill a seventh eighth, and their shares are computed from a
+        // quarter of the memory.
         let eighth = self.memory_bytes_max / 8;
-        let free = (7 * eighth).checked_sub(self.memory_bytes() + bytes);
-        if let Some(free) = free
-            && self.ledger.is_modest(publisher, Resource::Publishes, bytes, free, 2 * eighth)
+        let extended_bytes_max = 7 * eighth;
+        let shared_bytes = 2 * eighth;
+        if let Some(free) = extended_bytes_max.checked_sub(self.memory_bytes() + bytes)
+            && self.ledger.is_modest(publisher, Resource::Publishes, bytes, free, shared_bytes)
         {
             return Ok(());
         }
-        let is_within_share = self.is_within_share(publisher, Resource::Publishes, bytes, 2 * eighth);
+        let is_within_share = self.is_within_share(publisher, Resource::Publishes, bytes, shared_bytes);
         self.refuse_account(publisher, StoreResource::StreamMemory, is_within_share);
         Err(error)
     }
@@ -203,6 +208,7 @@ impl Keeper {
         }
     }
 
+    /// Returns the response to JetStream's request for account information.
     pub(in crate::keeper) fn account_info(&self) -> Value {
         let usage = self.add_to(Totals::default());
         let quota = &self.quota;
@@ -221,6 +227,7 @@ impl Keeper {
         merged(info, json!({ "domain": domain }))
     }
 
+    /// Returns the tenant's totals, with the limits and features of its store.
     pub(in crate::keeper) fn usage(&self) -> Value {
         let Quota { bytes, streams, consumers, .. } = self.quota;
         let retained = self.catalog.stream_id(RETAINED_STREAM).and_then(|stream| self.state(stream)).ok();
@@ -251,6 +258,7 @@ impl Keeper {
         let total = self.catalog.stream_count() + self.catalog.consumers.len();
         let index = offset.min(total) + listed;
         let next = if listed < METRICS_PAGE { self.listed_owners().nth(index) } else { None };
+        // Skipping to the index costs about half a visit for each item.
         self.cache.visit(index / 2);
 
         let item = match next {

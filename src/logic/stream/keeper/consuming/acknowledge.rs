@@ -27,6 +27,8 @@ use crate::rows::{Open, Phase};
 /// Number of acknowledged deliveries that the home remembers for each tenant, to confirm retransmitted
 /// acknowledgements.
 const FINISHED_DELIVERIES_MAX: usize = 65_536;
+/// The remembered deliveries may take at most the tenant's memory limit divided by this number.
+const FINISHED_MEMORY_DIVISOR: u64 = 8;
 
 /// Body of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +107,6 @@ impl Consumers<'_> {
     /// success. It gets a status only if it has `Glocal-Tell: stale`, or if its subject names no consumer that accepts
     /// acknowledgements from clients at this store.
     pub(in crate::keeper) fn acknowledge(&mut self, operation: &Operation) -> Result<Progress, StepError> {
-        let now = self.now();
         if !operation.permissions.is_own() {
             return Ok(Progress::Done(()));
         }
@@ -117,21 +118,7 @@ impl Consumers<'_> {
         if let Some(delivery) = delivery
             && let Some(ack_kind) = AckKind::parse(&operation.payload)
         {
-            // Delivery numbers can be guessed, so check that the sender may read from this consumer.
-            self.check_reader(delivery.consumer, operation)?;
-            let consumer = self.catalog_mut().consumer_mut(delivery.consumer)?;
-            consumer.used_at = now;
-            let is_fenced = asks_for_fence || consumer.row.config.is_fenced();
-            is_valid = match delivery.latest {
-                Some(open) => {
-                    done!(self.answer_latest(delivery, open, ack_kind, is_fenced)?);
-                    true
-                }
-                None => done!(self.answer_earlier(delivery, ack_kind, is_fenced)?),
-            };
-            if is_valid {
-                self.record_for_forward(delivery, ack_kind)?;
-            }
+            is_valid = done!(self.apply_ack(operation, delivery, ack_kind, asks_for_fence)?);
             // The reply subject now belongs to the pull, so it gets no confirmation.
             if is_valid && let AckKind::Next(request) = ack_kind {
                 self.pull(delivery.consumer, operation, request)?;
@@ -151,6 +138,34 @@ impl Consumers<'_> {
             self.send(Answer::no_responders(to, &operation.subject));
         }
         Ok(Progress::Done(()))
+    }
+
+    /// Applies an acknowledgement that names a delivery. Returns false if the acknowledgement is invalid.
+    fn apply_ack(
+        &mut self,
+        operation: &Operation,
+        delivery: Delivery,
+        ack_kind: AckKind<'_>,
+        asks_for_fence: bool,
+    ) -> Result<Progress<bool>, StepError> {
+        // Delivery numbers can be guessed, so check that the sender may read from this consumer.
+        self.check_reader(delivery.consumer, operation)?;
+        let now = self.now();
+        let consumer = self.catalog_mut().consumer_mut(delivery.consumer)?;
+        consumer.used_at = now;
+        let is_fenced = asks_for_fence || consumer.row.config.is_fenced();
+
+        let is_valid = match delivery.latest {
+            Some(open) => {
+                done!(self.answer_latest(delivery, open, ack_kind, is_fenced)?);
+                true
+            }
+            None => done!(self.answer_earlier(delivery, ack_kind, is_fenced)?),
+        };
+        if is_valid {
+            self.record_for_forward(delivery, ack_kind)?;
+        }
+        Ok(Progress::Done(is_valid))
     }
 
     /// Records a valid acknowledgement for the survey of forwards.
@@ -221,11 +236,11 @@ impl Consumers<'_> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
         let consumer = self.catalog().consumer(id)?;
         // Without fencing, a retransmission after a full lease counts as a late acknowledgement instead.
-        let is_repeated = self
+        let is_duplicate = self
             .finished()
             .get(&number)
             .is_some_and(|finished| finished.consumer == id && (is_fenced || finished.until > self.now()));
-        if is_repeated || !consumer.acknowledges() {
+        if is_duplicate || !consumer.acknowledges() {
             // With fencing, confirming `+WPI` or `-NAK` would wrongly suggest that the worker still holds the message.
             let finishes = ack_kind.is_success() || matches!(ack_kind, AckKind::Terminate { .. });
             return Ok(Progress::Done(!is_fenced || finishes));
@@ -236,7 +251,7 @@ impl Consumers<'_> {
             return Ok(Progress::Done(false));
         }
         if ack_kind.is_success() && number > consumer.late_floor && seq <= consumer.position.delivered {
-            done!(self.succeed(delivery, false)?);
+            done!(self.succeed(delivery, is_fenced)?);
             self.catalog_mut().consumer_mut(id)?.late_at = Some(self.now());
             return Ok(Progress::Done(true));
         }
@@ -276,6 +291,7 @@ impl Consumers<'_> {
         Ok(Progress::Done(()))
     }
 
+    /// Finishes a message, counts it as acknowledged, and remembers its delivery `number`.
     pub(in crate::keeper) fn count_done(&mut self, id: ConsumerId, seq: u64, number: u64) -> Result<(), StepError> {
         self.finish(id, seq)?;
         self.catalog_mut().tenant.acknowledged += 1;
@@ -284,12 +300,14 @@ impl Consumers<'_> {
 
     /// Remembers a finished delivery, so that a retransmitted acknowledgement is confirmed again.
     fn remember(&mut self, id: ConsumerId, number: u64) -> Result<(), StepError> {
+        // A message that was never delivered has the number 0, and nobody can acknowledge it.
         if number == 0 {
             return Ok(());
         }
         let until = self.catalog().consumer(id)?.lease_end(1, self.now());
         self.finished_mut().insert(number, Finished { consumer: id, until });
-        if self.finished().len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > self.memory_bytes_max() / 8 {
+        let bytes_max = self.memory_bytes_max() / FINISHED_MEMORY_DIVISOR;
+        if self.finished().len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > bytes_max {
             self.finished_mut().pop_first();
         }
         self.wake(Owner::Tenant, self.now().plus_millis(ROW_CACHE_MS));

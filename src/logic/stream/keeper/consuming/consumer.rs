@@ -301,7 +301,7 @@ impl Consumer {
         old
     }
 
-    /// Closes all open messages, and continues after the sequence `looked`.
+    /// Closes all open messages, and continues after the sequence `looked`, as if it had scanned all messages up to it.
     pub(in crate::keeper) fn restart(&mut self, looked: u64, pending: Pending, cache: &mut Cache) {
         self.chosen = Chosen::default();
         self.forget_unlisted(cache);

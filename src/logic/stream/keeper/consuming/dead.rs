@@ -55,7 +55,7 @@ impl Consumers<'_> {
         let stream = self.catalog().stream(id.stream)?.row.config.name.clone();
         let message = self.message(id.stream, seq, 1)?;
         let subject = message.subject().clone();
-        let facts = [
+        let headers = [
             (Header::DeadSubject.name(), &*subject),
             (Header::DeadStream.name(), &stream),
             ("Glocal-Dead-Consumer", &consumer),
@@ -66,7 +66,7 @@ impl Consumers<'_> {
         // Load all rows first. A step that stopped for a missing row after the append would be retried, and store the
         // dead letter twice.
         let is_deleted = self.prepare_finish(id, seq)?;
-        let letter = self.admit_letter(id, message, &facts, !is_deleted)?;
+        let letter = self.admit_letter(id, message, &headers, !is_deleted)?;
 
         // Dead letters may exceed the quota a little, so that a full tenant can still move failed messages out of the
         // way.
@@ -76,6 +76,7 @@ impl Consumers<'_> {
         self.finish(id, seq)
     }
 
+    /// Returns one page of a consumer's dead messages.
     pub(in crate::keeper) fn list_dead(&mut self, id: ConsumerId, offset: usize) -> Result<Value, StepError> {
         /// Maximum number of dead messages in one response.
         const DEAD_PAGE_MAX: usize = 1024;

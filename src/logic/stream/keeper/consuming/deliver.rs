@@ -5,6 +5,7 @@ use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::time::Time;
 
+use super::consumer::Consumer;
 use super::host::{Consumers, Parts};
 use super::priority::{Choice, PIN_HEADER, pin_text};
 use super::pull::{Pull, Pulls};
@@ -38,6 +39,26 @@ struct Candidate {
     open: Open,
 }
 
+/// Delivery that was sent, and that the consumer must still record.
+#[derive(Clone, Copy, Debug)]
+struct SentDelivery {
+    /// Delivery number in the reply subject.
+    number: u64,
+    /// Number of deliveries of the message, including this one.
+    deliveries: u32,
+    bytes: u64,
+    pin: Option<u64>,
+    /// True if this delivery finishes the message, and the stream's retention then deletes it.
+    deletes_message: bool,
+}
+
+/// Cause for ending a pull. A listener gets a status only if a permission is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EndCause {
+    Forbidden,
+    Other,
+}
+
 impl Consumers<'_> {
     /// Performs one step of a consumer's work. When all work is done, returns the time of the next work.
     pub(in crate::keeper) fn maintain_consumer(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
@@ -59,7 +80,9 @@ impl Consumers<'_> {
         self.beat(id)?;
         self.expire_pin(id)?;
 
-        // Leases are expired first, so that their messages are redelivered before new ones.
+        // Leases are expired first, so that their messages are redelivered before new ones. They wait until `paid_at`
+        // if the consumer's dead letters and advisories exceed the tenant's rate, because an expiry could produce more
+        // of them.
         let paid_at = Some(self.catalog().consumer(id)?.failures_paid_at).filter(|time| *time > now);
         if paid_at.is_none() {
             done!(self.end_wait(id)?);
@@ -67,39 +90,17 @@ impl Consumers<'_> {
         done!(self.choose_again(id)?);
         self.catalog_mut().recount(id);
         let idle_reason = if resumes_at.is_some() { IdleReason::Idle } else { done!(self.feed(id)?) };
-
         let has_memory = self.has_memory();
-        let Parts { catalog, cache, agenda, output, .. } = self.parts();
-        let consumer = catalog.consumer_mut(id)?;
-        match idle_reason {
-            // Pulls with `no_wait` keep waiting, because the status "no messages" would be wrong.
-            IdleReason::Blocked => {
-                agenda.blocked.insert(id);
-            }
-            IdleReason::Paced => {
-                let visited = consumer.pulls.limit_no_wait(now.plus_millis(PACED_PULL_MS_MAX));
-                cache.visit(visited);
-            }
-            IdleReason::Idle => {
-                let visited = consumer.pulls.end_no_wait(output);
-                cache.visit(visited);
-            }
-        }
-
+        self.handle_unserved_pulls(id, idle_reason)?;
         done!(self.look_ahead(id)?);
 
         let consumer = self.catalog_mut().consumer_mut(id)?;
-        let config = &consumer.row.config;
-        let has_pulls = !consumer.pulls.queue.is_empty();
-        // A worker may be busy with pulled messages, but a push consumer without listeners has no worker.
-        let has_workers = has_pulls || (!config.is_push() && !consumer.phases.waiting.is_empty());
-        let is_unused = config.is_ephemeral() && !has_workers && resumes_at.is_none();
-        let ends_at =
-            if is_unused { Some(consumer.used_at.plus_micros(config.inactive_threshold / 1000)) } else { None };
+        let ends_at = if resumes_at.is_some() { None } else { inactivity_deadline(consumer) };
         if ends_at.is_some_and(|time| time <= now) {
             self.delete_consumer(id)?;
             return Ok(Progress::Done(None));
         }
+        let has_pulls = !consumer.pulls.queue.is_empty();
         if !has_pulls {
             // This frees the memory of the empty queue.
             consumer.pulls = Pulls::default();
@@ -107,13 +108,7 @@ impl Consumers<'_> {
 
         // Poll for memory, because nothing wakes the consumer when other consumers free some.
         let retries_at = if has_pulls && !has_memory { Some(now.plus_millis(STREAM_RETRY_MS)) } else { None };
-        let lease_end = match consumer.phases.waiting.first() {
-            Some(_) if paid_at.is_some() => paid_at,
-            // An expired lease is still here only if it waits for earlier operations, so check it again later.
-            Some(&(end, _)) if end <= now => Some(now.plus_millis(LEASE_MS_MIN)),
-            Some(&(end, _)) => Some(end),
-            None => None,
-        };
+        let lease_end = next_lease_check(consumer, paid_at, now);
         let paced_until = if idle_reason == IdleReason::Paced { Some(consumer.repeats_at) } else { None };
         let repeats_at = paid_at.or(paced_until);
         let pulls = &consumer.pulls;
@@ -130,6 +125,27 @@ impl Consumers<'_> {
         ];
         self.catalog_mut().recount(id);
         Ok(Progress::Done(times.into_iter().flatten().min()))
+    }
+
+    /// Handles the pulls that remain when the consumer has nothing more to deliver now.
+    fn handle_unserved_pulls(&mut self, id: ConsumerId, idle_reason: IdleReason) -> Result<(), StepError> {
+        let Parts { catalog, cache, agenda, output, now, .. } = self.parts();
+        let consumer = catalog.consumer_mut(id)?;
+        match idle_reason {
+            // Pulls with `no_wait` keep waiting, because the status "no messages" would be wrong.
+            IdleReason::Blocked => {
+                agenda.blocked.insert(id);
+            }
+            IdleReason::Paced => {
+                let visited = consumer.pulls.limit_no_wait(now.plus_millis(PACED_PULL_MS_MAX));
+                cache.visit(visited);
+            }
+            IdleReason::Idle => {
+                let visited = consumer.pulls.end_no_wait(output);
+                cache.visit(visited);
+            }
+        }
+        Ok(())
     }
 
     /// Handles the leases and delays that have expired, one in each step.
@@ -160,7 +176,8 @@ impl Consumers<'_> {
         match self.serve_next(id) {
             // Only the first pull is refused, because the next one may have different permissions.
             Err(StepError::Refused(error)) => {
-                self.end_pull(id, error.is(ErrorKind::NotPermitted), |pull| pull.refuse(&error))?;
+                let cause = if error.is(ErrorKind::NotPermitted) { EndCause::Forbidden } else { EndCause::Other };
+                self.end_pull(id, cause, |pull| pull.refuse(&error))?;
                 Ok(Progress::More)
             }
             result => result,
@@ -181,6 +198,7 @@ impl Consumers<'_> {
         }
         let choice = consumer.choose_pull(flow);
         let pulls = &mut consumer.pulls.queue;
+        // Without a priority policy, the search has stopped at the first eligible pull.
         cache.visit(match (choice, consumer.row.config.priority_policy) {
             (Choice::Serve(first), PriorityPolicy::None) => first,
             _ => pulls.len(),
@@ -315,19 +333,29 @@ impl Consumers<'_> {
         let bytes = (message.subject().len() + reply.len() + headers.len() + message.payload_bytes()) as u64;
         let message = match self.release_to_worker(id, message, bytes, consumer.is_repeat(seq, open)) {
             Ok(Some(message)) => message,
-            Ok(None) => return self.end_pull(id, false, |pull| pull.end(StatusLine::MaxBytes)),
+            Ok(None) => return self.end_pull(id, EndCause::Other, |pull| pull.end(StatusLine::MaxBytes)),
             Err(error) if error.is(ErrorKind::NotPermitted) => {
-                return self.end_pull(id, true, |pull| pull.blocked_at(seq));
+                return self.end_pull(id, EndCause::Forbidden, |pull| pull.blocked_at(seq));
             }
             Err(error) => return Err(error.into()),
         };
         let target = Target::Requester { to, shown: Some(message.subject) };
         self.send(Answer { reply, headers, is_delivery: true, ..Answer::new(target, message.payload) });
 
+        let sent = SentDelivery { number: delivery, deliveries, bytes, pin, deletes_message: is_deleted };
+        self.record_delivery(id, Candidate { seq, open }, sent)
+    }
+
+    /// Updates the consumer and its stream after a message was sent to the first pull.
+    #[inline]
+    fn record_delivery(&mut self, id: ConsumerId, candidate: Candidate, sent: SentDelivery) -> Result<(), StepError> {
+        let Candidate { seq, open } = candidate;
+        let SentDelivery { number: delivery, deliveries, bytes, pin, deletes_message } = sent;
         let consumer = self.catalog().consumer(id)?;
-        let before = self.cache().deadline;
-        let is_exempt = consumer.row.config.synced() != Synced::All;
-        if acknowledges {
+        let deadline_before = self.cache().deadline;
+        let skips_sync = consumer.row.config.synced() != Synced::All;
+
+        if consumer.acknowledges() {
             let phase = Phase::Leased(consumer.lease_end(deliveries, self.now()));
             self.set_open(id, seq, Some(Open { deliveries, delivery, phase, ..open }))?;
             self.catalog_mut().tenant.delivery = delivery;
@@ -338,6 +366,7 @@ impl Consumers<'_> {
         if let Some(pin) = pin {
             self.pin(id, pin)?;
         }
+
         let Parts { catalog, cache, now, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
         if open.deliveries > 0 {
@@ -347,12 +376,14 @@ impl Consumers<'_> {
         let position = consumer.position_mut(cache);
         position.delivery = delivery;
         position.delivered = position.delivered.max(seq);
+
         self.after_push(id, seq, bytes)?;
-        if is_deleted {
+        if deletes_message {
             self.remove(id.stream, seq)?;
         }
-        if is_exempt {
-            self.cache_mut().relax(before, Deadline::Soon);
+        // The consumer's setting lets this delivery leave before its changes are stored.
+        if skips_sync {
+            self.cache_mut().relax(deadline_before, Deadline::Soon);
         }
         Ok(())
     }
@@ -380,12 +411,12 @@ impl Consumers<'_> {
     fn end_pull(
         &mut self,
         id: ConsumerId,
-        is_forbidden: bool,
+        cause: EndCause,
         status: impl FnOnce(&Pull) -> Answer,
     ) -> Result<(), StepError> {
         let Some(pull) = self.catalog_mut().consumer_mut(id)?.pulls.queue.pop_front() else { return Ok(()) };
         if self.push_config(id).is_some() {
-            let refusal = if is_forbidden { Some(status(&pull)) } else { None };
+            let refusal = if cause == EndCause::Forbidden { Some(status(&pull)) } else { None };
             self.note_unbound(id, &pull, refusal);
         } else {
             self.send(status(&pull));
@@ -394,7 +425,29 @@ impl Consumers<'_> {
     }
 }
 
-/// Returns the short form of a delivery's reply subject.
+/// Returns the time at which an unused consumer is deleted, or `None` if it has workers or never expires.
+fn inactivity_deadline(consumer: &Consumer) -> Option<Time> {
+    let config = &consumer.row.config;
+    // A worker may be busy with pulled messages, but a push consumer without listeners has no worker.
+    let has_workers = !consumer.pulls.queue.is_empty() || (!config.is_push() && !consumer.phases.waiting.is_empty());
+    if !config.is_ephemeral() || has_workers {
+        return None;
+    }
+    Some(consumer.used_at.plus_micros(config.inactive_threshold / 1000))
+}
+
+/// Returns the time at which the first lease or delay must be checked. None expires before `paid_at`.
+fn next_lease_check(consumer: &Consumer, paid_at: Option<Time>, now: Time) -> Option<Time> {
+    let &(end, _) = consumer.phases.waiting.first()?;
+    if paid_at.is_some() {
+        return paid_at;
+    }
+    // An expired lease is still here only if it waits for earlier operations, so check it again later.
+    Some(if end <= now { now.plus_millis(LEASE_MS_MIN) } else { end })
+}
+
+/// Returns the short form of a delivery's reply subject. The `numbers` are, in order: the number of deliveries, the
+/// sequence, the delivery number, the message's time, and the number of pending messages.
 fn acknowledgement_subject(stream: &str, consumer: &str, numbers: [u64; 5]) -> String {
     /// Typical upper size of the prefix, the separators and the numbers. It only avoids a reallocation.
     const OVERHEAD_BYTES: usize = 72;

@@ -57,7 +57,7 @@ pub(in crate::keeper) struct Flow {
 impl Flow {
     /// Returns true if a pull may get a message now.
     pub(in crate::keeper) fn admits(&self, pull: &Pull) -> bool {
-        let in_flight_bytes = self.sessions.get(&Session::of(&pull.to)).map_or(0, |under_way| under_way.bytes);
+        let in_flight_bytes = self.sessions.get(&Session::of(&pull.to)).map_or(0, |in_flight| in_flight.bytes);
         // The last message may exceed the window. Otherwise a message larger than the window could never be sent.
         !self.is_congested(pull.to.origin) && pull.window_bytes.is_none_or(|window| in_flight_bytes < window)
     }
@@ -76,7 +76,7 @@ impl Flow {
     pub(in crate::keeper) fn send(&mut self, pull: &Pull, bytes: u64, now: Time) {
         let Some(window_bytes) = pull.window_bytes else { return };
         let session = Session::of(&pull.to);
-        let before = self.sessions.get(&session).map_or(0, |under_way| under_way.bytes);
+        let before = self.sessions.get(&session).map_or(0, |in_flight| in_flight.bytes);
         let bytes = before + glocal_core::home::window_bytes(bytes);
         self.sessions.insert(session, UnderWay { bytes, window_bytes, forgets_at: now.plus_millis(WINDOW_IDLE_MS) });
     }
@@ -118,10 +118,10 @@ impl Consumers<'_> {
 
     fn credit(&mut self, session: Session, bytes: u64) {
         let now = self.now();
-        let Some(under_way) = self.flow_mut().sessions.get_mut(&session) else { return };
+        let Some(in_flight) = self.flow_mut().sessions.get_mut(&session) else { return };
         // Credit can arrive for deliveries whose count has expired.
-        under_way.bytes = under_way.bytes.saturating_sub(bytes);
-        under_way.forgets_at = now.plus_millis(WINDOW_IDLE_MS);
+        in_flight.bytes = in_flight.bytes.saturating_sub(bytes);
+        in_flight.forgets_at = now.plus_millis(WINDOW_IDLE_MS);
         self.wake_blocked();
     }
 
@@ -180,14 +180,14 @@ impl Consumers<'_> {
         let Parts { cache, flow, now, .. } = self.parts();
         let Flow { sessions, stalled, .. } = flow;
         cache.visit(sessions.len());
-        sessions.retain(|session, under_way| {
-            let is_idle = under_way.forgets_at <= now;
-            if is_idle && under_way.bytes >= under_way.window_bytes {
+        sessions.retain(|session, in_flight| {
+            let is_idle = in_flight.forgets_at <= now;
+            if is_idle && in_flight.bytes >= in_flight.window_bytes {
                 stalled.insert(*session);
             }
             !is_idle
         });
-        sessions.values().map(|under_way| under_way.forgets_at).min()
+        sessions.values().map(|in_flight| in_flight.forgets_at).min()
     }
 
     /// Cancels the pulls of requesters, brokers and sessions that no longer accept deliveries.

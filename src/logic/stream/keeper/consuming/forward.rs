@@ -89,6 +89,7 @@ impl Consumers<'_> {
             return Ok(());
         }
         if !consumer.is_of_forward() {
+            // This creates the row, which marks the consumer as that of a forward.
             consumer.forward_row_mut(cache);
         }
         let note = Note::parse(value);

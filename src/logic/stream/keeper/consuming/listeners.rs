@@ -209,9 +209,9 @@ impl Consumers<'_> {
         let pull = Pull::endless(key.address(), Arc::clone(&listener.permissions), listener.window_bytes);
         let Ok(consumer) = self.catalog().consumer(id) else { return };
         let bound = consumer.pulls.queue.len();
-        let is_crowded = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
+        let is_at_limit = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
         // As with pulls, each consumer may have one listener even if the tenant is at its limit.
-        if (is_crowded && bound > 0) || (key.group.is_empty() && bound >= PLAIN_LISTENERS_MAX) {
+        if (is_at_limit && bound > 0) || (key.group.is_empty() && bound >= PLAIN_LISTENERS_MAX) {
             self.count_refused_request();
             return self.note_refused(key, None);
         }

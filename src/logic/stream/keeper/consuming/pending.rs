@@ -20,6 +20,8 @@ use crate::summary::SPAN;
 /// Delay before a consumer searches for its next match after that match was deleted, in milliseconds. A limit may
 /// delete many more messages in the meantime.
 const LOOK_AHEAD_DELAY_MS: u64 = 1000;
+/// Cost of finding and checking one consumer, in visited items.
+const CONSUMER_VISITS: usize = 2;
 
 impl Consumers<'_> {
     /// Counts a new message at the consumers that it matches, and wakes those with pulls.
@@ -28,7 +30,7 @@ impl Consumers<'_> {
         let hasher = catalog.hasher();
         for id in catalog.routes.matching(stream, subject, hasher, cache) {
             let Some(consumer) = catalog.consumers.get_mut(&id) else { continue };
-            cache.visit(2);
+            cache.visit(CONSUMER_VISITS);
             if seq > consumer.position.looked {
                 consumer.add_pending(seq, cache);
                 if consumer.note_stored(seq) || !consumer.pulls.queue.is_empty() {
@@ -43,12 +45,13 @@ impl Consumers<'_> {
         let Parts { catalog, cache, agenda, clock, now, .. } = self.parts();
         let hasher = catalog.hasher();
         let routes = &catalog.routes;
+        // Heirs may have the message open although their current filters do not match it, see [`super::routes`].
         let matching = routes.matching(stream, &entry.subject, hasher, cache).map(|id| (id, true));
         let heirs = routes.heirs(stream, entry.seq).map(|id| (id, false));
-        let mut settled = Vec::new();
+        let mut finished_heirs = Vec::new();
         for (id, is_match) in matching.chain(heirs) {
             let Some(consumer) = catalog.consumers.get_mut(&id) else { continue };
-            cache.visit(2);
+            cache.visit(CONSUMER_VISITS);
             if consumer.note_deleted(entry.seq, is_schedule, cache) {
                 agenda.wake(Owner::Consumer(id), now);
             }
@@ -66,10 +69,10 @@ impl Consumers<'_> {
                 agenda.wake(Owner::Consumer(id), now);
             }
             if !is_match && consumer.open().range(..=consumer.inherited).next().is_none() {
-                settled.push(id);
+                finished_heirs.push(id);
             }
         }
-        for consumer in settled.iter().filter_map(|id| catalog.consumers.get(id)) {
+        for consumer in finished_heirs.iter().filter_map(|id| catalog.consumers.get(id)) {
             catalog.routes.disinherit(consumer);
         }
     }
@@ -86,7 +89,7 @@ impl Consumers<'_> {
         let heirs = catalog.routes.heirs(stream, entry.seq).map(|id| (id, false));
         let mut others = matching.map(|id| (id, true)).chain(heirs).filter(|(id, _)| Some(*id) != except);
         others.any(|(id, is_match)| {
-            cache.visit(2);
+            cache.visit(CONSUMER_VISITS);
             let Ok(other) = catalog.consumer(id) else { return false };
             other.open().contains_key(&entry.seq) || (is_match && other.may_deliver(entry.seq))
         })

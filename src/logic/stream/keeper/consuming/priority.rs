@@ -76,6 +76,8 @@ impl Consumer {
         }
     }
 
+    /// Returns true if the backlog has reached one of a pull's thresholds, or if the pull sets none. A threshold of 0
+    /// is not set.
     fn overflows(&self, PullPriority { min_pending, min_ack_pending, .. }: PullPriority) -> bool {
         let is_unconditional = min_pending == 0 && min_ack_pending == 0;
         is_unconditional
@@ -84,9 +86,9 @@ impl Consumer {
     }
 
     /// Extends the pin for a new pull of its worker. Returns false if the pull names another pin.
-    pub(in crate::keeper) fn renew_pin(&mut self, standing: PullPriority, now: Time) -> bool {
+    pub(in crate::keeper) fn renew_pin(&mut self, priority: PullPriority, now: Time) -> bool {
         let until = self.pin_end(now);
-        let (Some(pin), Some(named)) = (&mut self.pin, standing.pin) else { return true };
+        let (Some(pin), Some(named)) = (&mut self.pin, priority.pin) else { return true };
         if pin.id == named {
             pin.until = until;
         }
@@ -139,8 +141,8 @@ impl Consumers<'_> {
 
     /// Removes the pin of a worker that has not pulled in time.
     pub(super) fn expire_pin(&mut self, id: ConsumerId) -> Result<(), ApiError> {
-        let is_over = self.catalog().consumer(id)?.pin.as_ref().is_some_and(|pin| pin.until <= self.now());
-        if is_over { self.unpin(id, "timeout") } else { Ok(()) }
+        let has_expired = self.catalog().consumer(id)?.pin.as_ref().is_some_and(|pin| pin.until <= self.now());
+        if has_expired { self.unpin(id, "timeout") } else { Ok(()) }
     }
 
     /// Handles `CONSUMER.UNPIN`.

@@ -24,6 +24,8 @@ use crate::rows::PositionRow;
 
 /// Highest number for the priority of a pull, as in nats-server. The lowest number is served first.
 const PULL_PRIORITY_MAX: i64 = 9;
+/// Cost of checking the permission for one filter, in visited items.
+const FILTER_CHECK_VISITS: usize = 4;
 
 /// Body of a pull request. Times are in nanoseconds.
 #[derive(Debug, Default, Deserialize)]
@@ -112,19 +114,11 @@ impl Consumers<'_> {
     /// Validates a pull, and adds it to a consumer's queue.
     pub(super) fn pull(&mut self, id: ConsumerId, operation: &Operation, body: &[u8]) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
-        if self.push_config(id).is_some() {
-            self.send(Answer::status(to, StatusLine::PushBased.line()));
+        if let Some(status) = self.pull_refusal(id, operation) {
+            self.send(Answer::status(to, status));
             return Ok(());
         }
-        if self.catalog().is_of_copy(id) {
-            self.send(Answer::status(to, "409 Consumer belongs to a source or mirror"));
-            return Ok(());
-        }
-        if self.check_reader(id, operation).is_err() {
-            self.send(Answer::status(to, StatusLine::PermissionDenied.line()));
-            return Ok(());
-        }
-        let is_crowded = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
+        let is_at_limit = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
         let Parts { catalog, agenda, output, now, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
         let request = match Request::read(body, &consumer.row.config) {
@@ -135,8 +129,8 @@ impl Consumers<'_> {
             }
         };
 
-        let standing = request.standing();
-        if !consumer.renew_pin(standing, now) {
+        let priority = request.standing();
+        if !consumer.renew_pin(priority, now) {
             output.answers.push(Answer::status(to, StatusLine::WrongPin.line()));
             return Ok(());
         }
@@ -146,7 +140,7 @@ impl Consumers<'_> {
         let pulls = &mut consumer.pulls;
         // Each consumer may have one pull even at the limit. Otherwise open messages that fill the memory could never
         // be finished.
-        let max = if is_crowded { 1 } else { consumer.row.config.max_waiting.unsigned_abs() };
+        let max = if is_at_limit { 1 } else { consumer.row.config.max_waiting.unsigned_abs() };
         if pulls.queue.len() as u64 >= max {
             // A client with heartbeats gets no status, because it would pull again at once. It notices the missing
             // heartbeats instead.
@@ -162,7 +156,7 @@ impl Consumers<'_> {
             messages: positive(request.batch).unwrap_or(1),
             bytes: positive(request.max_bytes),
             window_bytes: window_bytes(operation),
-            standing,
+            standing: priority,
             expires: positive(request.expires).map(|ns| now.plus_micros(ns / 1000)),
             no_wait: request.no_wait,
             is_served: false,
@@ -175,10 +169,23 @@ impl Consumers<'_> {
         // Wait briefly if this pull would take all messages, because a pull with a higher priority may be about to
         // arrive.
         let is_prioritized = consumer.row.config.priority_policy == PriorityPolicy::Prioritized;
-        let yields = is_prioritized && standing.priority > 0 && (1..=wanted).contains(&consumer.pending());
+        let yields = is_prioritized && priority.priority > 0 && (1..=wanted).contains(&consumer.pending());
         catalog.recount(id);
         agenda.wake(Owner::Consumer(id), now.plus_millis(if yields { PULL_PRIORITY_WAIT_MS } else { 0 }));
         Ok(())
+    }
+
+    /// Returns the status line for a pull if the consumer takes no pulls, or none from this sender.
+    fn pull_refusal(&mut self, id: ConsumerId, operation: &Operation) -> Option<&'static str> {
+        if self.push_config(id).is_some() {
+            Some(StatusLine::PushBased.line())
+        } else if self.catalog().is_of_copy(id) {
+            Some("409 Consumer belongs to a source or mirror")
+        } else if self.check_reader(id, operation).is_err() {
+            Some(StatusLine::PermissionDenied.line())
+        } else {
+            None
+        }
     }
 
     /// Checks that the sender may read all messages of a consumer.
@@ -196,7 +203,7 @@ impl Consumers<'_> {
         let stream = catalog.stream(id.stream)?;
         let consumer = catalog.consumer(id)?;
         let filters = if consumer.filters.is_empty() { stream.read_filters() } else { &consumer.filters };
-        cache.visit(4 * filters.len());
+        cache.visit(FILTER_CHECK_VISITS * filters.len());
         check_filters_in(stream, permissions, filters)
     }
 }

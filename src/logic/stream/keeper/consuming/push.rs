@@ -26,6 +26,8 @@ use crate::rows::{Open, Phase, PositionRow};
 /// Upper limit for the unconfirmed deliveries of flow control, in bytes. The allowed amount doubles with each response
 /// until it reaches this limit. Clients buffer at least twice as much.
 const UNANSWERED_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// Cost of checking and ending one lease, in visited items.
+const LEASE_VISITS: usize = 4;
 
 /// Heartbeats and flow control of a consumer, while it has listeners.
 #[derive(Debug, Default)]
@@ -146,6 +148,7 @@ impl Consumers<'_> {
 
     /// Handles a client's flow control response: `$JS.FC.<stream>.<consumer>.<token>`.
     pub(super) fn take_answer(&mut self, operation: &Operation) -> Result<(), ApiError> {
+        // Skip the tokens `$JS` and `FC`.
         let mut names = operation.subject.split('.').skip(2);
         let id = self.catalog().consumer_id(names.next().unwrap_or_default(), names.next().unwrap_or_default())?;
         // The token can be guessed, so check that the sender may read from this consumer.
@@ -219,7 +222,7 @@ impl Consumers<'_> {
     fn end_leases(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let Parts { catalog, cache, now, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
-        cache.visit(4 * consumer.open().len());
+        cache.visit(LEASE_VISITS * consumer.open().len());
         let config = &consumer.row.config;
         let mut leased = Vec::new();
         for (&seq, &open) in consumer.open() {

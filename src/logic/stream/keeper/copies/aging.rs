@@ -47,6 +47,7 @@ impl Copies<'_> {
         let end_ns = by_age.into_iter().chain(by_ttl).min().unwrap_or(0);
         stream.aging.expired_ns = stream.aging.expired_ns.max(end_ns);
         // While the mirror is in contact, the origin expires the message too, so the row needs no update.
+        // An idle origin responds once in `COPY_IDLE_MS`, so contact counts as lost after two such intervals.
         let has_contact = stream.aging.heard.is_some_and(|(_, at)| now < at.plus_millis(2 * COPY_IDLE_MS));
         if !has_contact && stream.row.expired_ns < end_ns {
             stream.row.expired_ns = end_ns;
@@ -90,17 +91,18 @@ impl Copies<'_> {
     /// clock that was ahead, without an estimate of the origin's clock. Until then they keep their remaining values.
     pub(in crate::keeper) fn distrust_expiry(&mut self) {
         self.visit(self.sources().all.len());
-        let expires_alone = |stream: &Stream| {
+        let expires_by_own_clock = |stream: &Stream| {
             stream.aging.heard.is_none() && (stream.row.config.max_age != 0 || stream.row.config.allow_msg_ttl)
         };
-        let of_buckets = self.sources().all.iter().filter(|(_, source)| source.mirrors_bucket()).map(|(id, _)| *id);
+        let bucket_mirrors = self.sources().all.iter().filter(|(_, source)| source.mirrors_bucket()).map(|(id, _)| *id);
         let affected: Vec<_> =
-            of_buckets.filter(|id| self.catalog().stream(id.stream).is_ok_and(expires_alone)).collect();
+            bucket_mirrors.filter(|id| self.catalog().stream(id.stream).is_ok_and(expires_by_own_clock)).collect();
         for id in affected {
             self.void_position(id);
         }
     }
 
+    /// Invalidates the position of a mirror, so that it replicates its origin from the start.
     fn void_position(&mut self, id: SourceId) {
         let position = self.sources_mut().source_mut(id).ok().and_then(|source| source.row.position.as_mut());
         if let Some(position) = position

@@ -37,6 +37,7 @@ impl Copies<'_> {
         sender: &dyn Permissions,
     ) -> Result<Warrant, ApiError> {
         let Some(region) = self.sites().confined_asker(&request.store, sender)? else { return Ok(Warrant::Creator) };
+        // The request is for a marked stream of the home, from the site's stream of the same name.
         let stream = self.catalog().stream_id(origin).and_then(|id| self.catalog().stream(id));
         let marked = match stream {
             Ok(stream) if stream.row.config.is_at_sites() && self.site().is_none() && request.stream == origin => {

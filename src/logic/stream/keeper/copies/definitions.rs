@@ -32,6 +32,8 @@ pub use offer::DefinitionState;
 
 /// Estimated memory of one stream's offer to one site, in bytes.
 pub(in crate::keeper) const OFFER_BYTES: u64 = 384;
+/// Cost of encoding or parsing one byte of a definition, see [`crate::keeper::Keeper::take_cost`].
+const DEFINITION_BYTE_COST: u64 = 8;
 
 /// In-memory state of the distribution of definitions. After a restart, the home offers all definitions again.
 #[derive(Debug, Default)]

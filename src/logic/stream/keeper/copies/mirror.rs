@@ -1,5 +1,6 @@
 //! Stores and deletes the messages of *mirrors*: replicas that keep the sequences and times of their origin stream, so
-//! that the revisions in a key-value bucket stay valid.
+//! that the revisions in a key-value bucket stay valid. Also resets a mirror whose origin has a new history, and
+//! refuses the reads and writes of buckets that a mirror cannot serve.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -44,7 +45,8 @@ impl Copies<'_> {
         // The header is read after admission, because the gate removes a roll-up that would delete too much.
         let rollup =
             if allows_rollups { Directives::parse(&admission.message().headers).text(Header::Rollup) } else { None };
-        let (replaces_subject, replaces_all) = (rollup == Some("sub"), rollup == Some("all"));
+        let replaces_subject = rollup == Some("sub");
+        let replaces_all = rollup == Some("all");
         let shape = Shape::of_copied(admission.message(), &message.headers);
         let allowance = Allowance { is_rollup: replaces_subject || replaces_all, ..Allowance::default() };
         if let Some(error) = self.capacity_error(stream, &shape, allowance)? {
@@ -102,9 +104,14 @@ impl Copies<'_> {
         let stream = StreamId(self.catalog_mut().next_number()?);
         let consumers = self.renew_consumers(id.stream, stream)?;
         let old = self.catalog().stream(id.stream)?;
-        let row = StreamRow::new(old.row.config.clone(), self.clock().ns.max(old.row.created_ns + 1));
-        let row = StreamRow { mapped_by: old.row.mapped_by.clone(), maybe_missed: old.row.maybe_missed.clone(), ..row };
-        let row = StreamRow { defined: old.row.defined.clone(), ..row };
+        // The origin recognises the replacement of a mirror by its later creation time.
+        let created_ns = self.clock().ns.max(old.row.created_ns + 1);
+        let row = StreamRow {
+            mapped_by: old.row.mapped_by.clone(),
+            maybe_missed: old.row.maybe_missed.clone(),
+            defined: old.row.defined.clone(),
+            ..StreamRow::new(old.row.config.clone(), created_ns)
+        };
         let aging = Aging { expired_ns: 0, ..old.aging };
         let new = Stream::new(row, old.filters.clone(), StateRow { first: 1, ..StateRow::default() });
 
@@ -144,7 +151,9 @@ impl Copies<'_> {
             successor.late_floor = late_floor;
             successors.push(successor);
         }
-        cache.visit(16 * successors.len());
+        /// Cost of renewing one consumer, in visited items.
+        const RENEWAL_VISITS: usize = 16;
+        cache.visit(RENEWAL_VISITS * successors.len());
         Ok(successors)
     }
 

@@ -13,7 +13,7 @@
 //! | `confirm` | advances the consumer over confirmed messages, and counts deleted ones |
 //! | `recount` | finds the missed messages when that count is lost |
 //! | `send` | fills and sends batches |
-//! | `origin_state` | reports the origin's clock and lives to the copy, and the state after a restore |
+//! | `origin_state` | reports the origin's clock and epochs (*lives*) to the copy, and the state after a restore |
 //! | `deletions` | records and reports deletions for the mirror of a bucket |
 //! | `rights` | checks the permissions of the agent for which a copy acts |
 
@@ -67,6 +67,7 @@ impl Copies<'_> {
         if !operation.permissions.is_store() {
             return Err(ApiError::not_permitted().into());
         }
+        // Peer sessions and definitions share this subject with replication requests.
         if is_peer_request(&operation.payload) {
             return self.serve_peer(operation).unwrap_or_else(|| Err(unreadable().into()));
         }
@@ -81,11 +82,7 @@ impl Copies<'_> {
         let name = consumer_name(&request.store, &request.stream, request.copy);
         let existing = self.catalog().consumer_id(origin, &name).ok();
         if request.want == RequestPurpose::End {
-            if let Some(id) = existing.filter(|id| self.catalog().is_of_copy(*id)) {
-                self.catalog_mut().consumer_mut(id)?.run = None;
-                self.delete_consumer(id)?;
-                self.note_lost_stream(id.stream, &request.store);
-            }
+            self.end_replication(existing, &request)?;
             return Ok(Progress::Done(()));
         }
 
@@ -108,6 +105,7 @@ impl Copies<'_> {
         if let RequestPurpose::Purge { keep } = request.want {
             return self.purge_for_mirror(existing, &asked, keep, operation);
         }
+        // The permissions are looked up again for each batch, so only the check matters here.
         self.creator_permissions(stream, &name, &filters, &creator)?;
         if existing.is_some_and(|id| !self.catalog().is_of_copy(id)) {
             return Err(ApiError::consumer_name_in_use().into());
@@ -120,6 +118,18 @@ impl Copies<'_> {
             return Ok(Progress::Done(()));
         }
         self.open_run(fitting, existing, &asked)
+    }
+
+    /// Deletes the consumer of a copy that no longer exists. A client's consumer with the same name stays.
+    fn end_replication(&mut self, consumer: Option<ConsumerId>, request: &Request) -> Result<(), StepError> {
+        if let Some(id) = consumer
+            && self.catalog().is_of_copy(id)
+        {
+            self.catalog_mut().consumer_mut(id)?.run = None;
+            self.delete_consumer(id)?;
+            self.note_lost_stream(id.stream, &request.store);
+        }
+        Ok(())
     }
 
     fn missing_origin(&self, origin: &str) -> ApiError {
@@ -257,6 +267,7 @@ impl Copies<'_> {
             return Err(ApiError::new(ErrorKind::QueueDeliverAll, reason).into());
         }
         let after = match *start {
+            // The cap keeps later arithmetic on a requested sequence from overflowing.
             Start::Sequence(seq) if position.is_none() => seq.min(2 * FIRST_SEQUENCE_MAX).saturating_sub(1),
             Start::Time(ns) => done!(self.find_first(asked.stream, 0, &[], ns)?).map_or(last, |seq| seq - 1),
             Start::First | Start::Sequence(_) => 0,
@@ -371,9 +382,10 @@ impl Copies<'_> {
     fn delete_predecessors(&mut self, asked: &AuthorisedRequest<'_>, old: Option<ConsumerId>) -> Result<(), StepError> {
         let Parts { catalog, cache, .. } = self.parts();
         let Request { store, stream, created_ns, .. } = asked.request;
-        let is_only = asked.warrant == Warrant::Definition;
+        // A definition authorises only one mirror, so that mirror replaces all others, whatever their creation times.
+        let replaces_all = asked.warrant == Warrant::Definition;
         let is_earlier = |copy: &CopyRow| {
-            copy.store == *store && copy.stream == *stream && (is_only || copy.created_ns < *created_ns)
+            copy.store == *store && copy.stream == *stream && (replaces_all || copy.created_ns < *created_ns)
         };
         let mut ended = Vec::new();
         for consumer in catalog.consumers_of(asked.stream) {

@@ -1,5 +1,5 @@
 //! Prevents loops in replication by recording the streams that a message has passed. It also handles the other headers
-//! that only stores write.
+//! that only stores write, and checks the header with which a publisher names the store that it expects.
 //!
 //! A source adds its origin to the header `Glocal-Path`, and skips a message that has already passed its own stream.
 //! Two streams can therefore replicate each other, and each has every message once. A stream that republishes a message
@@ -50,6 +50,7 @@ impl Path {
         self
     }
 
+    /// Decides if a message with this path may enter the stream `own`.
     pub(in crate::keeper) fn passage(&self, own: &str) -> PathVerdict {
         if self.0.iter().any(|passed| passed == own) {
             PathVerdict::Loop
@@ -83,13 +84,15 @@ impl Path {
     /// `Nats-Stream-Source`.
     pub(in crate::keeper) fn stamp(&self, block: &Bytes, place: &str, origin: Stamp<'_>) -> Bytes {
         let own = without(block, &STAMPS);
-        let (origin, path) = (origin.to_string(), self.text());
-        let [origin, place, path] = [(ORIGIN_HEADER, &*origin), (SOURCE_HEADER, place), (PATH_HEADER, &*path)];
+        let origin_text = origin.to_string();
+        let path_text = self.text();
+        let [origin, place, path] =
+            [(ORIGIN_HEADER, &*origin_text), (SOURCE_HEADER, place), (PATH_HEADER, &*path_text)];
         // `place` is nearly redundant with the origin, so it is omitted before any of the publisher's headers are.
-        for facts in [&[origin, place, path][..], &[origin, path]] {
-            let added: usize = facts.iter().map(|(name, value)| name.len() + value.len() + LINE_FRAME_BYTES).sum();
+        for headers in [&[origin, place, path][..], &[origin, path]] {
+            let added: usize = headers.iter().map(|(name, value)| name.len() + value.len() + LINE_FRAME_BYTES).sum();
             if own.len() + added <= HEADERS_BYTES_MAX {
-                return rewrite(&own, facts, &[]);
+                return rewrite(&own, headers, &[]);
             }
         }
         // Drop the publisher's headers. Stopping replication instead would let any publisher block all later messages.

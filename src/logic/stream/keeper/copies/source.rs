@@ -11,7 +11,7 @@
 //! | `arrivals` | decompresses the responses |
 //! | `batches` | stores the messages, those of a mirror through [`super::mirror`] |
 //! | `stamps` | writes the headers that a source adds |
-//! | `lives` | remembers the lives of the origin, in case it is restored |
+//! | `lives` | remembers the epochs (*lives*) of the origin, in case it is restored |
 //! | `purges` | forwards the purges of a bucket's mirror to its origin |
 //! | `report` | reports the states |
 
@@ -125,8 +125,8 @@ impl Run {
 
     /// Records a stored batch. Returns true if the next request can be delayed, because the edge is calm and the origin
     /// has been idle for a long time.
-    fn rests_after(&mut self, has_news: bool, now: Time) -> bool {
-        self.idle_since = if has_news { None } else { self.idle_since.or(Some(now)) };
+    fn rests_after(&mut self, has_content: bool, now: Time) -> bool {
+        self.idle_since = if has_content { None } else { self.idle_since.or(Some(now)) };
         let is_long_idle = self.idle_since.is_some_and(|since| now >= since.plus_millis(CALM_COPY_IDLE_MS));
         self.is_resting = is_long_idle && self.number & Request::CALM != 0;
         if self.is_resting {
@@ -157,6 +157,7 @@ impl Run {
     }
 }
 
+/// State of one copy, which may belong to a source or to a mirror.
 #[derive(Debug)]
 pub(in crate::keeper) struct Source {
     pub(in crate::keeper) row: SourceRow,
@@ -251,6 +252,7 @@ pub(in crate::keeper) fn batch_bytes(batch: &CopyBatch) -> u64 {
     (contents + names + lives) as u64 + SOURCE_BYTES + (batch.messages.len() + batch.deleted.len()) as u64 * ITEM_BYTES
 }
 
+/// All copies of a tenant.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Sources {
     pub(in crate::keeper) all: BTreeMap<SourceId, Box<Source>>,

@@ -28,6 +28,8 @@ const CLAIM_WAIT_MS_MAX: u64 = 3_000;
 const GRANTED: &str = r#"{"success":true}"#;
 /// Prefix of the reply key of a claim. No source or mirror has the number 0, so the keys cannot collide.
 const KEY_PREFIX: &str = "0-0-";
+/// Cost of one permission check, in visited items.
+const CHECK_VISITS: usize = 8;
 
 /// State of a site's claim to the home for the subjects in a request.
 #[derive(Debug, Default)]
@@ -58,7 +60,7 @@ impl Keeper {
         subjects: &[RawFilter],
         permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
-        self.cache.visit(8 * subjects.len());
+        self.cache.visit(CHECK_VISITS * subjects.len());
         for subject in subjects {
             check_unreserved(subject)?;
             if !permissions.may_read(subject) {
@@ -71,11 +73,11 @@ impl Keeper {
         }
 
         let now = self.now;
-        let is_cut_off = self.sources.unreachable.contains(SiteName::HOME);
+        let is_home_reachable = !self.sources.unreachable.contains(SiteName::HOME);
         match &self.job().claim {
             Claim::Decided(verdict) => Ok(Progress::Done(verdict.clone()?)),
-            Claim::Unasked if !is_cut_off => self.ask_home(name, subjects, permissions),
-            &Claim::Asked { until, .. } if until > now && !is_cut_off => self.pause_until(until),
+            Claim::Unasked if is_home_reachable => self.ask_home(name, subjects, permissions),
+            &Claim::Asked { until, .. } if until > now && is_home_reachable => self.pause_until(until),
             Claim::Unasked | Claim::Asked { .. } | Claim::Unanswered => self.judge_alone(subjects),
         }
     }
@@ -160,7 +162,7 @@ impl Keeper {
         let subject = RawFilter::parse(text.as_bytes()).map_err(|_| ApiError::bad_request())?;
         self.cache.visit(self.catalog.filters.len());
         for stored in self.catalog.filters.iter().filter(|stored| subjects_collide(&stored.filter, &subject)) {
-            self.cache.visit(8);
+            self.cache.visit(CHECK_VISITS);
             if !may_request(&*agent, "UPDATE", &self.catalog.stream(stored.stream)?.row.config.name) {
                 let reason = format!(
                     "permission denied: at a site, a subject of a stream of the home needs the right to update that stream: '{subject}'"

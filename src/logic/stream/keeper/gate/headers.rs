@@ -46,8 +46,8 @@ pub(super) fn of_imported(block: &Bytes, tenant: &str) -> Bytes {
     }
 }
 
-/// Removes the header that would make readers publish, and an origin that a store of release 0.8.0 has accepted from a
-/// client.
+/// Removes the header [`STALLED`], to which client libraries respond with a publish. Also removes an invalid origin,
+/// which a store of release 0.8.0 may have accepted from a client.
 pub(super) fn of_mirrored(block: &Bytes) -> Bytes {
     without(block, if Stamp::is_in(block) { &[STALLED] } else { &[STALLED, ORIGIN_HEADER] })
 }
@@ -62,9 +62,9 @@ pub(super) fn of_republished(block: &Bytes) -> Bytes {
     dropping(&without(block, &[STALLED, ORIGIN_HEADER]), &SPENT)
 }
 
-/// Returns the headers of a message that becomes a dead letter, or returns to its own stream, with `facts` in front.
-pub(super) fn of_letter(block: &[u8], facts: &[(&str, &str)]) -> Bytes {
-    rewrite(block, facts, &["Nats-Rollup", OF_LETTER])
+/// Returns the headers of a message that becomes a dead letter, or returns to its own stream, with `added` in front.
+pub(super) fn of_letter(block: &[u8], added: &[(&str, &str)]) -> Bytes {
+    rewrite(block, added, &["Nats-Rollup", OF_LETTER])
 }
 
 /// Removes the origin of a dead letter that was itself replicated, because it does not describe the original message.
@@ -78,7 +78,7 @@ pub(super) fn of_redirected(block: &Bytes) -> Bytes {
 }
 
 /// Removes the headers whose names start with one of these prefixes.
-pub(super) fn dropping(block: &Bytes, beginnings: &[&str]) -> Bytes {
-    let is_dropped = |line: &[u8]| beginnings.iter().any(|start| line.starts_with(start.as_bytes()));
-    if block.split(|byte| *byte == b'\n').any(is_dropped) { rewrite(block, &[], beginnings) } else { block.clone() }
+pub(super) fn dropping(block: &Bytes, prefixes: &[&str]) -> Bytes {
+    let is_dropped = |line: &[u8]| prefixes.iter().any(|prefix| line.starts_with(prefix.as_bytes()));
+    if block.split(|byte| *byte == b'\n').any(is_dropped) { rewrite(block, &[], prefixes) } else { block.clone() }
 }

@@ -111,14 +111,15 @@ impl Keeper {
         let row = &self.catalog.stream(from)?.row;
         // Migrated messages come from another server, which let any client write these headers.
         let is_migrated = seq <= row.foreign_seq();
-        let facts = Directives::parse(&letter.headers);
-        if is_migrated || facts.has_line(Header::DeadRedrive) {
+        let directives = Directives::parse(&letter.headers);
+        if is_migrated || directives.has_line(Header::DeadRedrive) {
             return Ok(None);
         }
-        let Some(subject) = facts.text(Header::DeadSubject).filter(|subject| literal(subject).is_some()) else {
+        let Some(subject) = directives.text(Header::DeadSubject).filter(|subject| literal(subject).is_some()) else {
             return Ok(None);
         };
-        let named = facts.text(Header::DeadStream).and_then(|name| self.catalog.stream_id(name).ok());
+        // The message returns to the stream that its header names, or else goes where a publish to its subject would.
+        let named = directives.text(Header::DeadStream).and_then(|name| self.catalog.stream_id(name).ok());
         let direct = named.filter(|named| self.takes_back(*named, subject, from, permissions));
         let Some(stream) = direct.or_else(|| self.stream_of_publish(subject)).filter(|stream| *stream != from) else {
             return Ok(None);
@@ -130,8 +131,9 @@ impl Keeper {
         let headers = if named != Some(stream) {
             subject = self.rename(stream, &subject)?.unwrap_or(subject);
             headers::of_redirected(&letter.headers)
-        } else if facts.has_line(Header::DeadSender) {
-            let author = facts.text(Header::DeadSender).map(|author| (SENDER_HEADER, author));
+        } else if directives.has_line(Header::DeadSender) {
+            // The dead letter names the consumer's agent as its sender, so restore the original one.
+            let author = directives.text(Header::DeadSender).map(|author| (SENDER_HEADER, author));
             headers::of_letter(&without_sender(headers::of_opened(&letter.headers)), author.as_slice())
         } else {
             headers::of_letter(&headers::of_opened(&letter.headers), &[])
@@ -155,8 +157,10 @@ impl Keeper {
         }
         // Releases up to 0.6.0 let any client set the header with the stream's name. The dead letter must therefore be
         // in a stream to which that stream's consumers send dead letters.
+        /// Cost of looking up the stream for one consumer's dead letters, in visited items.
+        const LOOKUP_VISITS: usize = 4;
         let sends_letters = self.catalog.consumers_of(id).any(|consumer| {
-            self.cache.visit(4);
+            self.cache.visit(LOOKUP_VISITS);
             let target = consumer.row.config.dead_letter().and_then(literal);
             target.is_some_and(|target| self.catalog.look_up(target).stream == Some(from))
         });

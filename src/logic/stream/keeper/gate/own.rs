@@ -20,6 +20,11 @@ use crate::keeper::{ConsumerId, Keeper, Permissions, StepError};
 const WATCHER_IDLE_NS_MAX: u64 = 600 * 1_000_000_000;
 /// Maximum number of consumers that one watcher has in a store. An application may watch many keys individually.
 const WATCHER_CONSUMERS_MAX: u64 = 128;
+/// One client's share of a limit on consumers is that limit divided by this number.
+const CLIENT_SHARE_DIVISOR: u64 = 4;
+/// All watchers together must leave the quota divided by this number free, because a stolen site can forge client
+/// identities.
+const RESERVED_QUOTA_DIVISOR: u64 = 8;
 
 impl Keeper {
     /// Returns the consumer that a request names, unless it is hidden from the sender.
@@ -97,15 +102,13 @@ impl Keeper {
             consumers.filter(|consumer| !consumer.row.config.is_durable() && is_bucket(consumer.id.stream)).collect();
         let own: Vec<_> = watches.iter().filter(|consumer| consumer.creator == creator).collect();
         let in_bucket: Vec<_> = own.iter().copied().filter(|consumer| consumer.id.stream == stream_id).collect();
-        // One client's share is a quarter of a limit.
-        let has_share = |count: usize, max: u64| count as u64 >= (max / 4).clamp(1, WATCHER_CONSUMERS_MAX);
-        let (candidates, cause) = if has_share(in_bucket.len(), bucket_max) {
+        let has_reached_share =
+            |count: usize, max: u64| count as u64 >= (max / CLIENT_SHARE_DIVISOR).clamp(1, WATCHER_CONSUMERS_MAX);
+        let (candidates, cause) = if has_reached_share(in_bucket.len(), bucket_max) {
             (in_bucket, "this client has its share of the bucket's watchers")
-        } else if has_share(own.len(), quota) {
+        } else if has_reached_share(own.len(), quota) {
             (own, "this client has its share of the tenant's watchers")
-        } else if watches.len() as u64 >= quota - quota / 8 {
-            // All watchers together must leave an eighth of the quota free, because a stolen site can forge client
-            // identities.
+        } else if watches.len() as u64 >= quota - quota / RESERVED_QUOTA_DIVISOR {
             (own, "the rest of the tenant's consumers_max is kept for readers of streams")
         } else {
             return Ok(());

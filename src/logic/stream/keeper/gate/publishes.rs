@@ -148,15 +148,17 @@ impl Keeper {
                     ApiError::new(ErrorKind::NotPermitted, reason)
                 })
             }
-            // The message's own subject can have the messages of other names, too.
+            // With `subject_transform`, the message's own subject can also hold messages that were published under
+            // other subjects.
             Header::Rollup if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
                 let may_purge = may_request(permissions, "PURGE", &self.catalog.stream(stream)?.row.config.name);
                 if may_purge { Ok(()) } else { self.check_joined(publish, header.name(), "purge the stream") }
             }
             Header::ExpectedSubjectSequence if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
-                let is_own = directives.text(Header::ExpectedSubject).is_none_or(|other| *other == **publish.subject());
-                let is_blind = is_own && !publish.is_of_reader();
-                if is_blind { self.check_joined(publish, header.name(), "read that subject") } else { Ok(()) }
+let is_about_own_subject = directives.text(Header::ExpectedSubject).is_none_or(|other| *other == **publish.subject());
+                // The result of the condition would reveal a sequence to a sender that may not read the subject.
+let reveals_sequence = is_about_own_subject && !publish.is_of_reader();
+if reveals_sequence { self.check_joined(publish, header.name(), "read that subject") } else { Ok(()) }
             }
             // A schedule would outlive the grant of its sender. A value that is not a subject gets a specific error
             // later.
@@ -188,7 +190,7 @@ impl Keeper {
             | Header::BatchId
             | Header::BatchSequence
             | Header::BatchCommit
-            // See `clear_acknowledgements` and `check_retained`.
+            // See `authorise_acknowledgements` and `check_retained`.
             | Header::Acks
             | Header::Response
             // See `admit_publish`, which removes them.
@@ -356,6 +358,7 @@ fn acknowledged_subjects(directives: &Directives<'_>) -> Result<Vec<String>, Api
         // A consumer's name may contain commas, so only a comma before the next subject is a separator.
         let spaced = value.replace(&format!(",{ACK_PREFIX}"), &format!(" {ACK_PREFIX}"));
         let words = spaced.split_whitespace().map(|word| word.trim_end_matches(','));
+        // One more than the limit is enough to detect an excess.
         let named = words.filter(|word| !word.is_empty()).take(PUBLISH_ACKS_MAX + 1);
         subjects.extend(named.map(str::to_owned));
         if subjects.len() > PUBLISH_ACKS_MAX {

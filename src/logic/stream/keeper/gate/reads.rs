@@ -48,8 +48,8 @@ impl Locked {
         self.0.payload = Bytes::new();
     }
 
-    /// Returns the value of a counter. It must reach only a publish that
-    /// [is of a reader](super::Publish::is_of_reader).
+    /// Returns the value of a counter. This does not check permissions: the caller may show the value to a publisher
+    /// only if it [may read the subject](super::Publish::is_of_reader).
     pub(in crate::keeper) fn counter(&self) -> Option<Counter> {
         Counter::of(&self.0)
     }
@@ -83,14 +83,15 @@ impl Keeper {
         Ok(message)
     }
 
-    /// Opens a message for the first pull of a consumer. `bytes` is the size of the delivery. Returns `None` if the
-    /// delivery exceeds the pull's byte limit.
+    /// Opens a message for the first pull of a consumer. `bytes` is the size of the delivery. `is_uncovered` is true if
+    /// the charge for the publish does not cover it, as for a redelivery. Returns `None` if the delivery exceeds the
+    /// pull's byte limit.
     pub(in crate::keeper) fn release_to_worker(
         &mut self,
         id: ConsumerId,
         Locked(message): Locked,
         bytes: u64,
-        is_repeat: bool,
+        is_uncovered: bool,
     ) -> Result<Option<Stored>, ApiError> {
         let pull = self.catalog.consumer(id)?.pulls.queue.front().ok_or_else(ApiError::bad_request)?;
         check_subject(&*pull.permissions, &message.subject)?;
@@ -98,7 +99,7 @@ impl Keeper {
             return Ok(None);
         }
         self.flow.send(pull, bytes, self.now);
-        if is_repeat && self.budget.is_limited() {
+        if is_uncovered && self.budget.is_limited() {
             let to = pull.to.clone();
             self.catalog.consumer_mut(id)?.repeats_at = self.charge(Work::Repeat, &to, Amount::message(bytes));
         }

@@ -264,9 +264,8 @@ impl Keeper {
         }
         let id =
             str::from_utf8(id).ok().filter(|id| id.len() <= BATCH_ID_BYTES_MAX).ok_or(ErrorKind::InvalidBatchId)?;
-        let seq = directives.raw(Header::BatchSequence);
-        let seq =
-            seq.and_then(|text| str::from_utf8(text).ok()?.parse().ok()).ok_or(ErrorKind::BatchSequenceMissing)?;
+        let seq_text = directives.raw(Header::BatchSequence).and_then(|bytes| str::from_utf8(bytes).ok());
+        let seq = seq_text.and_then(|text| text.parse().ok()).ok_or(ErrorKind::BatchSequenceMissing)?;
         let key = self.batch_key(stream, id, operation)?;
 
         let mut batch = self.resume_batch(key, id, seq, AccountId::of_sender(&*operation.permissions))?;
@@ -323,6 +322,7 @@ impl Keeper {
         })
     }
 
+    /// Adds a message to a batch. Returns the commit mode if the message ends the batch.
     fn extend_batch(
         &mut self,
         batch: &mut AtomicBatch,
@@ -344,6 +344,7 @@ impl Keeper {
             // Readers find the end of a batch by this header.
             let last = batch.messages.last_mut().ok_or(ErrorKind::BatchIncomplete)?;
             let headers = rewrite(&last.headers, &[(BATCH_COMMIT_HEADER, "1")], &[]);
+            // `rewrite` drops the other headers if the block would be too large.
             raw_value(&headers, BATCH_ID_HEADER).ok_or_else(ApiError::message_too_large)?;
             last.headers = headers;
             return Ok(ending);
@@ -386,6 +387,7 @@ impl Keeper {
         self.atomic_batches.open.values().map(|batch| batch.ends_at).min()
     }
 
+    /// Performs one step of the checks of a complete batch. The last step stores all its messages.
     fn commit_batch(
         &mut self,
         stream: StreamId,
@@ -443,6 +445,7 @@ impl Keeper {
         self.read_jobs(&mut commit.results).map(Progress::Done)
     }
 
+    /// Checks the next message of a complete batch, and adds it to the prepared ones.
     fn prepare_staged(
         &mut self,
         stream: StreamId,
@@ -460,6 +463,7 @@ impl Keeper {
             if commit.ids.contains(&hash) || self.repeated(stream, id, &*message.permissions)?.is_some() {
                 return Err(ApiError::from(ErrorKind::DuplicateInBatch).into());
             }
+            // The id needs memory that is charged later, so check only that the publisher has any left.
             self.check_publisher_memory(commit.batch.publisher, 0)?;
         }
         if commit.batch.first_condition.is_some() {

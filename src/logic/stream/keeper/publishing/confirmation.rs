@@ -8,6 +8,7 @@ const STREAM: &str = r#"{"stream":""#;
 const DOMAIN: &str = r#"","domain":""#;
 const SEQ: &str = r#"","seq":"#;
 
+/// Body of a `PubAck`.
 #[derive(Debug, Default, Serialize)]
 pub(in crate::keeper) struct Confirmation<'s> {
     pub(in crate::keeper) stream: &'s str,

@@ -132,6 +132,7 @@ impl Keeper {
     }
 }
 
+/// Returns the increment of a publish, or `None` for a plain publish to a stream without counters.
 fn read_increment(
     has_counters: bool,
     directives: &Directives<'_>,

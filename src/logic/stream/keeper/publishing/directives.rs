@@ -131,13 +131,13 @@ impl<'b> Directives<'b> {
         lines(block).filter(move |(name, _)| *name == header.name().as_bytes()).filter_map(|(_, value)| text_of(value))
     }
 
-    /// Refuses any unsupported request header whose name starts with `beginning`.
-    pub(in crate::keeper) fn check_supported(&self, beginning: &str) -> Result<(), ApiError> {
+    /// Refuses any unsupported request header whose name starts with `prefix`.
+    pub(in crate::keeper) fn check_supported(&self, prefix: &str) -> Result<(), ApiError> {
         if !self.has_unsupported {
             return Ok(());
         }
         let mut requests = lines(self.block).filter(|(name, value)| is_request(name, value));
-        match requests.find(|(name, _)| name.starts_with(beginning.as_bytes()) && Header::named(name).is_none()) {
+        match requests.find(|(name, _)| name.starts_with(prefix.as_bytes()) && Header::named(name).is_none()) {
             Some((name, _)) => Err(ApiError::unsupported_header(&String::from_utf8_lossy(name))),
             None => Ok(()),
         }
@@ -146,6 +146,7 @@ impl<'b> Directives<'b> {
 
 /// Returns the names and values of the `Nats-` and `Glocal-` headers.
 fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    // The first line holds the protocol version and the status, not a header.
     let all = block.split(|byte| *byte == b'\n').skip(1);
     all.filter(|line| line.starts_with(b"Nats-") || line.starts_with(b"Glocal-")).filter_map(|line| {
         let (name, rest) = line.split_at(line.iter().position(|byte| *byte == b':')?);

@@ -34,6 +34,8 @@ use crate::keeper::{Author, Keeper, Permissions, StepError, StreamId};
 /// - `subject` has the scope of the stored subject.
 /// - `name` has the scope of the published subject, if the stream has a transform.
 /// - `claimed` equals `subject` or `name`, depending on which of them the sender may write.
+///
+/// The variants are the three kinds of senders in the module's table, in the same order.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) enum Scoped {
     Wide { all: Hash, subject: Hash, name: Option<Hash> },
@@ -93,6 +95,7 @@ impl Keeper {
             Scoped::Wide { all, subject, name } => [find(all), find(subject), name.and_then(find), None],
             Scoped::Guest { all, tenant } => [find(all).filter(|used| used.is_shared), find(tenant), None, None],
             Scoped::Narrow { all, subject, name, agent, .. } => {
+                // An id with the scope of the whole tenant must not reveal a message that is hidden from this sender.
                 let wide = match find(all) {
                     Some(used) if used.is_shared || used.subject_tag == Some(tag_of(subject)) => Some(used),
                     // Without a tag, the deleted message may have had this subject, and a finished job must not be
@@ -110,9 +113,9 @@ impl Keeper {
     /// Returns true if a message is stored under a subject that an agent may neither read nor write.
     fn is_hidden(&self, stream: StreamId, seq: u64, permissions: &dyn Permissions) -> Result<bool, StepError> {
         let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
-        let is_open =
+        let is_accessible =
             |subject: RawFilter| permissions.writes_all(&subject) || permissions.readable(&subject) == Extent::All;
-        Ok(!RawFilter::parse(entry.subject.as_bytes()).is_ok_and(is_open))
+        Ok(!RawFilter::parse(entry.subject.as_bytes()).is_ok_and(is_accessible))
     }
 
     /// Returns the id of a message that is migrated from another server, if the message is still within the duplicate
@@ -129,6 +132,7 @@ impl Keeper {
             return Ok(None);
         }
         let all = self.catalog.hash(id);
+        // The id's memory is charged later, so check only that any is left.
         self.check_memory(0)?;
         Ok(Some(Scoped::Wide { all, subject: all, name: None }))
     }

@@ -69,6 +69,17 @@ struct Reply<'r> {
     action: Action,
 }
 
+impl FastBatch {
+    /// Records that the message `number` is stored. A duplicate's receipt is kept only if the batch has no other.
+    #[inline]
+    fn record_stored(&mut self, number: u64, receipt: Receipt) {
+        self.last = number;
+        if !receipt.is_duplicate || self.receipt.seq == 0 {
+            self.receipt = receipt;
+        }
+    }
+}
+
 impl FastBatches {
     pub(in crate::keeper) fn bytes(&self) -> u64 {
         self.0.len() as u64 * BATCH_BYTES
@@ -86,6 +97,7 @@ impl<'r> Reply<'r> {
         let mut tokens = subject.strip_suffix(SUFFIX)?.rsplit('.');
         let action = tokens.next()?;
         let number = tokens.next()?.parse().ok().filter(|number| (1..u64::MAX).contains(number))?;
+        // The action codes are 0 (start), 1 (append), 2 (last message), 3 (end without a message) and 4 (ping).
         let action = match (action, number) {
             ("0", 1) | ("1", 2..) => Action::Append,
             ("2", _) => Action::AppendAndEnd,
@@ -121,7 +133,13 @@ impl Keeper {
         let key = self.batch_key(stream, reply.id, operation)?;
         // A step can be retried, so it changes a clone, which replaces the open batch only at the end.
         let mut batch = self.fast_batch(stream, key, reply, AccountId::of_sender(&*operation.permissions))?;
-        let message = operation.without_api_level().inspect_err(|_| _ = self.fast_batches.0.remove(&key))?;
+        let message = match operation.without_api_level() {
+            Ok(message) => message,
+            Err(error) => {
+                self.fast_batches.0.remove(&key);
+                return Err(error.into());
+            }
+        };
         let directives = Directives::parse(&message.headers);
 
         // A ping carries the number of the last message that was sent, so it also reveals the loss of that message.
@@ -138,47 +156,51 @@ impl Keeper {
             };
         }
 
+        // The step can no longer be retried. The batch is put back below if it stays open.
         self.fast_batches.0.remove(&key);
         if has_gap {
             self.report(operation, &json!({ "type": "gap", "last_seq": batch.last + 1, "seq": next }));
         }
+        // The first confirmation tells the publisher that the batch is open.
         if reply.number == 1 && reply.action == Action::Append && continues {
             self.report_progress(operation, &batch);
         }
         if continues {
             batch.last = next - 1;
         }
-        let mut is_over = !continues || matches!(reply.action, Action::AppendAndEnd | Action::End);
+        let mut ends_batch = !continues || matches!(reply.action, Action::AppendAndEnd | Action::End);
         match outcome {
-            Some(Ok(receipt)) => {
-                batch.last = next;
-                if !receipt.is_duplicate || batch.receipt.seq == 0 {
-                    batch.receipt = receipt;
-                }
-            }
+            Some(Ok(receipt)) => batch.record_stored(next, receipt),
+            // The refusal of the first message is an ordinary error, because the batch never opens.
             Some(Err(error)) if next == 1 && !batch.allows_gaps => return Err(error.into()),
             Some(Err(error)) => {
                 self.report(operation, &json!({ "type": "err", "seq": next, "error": error_json(&error) }));
-                is_over |= !batch.allows_gaps;
-                if !is_over {
+                ends_batch |= !batch.allows_gaps;
+                if !ends_batch {
                     batch.last = next;
                 }
             }
             None => {}
         }
 
-        if is_over {
+        if ends_batch {
             self.confirm(stream, &batch.receipt, Some(BatchEnd { id: reply.id, count: batch.last }), operation)?;
-            return Ok(Progress::Done(()));
+        } else {
+            self.keep_fast_batch(key, batch, reply.action, operation);
         }
+        Ok(Progress::Done(()))
+    }
+
+    /// Keeps a batch open for its next message, and sends a confirmation if one is due or requested.
+    #[inline]
+    fn keep_fast_batch(&mut self, key: BatchKey, mut batch: FastBatch, action: Action, operation: &Operation) {
         let periods = (batch.last - batch.confirmed) / batch.flow;
         batch.confirmed += periods * batch.flow;
-        if periods > 0 || reply.action == Action::Ping {
+        if periods > 0 || action == Action::Ping {
             self.report_progress(operation, &batch);
         }
         self.agenda.wake(Owner::Tenant, batch.ends_at);
         self.fast_batches.0.insert(key, batch);
-        Ok(Progress::Done(()))
     }
 
     fn read_reply<'o>(&self, stream: StreamId, operation: &'o Operation) -> Result<Reply<'o>, ApiError> {

@@ -31,9 +31,10 @@ pub(in crate::keeper) fn without_status(block: &Bytes) -> Bytes {
 /// line at a lone carriage return, or skip a fixed number of bytes instead of the first line.
 pub(in crate::keeper) fn check_lines(block: &[u8]) -> Result<(), ApiError> {
     let mut lines = block.split(|byte| *byte == b'\n');
-    let is_first_odd = lines.clone().next().is_some_and(|first| !first.starts_with(VERSION) && first.contains(&b':'));
+    let is_first_line_a_header =
+        lines.clone().next().is_some_and(|first| !first.starts_with(VERSION) && first.contains(&b':'));
     let hides_header = |line: &[u8]| line.split(|byte| *byte == b'\r').skip(1).any(|rest| rest.contains(&b':'));
-    if is_first_odd || lines.any(hides_header) {
+    if is_first_line_a_header || lines.any(hides_header) {
         let reason =
             "malformed headers: the first line must be 'NATS/1.0', and no header may follow a lone carriage return";
         return Err(ApiError::new(ErrorKind::BadRequest, reason));
@@ -47,6 +48,7 @@ pub(in crate::keeper) fn without(block: &Bytes, names: &[&str]) -> Bytes {
     let has_name = |text: &[u8]| names.iter().any(|name| value_in(text, name).is_some());
     let is_named = |line: &[u8]| has_name(line) || line.split(|byte| *byte == b'\r').skip(1).any(has_name);
     let lines = || block.split_inclusive(|byte| *byte == b'\n');
+    // The first line holds the version, and is always kept. A block without any other line becomes empty.
     if !lines().skip(1).any(is_named) {
         return block.clone();
     }

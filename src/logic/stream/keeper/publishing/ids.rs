@@ -17,6 +17,8 @@ pub(in crate::keeper) const ID_BYTES: u64 = 96;
 
 /// Estimated memory of one block besides its ids, in bytes.
 const BLOCK_BYTES: u64 = 192;
+/// Cost of removing one id, in visited items.
+const REMOVAL_VISITS: usize = 4;
 /// Hash of a marker entry that divides a row: the ids before the marker are shared, and those after it are not.
 const SEPARATOR: Hash = Hash { high: 0, low: 0 };
 
@@ -81,6 +83,7 @@ impl Ids {
         Some(Block { number: *number, newest_ns: ids.last()?.ns })
     }
 
+    /// Forgets the ids of one block, and deletes its row.
     pub(in crate::keeper) fn remove(&mut self, stream: StreamId, block: u64, cache: &mut Cache, ledger: &mut Ledger) {
         for id in self.blocks.remove(&(stream, block)).unwrap_or_default() {
             // A later message may have used the id again after the window.
@@ -89,11 +92,13 @@ impl Ids {
             }
             self.count -= 1;
             ledger.credit(id.payer, Resource::Publishes, ID_BYTES);
-            cache.visit(4);
+            cache.visit(REMOVAL_VISITS);
         }
         cache.touch(stream.key(Kind::Ids, block, 0));
     }
 
+    /// Returns the value of a row of ids, or `None` if its block is gone. Each time is stored as the difference from
+    /// the previous one.
     pub(in crate::keeper) fn encode(&self, key: Key) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         let mut ns = 0;

@@ -33,6 +33,8 @@ pub(in crate::keeper) fn mapping_agent(
     match (check_agent(&mappings, filters, permissions), permissions.author()) {
         (Ok(()), Author::Agent(name)) => Ok(Some(name.into())),
         (Err(error), _) if former.is_none() => Err(error),
+        // The sender cannot take over, so the former agent stays, and the mappings resume if it regains its
+        // permissions.
         _ => Ok(former),
     }
 }

@@ -19,6 +19,8 @@ pub(in crate::keeper) const READ_AHEAD: u64 = 256;
 /// Lower bound for the size of a stored message, in bytes. A new message of `n` bytes therefore evicts at most `n /
 /// BYTES_PER_TRIM` older messages.
 const BYTES_PER_TRIM: u64 = 30;
+/// Value of a schedule row without an author. The caller then adds the author, or marks the row as an expiry.
+const UNSIGNED_SCHEDULE: u8 = 0;
 
 /// Cause of a message's deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +112,7 @@ impl Keeper {
     /// Writes an index entry, and the row of its schedule.
     pub(in crate::keeper) fn index(&mut self, stream: StreamId, entry: Entry) -> Result<(), ApiError> {
         if entry.due_ns != 0 {
-            self.cache.put(stream.key(Kind::Schedule, entry.due_ns, entry.seq), Some(vec![0]));
+            self.cache.put(stream.key(Kind::Schedule, entry.due_ns, entry.seq), Some(vec![UNSIGNED_SCHEDULE]));
             lower(&mut self.state_mut(stream)?.schedule_ns, entry.due_ns);
         }
         self.cache.put_entry(stream, entry.seq, Some(entry));
@@ -126,6 +128,7 @@ impl Keeper {
     ) -> Result<Option<Entry>, StepError> {
         let state = self.state(stream)?;
         let Some(entry) = self.entry(stream, seq)?.cloned() else { return Ok(None) };
+        // The results are not needed here. Each call only loads its rows into the cache, or stops the step.
         if seq == state.first {
             self.entries(stream, seq + 1)?;
         }

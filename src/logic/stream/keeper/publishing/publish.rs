@@ -142,6 +142,7 @@ impl Keeper {
                 self.finish_jobs(&results)?;
                 return Ok(Progress::Done(Receipt { seq, is_duplicate: true, total: None }));
             }
+            // The id's memory is charged later, so check only that the publisher has any left.
             self.check_publisher_memory(AccountId::of_sender(&*operation.permissions), 0)?;
         }
         self.check_results(&results)?;
@@ -208,6 +209,8 @@ impl Keeper {
         Ok(Progress::Done(Prepared { admission, counter, blind_shape, rollup, id, ttl, due_ns, cancelled }))
     }
 
+    /// Checks that a prepared message fits into its stream and the quota. `ahead` describes the earlier messages of its
+    /// batch.
     pub(in crate::keeper) fn check_capacity_of(
         &mut self,
         prepared: &Prepared,
@@ -220,8 +223,9 @@ impl Keeper {
         self.check_writer(stream, message)?;
         let freed = self.capacity_of_jobs(results, stream, message, ahead)?;
         let shape = prepared.blind_shape.clone().unwrap_or_else(|| Shape::of(message));
-        let credit_bytes = self.check_reserve(stream, prepared.admission.writer(), ahead.bytes + shape.bytes)?;
-        let credit_bytes = credit_bytes.saturating_add(freed.credit_bytes);
+        let reserve_credit_bytes =
+            self.check_reserve(stream, prepared.admission.writer(), ahead.bytes + shape.bytes)?;
+        let credit_bytes = reserve_credit_bytes.saturating_add(freed.credit_bytes);
         let allowance = Allowance { credit_bytes, is_rollup: prepared.rollup.is_some(), ..freed };
         match self.check_shape(stream, &shape, allowance) {
             Err(StepError::Refused(error)) if error.is(ErrorKind::ResourceLimits) => {
@@ -231,6 +235,7 @@ impl Keeper {
         }
     }
 
+    /// Stores a message that has passed all checks, and records its schedule, roll-up and id.
     pub(in crate::keeper) fn append_prepared(
         &mut self,
         prepared: &Prepared,
@@ -277,6 +282,8 @@ impl Keeper {
         lookup.stream
     }
 
+    /// Sends the `PubAck`. An MQTT session gets it even with `no_ack`, because it must acknowledge its client's
+    /// publish.
     pub(in crate::keeper) fn confirm(
         &mut self,
         stream: StreamId,
@@ -318,6 +325,7 @@ impl Keeper {
         if directives.texts(Header::ExpectedStream).any(|name| name != config.name) {
             return Err(ApiError::other_stream());
         }
+        // The empty prefix selects all headers.
         directives.check_supported("")?;
         // Batch headers without a batch id are refused: the publisher expects atomicity, and would not get it.
         let ends_or_continues = directives.text(Header::BatchSequence).or_else(|| directives.text(Header::BatchCommit));
@@ -337,7 +345,9 @@ impl Keeper {
         let other = directives.text(Header::ExpectedSubject);
         if let Some(expected) = number(Header::ExpectedSubjectSequence)? {
             let subject = other.unwrap_or(publish.subject());
-            let last = done!(self.last_of(stream, subject, true)?).unwrap_or(0);
+            // Publishers repeat such conditions often, so the rows of subjects are worth building.
+            let is_frequent = true;
+            let last = done!(self.last_of(stream, subject, is_frequent)?).unwrap_or(0);
             if last != expected {
                 return Err(self.wrong_sequence(stream, subject, last, permissions)?.into());
             }

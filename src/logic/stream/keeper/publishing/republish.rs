@@ -114,14 +114,16 @@ impl Keeper {
         let mut message = self.message(id, seq, 1)?;
         let full_name = self.copies_view().full_name(id)?;
         let path = Path::of(message.headers());
-        let has_passed = path.passage(&full_name) != PathVerdict::Open;
+        let has_looped = path.passage(&full_name) != PathVerdict::Open;
         let path = path.through(&[], full_name);
-        if has_passed || path.passage("") != PathVerdict::Open {
+        // No stream has an empty name, so this checks only the length.
+        let is_too_long = path.passage("") != PathVerdict::Open;
+        if has_looped || is_too_long {
             return Err(ApiError::copy_loop().into());
         }
 
         let row = &self.catalog.stream(id)?.row;
-        let is_bare = row.config.republish.as_ref().is_some_and(|republish| republish.headers_only);
+        let is_headers_only = row.config.republish.as_ref().is_some_and(|republish| republish.headers_only);
         let size = message.payload_bytes().to_string();
         let added = [
             ("Nats-Stream", row.config.name.as_str()),
@@ -132,12 +134,12 @@ impl Keeper {
             (PATH_HEADER, &path.text()),
         ];
         let mut added = added.to_vec();
-        if is_bare {
+        if is_headers_only {
             added.push(("Nats-Msg-Size", size.as_str()));
         }
         // A republished message is a new message, and may lack the payload, so it must not keep the origin header.
         let headers = rewrite(&without(message.headers(), &[ORIGIN_HEADER]), &added, &[]);
-        if is_bare {
+        if is_headers_only {
             message.drop_payload();
         }
         Ok(Republication { message, subject, headers, agent: row.mapped_by.clone().unwrap_or_default() })

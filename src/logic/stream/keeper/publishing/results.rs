@@ -73,11 +73,11 @@ impl Keeper {
 
     fn add_result(&self, results: &mut Results, subject: String) -> Result<(), StepError> {
         let delivery = self.catalog.delivery(&subject, &self.sites);
-        if let Some(delivery) = delivery {
-            // With the policy `all`, an acknowledgement can take any number of steps.
-            if self.catalog.consumer(delivery.consumer)?.row.config.ack_policy != AckPolicy::Explicit {
-                return Err(ApiError::acks_not_explicit().into());
-            }
+        // With the policy `all`, an acknowledgement can take any number of steps.
+        if let Some(delivery) = delivery
+            && self.catalog.consumer(delivery.consumer)?.row.config.ack_policy != AckPolicy::Explicit
+        {
+            return Err(ApiError::acks_not_explicit().into());
         }
         let Some(delivery) = delivery.filter(|delivery| delivery.latest.is_some()) else {
             results.stale.get_or_insert(subject);

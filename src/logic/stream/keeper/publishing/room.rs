@@ -1,4 +1,5 @@
-//! Checks that a new message fits the limits of its stream, the tenant's quota and the disk.
+//! Checks that a new message fits the limits of its stream, the tenant's quota and the disk. At a site, it also divides
+//! the quota between the mirrors and the site's own streams.
 
 use std::sync::Arc;
 
@@ -27,7 +28,7 @@ pub(in crate::keeper) struct Allowance {
     pub(in crate::keeper) ahead: Ahead,
 }
 
-/// See [`Allowance::ahead`].
+/// Totals of the earlier messages of an atomic batch, see [`Allowance::ahead`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keeper) struct Ahead {
     pub(in crate::keeper) messages: u64,
@@ -81,16 +82,26 @@ impl Shares {
     /// Computes the division by the rules that [`Keeper::check_mirrors_share`] describes.
     fn of(catalog: &Catalog, quota_bytes: u64) -> Self {
         let quarter = quota_bytes / 4;
-        let (mut mirrored_bytes, mut used, mut unused, mut least) = (0, 0_u64, 0_u64, 0);
+        let half = 2 * quarter;
+        let mut mirrored_bytes = 0;
+        // Sums of `max_bytes`, of the streams that have stored a message and of those that never have.
+        let mut used_limits_bytes = 0_u64;
+        let mut unused_limits_bytes = 0_u64;
+        let mut kept_bytes_min = 0;
         for stream in catalog.streams.values().filter(|stream| stream.row.is_visible()) {
             match (&stream.row.config.mirror, limit(stream.row.config.max_bytes)) {
                 (Some(_), _) => mirrored_bytes += stream.state.bytes,
-                (None, Some(max_bytes)) if stream.state.last_ns != 0 => used = used.saturating_add(max_bytes),
-                (None, Some(max_bytes)) if max_bytes <= 2 * quarter => unused = unused.saturating_add(max_bytes),
-                (None, _) => least = quarter,
+                (None, Some(max_bytes)) if stream.state.last_ns != 0 => {
+                    used_limits_bytes = used_limits_bytes.saturating_add(max_bytes)
+                }
+                (None, Some(max_bytes)) if max_bytes <= half => {
+                    unused_limits_bytes = unused_limits_bytes.saturating_add(max_bytes)
+                }
+                (None, _) => kept_bytes_min = quarter,
             }
         }
-        let kept_bytes = used.saturating_add(unused.min(2 * quarter)).clamp(least, 3 * quarter);
+        let wanted_bytes = used_limits_bytes.saturating_add(unused_limits_bytes.min(half));
+        let kept_bytes = wanted_bytes.clamp(kept_bytes_min, 3 * quarter);
         Self { quota_bytes, kept_bytes, mirrored_bytes }
     }
 }
@@ -102,6 +113,7 @@ impl Catalog {
         if stream.row.config.mirror.is_some() {
             shares.mirrored_bytes = (shares.mirrored_bytes + bytes).saturating_sub(stream.state.bytes);
         } else if stream.state.last_ns == 0 {
+            // The first message of a stream changes its reserve, so the division is computed again when it is needed.
             self.shares = None;
         }
     }
@@ -153,6 +165,7 @@ impl Keeper {
         result
     }
 
+    /// Checks the same limits as [`Self::check_shape`], without recording a refusal.
     #[inline]
     pub(in crate::keeper) fn check_limits(
         &self,
@@ -220,7 +233,8 @@ impl Keeper {
             Shares::of(&self.catalog, self.quota.bytes)
         });
         self.catalog.shares = Some(shares);
-        let (kept, mirrored) = (shares.kept_bytes, shares.mirrored_bytes + message.bytes);
+        let kept = shares.kept_bytes;
+        let mirrored = shares.mirrored_bytes + message.bytes;
         if kept == 0 || mirrored <= self.quota.bytes - kept || self.displaces(stream_id, message)? {
             return Ok(());
         }
@@ -286,8 +300,10 @@ impl Keeper {
             return error;
         };
 
+        /// Cost of looking up the stream for one consumer's dead letters, in visited items.
+        const LOOKUP_VISITS: usize = 4;
         let has_letters = catalog.consumers_of(refused).any(|consumer| {
-            self.cache.visit(4);
+            self.cache.visit(LOOKUP_VISITS);
             let Some(subject) = consumer.row.config.dead_letter() else { return false };
             RawName::parse(subject.as_bytes()).is_ok_and(|subject| catalog.look_up(subject).stream == Some(stream_id))
         });

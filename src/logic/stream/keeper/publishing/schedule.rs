@@ -60,8 +60,9 @@ impl Keeper {
         if directives.text(Header::Ttl).is_some() {
             return Err(ApiError::expiring_schedule().into());
         }
-        let renamed = |error: ApiError| if error.is(ErrorKind::InvalidTtl) { ApiError::schedule_ttl() } else { error };
-        Ttl::read(directives, Header::ScheduleTtl, config).map_err(renamed)?;
+        let as_schedule_error =
+            |error: ApiError| if error.is(ErrorKind::InvalidTtl) { ApiError::schedule_ttl() } else { error };
+        Ttl::read(directives, Header::ScheduleTtl, config).map_err(as_schedule_error)?;
         let pattern = Pattern::of(directives)?;
         let target = directives.text(Header::ScheduleTarget).and_then(literal).ok_or_else(ApiError::schedule_target)?;
         // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
@@ -135,7 +136,10 @@ impl Keeper {
         if !self.catalog.stream(stream)?.row.config.allow_msg_schedules {
             return Err(ApiError::no_schedules().into());
         }
-        let Some(seq) = done!(self.last_of(stream, subject.as_str(), true)?) else { return Ok(Progress::Done(None)) };
+        let is_frequent = true;
+        let Some(seq) = done!(self.last_of(stream, subject.as_str(), is_frequent)?) else {
+            return Ok(Progress::Done(None));
+        };
         match self.entry(stream, seq)? {
             Some(entry) if self.is_schedule(stream, entry)? => Ok(Progress::Done(Some(seq))),
             _ => Err(ApiError::scheduler().into()),
@@ -147,6 +151,7 @@ impl Keeper {
     pub(in crate::keeper) fn run_schedule(&mut self, stream: StreamId) -> Result<(), StepError> {
         let state = self.state(stream)?;
         let ns = self.catalog.stream(stream)?.aging_ns(&self.clock);
+        // The key of a schedule row holds the due time in `a`, and the sequence in `b`.
         let first = self.cache.first_key(stream.key(Kind::Schedule, state.schedule_ns, 0))?;
         let Some(key) = first.filter(|key| key.a <= ns) else {
             self.state_mut(stream)?.schedule_ns = first.map_or(0, |key| key.a);
@@ -170,6 +175,7 @@ impl Keeper {
         let ns = self.clock.ns;
         let block = message.headers().clone();
         let directives = Directives::parse(&block);
+        // The server from which the stream was migrated has already published the periods up to `served_ns`.
         let served_ns = self.catalog.stream(stream)?.row.migration.as_ref().map_or(0, |moved| moved.served_ns);
         if key.a <= served_ns
             && let Some(due_ns) = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, key.a, served_ns))
@@ -186,16 +192,10 @@ impl Keeper {
         let ttl = Ttl::read(&directives, Header::ScheduleTtl, config)?.map(|ttl| ttl.fit(config, &mut headers));
 
         let author = self.author_of(key)?;
-        let copy = self.admit_scheduled(stream, message, author.as_deref(), target, headers, next_ns.is_some());
-        // The last copy of a schedule replaces the schedule itself, so it needs no capacity.
-        let fitting = |copy: Admission| {
-            let allowance = match next_ns {
-                None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
-                Some(_) => Allowance::credit(self.check_reserve(stream, copy.writer(), copy.message().size())?),
-            };
-            self.check_capacity(stream, copy.message(), allowance).map(|()| copy)
-        };
-        let due_ns = match (copy.map_err(StepError::from).and_then(fitting), next_ns) {
+        let admitted = self.admit_scheduled(stream, message, author.as_deref(), target, headers, next_ns.is_some());
+        let checked = admitted.map_err(StepError::from).and_then(|copy| self.check_scheduled_capacity(copy, next_ns));
+
+        let due_ns = match (checked, next_ns) {
             (Ok(copy), None) => {
                 // Read the copy's index block first, because the step must not have a cache miss after the removal.
                 self.cache.block(stream, self.state(stream)?.last)?;
@@ -214,6 +214,18 @@ impl Keeper {
             (Err(missing), _) => return Err(missing),
         };
         self.move_schedule(key, Entry { due_ns, ..entry })
+    }
+
+    /// Returns the copy of a schedule if it fits into its stream. `next_ns` is the schedule's next time, if it repeats.
+    fn check_scheduled_capacity(&mut self, copy: Admission, next_ns: Option<u64>) -> Result<Admission, StepError> {
+        let stream = copy.stream();
+        let allowance = match next_ns {
+            // The last copy of a schedule replaces the schedule itself, so it needs no capacity.
+            None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
+            Some(_) => Allowance::credit(self.check_reserve(stream, copy.writer(), copy.message().size())?),
+        };
+        self.check_capacity(stream, copy.message(), allowance)?;
+        Ok(copy)
     }
 
     /// Notes the publisher of a new schedule in its row.

@@ -69,7 +69,7 @@ impl Keeper {
     pub(in crate::keeper) fn get_batch(
         &mut self,
         name: &str,
-        which: &GetRequest,
+        query: &GetRequest,
         to: Address,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
@@ -79,17 +79,17 @@ impl Keeper {
         job.may_step_aside = true;
         let mut batch = match job.take_state::<BatchGet>() {
             Some(batch) => batch,
-            None => done!(self.begin_batch(stream, which, &*operation.permissions)?),
+            None => done!(self.begin_batch(stream, query, &*operation.permissions)?),
         };
 
         let permissions = &*operation.permissions;
-        let result = if which.multi_last.is_empty() {
+        let result = if query.multi_last.is_empty() {
             self.collect_next(&mut batch, permissions)
         } else {
-            self.collect_latest(&mut batch, which, permissions)
+            self.collect_latest(&mut batch, query, permissions)
         };
         match result {
-            Ok(Progress::Done(Outcome::Messages { pending })) => self.send_batch(name, which, to, batch, pending)?,
+            Ok(Progress::Done(Outcome::Messages { pending })) => self.send_batch(name, query, to, batch, pending)?,
             Ok(Progress::Done(Outcome::Status(status))) => {
                 self.output.answers.push(Answer::status(to, status).unordered());
             }
@@ -105,18 +105,18 @@ impl Keeper {
     fn begin_batch(
         &mut self,
         stream: StreamId,
-        which: &GetRequest,
+        query: &GetRequest,
         permissions: &dyn Permissions,
     ) -> Result<Progress<BatchGet>, StepError> {
-        let is_ambiguous = !which.last_by_subj.is_empty()
-            || (!which.next_by_subj.is_empty() && !which.multi_last.is_empty())
-            || (which.seq != 0 && which.start_time.is_some())
-            || (which.up_to_seq != 0 && which.up_to_time.is_some());
-        if is_ambiguous || which.multi_last.len() > DIRECT_GET_MESSAGES_MAX {
+        let is_ambiguous = !query.last_by_subj.is_empty()
+            || (!query.next_by_subj.is_empty() && !query.multi_last.is_empty())
+            || (query.seq != 0 && query.start_time.is_some())
+            || (query.up_to_seq != 0 && query.up_to_time.is_some());
+        if is_ambiguous || query.multi_last.len() > DIRECT_GET_MESSAGES_MAX {
             return Err(ApiError::bad_request().into());
         }
-        let mut filters = optional_filter(&which.next_by_subj)?;
-        for text in &which.multi_last {
+        let mut filters = optional_filter(&query.next_by_subj)?;
+        for text in &query.multi_last {
             filters.push(RawFilter::parse(text.as_bytes()).map_err(|_| ApiError::bad_request())?);
         }
         if filters.len() > CONFIG_FILTERS_MAX && !are_literal(&filters) {
@@ -126,20 +126,20 @@ impl Keeper {
         filters.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
 
         let end = self.state(stream)?.last + 1;
-        let next = match time_ns(which.start_time.as_deref())? {
+        let next = match time_ns(query.start_time.as_deref())? {
             Some(ns) => done!(self.find_first(stream, 0, &[], ns)?).unwrap_or(end),
-            None => which.seq.clamp(1, end),
+            None => query.seq.clamp(1, end),
         };
-        let up_to = match time_ns(which.up_to_time.as_deref())? {
+        let up_to = match time_ns(query.up_to_time.as_deref())? {
             Some(ns) => Some(done!(self.find_first(stream, 0, &[], ns)?).unwrap_or(end) - 1),
-            None if which.up_to_seq == 0 => None,
-            None => Some(which.up_to_seq),
+            None if query.up_to_seq == 0 => None,
+            None => Some(query.up_to_seq),
         };
         let at_most = |asked: usize, max: usize| if asked == 0 { max } else { asked.min(max) };
         // A client that sets a batch size requests the rest later, so its batch can be capped at the rate limit's
         // burst.
         let burst = match self.budget.burst_messages() {
-            Some(burst) if which.batch != 0 => usize::try_from(burst).ok(),
+            Some(burst) if query.batch != 0 => usize::try_from(burst).ok(),
             _ => None,
         };
         Ok(Progress::Done(BatchGet {
@@ -147,8 +147,8 @@ impl Keeper {
             filters: filters.into(),
             next,
             up_to,
-            messages_max: at_most(which.batch, DIRECT_GET_MESSAGES_MAX).min(burst.unwrap_or(usize::MAX)),
-            bytes_max: at_most(which.max_bytes, DIRECT_GET_BYTES_MAX),
+            messages_max: at_most(query.batch, DIRECT_GET_MESSAGES_MAX).min(burst.unwrap_or(usize::MAX)),
+            bytes_max: at_most(query.max_bytes, DIRECT_GET_BYTES_MAX),
             messages: BTreeMap::new(),
             bytes: 0,
         }))
@@ -188,7 +188,7 @@ impl Keeper {
     fn collect_latest(
         &mut self,
         batch: &mut BatchGet,
-        which: &GetRequest,
+        query: &GetRequest,
         permissions: &dyn Permissions,
     ) -> Result<Progress<Outcome>, StepError> {
         let Some(sequences) = done!(self.find_latest(batch)?) else {
@@ -210,7 +210,7 @@ impl Keeper {
 
         let pending = (sequences.len() - batch.messages.len()) as u64;
         // A client that has requested all subjects would mistake a partial response for a complete one.
-        let wants_all = which.batch == 0 && which.max_bytes == 0;
+        let wants_all = query.batch == 0 && query.max_bytes == 0;
         Ok(Progress::Done(if pending > 0 && wants_all {
             Outcome::Status(TOO_MANY_RESULTS)
         } else {
@@ -246,6 +246,7 @@ impl Keeper {
         permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         let stream = batch.stream;
+        // Each sequence costs a lookup and an insertion.
         self.cache.visit(2 * sequences.len());
         let mut read = 0;
         for (index, &seq) in sequences.iter().enumerate() {
@@ -263,6 +264,7 @@ impl Keeper {
                 // The cache is emptied only after a step that ends without missing rows.
                 Err(StepError::Missing(_)) if read > 0 => return Ok(Progress::More),
                 Err(error) => {
+                    // Read the remaining messages together with this one.
                     let later = sequences.iter().take(batch.messages_max).skip(index + 1);
                     self.cache.want(later.map(|seq| stream.key(Kind::Message, *seq, 0)));
                     return Err(error);
@@ -279,27 +281,27 @@ impl Keeper {
     fn send_batch(
         &mut self,
         name: &str,
-        which: &GetRequest,
+        query: &GetRequest,
         to: Address,
         batch: BatchGet,
         later: u64,
     ) -> Result<(), ApiError> {
-        let mut place = BatchPosition { pending: later + batch.messages.len() as u64, previous: 0 };
+        let mut position = BatchPosition { pending: later + batch.messages.len() as u64, previous: 0 };
         let mut answers = Vec::new();
         for (seq, message) in batch.messages {
-            place.pending -= 1;
-            let answer = self.direct_answer(name, which, to.clone(), seq, message, Some(place))?;
+            position.pending -= 1;
+            let answer = self.direct_answer(name, query, to.clone(), seq, message, Some(position))?;
             self.cache.cost += answer.headers.len() as u64;
             answers.push(answer);
-            place.previous = seq;
+            position.previous = seq;
         }
 
         let mut lines = vec![
             "204 EOB".to_owned(),
-            format!("Nats-Num-Pending: {}", place.pending),
-            format!("Nats-Last-Sequence: {}", place.previous),
+            format!("Nats-Num-Pending: {}", position.pending),
+            format!("Nats-Last-Sequence: {}", position.previous),
         ];
-        if !which.multi_last.is_empty() {
+        if !query.multi_last.is_empty() {
             let last = self.state(batch.stream)?.last;
             lines.push(format!("Nats-UpTo-Sequence: {}", batch.up_to.unwrap_or(last)));
         }

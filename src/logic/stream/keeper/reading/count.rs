@@ -13,6 +13,7 @@ use crate::keeper::state::catalog::matches;
 use crate::keeper::{Cache, Keeper, Progress, StepError, StreamId, done};
 use crate::rows::{Entry, Pending};
 
+/// Count in progress.
 #[derive(Debug)]
 pub(in crate::keeper) struct Count {
     stream: StreamId,
@@ -131,6 +132,7 @@ impl Keeper {
             Err(StepError::Refused(_)) => return Ok(None),
             row => row?,
         };
+        // The row lists only the newest sequences. They suffice if they reach back to `looked`, or are all that exist.
         let (passed, later) = row.newest.split_at(row.newest.partition_point(|seq| *seq <= looked));
         if !passed.is_empty() || row.newest.len() as u64 == row.messages {
             return Ok(Some(Pending { messages: later.len() as u64, from: later.first().copied().unwrap_or(0) }));

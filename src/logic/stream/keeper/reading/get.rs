@@ -59,15 +59,17 @@ impl GetRequest {
 }
 
 impl Keeper {
+    /// Serves `STREAM.MSG.GET`, whose response has the message in JSON.
     pub(in crate::keeper) fn get_message(
         &mut self,
         name: &str,
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
-        let which: GetRequest = read_json(&operation.payload)?;
-        let (seq, mut message) = done!(self.choose(name, &which, operation)?);
+        let query: GetRequest = read_json(&operation.payload)?;
+        let (seq, mut message) = done!(self.choose(name, &query, operation)?);
         let mut bytes_left = None;
-        if let Some(from) = which.glocal_from_byte {
+        if let Some(from) = query.glocal_from_byte {
+            // Half of the payload limit leaves space for base64 and the JSON around it.
             bytes_left = Some(cut(&mut message, from, self.quota.payload_bytes as usize / 2));
         }
 
@@ -96,28 +98,28 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress, StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
-        let mut which: GetRequest = read_json(&operation.payload)?;
+        let mut query: GetRequest = read_json(&operation.payload)?;
         let mut name = request;
         if let Some((stream, subject)) = request.split_once('.') {
             // A permission for this request covers one subject, so the body must not ask for other messages.
-            if !which.is_empty() || which.is_batch() || which.up_to_seq != 0 || which.up_to_time.is_some() {
+            if !query.is_empty() || query.is_batch() || query.up_to_seq != 0 || query.up_to_time.is_some() {
                 return Err(ApiError::bad_request().into());
             }
             name = stream;
-            subject.clone_into(&mut which.last_by_subj);
+            subject.clone_into(&mut query.last_by_subj);
         }
-        if which.is_empty() {
+        if query.is_empty() {
             self.output.answers.push(Answer::status(to, "408 Empty Request").unordered());
             return Ok(Progress::Done(()));
         }
         let mirror = self.copies().direct_mirror(name);
         let name = mirror.as_deref().unwrap_or(name);
-        if which.is_batch() {
-            return self.get_batch(name, &which, to, operation);
+        if query.is_batch() {
+            return self.get_batch(name, &query, to, operation);
         }
 
-        let (seq, message) = done!(self.choose(name, &which, operation)?);
-        let answer = self.direct_answer(name, &which, to, seq, message, None)?;
+        let (seq, message) = done!(self.choose(name, &query, operation)?);
+        let answer = self.direct_answer(name, &query, to, seq, message, None)?;
         self.output.answers.push(answer);
         Ok(Progress::Done(()))
     }
@@ -126,28 +128,27 @@ impl Keeper {
     pub(in crate::keeper) fn direct_answer(
         &mut self,
         name: &str,
-        which: &GetRequest,
+        query: &GetRequest,
         to: Address,
         seq: u64,
         message: Stored,
-        place: Option<BatchPosition>,
+        position: Option<BatchPosition>,
     ) -> Result<Answer, ApiError> {
         let seq = seq.to_string();
         let time = text_of(message.ns);
-        let mut facts = vec![
+        let mut added = vec![
             ("Nats-Stream", name),
             ("Nats-Subject", &message.subject),
             ("Nats-Sequence", &seq),
             ("Nats-Time-Stamp", &time),
         ];
-        let place = place.map(|place| [place.pending.to_string(), place.previous.to_string()]);
-        if let Some([pending, previous]) = &place {
-            facts.extend([("Nats-Num-Pending", pending.as_str()), ("Nats-Last-Sequence", previous)]);
+        let numbers = position.map(|position| [position.pending.to_string(), position.previous.to_string()]);
+        if let Some([pending, previous]) = &numbers {
+            added.extend([("Nats-Num-Pending", pending.as_str()), ("Nats-Last-Sequence", previous)]);
         }
-
         // Without headers, the messages of several subjects could not be told apart.
-        let is_bare = which.no_hdr && which.multi_last.is_empty();
-        let headers = if is_bare { Bytes::new() } else { rewrite(&message.headers, &facts, &[]) };
+        let omits_headers = query.no_hdr && query.multi_last.is_empty();
+        let headers = if omits_headers { Bytes::new() } else { rewrite(&message.headers, &added, &[]) };
         if headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large());
         }
@@ -159,11 +160,11 @@ impl Keeper {
     fn choose(
         &mut self,
         name: &str,
-        which: &GetRequest,
+        query: &GetRequest,
         operation: &Operation,
     ) -> Result<Progress<(u64, Stored)>, StepError> {
         let stream = self.catalog.stream_id(name)?;
-        if which.is_batch() {
+        if query.is_batch() {
             return Err(ApiError::several_messages().into());
         }
         let job = self.job();
@@ -171,12 +172,12 @@ impl Keeper {
         job.may_step_aside = true;
 
         // A malformed filter finds nothing, or is refused below.
-        let named = [&which.last_by_subj, &which.next_by_subj];
+        let named = [&query.last_by_subj, &query.next_by_subj];
         let filters: Vec<_> = named.into_iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
         self.check_search(stream, &filters, &*operation.permissions)?;
 
-        let start_ns = time_ns(which.start_time.as_deref())?;
-        let seq = match (which.seq, start_ns, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
+        let start_ns = time_ns(query.start_time.as_deref())?;
+        let seq = match (query.seq, start_ns, query.last_by_subj.as_str(), query.next_by_subj.as_str()) {
             (seq @ 1.., None, "", "") => self.entry(stream, seq)?.map(|entry| entry.seq),
             // Clients ask for an object with an empty name like this, and expect "not found".
             (0, None, last, "") if last.ends_with('.') => None,
@@ -202,7 +203,7 @@ impl Keeper {
 
         let message = self.message(stream, seq, 1)?;
         let mut message = self.release_to_request(message, &*operation.permissions)?;
-        if which.no_hdr {
+        if query.no_hdr {
             message.headers.clear();
         }
         Ok(Progress::Done((seq, message)))

@@ -39,8 +39,9 @@ impl Copies<'_> {
         operation: &Operation,
     ) {
         // The loss of a marked stream is not reported, because the home recreates it automatically.
-        let is_lost = request.position.is_some() && request.number & Request::OF_MARKED == 0;
-        if !is_lost || self.site().is_none() || request.store != SiteName::HOME || !operation.permissions.is_home() {
+        let was_replicated = request.position.is_some() && request.number & Request::OF_MARKED == 0;
+        let is_from_home = request.store == SiteName::HOME && operation.permissions.is_home();
+        if !was_replicated || self.site().is_none() || !is_from_home {
             return;
         }
         let now = self.now();
@@ -69,6 +70,7 @@ impl CopiesView<'_> {
         not_taken.chain(at_site).take(max).collect()
     }
 
+    /// Returns true if the home is reachable, but does not collect a site's marked stream as a marked one.
     fn is_orphaned(&self, id: StreamId, now: Time) -> bool {
         let is_in_contact = self.sites.own.is_some() && !self.sources.unreachable.contains(SiteName::HOME);
         if !is_in_contact {
@@ -79,20 +81,21 @@ impl CopiesView<'_> {
         if stream.row.config.mirror.is_some() {
             return false;
         }
-        match self.catalog.collector_of(id) {
-            Some(consumer) => match &consumer.run {
-                Some(run) => !run.is_of_marked(),
-                None => now > consumer.used_at.plus_millis(2 * METERED_REST_MS),
-            },
-            None => {
-                stream.row.was_copied
-                    || self.clock.ns_at(now) / 1_000_000 > stream.row.created_ns / 1_000_000 + COPY_RUN_MS
-            }
+        let Some(collector) = self.catalog.collector_of(id) else {
+            // A new stream has no collector until the home's first request arrives.
+            let is_old = self.clock.ns_at(now) / 1_000_000 > stream.row.created_ns / 1_000_000 + COPY_RUN_MS;
+            return stream.row.was_copied || is_old;
+        };
+        match &collector.run {
+            Some(run) => !run.is_of_marked(),
+            // The home's requests pause on a metered edge, so it counts as gone only after two such pauses.
+            None => now > collector.used_at.plus_millis(2 * METERED_REST_MS),
         }
     }
 }
 
-/// Returns true if the sender of a replication request at `asked_at` may still exist.
+/// Returns true if the sender of a replication request at `asked_at` may still exist. A refused sender retries within
+/// [`METERED_REFUSAL_MS_MAX`], so one lost retry is tolerated.
 fn is_recent(asked_at: Time, now: Time) -> bool {
     now < asked_at.plus_millis(2 * METERED_REFUSAL_MS_MAX)
 }

@@ -39,6 +39,7 @@ impl Copies<'_> {
             None if self.catalog().marked.iter().any(|other| self.is_moving(*other)) => Vec::new(),
             None => return Ok(()),
         };
+        // `common_subjects` has compared each subject with the other list, in both directions.
         self.visit(self.catalog().marked.len() + 2 * steady.len() * steady.len());
         self.catalog_mut().stream_mut(id)?.row.defined.get_or_insert_default().steady_subjects = Some(steady);
         Ok(())
@@ -77,7 +78,7 @@ impl Copies<'_> {
         definition.settings.insert("subjects".to_owned(), subjects.into());
         let changed_ns = definition.changed_ns.saturating_sub(1);
         let payload = Definition { changed_ns, is_yielding: true, ..definition }.encode();
-        self.charge(8 * payload.len() as u64);
+        self.charge(super::DEFINITION_BYTE_COST * payload.len() as u64);
         // No offer has this number, so the response is ignored.
         let reply = format!("{}-0-{}", id.0, self.next_request_number());
         let target = Target::Store { site: Some(site.clone()), stream };

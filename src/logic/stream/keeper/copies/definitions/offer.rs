@@ -84,29 +84,30 @@ impl Copies<'_> {
             self.note_confirmed(id);
             return Ok(());
         }
-        let is_repeated = old == Some(&row.config);
-        let is_same = old.is_some_and(|old| old.settings_for_sites() == row.config.settings_for_sites());
+        let is_unchanged = old == Some(&row.config);
+        let has_same_site_settings = old.is_some_and(|old| old.settings_for_sites() == row.config.settings_for_sites());
+        let is_new_definition = !has_same_site_settings || row.defined.is_none();
         let mut offers = definitions.offers.get(&id).into_iter().flat_map(|offers| offers.values());
         let has_faults = offers.any(|offer| offer.fault.is_some());
-        let is_news = !is_same || row.defined.is_none();
         let former = row.defined.as_ref().and_then(|defined| author.of_agent(&defined.author));
-        let has_lapsed = former.is_some_and(|former| !may_request(&*former, "UPDATE", &row.config.name));
+        let author_lost_permission = former.is_some_and(|former| !may_request(&*former, "UPDATE", &row.config.name));
         // Clients send their stream configurations again at every start. A short-lived client must not become the
         // author of a working definition.
-        if is_repeated && !is_news && !has_faults && !has_lapsed {
+        if is_unchanged && !is_new_definition && !has_faults && !author_lost_permission {
             definitions.stated.insert(id);
             return Ok(());
         }
 
         let defined = row.defined.get_or_insert_with(Box::<Defined>::default);
         name_of(author).clone_into(&mut defined.author);
-        if is_news {
+        if is_new_definition {
             defined.changed_ns = clock.ns.max(defined.changed_ns.saturating_add(1));
             defined.confirmed.clear();
         }
         cache.touch(id.key(Kind::Stream, 0, 0));
         self.note_move(id, old)?;
-        if is_news || is_repeated {
+        // Sending an unchanged configuration again is how a client retries a failed definition.
+        if is_new_definition || is_unchanged {
             self.definitions_mut().stated.insert(id);
             self.plan_offers(id);
         }
@@ -189,7 +190,9 @@ impl Copies<'_> {
     }
 
     fn renew_offer(&mut self, id: StreamId, site: &SiteName) {
-        self.visit(4);
+        /// Cost of renewing one offer, in visited items.
+        const RENEWAL_VISITS: usize = 4;
+        self.visit(RENEWAL_VISITS);
         let number = self.next_request_number();
         let Some(offer) = self.offer_mut(id, site) else { return };
         offer.number = number;
@@ -208,6 +211,7 @@ impl Copies<'_> {
         }
     }
 
+    /// Sends the first offer that is due, with its companions. If none is due, returns the time of the next one.
     pub(super) fn send_next_offer(&mut self) -> Progress<Option<Time>> {
         let Some((due, id, site)) = self.definitions().due.first().cloned() else { return Progress::Done(None) };
         if due > self.now() {
@@ -241,7 +245,7 @@ impl Copies<'_> {
         let Parts { cache, definitions, answers, .. } = self.parts();
         let offer = definitions.offers.get_mut(&id)?.get_mut(site)?;
         let payload = definition.encode();
-        cache.cost += 8 * payload.len() as u64;
+        cache.cost += super::DEFINITION_BYTE_COST * payload.len() as u64;
         let target = Target::Store { site: Some(site.clone()), stream };
         // No source or mirror has the number 0, so it identifies the response as one to an offer.
         let reply = format!("{}-0-{}", id.0, offer.number);
@@ -266,6 +270,8 @@ impl Copies<'_> {
         }
         let fault = match (serde_json::from_slice(payload), refusal(payload)) {
             (Ok(Verdict::Taken), _) => None,
+            // A client has set this definition since the start, so it is the latest, whatever the clocks say. The next
+            // retransmission carries a time that the site accepts.
             (Ok(Verdict::HasLater(changed_ns)), _) if is_stated => {
                 offer.floor_ns = changed_ns;
                 return;

@@ -102,7 +102,7 @@ impl Copies<'_> {
             return Ok(Err(Verdict::HasOwn));
         }
         let body = body_of(name, old.map(|old| &old.config), definition);
-        cache.cost += 8 * body.len() as u64;
+        cache.cost += super::DEFINITION_BYTE_COST * body.len() as u64;
         let (config, _) = read_config(name, &body)?;
         if !config.is_at_sites() {
             return Err(ApiError::not_permitted());

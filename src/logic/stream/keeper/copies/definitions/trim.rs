@@ -44,11 +44,13 @@ impl Copies<'_> {
 
     /// Deletes the oldest message that the home has confirmed.
     pub(super) fn trim_copied(&mut self) -> Result<Progress<Option<Time>>, StepError> {
-        self.visit(4 * self.catalog().marked.len());
+        /// Cost of checking one marked log, in visited items.
+        const LOG_VISITS: usize = 4;
+        self.visit(LOG_VISITS * self.catalog().marked.len());
         let is_short = self.is_short_of_capacity();
-        let crowded = self.catalog().marked.iter().filter(|id| is_short || self.is_half_full(**id));
+        let to_trim = self.catalog().marked.iter().filter(|id| is_short || self.is_half_full(**id));
         let mut candidates = Vec::new();
-        for &id in crowded {
+        for &id in to_trim {
             let Ok(stream) = self.catalog().stream(id) else { continue };
             if stream.limited_messages() == 0 {
                 continue;
@@ -59,6 +61,7 @@ impl Copies<'_> {
                 candidates.push((stream.state.first_ns, id, confirmed));
             }
         }
+        // The log with the oldest message comes first.
         candidates.sort_unstable();
         // Clear the flag first, so that an error from a damaged row does not cause endless retries.
         self.definitions_mut().may_trim &= !is_short;

@@ -185,12 +185,14 @@ impl Copies<'_> {
         Ok(deletes && self.catalog().consumers_of(stream).any(Consumer::is_of_bucket_mirror))
     }
 
+    /// Performs one step of [`Self::follow_confirmation`]. It counts messages in bulk, up to the first one that needs
+    /// its own step.
     fn pass_confirmed(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
         self.note_confirmed(id.stream);
         let stream = self.catalog().stream(id.stream)?;
         let deletes = stream.row.config.retention != Retention::Limits;
         let last = stream.state.last.min(confirmed);
-        let skips = self.may_skip_schedules(id)?;
+        let skips_schedules = self.may_skip_schedules(id)?;
         let spans = self.spans(id.stream)?;
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
@@ -202,10 +204,11 @@ impl Copies<'_> {
         let mut next = consumer.next_match.max(consumer.position.looked + 1);
         let mut count = 0;
         let walk = Walk::new(spans, &consumer.filters, last);
-        let walk = if deletes || skips { walk } else { walk.counting() };
+        let walk = if deletes || skips_schedules { walk } else { walk.counting() };
         let progress = walk.run(cache, &mut next, |matched| {
             count += match matched {
-                Matched::Message(entry) if deletes || (skips && entry.due_ns != 0) => return false,
+                // Stop at a message that may have to be deleted, or that may be a schedule.
+                Matched::Message(entry) if deletes || (skips_schedules && entry.due_ns != 0) => return false,
                 Matched::Message(_) => 1,
                 Matched::Span(count) => count,
             };
@@ -224,7 +227,7 @@ impl Copies<'_> {
         let consumer = catalog.consumer_mut(id)?;
         // The walk has counted the messages before this one.
         consumer.pass(next - 1, count, cache);
-        if is_schedule && skips {
+        if is_schedule && skips_schedules {
             consumer.pass_schedule(next, cache);
         } else {
             consumer.pass(next, 1, cache);

@@ -5,8 +5,9 @@
 //! retransmitted. The next report begins when the mirror has confirmed the current one.
 //!
 //! A mirror never receives a message that was deleted before its batch was sent. A restore can bring that message back
-//! without losing any other message, so the lives of the stream do not reveal the restore. The consumer therefore
-//! counts its deletions, with a new count after each start, and a mirror's position includes the count.
+//! without losing any other message, so the stream's epochs (see [`super::history`]) do not reveal the restore. The
+//! consumer therefore counts its deletions, with a new count after each start, and a mirror's position includes the
+//! count ([`Erased`]).
 
 use std::ops::RangeInclusive;
 
@@ -122,6 +123,7 @@ impl Copies<'_> {
         let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Ok(Progress::Done(None)) };
         let deletions = &row.deletions;
         let mut reporting = run.reporting;
+        // No report is open, so open one if there are deletions and the pause is over.
         if deletions.reported.is_empty() {
             if deletions.noted.is_empty() {
                 return Ok(Progress::Done(None));
@@ -132,6 +134,7 @@ impl Copies<'_> {
             self.open_report(id)?;
             return Ok(Progress::More);
         }
+        // This run has not begun the open report yet.
         if reporting.id != deletions.report {
             reporting = Reporting { id: deletions.report, next: Some(0), passed: 0, ..reporting };
         }
@@ -141,10 +144,10 @@ impl Copies<'_> {
         reporting.next = None;
         if let Some(&(from, to)) = deletions.reported.iter().find(|(_, to)| *to >= next) {
             let entries = self.entries(id.stream, from.max(next))?;
-            let passed = entries.len();
+            let scanned = entries.len();
             reporting.next = Some(find_gaps(entries, from.max(next)..=to, &mut gaps));
-            reporting.passed += passed as u64;
-            self.visit(passed);
+            reporting.passed += scanned as u64;
+            self.visit(scanned);
         } else {
             // Widened ranges can make every report scan the whole stream, so the pause is proportional to the work.
             reporting.rests_until = self.now().plus_micros(reporting.passed * COPY_DELETION_PAUSE_US);

@@ -58,17 +58,20 @@ impl Copies<'_> {
         let Some((common, life)) = common_life(position, &own) else {
             return Ok(Continuation { restart: Some(Restart::Restored), ..new });
         };
+        // The copy has messages that a restore has removed from the origin.
         if common < copy_end {
             let restart = Some(Restart::Restored);
             return Ok(Continuation { after: common, restart, life: Some(life), ..Continuation::default() });
         }
-        let is_unsure = request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.knows(position));
-        let restart = if is_unsure { Some(Restart::Deletions) } else { None };
+        // If the origin cannot list the deletions that the mirror lacks, the mirror must start again.
+        let lacks_deletions = request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.knows(position));
+        let restart = if lacks_deletions { Some(Restart::Deletions) } else { None };
         Ok(Continuation { after: position.through, restart, life: Some(life), ..Continuation::default() })
     }
 
     /// Returns a number that distinguishes a stream from earlier streams with the same name.
     pub(super) fn stream_mark(&self, stream: StreamId) -> Result<u64, ApiError> {
+        // No life begins at this sequence, so the number differs from the ids of all lives.
         self.life_id(stream, Resumption { seq: u64::MAX, ns: 0 })
     }
 

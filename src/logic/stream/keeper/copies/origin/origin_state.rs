@@ -52,6 +52,7 @@ impl Copies<'_> {
         let Some(row) = &consumer.row.copy else { return Ok(()) };
         let deletions = &row.deletions;
         let is_reported = batch.position.report == Report { id: deletions.report, is_partial: false };
+        // The mirror still lacks some deletions.
         if !deletions.noted.is_empty() || !(deletions.reported.is_empty() || is_reported) {
             origin_state.holds = Some(if consumer.filters.is_empty() { self.state(id.stream)?.messages } else { 0 });
         }
@@ -82,6 +83,7 @@ impl Copies<'_> {
         // The count is unusable if it has restarted, or if schedules were part of the lag but are removed from the
         // count.
         if row.count_id != position.match_count.id || self.may_skip_schedules(id)? {
+            // An empty range (`next` above `last`) means that no search follows.
             return Ok(Some(Kept { sequences, messages: sequences, next: 1, last: 0 }));
         }
         let messages = consumer.matched().saturating_sub(position.match_count.messages);

@@ -115,13 +115,13 @@ impl Copies<'_> {
         let Some(recount) = &mut cursor.recount else { return Ok(Progress::Done(())) };
         let Recount { awaited, kept, gaps, next_matching, next, last } = recount;
         if *awaited > 0 {
-            done!(Walk::new(spans, &consumer.filters, *last).counting().run(cache, next_matching, |met| {
-                *kept = kept.saturating_sub(messages_of(&met));
+            done!(Walk::new(spans, &consumer.filters, *last).counting().run(cache, next_matching, |matched| {
+                *kept = kept.saturating_sub(messages_of(&matched));
                 true
             })?);
         }
-        done!(Walk::new(spans, &[], *last).counting().run(cache, next, |met| {
-            *gaps = gaps.saturating_sub(messages_of(&met));
+        done!(Walk::new(spans, &[], *last).counting().run(cache, next, |matched| {
+            *gaps = gaps.saturating_sub(messages_of(&matched));
             true
         })?);
 
@@ -137,6 +137,7 @@ impl Copies<'_> {
     }
 }
 
-pub(super) const fn messages_of(met: &Matched<'_>) -> u64 {
-    if let Matched::Span(count) = met { *count } else { 1 }
+/// Returns the number of messages that one result of a walk stands for.
+pub(super) const fn messages_of(matched: &Matched<'_>) -> u64 {
+    if let Matched::Span(count) = matched { *count } else { 1 }
 }

@@ -15,6 +15,10 @@ use crate::protocol::Request;
 
 /// Estimated memory of a filter besides its text, in bytes.
 const FILTER_BYTES: usize = 48;
+/// Cost of one permission check, in visited items.
+const CHECK_VISITS: usize = 4;
+/// Number of API subjects that the creator must be allowed to write: consumer creation and acknowledgement.
+const API_CHECKS: usize = 2;
 
 /// Agent on whose behalf a replication request is made.
 pub(super) struct Creator {
@@ -68,13 +72,14 @@ impl Copies<'_> {
         let origin = &stream.row.config.name;
         let read = if filters.is_empty() { &*stream.filters } else { filters };
         let written = if creator.renamed.is_empty() { read } else { &creator.renamed };
-        cache.visit(4 * (2 + read.len() + written.len()));
+        cache.visit(CHECK_VISITS * (API_CHECKS + read.len() + written.len()));
 
         let permissions = creator.sender.of_agent(&creator.name).ok_or_else(|| creator.forbidden("use this tenant"))?;
         check_filters_in(stream, &*permissions, read)
             .map_err(|_| creator.forbidden("read all subjects that it copies"))?;
         // The subject is checked in its site form, so that rules that exclude an agent from this site also apply.
         let creation = sites.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
+        // The numbers are arbitrary: they only give the subject the shape of an acknowledgement.
         let acknowledgement = format!("$JS.ACK.{origin}.{name}.1.1.1.1.0");
         for (action, subject) in [("create a consumer", creation), ("acknowledge messages", acknowledgement)] {
             if !literal(&subject).is_some_and(|subject| permissions.may_write(subject)) {

@@ -34,6 +34,7 @@ const COPY_CONFIRMATION_MS: u64 = 1000;
 /// Window space that a batch uses in addition to its contents, in bytes. It limits the number of batches in flight.
 const BATCH_OVERHEAD_BYTES: usize = 512;
 
+/// State of one run.
 pub(in crate::keeper) struct Run {
     pub(super) number: u64,
     mode: Mode,
@@ -64,6 +65,7 @@ pub(in crate::keeper) struct Run {
     pub(super) makes_room: bool,
 }
 
+/// Progress of a run through the origin's messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cursor {
     /// Last sequence that the run has examined.
@@ -178,8 +180,8 @@ impl Run {
         self.window.asked_bytes = asked_bytes(request);
         self.creator = Arc::clone(creator);
         // A copy retransmits its request if a batch is lost.
-        let is_repeat = !has_progress && self.answers_at.is_some();
-        if self.is_metered() && !is_repeat && self.window.under_way.is_empty() {
+        let is_retransmission = !has_progress && self.answers_at.is_some();
+        if self.is_metered() && !is_retransmission && self.window.under_way.is_empty() {
             self.answers_at = Some(next_multiple(now, METERED_REST_MS));
             self.ends_at = now.plus_millis(METERED_LEASE_MS);
         } else {
@@ -217,6 +219,7 @@ impl Run {
 
     /// Returns a batch that follows no position, so that the copy sends a new request at once.
     pub(in crate::keeper) fn interruption(&self, payload_bytes: u32) -> impl Iterator<Item = Answer> + use<> {
+        // `previous` is an arbitrary value that is not the mark of the copy's position.
         let batch = CopyBatch { number: self.number, previous: 1, ..CopyBatch::default() };
         answers(&self.to, batch.encode(payload_bytes as usize))
     }

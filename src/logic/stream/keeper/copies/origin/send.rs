@@ -44,6 +44,7 @@ impl Copies<'_> {
         result
     }
 
+    /// Performs one step of a run: applies the copy's confirmation, fills the next batch, and sends it when it is due.
     fn serve_run(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let now = self.now();
         let Some(run) = &self.catalog().consumer(id)?.run else { return Ok(Progress::Done(None)) };
@@ -62,6 +63,7 @@ impl Copies<'_> {
             self.agenda_mut().blocked.insert(id);
             return Ok(Progress::Done(Some(ends_at)));
         }
+        // A new run gets its cursor only now, because the consumer has first had to reach the run's start.
         if let (Some(from), None) = (from, cursor) {
             self.served_run(id)?.cursor = Some(self.first_cursor(id, from)?);
             self.served_run(id)?.kept = self.first_kept(id, from)?;
@@ -70,19 +72,18 @@ impl Copies<'_> {
         done!(self.count_kept(id)?);
 
         let has_capacity = self.served_run(id)?.window.has_capacity();
-        let mut next = None;
-        if has_capacity {
-            next = done!(self.fill(id)?);
-        }
+        let next_report_at = if has_capacity { done!(self.fill(id)?) } else { None };
         let run = self.served_run(id)?;
-        let draft = &run.draft;
-        let sends_at = match (has_capacity, draft.is_full, draft.messages.is_empty()) {
-            (true, true, _) => Some(now),
-            (true, false, false) => earliest(Some(run.lingers_until), run.answers_at),
-            _ => run.answers_at,
+        let sends_at = if has_capacity && run.draft.is_full {
+            Some(now)
+        } else if has_capacity && !run.draft.messages.is_empty() {
+            // A partial batch waits briefly for more messages.
+            earliest(Some(run.lingers_until), run.answers_at)
+        } else {
+            run.answers_at
         };
         if sends_at.is_none_or(|time| time > now) {
-            return Ok(Progress::Done([next, sends_at, Some(ends_at)].into_iter().flatten().min()));
+            return Ok(Progress::Done([next_report_at, sends_at, Some(ends_at)].into_iter().flatten().min()));
         }
         if has_capacity {
             self.send_draft(id)?;
@@ -149,10 +150,14 @@ impl Copies<'_> {
         };
 
         let permissions = self.draft_permissions(id)?;
-        let message = Self::release_to_copy(message, &*permissions);
-        let message = message.map(|message| self.fitted_to_copy(id, message)).transpose()?;
-        let message =
-            message.map(|Stored { subject, ns, headers, payload }| Message { seq, ns, subject, headers, payload });
+        // `None` if the creator may not read the message.
+        let message = match Self::release_to_copy(message, &*permissions) {
+            Some(stored) => {
+                let Stored { subject, ns, headers, payload } = self.fitted_to_copy(id, stored)?;
+                Some(Message { seq, ns, subject, headers, payload })
+            }
+            None => None,
+        };
         let run = self.served_run(id)?;
         let draft = &mut run.draft;
         // A stream can hold subjects outside its configuration, which the creator may be unable to read. The messages
@@ -229,7 +234,9 @@ impl Copies<'_> {
         Ok(permissions)
     }
 
+    /// Sends the draft as a batch, and starts a new draft.
     fn send_draft(&mut self, id: ConsumerId) -> Result<(), StepError> {
+        // This checks the creator's permissions even if the batch has no message.
         self.draft_permissions(id)?;
         let position = self.next_position(id)?;
         let is_bucket = self.catalog().consumer(id)?.is_of_bucket_mirror();
@@ -276,6 +283,7 @@ impl Copies<'_> {
 
         let consumer = self.catalog().consumer(id)?;
         let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Err(ApiError::damaged()) };
+        // The position names the report whose deletions this batch carries, or else the last report that the copy has.
         let report = match &run.position {
             _ if run.draft.ends_report || !run.draft.deleted.is_empty() => {
                 Report { id: run.reporting.id, is_partial: !run.draft.ends_report }
@@ -335,7 +343,8 @@ impl Copies<'_> {
 
     fn send_of_run(&mut self, id: ConsumerId, mut batch: CopyBatch) -> Result<(), StepError> {
         let run = self.served_run(id)?;
-        let (to, before) = (run.to.clone(), run.position.replace(batch.position.clone()));
+        let to = run.to.clone();
+        let before = run.position.replace(batch.position.clone());
         self.add_origin_state(id, before.as_ref(), &mut batch)?;
         let (quota, now) = (self.quota(), self.now());
         let run = self.served_run(id)?;

@@ -51,6 +51,7 @@ impl CopiesView<'_> {
         if !self.sites.has(&held.site) {
             return Err(refusal("the site was removed"));
         }
+        // The message must come from the site's present broker. A revoked or replaced one may have been stolen.
         let is_same_sender = match (self.sites.brokers.get(&held.site), &held.broker) {
             (Some(present), Some(sender)) => present.has_spared(sender),
             (present, sender) => present == sender.as_ref(),

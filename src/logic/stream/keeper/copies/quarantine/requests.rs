@@ -100,9 +100,9 @@ impl Copies<'_> {
         if matches(&filters, &entry.subject) {
             done!(self.handle_quarantined(action, quarantine, entry.seq, permissions)?);
         }
-        let sweep = self.sweep();
-        sweep.cursor.seq = entry.seq + 1;
-        sweep.visited += 1;
+        let scan = self.sweep();
+        scan.cursor.seq = entry.seq + 1;
+        scan.visited += 1;
         Ok(Progress::More)
     }
 
@@ -115,9 +115,9 @@ impl Copies<'_> {
             return Err(ApiError::unknown_site(site));
         }
         let first = Cursor { last_number: self.catalog().tenant.number, ..Cursor::default() };
-        let sweep = Sweep { cursor: request.cursor.unwrap_or(first), began_ns: self.clock().ns, ..Sweep::default() };
+        let scan = Sweep { cursor: request.cursor.unwrap_or(first), began_ns: self.clock().ns, ..Sweep::default() };
         let job = self.job();
-        job.put_state(Box::new(sweep));
+        job.put_state(Box::new(scan));
         job.may_step_aside = true;
         Ok(())
     }
@@ -153,10 +153,12 @@ impl Copies<'_> {
 
     fn is_page_full(&mut self) -> bool {
         let now_ns = self.clock().ns;
-        let bytes_max = LIST_BYTES_MAX.min(self.page_bytes() / 4);
-        let sweep = self.sweep();
-        let is_late = sweep.visited > 0 && now_ns.saturating_sub(sweep.began_ns) > PAGE_NS_MAX;
-        is_late || sweep.visited >= PAGE_MESSAGES_MAX || sweep.listed_bytes > bytes_max
+        // One more message may follow, and base64 makes it larger, so the list stops well below the size of a response.
+        const RESPONSE_DIVISOR: usize = 4;
+        let bytes_max = LIST_BYTES_MAX.min(self.page_bytes() / RESPONSE_DIVISOR);
+        let scan = self.sweep();
+        let is_late = scan.visited > 0 && now_ns.saturating_sub(scan.began_ns) > PAGE_NS_MAX;
+        is_late || scan.visited >= PAGE_MESSAGES_MAX || scan.listed_bytes > bytes_max
     }
 
     fn handle_quarantined(
@@ -198,9 +200,9 @@ impl Copies<'_> {
         };
         let site = self.catalog().stream(quarantine)?.row.quarantine.as_ref().map(|held| &held.site);
         let item = merged(json!({ "site": site }), contents);
-        let sweep = self.sweep();
-        sweep.listed_bytes += item.to_string().len();
-        sweep.listed.push(item);
+        let scan = self.sweep();
+        scan.listed_bytes += item.to_string().len();
+        scan.listed.push(item);
         Ok(())
     }
 

@@ -3,6 +3,9 @@
 //!
 //! A source ignores the ids, conditions and roll-ups of its messages. They have already taken effect at the origin, and
 //! here they would let one site stop replication or delete another site's messages.
+//!
+//! A *copy* is the state for one replicated stream, its *origin*. A *life* is an epoch of the origin, see
+//! [`super::lives`].
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -86,6 +89,7 @@ impl Copies<'_> {
         result
     }
 
+    /// Processes the next item of the first batch: first its messages, then its deleted ranges, and then its end.
     fn try_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
         let source = self.sources().source(id)?;
         let plan = source.plan.clone().ok_or_else(ApiError::bad_request)?;
@@ -122,6 +126,7 @@ impl Copies<'_> {
         let own = self.view().full_name(id.stream)?;
         let last = self.state(id.stream)?.last;
         let source = self.sources_mut().source_mut(id)?;
+        // A batch that does not continue from the position shows that an earlier one was lost.
         let (batch, _) = source.current()?;
         if !batch.follows(source.row.position.as_ref()) {
             let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
@@ -139,8 +144,9 @@ impl Copies<'_> {
         source.forget_kept();
         let (batch, _) = source.current()?;
         // A mirror whose row was lost has no position, and would get its sequences again.
-        let goes_back = plan.mode != Mode::Source && batch.messages.first().is_some_and(|message| message.seq <= last);
-        let restart = batch.restart.or(goes_back.then_some(Restart::Replaced));
+        let reuses_sequences =
+            plan.mode != Mode::Source && batch.messages.first().is_some_and(|message| message.seq <= last);
+        let restart = if reuses_sequences { batch.restart.or(Some(Restart::Replaced)) } else { batch.restart };
         let lag = batch.lag.saturating_add(batch.messages.len() as u64);
         source.upstream = batch.upstream.clone();
         if source.upstream.contains(&own) {
@@ -248,6 +254,7 @@ impl Copies<'_> {
         Ok(true)
     }
 
+    /// Checks one message of a batch, and stores, quarantines or skips it.
     fn store_copied(&mut self, id: SourceId, plan: &Plan, message: &Message) -> Result<Progress<Outcome>, StepError> {
         let (transform, subject) = match self.view().check_copied(id, message).and_then(|()| select(plan, message)) {
             Err(_) if self.view().sets_aside(id.stream) => return self.store_refused(id, plan, message),
@@ -257,7 +264,20 @@ impl Copies<'_> {
         if plan.mode != Mode::Source {
             return Ok(Progress::Done(self.store_mirrored(id, subject, message)?));
         }
+        self.store_sourced(id, plan, transform, subject, message)
+    }
 
+    /// Stores a message of a source under `subject`, with a new sequence and time, and with the headers of its
+    /// origin.
+    #[inline]
+    fn store_sourced(
+        &mut self,
+        id: SourceId,
+        plan: &Plan,
+        transform: &Transform,
+        subject: Arc<str>,
+        message: &Message,
+    ) -> Result<Progress<Outcome>, StepError> {
         let directives = Directives::parse(&message.headers);
         if directives.raw(Header::Schedule).is_some() {
             return Ok(Progress::Done(Outcome::Schedule));
@@ -390,11 +410,12 @@ impl Copies<'_> {
         // The origin may have been waiting for this confirmation, so the timeout for its response starts now.
         run.answered_at = Some(now);
         let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REST_MS } else { 0 };
+        // The timeout is two keep-alive intervals, after the longer pause of an idle metered origin.
         run.repeats_at = now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
         let has_moved = source.row.position.as_ref() != Some(&batch.position);
         // Storing a message moves the position, so `has_moved` is false for a batch that ends with one.
-        let has_news = has_moved || !batch.messages.is_empty() || batch.lag > 0;
-        let rests = source.run_mut().is_some_and(|run| run.rests_after(has_news, now));
+        let has_content = has_moved || !batch.messages.is_empty() || batch.lag > 0;
+        let delays_request = source.run_mut().is_some_and(|run| run.rests_after(has_content, now));
         source.lag = batch.lag;
         source.has_surplus =
             batch.origin_state.and_then(|origin_state| origin_state.holds).is_some_and(|holds| messages > holds);
@@ -403,7 +424,7 @@ impl Copies<'_> {
         }
         self.save_lag(id);
         self.sources_mut().recount(id);
-        if rests { Ok(()) } else { self.send_request(id, RequestPurpose::Messages) }
+        if delays_request { Ok(()) } else { self.send_request(id, RequestPurpose::Messages) }
     }
 
     /// Counts a restart, and publishes an advisory to the tenant.
@@ -412,7 +433,7 @@ impl Copies<'_> {
         row.restarts = row.restarts.saturating_add(1);
         let source = self.sources().source(id)?;
         let stream = &self.catalog().stream(id.stream)?.row.config.name;
-        let facts = json!({
+        let advisory = json!({
             "type": "io.glocal.advisory.v1.copy_restarted",
             "id": format!("{}-{}-{}-restarted", id.number, source.row.restarts, self.clock().ns),
             "timestamp": text_of(self.clock().ns),
@@ -423,7 +444,7 @@ impl Copies<'_> {
             "reason": restart.code(),
             "restarts": source.row.restarts,
         });
-        self.send_advisory(&format!("STREAM.COPY_RESTARTED.{stream}"), &facts, None);
+        self.send_advisory(&format!("STREAM.COPY_RESTARTED.{stream}"), &advisory, None);
         Ok(())
     }
 }

@@ -74,7 +74,9 @@ impl Copies<'_> {
         else {
             return Ok(false);
         };
-        cache.visit(4 * (origin_state.lives.0.len() + remembered.len()));
+        /// Cost of looking up one life in a set, in visited items.
+        const LOOKUP_VISITS: usize = 4;
+        cache.visit(LOOKUP_VISITS * (origin_state.lives.0.len() + remembered.len()));
         let origin_ids: BTreeSet<_> = origin_state.lives.0.iter().map(|life| life.id).collect();
         if position.lives.iter().any(|life| origin_ids.contains(&life.id)) {
             return Ok(false);
@@ -84,6 +86,7 @@ impl Copies<'_> {
 
         let common = HistoryEpoch { end: common.end.min(latest.end), ..*common };
         if let Some(position) = &mut self.source_row_mut(id)?.position {
+            // Drop the oldest lives, so that the position has space for one more.
             position.lives.drain(..(position.lives.len() + 1).saturating_sub(RESUMPTIONS_MAX));
             position.lives.insert(0, common);
         }

@@ -20,6 +20,15 @@ use crate::limits::STREAM_SOURCES_MAX;
 use crate::protocol::{Mode, RequestPurpose, Start, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
 
+/// Cost of building and looking up the key of one copy, in visited items.
+const KEY_VISITS: usize = 8;
+/// Cost of following one origin in the search for a cycle, in visited items.
+const ORIGIN_VISITS: usize = 4;
+/// Number of pairs of rules that are compared for the cost of one visit.
+const RULE_PAIRS_PER_VISIT: usize = 4;
+/// Number of copies that are counted for the cost of one visit.
+const COUNTED_PER_VISIT: usize = 8;
+
 /// Entry of a configuration, with the keys of its rows.
 struct ConfiguredSource {
     plan: Arc<Plan>,
@@ -79,8 +88,10 @@ impl Copies<'_> {
                     self.sites().check_served(config, store, permissions)?;
                 }
             }
-            if !self.keys_of(config, origin).into_iter().all(|key| keys.insert(key)) {
-                return Err(ApiError::duplicate_source());
+            for key in self.keys_of(config, origin) {
+                if !keys.insert(key) {
+                    return Err(ApiError::duplicate_source());
+                }
             }
         }
         if keys.iter().filter(|key| key.store != ALL_SITES).count() > STREAM_SOURCES_MAX {
@@ -91,7 +102,7 @@ impl Copies<'_> {
         if added_bytes > 0 {
             self.check_memory(added_bytes)?;
         }
-        self.visit(8 * keys.len());
+        self.visit(KEY_VISITS * keys.len());
         self.check_repeats(config, old)?;
         self.check_loop(draft, config)
     }
@@ -116,21 +127,24 @@ impl Copies<'_> {
             })
         };
         let used: Vec<_> = before.iter().filter(has_copied).map(|earlier| &earlier.plan).collect();
-        let entries = config.origins().map(|origin| Ok((origin, origin.transforms()?)));
-        let entries = entries.collect::<Result<Vec<_>, ApiError>>()?;
-        self.visit(entries.iter().map(|(_, rules)| rules.len()).sum::<usize>().pow(2) / 4);
+        let mut entries = Vec::new();
+        for origin in config.origins() {
+            entries.push((origin, origin.transforms()?));
+        }
+        let rule_count: usize = entries.iter().map(|(_, rules)| rules.len()).sum();
+        self.visit(rule_count.pow(2) / RULE_PAIRS_PER_VISIT);
 
         let own = self.sites().own_name();
         for (index, (origin, rules)) in entries.iter().enumerate() {
             if before.iter().any(|earlier| earlier.plan.origin == **origin) {
                 continue;
             }
-            let repeats = |other: &Origin, others: &[Transform]| {
+            let duplicates = |other: &Origin, others: &[Transform]| {
                 origin.shares_stream(other, own)
                     && rules.iter().any(|rule| others.iter().any(|other_rule| other_rule.repeats(rule)))
             };
-            let mut beside = entries.iter().enumerate().filter(|(other, _)| *other != index);
-            if beside.any(|(_, (other, others))| repeats(other, others)) {
+            let mut siblings = entries.iter().enumerate().filter(|(other, _)| *other != index);
+            if siblings.any(|(_, (other, others))| duplicates(other, others)) {
                 let reason = format!(
                     "source filters can not overlap: two sources would store the same messages of '{}'",
                     origin.name
@@ -138,7 +152,7 @@ impl Copies<'_> {
                 return Err(ApiError::new(ErrorKind::SourceFiltersOverlap, reason));
             }
             let mut replaced = used.iter().filter(|plan| plan.origin.selection() != origin.selection());
-            if origin.start() == Start::First && replaced.any(|plan| repeats(&plan.origin, &plan.transforms)) {
+            if origin.start() == Start::First && replaced.any(|plan| duplicates(&plan.origin, &plan.transforms)) {
                 return Err(ApiError::stream_config(format!(
                     "with another filter, the source '{}' would copy its messages again: keep it, and add a source for the \
                      further subjects; or give it a start sequence or time; or remove it in an update of its own first",
@@ -172,6 +186,7 @@ impl Copies<'_> {
         }
         let consumer = consumer_name(self.sites().own_name(), &config.name, origin.selection());
         let creation = format!("$JS.API.CONSUMER.CREATE.{}.{consumer}", origin.name);
+        // The numbers are arbitrary: they only give the subject the shape of an acknowledgement.
         let acknowledgement = format!("{ACK_PREFIX}{}.{consumer}.1.1.1.1.0", origin.name);
         // A rule can exclude an agent from one site. For a source with all sites, that site alone refuses replication.
         let store = origin.store().or_else(|| self.site()).filter(|store| *store != ALL_SITES);
@@ -199,7 +214,7 @@ impl Copies<'_> {
         let mut open = vec![config];
         while let Some(copy) = open.pop() {
             for origin in copy.origins().filter(is_local).filter(is_whole) {
-                cache.visit(4);
+                cache.visit(ORIGIN_VISITS);
                 if origin.name == config.name {
                     let reason = format!("detected cycle: '{}' already copies '{}'", copy.name, config.name);
                     return Err(ApiError::new(ErrorKind::CopyLoop, reason));
@@ -243,7 +258,7 @@ impl Copies<'_> {
         // Streams and filters for which a site that has left may return, possibly under a new name.
         let mut awaited = BTreeSet::new();
         for ConfiguredSource { plan, keys } in self.plans(stream)? {
-            self.visit(8 * keys.len());
+            self.visit(KEY_VISITS * keys.len());
             let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources().all.get(id));
             // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
             let creator = match first {
@@ -251,7 +266,11 @@ impl Copies<'_> {
                 None => creator.map(|permissions| name_of(permissions).to_owned()),
             };
             let mut template = None;
-            for key in keys.into_iter().filter(|key| placed.insert(key.clone())) {
+            for key in keys {
+                // An earlier entry has already claimed this copy.
+                if !placed.insert(key.clone()) {
+                    continue;
+                }
                 let id = match old.remove(&key) {
                     Some(id) => id,
                     None if template.is_some() && !self.has_capacity_for_site(stream, template) => continue,
@@ -269,6 +288,7 @@ impl Copies<'_> {
                 self.wake(Owner::Source(id), self.now());
             }
         }
+        // The remaining copies are no longer configured. One whose site has left keeps its position for a successor.
         for (key, id) in old {
             let has_left = !key.store.is_empty() && !self.sites().has(&key.store);
             if has_left && awaited.contains(&(key.stream, key.selection)) {
@@ -303,7 +323,7 @@ impl Copies<'_> {
     /// Returns true if a stream can replicate from one more site. Otherwise records the reason in its entry's template.
     fn has_capacity_for_site(&mut self, stream: StreamId, template: Option<SourceId>) -> bool {
         let count = self.sources().of(stream).filter(|(_, source)| !source.is_template()).count();
-        self.visit(count / 8);
+        self.visit(count / COUNTED_PER_VISIT);
         if count < STREAM_SOURCES_MAX && self.has_memory() {
             return true;
         }
@@ -347,7 +367,7 @@ impl Copies<'_> {
     ) -> Result<(), ApiError> {
         let config = &self.catalog().stream(stream)?.row.config;
         // The origins of a stream at every site may not have noticed yet that its creator has lost its permissions.
-        let is_lapsed = |source: &Source| {
+        let has_lost_permissions = |source: &Source| {
             if !config.is_at_sites() {
                 return false;
             }
@@ -355,9 +375,10 @@ impl Copies<'_> {
             let creator = permissions.of_agent(&source.row.creator);
             creator.is_some_and(|creator| self.check_creator(config, &plan.origin, &*creator).is_err())
         };
-        let has_lapsed = self.sources().of(stream).next().is_some_and(|(_, source)| is_lapsed(source));
+        let creator_lost_permissions =
+            self.sources().of(stream).next().is_some_and(|(_, source)| has_lost_permissions(source));
         let is_refused = |source: &Source| {
-            has_lapsed || source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Refused)
+            creator_lost_permissions || source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Refused)
         };
         let refused = self.sources().of(stream).filter(|(_, source)| is_refused(source));
         let mut plans: BTreeMap<_, _> =

@@ -27,6 +27,8 @@ use crate::protocol::{Mode, Request, RequestPurpose, refusal};
 
 /// Estimated memory of a waiting purge with the longest reply subject, in bytes.
 const WAITING_BYTES: u64 = 1536;
+/// Number of waiting purges that are searched for the cost of one visit.
+const PURGES_PER_VISIT: usize = 8;
 
 /// Purges that wait for their origins, oldest first.
 #[derive(Debug, Default)]
@@ -105,7 +107,7 @@ impl Copies<'_> {
     pub(super) fn answer_purge(&mut self, from: &str, key: (SourceId, u64), payload: &[u8]) -> bool {
         let Parts { cache, sources, .. } = self.parts();
         let purges = &mut sources.purges.0;
-        cache.visit(purges.len() / 8);
+        cache.visit(purges.len() / PURGES_PER_VISIT);
         let index = purges.iter().position(|waiting| waiting.key == key && waiting.store == from);
         let Some(waiting) = index.and_then(|index| purges.remove(index)) else { return false };
         if let Some(error) = refusal(payload) {

@@ -171,13 +171,16 @@ pub(crate) struct CopySurvey {
 impl CopiesView<'_> {
     /// Returns the keys `sources` and `mirror` for the information about a stream.
     pub(in crate::keeper) fn copies_info(&self, stream: StreamId) -> Value {
-        let mut shown: Vec<_> = self.sources.of(stream).filter_map(|(id, source)| Some((id, shown(source)?))).collect();
-        shown.sort_by_key(|(_, (source, plan))| (plan.index, &source.row.origin.store));
-        let info = |(id, (source, plan)): &(SourceId, (&Source, &Plan))| self.copy_info(*id, source, plan);
-        match shown.as_slice() {
+        let mut copies: Vec<_> =
+            self.sources.of(stream).filter_map(|(id, source)| Some((id, source, shown(source)?.1))).collect();
+        copies.sort_by_key(|&(_, source, plan)| (plan.index, &source.row.origin.store));
+        match copies.as_slice() {
             [] => Value::Null,
-            [only @ (_, (_, plan))] if plan.mode != Mode::Source => json!({ "mirror": info(only) }),
-            all => json!({ "sources": all.iter().map(info).collect::<Value>() }),
+            &[(id, source, plan)] if plan.mode != Mode::Source => json!({ "mirror": self.copy_info(id, source, plan) }),
+            all => {
+                let infos: Value = all.iter().map(|&(id, source, plan)| self.copy_info(id, source, plan)).collect();
+                json!({ "sources": infos })
+            }
         }
     }
 
@@ -201,7 +204,7 @@ impl CopiesView<'_> {
         };
         let active_before = if has_earlier_contact { Some(ns_since(source.since)) } else { None };
         let has_position = source.row.position.as_ref().is_some_and(|position| !position.is_void());
-        let always = json!({
+        let required = json!({
             "name": origin.name,
             "lag": source.lag,
             "active": source.heard_at.map_or(-1, ns_since),
@@ -214,7 +217,7 @@ impl CopiesView<'_> {
             "looped": source.row.looped,
             "restarts": source.row.restarts,
         });
-        let more = json!({
+        let optional = json!({
             "active_before": active_before,
             "consumer": consumer,
             "external": origin.external.clone().map(|external| External { api: api_prefix(store), ..external }),
@@ -222,9 +225,10 @@ impl CopiesView<'_> {
             "subject_transforms": Some(&origin.subject_transforms).filter(|transforms| !transforms.is_empty()),
             "error": fault.map(|fault| error_json(&fault.error)),
         });
-        merged(always, more)
+        merged(required, optional)
     }
 
+    /// Returns the state of a copy, with its fault. A missing route takes precedence over a recorded fault.
     fn copy_state<'s>(&self, source: &'s Source, now: Time) -> (CopyState, Option<Cow<'s, Fault>>) {
         let store = source.store(self.sites);
         if self.sources.unreachable.contains(store) && self.sites.has(store) {
@@ -234,6 +238,7 @@ impl CopiesView<'_> {
         let is_long_ago = source.heard_at.is_some_and(|time| now >= time.plus_millis(SILENCE_MS));
         match &source.fault {
             Some(fault) => (fault.state, Some(Cow::Borrowed(fault))),
+            // Parts of a large batch are arriving, even if no batch is complete yet.
             None if source.run().is_some_and(|run| run.assembly.bytes() > 0) => (CopyState::Copying, None),
             None if source.run().is_none_or(|run| !run.has_followed) => (CopyState::Connecting, None),
             None if source.lag > 0 || source.held_bytes() > 0 => (CopyState::Copying, None),

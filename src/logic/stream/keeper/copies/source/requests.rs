@@ -25,6 +25,12 @@ use crate::protocol::{Assembly, Reply, Request, RequestPurpose, Start};
 /// Memory limit of one tenant for batches that its copies have not stored yet, in bytes. Batches beyond the limit are
 /// dropped and requested again.
 const COPY_HELD_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// The buffered batches may take at most the tenant's memory limit divided by this number.
+const HELD_MEMORY_DIVISOR: u64 = 4;
+/// Largest ratio of a decoded batch's memory to its encoded size. Batches of small messages reach it.
+const DECODED_SIZE_FACTOR: u64 = 4;
+/// Number of requests that a copy sends within the lifetime of a run while it receives a long batch.
+const REQUESTS_PER_RUN: u64 = 3;
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
 pub(super) const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
@@ -34,6 +40,13 @@ const BUSY_SILENCE_MS: u64 = 45_000;
 /// Number of consecutive runs without a usable batch at which a copy counts as failed. A bad link causes a few such
 /// runs, while an origin that cannot commit causes them indefinitely.
 const FRUITLESS_RUNS_TOLERATED: u32 = 8;
+
+/// Capacity of a copy's stream for its next message, at the start of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Capacity {
+    Available,
+    Full,
+}
 
 impl Copies<'_> {
     /// Records whether a store is reachable. With a new route, the copies from that store send a request at once.
@@ -79,6 +92,7 @@ impl Copies<'_> {
         payload: Bytes,
     ) {
         let Some((id, number)) = parse_key(key) else { return };
+        // The number of the planner, which no copy has, marks the response to the offer of a definition.
         if id == SourceId::planner(id.stream)
             && let Some(site) = from
         {
@@ -87,7 +101,8 @@ impl Copies<'_> {
         if self.answer_purge(SiteName::store_name(from), (id, number), &payload) {
             return;
         }
-        let (held_bytes, held_bytes_max) = (self.sources().held_bytes, self.held_bytes_max());
+        let held_bytes = self.sources().held_bytes;
+        let held_bytes_max = self.held_bytes_max();
         let Parts { cache, agenda, sources, sites, now, .. } = self.parts();
         let Ok(source) = sources.source_mut(id) else { return };
         let is_only_holder = source.held_bytes() == held_bytes;
@@ -137,7 +152,7 @@ impl Copies<'_> {
 
     /// Returns the memory limit for the buffered responses of all origins, in bytes.
     pub(super) fn held_bytes_max(&self) -> u64 {
-        (self.memory_bytes_max() / 4).min(COPY_HELD_BYTES_MAX)
+        (self.memory_bytes_max() / HELD_MEMORY_DIVISOR).min(COPY_HELD_BYTES_MAX)
     }
 
     /// Ends a run after its last batch, because of a refusal or a lost response.
@@ -145,7 +160,8 @@ impl Copies<'_> {
         let Parts { sources, sites, .. } = self.parts();
         let Ok(source) = sources.source_mut(id) else { return };
         let origin = source.origin_name(sites);
-        let (name, store) = (source.row.origin.stream.clone(), source.store(sites).to_owned());
+        let name = source.row.origin.stream.clone();
+        let store = source.store(sites).to_owned();
         let Some(run) = source.run_mut() else { return };
         let Some(error) = run.refusal.take() else {
             // The pause keeps an origin whose responses never fit from causing a busy loop.
@@ -230,24 +246,32 @@ impl Copies<'_> {
             return Ok(Progress::Done(None));
         }
         let store = source.store(self.sites());
-        let may_ask = self.sites().has(store) && self.sites().check_reached(store).is_ok();
+        let may_request = self.sites().has(store) && self.sites().check_reached(store).is_ok();
         match &source.activity {
-            Activity::Running(_) | Activity::Full(..) if !may_ask => self.begin_run(id, false)?,
+            // `begin_run` records the reason as the copy's fault.
+            Activity::Running(_) | Activity::Full(..) if !may_request => self.begin_run(id, Capacity::Available)?,
             Activity::Paused(until) if *until > self.now() => return Ok(Progress::Done(Some(*until))),
-            Activity::Paused(_) => self.begin_run(id, false)?,
+            Activity::Paused(_) => self.begin_run(id, Capacity::Available)?,
             Activity::Full(shape, until) => {
-                let (shape, is_due) = (shape.clone(), *until <= self.now());
+                let is_due = *until <= self.now();
+                let shape = shape.clone();
                 let is_full = self.capacity_error(id.stream, &shape, Allowance::default())?.is_some();
                 if is_full && !is_due {
                     return Ok(Progress::Done(Some(self.now().plus_millis(COPY_WAIT_MS))));
                 }
-                self.begin_run(id, is_full)?;
+                self.begin_run(id, if is_full { Capacity::Full } else { Capacity::Available })?;
             }
+
+            // Received batches are processed before anything can end the run.
             Activity::Running(run) if !run.arrivals.is_empty() => self.take_arrival(id),
             Activity::Running(run) if !run.batches.is_empty() => return self.store_next(id),
             Activity::Running(run) if run.has_hole => self.end_run(id),
-            Activity::Running(run) if run.takes_packed() != self.quota().compresses => self.begin_run(id, false)?,
-            Activity::Running(run) if run.is_of_marked() != self.is_of_marked(id) => self.begin_run(id, false)?,
+            // These flags are part of the run's number, so a change needs a new run.
+            Activity::Running(run)
+                if run.takes_packed() != self.quota().compresses || run.is_of_marked() != self.is_of_marked(id) =>
+            {
+                self.begin_run(id, Capacity::Available)?;
+            }
             Activity::Running(run) if run.repeats_at > self.now() => return Ok(Progress::Done(Some(run.repeats_at))),
             Activity::Running(_) => self.repeat_request(id)?,
         }
@@ -268,7 +292,7 @@ impl Copies<'_> {
         if run.assembly.bytes() > 0 {
             // Keep sending requests during a long batch. Otherwise the origin would expire the run, and send the later
             // batches again.
-            run.repeats_at = run.repeats_at.min(run.asked_at.plus_millis(COPY_RUN_MS / 3));
+            run.repeats_at = run.repeats_at.min(run.asked_at.plus_millis(COPY_RUN_MS / REQUESTS_PER_RUN));
         }
         let clock_ns = run.clock_ns.take();
         if run.refusal.is_none() {
@@ -281,7 +305,7 @@ impl Copies<'_> {
     }
 
     /// Requests the messages after the position, with a new request number.
-    fn begin_run(&mut self, id: SourceId, is_full: bool) -> Result<(), ApiError> {
+    fn begin_run(&mut self, id: SourceId, capacity: Capacity) -> Result<(), ApiError> {
         let source = self.sources().source(id)?;
         if !self.sites().has(source.store(self.sites())) {
             let error = ApiError::unknown_site(source.store(self.sites()));
@@ -297,12 +321,14 @@ impl Copies<'_> {
             Pace::Calm => Request::CALM,
             Pace::Metered => Request::METERED,
         };
-        let takes_packed = if self.quota().compresses { Request::TAKES_PACKED } else { 0 };
-        let of_marked = if self.is_of_marked(id) { Request::OF_MARKED } else { 0 };
-        let takes = Request::TAKES_OUTLOOK | Request::TAKES_ORIGIN | takes_packed;
-        let number = self.next_request_number() | takes | pace | of_marked;
+        let packed_flag = if self.quota().compresses { Request::TAKES_PACKED } else { 0 };
+        let marked_flag = if self.is_of_marked(id) { Request::OF_MARKED } else { 0 };
+        let features = Request::TAKES_OUTLOOK | Request::TAKES_ORIGIN | packed_flag;
+        // The flags share the request's number, which the origin returns in each batch.
+        let number = self.next_request_number() | features | pace | marked_flag;
         let repeats_at = self.now().plus_millis(2 * COPY_PAUSE_MS_MIN);
-        let run = Run { number, began: self.now(), repeats_at, began_full: is_full, ..Run::default() };
+        let began_full = capacity == Capacity::Full;
+        let run = Run { number, began: self.now(), repeats_at, began_full, ..Run::default() };
         self.sources_mut().source_mut(id)?.activity = Activity::Running(Box::new(run));
         self.sources_mut().recount(id);
         self.send_request(id, RequestPurpose::Messages)
@@ -366,8 +392,8 @@ impl Copies<'_> {
             created_ns: row.created_ns,
             copy: source.row.origin.selection,
             number: source.run().map_or(0, |run| run.number),
-            // A decoded batch of small messages takes four times its size.
-            window_bytes: (self.held_bytes_max() / 4 / self.sources().busy.len().max(1) as u64)
+            // The busy copies share the memory equally.
+            window_bytes: (self.held_bytes_max() / DECODED_SIZE_FACTOR / self.sources().busy.len().max(1) as u64)
                 .max(COPY_BATCH_BYTES as u64),
             creator: source.row.creator.clone(),
             position: source.row.position.clone(),
