@@ -184,18 +184,17 @@ impl Control {
     ) -> Result<(), Deny> {
         let tenants = &self.mesh.tables.tenants;
         // A site stores only the messages that enter there, so no other broker learns the subjects of its streams.
-        let is_stream_subject = queue.as_ref().and_then(HomeGroup::of).is_some();
-        let local_only = local_only
-            || (is_stream_subject
-                && permit
-                    .tenant()
-                    .is_some_and(|tenant| may_be_site(&self.mesh, tenant.key(), self.mesh.topology.own())));
-        let sub = Subscription::new(Arc::clone(session), sid, &permit.object().0, queue, permit.rule().is_observer());
-        let announcement = match local_only {
-            false => Announcement::Interest,
-            true if inboxes::is_announced(&permit) => Announcement::Inbox,
-            true => Announcement::None,
+        let is_site_stream_subject = queue.as_ref().and_then(HomeGroup::of).is_some()
+            && permit.tenant().is_some_and(|tenant| may_be_site(&self.mesh, tenant.key(), self.mesh.topology.own()));
+        let announcement = if !local_only && !is_site_stream_subject {
+            Announcement::Interest
+        } else if inboxes::is_announced(&permit) {
+            Announcement::Inbox
+        } else {
+            Announcement::None
         };
+
+        let sub = Subscription::new(Arc::clone(session), sid, &permit.object().0, queue, permit.rule().is_observer());
         let reach = ReachedTenants::new(permit.scope(), tenants, announcement);
         let record = self.subscriptions.add(sub.tagged(tag), reach, tenants)?;
         if record.reach.is_everywhere() && self.interest.observe(&record.interest()) {
@@ -209,6 +208,7 @@ impl Control {
 
     /// Adds a subscription to one tenant's table and interest.
     fn reach(&mut self, tenant: TenantKey, record: &SubRecord) {
+        // A subscription of the push group stands for a deliver subject, and must attract no messages.
         if record.sub.queue() == Some(push_group()) {
             let broker = self.mesh.topology.own();
             let announcer = Announcer::new(broker, may_be_site(&self.mesh, tenant, broker));
@@ -242,7 +242,9 @@ impl Control {
     /// Removes a subscription, at once or after a total of `max` deliveries. An unknown `sid` is ignored.
     pub fn unsubscribe(&mut self, session: u64, sid: u32, max: Option<u64>) {
         let Some(record) = self.subscriptions.find(session, sid) else { return };
-        if max.is_some_and(|max| !record.sub.limit(max)) {
+        // `set_max` returns true if the maximum has already been reached.
+        let stays = max.is_some_and(|max| !record.sub.limit(max));
+        if stays {
             // Cached matches depend on the maximum, so the tables need a new generation.
             for tenant in record.reach.tenants() {
                 let _ = self.mesh.tables.change(*tenant);
@@ -267,6 +269,7 @@ impl Control {
         !self.subscriptions.has(session)
     }
 
+    /// Removes a subscription from the tables and the interest of all its tenants.
     fn forget(&mut self, record: &SubRecord) {
         for tenant in record.reach.tenants() {
             self.stop_reaching(*tenant, record);
@@ -408,8 +411,8 @@ impl Control {
         let is_end = matches!(record, Record::End { .. });
         let has_all = |mesh: &Mesh| mesh.live(edge).is_some_and(EdgeState::has_all);
         let had_all = has_all(&self.mesh);
-        let moved = self.presence.record(&mut self.mesh, edge, tenant, origin, incarnation, record)?;
-        self.moved(moved);
+        let changes = self.presence.record(&mut self.mesh, edge, tenant, origin, incarnation, record)?;
+        self.moved(changes);
         // The peer's last list also completes the view of all tenants for which the peer has sent no list.
         if has_all(&self.mesh) != had_all {
             self.refresh_followed();
@@ -456,9 +459,9 @@ impl Control {
     }
 
     /// Updates the followed interest after the presence of brokers has changed.
-    fn moved(&mut self, moved: impl IntoIterator<Item = PresenceChange>) {
-        for moved in moved {
-            self.interest.moved(&mut self.mesh, &self.presence, moved);
+    fn moved(&mut self, changes: impl IntoIterator<Item = PresenceChange>) {
+        for change in changes {
+            self.interest.moved(&mut self.mesh, &self.presence, change);
         }
     }
 

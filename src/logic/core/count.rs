@@ -127,7 +127,7 @@ impl Drop {
         matches!(self, Self::Early | Self::Repeat | Self::Unsaid)
     }
 
-    /// Returns the meaning of a drop in a class.
+    /// Returns the loss that a drop for this reason causes in a class.
     pub const fn harm(self, class: Class) -> Harm {
         let owed = if class.is_reliable() { Harm::Owed } else { Harm::Unpromised };
         match self {
@@ -243,6 +243,7 @@ impl<const N: usize> Reasons<N> {
 #[derive(Debug, Default)]
 pub struct Counters {
     classes: [ClassCounters; 4],
+    /// Refusals by reason, indexed by [`crate::deny::Access`].
     denied: [Reasons<{ Deny::ALL.len() }>; 2],
     withheld: Reasons<{ Deny::ALL.len() }>,
     /// Messages that clients of other tenants have published here, under a grant or as superusers.

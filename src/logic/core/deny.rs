@@ -2,6 +2,8 @@
 //!
 //! Each entry has a code, a log text, a metric label and a row in `docs/reference/deny-reasons.md`. A test compares
 //! them. Texts are those of Cresco where it has the same reason.
+//!
+//! The module also has two helpers for the log lines of refusals: [`Access`] and [`Escaped`].
 
 use std::fmt;
 
@@ -238,8 +240,8 @@ impl fmt::Display for Escaped<'_> {
         };
         for chunk in shown.utf8_chunks() {
             for c in chunk.valid().chars() {
-                let blank = c.is_whitespace() && c != ' ';
-                if c == '\'' || c == '\\' || c.is_control() || blank || is_invisible(c) {
+                let is_unusual_space = c.is_whitespace() && c != ' ';
+                if c == '\'' || c == '\\' || c.is_control() || is_unusual_space || is_invisible(c) {
                     write!(f, "{}", c.escape_unicode())?;
                 } else {
                     write!(f, "{c}")?;

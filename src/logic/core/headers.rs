@@ -96,6 +96,7 @@ impl Headers {
             return Self::new();
         }
         let text = String::from_utf8_lossy(block);
+        // The first line is `NATS/1.0`, possibly with a status.
         let lines = text.lines().skip(1).filter_map(|line| line.split_once(':'));
         Self(lines.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect())
     }

@@ -7,6 +7,8 @@
 //!
 //! A [site](crate::site) uses the same groups. It never announces its subjects, so it stores only the messages that
 //! enter there.
+//!
+//! This module also names the headers of requests to a store, and decides which messages a stream's subject captures.
 
 use std::sync::LazyLock;
 

@@ -26,6 +26,7 @@ impl HomeBroker {
         if let Home::Broker(name) = home {
             return Some(Self { broker: brokers.index(name)?, term: Some(0) });
         }
+        // The best broker has the highest term, then the lowest cost, then the lowest index.
         let ranked = home.brokers().iter().filter_map(|name| {
             let broker = brokers.index(name)?;
             let cost = if brokers.own() == Some(broker) { Some(0) } else { routes.hop(broker).map(|hop| hop.cost) };

@@ -10,6 +10,7 @@ use crate::name::Class;
 pub struct TenantKey(pub u32);
 
 impl TenantKey {
+    /// Bit that is set in the key for granted messages.
     const GRANTED: u32 = 1 << 31;
 
     /// Returns the tenant's key for its own messages.

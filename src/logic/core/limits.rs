@@ -60,10 +60,9 @@ pub const LABEL_BYTES_MAX: usize = 63;
 pub const RAW_BYTES_MAX: usize = 1024;
 /// Maximum number of tokens in a raw name or filter. It limits the depth of every trie walk.
 pub const NAME_TOKENS_MAX: usize = 128;
-/// Longest qualified name: `T.`, tenant, class and the raw part with their dots.
+/// Longest qualified name, in bytes: `T.` (2), the tenant, a dot, the class (4), a dot, and the raw part.
 pub const QUALIFIED_BYTES_MAX: usize = 2 + LABEL_BYTES_MAX + 1 + 4 + 1 + RAW_BYTES_MAX;
-/// Longest entry of `broker_cross_tenant_sinks`, in bytes: a tenant id and a qualified name, with an arrow and an
-/// access word.
+/// Longest entry of `broker_cross_tenant_sinks`, in bytes: a tenant id, `->` (2), a qualified name, and `:write` (6).
 pub const SINK_BYTES_MAX: usize = LABEL_BYTES_MAX + 2 + QUALIFIED_BYTES_MAX + 6;
 /// Longest queue group name, in bytes: target lists encode its length in one byte.
 pub const QUEUE_GROUP_BYTES_MAX: usize = 128;

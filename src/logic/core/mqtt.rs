@@ -194,7 +194,7 @@ impl Unread {
 /// Request for the next retained messages of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageRequest<'r> {
-    /// Sequences to look at.
+    /// Sequences to search.
     pub unread: Unread,
     /// One or two filters without [`RETAINED_PREFIX`], separated by a space.
     pub filters: &'r str,

@@ -109,7 +109,7 @@ fn check_bytes(bytes: &[u8]) -> Result<&str, NameError> {
     // Starting after an imagined dot makes a leading dot an empty token.
     let mut previous = b'.';
     let mut tokens = 1usize;
-    let mut ascii = true;
+    let mut is_ascii = true;
     for &byte in bytes {
         if byte == b'.' {
             if previous == b'.' {
@@ -117,10 +117,10 @@ fn check_bytes(bytes: &[u8]) -> Result<&str, NameError> {
             }
             tokens += 1;
         }
-        if byte <= b' ' || byte == 0x7f {
+        if byte == b' ' || byte.is_ascii_control() {
             return Err(NameError::BadCharacter);
         }
-        ascii &= byte < 0x80;
+        is_ascii &= byte.is_ascii();
         previous = byte;
     }
     if previous == b'.' {
@@ -131,7 +131,7 @@ fn check_bytes(bytes: &[u8]) -> Result<&str, NameError> {
     }
     let text = std::str::from_utf8(bytes).map_err(|_| NameError::BadCharacter)?;
     // The loop has checked all ASCII characters, so only other names need to be decoded.
-    if !ascii && text.chars().any(|c| c.is_control() || c.is_whitespace()) {
+    if !is_ascii && text.chars().any(|c| c.is_control() || c.is_whitespace()) {
         return Err(NameError::BadCharacter);
     }
     Ok(text)

@@ -289,9 +289,8 @@ impl Policy {
         let own = principal.tenant();
         let text = name.as_bytes();
         match class {
-            Some(class) => {
-                Destination::qualify(own, class, text).is_ok_and(|d| Write(d).decide(self, principal).is_ok())
-            }
+            Some(class) => Destination::qualify(own, class, text)
+                .is_ok_and(|destination| Write(destination).decide(self, principal).is_ok()),
             None => Filter::qualify(own, text).is_ok_and(|filter| Read(filter).decide(self, principal).is_ok()),
         }
     }
@@ -364,7 +363,7 @@ impl Policy {
                 let at_home = home_form(reply.as_str());
                 let name = ruled(RawName::parse(at_home.as_bytes())?)?;
                 self.naming.check_flat(principal, Access::Write, name.as_str())?;
-                section.check_rules(principal, true, |f| f.matches(name))?;
+                section.check_rules(principal, true, |filter| filter.matches(name))?;
                 check_site_form(&section, principal, reply)
             }
             // No grant covers these names, however wide its filter is. The response would be a request to the
@@ -384,8 +383,14 @@ impl Policy {
         self.tenants.by_id(id).cloned().ok_or(Deny::UnknownTenant)
     }
 
-    /// Decides about names of the tenant `id`. `is_named` is true if the client wrote the tenant, too.
-    fn decide(&self, principal: &Principal, id: &str, is_named: bool, names: Names<'_>) -> Result<(Scope, Rule), Deny> {
+    /// Decides about names of the tenant `id`. `is_qualified` is true if the client wrote the tenant, too.
+    fn decide(
+        &self,
+        principal: &Principal,
+        id: &str,
+        is_qualified: bool,
+        names: Names<'_>,
+    ) -> Result<(Scope, Rule), Deny> {
         let own = principal.tenant().as_str() == id;
         let tenant = self.tenants.by_id(id).ok_or(Deny::UnknownTenant);
         let rule = match principal.role() {
@@ -400,6 +405,7 @@ impl Policy {
             // In its own tenant a superuser is an ordinary agent, and may answer requests.
             Role::Superuser | Role::Unchecked if own => Rule::Own,
             Role::Superuser => Rule::Superuser,
+            // The tenant's rules do not apply to the subject on which a client's MQTT sessions find each other.
             Role::Tenant if own && names.are_of_session() => {
                 if let Names::Read(_, filter) = names {
                     tenant?.section().check_owners(principal, filter)?;
@@ -407,19 +413,7 @@ impl Policy {
                 Rule::Own
             }
             Role::Tenant if own => {
-                let section = tenant?.section();
-                if !is_named {
-                    self.naming.check_flat(principal, names.access(), names.raw())?;
-                }
-                if let Names::Read(_, filter) = names {
-                    section.check_owners(principal, filter)?;
-                }
-                match section.check_rules(principal, names.is_write(), |filter| names.are_in(filter)) {
-                    // An agent needs no allow rule to ask why its allow rules refuse a name.
-                    Err(Deny::NotInAllowList) if is_inquiry(names.raw()) => {}
-                    Err(Deny::NotInAllowList) if names.are_for_answers(&section, principal) => {}
-                    checked => checked?,
-                }
+                self.check_own_tenant(&tenant?.section(), principal, is_qualified, names)?;
                 Rule::Own
             }
             // The refusal does not reveal whether a foreign tenant exists.
@@ -444,6 +438,30 @@ impl Policy {
             tenant.seal().check_read()?;
         }
         Ok((Scope::One(Arc::clone(tenant)), rule))
+    }
+
+    /// Checks an ordinary client's use of its own tenant's names: the rules of flat names, the owners of inboxes, and
+    /// the tenant's allow and deny rules.
+    #[inline]
+    fn check_own_tenant(
+        &self,
+        section: &Section,
+        principal: &Principal,
+        is_qualified: bool,
+        names: Names<'_>,
+    ) -> Result<(), Deny> {
+        if !is_qualified {
+            self.naming.check_flat(principal, names.access(), names.raw())?;
+        }
+        if let Names::Read(_, filter) = names {
+            section.check_owners(principal, filter)?;
+        }
+        match section.check_rules(principal, names.is_write(), |filter| names.are_in(filter)) {
+            // An agent needs no allow rule to ask why its allow rules refuse a name.
+            Err(Deny::NotInAllowList) if is_inquiry(names.raw()) => Ok(()),
+            Err(Deny::NotInAllowList) if names.are_for_answers(section, principal) => Ok(()),
+            checked => checked,
+        }
     }
 
     /// Returns the name of a grant in the bundle, or of a sink of this broker, that gives a principal these names of
@@ -495,7 +513,7 @@ impl<'n> Names<'n> {
         matches!(self, Self::Read(_, filter) if is_session_name(filter.as_str()))
     }
 
-    /// Returns true if a client subscribes to an inbox that its library has made up, and may get its responses there.
+    /// Returns true if a client subscribes to an inbox that its library has generated, and may get its responses there.
     fn are_for_answers(self, section: &Section, principal: &Principal) -> bool {
         matches!(self, Self::Read(_, filter) if section.may_await_answers(principal, filter))
     }
@@ -545,19 +563,9 @@ impl Operation for Write<'_> {
 
     fn decide(&self, policy: &Policy, principal: &Principal) -> Result<(Scope, Rule), Deny> {
         let destination = &self.0;
-        let class = self.0.class();
-        let own = principal.tenant().as_str() == destination.tenant();
-        if destination.raw().is_advisory(class) && principal.role() != Role::Internal {
-            return Err(if own { Deny::AdvisoryWrite } else { Deny::CrossTenant });
-        }
-        let may_inquire = principal.role() == Role::Superuser && is_inquiry(destination.raw().as_str());
-        if !own && is_ungrantable(destination.raw()) && !may_inquire {
-            return Err(Deny::CrossTenant);
-        }
+        let class = destination.class();
         let raw = destination.raw();
-        if is_of_broker(raw) || (is_of_copy(raw.as_str()) && principal.role() != Role::Internal) {
-            return Err(Deny::HomeOnly);
-        }
+        check_reserved_write(destination, principal)?;
 
         // Rules are matched against the home's form of a name, whichever store the name addresses.
         let at_home = Addressed::parse(raw.as_str()).map(|addressed| addressed.home_form());
@@ -565,7 +573,7 @@ impl Operation for Write<'_> {
             Some(name) => RawName::parse(name.as_bytes())?,
             None => raw,
         };
-        // An inquiry names its broker, and needs no allow rule.
+        // An inquiry needs no allow rule, so it must not be addressed to a store: its subject already names its broker.
         if at_home.is_some() && is_inquiry(name.as_str()) {
             return Err(Deny::HomeOnly);
         }
@@ -590,6 +598,24 @@ impl Operation for Write<'_> {
     fn works_in(&self, region: Region<'_>, principal: &Principal) -> bool {
         principal.region() == Some(region.name()) && region.may_write(self.0.raw())
     }
+}
+
+/// Refuses a publish to a subject that is reserved for brokers or stores, or for the clients of its own tenant.
+#[inline]
+fn check_reserved_write(destination: &Destination<'_>, principal: &Principal) -> Result<(), Deny> {
+    let raw = destination.raw();
+    let is_own = principal.tenant().as_str() == destination.tenant();
+    if raw.is_advisory(destination.class()) && principal.role() != Role::Internal {
+        return Err(if is_own { Deny::AdvisoryWrite } else { Deny::CrossTenant });
+    }
+    let may_inquire = principal.role() == Role::Superuser && is_inquiry(raw.as_str());
+    if !is_own && is_ungrantable(raw) && !may_inquire {
+        return Err(Deny::CrossTenant);
+    }
+    if is_of_broker(raw) || (is_of_copy(raw.as_str()) && principal.role() != Role::Internal) {
+        return Err(Deny::HomeOnly);
+    }
+    Ok(())
 }
 
 /// Returns true if no grant covers a name: those for the tenant's home, and retained messages.
@@ -676,7 +702,8 @@ pub struct DenyLine<'a> {
 }
 
 impl DenyLine<'_> {
-    /// Returns the line, unless the tenant has caused too many. The tenant remembers it for the dashboard.
+    /// Records the refusal in the tenant, for its list of problems and the dashboard. Returns the line to log, or
+    /// `None` if the tenant has exceeded its rate of log lines.
     #[must_use]
     pub fn within_limit(&self, tenant: &Tenant, now: Time) -> Option<String> {
         if Outcome::of_denial(self.reason) != Outcome::Expected {

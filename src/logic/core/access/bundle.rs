@@ -341,7 +341,7 @@ pub enum GrantAccess {
     Request,
 }
 
-/// A revocation.
+/// Entry that revokes one certificate, or all older certificates of a client identity or region.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Revocation {
     /// One certificate.

@@ -45,10 +45,13 @@ impl KeyId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(pub [u8; 32]);
 
+/// Number of leading bytes of a fingerprint that form a `uid`.
+const UID_FINGERPRINT_BYTES: usize = 8;
+
 impl Fingerprint {
     /// Returns the first 16 hex digits, the `uid` of log lines.
     pub fn uid(&self) -> String {
-        hex(&self.0[..8])
+        hex(&self.0[..UID_FINGERPRINT_BYTES])
     }
 }
 
@@ -257,7 +260,7 @@ impl Principal {
         self.not_after
     }
 
-    /// Returns the expiry, if the certificate [ends soon](ends_soon).
+    /// Returns the expiry, if the certificate [expires soon](ends_soon).
     pub fn ending(&self, now: UnixTime) -> Option<UnixTime> {
         let not_after = self.not_after?;
         if ends_soon(self.not_before?, not_after, now) { Some(not_after) } else { None }

@@ -160,15 +160,17 @@ impl Naming {
         if self.shares(name) {
             return Ok(Translated::new(format!("T.{}.{class}.{name}", TenantId::SHARED), NameForm::Raw));
         }
-        let unmapped_form = if self.mode == NamingMode::Flat { Some(NameForm::Flat) } else { None };
-        match (self.mode, qualified_rest(text).is_some()) {
-            (NamingMode::Namespaced, _) => Ok(Translated::unchanged(text, None)),
-            (_, true) => self.add_class(name, class),
-            (_, false) => match self.inbox(name)? {
-                Some(inbox) => self.mapped(inbox, NameForm::Flat),
-                None => Ok(Translated::unchanged(text, unmapped_form)),
-            },
+        if self.mode == NamingMode::Namespaced {
+            return Ok(Translated::unchanged(text, None));
         }
+        if qualified_rest(text).is_some() {
+            return self.add_class(name, class);
+        }
+        if let Some(inbox) = self.inbox(name)? {
+            return self.mapped(inbox, NameForm::Flat);
+        }
+        let form = if self.mode == NamingMode::Flat { Some(NameForm::Flat) } else { None };
+        Ok(Translated::unchanged(text, form))
     }
 
     /// Returns the result for a name that exists only in Cresco's form.
@@ -179,7 +181,8 @@ impl Naming {
         if self.mode == NamingMode::Strict { Err(Deny::FlatName) } else { Ok(Translated::new(text, form)) }
     }
 
-    /// Adds the class to `T.<tenant>.<name>`. A name whose third token is a class or a wildcard stays unchanged.
+    /// Adds the class to `T.<tenant>.<name>`. A name stays unchanged if its third token is a class or a wildcard, or if
+    /// it is a composite destination, which has commas.
     fn add_class<'t>(&self, name: &'t str, class: &str) -> Result<Translated<'t>, Deny> {
         let mut parts = name.splitn(3, '.').skip(1);
         let (Some(tenant), Some(rest)) = (parts.next(), parts.next()) else {
@@ -197,6 +200,7 @@ impl Naming {
 
     /// Returns `inbox.<region>.<agent>` for `<region>_<agent>`, and `None` for all other names.
     fn inbox(&self, name: &str) -> Result<Option<String>, Deny> {
+        // An inbox consists of two labels and an underscore, so a longer name cannot be one.
         if name.len() > 2 * LABEL_BYTES_MAX + 1 {
             return Ok(None);
         }
@@ -235,11 +239,10 @@ impl Naming {
             return Err(Deny::OutsideTenant);
         };
         let Some((client_region, client_agent)) = principal.named() else { return Err(Deny::OutsideTenant) };
-        match (region == client_region.as_str(), agent == client_agent.as_str() || access == Access::Write) {
-            (true, true) => Ok(()),
-            (true, false) => Err(Deny::InboxOwner),
-            (false, _) => Err(Deny::OutsideTenant),
+        if region != client_region.as_str() {
+            return Err(Deny::OutsideTenant);
         }
+        if agent == client_agent.as_str() || access == Access::Write { Ok(()) } else { Err(Deny::InboxOwner) }
     }
 
     /// Checks that a subscription, possibly an older one, does not depend on a mapping that this mode does not have.

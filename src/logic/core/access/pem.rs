@@ -3,6 +3,8 @@
 //! Parsers silently skip text outside of a block. So a certificate gets lost if a byte order mark precedes it, or if
 //! its first line is joined to the last line of another block. [`certificates`] and [`private_key`] return a text
 //! without byte order marks for the parser, and report the other cases.
+//!
+//! Two further checks protect private keys: one of a file's mode, and one for a key that was given in place of a path.
 
 use crate::text::decode;
 
@@ -11,7 +13,8 @@ use crate::text::decode;
 /// The group bits are ignored: volume managers share secrets through a group, and an ACL shows its mask there.
 #[must_use]
 pub const fn is_open_to_everybody(mode: u32) -> bool {
-    mode & 0o006 != 0
+    const OTHERS_READ_WRITE: u32 = 0o006;
+    mode & OTHERS_READ_WRITE != 0
 }
 
 /// Returns true if a text that should be a path looks like the contents of a key file: PEM, PEM in base64, or the body
@@ -63,8 +66,8 @@ pub enum PemError {
 /// The first error in the text.
 pub fn certificates(bytes: &[u8]) -> Result<String, PemError> {
     let text = text_of(bytes)?;
-    let is_there = blocks(&text)?.iter().any(|block| block.label == "CERTIFICATE");
-    if is_there { Ok(text) } else { Err(PemError::Missing("certificate")) }
+    let has_certificate = blocks(&text)?.iter().any(|block| block.label == "CERTIFICATE");
+    if has_certificate { Ok(text) } else { Err(PemError::Missing("certificate")) }
 }
 
 /// Decodes a file, and checks that a parser will find a private key in the returned text.
@@ -88,6 +91,7 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
+/// PEM block, with the number of its first line.
 struct Block {
     label: String,
     line: usize,
@@ -95,7 +99,8 @@ struct Block {
 }
 
 fn text_of(bytes: &[u8]) -> Result<String, PemError> {
-    // An ASN.1 sequence begins with 0x30 and its length.
+    // DER begins with the tag of a sequence (0x30) and a length. A length in long form (0x80 or more) is not valid
+    // after that byte in ASCII text.
     if matches!(bytes, [0x30, length, ..] if *length >= 0x80) {
         return Err(PemError::Binary);
     }
@@ -105,35 +110,40 @@ fn text_of(bytes: &[u8]) -> Result<String, PemError> {
 /// Lists the PEM blocks of a text, and reports the first boundary line that a parser would miss.
 fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
     let mut blocks: Vec<Block> = Vec::new();
-    let mut is_open = false;
+    // True while the last block has had no end line.
+    let mut is_inside_block = false;
     for (line, number) in text.lines().zip(1..) {
-        if let Some((before, label)) = line.split_once(BEGIN) {
-            if before.starts_with(END) {
-                return Err(PemError::Joined(number));
-            }
-            if !before.is_empty() {
-                return Err(PemError::Indented(number));
-            }
-            let (label, rest) = label.split_once(DASHES).ok_or(PemError::Unbroken(number))?;
-            if !rest.trim().is_empty() {
-                return Err(PemError::Unbroken(number));
-            }
-            if is_open && let Some(open) = blocks.last() {
+        if let Some((before, after)) = line.split_once(BEGIN) {
+            let label = begin_label(before, after, number)?;
+            if is_inside_block && let Some(open) = blocks.last() {
                 return Err(PemError::Endless(open.line));
             }
-            is_open = true;
+            is_inside_block = true;
             let is_encrypted = label.starts_with("ENCRYPTED");
             blocks.push(Block { label: label.to_owned(), line: number, is_encrypted });
-        } else if is_open && let Some(open) = blocks.last_mut() {
-            let ended = line.strip_prefix(END).and_then(|rest| rest.strip_prefix(open.label.as_str()));
-            is_open = !ended.is_some_and(|rest| rest.starts_with(DASHES));
+        } else if is_inside_block && let Some(open) = blocks.last_mut() {
+            let after_label = line.strip_prefix(END).and_then(|rest| rest.strip_prefix(open.label.as_str()));
+            is_inside_block = !after_label.is_some_and(|rest| rest.starts_with(DASHES));
+            // The legacy format (RFC 1421) declares its encryption in a header.
             open.is_encrypted |= line.starts_with("Proc-Type:") && line.contains("ENCRYPTED");
         }
     }
-    if is_open && let Some(open) = blocks.last() {
+    if is_inside_block && let Some(open) = blocks.last() {
         return Err(PemError::Endless(open.line));
     }
     Ok(blocks)
+}
+
+/// Checks the text `before` and `after` [`BEGIN`] in a line, and returns the block's label.
+fn begin_label<'t>(before: &str, after: &'t str, line: usize) -> Result<&'t str, PemError> {
+    if before.starts_with(END) {
+        return Err(PemError::Joined(line));
+    }
+    if !before.is_empty() {
+        return Err(PemError::Indented(line));
+    }
+    let (label, rest) = after.split_once(DASHES).ok_or(PemError::Unbroken(line))?;
+    if rest.trim().is_empty() { Ok(label) } else { Err(PemError::Unbroken(line)) }
 }
 
 #[cfg(test)]

@@ -142,32 +142,33 @@ impl fmt::Display for Sink {
     }
 }
 
-/// Returns true if `pattern` matches the whole text. `?` matches only characters for which `is_one` returns true.
+/// Returns true if `pattern` matches the whole text. `?` matches only characters for which `is_literal` returns true.
 ///
 /// After a mismatch, the search backtracks only to the last `*`, which consumes one more character. Earlier wildcards
 /// need not change, because the last one can consume all characters that they would. So the work is at most the product
 /// of both lengths.
-fn fits(pattern: &str, text: &str, is_one: impl Fn(char) -> bool) -> bool {
+fn fits(pattern: &str, text: &str, is_literal: impl Fn(char) -> bool) -> bool {
     let mut pattern = pattern.chars();
     let mut text = text.chars();
     // Pattern after its last `*`, and the text that follows the characters of this `*`.
-    let mut last: Option<(Chars<'_>, Chars<'_>)> = None;
+    let mut backtrack: Option<(Chars<'_>, Chars<'_>)> = None;
     loop {
-        let before = text.clone();
+        let unconsumed = text.clone();
         match (pattern.next(), text.next()) {
             (None, None) => return true,
+            // At first, a `*` consumes nothing.
             (Some('*'), _) => {
-                last = Some((pattern.clone(), before.clone()));
-                text = before;
+                backtrack = Some((pattern.clone(), unconsumed.clone()));
+                text = unconsumed;
             }
             // The text is too short, and extending a `*` would only leave less of it.
             (Some(_), None) => return false,
-            (Some(expected), Some(found)) if expected == found || expected == '?' && is_one(found) => {}
+            (Some(expected), Some(found)) if expected == found || (expected == '?' && is_literal(found)) => {}
             (_, Some(_)) => {
-                let Some((after, rest)) = &mut last else { return false };
-                rest.next();
-                pattern = after.clone();
-                text = rest.clone();
+                let Some((pattern_after_star, text_after_star)) = &mut backtrack else { return false };
+                text_after_star.next();
+                pattern = pattern_after_star.clone();
+                text = text_after_star.clone();
             }
         }
     }

@@ -53,6 +53,38 @@ impl Control {
         policy: &Policy,
         now: Time,
     ) -> (Vec<Refused>, Vec<Narrowed>) {
+        self.adopt_carried(head, policy);
+        self.mesh.topology.renew(head, brokers);
+        let previous_tenants = std::mem::replace(&mut self.mesh.tables.tenants, Arc::clone(policy.tenants()));
+
+        let mut narrowed = self.replace_edges(edges);
+        let keys: Vec<_> = self.mesh.edges.keys().copied().collect();
+        for key in &keys {
+            narrowed.extend(self.narrow_to_bundle(*key, now));
+        }
+        self.note_incarnations();
+
+        // Remove the subscriptions and the tenants that the new bundle no longer allows.
+        let refused = self.reauthorize(policy);
+        for tenant in previous_tenants.iter().filter(|tenant| policy.tenants().by_id(tenant.id().as_str()).is_none()) {
+            self.presence.forget_tenant(tenant.key());
+            self.interest.forget_tenant(tenant.key());
+            self.mesh.tables.empty(tenant);
+        }
+        self.presence.keep_exclusions(&self.mesh.carried);
+
+        // `released_tenants` reads the old routes, so it must run before `reroute`.
+        let released = self.released_tenants();
+        self.recarried.extend(released);
+        self.reroute();
+        for edge in keys {
+            self.presence.announce_exclusions(&self.mesh, edge);
+        }
+        (refused, narrowed)
+    }
+
+    /// Adopts the edges that may carry each tenant, and records the tenants for which they have changed.
+    fn adopt_carried(&mut self, head: &Head, policy: &Policy) {
         let carried = carried(policy.tenants());
         let version = (head.epoch, head.version);
         if self.version != version {
@@ -66,28 +98,6 @@ impl Control {
             }
         }
         self.mesh.carried = carried;
-        self.mesh.topology.renew(head, brokers);
-        let before = std::mem::replace(&mut self.mesh.tables.tenants, Arc::clone(policy.tenants()));
-        let mut narrowed = self.replace_edges(edges);
-        let keys: Vec<_> = self.mesh.edges.keys().copied().collect();
-        for key in &keys {
-            narrowed.extend(self.narrow_to_bundle(*key, now));
-        }
-        self.note_incarnations();
-        let refused = self.reauthorize(policy);
-        for tenant in before.iter().filter(|tenant| policy.tenants().by_id(tenant.id().as_str()).is_none()) {
-            self.presence.forget_tenant(tenant.key());
-            self.interest.forget_tenant(tenant.key());
-            self.mesh.tables.empty(tenant);
-        }
-        self.presence.keep_exclusions(&self.mesh.carried);
-        let released = self.released_tenants();
-        self.recarried.extend(released);
-        self.reroute();
-        for edge in keys {
-            self.presence.announce_exclusions(&self.mesh, edge);
-        }
-        (refused, narrowed)
     }
 
     /// Changes the tenants of a live edge. The peer is known to accept `sends`; both ends allow `accepts`. Returns the
@@ -99,34 +109,39 @@ impl Control {
         let Some(state) = self.mesh.live_mut(edge) else { return Vec::new() };
         let sent = handle.effective();
         let accepted = handle.accepted();
-        let lost: Vec<_> = accepted.minus(&accepts).iter().collect();
-        let unsent: Vec<_> = sent.minus(&sends).iter().collect();
-        let gained: Vec<_> = accepts.minus(&accepted).iter().collect();
+        let no_longer_accepted: Vec<_> = accepted.minus(&accepts).iter().collect();
+        let no_longer_sent: Vec<_> = sent.minus(&sends).iter().collect();
+        let newly_accepted: Vec<_> = accepts.minus(&accepted).iter().collect();
         let newly_sent: Vec<_> = sends.minus(&sent).iter().collect();
         handle.change(sends, accepts, now);
-        if !lost.is_empty() {
+
+        // Update the record of the peer's presence lists. An edge that had all lists stays complete when it loses a
+        // tenant.
+        if !no_longer_accepted.is_empty() {
             state.complete |= state.has_all();
         }
-        for tenant in &lost {
+        for tenant in &no_longer_accepted {
             state.finished.remove(tenant);
             state.awaited.remove(tenant);
         }
-        for tenant in &gained {
+        for tenant in &newly_accepted {
             state.finished.remove(tenant);
             state.awaited.insert(*tenant);
         }
-        for tenant in lost.iter().chain(&unsent) {
+
+        for tenant in no_longer_accepted.iter().chain(&no_longer_sent) {
             self.presence.interrupt(edge, Some(*tenant));
         }
-        if !lost.is_empty() || !gained.is_empty() {
+        if !no_longer_accepted.is_empty() || !newly_accepted.is_empty() {
             self.reroute();
             self.presence.announce_exclusions(&self.mesh, edge);
         }
+        // A full list replaces any changes that are queued for the tenant.
         for tenant in newly_sent {
             self.presence.interrupt(edge, Some(tenant));
             self.presence.send_lists(&self.mesh, edge, tenant, true);
         }
-        unsent.into_iter().map(|tenant| Narrowed { edge, tenant }).collect()
+        no_longer_sent.into_iter().map(|tenant| Narrowed { edge, tenant }).collect()
     }
 
     /// Records that the peer of `edge` now has the same bundle. Retransmits the presence lists that the peer could not

@@ -28,6 +28,7 @@ impl Control {
     /// Announces a new inbox, now or after its delay.
     pub(super) fn add_inbox(&mut self, tenant: TenantKey, record: &SubRecord) {
         let has_wildcard = record.sub.raw().tokens().any(|token| matches!(token, "*" | ">"));
+        // Each announcement of a thin broker costs traffic on a scarce link, so all its inboxes are delayed.
         let delay_ms = if self.mesh.inbox_scope(tenant).is_thin {
             INBOX_THIN_DELAY_MS
         } else if has_wildcard {

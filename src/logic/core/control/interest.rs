@@ -95,10 +95,12 @@ impl TenantInterest {
 struct Following {
     /// True if all present brokers are followed, and false if only the home is.
     is_whole: bool,
+    /// Time at which following began, or was extended to all brokers.
     since: Time,
     /// Time of the first reply for another broker. From then on, brokers without presence are followed for their
     /// inboxes.
     replies_since: Option<Time>,
+    /// Sessions that publish for the tenant.
     publishers: BTreeSet<u64>,
     /// Time of the latest reason to keep following: a publisher closed, the home sent a presence record, or an origin
     /// became reachable again.
@@ -134,6 +136,36 @@ impl Following {
         }
     }
 
+    /// Follows `origin` for this purpose. An origin that is followed already keeps its list.
+    fn follow(&mut self, mesh: &Mesh, tenant: TenantKey, origin: BrokerIndex, purpose: Purpose, homes: &[BrokerIndex]) {
+        // If publishers have already proceeded without an origin, all its subscriptions count as new to them.
+        let is_publishing = self.is_whole && mesh.now >= self.since.plus_millis(PUBLISH_WAIT_MS);
+        let followed = self.origins.entry(origin).or_insert_with(|| {
+            let account = mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
+            let mut pulled = RemoteInterest::new(mesh.tables.list_number(tenant, origin), account);
+            pulled.set_baseline(is_publishing && !homes.contains(&origin));
+            FollowedOrigin { pulled, in_reach: mesh.tables.routes(tenant).hop(origin).is_some(), purpose }
+        });
+        followed.purpose = purpose;
+    }
+
+    /// Stops following the origins that are not in `wanted`. Adds their closing requests to `routed`.
+    fn retain_origins(
+        &mut self,
+        wanted: &BTreeSet<BrokerIndex>,
+        tables: &mut Tables,
+        tenant: TenantKey,
+        routed: &mut Vec<RoutedControl>,
+    ) {
+        self.origins.retain(|origin, followed| {
+            let stays = wanted.contains(origin);
+            if !stays {
+                followed.end(tables, tenant, *origin, routed);
+            }
+            stays
+        });
+    }
+
     /// Returns the origins whose lists lack only new subscriptions.
     fn outdated(&self) -> BTreeMap<BrokerIndex, Resync> {
         let outdated = |(origin, followed): (&BrokerIndex, &FollowedOrigin)| match followed.pulled.trust() {
@@ -149,6 +181,7 @@ impl Following {
     }
 }
 
+/// Origin that this broker follows, with the local replica of its list.
 #[derive(Debug)]
 struct FollowedOrigin {
     pulled: RemoteInterest,
@@ -490,76 +523,77 @@ impl Interests {
     /// the origins whose lists are still missing or outdated.
     pub(super) fn refresh(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         // Messages for observing brokers are always filtered by their known interest.
-        let mut unsynced = presences.present(tenant);
-        let confined = mesh.tables.routes(tenant).confined().cloned();
-        let is_related =
-            |origin: &BrokerIndex| confined.as_ref().is_none_or(|confined| !confined.is_unrelated(*origin));
-        unsynced.retain(is_related);
-        let homes = remote_homes(mesh, tenant);
+        let mut unsynced: Vec<BrokerIndex> = related_brokers(mesh, tenant, presences.present(tenant));
         let home_broker = find_home_broker(mesh, tenant);
-        // A home without streams is not present, so its tenant's subscribers cost it nothing.
-        let may_listen = self.tenants.get(&tenant).is_some_and(|state| state.candidates > 0);
-        let sites = if may_listen { remote_sites(mesh, tenant) } else { Vec::new() };
-        let present_stores: BTreeSet<_> =
-            homes.iter().copied().chain(sites).filter(|store| unsynced.binary_search(store).is_ok()).collect();
-        if !present_stores.is_empty()
-            && let Some(state) = self.tenants.get_mut(&tenant)
-            && state.candidates > 0
-        {
-            state.following.get_or_insert_with(|| Following::of_home(mesh.now));
-        }
-        if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
-            let routes = mesh.tables.routes(tenant);
-            let absent_homes = homes.iter().copied().filter(|home| !present_stores.contains(home));
-            let absent_homes: Vec<_> = absent_homes.filter(|home| routes.hop(*home).is_some()).collect();
-            following.follow_home_broker(home_broker);
-            let observing: BTreeSet<BrokerIndex> = mesh.topology.observing().filter(is_related).collect();
-            let present: BTreeSet<BrokerIndex> = if following.is_whole {
-                // The home is followed even without subscriptions, so that it knows which brokers must learn of the
-                // first stream.
-                unsynced.extend(absent_homes);
-                unsynced.sort_unstable();
-                unsynced.iter().chain(&observing).copied().chain(following.inbox_origins(mesh, tenant)).collect()
-            } else {
-                let is_kept =
-                    |origin: &BrokerIndex| routes.is_remembered(*origin) && unsynced.binary_search(origin).is_ok();
-                let kept = following.origins.keys().copied().filter(is_kept);
-                let surveyed = absent_homes.into_iter().filter(|_| self.stream_subjects.is_doubted(tenant));
-                present_stores.into_iter().chain(kept).chain(surveyed).collect()
-            };
-            following.origins.retain(|origin, followed| {
-                let stays = present.contains(origin);
-                if !stays {
-                    followed.end(&mut mesh.tables, tenant, *origin, &mut self.routed);
-                }
-                stays
-            });
-
-            let account = || mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
-            // If publishers have already proceeded without an origin, all its subscriptions count as new to them.
-            let is_publishing = following.is_whole && mesh.now >= following.since.plus_millis(PUBLISH_WAIT_MS);
-            for origin in present {
-                let followed = following.origins.entry(origin).or_insert_with(|| {
-                    let mut pulled = RemoteInterest::new(mesh.tables.list_number(tenant, origin), account());
-                    pulled.set_baseline(is_publishing && !homes.contains(&origin));
-                    FollowedOrigin { pulled, in_reach: routes.hop(origin).is_some(), purpose: Purpose::Subscribers }
-                });
-                followed.purpose = if unsynced.binary_search(&origin).is_ok() {
-                    Purpose::Subscribers
-                } else if following.is_whole && !observing.contains(&origin) {
-                    Purpose::Inboxes
-                } else {
-                    Purpose::Observers
-                };
-            }
-            self.curious.insert(tenant);
-            self.visits.wake(tenant, Time::IMMEDIATELY);
+        self.update_origins(mesh, tenant, home_broker, &mut unsynced);
+        if let Some(following) = self.following(tenant) {
             unsynced.retain(|origin| following.origins.get(origin).is_none_or(|followed| !followed.is_known()));
         }
         let in_sync =
             self.is_view_complete(mesh, tenant) && mesh.is_started() && !awaits_takeover(mesh, tenant, home_broker);
         let outdated = self.following(tenant).map(Following::outdated).unwrap_or_default();
         mesh.tables.set_sync(tenant, unsynced, outdated, in_sync);
+    }
+
+    /// Starts and stops following origins. `present` is the sorted list of brokers with presence. If there is a
+    /// publisher here, the reachable brokers of the home are added to it.
+    fn update_origins(
+        &mut self,
+        mesh: &mut Mesh,
+        tenant: TenantKey,
+        home_broker: Option<HomeBroker>,
+        present: &mut Vec<BrokerIndex>,
+    ) {
+        let Some(state) = self.tenants.get_mut(&tenant) else { return };
+        let may_listen = state.candidates > 0;
+        let homes = remote_homes(mesh, tenant);
+        let sites = if may_listen { remote_sites(mesh, tenant) } else { Vec::new() };
+        // A home without streams is not present, so its tenant's subscribers cost it nothing.
+        let present_stores: BTreeSet<_> =
+            homes.iter().copied().chain(sites).filter(|store| present.binary_search(store).is_ok()).collect();
+        if may_listen && !present_stores.is_empty() {
+            state.following.get_or_insert_with(|| Following::of_home(mesh.now));
+        }
+        let Some(following) = state.following.as_mut() else { return };
+        following.follow_home_broker(home_broker);
+
+        let routes = mesh.tables.routes(tenant);
+        let absent_homes: Vec<_> = homes
+            .iter()
+            .copied()
+            .filter(|home| !present_stores.contains(home) && routes.hop(*home).is_some())
+            .collect();
+        let observing: BTreeSet<BrokerIndex> = related_brokers(mesh, tenant, mesh.topology.observing());
+        let wanted: BTreeSet<BrokerIndex> = if following.is_whole {
+            // The home is followed even without subscriptions, so that it knows which brokers must learn of the first
+            // stream.
+            present.extend(absent_homes);
+            present.sort_unstable();
+            present.iter().chain(&observing).copied().chain(following.inbox_origins(mesh, tenant)).collect()
+        } else {
+            // Without a publisher, follow only the stores, and keep the lists of brokers behind an outage.
+            let remembered = following
+                .origins
+                .keys()
+                .copied()
+                .filter(|origin| routes.is_remembered(*origin) && present.binary_search(origin).is_ok());
+            let surveyed = if self.stream_subjects.is_doubted(tenant) { absent_homes } else { Vec::new() };
+            present_stores.into_iter().chain(remembered).chain(surveyed).collect()
+        };
+
+        following.retain_origins(&wanted, &mut mesh.tables, tenant, &mut self.routed);
+        for origin in wanted {
+            let purpose = if present.binary_search(&origin).is_ok() {
+                Purpose::Subscribers
+            } else if following.is_whole && !observing.contains(&origin) {
+                Purpose::Inboxes
+            } else {
+                Purpose::Observers
+            };
+            following.follow(mesh, tenant, origin, purpose, &homes);
+        }
+        self.curious.insert(tenant);
+        self.visits.wake(tenant, Time::IMMEDIATELY);
     }
 
     /// Calls [`Self::refresh`] for every tenant that is followed, or whose home may have to be.
@@ -623,37 +657,50 @@ impl Interests {
 
     /// Does all work that is due.
     pub(super) fn tick(&mut self, mesh: &mut Mesh, presences: &Presences) {
-        let now = mesh.now;
-        let tenants: Vec<TenantKey> = self.visits.due(now).collect();
+        let tenants: Vec<TenantKey> = self.visits.due(mesh.now).collect();
         for tenant in tenants {
             self.ask(mesh, presences, tenant);
-            let Some(state) = self.tenants.get_mut(&tenant) else { continue };
-            if !state.streams.is_empty() {
-                state.streams.tick(now);
-                self.busy.insert(tenant);
-            }
-            if state.streams.is_empty() && state.joined {
-                state.joined = false;
-                // No broker follows the list any more, so the changes need not be sent.
-                for (interest, _) in self.observers.after(None) {
-                    let _change = state.local.remove(interest.clone());
-                }
-            }
-            let ended = state.following.take_if(|following| following.ends_at().is_some_and(|end| now >= end));
-            self.visits.set(tenant, state.wakes_at());
-            let Some(Following { origins, home_broker, .. }) = ended else { continue };
-            let routes = mesh.tables.routes(tenant);
-            if state.needs_home(mesh, tenant) || origins.keys().any(|origin| routes.is_remembered(*origin)) {
-                // The refresh drops all lists except those of the home and of brokers that an outage has made
-                // unreachable.
-                state.following = Some(Following { origins, home_broker, ..Following::of_home(now) });
-            } else {
-                for (origin, mut followed) in origins {
-                    followed.end(&mut mesh.tables, tenant, origin, &mut self.routed);
-                }
-            }
-            self.refresh(mesh, presences, tenant);
+            self.tick_streams(tenant, mesh.now);
+            self.expire_following(mesh, presences, tenant);
         }
+    }
+
+    /// Runs the timers of the update streams to a tenant's followers. Once the last follower is gone, the list no
+    /// longer includes the observers of all tenants.
+    fn tick_streams(&mut self, tenant: TenantKey, now: Time) {
+        let Some(state) = self.tenants.get_mut(&tenant) else { return };
+        if !state.streams.is_empty() {
+            state.streams.tick(now);
+            self.busy.insert(tenant);
+        }
+        if state.streams.is_empty() && state.joined {
+            state.joined = false;
+            // No broker follows the list any more, so the changes need not be sent.
+            for (interest, _) in self.observers.after(None) {
+                let _change = state.local.remove(interest.clone());
+            }
+        }
+    }
+
+    /// Stops following the origins of a tenant that has been idle for too long, and schedules the tenant's next
+    /// visit.
+    fn expire_following(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
+        let now = mesh.now;
+        let Some(state) = self.tenants.get_mut(&tenant) else { return };
+        let expired = state.following.take_if(|following| following.ends_at().is_some_and(|end| now >= end));
+        self.visits.set(tenant, state.wakes_at());
+        let Some(Following { origins, home_broker, .. }) = expired else { return };
+
+        let routes = mesh.tables.routes(tenant);
+        if state.needs_home(mesh, tenant) || origins.keys().any(|origin| routes.is_remembered(*origin)) {
+            // The refresh drops all lists except those of the home and of brokers that an outage has made unreachable.
+            state.following = Some(Following { origins, home_broker, ..Following::of_home(now) });
+        } else {
+            for (origin, mut followed) in origins {
+                followed.end(&mut mesh.tables, tenant, origin, &mut self.routed);
+            }
+        }
+        self.refresh(mesh, presences, tenant);
     }
 
     /// Makes the next call of [`Self::take_routed`] send the lists that were held back for a tenant.
@@ -709,4 +756,15 @@ impl Interests {
             && following.is_whole
             && following.origins.values().all(|origin| !origin.counts() || origin.pulled.is_complete())
     }
+}
+
+/// Collects `brokers`, without those that the confinement of the tenant's regions makes unrelated to this broker.
+fn related_brokers<C: FromIterator<BrokerIndex>>(
+    mesh: &Mesh,
+    tenant: TenantKey,
+    brokers: impl IntoIterator<Item = BrokerIndex>,
+) -> C {
+    let routes = mesh.tables.routes(tenant);
+    let confined = routes.confined();
+    brokers.into_iter().filter(|broker| confined.is_none_or(|confined| !confined.is_unrelated(*broker))).collect()
 }

@@ -27,6 +27,9 @@ struct Usable {
     confining: Option<TenantKey>,
 }
 
+/// Cost of an edge whose cost is unknown or does not matter.
+const UNIT_COST: u32 = 1;
+
 /// The tenants that may use the same edges.
 #[derive(Debug)]
 struct Group {
@@ -124,22 +127,26 @@ impl Routing {
             let confined = usable.confining.and_then(|tenant| confined_brokers(mesh, tenant));
             let behind = Arc::new(behind_edges(mesh, &allowed, &usable.own, confined.as_deref()));
             let mut group = Group { allowed, behind, confined, routes: Arc::default(), tenants };
-            let mut routes = routes_over(mesh, &usable, &group, &incarnations);
-            let mut seen: Option<Arc<Routes>> = None;
-            for before in group.tenants.iter().map(|tenant| mesh.tables.routes(*tenant)) {
-                // A broker counts as missing if any tenant of the group has lost its route to it. Most tenants had the
-                // same routes, which are merged only once.
-                if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &before)) {
-                    routes = routes.after(&before, mesh.now);
-                    seen = Some(before);
-                }
-            }
-            group.routes = Arc::new(routes);
+            let routes = routes_over(mesh, &usable, &group, &incarnations);
+            group.routes = Arc::new(merge_previous_routes(mesh, &group.tenants, routes));
             group.set_routes(mesh, &mut rerouted);
             self.groups.insert(usable, group);
         }
         rerouted
     }
+}
+
+/// Adds to `routes` the brokers that count as missing, because one of the tenants has lost its route to them.
+fn merge_previous_routes(mesh: &Mesh, tenants: &BTreeSet<TenantKey>, mut routes: Routes) -> Routes {
+    let mut last_merged: Option<Arc<Routes>> = None;
+    for previous in tenants.iter().map(|tenant| mesh.tables.routes(*tenant)) {
+        // Most tenants had the same routes, which are merged only once.
+        if last_merged.as_ref().is_none_or(|merged| !Arc::ptr_eq(merged, &previous)) {
+            routes = routes.after(&previous, mesh.now);
+            last_merged = Some(previous);
+        }
+    }
+    routes
 }
 
 /// Returns the edges that decide the routes of a tenant now.
@@ -150,6 +157,7 @@ fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usab
     let carries = |edge: &Edge| edge.accepted().contains(tenant) || unguarded;
     let own = mesh.edges.values().filter(|state| state.up && carries(&state.edge));
     let own = own.map(|state| state.edge.key()).collect();
+    // Without the guard, every tenant may use every edge. No real set of edges has the number `usize::MAX`.
     if unguarded {
         let all = Arc::new(mesh.topology.edges().map(|(name, ..)| name.clone()).collect());
         return Some((Usable { allowed: usize::MAX, own, excluded: BTreeSet::new(), confining: None }, all));
@@ -175,11 +183,12 @@ fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<V
     let any_tenant = group.tenants.first().and_then(|tenant| mesh.tables.tenants.by_key(*tenant));
     let section = any_tenant.map(|tenant| tenant.section());
     let metered: BTreeSet<&str> = section.iter().flat_map(|section| section.metered_edges()).collect();
-    let links = links(mesh, &group.allowed, excluded, own, &metered, |known, own| match own {
+    let links = links(mesh, &group.allowed, excluded, own, &metered, |announced, own_key| match own_key {
         // A tenant without an alternative path keeps this route, because the bridge is still up.
-        Some(own) if mesh.topology.is_avoided(own) => Some(LINK_COST_MAX),
-        Some(_) => known.or(Some(1)),
-        None => known,
+        Some(key) if mesh.topology.is_avoided(key) => Some(LINK_COST_MAX),
+        // An own edge is usable as soon as it is up, even before its cost is announced.
+        Some(_) => announced.or(Some(UNIT_COST)),
+        None => announced,
     });
     let hops = compute(mesh.topology.brokers().len(), mesh.topology.own(), &links, group.confined.as_deref());
     Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations))
@@ -197,12 +206,13 @@ fn planned<'m>(
     allowed: &'m BTreeSet<Label>,
 ) -> impl Iterator<Item = PlannedEdge<'m>> {
     // A dedicated edge also lacks a tenant while that tenant's connection is down.
-    let is_closed =
+    let excludes_tenants =
         |state: &&EdgeState| state.up && !state.edge.is_dedicated() && !usable.own.contains(&state.edge.key());
-    let closed: BTreeSet<&Label> = mesh.edges.values().filter(is_closed).map(|state| state.edge.name()).collect();
-    let is_open =
-        move |name: &Label| allowed.contains(name) && !usable.excluded.contains(name) && !closed.contains(name);
-    mesh.topology.edges().filter(move |(name, ..)| is_open(name)).map(|(name, ends, _)| (name, ends))
+    let excluded_here: BTreeSet<&Label> =
+        mesh.edges.values().filter(excludes_tenants).map(|state| state.edge.name()).collect();
+    let is_planned =
+        move |name: &Label| allowed.contains(name) && !usable.excluded.contains(name) && !excluded_here.contains(name);
+    mesh.topology.edges().filter(move |(name, ..)| is_planned(name)).map(|(name, ends, _)| (name, ends))
 }
 
 /// Returns the brokers from which messages can arrive over each edge of this node. Edges that are down or excluded
@@ -215,7 +225,7 @@ fn behind_edges(
 ) -> OriginsByEdge {
     let may_have_carried = |(key, state): &(&EdgeKey, &EdgeState)| !state.up || carrying.contains(*key);
     let own = mesh.edges.iter().filter(may_have_carried).map(|(key, _)| *key).collect();
-    let links = links(mesh, allowed, &BTreeSet::new(), &own, &BTreeSet::new(), |_, _| Some(1));
+    let links = links(mesh, allowed, &BTreeSet::new(), &own, &BTreeSet::new(), |_, _| Some(UNIT_COST));
     behind(mesh.topology.brokers().len(), mesh.topology.own(), &links, confined)
 }
 

@@ -21,6 +21,7 @@ use crate::table::FarStreams;
 /// Sorted subjects of a tenant's streams.
 pub type Subjects = Arc<[RawFilter]>;
 
+/// Cached subjects of one tenant.
 #[derive(Debug, Default)]
 struct Remembered {
     subjects: Subjects,
@@ -43,7 +44,7 @@ impl Remembered {
     }
 }
 
-/// Remembered subjects of all tenants.
+/// Cached subjects of all tenants.
 #[derive(Debug, Default)]
 pub(super) struct StreamSubjects {
     tenants: BTreeMap<TenantKey, Remembered>,

@@ -151,6 +151,7 @@ pub struct LossReports {
     sent: [Mutex<BTreeMap<BrokerIndex, Sent>>; CLASSES.len()],
     /// Copies that have arrived from each broker, with its incarnation.
     received: Mutex<HashMap<BrokerIndex, (u64, Counts)>>,
+    /// True while the caller sends queries for this tenant.
     active: AtomicBool,
 }
 
@@ -163,7 +164,7 @@ impl LossReports {
     /// Counts `copies` that are queued for each of `targets`. Returns true if the tenant had no outstanding copies
     /// before. The caller must then start sending queries for the tenant.
     pub fn send(&self, class: Class, targets: impl Iterator<Item = BrokerIndex>, copies: u64) -> bool {
-        let Some(sent) = place(class).and_then(|place| self.sent.get(place)) else { return false };
+        let Some(sent) = place(class).and_then(|index| self.sent.get(index)) else { return false };
         let mut sent = sent.lock();
         for target in targets {
             sent.entry(target).or_default().add(copies);
@@ -171,17 +172,16 @@ impl LossReports {
         !self.active.swap(true, Ordering::Relaxed)
     }
 
-    /// Calls `look` with the copies of one class by target.
-    pub fn sent<R>(&self, class: Class, look: impl FnOnce(&mut BTreeMap<BrokerIndex, Sent>) -> R) -> Option<R> {
-        place(class).and_then(|place| self.sent.get(place)).map(|sent| look(&mut sent.lock()))
+    /// Calls `visit` with the copies of one class by target. Returns `None` for a class with acknowledgements.
+    pub fn sent<R>(&self, class: Class, visit: impl FnOnce(&mut BTreeMap<BrokerIndex, Sent>) -> R) -> Option<R> {
+        place(class).and_then(|index| self.sent.get(index)).map(|sent| visit(&mut sent.lock()))
     }
 
     /// Returns true if no copy is outstanding. The next [`Self::send`] then returns true again.
     pub fn rest(&self) -> bool {
-        let is_open = |sent: &Mutex<BTreeMap<BrokerIndex, Sent>>| sent.lock().values().any(|sent| !sent.is_settled());
         // The flag is cleared before the check, so that a concurrently sent copy is not missed.
         self.active.store(false, Ordering::Relaxed);
-        let is_settled = !self.sent.iter().any(is_open);
+        let is_settled = self.is_settled();
         self.active.store(!is_settled, Ordering::Relaxed);
         is_settled
     }
@@ -190,10 +190,7 @@ impl LossReports {
     /// copies of the last incarnation that are not known to have arrived, in the order of [`CLASSES`].
     #[must_use]
     pub fn begin_incarnation(&self) -> [u64; CLASSES.len()] {
-        let open = |sent: &Mutex<BTreeMap<BrokerIndex, Sent>>| {
-            std::mem::take(&mut *sent.lock()).values().map(Sent::open).sum()
-        };
-        self.sent.each_ref().map(open)
+        self.sent.each_ref().map(|sent| std::mem::take(&mut *sent.lock()).values().map(Sent::open).sum())
     }
 
     /// Forgets counts that refer to a later incarnation of a broker than `incarnation`, because that later incarnation
@@ -237,7 +234,7 @@ impl LossReports {
         let received = self.received.lock();
         match received.get(&origin) {
             Some((known, counts)) if *known == incarnation => {
-                place(class).and_then(|place| counts.get(place)).map_or(0, Counter::value)
+                place(class).and_then(|index| counts.get(index)).map_or(0, Counter::value)
             }
             _ => 0,
         }
@@ -246,7 +243,7 @@ impl LossReports {
 
 /// Counts an arrived copy, if its class is not acknowledged.
 pub fn arrived(counts: &Received, class: Class) {
-    if let Some(count) = place(class).and_then(|place| counts.get(place)) {
+    if let Some(count) = place(class).and_then(|index| counts.get(index)) {
         count.add(1);
     }
 }

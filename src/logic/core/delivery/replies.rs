@@ -243,13 +243,14 @@ impl ReplyRoutes {
         for (subject, _) in held.routes.extract_if(|_, entry| entry.is_expired(now)).take(SWEPT_ENTRIES_MAX) {
             held.bytes -= held_bytes(&subject);
         }
-        let is_left = !held.routes.is_empty() && before - held.routes.len() == SWEPT_ENTRIES_MAX;
-        if !is_left {
+        let may_have_more = !held.routes.is_empty() && before - held.routes.len() == SWEPT_ENTRIES_MAX;
+        if !may_have_more {
             held.routes.trim();
         }
+        // Shrinking the reservation cannot fail.
         let _ = held.reserve(0);
         self.len.store(held.routes.len(), Ordering::Release);
-        is_left
+        may_have_more
     }
 }
 

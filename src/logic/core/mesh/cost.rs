@@ -40,6 +40,7 @@ impl StatedCost {
     pub fn rate(&self) -> u32 {
         let Some(bits_per_s) = self.bits_per_s else { return 0 };
         let micros = TYPICAL_BITS * 1_000_000 / bits_per_s.max(1);
+        // Round to the nearest unit.
         u32::try_from((micros + LINK_COST_MICROS / 2) / LINK_COST_MICROS).unwrap_or(u32::MAX)
     }
 

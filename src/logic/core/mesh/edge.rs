@@ -35,6 +35,9 @@ pub enum Pace {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TenantSet(Vec<u64>);
 
+/// Number of tenants in one word of a [`TenantSet`].
+const WORD_BITS: u32 = u64::BITS;
+
 impl TenantSet {
     /// Adds a tenant.
     pub fn insert(&mut self, key: TenantKey) {
@@ -57,7 +60,9 @@ impl TenantSet {
     /// Returns the tenants, in the order of their numbers.
     pub fn iter(&self) -> impl Iterator<Item = TenantKey> + '_ {
         self.0.iter().zip(0u32..).flat_map(|(slot, word)| {
-            (0..64u32).filter(move |bit| slot & (1u64 << bit) != 0).map(move |bit| TenantKey(word * 64 + bit))
+            (0..WORD_BITS)
+                .filter(move |bit| slot & (1u64 << bit) != 0)
+                .map(move |bit| TenantKey(word * WORD_BITS + bit))
         })
     }
 
@@ -86,7 +91,7 @@ impl TenantSet {
 
     fn word_and_bit(key: TenantKey) -> (usize, u64) {
         let key = key.own();
-        ((key.0 / 64) as usize, 1u64 << (key.0 % 64))
+        ((key.0 / WORD_BITS) as usize, 1u64 << (key.0 % WORD_BITS))
     }
 }
 

@@ -22,8 +22,8 @@ pub struct Exposure {
 }
 
 impl Exposure {
-    /// Returns the unconfined brokers among the `chosen` ones. A tenant without `confine_sites` or without a home has
-    /// none.
+    /// Returns the unconfined brokers for which `is_chosen` returns true. A tenant without `confine_sites` or without a
+    /// home has none.
     pub fn of(head: &Head, section: &Section, is_chosen: impl Fn(&NodeId) -> bool) -> Self {
         let mut exposure = Self { tenant: section.tenant.clone(), leaves: BTreeSet::new(), relays: BTreeSet::new() };
         let Some(terms) = &section.streams else { return exposure };
@@ -35,6 +35,7 @@ impl Exposure {
         let brokers = brokers_of(head, section);
         let confined = section.confined_regions();
 
+        // Group the tenant's unconfined brokers by region, except those in a region of the home.
         let mut regions: BTreeMap<&Label, Vec<&NodeId>> = BTreeMap::new();
         for &broker in &brokers {
             let region = broker.region();

@@ -50,27 +50,32 @@ impl InboxScope {
         let site_regions: BTreeSet<&Label> = section.distant_sites().map(|(_, region)| region).collect();
         let confines_sites = section.confines_sites();
         let metered_leaves = metered_leaves(section, edges);
-        let is_home = |name: &NodeId| section.streams.as_ref().is_some_and(|terms| terms.home.contains(name));
         let is_confined = |name: &NodeId| confines_sites && site_regions.contains(name.region());
-        let is_thin = |broker: BrokerIndex, name: &NodeId| {
-            site_regions.contains(name.region()) || (metered_leaves.contains(&broker) && !is_home(name))
-        };
+        let is_metered_leaf =
+            |broker: BrokerIndex, name: &NodeId| metered_leaves.contains(&broker) && !is_home(section, name);
+        scope.is_thin = site_regions.contains(own_name.region()) || is_metered_leaf(own, own_name);
 
-        scope.is_thin = is_thin(own, own_name);
         for other in edges.iter().flat_map(|(_, ends)| *ends).filter(|end| *end != own) {
             let Some(name) = brokers.name(other) else { continue };
             let is_same_region = name.region() == own_name.region();
-            if is_same_region || (!is_thin(other, name) && !is_confined(own_name)) {
+            let is_metered = is_metered_leaf(other, name);
+            let is_thin = site_regions.contains(name.region()) || is_metered;
+            // Across regions, only a full broker gets inboxes, and only those of an unconfined broker.
+            if is_same_region || (!is_thin && !is_confined(own_name)) {
                 scope.readers.insert(other);
             }
             // Metered leaves are not followed, because lease renewals would cause traffic even if they have no client.
-            let is_metered = metered_leaves.contains(&other) && !is_home(name);
             if !is_metered && (is_same_region || (!scope.is_thin && !is_confined(name))) {
                 scope.origins.insert(other);
             }
         }
         scope
     }
+}
+
+/// Returns true if `broker` belongs to the tenant's home.
+fn is_home(section: &Section, broker: &NodeId) -> bool {
+    section.streams.as_ref().is_some_and(|terms| terms.home.contains(broker))
 }
 
 /// Returns the brokers that have only metered edges. The centre of a star of such edges is excluded. It is recognised

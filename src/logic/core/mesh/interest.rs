@@ -58,10 +58,14 @@ pub struct Interest {
     pub observer: bool,
 }
 
+/// Upper bound on the size of an entry in a frame besides its filter and queue group, in bytes.
+const ENTRY_OVERHEAD_BYTES: usize = 16;
+
 impl Interest {
     /// Returns a hash that is the same on every broker: FNV-1a, then mixed so that sums of hashes differ, too.
     pub fn digest(&self) -> u64 {
         let queue = self.queue.as_ref().map_or("", QueueGroup::as_str).bytes();
+        // The byte 0xff separates the filter from the other fields, because it never occurs in UTF-8.
         let tail = [0xff, self.classes.bits(), u8::from(self.queue.is_some()), u8::from(self.observer)];
         let bytes = self.filter.as_str().bytes().chain(tail).chain(queue);
         mix(fnv1a(bytes))
@@ -89,7 +93,7 @@ impl Interest {
 
     /// Returns the largest size of the entry in a frame, in bytes.
     pub(crate) fn weight_bytes(&self) -> usize {
-        self.filter.as_str().len() + self.queue.as_ref().map_or(0, |queue| queue.as_str().len()) + 16
+        self.filter.as_str().len() + self.queue.as_ref().map_or(0, |queue| queue.as_str().len()) + ENTRY_OVERHEAD_BYTES
     }
 }
 
@@ -221,8 +225,9 @@ impl Local {
     }
 }
 
-fn members(interest: &Interest, holders: u32) -> Members {
-    if interest.queue.is_some() { Members::of(holders) } else { Members::ONE }
+/// Returns the members that an entry with this number of subscribers announces.
+fn members(interest: &Interest, subscribers: u32) -> Members {
+    if interest.queue.is_some() { Members::of(subscribers) } else { Members::ONE }
 }
 
 /// List of another broker's entries with its checksum.
@@ -288,7 +293,7 @@ impl List {
     /// Returns the subjects of the origin's streams in order, or `None` if the origin cannot read them.
     pub(crate) fn stream_subjects(&self) -> Option<impl ExactSizeIterator<Item = &RawFilter>> {
         let is_readable = self.of_home.last().is_none_or(|(group, _)| *group == HomeGroup::Serves);
-        is_readable.then(|| self.of_home.iter().map(|(_, filter)| filter))
+        if is_readable { Some(self.of_home.iter().map(|(_, filter)| filter)) } else { None }
     }
 
     /// Removes and returns an entry of a list that has ended.

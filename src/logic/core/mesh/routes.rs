@@ -55,11 +55,11 @@ impl Brokers {
     /// Returns `None` if this node is not among them, or if there are no numbers left.
     #[must_use]
     pub fn renew(&self, names: impl IntoIterator<Item = NodeId>) -> Option<Self> {
-        let ever: BTreeMap<&NodeId, BrokerIndex> = self.names.iter().zip((0..).map(BrokerIndex)).collect();
+        let known: BTreeMap<&NodeId, BrokerIndex> = self.names.iter().zip((0..).map(BrokerIndex)).collect();
         let mut all = self.names.clone();
         let mut numbers = BTreeMap::new();
         for name in names {
-            let number = match ever.get(&name).or_else(|| numbers.get(&name)) {
+            let number = match known.get(&name).or_else(|| numbers.get(&name)) {
                 Some(number) => *number,
                 None => {
                     if all.len() >= BROKER_INDEXES_MAX {
@@ -242,8 +242,9 @@ impl Routes {
         self.confined.as_ref()?.region_of(broker)
     }
 
-    /// Returns false if a broker is confined, and its subscribers must not get a name. No subscriber draws a reply out
-    /// of a confined region either: it goes only to its requester.
+    /// Returns false if `broker` is confined, and its subscribers must not get messages with this subject. Also returns
+    /// false for a reply that would leave this broker's confined region, because such a reply may go only to its
+    /// requester.
     #[inline]
     #[must_use]
     pub fn may_read(&self, broker: BrokerIndex, name: RawName<'_>) -> bool {
@@ -254,7 +255,7 @@ impl Routes {
         confined.region_of(broker).is_none_or(|region| region.may_read(name) || off(Guard::Inwards))
     }
 
-    /// Returns the brokers that are cut off.
+    /// Returns the brokers that a partition makes unreachable.
     pub const fn cuts(&self) -> &Cuts {
         &self.cuts
     }
@@ -523,7 +524,7 @@ pub(crate) fn joins(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[Route
 /// Returns the brokers that `links` join with `from`, including itself.
 pub(crate) fn reached(brokers: usize, from: BrokerIndex, links: &[RouteEdge]) -> BTreeSet<BrokerIndex> {
     let seen = reach(from, &Adjacency::new(brokers, links), |_, _| true);
-    (0..).map(BrokerIndex).zip(seen).filter_map(|(broker, is_seen)| is_seen.then_some(broker)).collect()
+    (0..).map(BrokerIndex).zip(seen).filter(|(_, is_seen)| *is_seen).map(|(broker, _)| broker).collect()
 }
 
 fn contains(sets: &BTreeMap<EdgeKey, Vec<bool>>, edge: EdgeKey, broker: BrokerIndex) -> bool {

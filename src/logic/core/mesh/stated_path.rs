@@ -41,7 +41,8 @@ pub struct StatedPath {
 
 impl StatedPath {
     /// Returns true if the bridge should be [calm](super::edge::Pace::Calm). That holds on a thin line, and between a
-    /// hub and a broker without another edge. No route could use the news of a fault there.
+    /// hub and a broker without another edge. In the second case there is no other route, so detecting a fault early
+    /// has no benefit.
     #[must_use]
     pub fn is_calm(&self) -> bool {
         let Self { own, peer } = self;
@@ -67,7 +68,8 @@ impl StatedPath {
     pub fn return_micros(&self, packet_bytes: u64) -> u64 {
         match self.rates() {
             Some([sent, received]) if sent > ASYMMETRY_MIN * received => {
-                RARE_ACK_DELAY_MICROS + 2 * 8 * packet_bytes * 1_000_000 / received.max(1)
+                let queued_bits = 2 * u64::from(u8::BITS) * packet_bytes;
+                RARE_ACK_DELAY_MICROS + queued_bits * 1_000_000 / received.max(1)
             }
             _ => 0,
         }

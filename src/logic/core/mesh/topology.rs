@@ -100,6 +100,7 @@ pub enum LinkError {
     LaterIncarnation(u64),
 }
 
+/// Edge of the bundle, with its known state.
 #[derive(Debug)]
 struct FabricEdge {
     name: Label,
@@ -161,11 +162,12 @@ struct OwnEdge {
     dirty: BTreeSet<Item>,
     /// Hashes of the records that the neighbour has last listed as its own, in ascending order.
     inventory: Vec<u64>,
-    /// True from the neighbour's first digest on. Until then, `dirty` waits, because the neighbour may have most of it.
+    /// True from the neighbour's first digest on. Until then, `unsent` waits, because the neighbour may have most of
+    /// it.
     has_compared: bool,
     /// Time at which the bridge came up.
     up_since: Time,
-    /// Messages for this neighbour. They are sent before the items in `dirty`.
+    /// Messages for this neighbour. They are sent before the items in `unsent`.
     messages: Vec<LinkMessage>,
     /// Time of the last announcement of the cost.
     cost_announced: Option<Time>,
@@ -271,7 +273,7 @@ impl Topology {
         crypto: Box<dyn LinkCrypto>,
     ) -> Self {
         let edges = edges_of(head, &brokers);
-        let names = edges.iter().enumerate().map(|(place, edge)| (edge.name.clone(), place)).collect();
+        let names = edges.iter().enumerate().map(|(index, edge)| (edge.name.clone(), index)).collect();
         let keys = BTreeMap::from([(own, crypto.own_key())]);
         Self {
             fabric: head.fabric.clone(),
@@ -337,8 +339,8 @@ impl Topology {
     /// Adds an edge of this broker, which is down at first. Returns false if the bundle has no such edge with this
     /// broker as an end.
     pub(crate) fn add_own(&mut self, key: EdgeKey, name: &Label, stated: StatedCost) -> bool {
-        let Some(&place) = self.names.get(name) else { return false };
-        let Some(known) = self.edges.get(place) else { return false };
+        let Some(&index) = self.names.get(name) else { return false };
+        let Some(known) = self.edges.get(index) else { return false };
         let Some(end) = known.ends.iter().position(|broker| *broker == self.own) else { return false };
         if let Some(own) = self.own_edges.get_mut(&key) {
             own.stated = stated;
@@ -348,7 +350,7 @@ impl Topology {
 
         let edge = OwnEdge {
             name: name.clone(),
-            place,
+            place: index,
             end,
             stated,
             metric: stated.sum(),
@@ -390,16 +392,16 @@ impl Topology {
                 edge.notices = same.notices;
             }
         }
-        self.names = self.edges.iter().enumerate().map(|(place, edge)| (edge.name.clone(), place)).collect();
+        self.names = self.edges.iter().enumerate().map(|(index, edge)| (edge.name.clone(), index)).collect();
         self.changes.observers = true;
         self.changes.silences = true;
         self.brokers = brokers;
         self.review();
 
-        let places = self.edges.len();
+        let edge_count = self.edges.len();
         for own in self.own_edges.values_mut() {
             // An edge that the bundle no longer has gets an index behind the last one, which finds nothing.
-            own.place = self.names.get(&own.name).copied().unwrap_or(places);
+            own.place = self.names.get(&own.name).copied().unwrap_or(edge_count);
             // Indexes have changed. The comparison of digests finds the records that were not sent.
             own.dirty.clear();
             // The newer bundle may admit a peer whose consent was refused.
@@ -445,8 +447,8 @@ impl Topology {
     /// Returns the order of the known state of an edge.
     #[must_use]
     pub fn order_of(&self, edge: &Label) -> Option<(u64, bool, u32)> {
-        let place = *self.names.get(edge)?;
-        self.edges.get(place)?.state.as_ref().map(LinkState::order)
+        let index = *self.names.get(edge)?;
+        self.edges.get(index)?.state.as_ref().map(LinkState::order)
     }
 
     /// Returns the incarnations of all brokers with a known key.
@@ -481,24 +483,26 @@ impl Topology {
             if self.is_listed(key, item) {
                 continue;
             }
-            let record = match item {
-                Item::Key(broker) => self.keys.get(&broker).cloned().map(LinkRecord::Key),
-                Item::State(place) => self
-                    .edges
-                    .get(place)
-                    .and_then(|edge| Some(LinkRecord::State { edge: edge.name.clone(), state: edge.state.clone()? })),
-                Item::Observer(broker) => self.observers.get(&broker).cloned().map(LinkRecord::Observer),
-                Item::Home(broker) => self.homes.get(&broker).cloned().map(LinkRecord::Home),
-                Item::Silence(place, by) => {
-                    self.edges.get(place).and_then(|edge| Some(LinkRecord::Silence(edge.notice(by)?.notice.clone())))
-                }
-            };
             // The record may have been forgotten since it was marked.
-            if let Some(record) = record {
+            if let Some(record) = self.record_of(item) {
                 out.push(LinkMessage::Record(record));
             }
         }
         out
+    }
+
+    /// Returns the current record of an item.
+    fn record_of(&self, item: Item) -> Option<LinkRecord> {
+        Some(match item {
+            Item::Key(broker) => LinkRecord::Key(self.keys.get(&broker)?.clone()),
+            Item::State(index) => {
+                let edge = self.edges.get(index)?;
+                LinkRecord::State { edge: edge.name.clone(), state: edge.state.clone()? }
+            }
+            Item::Observer(broker) => LinkRecord::Observer(self.observers.get(&broker)?.clone()),
+            Item::Home(broker) => LinkRecord::Home(self.homes.get(&broker)?.clone()),
+            Item::Silence(index, by) => LinkRecord::Silence(self.edges.get(index)?.notice(by)?.notice.clone()),
+        })
     }
 
     /// Handles a message from an edge.
@@ -527,7 +531,9 @@ impl Topology {
             return self.on_known_key(from, broker, link_key);
         }
         if link_key.incarnation < known {
-            self.on_known_record(from, Item::Key(broker), false);
+            // The peer has an older key, so it gets the known one.
+            let is_duplicate = false;
+            self.on_known_record(from, Item::Key(broker), is_duplicate);
             return Ok(());
         }
 
@@ -560,28 +566,28 @@ impl Topology {
 
     /// Handles the state of an edge. Only a newer state is verified and flooded, so the flooding terminates.
     fn on_state(&mut self, from: EdgeKey, name: &Label, state: LinkState) -> Result<(), LinkError> {
-        let place = *self.names.get(name).ok_or(LinkError::Unknown)?;
-        let edge = self.edges.get(place).ok_or(LinkError::Unknown)?;
+        let index = *self.names.get(name).ok_or(LinkError::Unknown)?;
+        let edge = self.edges.get(index).ok_or(LinkError::Unknown)?;
         self.check_date(state.order().0)?;
         if let Some(known) = &edge.state
             && state.order() <= known.order()
         {
             let is_duplicate = state.order() == known.order();
-            self.on_known_record(from, Item::State(place), is_duplicate);
+            self.on_known_record(from, Item::State(index), is_duplicate);
             return Ok(());
         }
 
         self.verify(edge, &state)?;
-        self.adopt(place, state, Some(from));
-        self.contradict(place);
+        self.adopt(index, state, Some(from));
+        self.contradict(index);
         Ok(())
     }
 
-    /// Notes that the peer has sent the known record (`same`) or an older one. After an older one, the known record is
-    /// queued for the peer.
-    fn on_known_record(&mut self, from: EdgeKey, item: Item, same: bool) {
+    /// Notes that the peer has sent a duplicate of the known record, or an older one. After an older one, the known
+    /// record is queued for the peer.
+    fn on_known_record(&mut self, from: EdgeKey, item: Item, is_duplicate: bool) {
         let Some(own) = self.own_edges.get_mut(&from) else { return };
-        if same {
+        if is_duplicate {
             own.dirty.remove(&item);
         } else {
             own.dirty.insert(item);
@@ -610,17 +616,17 @@ impl Topology {
     }
 
     /// Adopts a verified or own state, and passes it on.
-    fn adopt(&mut self, place: usize, state: LinkState, from: Option<EdgeKey>) {
+    fn adopt(&mut self, index: usize, state: LinkState, from: Option<EdgeKey>) {
         if let LinkState::Up { epoch, .. } = state {
-            self.note_up(place);
-            for own in self.own_edges.values_mut().filter(|own| own.place == place && own.epoch == Some(epoch)) {
+            self.note_up(index);
+            for own in self.own_edges.values_mut().filter(|own| own.place == index && own.epoch == Some(epoch)) {
                 own.proposal_timer.note_agreement();
             }
         }
-        if let Some(edge) = self.edges.get_mut(place) {
+        if let Some(edge) = self.edges.get_mut(index) {
             edge.state = Some(state);
             self.changes.edges = true;
-            self.flood(Item::State(place), from);
+            self.flood(Item::State(index), from);
         }
     }
 

@@ -15,6 +15,9 @@ const GREETING: u8 = 1 << 3;
 const RETAINED: u8 = 1 << 4;
 const MARKED: u8 = 1 << 5;
 
+/// Highest QoS of MQTT.
+const QOS_MAX: u8 = 2;
+
 /// Connection that has retained a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writer {
@@ -27,6 +30,9 @@ pub struct Writer {
 }
 
 impl Writer {
+    /// Size of the encoding.
+    const BYTES: usize = 2 * size_of::<u64>() + size_of::<u32>();
+
     fn encode_into(self, out: &mut Vec<u8>) {
         out.put_u64(self.client);
         out.put_u32(self.connection);
@@ -55,8 +61,8 @@ pub struct Provenance {
 }
 
 impl Provenance {
-    /// Size of the encoding.
-    pub const BYTES: usize = 37;
+    /// Size of the encoding: the writer, two numbers, and a byte of flags.
+    pub const BYTES: usize = Writer::BYTES + 2 * size_of::<u64>() + 1;
 
     /// Appends the fields in their order.
     pub fn encode_into(self, out: &mut Vec<u8>) {
@@ -107,14 +113,12 @@ impl<'m> Message<'m> {
     /// payload.
     pub fn encode(&self) -> Vec<u8> {
         let parts = [self.author, self.name.as_bytes(), self.reply, self.headers];
-        let writer_bytes = if self.writer.is_some() { 2 * size_of::<u64>() + size_of::<u32>() } else { 0 };
+        let writer_bytes = if self.writer.is_some() { Writer::BYTES } else { 0 };
         let id_bytes = if self.id == 0 { 0 } else { size_of::<u64>() };
         let part_bytes: usize = parts.iter().map(|part| size_of::<u16>() + part.len()).sum();
         let mut out = Vec::with_capacity(1 + writer_bytes + id_bytes + part_bytes + self.payload.len());
 
-        let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
-        let kind = flag(self.is_will, WILL) | flag(self.is_greeting, GREETING) | flag(self.id != 0, MARKED);
-        out.put_u8(self.qos | kind | flag(self.writer.is_some(), RETAINED));
+        out.put_u8(self.flags());
         if let Some(writer) = self.writer {
             writer.encode_into(&mut out);
         }
@@ -130,12 +134,22 @@ impl<'m> Message<'m> {
         out
     }
 
+    /// Returns the first byte of the encoding.
+    fn flags(&self) -> u8 {
+        let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
+        self.qos
+            | flag(self.is_will, WILL)
+            | flag(self.is_greeting, GREETING)
+            | flag(self.id != 0, MARKED)
+            | flag(self.writer.is_some(), RETAINED)
+    }
+
     /// Reverses [`Self::encode`]. Returns `None` for malformed input.
     #[must_use]
     pub fn decode(mut rest: &'m [u8]) -> Option<Self> {
         let flags = rest.try_get_u8().ok()?;
         let qos = flags & QOS_MASK;
-        if qos > 2 {
+        if qos > QOS_MAX {
             return None;
         }
         let writer = if flags & RETAINED == 0 { None } else { Some(Writer::take(&mut rest)?) };
@@ -177,7 +191,8 @@ pub struct Mark {
     pub id: u64,
 }
 
-/// Returns a header block whose last header is the mark.
+/// Returns a header block whose last header is the mark. Its value is `a` for all sessions or `p` for persistent ones,
+/// followed by `<session>.<id>` in hex digits.
 #[must_use]
 pub fn marked(block: &[u8], Mark { takers, session, id }: Mark) -> Vec<u8> {
     let start = block.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");

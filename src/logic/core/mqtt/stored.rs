@@ -100,26 +100,32 @@ pub struct Subscription {
     pub wants_sender: bool,
 }
 
-// The bits of `options` are defined in MQTT 5.0, section 3.8.3.1.
+// Fields of `Subscription::options`, as defined in MQTT 5.0, section 3.8.3.1.
+const QOS_MASK: u8 = 0b11;
+const NO_LOCAL: u8 = 1 << 2;
+const RETAIN_AS_PUBLISHED: u8 = 1 << 3;
+const RETAIN_HANDLING_SHIFT: u32 = 4;
+const RETAIN_HANDLING_MASK: u8 = 0b11;
+
 impl Subscription {
     /// Returns the highest QoS of its messages.
     pub const fn qos(&self) -> u8 {
-        self.options & 3
+        self.options & QOS_MASK
     }
 
     /// Returns true for No Local.
     pub const fn skips_own(&self) -> bool {
-        self.options & 4 != 0
+        self.options & NO_LOCAL != 0
     }
 
     /// Returns true for Retain As Published.
     pub const fn keeps_retain_flag(&self) -> bool {
-        self.options & 8 != 0
+        self.options & RETAIN_AS_PUBLISHED != 0
     }
 
     /// Returns the Retain Handling: 0 for always, 1 for a new subscription, 2 for never.
     pub const fn retain_handling(&self) -> u8 {
-        self.options >> 4 & 3
+        (self.options >> RETAIN_HANDLING_SHIFT) & RETAIN_HANDLING_MASK
     }
 }
 
@@ -304,6 +310,8 @@ impl Request {
         match self {
             Self::Open(_, open) => open.key.len() + open.will.as_ref().map_or(0, |will| will.message.len()),
             Self::Subscribe(_, added) => {
+                // The text counts three times: once for itself, and about twice for the filters that are derived from
+                // it.
                 added.iter().map(|new| 3 * new.subscription.text.len() + size_of::<Subscription>()).sum()
             }
             Self::Unsubscribe { texts, .. } => texts.iter().map(|text| text.len() + size_of_val(text)).sum(),

@@ -132,6 +132,7 @@ impl Filter {
     }
 
     fn parse_rest(rest: &[u8]) -> Result<Self, NameError> {
+        // There are no composite destinations; see `Destination::parse_rest`.
         if rest.contains(&b',') && !off(Guard::Composite) {
             return Err(NameError::Composite);
         }

@@ -10,6 +10,7 @@ use crate::limits::{LABEL_BYTES_MAX, QUEUE_GROUP_BYTES_MAX};
 /// Prefix of opaque tenant ids. Literal ids must not begin with it.
 pub(crate) const OPAQUE_PREFIX: &str = "tn-";
 
+/// Returns true if a text has the grammar of tenant ids and labels.
 pub(super) fn has_label_form(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.len() <= LABEL_BYTES_MAX

@@ -61,18 +61,18 @@ pub(crate) fn overlaps<'f, 'o>(
     }
 }
 
-/// Returns true if `filter` matches the tokens `others`. A token for which `is_one` returns false may stand for several
-/// tokens, so only `>` matches it.
+/// Returns true if `filter` matches the tokens `others`. A token for which `is_single` returns false may stand for
+/// several tokens, so only `>` matches it.
 #[inline]
 fn fits<'f, 'o>(
     mut filter: impl Iterator<Item = &'f str>,
     mut others: impl Iterator<Item = &'o str>,
-    is_one: impl Fn(&str) -> bool,
+    is_single: impl Fn(&str) -> bool,
 ) -> bool {
     loop {
         match (filter.next(), others.next()) {
             (Some(">"), Some(_)) | (None, None) => return true,
-            (Some(pattern), Some(token)) if (pattern == "*" || pattern == token) && is_one(token) => {}
+            (Some(pattern), Some(token)) if (pattern == "*" || pattern == token) && is_single(token) => {}
             _ => return false,
         }
     }

@@ -13,6 +13,7 @@ pub(super) fn find_dot(bytes: &[u8]) -> Option<usize> {
     while let Some((word, after)) = rest.split_first_chunk::<WORD_BYTES>() {
         let mask = dots(u64::from_le_bytes(*word));
         if mask != 0 {
+            // The lowest set bit lies in the byte of the first dot.
             return Some(bytes.len() - rest.len() + mask.trailing_zeros() as usize / 8);
         }
         rest = after;
@@ -24,7 +25,8 @@ pub(super) fn find_dot(bytes: &[u8]) -> Option<usize> {
 #[must_use]
 pub fn count_dots(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<WORD_BYTES>();
-    // Multiplying by 0x0101… sums all bytes of a word into its highest byte.
+    // The first shift moves each dot's bit to the bottom of its byte. Multiplying by 0x0101… then sums all bytes of the
+    // word into its highest byte, which the second shift extracts.
     let count = |word: &[u8; WORD_BYTES]| (dots(u64::from_le_bytes(*word)) >> 7).wrapping_mul(repeat(1)) >> 56;
     let in_words: u64 = words.iter().map(count).sum();
     let in_rest: usize = rest.iter().map(|byte| usize::from(*byte == b'.')).sum();
@@ -35,14 +37,14 @@ pub fn count_dots(bytes: &[u8]) -> usize {
 #[inline]
 pub(super) fn is_plain(bytes: &[u8]) -> bool {
     let Some(last) = bytes.last_chunk::<WORD_BYTES>() else { return false };
-    let mut flaws = flaws_of(u64::from_le_bytes(*last));
+    let mut invalid = flaws_of(u64::from_le_bytes(*last));
     let mut rest = bytes;
     while let Some(word) = rest.first_chunk::<WORD_BYTES>() {
-        flaws |= flaws_of(u64::from_le_bytes(*word));
+        invalid |= flaws_of(u64::from_le_bytes(*word));
         // The words overlap, so that each pair of bytes lies in one of them.
         (_, rest) = rest.split_at(WORD_BYTES - 1);
     }
-    flaws == 0 && bytes.first() != Some(&b'.') && bytes.last() != Some(&b'.')
+    invalid == 0 && bytes.first() != Some(&b'.') && bytes.last() != Some(&b'.')
 }
 
 /// Returns a mask that is not 0 if a word has two dots in a row, or a byte that is not graphic ASCII.

@@ -43,12 +43,15 @@ pub struct FailingPublishers {
     runs: AtomicU64,
 }
 
+/// Current run of refusals of one client.
 #[derive(Debug)]
 struct Refusals {
     example: FailingPublisher,
     /// Number of refusals since the last accepted publish.
     count: u32,
+    /// Time until which the client counts as working despite its refusals.
     working_until: Time,
+    /// Epoch of the policy in which the run began.
     policy_epoch: u64,
 }
 
@@ -134,6 +137,7 @@ impl FailingPublishers {
     /// Returns the clients whose recent publishes were all refused.
     pub fn refused(&self, now: Time) -> Vec<FailingPublisher> {
         let mut all = self.refused.lock();
+        // A full map forgets its entries sooner, to free space for new clients.
         let kept_ms = if all.len() < REFUSED_CLIENTS_MAX { COUNTED_MS } else { PROBLEM_RECENT_MS };
         all.retain(|_, known| known.example.is_within(kept_ms, now));
         let mut failing = Vec::new();

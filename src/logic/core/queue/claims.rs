@@ -21,6 +21,7 @@ use crate::queue::session::SessionHandle;
 #[derive(Debug, Default)]
 pub struct Claims(Mutex<Waiting>);
 
+/// State of [`Claims`], behind its lock.
 #[derive(Debug, Default)]
 struct Waiting {
     newest: u64,

@@ -71,9 +71,10 @@ impl Notes {
     /// Adds a note. A response or a takeover with contents is dropped if too many bytes wait; other notes are always
     /// added. Each wait for a note has a time limit, so a lost one is never taken for a success.
     pub(super) fn push(&mut self, note: Note) {
-        let is_crowded = self.bytes >= MQTT_PAGES_BYTES_MAX;
+        let is_nearly_full = self.bytes >= MQTT_PAGES_BYTES_MAX;
         let note = match note {
-            Note::Answer { key, payload } if is_crowded && payload.len() > MQTT_PAGE_EXPECTED_BYTES_MIN => {
+            // The session can request a discarded page again later.
+            Note::Answer { key, payload } if is_nearly_full && payload.len() > MQTT_PAGE_EXPECTED_BYTES_MIN => {
                 Note::Discarded { key, bytes: payload.len() }
             }
             note => note,

@@ -60,7 +60,7 @@ pub struct Expected {
     pub consumer: Arc<str>,
     /// Site of the latest pull; `None` for the home.
     pub site: Option<SiteName>,
-    /// Rest of all pulls.
+    /// Unfilled part of all pulls.
     pub rest: Amount,
     /// Time by which the home must have ended all pulls, unless one has no expiry.
     pub overdue_at: Option<Time>,
@@ -77,6 +77,9 @@ struct Entry {
     /// Size of the latest pull. A status without numbers most likely refuses that one.
     latest: Amount,
 }
+
+/// Credit is sent once the window divided by this number is due, so that the home does not run out of it.
+const CREDIT_WINDOW_DIVISOR: u64 = 4;
 
 /// Pulls, listeners and credit of one session.
 #[derive(Debug)]
@@ -137,7 +140,7 @@ impl SessionPulls {
 
     /// Notes a window that the home is given. Credit must leave before the smallest one is full.
     pub fn note_window(&mut self, window_bytes: u64) {
-        self.step_bytes = self.step_bytes.min(window_bytes / 4).max(1);
+        self.step_bytes = self.step_bytes.min(window_bytes / CREDIT_WINDOW_DIVISOR).max(1);
     }
 
     /// Notes a message of `bytes` bytes for an inbox, from the store at the broker `from`.
@@ -207,7 +210,7 @@ impl SessionPulls {
     #[must_use]
     pub fn credit(&self, queued_bytes: u64) -> Option<u64> {
         let due_bytes = self.owed_bytes.saturating_sub(queued_bytes);
-        (due_bytes >= self.step_bytes).then_some(due_bytes)
+        if due_bytes >= self.step_bytes { Some(due_bytes) } else { None }
     }
 
     /// Notes that credit is given. Returns the share of each broker: the oldest deliveries are those that have left the

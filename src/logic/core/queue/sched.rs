@@ -85,7 +85,7 @@ pub struct QueuedFrame {
     pub queued: Time,
     /// Sequence number of the push into a session's lanes. It wraps around.
     pub arrival: u32,
-    /// Milliseconds after `queued` at which a `live` frame expires, if it has its own limit.
+    /// Milliseconds after `queued_at` at which a `live` frame expires, if it has its own limit.
     pub ttl_ms: Option<u32>,
     /// True if later frames of the lane depend on it (an announcement of a handle). It never expires and is never
     /// dropped for another frame.
@@ -232,6 +232,8 @@ pub struct Dequeued {
 }
 
 /// Drops that the caller must count. Successive records for the same lane and reason are merged.
+///
+/// The list also records the parts that were taken from a session's lanes, for the counters of written messages.
 #[derive(Clone, Debug, Default)]
 pub struct Drops {
     records: Vec<DropRecord>,

@@ -64,7 +64,7 @@ pub struct SessionHandle {
     meter: Arc<Meter>,
     is_disconnected: AtomicBool,
     is_parked: AtomicBool,
-    /// Number of the least [`StoredReceivers`] that include the session.
+    /// Discriminant of the smallest [`StoredReceivers`] that include the session.
     taker: AtomicU8,
     /// Value of [`Self::set_live_until`].
     live_until: AtomicU64,
@@ -272,15 +272,17 @@ impl SessionHandle {
         self.is_parked.load(Ordering::Relaxed)
     }
 
-    /// Notes the least group that includes an MQTT session, or [`StoredReceivers::None`] if no session store knows it.
-    pub fn set_taker(&self, least: StoredReceivers) {
-        self.taker.store(least as u8, Ordering::Release);
+    /// Sets the smallest group of receivers that includes an MQTT session, or [`StoredReceivers::None`] if no session
+    /// store knows it.
+    pub fn set_taker(&self, group: StoredReceivers) {
+        self.taker.store(group as u8, Ordering::Release);
     }
 
-    /// Returns true if a session store gives the session the messages for `takers`.
+    /// Returns true if a session store gives the session the messages for `receivers`.
     #[inline]
-    pub fn is_among(&self, takers: StoredReceivers) -> bool {
-        (1..=takers as u8).contains(&self.taker.load(Ordering::Acquire))
+    pub fn is_among(&self, receivers: StoredReceivers) -> bool {
+        // Each group includes the smaller ones, except `None`.
+        (StoredReceivers::Persistent as u8..=receivers as u8).contains(&self.taker.load(Ordering::Acquire))
     }
 
     /// Sets the time until which an MQTT session takes the live copies from other brokers, although a session store
@@ -369,7 +371,7 @@ impl Subscription {
             observer,
             wants_sender: filter.wants_sender(),
             reserved: None,
-            tenants: (!is_own).then(|| Box::new(filter.tenant().clone())),
+            tenants: if is_own { None } else { Some(Box::new(filter.tenant().clone())) },
             queue: if observer { None } else { queue },
             max: AtomicU64::new(u64::MAX),
             delivered: AtomicU64::new(0),
@@ -464,8 +466,9 @@ impl Subscription {
     /// publisher.
     #[inline]
     pub fn is_lossy(&self) -> bool {
-        // Such a tag begins with the options, whose two lowest bits are the QoS.
-        self.tag.first().is_some_and(|options| options % 4 == 0) && self.session.dialect == Dialect::Mqtt
+        // The tag of an MQTT subscription begins with its options, whose two lowest bits are the QoS.
+        const QOS_MASK: u8 = 0b11;
+        self.tag.first().is_some_and(|options| options & QOS_MASK == 0) && self.session.dialect == Dialect::Mqtt
     }
 
     /// Returns true if a message of a reliable class waits for capacity in the session's lane.

@@ -182,9 +182,10 @@ impl TenantRequest {
     #[must_use]
     pub fn is_costly(&self, section: &Section) -> bool {
         let Some(change) = &self.change else { return false };
-        let is_of_region = |one: &Revocation| matches!(one, Revocation::IssuedBefore { agent: None, .. });
-        section.lacking(&change.part.revocations).nth(TENANT_FREE_REVOCATIONS_MAX).is_some()
-            || self.revocations_until_now(section).iter().any(is_of_region)
+        let revokes_region =
+            |revocation: &Revocation| matches!(revocation, Revocation::IssuedBefore { agent: None, .. });
+        let has_many_revocations = section.lacking(&change.part.revocations).nth(TENANT_FREE_REVOCATIONS_MAX).is_some();
+        has_many_revocations || self.revocations_until_now(section).iter().any(revokes_region)
     }
 }
 
@@ -242,6 +243,7 @@ impl Bundle {
             return Err(TenantRefusal::Outdated);
         }
         change.part.check_placeholders(&entry.section)?;
+        // The administrator sends back the marker of a shortened response, which is not a real revocation.
         let mut part = change.part.clone();
         part.revocations.retain(|revocation| revocation.left_out().is_none());
         for revocation in entry.section.lacking(&part.revocations) {
@@ -270,18 +272,25 @@ impl Section {
             Some((region, agent)) if self.owner_only_replies => format!("{REPLY_TOKEN}.{region}.{agent}."),
             _ => format!("{REPLY_TOKEN}."),
         };
-        let may = |write, name: &str| {
-            let name = RawName::parse(name.as_bytes());
-            let fits = |filter: Filled<'_>| name.is_ok_and(|name| filter.matches(name));
-            self.check_rules(administrator, write, fits).is_ok()
-        };
         // Rules do not apply to superusers.
         let is_exempt = administrator.role() != Role::Tenant;
-        if is_exempt || (may(true, TENANT_REQUESTS) && may(false, &format!("{replies}x"))) {
+        let (write, read) = (true, false);
+        // The token `x` stands for any reply subject under the prefix.
+        if is_exempt
+            || (self.rules_allow(administrator, write, TENANT_REQUESTS)
+                && self.rules_allow(administrator, read, &format!("{replies}x")))
+        {
             Ok(())
         } else {
             Err(TenantRefusal::LockOut(replies + ">"))
         }
+    }
+
+    /// Returns true if the rules let `client` publish to `subject` (if `write` is true) or subscribe to it.
+    fn rules_allow(&self, client: &Principal, write: bool, subject: &str) -> bool {
+        let name = RawName::parse(subject.as_bytes());
+        let matches = |filter: Filled<'_>| name.is_ok_and(|name| filter.matches(name));
+        self.check_rules(client, write, matches).is_ok()
     }
 }
 

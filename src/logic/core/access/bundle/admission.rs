@@ -21,6 +21,15 @@ pub enum Connection {
     Existing,
 }
 
+/// Party that the `O=` of a broker certificate must name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Organisation {
+    /// The broker's own organisation.
+    Operator,
+    /// Any tenant of the bundle, as on a dedicated edge.
+    Tenant,
+}
+
 impl Bundle {
     /// Decides whether a leaf may have a client session, and in which role.
     ///
@@ -69,7 +78,7 @@ impl Bundle {
             }
             _ => return Err(Deny::ClientOnBridgePort),
         };
-        self.check_node(&node, leaf, issuer, false, now)?;
+        self.check_node(&node, leaf, issuer, Organisation::Operator, now)?;
         Ok(node)
     }
 
@@ -87,7 +96,7 @@ impl Bundle {
     ) -> Result<NodeId, Deny> {
         self.check_state(connection, now)?;
         let node = leaf.node.clone().ok_or(Deny::ClientOnBridgePort)?;
-        self.check_node(&node, leaf, issuer, true, now)?;
+        self.check_node(&node, leaf, issuer, Organisation::Tenant, now)?;
         Ok(node)
     }
 
@@ -113,20 +122,20 @@ impl Bundle {
         if self.state(now) <= oldest { Ok(()) } else { Err(Deny::BundleExpired) }
     }
 
-    /// Checks a broker certificate. Its `O` must be the broker's organisation, or a tenant of the bundle if
-    /// `for_tenant` is true. In both cases the issuer must be listed for the broker: the issuers of a tenant's clients
-    /// cannot issue broker certificates.
+    /// Checks a broker certificate, whose `O` must name `organisation`. The issuer must always be listed for the
+    /// broker: the issuers of a tenant's clients cannot issue broker certificates.
     fn check_node(
         &self,
         node: &NodeId,
         leaf: &LeafName,
         issuer: KeyId,
-        for_tenant: bool,
+        organisation: Organisation,
         now: UnixTime,
     ) -> Result<(), Deny> {
         check_dates(leaf, now)?;
         let entry = self.nodes.get(node).ok_or(Deny::UnknownNode)?;
         let tenant = self.tenant(&leaf.tenant);
+        let for_tenant = organisation == Organisation::Tenant;
         if for_tenant && tenant.is_none() {
             return Err(Deny::UnknownTenant);
         }

@@ -48,18 +48,20 @@ impl Section {
         }
     }
 
-    /// Returns the revocations that fit into `room` bytes of a response. If not all fit, revocations of client
+    /// Returns the revocations that fit into `capacity_bytes` of a response. If not all fit, revocations of client
     /// identities are preferred over those of serial numbers, and newer ones over older ones.
     #[must_use]
-    pub fn revocations_within(&self, room: usize) -> Vec<Revocation> {
+    pub fn revocations_within(&self, capacity_bytes: usize) -> Vec<Revocation> {
         let is_serial = |revocation: &&Revocation| matches!(revocation, Revocation::Serial { .. });
         let newest_first = self.revocations.iter().rev();
-        let ranked = newest_first.clone().filter(|one| !is_serial(one)).chain(newest_first.filter(is_serial));
+        let by_identity = newest_first.clone().filter(|revocation| !is_serial(revocation));
+        let by_serial = newest_first.filter(is_serial);
+
         let mut bytes = SPARE_BYTES;
         let mut shown = Vec::new();
-        for revocation in ranked {
+        for revocation in by_identity.chain(by_serial) {
             bytes += revocation.encoded_bytes();
-            if bytes > room {
+            if bytes > capacity_bytes {
                 let left_out = (self.revocations.len() - shown.len()) as u64;
                 shown.reverse();
                 shown.push(Revocation::Serial { issuer: MARKER, serial: left_out.to_be_bytes().to_vec() });

@@ -85,18 +85,11 @@ impl Bundle {
             return Err(BundleError::UnknownResigner(resigner.clone()));
         }
         let edges = index_edges(&head, &nodes)?;
-        let mut edges_of: BTreeMap<NodeId, Vec<Label>> = BTreeMap::new();
-        for edge in edges.values() {
-            edges_of.entry(edge.a.clone()).or_default().push(edge.name.clone());
-            edges_of.entry(edge.b.clone()).or_default().push(edge.name.clone());
-        }
-        let mut superusers = BTreeSet::new();
-        for tenant in &head.superusers {
-            if !superusers.insert(tenant.clone()) {
-                return Err(BundleError::RepeatedSuperuser(tenant.clone()));
-            }
-        }
+        let edges_of = index_edges_by_broker(&edges);
+        let superusers = index_superusers(&head)?;
         let mut tenants = index_sections(&head, &edges, sections)?;
+
+        // A tenant's own CA must not be able to issue the certificates of superusers or of the operator.
         let privileged: BTreeSet<_> = superusers.iter().chain(nodes.values().map(|node| &node.tenant)).collect();
         let has_forbidden_ca =
             |section: &Section| section.extension(OWN_CAS).is_some() && privileged.contains(&section.tenant);
@@ -233,9 +226,8 @@ fn check_head(head: &Head) -> Result<(), BundleError> {
     if head.roots.is_empty() {
         return Err(BundleError::NoRoot);
     }
-    let mut roots = BTreeSet::new();
-    if let Some(root) = head.roots.iter().find(|root| !roots.insert(**root)) {
-        return Err(BundleError::RepeatedRoot(*root));
+    if let Some(root) = first_duplicate(&head.roots) {
+        return Err(BundleError::RepeatedRoot(root));
     }
     if !head.sections.is_sorted_by(|a, b| a.digest < b.digest) {
         return Err(BundleError::DigestOrder);
@@ -247,6 +239,12 @@ fn check_head(head: &Head) -> Result<(), BundleError> {
     Ok(())
 }
 
+/// Returns the first key that repeats an earlier one.
+fn first_duplicate(keys: &[KeyId]) -> Option<KeyId> {
+    let mut seen = BTreeSet::new();
+    keys.iter().copied().find(|key| !seen.insert(*key))
+}
+
 fn index_nodes(head: &Head) -> Result<BTreeMap<NodeId, NodeEntry>, BundleError> {
     let mut nodes = BTreeMap::new();
     for entry in &head.nodes {
@@ -254,9 +252,8 @@ fn index_nodes(head: &Head) -> Result<BTreeMap<NodeId, NodeEntry>, BundleError> 
         if entry.issuers.is_empty() {
             return Err(BundleError::NodeWithoutIssuer(entry.node.clone()));
         }
-        let mut issuers = BTreeSet::new();
-        if let Some(issuer) = entry.issuers.iter().find(|issuer| !issuers.insert(**issuer)) {
-            return Err(BundleError::RepeatedNodeIssuer(entry.node.clone(), *issuer));
+        if let Some(issuer) = first_duplicate(&entry.issuers) {
+            return Err(BundleError::RepeatedNodeIssuer(entry.node.clone(), issuer));
         }
         if nodes.insert(entry.node.clone(), entry.clone()).is_some() {
             return Err(BundleError::RepeatedNode(entry.node.clone()));
@@ -279,6 +276,26 @@ fn index_edges(head: &Head, nodes: &BTreeMap<NodeId, NodeEntry>) -> Result<BTree
         }
     }
     Ok(edges)
+}
+
+/// Returns the names of each broker's edges, in ascending order.
+fn index_edges_by_broker(edges: &BTreeMap<Label, EdgeEntry>) -> BTreeMap<NodeId, Vec<Label>> {
+    let mut edges_of: BTreeMap<NodeId, Vec<Label>> = BTreeMap::new();
+    for edge in edges.values() {
+        edges_of.entry(edge.a.clone()).or_default().push(edge.name.clone());
+        edges_of.entry(edge.b.clone()).or_default().push(edge.name.clone());
+    }
+    edges_of
+}
+
+fn index_superusers(head: &Head) -> Result<BTreeSet<TenantId>, BundleError> {
+    let mut superusers = BTreeSet::new();
+    for tenant in &head.superusers {
+        if !superusers.insert(tenant.clone()) {
+            return Err(BundleError::RepeatedSuperuser(tenant.clone()));
+        }
+    }
+    Ok(superusers)
 }
 
 fn index_sections(
@@ -305,11 +322,25 @@ fn index_sections(
     Ok(tenants)
 }
 
+/// Checks a section against the edges of the head, and builds its indexes.
 fn index_section(
     digest: SectionDigest,
     section: Arc<Section>,
-    known: &BTreeMap<Label, EdgeEntry>,
+    known_edges: &BTreeMap<Label, EdgeEntry>,
 ) -> Result<TenantEntry, BundleError> {
+    check_section_limits(&section)?;
+    let edges = index_section_edges(&section, known_edges)?;
+    check_grant_entries(&section)?;
+    section.check_extensions()?;
+    section.check_sealing()?;
+    let issuers = index_issuers(&section)?;
+    let tenant = &section.tenant;
+    let revocations = RevocationIndex::build(&section.revocations, || format!("'{tenant}'"))?;
+    Ok(TenantEntry { digest, edges, issuers, revocations, section })
+}
+
+/// Checks that the section's numbers and the lengths of its lists are in range.
+fn check_section_limits(section: &Section) -> Result<(), BundleError> {
     let tenant = &section.tenant;
     if !section.limits.is_valid() {
         return Err(BundleError::Limits(tenant.clone()));
@@ -331,16 +362,30 @@ fn index_section(
     check_count("grants", section.grants.len(), GRANTS_MAX)?;
     check_count("rules", section.rules.len(), AGENT_RULES_MAX)?;
     check_count("revocations", section.revocations.len(), REVOCATIONS_MAX)?;
-    check_count("administrators", section.administrators.agents.len(), ADMINISTRATORS_MAX)?;
+    check_count("administrators", section.administrators.agents.len(), ADMINISTRATORS_MAX)
+}
+
+/// Returns the section's edges in ascending order. Each must be in the head, and be listed only once.
+fn index_section_edges(
+    section: &Section,
+    known_edges: &BTreeMap<Label, EdgeEntry>,
+) -> Result<Box<[Label]>, BundleError> {
+    let tenant = &section.tenant;
     let mut edges = BTreeSet::new();
     for edge in &section.edges {
-        if !known.contains_key(edge) {
+        if !known_edges.contains_key(edge) {
             return Err(BundleError::UnknownEdge(tenant.clone(), edge.clone()));
         }
         if !edges.insert(edge.clone()) {
             return Err(BundleError::RepeatedSectionEdge(tenant.clone(), edge.clone()));
         }
     }
+    Ok(edges.into_iter().collect())
+}
+
+/// Checks that each grant has a unique name, and goes to another tenant.
+fn check_grant_entries(section: &Section) -> Result<(), BundleError> {
+    let tenant = &section.tenant;
     let mut names = BTreeSet::new();
     for grant in &section.grants {
         if grant.tenant == *tenant {
@@ -350,12 +395,7 @@ fn index_section(
             return Err(BundleError::RepeatedGrant(tenant.clone(), grant.name.clone()));
         }
     }
-    section.check_extensions()?;
-    section.check_sealing()?;
-    let issuers = index_issuers(&section)?;
-    let revocations = RevocationIndex::build(&section.revocations, || format!("'{tenant}'"))?;
-    let edges = edges.into_iter().collect();
-    Ok(TenantEntry { digest, edges, issuers, revocations, section })
+    Ok(())
 }
 
 fn is_memory(bytes: u64) -> bool {

@@ -27,6 +27,11 @@ const MARK: &str = "$JS.FC.CONFINED";
 /// clients that have no other rule.
 const MARK_OWNER: &str = "confine-sites";
 
+/// Value of a `write` argument that selects the rules for publishing.
+const WRITE: bool = true;
+/// Value of a `write` argument that selects the rules for subscribing and delivery.
+const READ: bool = false;
+
 /// The confined regions of one tenant, with its rules.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Confinement {
@@ -162,7 +167,7 @@ impl<'c> Region<'c> {
     /// Returns true if any client of the region may publish to this subject.
     #[must_use]
     pub fn may_write(self, name: RawName<'_>) -> bool {
-        self.permits(true, name)
+        self.permits(WRITE, name)
     }
 
     /// Returns true if the region's stores may present a stored message with this subject as their own.
@@ -176,9 +181,11 @@ impl<'c> Region<'c> {
     #[must_use]
     pub fn may_read(self, name: RawName<'_>) -> bool {
         match name.inbox_owner() {
+            // The inbox belongs to a client of another region.
             Some((region, _)) if region != self.name.as_str() => false,
+            // The MQTT sessions of the region's own clients must find each other.
             Some(_) if is_session_name(name.as_str()) => true,
-            _ => name.tokens().next() != Some(REPLY_TOKEN) && self.permits(false, name),
+            _ => name.tokens().next() != Some(REPLY_TOKEN) && self.permits(READ, name),
         }
     }
 
@@ -203,19 +210,19 @@ impl<'c> Region<'c> {
     /// Returns true if the region's clients may publish to at least one subject that matches `filter`.
     #[must_use]
     pub fn may_write_some(self, filter: &RawFilter) -> bool {
-        self.is_open(true) || self.allowed(true).any(|allowed| allowed.overlaps(filter))
+        self.is_open(WRITE) || self.allowed(WRITE).any(|allowed| allowed.overlaps(filter))
     }
 
     /// Returns true if a client of the region may subscribe to `filter`.
     #[must_use]
     pub fn may_subscribe(self, filter: &RawFilter) -> bool {
-        self.is_open(false) || self.allowed(false).any(|allowed| allowed.covers(filter))
+        self.is_open(READ) || self.allowed(READ).any(|allowed| allowed.covers(filter))
     }
 
     /// Returns true if the region's clients may publish to a subject that the clients of `other` may read.
     #[must_use]
     pub fn may_reach(self, other: Self) -> bool {
-        other.is_open(false) || other.allowed(false).filter_map(Allowance::widened).any(|read| self.may_serve(&read))
+        other.is_open(READ) || other.allowed(READ).filter_map(Allowance::widened).any(|read| self.may_serve(&read))
     }
 
     /// Returns true if `name` is `<region>/<agent>` of a client of this region.
@@ -247,8 +254,8 @@ impl<'c> Region<'c> {
     ///
     /// Rules for reply subjects are ignored, because a reply crosses the region's border only in response to a request.
     pub fn allowed(self, write: bool) -> impl Iterator<Item = Allowance<'c>> {
-        let gives = |rule: &&AgentRule| !rule.deny && !rule.is_for_replies();
-        self.applying(write).filter(gives).filter_map(move |rule| Allowance::of(rule, self.name))
+        let allow_rules = self.applying(write).filter(|rule| !rule.deny && !rule.is_for_replies());
+        allow_rules.filter_map(move |rule| Allowance::of(rule, self.name))
     }
 
     fn applying(self, write: bool) -> impl Iterator<Item = &'c AgentRule> {

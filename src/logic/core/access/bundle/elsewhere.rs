@@ -44,27 +44,30 @@ impl Bundle {
         address: impl Fn(&'b ClientAddresses) -> Option<&'b HostPort>,
     ) -> Vec<&'b HostPort> {
         let section = self.section(tenant);
-        let is_site =
-            |node| section.and_then(|section| section.store_at(node)).is_some_and(|store| store.site.is_some());
-        if is_site(here) {
+        if is_site(section, here) {
             return Vec::new();
         }
-        let mut closed = section.map(Section::confined_regions).unwrap_or_default();
-        closed.remove(here.region());
-        // A broker that only relays a sealed tenant refuses its clients.
-        let is_eligible = |node| !is_site(node) && section.is_none_or(|section| !section.is_sealed_against(node));
-        let address_of = |node: &'b NodeId| if is_eligible(node) { address(&self.node(node)?.clients) } else { None };
+        let address_of = |node: &'b NodeId| {
+            if is_failover_target(section, node) { address(&self.node(node)?.clients) } else { None }
+        };
 
-        let is_served = |node: &&NodeId| self.edges_of(node).any(|edge| self.edge_allows(&edge.name, tenant));
-        if is_served(&here) {
-            let others = self.brokers_in_region_of(here).filter(is_served);
+        if self.has_edge_for(here, tenant) {
+            let others = self.brokers_in_region_of(here).filter(|node| self.has_edge_for(node, tenant));
             let in_region: Vec<_> = others.filter_map(&address_of).take(OTHER_BROKERS_MAX).collect();
             if !in_region.is_empty() {
                 return in_region;
             }
         }
-        let nearest = self.nearest(here, tenant, |node| !closed.contains(node.region()));
+
+        let mut skipped_regions = section.map(Section::confined_regions).unwrap_or_default();
+        skipped_regions.remove(here.region());
+        let nearest = self.nearest(here, tenant, |node| !skipped_regions.contains(node.region()));
         nearest.into_iter().filter_map(address_of).collect()
+    }
+
+    /// Returns true if at least one edge of `node` may carry the tenant.
+    fn has_edge_for(&self, node: &NodeId, tenant: &str) -> bool {
+        self.edges_of(node).any(|edge| self.edge_allows(&edge.name, tenant))
     }
 
     /// Returns the other brokers in the region of `here`. Broker names sort by region first, so these brokers are
@@ -77,15 +80,15 @@ impl Bundle {
     }
 
     /// Returns up to [`OTHER_BROKERS_MAX`] brokers that the tenant's edges reach from `here`, by breadth-first search.
-    /// The search visits only brokers for which `is_open` returns true.
-    fn nearest<'b>(&'b self, here: &'b NodeId, tenant: &str, is_open: impl Fn(&NodeId) -> bool) -> Vec<&'b NodeId> {
+    /// The search visits only brokers for which `may_visit` returns true.
+    fn nearest<'b>(&'b self, here: &'b NodeId, tenant: &str, may_visit: impl Fn(&NodeId) -> bool) -> Vec<&'b NodeId> {
         let mut seen = BTreeSet::from([here]);
         let mut queue = VecDeque::from([here]);
         let mut found = Vec::new();
         while let Some(node) = queue.pop_front() {
             for edge in self.edges_of(node).filter(|edge| self.edge_allows(&edge.name, tenant)) {
                 let other = if edge.a == *node { &edge.b } else { &edge.a };
-                if found.len() < OTHER_BROKERS_MAX && is_open(other) && seen.insert(other) {
+                if found.len() < OTHER_BROKERS_MAX && may_visit(other) && seen.insert(other) {
                     queue.push_back(other);
                     found.push(other);
                 }
@@ -93,4 +96,15 @@ impl Bundle {
         }
         found
     }
+}
+
+/// Returns true if `node` holds a site of the section's tenant.
+fn is_site(section: Option<&Section>, node: &NodeId) -> bool {
+    section.and_then(|section| section.store_at(node)).is_some_and(|store| store.site.is_some())
+}
+
+/// Returns true if the tenant's clients may fail over to `node`. A broker that only relays a sealed tenant refuses its
+/// clients.
+fn is_failover_target(section: Option<&Section>, node: &NodeId) -> bool {
+    !is_site(section, node) && section.is_none_or(|section| !section.is_sealed_against(node))
 }

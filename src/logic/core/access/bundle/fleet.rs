@@ -121,13 +121,20 @@ impl AgentRule {
     #[inline]
     #[must_use]
     pub fn selects(&self, region: Option<&str>, agent: Option<&str>) -> bool {
-        let fits = |wanted: &Option<Label>, have: Option<&str>, is_prefix: bool| match (wanted, have) {
+        self.selects_part(self.region.as_ref(), region, |wanted, actual| wanted == actual)
+            && self.selects_part(self.agent.as_ref(), agent, |wanted, actual| {
+                if self.fleet.is_prefix { actual.starts_with(wanted) } else { wanted == actual }
+            })
+    }
+
+    /// Compares one part of a client identity, the region or the name, with the value that the rule wants.
+    #[inline]
+    fn selects_part(&self, wanted: Option<&Label>, actual: Option<&str>, matches: impl Fn(&str, &str) -> bool) -> bool {
+        match (wanted, actual) {
             (None, _) => true,
-            (Some(prefix), Some(have)) if is_prefix => have.starts_with(prefix.as_str()),
-            (Some(wanted), Some(have)) => wanted.as_str() == have,
+            (Some(wanted), Some(actual)) => matches(wanted.as_str(), actual),
             (Some(_), None) => self.deny,
-        };
-        fits(&self.region, region, false) && fits(&self.agent, agent, self.fleet.is_prefix)
+        }
     }
 
     /// Returns the filter with its placeholders replaced by a client's region and name. Returns `None` if it matches
@@ -150,6 +157,7 @@ impl AgentRule {
 
     #[inline]
     fn filled_with<'r>(&'r self, region: Option<&'r str>, agent: Option<&'r str>) -> Option<Filled<'r>> {
+        // These marker rules give no permission.
         if self.is_closing() || self.is_own_mark() {
             return None;
         }
@@ -165,7 +173,9 @@ impl AgentRule {
         }
         // A client's name must not give it access to the broker's reserved subjects; see the module comment.
         match self.filter.as_str().as_bytes() {
+            // A leading `*` could match a reserved token, which the client's name would then complete.
             [b'*', b'.', ..] => filled.skips_special = true,
+            // The leading placeholder would become a reserved token.
             [b'{', ..] if is_special(filled.fill(split_token(self.filter.as_str()).0)) => return None,
             _ => {}
         }

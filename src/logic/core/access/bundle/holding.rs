@@ -97,7 +97,7 @@ pub struct HeldBundle {
     signed: Arc<SignedHead>,
     pieces: BTreeMap<TenantId, EncodedSection>,
     by_digest: BTreeMap<SectionDigest, TenantId>,
-    /// Earlier sections, in the order of their heads. A tenant is in at most one group, and then not in `pieces`.
+    /// Earlier sections, in the order of their heads. A tenant is in at most one group, and then not in `sections`.
     earlier: Vec<SupersededSections>,
     /// Edges of each tenant's previous section. Brokers at edges that the new section drops must receive it too.
     before: BTreeMap<TenantId, Vec<Label>>,
@@ -109,12 +109,17 @@ impl HeldBundle {
     ///
     /// # Errors
     /// Fails if the head and the sections violate an invariant of [`Bundle`].
-    pub fn new(signed: SignedHead, pieces: Vec<EncodedSection>) -> Result<Self, BundleError> {
-        let listed = pieces.iter().map(|piece| (piece.digest, Arc::clone(&piece.section))).collect();
+    pub fn new(signed: SignedHead, sections: Vec<EncodedSection>) -> Result<Self, BundleError> {
+        let listed = sections.iter().map(|encoded| (encoded.digest, Arc::clone(&encoded.section))).collect();
         let bundle = Arc::new(Bundle::assemble(signed.head.clone(), listed)?);
-        let by_digest = pieces.iter().map(|piece| (piece.digest, piece.section.tenant.clone())).collect();
-        let pieces = pieces.into_iter().map(|piece| (piece.section.tenant.clone(), piece)).collect();
-        Ok(Self { signed: Arc::new(signed), pieces, by_digest, earlier: Vec::new(), before: BTreeMap::new(), bundle })
+        Ok(Self {
+            signed: Arc::new(signed),
+            by_digest: sections.iter().map(|encoded| (encoded.digest, encoded.section.tenant.clone())).collect(),
+            pieces: sections.into_iter().map(|encoded| (encoded.section.tenant.clone(), encoded)).collect(),
+            earlier: Vec::new(),
+            before: BTreeMap::new(),
+            bundle,
+        })
     }
 
     /// Adds stored sections that await successors. They expire at their stored time, but at most
@@ -166,9 +171,9 @@ impl HeldBundle {
     /// Returns the tenants whose newer sections have not arrived.
     pub fn awaited(&self) -> impl Iterator<Item = Awaited<'_>> {
         self.earlier.iter().flat_map(|group| {
-            group.pieces.iter().map(|(tenant, piece)| Awaited {
+            group.pieces.iter().map(|(tenant, encoded)| Awaited {
                 tenant,
-                edges: &piece.section.edges,
+                edges: &encoded.section.edges,
                 until: group.until,
                 ended: group.ended,
             })
@@ -193,7 +198,7 @@ impl HeldBundle {
     /// Returns the held bundle after a head and sections have arrived together.
     ///
     /// A newer head takes effect. Sections are accepted if the head in force lists them. Missing sections stay in force
-    /// as the module comment describes. If `complete` is true, `pieces` has all sections that this broker should hold.
+    /// as the module comment describes. If `complete` is true, `arrived` has all sections that this broker should hold.
     /// Missing sections are then dropped at once, unless they have changed since the head `signed`.
     ///
     /// # Errors
@@ -201,7 +206,7 @@ impl HeldBundle {
     pub fn renewed(
         &self,
         signed: SignedHead,
-        pieces: Vec<EncodedSection>,
+        arrived: Vec<EncodedSection>,
         complete: bool,
         now: UnixTime,
     ) -> Result<Self, BundleError> {
@@ -209,12 +214,12 @@ impl HeldBundle {
         let complete_head = if complete { Some(signed.head.clone()) } else { None };
         if self.standing(&signed.head, &signed.digest) == HeadRelation::Newer {
             let signed = std::mem::replace(&mut next.signed, Arc::new(signed));
-            let pieces = std::mem::take(&mut next.pieces);
-            next.earlier.push(SupersededSections { signed, until: await_until(now), ended: false, pieces });
+            let superseded = std::mem::take(&mut next.pieces);
+            next.earlier.push(SupersededSections { signed, until: await_until(now), ended: false, pieces: superseded });
             next.shorten_switches(now);
         }
-        let listed = pieces.into_iter().filter(|piece| next.signed.head.section(&piece.digest).is_some());
-        next.pieces.extend(listed.map(|piece| (piece.section.tenant.clone(), piece)));
+        let listed = arrived.into_iter().filter(|encoded| next.signed.head.section(&encoded.digest).is_some());
+        next.pieces.extend(listed.map(|encoded| (encoded.section.tenant.clone(), encoded)));
         next.match_successors(complete_head.as_ref())
     }
 
@@ -224,12 +229,12 @@ impl HeldBundle {
     /// [`BundleError::UnlistedSection`] if the head does not list one of the sections, or another violated invariant.
     pub fn with(&self, pieces: impl IntoIterator<Item = EncodedSection>) -> Result<Self, BundleError> {
         let mut next = self.clone();
-        for piece in pieces {
-            let tenant = piece.section.tenant.clone();
-            if next.pieces.get(&tenant).is_some_and(|known| known.digest != piece.digest) {
+        for encoded in pieces {
+            let tenant = encoded.section.tenant.clone();
+            if next.pieces.get(&tenant).is_some_and(|known| known.digest != encoded.digest) {
                 return Err(BundleError::RepeatedSection(tenant));
             }
-            next.pieces.insert(tenant, piece);
+            next.pieces.insert(tenant, encoded);
         }
         next.match_successors(None)
     }
@@ -257,41 +262,44 @@ impl HeldBundle {
     fn shorten_switches(&mut self, now: UnixTime) {
         let listed: HashSet<SectionId> = self.signed.head.sections.iter().filter_map(|entry| entry.id).collect();
         let soon = UnixTime(now.0.saturating_add(BUNDLE_SWITCH_SECONDS_MAX));
-        for SupersededSections { signed, until, ended, pieces } in std::mem::take(&mut self.earlier) {
-            let (steady, switched) = pieces.into_iter().partition(|(_, piece)| listed.contains(&piece.section.id()));
-            self.earlier.push(SupersededSections { signed: Arc::clone(&signed), until, ended, pieces: steady });
+        for group in std::mem::take(&mut self.earlier) {
+            let SupersededSections { signed, until, ended, .. } = group;
+            let (same_id, switched) =
+                group.pieces.into_iter().partition(|(_, encoded)| listed.contains(&encoded.section.id()));
+            self.earlier.push(SupersededSections { signed: Arc::clone(&signed), until, ended, pieces: same_id });
             self.earlier.push(SupersededSections { signed, until: until.min(soon), ended, pieces: switched });
         }
     }
 
     /// Decides for each earlier section whether it is listed again, awaits its successor, or is dropped.
     ///
-    /// `whole` is a head that arrived with all sections for this broker. A missing successor that it lists is not meant
-    /// for this broker, and is therefore not awaited.
-    fn match_successors(mut self, whole: Option<&Head>) -> Result<Self, BundleError> {
+    /// `complete_head` is a head that arrived with all sections for this broker. A missing successor that it lists is
+    /// not meant for this broker, and is therefore not awaited.
+    fn match_successors(mut self, complete_head: Option<&Head>) -> Result<Self, BundleError> {
         let head = &self.signed.head;
         let successors: HashMap<_, SectionDigest> =
             head.sections.iter().filter_map(|entry| Some((entry.id?.lineage(), entry.digest))).collect();
-        let awaits = |piece: &EncodedSection| {
-            let successor = successors.get(&piece.section.id().lineage());
-            successor.is_some_and(|digest| whole.is_none_or(|whole| whole.section(digest).is_none()))
+        let awaits_successor = |old: &EncodedSection| {
+            let successor = successors.get(&old.section.id().lineage());
+            successor.is_some_and(|digest| complete_head.is_none_or(|complete| complete.section(digest).is_none()))
         };
+
         let groups = std::mem::take(&mut self.earlier);
         for mut group in groups {
-            for (tenant, piece) in std::mem::take(&mut group.pieces) {
+            for (tenant, old) in std::mem::take(&mut group.pieces) {
                 match self.pieces.get(&tenant) {
                     // The unchanged section has arrived again.
-                    Some(new) if new.digest == piece.digest => {}
+                    Some(new) if new.digest == old.digest => {}
                     // The head still lists the section, which is therefore current.
-                    None if head.section(&piece.digest).is_some() => {
-                        self.pieces.insert(tenant, piece);
+                    None if head.section(&old.digest).is_some() => {
+                        self.pieces.insert(tenant, old);
                     }
-                    None if awaits(&piece) => {
-                        group.pieces.insert(tenant, piece);
+                    None if awaits_successor(&old) => {
+                        group.pieces.insert(tenant, old);
                     }
                     // The section was replaced or removed.
                     _ => {
-                        self.before.insert(tenant, piece.section.edges.clone());
+                        self.before.insert(tenant, old.section.edges.clone());
                     }
                 }
             }
@@ -319,11 +327,11 @@ impl HeldBundle {
 
     /// Rebuilds the digest index and the bundle from the sections that are in force.
     fn reassembled(mut self) -> Result<Self, BundleError> {
-        let with_digest = |piece: &EncodedSection| (piece.digest, Arc::clone(&piece.section));
+        let with_digest = |encoded: &EncodedSection| (encoded.digest, Arc::clone(&encoded.section));
         let listed = self.pieces.values().map(with_digest).collect();
         let in_force = self.earlier.iter().filter(|group| !group.ended);
         let earlier = in_force.flat_map(|group| group.pieces.values().map(with_digest)).collect();
-        self.by_digest = self.pieces.values().map(|piece| (piece.digest, piece.section.tenant.clone())).collect();
+        self.by_digest = self.pieces.values().map(|encoded| (encoded.digest, encoded.section.tenant.clone())).collect();
         self.bundle = Arc::new(Bundle::assemble_with_earlier(self.signed.head.clone(), listed, earlier)?);
         Ok(self)
     }
@@ -331,12 +339,13 @@ impl HeldBundle {
     /// Returns true if both bundles have the same head and the same sections, including expired ones.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
-        let earlier = |of: &Self| -> Vec<SectionDigest> {
-            of.earlier.iter().flat_map(|group| group.pieces.values()).map(|piece| piece.digest).collect()
-        };
         self.signed.digest == other.signed.digest
             && self.by_digest == other.by_digest
-            && earlier(self) == earlier(other)
+            && self.earlier_digests().eq(other.earlier_digests())
+    }
+
+    fn earlier_digests(&self) -> impl Iterator<Item = SectionDigest> {
+        self.earlier.iter().flat_map(|group| group.pieces.values()).map(|encoded| encoded.digest)
     }
 
     /// Returns true if the head lists a section with this digest and it is not held.
@@ -354,22 +363,25 @@ impl HeldBundle {
         let mut held = self.pieces.get(tenant).into_iter().chain(superseded);
         section.edges.contains(edge)
             || self.before.get(tenant).is_some_and(|edges| edges.contains(edge))
-            || held.any(|piece| piece.section.edges.contains(edge))
+            || held.any(|encoded| encoded.section.edges.contains(edge))
     }
 
     /// Returns true if a section that arrived over an edge is accepted. The section must be listed in the head, not yet
-    /// held, and allowed on the edge. `configured` is true if the edge's configuration has the tenant.
+    /// held, and allowed on the edge. `is_configured` is true if the edge's configuration has the tenant.
     #[must_use]
-    pub fn admits(&self, piece: &EncodedSection, edge: &Label, configured: bool) -> bool {
-        configured && self.wants(&piece.digest) && self.may_cross(&piece.section, edge)
+    pub fn admits(&self, encoded: &EncodedSection, edge: &Label, is_configured: bool) -> bool {
+        is_configured && self.wants(&encoded.digest) && self.may_cross(&encoded.section, edge)
     }
 
-    /// Returns the held sections that may be sent over an edge. `configured` returns true for the tenants in the edge's
-    /// configuration.
+    /// Returns the held sections that may be sent over an edge. `is_configured` returns true for the tenants in the
+    /// edge's configuration.
     #[must_use]
-    pub fn offers(&self, edge: &Label, configured: impl Fn(&TenantId) -> bool) -> Vec<SectionDigest> {
-        let fits = |piece: &&EncodedSection| configured(&piece.section.tenant) && self.may_cross(&piece.section, edge);
-        self.pieces.values().filter(fits).map(|piece| piece.digest).collect()
+    pub fn offers(&self, edge: &Label, is_configured: impl Fn(&TenantId) -> bool) -> Vec<SectionDigest> {
+        self.pieces
+            .values()
+            .filter(|encoded| is_configured(&encoded.section.tenant) && self.may_cross(&encoded.section, edge))
+            .map(|encoded| encoded.digest)
+            .collect()
     }
 }
 

@@ -81,6 +81,7 @@ impl Home {
     /// Parses a cell from the comma-separated names of its brokers.
     #[must_use]
     pub fn parse_cell(names: &str) -> Option<Self> {
+        // One name above the limit suffices for `cell` to refuse the list, and bounds the work.
         let brokers = names.split(',').take(CELL_BROKERS_MAX + 1).map(|name| NodeId::parse(name.trim()).ok());
         Self::cell(brokers.collect::<Option<_>>()?)
     }

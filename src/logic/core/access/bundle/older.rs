@@ -18,17 +18,18 @@ impl Bundle {
     /// Compares an older bundle with this one. Returns `None` if they differ only as a re-signer changes a bundle: in
     /// version and dates, and in the parts of tenants' administrators.
     #[must_use]
-    pub fn lacks(&self, older: &Head, pieces: &[EncodedSection]) -> Option<NotInForce> {
+    pub fn lacks(&self, older: &Head, older_sections: &[EncodedSection]) -> Option<NotInForce> {
         let mut differs = !is_renewal(self.head(), older);
         let mut revocations = older.revocations.iter().filter(|entry| !self.node_revocations.includes(entry)).count();
-        for piece in pieces.iter().filter(|piece| self.head().section(&piece.digest).is_none()) {
+        for replaced in older_sections.iter().filter(|encoded| self.head().section(&encoded.digest).is_none()) {
             // Skip tenants whose current section has not arrived. They are reported separately, as awaited.
-            let Some(held) = self.tenant(&piece.section.tenant) else { continue };
+            let Some(held) = self.tenant(&replaced.section.tenant) else { continue };
             if self.head().section(&held.digest).is_none() {
                 continue;
             }
-            differs |= !is_tenants_change(&held.section, &piece.section);
-            revocations += piece.section.revocations.iter().filter(|entry| !held.revocations.includes(entry)).count();
+            differs |= !is_tenants_change(&held.section, &replaced.section);
+            revocations +=
+                replaced.section.revocations.iter().filter(|entry| !held.revocations.includes(entry)).count();
         }
         if differs { Some(NotInForce { revocations }) } else { None }
     }

@@ -17,6 +17,9 @@ use crate::name::{REPLY_TOKEN, RawFilter, RawName};
 /// Minimum length of a token that counts as randomly generated. NATS libraries use 22 bytes, and Glocal's library 16.
 const MADE_UP_BYTES_MIN: usize = 16;
 
+/// Value of a `write` argument that selects the rules for subscribing and delivery.
+const READ: bool = false;
+
 impl AgentRule {
     /// Filter of the allow rule for reading that confines clients to their own replies and consumers. No client can
     /// read this subject.
@@ -33,7 +36,7 @@ impl Section {
     /// Returns true if a client of this tenant has the mark.
     #[must_use]
     pub fn keeps_to_own(&self, principal: &Principal) -> bool {
-        self.tenant == *principal.tenant() && self.allow_rules(principal, false).any(AgentRule::is_own_mark)
+        self.tenant == *principal.tenant() && self.allow_rules(principal, READ).any(AgentRule::is_own_mark)
     }
 
     /// Returns true if a client may subscribe to a filter without an allow rule, to receive responses to its session.
@@ -44,7 +47,7 @@ impl Section {
     /// Returns true if [`Self::may_await_answers`] permits a subscription that the rules would refuse.
     pub(crate) fn is_only_for_answers(&self, principal: &Principal, filter: &RawFilter) -> bool {
         self.may_await_answers(principal, filter)
-            && self.check_rules(principal, false, |allowed| allowed.covers(filter)).is_err()
+            && self.check_rules(principal, READ, |allowed| allowed.covers(filter)).is_err()
     }
 
     /// Like [`Self::check_delivery`], but for the inbox of a response that is delivered to only one session.

@@ -120,6 +120,7 @@ pub fn successor(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) 
 /// # Errors
 /// The reason to sign nothing.
 pub fn amendment(own: &NodeId, held: &Head, state: &SignerState) -> Result<Head, ResignHold> {
+    // With the time of issue as the current time, the checks of the clock always pass.
     may_sign(own, held, state, held.issued)?;
     if state.newest_seen > (held.epoch, held.version) {
         return Err(ResignHold::Outrun);

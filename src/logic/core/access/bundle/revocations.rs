@@ -85,7 +85,8 @@ impl Bundle {
         let (Some(section), Some(region)) = (self.section(leaf.tenant.as_str()), &leaf.region) else { return false };
         let is_replaced = section.issuers.iter().all(|ca| ca.key != issuer)
             && section.issuers.iter().any(|ca| ca.regions.contains(region));
-        self.head().epoch > 1 && is_replaced && !self.revokes(leaf, issuer) && !self.is_stolen(&leaf.tenant, issuer)
+        let has_had_rekey = self.head().epoch > super::Head::FIRST_EPOCH;
+        has_had_rekey && is_replaced && !self.revokes(leaf, issuer) && !self.is_stolen(&leaf.tenant, issuer)
     }
 
     /// Returns true if the bundle revokes anything.
@@ -98,16 +99,16 @@ impl Bundle {
     /// is in both bundles.
     #[must_use]
     pub fn revokes_more_than(&self, other: &Self) -> bool {
-        let has_more =
-            |listed: &[Revocation], index: &RevocationIndex| listed.iter().any(|entry| !index.includes(entry));
-        let section_has_more = |section: &Section| {
+        let has_more_in_section = |section: &Section| {
             let Some(entry) = other.tenant(&section.tenant) else { return false };
-            !entry.section.has_replaced(&section.tenant, section) && has_more(&section.revocations, &entry.revocations)
+            !entry.section.has_replaced(&section.tenant, section)
+                && !entry.revocations.includes_all(&section.revocations)
         };
-        has_more(&self.head().revocations, &other.node_revocations)
-            || self.sections().any(|section| section_has_more(section))
+        !other.node_revocations.includes_all(&self.head().revocations)
+            || self.sections().any(|section| has_more_in_section(section))
     }
 
+    /// Returns the indexes that apply to a leaf: the one of its tenant and, for a broker, the one of the head.
     fn revocations_of(&self, tenant: &TenantId, is_node: bool) -> impl Iterator<Item = &RevocationIndex> {
         let of_tenant = self.tenant(tenant).map(|entry| &entry.revocations);
         let of_nodes = if is_node { Some(&self.node_revocations) } else { None };
@@ -155,6 +156,10 @@ impl RevocationIndex {
             Revocation::Serial { issuer, serial } => self.serials.get(issuer).is_some_and(|all| all.contains(serial)),
             Revocation::IssuedBefore { region, agent, before } => self.date(region, agent.as_ref()) >= Some(*before),
         }
+    }
+
+    fn includes_all(&self, revocations: &[Revocation]) -> bool {
+        revocations.iter().all(|revocation| self.includes(revocation))
     }
 
     /// Returns the date before which the certificates of one agent, or of all agents, of a region are revoked.

@@ -25,6 +25,11 @@ pub enum Extent {
 /// Prefix of the filter in the encoded form of a grant for requests. No client can subscribe to such subjects.
 const REQUEST_MARK: &str = "$JS.FC.REQUEST.";
 
+/// Value of a `write` argument that selects the rules for publishing.
+const WRITE: bool = true;
+/// Value of a `write` argument that selects the rules for subscribing and delivery.
+const READ: bool = false;
+
 impl GrantAccess {
     /// Returns the access with these two permissions, which are the only ones in the encoding.
     #[must_use]
@@ -118,7 +123,7 @@ impl AgentRule {
             let filter = RawFilter::parse(NOBODY.as_bytes()).ok()?;
             Some(Self { region: None, agent: None, deny: false, write, filter, fleet: Fleet::default() })
         };
-        [false, true].into_iter().filter_map(rule).collect()
+        [READ, WRITE].into_iter().filter_map(rule).collect()
     }
 
     /// Returns true if these rules close their tenant.
@@ -160,38 +165,41 @@ impl fmt::Display for AgentRule {
 
 impl Section {
     /// Checks the tenant's own allow and deny rules. Deny wins. An agent with allow rules of this kind needs one that
-    /// matches.
+    /// matches. `matches` tests a rule's filter against the subject or filter in question.
     pub(crate) fn check_rules(
         &self,
         principal: &Principal,
         write: bool,
-        fits: impl Fn(Filled<'_>) -> bool,
+        matches: impl Fn(Filled<'_>) -> bool,
     ) -> Result<(), Deny> {
-        let mut has_allow = false;
-        let mut allowed = false;
+        let mut has_allow_rule = false;
+        let mut is_allowed = false;
         for rule in self.rules.iter().filter(|rule| rule.write == write && applies(rule, principal)) {
-            match (rule.deny, rule.filled(principal).is_some_and(&fits)) {
-                (true, true) => return Err(Deny::DenyList),
-                (true, false) => {}
-                (false, fit) => {
-                    has_allow = true;
-                    allowed |= fit;
-                }
+            let is_match = rule.filled(principal).is_some_and(&matches);
+            if !rule.deny {
+                has_allow_rule = true;
+                is_allowed |= is_match;
+            } else if is_match {
+                return Err(Deny::DenyList);
             }
         }
-        if has_allow && !allowed { Err(Deny::NotInAllowList) } else { Ok(()) }
+        if has_allow_rule && !is_allowed { Err(Deny::NotInAllowList) } else { Ok(()) }
     }
 
     /// Returns the first deny rule that refuses a name to a principal.
     #[must_use]
     pub fn denying_rule(&self, principal: &Principal, write: bool, name: RawName<'_>) -> Option<&AgentRule> {
-        let mut denying = self.rules.iter().filter(|rule| rule.deny && rule.write == write);
-        denying.find(|rule| applies(rule, principal) && rule.filter.matches(name))
+        self.deny_rules(principal, write).find(|rule| rule.filter.matches(name))
     }
 
     /// Returns the allow rules that apply to a principal.
     pub fn allow_rules<'s>(&'s self, principal: &'s Principal, write: bool) -> impl Iterator<Item = &'s AgentRule> {
         self.rules.iter().filter(move |rule| !rule.deny && rule.write == write && applies(rule, principal))
+    }
+
+    /// Returns the deny rules that apply to a principal.
+    fn deny_rules<'s>(&'s self, principal: &Principal, write: bool) -> impl Iterator<Item = &'s AgentRule> {
+        self.rules.iter().filter(move |rule| rule.deny && rule.write == write && applies(rule, principal))
     }
 
     /// Returns the first allow rule that permits a subject to a principal.
@@ -225,7 +233,7 @@ impl Section {
         principal: &'s Principal,
         filter: &'s RawFilter,
     ) -> impl Iterator<Item = RawFilter> {
-        self.allow_rules(principal, false).filter_map(move |rule| rule.filled(principal)?.common(filter))
+        self.allow_rules(principal, READ).filter_map(move |rule| rule.filled(principal)?.common(filter))
     }
 
     /// Checks that an agent of this tenant may read all stored messages that a filter matches. A consumer cannot skip
@@ -236,29 +244,28 @@ impl Section {
     /// The reason for refusing.
     pub fn check_stored(&self, principal: &Principal, filter: &RawFilter) -> Result<(), Deny> {
         let filter = &*ruled_filter(filter);
-        if self
-            .rules
-            .iter()
-            .any(|rule| rule.deny && !rule.write && applies(rule, principal) && rule.filter.overlaps(filter))
-        {
+        if self.deny_rules(principal, READ).any(|rule| rule.filter.overlaps(filter)) {
             return Err(Deny::DenyList);
         }
-        self.check_rules(principal, false, |rule| rule.covers(filter))
+        self.check_rules(principal, READ, |rule| rule.covers(filter))
     }
 
     /// Returns the part of a filter's names that the tenant's rules let one of its agents write or read.
     #[must_use]
     pub fn extent(&self, principal: &Principal, write: bool, filter: &RawFilter) -> Extent {
         let filter = &*ruled_filter(filter);
-        let rules = |deny: bool| {
-            self.rules.iter().filter(move |rule| rule.deny == deny && rule.write == write && applies(rule, principal))
-        };
         let covers = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.covers(filter));
         let overlaps = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.overlaps(filter));
-        let has_allow = rules(false).next().is_some();
-        if rules(true).any(covers) || (has_allow && !rules(false).any(overlaps)) {
+
+        // Without allow rules, everything that is not denied is permitted.
+        let has_allow_rule = self.allow_rules(principal, write).next().is_some();
+        if self.deny_rules(principal, write).any(covers)
+            || (has_allow_rule && !self.allow_rules(principal, write).any(overlaps))
+        {
             Extent::Nothing
-        } else if rules(true).any(overlaps) || (has_allow && !rules(false).any(covers)) {
+        } else if self.deny_rules(principal, write).any(overlaps)
+            || (has_allow_rule && !self.allow_rules(principal, write).any(covers))
+        {
             Extent::Part
         } else {
             Extent::All
@@ -302,7 +309,9 @@ impl Section {
 
     fn is_owner(&self, principal: &Principal, (region, agent): (&str, &str)) -> bool {
         self.tenant == *principal.tenant()
-            && principal.named().is_some_and(|(r, a)| r.as_str() == region && a.as_str() == agent)
+            && principal
+                .named()
+                .is_some_and(|(own_region, own_agent)| own_region.as_str() == region && own_agent.as_str() == agent)
     }
 
     /// Checks that a session of `principal` may receive `raw`. A wide filter can match names that the principal may not
@@ -323,11 +332,12 @@ impl Section {
         let raw = ruled(raw)?;
         match raw.inbox_owner() {
             Some(owner) if !self.is_owner(principal, owner) => return Err(Deny::InboxOwner),
+            // A client's MQTT sessions find each other by this subject, whatever the rules say.
             Some(_) if is_session_name(raw.as_str()) => return Ok(()),
             _ => {}
         }
         self.check_reply_owner(principal, raw.tokens())?;
-        if is_own { self.check_rules(principal, false, |f| f.matches(raw)) } else { Ok(()) }
+        if is_own { self.check_rules(principal, READ, |filter| filter.matches(raw)) } else { Ok(()) }
     }
 }
 
@@ -346,7 +356,8 @@ pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
 }
 
 fn applies(rule: &AgentRule, principal: &Principal) -> bool {
-    // A client must not escape the rules for its fleet by a dot in its name. Each deny rule applies to it anyway.
+    // A client must not escape the allow rules for its fleet by a name that is not a valid label, for example with a
+    // dot. A deny rule needs no such name, because it applies to every client without a valid one.
     let unusable_name = if rule.deny { None } else { principal.unusable_name() };
     let agent = principal.agent().map(Label::as_str).or(unusable_name);
     rule.selects(principal.region().map(Label::as_str), agent)

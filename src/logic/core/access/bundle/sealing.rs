@@ -35,10 +35,15 @@ pub struct Member {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyCopy {
     /// The leaf key, as an uncompressed point of P-256.
-    pub public: [u8; 65],
+    pub public: [u8; PUBLIC_KEY_BYTES],
     /// Output of HPKE.
-    pub wrapped: [u8; 113],
+    pub wrapped: [u8; WRAPPED_KEY_BYTES],
 }
+
+/// Size of an uncompressed point of P-256.
+const PUBLIC_KEY_BYTES: usize = 65;
+/// Size of a tenant key after encryption with HPKE, including the encapsulated key and the tag.
+const WRAPPED_KEY_BYTES: usize = 113;
 
 impl Sealing {
     /// Returns the entry of a broker, if it is a member.
@@ -78,10 +83,12 @@ impl Sealing {
     }
 }
 
+/// Decodes one member, and returns it with the remaining bytes.
 fn take_member(bytes: &[u8]) -> Option<(Member, &[u8])> {
     let (length, rest) = bytes.split_first()?;
     let (name, rest) = rest.split_at_checked(usize::from(*length))?;
     let node = NodeId::parse(std::str::from_utf8(name).ok()?).ok()?;
+    // This byte is 1 if a copy of the key follows.
     match rest.split_first()? {
         (0, rest) => Some((Member { node, copy: None }, rest)),
         (1, rest) => {

@@ -149,6 +149,7 @@ impl Section {
     /// validation to reject.
     pub fn complete_sites(&mut self) {
         let mut bytes = self.extension(SITES).unwrap_or_default();
+        // One site above the limit suffices for the validation to refuse the list.
         self.sites = std::iter::from_fn(|| Site::decode(&mut bytes)).take(SITES_MAX + 1).collect();
     }
 

@@ -23,9 +23,9 @@ impl Section {
     /// Returns the time at which the last earlier tenant of this name was removed, if the section lists one.
     #[must_use]
     pub fn predecessor_removed(&self, name: &TenantId) -> Option<UnixTime> {
-        let tag = self.tag(name);
+        let hash = self.tag(name);
         let mut entries = self.extension(SUCCESSORS)?.chunks_exact(2 * HALF_BYTES);
-        let time = entries.find_map(|entry| entry.strip_prefix(&tag))?;
+        let time = entries.find_map(|entry| entry.strip_prefix(&hash))?;
         Some(UnixTime(i64::from_le_bytes(time.try_into().ok()?)))
     }
 

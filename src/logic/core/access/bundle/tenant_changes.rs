@@ -61,16 +61,18 @@ impl TenantChanges {
     /// successor arrives.
     #[must_use]
     pub fn restored(&self, bundle: &Bundle) -> Vec<Restored> {
-        let restore = |tenant: &TenantId| {
-            let known = self.sections.get(tenant)?;
-            let entry = bundle.tenant(tenant)?;
-            // The head does not list the digest of a section that awaits its successor.
-            bundle.head().section(&entry.digest)?;
-            let section = entry.section.with_part(entry.section.part_from(known), known.administrators.revision);
-            bundle.check_section(&section).ok()?;
-            Some(Restored { base: entry.digest, section })
-        };
-        self.undone(bundle).filter_map(restore).collect()
+        self.undone(bundle).filter_map(|tenant| self.restore(bundle, tenant)).collect()
+    }
+
+    /// Merges the known changes into a tenant's section. Returns `None` if the result would be invalid.
+    fn restore(&self, bundle: &Bundle, tenant: &TenantId) -> Option<Restored> {
+        let known = self.sections.get(tenant)?;
+        let entry = bundle.tenant(tenant)?;
+        // The head does not list the digest of a section that awaits its successor.
+        bundle.head().section(&entry.digest)?;
+        let section = entry.section.with_part(entry.section.part_from(known), known.administrators.revision);
+        bundle.check_section(&section).ok()?;
+        Some(Restored { base: entry.digest, section })
     }
 
     fn is_undone(&self, section: &Section) -> bool {

@@ -14,6 +14,7 @@ use crate::limits::{DRAIN_METRIC, EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
 use crate::name::{Label, NodeId};
 use crate::text::BitRate;
 
+/// Last field in the line of a drained broker.
 const DRAINED: &str = "drained";
 
 /// Traffic settings by the name of the edge and the sending broker.
@@ -124,9 +125,9 @@ fn decode(line: &str) -> Option<((Label, NodeId), EdgeTraffic)> {
     let broker = NodeId::parse(fields.next()?).ok()?;
     let rate_bits_per_s = limit(fields.next()?.parse().ok()?);
     let tenant_rate_bits_per_s = limit(fields.next()?.parse().ok()?);
-    let sum: u32 = fields.next()?.parse().ok()?;
+    let encoded_metric: u32 = fields.next()?.parse().ok()?;
     let is_drained = fields.next() == Some(DRAINED);
-    let metric = if is_drained { sum.saturating_sub(DRAIN_METRIC) } else { sum };
+    let metric = if is_drained { encoded_metric.saturating_sub(DRAIN_METRIC) } else { encoded_metric };
     Some(((edge, broker), EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric, is_drained }))
 }
 

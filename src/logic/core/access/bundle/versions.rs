@@ -22,8 +22,8 @@ pub fn operator_version(last: Option<&Bundle>, above: u64, now: UnixTime) -> Opt
         return Some(1);
     }
     let changes = last.map_or(0, |bundle| tenant_changes_max(bundle, now));
-    let taken = known.checked_add(BUNDLE_VERSION_STEP / 2)?.checked_add(changes)?;
-    (taken / BUNDLE_VERSION_STEP + 1).checked_mul(BUNDLE_VERSION_STEP)
+    let highest_in_use = known.checked_add(BUNDLE_VERSION_STEP / 2)?.checked_add(changes)?;
+    (highest_in_use / BUNDLE_VERSION_STEP + 1).checked_mul(BUNDLE_VERSION_STEP)
 }
 
 /// Returns true if [`operator_version`] can return this version. A re-signer may have used any other version, too.

@@ -20,6 +20,10 @@ pub(super) const ISSUER_BYTES: usize = 8;
 /// Size of the certificate's start of validity, in seconds since 1970 and big-endian.
 const START_BYTES: usize = 5;
 const SEPARATOR: char = '.';
+/// Number of digits in a group of base64.
+const GROUP_DIGITS: usize = 4;
+/// Number of bits that one digit of base64 encodes.
+const DIGIT_BITS: usize = 6;
 
 // The longest announced `uid` must fit its field: 16 hex digits, the separator, and the base64 text.
 const _: () = assert!(16 + 1 + (4 * (ISSUER_BYTES + START_BYTES + SERIAL_BYTES_MAX)).div_ceil(3) <= UID_BYTES_MAX);
@@ -31,10 +35,13 @@ impl Principal {
     pub fn announced_uid(&self) -> String {
         let mut uid = self.uid();
         if let (Some(issuer), Some(start), Some(serial)) = (self.issuer, self.not_before, &self.serial) {
-            let start = start.0.clamp(0, (1 << (8 * START_BYTES)) - 1).to_be_bytes();
-            let issuer = issuer.0.into_iter().take(ISSUER_BYTES);
-            let start = start.into_iter().skip(size_of::<i64>() - START_BYTES);
-            let bytes = Vec::from_iter(issuer.chain(start).chain(serial.iter().copied().take(SERIAL_BYTES_MAX)));
+            let start_max = (1 << (8 * START_BYTES)) - 1;
+            let seconds = start.0.clamp(0, start_max).to_be_bytes();
+
+            let mut bytes = Vec::with_capacity(ISSUER_BYTES + START_BYTES + SERIAL_BYTES_MAX);
+            bytes.extend(issuer.0.into_iter().take(ISSUER_BYTES));
+            bytes.extend(seconds.into_iter().skip(size_of::<i64>() - START_BYTES));
+            bytes.extend(serial.iter().copied().take(SERIAL_BYTES_MAX));
             uid.push(SEPARATOR);
             URL_SAFE_NO_PAD.encode_string(bytes, &mut uid);
         }
@@ -44,7 +51,7 @@ impl Principal {
     /// Adds the certificate fields from an announced `uid`. Returns the principal unchanged if the `uid` has none, as
     /// with a broker of release 0.7.0.
     pub(super) fn with_announced(self, uid: &str) -> Self {
-        let Some((issuer, start, serial)) = read(uid) else { return self };
+        let Some(CertificateFields { issuer, start, serial }) = decode_fields(uid) else { return self };
         Self { issuer: Some(issuer), not_before: Some(start), serial: Some(serial), ..self }
     }
 }
@@ -55,21 +62,30 @@ pub fn plain_uid(announced: &str) -> &str {
     announced.split_once(SEPARATOR).map_or(announced, |(plain, _)| plain)
 }
 
-/// Decodes the issuer, the start of validity and the serial number from an announced `uid`.
-fn read(uid: &str) -> Option<(KeyId, UnixTime, Box<[u8]>)> {
+/// Certificate fields in an announced `uid`.
+struct CertificateFields {
+    /// Prefix of the issuer's key id, followed by zeros.
+    issuer: KeyId,
+    /// Start of validity.
+    start: UnixTime,
+    serial: Box<[u8]>,
+}
+
+/// Decodes the certificate fields. Returns `None` if the `uid` has none, or is malformed.
+fn decode_fields(uid: &str) -> Option<CertificateFields> {
     let (_, digits) = uid.split_once(SEPARATOR)?;
     // The bits after the last whole byte are ignored. The decoder refuses nonzero trailing bits, so the last group is
     // padded with zeros ("A"), and the extra bytes are truncated.
-    let groups = digits.to_owned() + &"A".repeat(digits.len().next_multiple_of(4) - digits.len());
+    let groups = digits.to_owned() + &"A".repeat(digits.len().next_multiple_of(GROUP_DIGITS) - digits.len());
     let mut bytes = URL_SAFE_NO_PAD.decode(groups).ok()?;
-    bytes.truncate(digits.len() * 6 / 8);
+    bytes.truncate(digits.len() * DIGIT_BITS / 8);
 
-    let (known, rest) = bytes.split_first_chunk::<ISSUER_BYTES>()?;
+    let (issuer_prefix, rest) = bytes.split_first_chunk::<ISSUER_BYTES>()?;
     let (start, serial) = rest.split_first_chunk::<START_BYTES>()?;
     let mut issuer = KeyId([0; 32]);
-    *issuer.0.first_chunk_mut()? = *known;
-    let start = start.iter().fold(0, |seconds, byte| seconds << 8 | i64::from(*byte));
-    Some((issuer, UnixTime(start), serial.into()))
+    *issuer.0.first_chunk_mut()? = *issuer_prefix;
+    let seconds = start.iter().fold(0, |seconds, byte| seconds << 8 | i64::from(*byte));
+    Some(CertificateFields { issuer, start: UnixTime(seconds), serial: serial.into() })
 }
 
 #[cfg(test)]

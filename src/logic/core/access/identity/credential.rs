@@ -17,6 +17,9 @@ pub struct Credential {
     pub issuer: KeyId,
 }
 
+/// Initial capacity of an encoded credential. It suffices for names of usual length.
+const ENCODED_BYTES_TYPICAL: usize = 128;
+
 impl Credential {
     /// Returns the credential of a principal, including the expiry, or `None` if the principal has no certificate.
     #[must_use]
@@ -34,7 +37,7 @@ impl Credential {
         let [region, agent] = [region, agent].map(|label| label.as_ref().map_or("", Label::as_str).as_bytes());
         // Earlier releases treat an invalid label as a missing name.
         let agent = principal.unusable_name().map_or(agent, str::as_bytes);
-        let mut out = Vec::with_capacity(128);
+        let mut out = Vec::with_capacity(ENCODED_BYTES_TYPICAL);
         for text in [tenant.as_str().as_bytes(), region, agent, serial.as_deref().unwrap_or_default()] {
             let length = u8::try_from(text.len()).unwrap_or(u8::MAX);
             out.put_u8(length);
@@ -53,27 +56,22 @@ impl Credential {
         Self::encode(&names.clone().with_announced(uid))
     }
 
-    /// Reverses [`Self::encode`]. If the start of validity is unknown, it is set to `used`, a time at which the
+    /// Reverses [`Self::encode`]. If the start of validity is unknown, it is set to `used_at`, a time at which the
     /// certificate was in use.
     #[must_use]
-    pub fn decode(mut rest: &[u8], used: UnixTime) -> Option<Self> {
-        let mut text = || {
-            let length = rest.try_get_u8().ok()?;
-            rest.split_off(..usize::from(length))
-        };
-        let label = |bytes: &[u8]| Label::parse(std::str::from_utf8(bytes).ok()?).ok();
-        let tenant = TenantId::parse(std::str::from_utf8(text()?).ok()?).ok()?;
-        let region = label(text()?);
-        let name = text()?;
-        let agent = label(name);
+    pub fn decode(mut rest: &[u8], used_at: UnixTime) -> Option<Self> {
+        let tenant = TenantId::parse(std::str::from_utf8(take_field(&mut rest)?).ok()?).ok()?;
+        let region = parse_label(take_field(&mut rest)?);
+        let name = take_field(&mut rest)?;
+        let agent = parse_label(name);
         let unusable_name = match std::str::from_utf8(name) {
             Ok(name) if agent.is_none() && !name.is_empty() => Some(Box::from(name)),
             _ => None,
         };
-        let serial = text()?.to_vec();
+        let serial = take_field(&mut rest)?.to_vec();
         let (issuer, not_before) = match rest.split_first_chunk() {
             Some((issuer, mut start)) => (KeyId(*issuer), UnixTime(start.try_get_i64().ok()?)),
-            None => (KeyId([0; 32]), used),
+            None => (KeyId([0; 32]), used_at),
         };
         let leaf = LeafName {
             tenant,
@@ -95,6 +93,16 @@ impl Credential {
         let named = Principal::announced(tenant.clone(), region.clone(), agent.clone());
         Principal { unusable_name: self.leaf.unusable_name.clone(), ..named.in_role(role) }
     }
+}
+
+/// Reads one field with a one-byte length prefix.
+fn take_field<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+    let length = bytes.try_get_u8().ok()?;
+    bytes.split_off(..usize::from(length))
+}
+
+fn parse_label(bytes: &[u8]) -> Option<Label> {
+    Label::parse(std::str::from_utf8(bytes).ok()?).ok()
 }
 
 #[cfg(test)]

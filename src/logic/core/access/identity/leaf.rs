@@ -52,7 +52,9 @@ pub struct LeafName {
 /// The catalogued reason for which the leaf names no principal.
 pub fn leaf_name(der: &[u8]) -> Result<LeafName, Deny> {
     let certificate = parse(der)?;
-    refuse_ca(&certificate)?;
+    if is_authority(&certificate)? {
+        return Err(Deny::CertUsage);
+    }
     let subject = Subject::read(certificate.subject().as_raw())?;
     let tenant = subject.tenant()?;
     let (region, agent) = subject.region_and_agent()?;
@@ -95,11 +97,7 @@ pub fn certificate_facts(der: &[u8]) -> Result<CertificateFacts, Deny> {
     let certificate = parse(der)?;
     let validity = certificate.validity();
     Ok(CertificateFacts {
-        authority: match refuse_ca(&certificate) {
-            Ok(()) => false,
-            Err(Deny::CertUsage) => true,
-            Err(error) => return Err(error),
-        },
+        authority: is_authority(&certificate)?,
         not_before: UnixTime(validity.not_before.timestamp()),
         not_after: UnixTime(validity.not_after.timestamp()),
     })
@@ -121,13 +119,13 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Deny> {
     if rest.is_empty() { Ok(certificate) } else { Err(Deny::CertMalformed) }
 }
 
-fn refuse_ca(certificate: &X509Certificate<'_>) -> Result<(), Deny> {
+/// Returns true if the basic constraints mark the certificate as a CA.
+fn is_authority(certificate: &X509Certificate<'_>) -> Result<bool, Deny> {
     let extension =
         certificate.get_extension_unique(&OID_X509_EXT_BASIC_CONSTRAINTS).map_err(|_| Deny::CertMalformed)?;
     match extension.map(|extension| extension.parsed_extension()) {
-        None => Ok(()),
-        Some(ParsedExtension::BasicConstraints(constraints)) if constraints.ca => Err(Deny::CertUsage),
-        Some(ParsedExtension::BasicConstraints(_)) => Ok(()),
+        None => Ok(false),
+        Some(ParsedExtension::BasicConstraints(constraints)) => Ok(constraints.ca),
         Some(_) => Err(Deny::CertMalformed),
     }
 }
@@ -169,8 +167,10 @@ impl<'a> Subject<'a> {
         match self.organizations.as_slice() {
             [] => Err(Deny::CertNoTenant),
             [value] => {
-                let text = string(value).ok_or(Deny::CertStringType)?;
-                let text = text.ok_or(Deny::CertBadTenant)?;
+                let text = string(value).map_err(|error| match error {
+                    StringError::OtherType => Deny::CertStringType,
+                    StringError::ForbiddenBytes => Deny::CertBadTenant,
+                })?;
                 TenantId::parse(text).map_err(|_| Deny::CertBadTenant)
             }
             _ => Err(Deny::CertAmbiguousTenant),
@@ -180,7 +180,7 @@ impl<'a> Subject<'a> {
     /// Returns a prefix of the literal `CN=` that is longer than any prefix in a rule. A truncated name ends in an
     /// ellipsis, so that it cannot become a valid label.
     fn written_name(&self) -> Option<Box<str>> {
-        let name = string(self.common_names.first()?)??;
+        let name = string(self.common_names.first()?).ok()?;
         let start = (0..=LABEL_BYTES_MAX).rev().find_map(|end| name.get(..end))?;
         Some(if start == name { name.into() } else { format!("{start}…").into() })
     }
@@ -189,7 +189,7 @@ impl<'a> Subject<'a> {
         if self.units.len() > 1 || self.common_names.len() > 1 {
             return Err(Deny::CertAmbiguousName);
         }
-        let label = |values: &[Any<'a>]| Label::parse(string(values.first()?)??).ok();
+        let label = |values: &[Any<'a>]| Label::parse(string(values.first()?).ok()?).ok();
         Ok((label(&self.units), label(&self.common_names)))
     }
 }
@@ -221,18 +221,26 @@ fn expect(element: &Any<'_>, tag: Tag) -> Result<(), Deny> {
     }
 }
 
-/// Returns the text of a UTF8String or PrintableString. The outer `None` stands for any other type, the inner one for
-/// bytes that the type forbids.
-fn string<'a>(value: &Any<'a>) -> Option<Option<&'a str>> {
+/// Reason why a value has no text.
+enum StringError {
+    /// The value is neither a UTF8String nor a PrintableString.
+    OtherType,
+    /// The value has bytes that its type forbids.
+    ForbiddenBytes,
+}
+
+/// Returns the text of a UTF8String or PrintableString.
+fn string<'a>(value: &Any<'a>) -> Result<&'a str, StringError> {
     let header = &value.header;
     if !header.is_universal() || header.is_constructed() {
-        return None;
+        return Err(StringError::OtherType);
     }
     match header.tag() {
-        Tag::Utf8String => Some(std::str::from_utf8(value.data).ok()),
-        Tag::PrintableString if value.data.iter().all(is_printable) => Some(std::str::from_utf8(value.data).ok()),
-        Tag::PrintableString => Some(None),
-        _ => None,
+        Tag::PrintableString if !value.data.iter().all(is_printable) => Err(StringError::ForbiddenBytes),
+        Tag::Utf8String | Tag::PrintableString => {
+            std::str::from_utf8(value.data).map_err(|_| StringError::ForbiddenBytes)
+        }
+        _ => Err(StringError::OtherType),
     }
 }
 

@@ -83,13 +83,10 @@ impl Control {
         for (key, subjects) in self.interest.stream_subjects.take_changes() {
             let Some(tenant) = self.mesh.tables.tenants.by_key(key) else { continue };
             // A broker of the home stores the subjects encrypted, so it must not also write them in plain text.
-            let is_of_home = tenant
-                .section()
-                .streams
-                .as_ref()
-                .zip(local_name)
-                .is_some_and(|(terms, name)| terms.home.contains(name));
-            let subjects = if is_of_home { None } else { subjects };
+            let section = tenant.section();
+            let home = section.streams.as_ref().map(|terms| &terms.home);
+            let is_in_home = home.zip(local_name).is_some_and(|(home, name)| home.contains(name));
+            let subjects = if is_in_home { None } else { subjects };
             changes.push((tenant.id().clone(), subjects));
         }
         changes

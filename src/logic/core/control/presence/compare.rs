@@ -145,6 +145,7 @@ impl Presences {
             return;
         }
         state.differs = false;
+        // Each repair compares a limited number of tenants. The next repair continues after them.
         let carried = state.edge.effective();
         let first = state.summed;
         let next = first + PRESENCE_SUMS_MAX;

@@ -49,12 +49,17 @@ impl Presences {
         Some(changes)
     }
 
-    /// Forgets a broker's statements from before the incarnation `now`. `None` means that the known incarnation has
+    /// Forgets a broker's statements from before the incarnation `newer`. `None` means that the known incarnation has
     /// decreased, because it was wrong or the broker's key is unknown. All the broker's statements are then forgotten.
-    fn end_incarnation(&mut self, tenant: TenantKey, origin: BrokerIndex, now: Option<u64>) -> Option<PresenceChange> {
+    fn end_incarnation(
+        &mut self,
+        tenant: TenantKey,
+        origin: BrokerIndex,
+        newer: Option<u64>,
+    ) -> Option<PresenceChange> {
         let state = self.tenants.change(tenant)?;
-        let ended = match now {
-            Some(now) => state.view.begin_incarnation(origin, now),
+        let ended = match newer {
+            Some(newer) => state.view.begin_incarnation(origin, newer),
             None => state.view.forget(|subject, _| subject.broker() == origin),
         };
         if ended.iter().any(|subject| matches!(subject, Subject::Edge(_))) {
@@ -90,6 +95,7 @@ impl Presences {
         match state.view.update(subject.clone(), presence) {
             Freshness::New => self.flood(mesh, tenant, &subject, presence, Some(edge)),
             Freshness::Repeat => return Ok(None),
+            // The neighbour is behind, so it gets the newer statement.
             Freshness::Stale(known) => {
                 self.send(mesh, edge, tenant, &subject, known);
                 return Ok(None);
@@ -112,6 +118,7 @@ impl Presences {
         broker: BrokerIndex,
         incarnation: u64,
     ) -> Option<PresenceChange> {
+        // Keep the statements of later incarnations, drop those of earlier ones, and take out the current ones.
         let mut of_incarnation = Vec::new();
         self.tenants.change(tenant)?.early.retain(|subject, (edge, presence)| {
             if subject.broker() != broker || presence.incarnation > incarnation {

@@ -72,6 +72,7 @@ pub struct Acknowledgement {
     pub gap: bool,
 }
 
+/// Buffered message.
 #[derive(Debug)]
 struct Early<M> {
     back: u32,
@@ -89,6 +90,7 @@ impl<M> Early<M> {
     }
 }
 
+/// State for one origin.
 #[derive(Debug)]
 struct Flow<M> {
     incarnation: u64,

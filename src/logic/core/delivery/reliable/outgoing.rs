@@ -207,6 +207,7 @@ pub struct Snapshot {
     pub oldest_micros: u64,
 }
 
+/// Message with at least one outstanding copy.
 #[derive(Debug)]
 struct Unacknowledged<M> {
     message: M,
@@ -218,10 +219,13 @@ struct Unacknowledged<M> {
     unsent: Vec<(BrokerIndex, FirstHop)>,
 }
 
+/// State of a receipt whose publisher still waits.
 #[derive(Debug)]
 struct Waiting<R> {
     to: R,
+    /// Number of references that keep the receipt open.
     copies: u32,
+    /// Number of targets that the message has reached, or may still reach.
     targets: u32,
 }
 
@@ -430,12 +434,13 @@ impl<M: Clone, R> Outgoing<M, R> {
         }
 
         let copies = u32::try_from(wanted.len()).unwrap_or(u32::MAX);
-        let counting = u32::try_from(wanted.iter().filter(|wanted| wanted.counts).count()).unwrap_or(u32::MAX);
+        let awaited_copies = u32::try_from(wanted.iter().filter(|target| target.counts).count()).unwrap_or(u32::MAX);
         self.kept += bytes;
         budget.take(bytes);
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
-            waiting.copies = waiting.copies.saturating_add(counting);
+            waiting.copies = waiting.copies.saturating_add(awaited_copies);
         }
+        // Note the copies that must wait, so that they can later share a frame with a copy over the same first hop.
         let mut unsent = Vec::new();
         for target in wanted {
             let step = self.targets.entry(target.broker).or_default().add(seq, bytes, target, now);

@@ -24,6 +24,12 @@ const MERGED_ACKS: usize = 8;
 /// Largest window that [`MERGED_ACKS`] can require, in bytes. A relay's lane holds four such windows.
 const MERGED_BYTES_MAX: usize = RELIABLE_WINDOW_BYTES_MAX / 4;
 
+/// Weight of the variance in the timeout: `K` of RFC 6298.
+const VARIANCE_FACTOR: u64 = 4;
+
+/// Number of round trips that a bridge may need to retransmit its lost packets, with a margin of two.
+const REPAIR_ROUND_TRIPS: u64 = LOSSY_ROUND_TRIPS + 2;
+
 /// Congestion window of one target.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
@@ -156,6 +162,7 @@ impl Window {
                 self.variance_micros = micros / 2;
             }
             Some(smoothed) => {
+                // RFC 6298 section 2.3, with beta = 1/4 and alpha = 1/8.
                 self.variance_micros = (3 * self.variance_micros + smoothed.abs_diff(micros)) / 4;
                 self.smoothed_micros = Some((7 * smoothed + micros) / 8);
             }
@@ -165,7 +172,7 @@ impl Window {
     /// Returns the time to wait for an acknowledgement before a probe, in microseconds.
     pub(crate) fn timeout_micros(&self) -> u64 {
         let smoothed = self.smoothed_micros.unwrap_or(RELIABLE_TIMEOUT_MS_FIRST * 1000);
-        let expected = smoothed.saturating_add(self.variance_micros.saturating_mul(4));
+        let expected = smoothed.saturating_add(self.variance_micros.saturating_mul(VARIANCE_FACTOR));
         let timeout = expected.clamp(RELIABLE_TIMEOUT_MS_MIN * 1000, RELIABLE_BACKOFF_MS_MAX * 1000);
         // Behind a long queue, more than two probes per round trip would take bandwidth from the messages.
         let probe_interval_min = (smoothed / 2).min(RELIABLE_GIVE_UP_MS * 1000);
@@ -175,7 +182,8 @@ impl Window {
     /// Returns the time that a bridge needs to retransmit its lost packets. An earlier probe would only queue behind
     /// these retransmissions.
     fn repair_micros(&self) -> u64 {
-        let micros = self.least_micros.checked_mul(LOSSY_ROUND_TRIPS + 2).unwrap_or(0);
+        // Before the first measurement, the product overflows, and there is no such time.
+        let micros = self.least_micros.checked_mul(REPAIR_ROUND_TRIPS).unwrap_or(0);
         micros.min(RELIABLE_TIMEOUT_MS_MAX * 1000)
     }
 }

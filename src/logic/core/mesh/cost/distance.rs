@@ -14,6 +14,7 @@ const QUEUE_MICROS_MIN: u64 = 20_000;
 /// Time for which QUIC may delay an acknowledgement, in microseconds (RFC 9000, section 18.2).
 const ACK_DELAY_MICROS_MAX: u64 = 25_000;
 
+/// Estimator of the idle round trip of one edge.
 #[derive(Debug, Default)]
 pub(crate) struct Distance {
     /// Latest samples of the present bridge, in microseconds. The first one is that of its handshake.

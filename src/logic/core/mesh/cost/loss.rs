@@ -25,6 +25,7 @@ const SHORT: Window = Window { packets: 200, samples: 5 };
 /// Among this many packets, a link with 1 % loss shows 5 % less than once in a hundred million times.
 const LONG: Window = Window { packets: 400, samples: 10 };
 
+/// Packets of one report.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: Time,
@@ -33,6 +34,7 @@ struct Sample {
     is_under_load: bool,
 }
 
+/// Estimator of the packet loss of one edge.
 #[derive(Debug, Default)]
 pub(crate) struct Loss {
     /// Samples younger than [`SAMPLE_WAIT_MS`], oldest first.
@@ -76,7 +78,7 @@ impl Loss {
         newest_first.map_while(move |(position, sample)| {
             let is_full = packets >= window.packets && position >= window.samples;
             packets = packets.saturating_add(sample.sent);
-            (!is_full).then_some(sample)
+            if is_full { None } else { Some(sample) }
         })
     }
 }

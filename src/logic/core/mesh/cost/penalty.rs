@@ -72,7 +72,8 @@ impl Penalties {
         self.light_loss_until.max(self.heavy_loss_until).max(self.flapping_until)
     }
 
-    /// Returns the end of a penalty whose cause is present now.
+    /// Returns the end of a penalty whose cause is present now. If no penalty is in force, this first chooses the wait,
+    /// which doubles after a relapse.
     fn end_of_wait(&mut self, now: Time) -> Time {
         let ended = self.until();
         if now >= ended {

@@ -131,6 +131,7 @@ impl View {
         let is_known = self.0.contains_key(&subscribers);
         let lost = self.forget(|subject, known| subject.broker() == broker && known.incarnation < incarnation);
         if is_known {
+            // Sequence number zero marks the record as void.
             self.0.entry(subscribers).or_insert(Presence { incarnation, seq: 0, present: false });
         }
         lost

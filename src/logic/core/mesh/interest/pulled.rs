@@ -83,11 +83,11 @@ pub(crate) struct RemoteInterest {
     has_baseline: bool,
     /// Start of the current stream.
     asked: Time,
-    /// Minimum time from `asked` to the start of the next stream, in milliseconds.
+    /// Minimum time from `requested_at` to the start of the next stream, in milliseconds.
     retry_ms: u64,
     /// Time of the last message from the origin, or of the last request.
     since: Time,
-    /// Time from `since` to the retransmission of an unanswered request, in milliseconds.
+    /// Time from `last_activity` to the retransmission of an unanswered request, in milliseconds.
     repeat_ms: u64,
     /// Time since which the whole list, or the response to a renewal, is awaited.
     waiting: Option<Time>,
@@ -165,6 +165,7 @@ impl RemoteInterest {
 
         let is_in_sequence = match update.start {
             None => update.number == self.next,
+            // The origin keeps the list by its checksum, which omits the sizes of queue groups.
             Some(Start::Kept) => self.list.large_groups == 0,
             Some(Start::Anew) => true,
         };
@@ -177,17 +178,8 @@ impl RemoteInterest {
         if self.complete {
             self.end_wait();
         }
-        if update.start.is_some() {
-            self.end_staging();
-        }
-        if update.start == Some(Start::Anew) {
-            self.complete = false;
-            self.waiting.get_or_insert(now);
-            if !self.list.is_empty() {
-                // The old list stays in use until the new one is complete.
-                self.newest = self.next_number();
-                self.staging = Some(List::new(self.newest, self.account.as_ref()));
-            }
+        if let Some(start) = update.start {
+            self.begin_list(start, now);
         }
         self.next = update.number.saturating_add(1);
         self.since = now;
@@ -203,15 +195,7 @@ impl RemoteInterest {
 
         if let Some(sum) = update.complete {
             if list.sum() == sum {
-                self.complete = true;
-                self.was_complete = true;
-                self.has_baseline = true;
-                self.retry_ms = 0;
-                self.end_wait();
-                if let Some(new) = self.staging.take() {
-                    let old = std::mem::replace(&mut self.list, new);
-                    self.ended.push(old);
-                }
+                self.complete_list();
             } else {
                 self.doubt();
                 outcome.broken = true;
@@ -222,6 +206,34 @@ impl RemoteInterest {
             outcome.answer = Some(self.acknowledge());
         }
         outcome
+    }
+
+    /// Handles the first message of a list, which replaces any list that is still being received.
+    fn begin_list(&mut self, start: Start, now: Time) {
+        self.end_staging();
+        if start != Start::Anew {
+            return;
+        }
+        self.complete = false;
+        self.waiting.get_or_insert(now);
+        if !self.list.is_empty() {
+            // The old list stays in use until the new one is complete.
+            self.newest = self.next_number();
+            self.staging = Some(List::new(self.newest, self.account.as_ref()));
+        }
+    }
+
+    /// Marks the list as complete after its checksum has matched. A staged list replaces the old one.
+    fn complete_list(&mut self) {
+        self.complete = true;
+        self.was_complete = true;
+        self.has_baseline = true;
+        self.retry_ms = 0;
+        self.end_wait();
+        if let Some(new) = self.staging.take() {
+            let old = std::mem::replace(&mut self.list, new);
+            self.ended.push(old);
+        }
     }
 
     /// Returns true if a new stream is due.
@@ -284,7 +296,7 @@ impl RemoteInterest {
 
     /// Returns the request that ends the stream.
     pub(crate) fn end(&self) -> Option<Pull> {
-        (self.stream > 0).then(|| Pull { end: true, ..self.state() })
+        if self.stream > 0 { Some(Pull { end: true, ..self.state() }) } else { None }
     }
 
     /// Marks the list as incomplete, since changes may be missing. A new stream is due then.

@@ -77,6 +77,7 @@ enum Cursor {
     Done,
 }
 
+/// State of the stream to one broker.
 #[derive(Debug)]
 struct Stream {
     id: u64,
@@ -103,9 +104,11 @@ struct Stream {
 }
 
 impl Stream {
-    fn new(id: u64, taken: u64, kept: bool, change: u64, now: Time) -> Self {
-        // The peer chooses `taken`, which must not make the numbers overflow.
-        let first = if taken == 0 { 0 } else { taken.min(u64::MAX / 2) + RESUMPTION_GAP };
+    /// Returns a stream that begins with the log's change number `change`. `received` is the number of messages that
+    /// the receiver has from before.
+    fn new(id: u64, received: u64, start: Start, change: u64, now: Time) -> Self {
+        // The peer chooses `received`, which must not make the numbers overflow.
+        let first = if received == 0 { 0 } else { received.min(u64::MAX / 2) + RESUMPTION_GAP };
         let mut stream = Self {
             id,
             sent: first,
@@ -121,7 +124,7 @@ impl Stream {
             active_at: now,
             probe_ms: INTEREST_PROBE_MS,
         };
-        if !kept {
+        if start == Start::Anew {
             stream.restart(change);
         }
         stream
@@ -232,27 +235,29 @@ impl Streams {
         match self.streams.get_mut(&puller).filter(|stream| stream.id == pull.stream && pull.taken <= stream.sent) {
             Some(stream) => stream.on_pull(pull, head, sum, now),
             None => {
-                let kept = pull.have == sum && !local.has_large_groups();
-                self.streams.insert(puller, Stream::new(pull.stream, pull.taken, kept, head, now));
+                let start = if pull.have == sum && !local.has_large_groups() { Start::Kept } else { Start::Anew };
+                self.streams.insert(puller, Stream::new(pull.stream, pull.taken, start, head, now));
             }
         }
         true
     }
 
-    /// Gives a broker that has just made a request the long lease of a metered edge, if its stream has one or if
-    /// `is_neighbour` is true. A stream that has sent nothing yet gets one if `is_long` says so.
+    /// Extends the lease of a broker that has just made a request to the long lease of a metered edge. This applies to
+    /// a neighbour on a metered edge, and to a stream that is marked with [`LONG_LEASE`].
+    ///
+    /// A stream that has sent nothing yet gets that mark if `needs_long_lease` returns true.
     pub(crate) fn extend_lease(
         &mut self,
         puller: BrokerIndex,
-        is_neighbour: bool,
-        is_long: impl FnOnce() -> bool,
+        is_metered_neighbour: bool,
+        needs_long_lease: impl FnOnce() -> bool,
         now: Time,
     ) {
         let Some(stream) = self.streams.get_mut(&puller) else { return };
-        if stream.sent == 0 && is_long() {
+        if stream.sent == 0 && needs_long_lease() {
             (stream.sent, stream.acked) = (LONG_LEASE, LONG_LEASE);
         }
-        if is_neighbour || stream.sent & LONG_LEASE != 0 {
+        if is_metered_neighbour || stream.sent & LONG_LEASE != 0 {
             stream.lease = now.plus_millis(METERED_LEASE_MS);
         }
     }
@@ -378,7 +383,9 @@ impl Streams {
 
     /// Returns true if everything was sent and acknowledged.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.streams.values().all(|s| !s.is_outstanding() && s.is_complete_sent && s.change == self.head())
+        self.streams
+            .values()
+            .all(|stream| !stream.is_outstanding() && stream.is_complete_sent && stream.change == self.head())
     }
 
     /// Returns the time of the next work of [`Self::tick`] or [`Self::send`], or an earlier one.
@@ -388,7 +395,9 @@ impl Streams {
 
     /// Returns the brokers that have not acknowledged the current subjects of stored streams.
     pub(crate) fn unaware_of_home(&self) -> impl Iterator<Item = BrokerIndex> {
-        let lags = |s: &Stream| s.is_listing() || s.change < self.home_changes || s.acked < s.home_sent;
+        let lags = |stream: &Stream| {
+            stream.is_listing() || stream.change < self.home_changes || stream.acked < stream.home_sent
+        };
         self.streams.iter().filter(move |(_, stream)| lags(stream)).map(|(puller, _)| *puller)
     }
 
@@ -441,7 +450,8 @@ fn next_update(
         stream.cursor = append_entries(last.clone(), view, &mut changes, bytes);
     }
 
-    let complete = (stream.cursor == Cursor::Done && stream.change == head).then_some(view.sum);
+    let is_complete = stream.cursor == Cursor::Done && stream.change == head;
+    let complete = if is_complete { Some(view.sum) } else { None };
     stream.is_complete_sent = complete.is_some();
     let number = stream.sent;
     stream.sent += 1;

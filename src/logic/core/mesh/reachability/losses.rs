@@ -56,6 +56,7 @@ pub fn lost_paths<'h>(
 ) -> Vec<LostPaths> {
     let homes = section.streams.as_ref().map_or(&[][..], |terms| terms.home.brokers());
     let unconfined = brokers.iter().copied().filter(|broker| !after.confined.contains_key(broker));
+    // The centre is an unconfined broker, preferably of the home.
     let centre = unconfined.min_by_key(|broker| !homes.contains(broker));
     // All brokers that reach an unconfined one also reach each other, so only the rest needs searches of its own.
     let connected = centre.map(|centre| after.reachable_from(centre)).unwrap_or_default();
@@ -65,6 +66,7 @@ pub fn lost_paths<'h>(
     for &broker in brokers.difference(&connected) {
         let lost = &before.reachable_from(broker) - &after.reachable_from(broker);
         let peers = lost.into_iter().filter(|peer| brokers.contains(peer) && !listed.contains(peer));
+        // Name the centre as the lost peer if possible.
         if let Some(peer) = peers.min_by_key(|peer| Some(*peer) != centre) {
             listed.insert(broker);
             by_peer.entry(peer).or_default().push(broker);

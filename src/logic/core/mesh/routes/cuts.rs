@@ -1,5 +1,5 @@
-//! Finds the brokers that a network partition (a *cut*) makes unreachable for a tenant, each with the failed connection
-//! on the path to it.
+//! Finds the brokers that a network partition makes unreachable for a tenant, each with the failed connection on the
+//! path to it.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl Outage {
     }
 }
 
-/// Brokers that are cut off.
+/// Brokers that a partition makes unreachable.
 #[derive(Debug, Default)]
 pub struct Cuts(BTreeMap<BrokerIndex, Outage>);
 
@@ -52,24 +52,24 @@ impl Cuts {
         }
 
         // The search is breadth first, so each broker gets the edge that is nearest to it.
-        let mut cuts = BTreeMap::new();
+        let mut outages = BTreeMap::new();
         let mut next = std::collections::VecDeque::from(borders);
         while let Some((edge, broker)) = next.pop_front() {
-            if cuts.contains_key(&broker) {
+            if outages.contains_key(&broker) {
                 continue;
             }
-            cuts.insert(broker, Outage { edge: edge.clone(), since: None, is_remembered: true });
+            outages.insert(broker, Outage { edge: edge.clone(), since: None, is_remembered: true });
             next.extend(neighbours.get(&broker).into_iter().flatten().map(|behind| (edge, *behind)));
         }
-        Self(cuts)
+        Self(outages)
     }
 
     /// Takes over the times at which the outages began. New outages begin `now`.
     pub(super) fn continue_from(&mut self, before: &Self, now: Time) {
-        for (broker, cut) in &mut self.0 {
-            let earlier = before.0.get(broker).and_then(|cut| cut.since);
-            cut.since = [cut.since, earlier, Some(now)].into_iter().flatten().min();
-            cut.is_remembered = !cut.is_old(now);
+        for (broker, outage) in &mut self.0 {
+            let earlier = before.0.get(broker).and_then(|outage| outage.since);
+            outage.since = [outage.since, earlier, Some(now)].into_iter().flatten().min();
+            outage.is_remembered = !outage.is_old(now);
         }
     }
 
@@ -82,25 +82,26 @@ impl Cuts {
     /// Returns the edge that is down on the path to `broker`, if that broker is cut off.
     #[must_use]
     pub fn edge(&self, broker: BrokerIndex) -> Option<&Label> {
-        self.0.get(&broker).map(|cut| &cut.edge)
+        self.0.get(&broker).map(|outage| &outage.edge)
     }
 
     /// Returns true if `broker` is cut off, and its subscribers still count.
     #[must_use]
     pub fn remembers(&self, broker: BrokerIndex) -> bool {
-        self.0.get(&broker).is_some_and(|cut| cut.is_remembered)
+        self.0.get(&broker).is_some_and(|outage| outage.is_remembered)
     }
 
     /// Returns true if it is time to forget the subscribers of a broker.
     pub(super) fn is_outdated(&self, now: Time) -> bool {
-        self.0.values().any(|cut| cut.is_remembered && cut.is_old(now))
+        self.0.values().any(|outage| outage.is_remembered && outage.is_old(now))
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.visible().eq(other.visible())
     }
 
+    /// Returns the fields that affect routing, which are all but the start times.
     fn visible(&self) -> impl Iterator<Item = (BrokerIndex, &Label, bool)> {
-        self.0.iter().map(|(broker, cut)| (*broker, &cut.edge, cut.is_remembered))
+        self.0.iter().map(|(broker, outage)| (*broker, &outage.edge, outage.is_remembered))
     }
 }

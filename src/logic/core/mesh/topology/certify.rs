@@ -36,6 +36,7 @@ impl Topology {
 
     /// Handles a link key of the incarnation that is already known.
     pub(super) fn on_known_key(&mut self, from: EdgeKey, broker: BrokerIndex, key: LinkKey) -> Result<(), LinkError> {
+        // Only the same key with another certificate can replace the known record.
         let other = self.keys.get(&broker).filter(|known| known.key == key.key && known.chain != key.chain);
         let order = match other {
             Some(known) => rank(&key.chain).cmp(&rank(&known.chain)),

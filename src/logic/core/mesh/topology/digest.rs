@@ -44,10 +44,10 @@ impl Topology {
             let name = self.brokers.name(*broker)?.to_string();
             Some((Item::Key(*broker), bucket(&name), hash(&name, &[key.incarnation])))
         });
-        let states = self.edges.iter().enumerate().filter_map(|(place, edge)| {
+        let states = self.edges.iter().enumerate().filter_map(|(index, edge)| {
             let name = edge.name.as_str();
             let order = order(edge)?;
-            Some((Item::State(place), bucket(name), hash(name, &order)))
+            Some((Item::State(index), bucket(name), hash(name, &order)))
         });
         let observers = self.observers.iter().map(|(broker, record)| {
             let name = format!("{} observes", record.node);
@@ -58,6 +58,7 @@ impl Topology {
     }
 }
 
+/// Returns the order of an edge's known state, as numbers to hash.
 pub(super) fn order(edge: &FabricEdge) -> Option<[u64; 3]> {
     let (epoch, down, revision) = edge.state.as_ref().map(LinkState::order)?;
     Some([epoch, u64::from(down), u64::from(revision)])

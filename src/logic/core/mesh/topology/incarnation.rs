@@ -21,6 +21,7 @@ pub struct Incarnations {
     over: u64,
     /// Latest incarnation that a neighbour has refused as dated too far ahead.
     refused: u64,
+    /// Time of the last attempt to begin an incarnation.
     begun: Option<Time>,
 }
 

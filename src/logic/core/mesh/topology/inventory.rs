@@ -41,8 +41,8 @@ impl Topology {
         match item {
             // A new certificate for the same key has another signature.
             Item::Key(broker) => Some(hash("", &[fnv1a(self.keys.get(&broker)?.signature.iter().copied())])),
-            Item::State(place) => {
-                let edge = self.edges.get(place)?;
+            Item::State(index) => {
+                let edge = self.edges.get(index)?;
                 Some(hash(edge.name.as_str(), &order(edge)?))
             }
             Item::Observer(_) | Item::Home(_) | Item::Silence(..) => None,

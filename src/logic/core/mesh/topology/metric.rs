@@ -113,7 +113,7 @@ impl Topology {
         self.update_metric(key);
     }
 
-    /// Returns the parts of the cost of an edge of this broker.
+    /// Returns the parts of the cost of each edge of this broker.
     #[must_use]
     pub fn cost_parts(&self) -> BTreeMap<&Label, CostParts> {
         self.own_edges.values().map(|own| (&own.name, self.parts_of(own))).collect()
@@ -128,7 +128,8 @@ impl Topology {
             _ => None,
         };
         // The announced distance may differ by jitter. A large remainder belongs to a metric that has just changed.
-        let distance = announced.filter(|announced| *announced <= 2 * measured + 2).unwrap_or(measured);
+        let plausible_max = 2 * measured + 2;
+        let distance = announced.filter(|announced| *announced <= plausible_max).unwrap_or(measured);
         let left_ms = own.quality.penalties.until().micros_since(now) / 1000;
         CostParts {
             distance,
@@ -138,7 +139,7 @@ impl Topology {
             flapping,
             peer: own.peer_metric.saturating_sub(own.metric),
             loss_permille: own.quality.loss.recent_permille(),
-            penalty_left_ms: (loss + flapping > 0).then_some(left_ms),
+            penalty_left_ms: if loss + flapping > 0 { Some(left_ms) } else { None },
         }
     }
 
@@ -160,8 +161,8 @@ impl Topology {
         }
     }
 
-    /// Tells the peer of an edge of a changed load. Nearby load matters only where routes have a choice, so a hub
-    /// spares its sites.
+    /// Informs the peer of an edge of a changed load. Nearby load matters only where routes have a choice, so a hub
+    /// does not announce it to its sites.
     pub(super) fn tell_load(&mut self, key: EdgeKey) {
         let now = self.ticked;
         let is_near_congestion = now < self.congested_until && self.search_alternative(key);
@@ -184,7 +185,7 @@ impl Topology {
         let Some(own) = self.own_edges.get_mut(&key) else { return false };
         let Some(ends) = self.edges.get(own.place).map(|edge| edge.ends) else { return false };
         let others =
-            || self.edges.iter().enumerate().filter(|(place, _)| *place != own.place).map(|(_, edge)| edge.ends);
+            || self.edges.iter().enumerate().filter(|(index, _)| *index != own.place).map(|(_, edge)| edge.ends);
         let search = || {
             // Most edges of a large fabric lead to a site with no other edge, which is cheap to find out.
             let has_other_edge = |end: &BrokerIndex| others().any(|other| other.contains(end));

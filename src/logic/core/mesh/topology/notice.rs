@@ -74,45 +74,49 @@ impl Topology {
         if !std::mem::take(&mut self.changes.silences) {
             return None;
         }
-        let reached = |takes_silent: bool| {
-            let edges =
-                self.edges.iter().filter(|edge| edge.epoch_if_up().is_some() && (takes_silent || !edge.is_silent()));
-            let links: Vec<_> = edges.map(|edge| RouteEdge::between(edge.ends)).collect();
-            routes::reached(self.brokers.len(), self.own, &links)
-        };
-        Some(&reached(true) - &reached(false))
+        let reachable = self.reached_over(|_| true);
+        let responsive = self.reached_over(|edge| !edge.is_silent());
+        Some(&reachable - &responsive)
     }
 
-    fn notice(&self, place: usize, by: usize) -> Option<&DatedNotice> {
-        self.edges.get(place)?.notice(by)
+    /// Returns the brokers that can be reached over the edges that are up, and for which `is_usable` returns true.
+    fn reached_over(&self, is_usable: impl Fn(&FabricEdge) -> bool) -> BTreeSet<BrokerIndex> {
+        let edges = self.edges.iter().filter(|edge| edge.epoch_if_up().is_some() && is_usable(edge));
+        let links: Vec<_> = edges.map(|edge| RouteEdge::between(edge.ends)).collect();
+        routes::reached(self.brokers.len(), self.own, &links)
+    }
+
+    fn notice(&self, index: usize, by: usize) -> Option<&DatedNotice> {
+        self.edges.get(index)?.notice(by)
     }
 
     /// Tells all brokers that the peer of an own edge is silent, or responds again. An edge with a detour is down by
     /// now.
     pub(super) fn announce_silence(&mut self, key: EdgeKey, is_silent: bool) {
-        let Some((place, by)) = self.own_edges.get(&key).map(|own| (own.place, own.end)) else { return };
-        let Some(edge) = self.edges.get(place) else { return };
+        let Some((index, by)) = self.own_edges.get(&key).map(|own| (own.place, own.end)) else { return };
+        let Some(edge) = self.edges.get(index) else { return };
         let Some(epoch) = edge.epoch_if_up() else { return };
         let edge = edge.name.clone();
 
-        let known = self.notice(place, by);
+        let known = self.notice(index, by);
         let number = known.map_or(1, |known| known.notice.number + 1);
-        let is_held =
+        let is_held_down =
             is_silent && known.is_some_and(|known| self.ticked < known.since.plus_millis(LINK_RETURN_HOLD_MS));
-        if is_held || is_silent != (number % 2 == 1) {
+        // Notices alternate, so the state is announced already unless the next number stands for it.
+        if is_held_down || is_silent != begins_silence(number) {
             return;
         }
         let bytes = SilenceNotice::signed_bytes(&self.fabric, &edge, epoch, self.incarnation, number);
         let end = Consent { incarnation: self.incarnation, signature: self.crypto.sign(&bytes) };
         // The notice is not sent over this edge, because the peer would get it only after the silence.
-        self.adopt_notice(place, SilenceNotice { edge, epoch, by, number, end }, key);
+        self.adopt_notice(index, SilenceNotice { edge, epoch, by, number, end }, key);
     }
 
     pub(super) fn on_notice(&mut self, from: EdgeKey, notice: SilenceNotice) -> Result<(), LinkError> {
-        let place = *self.names.get(&notice.edge).ok_or(LinkError::Unknown)?;
-        let edge = self.edges.get(place).ok_or(LinkError::Unknown)?;
+        let index = *self.names.get(&notice.edge).ok_or(LinkError::Unknown)?;
+        let edge = self.edges.get(index).ok_or(LinkError::Unknown)?;
         let signer = *edge.ends.get(notice.by).ok_or(LinkError::Range)?;
-        let is_known = self.notice(place, notice.by).is_some_and(|known| notice.number <= known.notice.number);
+        let is_known = self.notice(index, notice.by).is_some_and(|known| notice.number <= known.notice.number);
         if is_known || signer == self.own || edge.epoch_if_up() != Some(notice.epoch) {
             return Ok(());
         }
@@ -123,23 +127,23 @@ impl Topology {
         if !self.crypto.verify(&key.key, &bytes, &end.signature) {
             return Err(LinkError::Signature);
         }
-        self.adopt_notice(place, notice, from);
+        self.adopt_notice(index, notice, from);
         Ok(())
     }
 
-    fn adopt_notice(&mut self, place: usize, notice: SilenceNotice, from: EdgeKey) {
+    fn adopt_notice(&mut self, index: usize, notice: SilenceNotice, from: EdgeKey) {
         let by = notice.by;
-        let holds = notice.number % 2 == 1;
+        let holds = begins_silence(notice.number);
         // The notice that ends a silence keeps its start time, from which the hold-down counts.
-        let since = match self.notice(place, by) {
+        let since = match self.notice(index, by) {
             Some(known) if !holds => known.since,
             _ => self.ticked,
         };
 
-        let Some(slot) = self.edges.get_mut(place).and_then(|edge| edge.notices.get_mut(by)) else { return };
+        let Some(slot) = self.edges.get_mut(index).and_then(|edge| edge.notices.get_mut(by)) else { return };
         *slot = Some(Box::new(DatedNotice { notice, since, holds }));
         self.changes.silences = true;
-        self.flood(Item::Silence(place, by), Some(from));
+        self.flood(Item::Silence(index, by), Some(from));
     }
 
     /// Ends the notices whose time is over. While one holds, other edges may change the brokers behind it.
@@ -150,4 +154,9 @@ impl Topology {
             self.changes.silences = true;
         }
     }
+}
+
+/// Returns true if the notice with this number begins a silence, and false if it ends one.
+const fn begins_silence(number: u64) -> bool {
+    number % 2 == 1
 }

@@ -17,6 +17,11 @@ use crate::mesh::metered::LastDigest;
 use crate::mesh::routes::{self, BrokerIndex, RouteEdge};
 use crate::time::Time;
 
+/// Index of the end with the lesser name, which announces the edge's cost.
+const LESSER_END: usize = 0;
+/// Index of the end with the greater name, which signs an epoch first.
+const GREATER_END: usize = 1;
+
 impl Topology {
     /// Notes the transport of an edge's next bridge.
     pub fn set_tunnelled(&mut self, key: EdgeKey, is_tunnelled: bool) {
@@ -29,7 +34,7 @@ impl Topology {
     pub(crate) fn set_pace(&mut self, key: EdgeKey, pace: Pace) {
         if let Some(own) = self.own_edges.get_mut(&key) {
             own.pace = pace;
-            own.last_digest = (pace == Pace::Metered).then(LastDigest::default);
+            own.last_digest = if pace == Pace::Metered { Some(LastDigest::default()) } else { None };
         }
     }
 
@@ -45,7 +50,8 @@ impl Topology {
     pub fn edge_up(&mut self, key: EdgeKey) {
         self.update_metric(key);
         let own_key = self.keys.get(&self.own).cloned();
-        let comparison = self.comparison(false);
+        let is_answer = false;
+        let comparison = self.comparison(is_answer);
         let Some(proposed) = self.next_epoch(key) else { return };
         let Some(own) = self.own_edges.get_mut(&key) else { return };
         own.up = true;
@@ -77,9 +83,9 @@ impl Topology {
         own.epoch = None;
         own.dirty.clear();
         own.messages.clear();
-        let place = own.place;
+        let index = own.place;
         self.changes.edges = true;
-        self.contradict(place);
+        self.contradict(index);
     }
 
     /// Does periodic work: checks certificates, announces changed costs, proposes epochs again, and compares digests
@@ -149,7 +155,7 @@ impl Topology {
                 }
                 Ok(())
             }
-            // Other code handles this message.
+            // `Control` handles this message before it reaches the topology.
             NeighbourMessage::Presence { .. } => Ok(()),
             NeighbourMessage::Inventory { hashes } => {
                 self.on_inventory(key, hashes);
@@ -208,9 +214,9 @@ impl Topology {
         own.first_epoch.get_or_insert(agreed);
         own.proposed = agreed;
         let end = own.end;
-        let place = own.place;
-        if end == 1
-            && let Some(consent) = self.consent(place, agreed, LinkStatement::Up)
+        let index = own.place;
+        if end == GREATER_END
+            && let Some(consent) = self.consent(index, agreed, LinkStatement::Up)
             && let Some(own) = self.own_edges.get_mut(&key)
         {
             own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Agree { epoch: agreed, end: consent }));
@@ -220,39 +226,39 @@ impl Topology {
 
     /// At the lesser end, adds the own signature to the consent of the peer, and announces the edge as up.
     fn on_agree(&mut self, key: EdgeKey, epoch: u64, theirs: Consent) -> Result<(), LinkError> {
-        let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0 && own.epoch == Some(epoch)) else {
+        let Some(own) = self.own_edges.get(&key).filter(|own| own.end == LESSER_END && own.epoch == Some(epoch)) else {
             return Ok(());
         };
-        let place = own.place;
+        let index = own.place;
         let cost = own.cost();
-        let Some(ours) = self.consent(place, epoch, LinkStatement::Cost { revision: 0, cost }) else { return Ok(()) };
+        let Some(ours) = self.consent(index, epoch, LinkStatement::Cost { revision: 0, cost }) else { return Ok(()) };
         let state = LinkState::Up { epoch, revision: 0, cost, ends: [ours, theirs] };
-        let Some(edge) = self.edges.get(place) else { return Ok(()) };
+        let Some(edge) = self.edges.get(index) else { return Ok(()) };
         if edge.state.as_ref().is_some_and(|known| known.order() >= state.order()) {
             return Ok(());
         }
         self.verify(edge, &state)?;
-        self.adopt(place, state, None);
+        self.adopt(index, state, None);
         Ok(())
     }
 
     /// Announces that an edge of this broker is down, if it is known as up in an epoch that has ended.
-    pub(super) fn contradict(&mut self, place: usize) {
-        let Some(edge) = self.edges.get(place) else { return };
+    pub(super) fn contradict(&mut self, index: usize) {
+        let Some(edge) = self.edges.get(index) else { return };
         let Some(by) = edge.ends.iter().position(|broker| *broker == self.own) else { return };
         let Some(LinkState::Up { epoch, .. }) = &edge.state else { return };
         let epoch = *epoch;
-        let current = self.own_edges.values().find(|own| own.place == place && own.up).and_then(|own| own.epoch);
+        let current = self.own_edges.values().find(|own| own.place == index && own.up).and_then(|own| own.epoch);
         if current != Some(epoch)
-            && let Some(end) = self.consent(place, epoch, LinkStatement::Down)
+            && let Some(end) = self.consent(index, epoch, LinkStatement::Down)
         {
-            self.adopt(place, LinkState::Down { epoch, by, end }, None);
+            self.adopt(index, LinkState::Down { epoch, by, end }, None);
         }
     }
 
     /// Signs a statement about an edge in an epoch.
-    pub(super) fn consent(&self, place: usize, epoch: u64, statement: LinkStatement) -> Option<Consent> {
-        let edge = self.edges.get(place)?;
+    pub(super) fn consent(&self, index: usize, epoch: u64, statement: LinkStatement) -> Option<Consent> {
+        let edge = self.edges.get(index)?;
         let bytes = statement.signed_bytes(&self.fabric, &edge.name, epoch, self.incarnation);
         Some(Consent { incarnation: self.incarnation, signature: self.crypto.sign(&bytes) })
     }
@@ -269,18 +275,19 @@ impl Topology {
     /// announcement is old enough.
     fn announce_cost(&mut self, key: EdgeKey, now: Time) {
         let Some(own) = self.own_edges.get(&key) else { return };
-        if own.end != 0 || !(own.has_new_metric || own.quality.distance.is_measured()) {
+        if own.end != LESSER_END || !(own.has_new_metric || own.quality.distance.is_measured()) {
             return;
         }
 
-        let place = own.place;
+        let index = own.place;
         let announced = own.cost_announced;
         let cost = own.cost();
         let metric = own.metric.max(own.peer_metric);
-        let state = self.edges.get(place).and_then(|edge| edge.state.clone());
+        let state = self.edges.get(index).and_then(|edge| edge.state.clone());
         let Some(LinkState::Up { epoch, revision, cost: known, ends: [_, theirs] }) = state else { return };
 
-        // Jitter is a part of the distance. A high metric must not hide a longer path.
+        // Jitter is up to a quarter of the distance. The metric is left out, because a high one must not hide a longer
+        // path.
         let exceeds_jitter = cost.abs_diff(known) > 1.max(known.saturating_sub(metric) / 4);
         let differs = exceeds_jitter || (own.has_new_metric && cost != known);
         let is_held_down = announced.is_some_and(|announced| now < announced.plus_millis(LINK_COST_HOLD_MS));
@@ -289,12 +296,12 @@ impl Topology {
         }
 
         let revision = revision.saturating_add(1);
-        if let Some(ours) = self.consent(place, epoch, LinkStatement::Cost { revision, cost }) {
+        if let Some(ours) = self.consent(index, epoch, LinkStatement::Cost { revision, cost }) {
             if let Some(own) = self.own_edges.get_mut(&key) {
                 own.cost_announced = Some(now);
                 own.has_new_metric = false;
             }
-            self.adopt(place, LinkState::Up { epoch, revision, cost, ends: [ours, theirs] }, None);
+            self.adopt(index, LinkState::Up { epoch, revision, cost, ends: [ours, theirs] }, None);
         }
     }
 
@@ -305,14 +312,14 @@ impl Topology {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| !own.is_silent) else { return };
         let state = self.edges.get(own.place).and_then(|edge| edge.state.as_ref());
         let is_up = matches!(state, Some(LinkState::Up { epoch, .. }) if own.epoch == Some(*epoch));
-        let is_over =
+        let is_announced_down =
             matches!(state, Some(LinkState::Down { epoch, .. }) if own.epoch.is_some_and(|own| *epoch >= own));
         if is_up {
             return;
         }
 
         let has_waited = own.proposal_timer.tick(own.quality.distance.last_micros());
-        if !(is_over || has_waited) || self.is_held(key) {
+        if !(is_announced_down || has_waited) || self.is_held(key) {
             return;
         }
         let Some(proposed) = self.next_epoch(key) else { return };

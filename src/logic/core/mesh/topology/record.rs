@@ -48,8 +48,8 @@ pub enum LinkState {
 }
 
 impl LinkState {
-    /// Returns the key that orders the states of one edge. The greatest state is valid, and `Down` is the last state of
-    /// its epoch.
+    /// Returns the key that orders the states of one edge: the epoch, whether the edge is down, and the revision. The
+    /// greatest state is valid, and `Down` is the last state of its epoch.
     pub const fn order(&self) -> (u64, bool, u32) {
         match self {
             Self::Up { epoch, revision, .. } => (*epoch, false, *revision),
@@ -129,6 +129,7 @@ impl LinkStatement {
         field(&mut bytes, edge.as_str().as_bytes());
         bytes.extend_from_slice(&epoch.to_le_bytes());
         bytes.extend_from_slice(&incarnation.to_le_bytes());
+        // A tag byte distinguishes the three statements.
         match self {
             Self::Cost { revision, cost } => {
                 bytes.push(0);
@@ -142,10 +143,13 @@ impl LinkStatement {
     }
 }
 
+/// Initial capacity of the bytes to sign. It suffices for names of usual length.
+const SIGNED_BYTES_TYPICAL: usize = 128;
+
 /// Starts the bytes to sign with a domain separator and the fabric's name, so that a signature is valid for only one
 /// purpose and fabric.
 pub(super) fn begin(purpose: &[u8], fabric: &Label) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(128);
+    let mut bytes = Vec::with_capacity(SIGNED_BYTES_TYPICAL);
     field(&mut bytes, purpose);
     field(&mut bytes, fabric.as_str().as_bytes());
     bytes

@@ -59,8 +59,8 @@ impl Topology {
         self.compared = None;
     }
 
-    /// Refuses an incarnation or epoch that is dated too far ahead of the clock. No number could follow the greatest
-    /// one.
+    /// Refuses an incarnation or epoch that is dated too far ahead of the clock. Otherwise a peer could send the
+    /// greatest number, which no later record could replace.
     pub(super) const fn check_date(&self, number: u64) -> Result<(), LinkError> {
         if number > self.unix_ms.saturating_add(INCARNATION_AHEAD_MS_MAX) {
             Err(LinkError::Ahead(number))

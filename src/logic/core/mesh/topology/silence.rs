@@ -41,25 +41,25 @@ impl Topology {
     pub(super) fn avoid_if_silent(&mut self, key: EdgeKey) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_silent && own.seeks_detour) else { return };
         own.seeks_detour = false;
-        let place = own.place;
+        let index = own.place;
         let by = own.end;
-        let Some(&LinkState::Up { epoch, .. }) = self.edges.get(place).and_then(|edge| edge.state.as_ref()) else {
+        let Some(&LinkState::Up { epoch, .. }) = self.edges.get(index).and_then(|edge| edge.state.as_ref()) else {
             return;
         };
-        if self.has_detour(place)
-            && let Some(end) = self.consent(place, epoch, LinkStatement::Down)
+        if self.has_detour(index)
+            && let Some(end) = self.consent(index, epoch, LinkStatement::Down)
         {
-            self.adopt(place, LinkState::Down { epoch, by, end }, None);
+            self.adopt(index, LinkState::Down { epoch, by, end }, None);
         }
     }
 
     /// Notes that an edge of the fabric is about to be known as up. It may be a detour, or an avoided edge that
     /// returns.
-    pub(super) fn note_up(&mut self, place: usize) {
-        let state = self.edges.get(place).and_then(|edge| edge.state.as_ref());
+    pub(super) fn note_up(&mut self, index: usize) {
+        let state = self.edges.get(index).and_then(|edge| edge.state.as_ref());
         for own in self.own_edges.values_mut() {
             own.seeks_detour = true;
-            if own.place == place && own.is_avoided(state) {
+            if own.place == index && own.is_avoided(state) {
                 own.returned = Some(self.ticked);
             }
         }
@@ -72,9 +72,9 @@ impl Topology {
     }
 
     /// Returns true if other edges that are up join the ends of this one.
-    fn has_detour(&self, place: usize) -> bool {
-        let Some(ends) = self.edges.get(place).map(|edge| edge.ends) else { return false };
-        let others = self.edges().enumerate().filter(|(other, _)| *other != place);
+    fn has_detour(&self, index: usize) -> bool {
+        let Some(ends) = self.edges.get(index).map(|edge| edge.ends) else { return false };
+        let others = self.edges().enumerate().filter(|(other, _)| *other != index);
         let links: Vec<RouteEdge> = others
             .filter_map(|(_, (_, [a, b], cost))| Some(RouteEdge { cost: cost?, ..RouteEdge::between([a, b]) }))
             .collect();

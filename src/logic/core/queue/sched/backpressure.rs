@@ -21,23 +21,26 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Notes that a frame of `frame` bytes was queued in a lane that held `before` bytes and may hold `max`.
-    pub(super) fn pushed(&mut self, before: usize, frame: usize, max: usize, now: Time) {
-        if before == 0 {
+    /// Notes that a frame of `frame_bytes` was queued in a lane that held `before_bytes` and may hold `max_bytes`.
+    pub(super) fn pushed(&mut self, before_bytes: usize, frame_bytes: usize, max_bytes: usize, now: Time) {
+        if before_bytes == 0 {
             *self = Self { served: now, ..Self::default() };
         }
-        self.frame = self.frame.max(frame);
-        let held = before + frame;
-        // Several publishers may each add their input before they notice that the lane is nearly full.
-        if self.until.is_none() && (held > max / 8 * 5 || held + self.frame > max) {
+        self.frame = self.frame.max(frame_bytes);
+        let held_bytes = before_bytes + frame_bytes;
+        // The threshold is only five eighths, because several publishers may each add their input before they notice that
+        // the lane is nearly full.
+        let is_nearly_full = held_bytes > max_bytes / 8 * 5 || held_bytes + self.frame > max_bytes;
+        if self.until.is_none() && is_nearly_full {
             self.until = Some(self.served.plus_millis(PUBLISHER_WAIT_MS_MAX));
         }
     }
 
-    /// Notes that a part of the lane was sent, and `held` bytes are left.
-    pub(super) fn read(&mut self, held: usize, max: usize, now: Time) {
+    /// Notes that a part of the lane was sent, and `held_bytes` are left.
+    pub(super) fn read(&mut self, held_bytes: usize, max_bytes: usize, now: Time) {
         self.served = now;
-        if held == 0 || held <= max / 2 && held + self.frame <= max {
+        let is_half_empty = held_bytes <= max_bytes / 2 && held_bytes + self.frame <= max_bytes;
+        if held_bytes == 0 || is_half_empty {
             self.until = None;
         }
     }

@@ -143,10 +143,10 @@ impl ClassQueue {
         self.lanes.iter().map(Lane::held).sum()
     }
 
-    /// Returns the state of a lane. `room` is the memory that all lanes together may hold.
-    pub(super) fn backlog(&self, config: &ClassConfig, class: Class, room: usize) -> Backlog {
+    /// Returns the state of a lane. `capacity_bytes` is the memory that all lanes together may hold.
+    pub(super) fn backlog(&self, config: &ClassConfig, class: Class, capacity_bytes: usize) -> Backlog {
         let lane = self.lane(class);
-        let is_full = lane.held() > config.lane_max(class) / 4 * 3 || self.held() > room / 4 * 3;
+        let is_full = lane.held() > config.lane_max(class) / 4 * 3 || self.held() > capacity_bytes / 4 * 3;
         Backlog { bytes: lane.bytes(), is_full, since: lane.since() }
     }
 
@@ -176,8 +176,10 @@ impl ClassQueue {
         let mut lost = DroppedFrames::default();
         if !frame.admitted && (excess > 0 || !self.has_capacity(config, class, frame.len())) {
             let lane = self.lane(class);
+            // The frame must fit beside the frames that cannot be dropped, unless these are all pinned.
             let fits = lane.kept() == lane.pinned_held() || lane.kept() + frame.held() <= config.lane_max(class);
-            if class != Class::Live || !fits || lane.held() - lane.kept() < excess {
+            let droppable_bytes = lane.held() - lane.kept();
+            if class != Class::Live || !fits || droppable_bytes < excess {
                 return Pushed::DroppedNewest;
             }
             lost = self.drop_until(config, class, frame.len(), lane.held().saturating_sub(excess));

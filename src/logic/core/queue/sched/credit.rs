@@ -21,6 +21,8 @@ const DELAY_MICROS: u64 = 100_000;
 const ROUND_TRIP_MICROS_MAX: u64 = 1_000_000;
 /// Least request of a backlogged lane for a downlink, in bytes. Each request takes a packet on that line.
 const DOWNLINK_STEP_BYTES_MIN: usize = 8 * PACKET_BYTES_DEFAULT;
+/// Size of the window for an uplink, in bursts of the line. See [`CreditWindow::of_uplink`].
+const UPLINK_WINDOW_BURSTS: usize = 3;
 
 /// Rules by which the lanes of an edge request the credit of one line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +43,8 @@ impl CreditWindow {
     /// keeps a full edge supplied while its request waits behind the grants of others.
     #[must_use]
     pub fn of_uplink(bytes_per_s: u64) -> Self {
-        Self { bytes: 3 * burst_bytes(bytes_per_s), step_bytes: quantum_bytes(bytes_per_s), advance_bytes: 0 }
+        let bytes = UPLINK_WINDOW_BURSTS * burst_bytes(bytes_per_s);
+        Self { bytes, step_bytes: quantum_bytes(bytes_per_s), advance_bytes: 0 }
     }
 
     /// Returns the window for the peer's downlink of `bytes_per_s`. It lets one lane fill the line.
@@ -79,8 +82,8 @@ impl Account {
         let covered = self.balance.saturating_add_unsigned(self.requested);
         let missing = backlog_bytes.min(window.bytes).saturating_sub_signed(covered);
         // While half of the advance is left, many small messages share one request.
-        let least = if backlog_bytes > window.bytes { window.step_bytes } else { window.advance_bytes / 2 };
-        if missing < least {
+        let request_min = if backlog_bytes > window.bytes { window.step_bytes } else { window.advance_bytes / 2 };
+        if missing < request_min {
             return 0;
         }
         self.requested += missing;
@@ -126,7 +129,7 @@ impl Credits {
         }
 
         // The edge has joined or left the line, so its accounts for that line start from zero.
-        self.unsent.retain(|(of, ..), _| *of != direction);
+        self.unsent.retain(|(unsent_direction, ..), _| *unsent_direction != direction);
         for accounts in self.accounts.values_mut() {
             *direction.of_mut(accounts) = Default::default();
         }
@@ -145,8 +148,8 @@ impl Credits {
                 if bytes > 0 {
                     *self.unsent.entry((direction, tenant, class)).or_default() += bytes;
                 }
-                let least = class.of_mut(&mut available);
-                *least = account.available(window).min(*least);
+                let limit = class.of_mut(&mut available);
+                *limit = account.available(window).min(*limit);
             }
         }
         if *accounts == Accounts::default() {
@@ -177,7 +180,7 @@ impl Credits {
     /// Forgets the credit and the requests of a tenant whose lanes are reset.
     pub(super) fn forget(&mut self, tenant: TenantKey) {
         self.accounts.remove(&tenant);
-        self.unsent.retain(|(_, of, _), _| *of != tenant);
+        self.unsent.retain(|(_, unsent_tenant, _), _| *unsent_tenant != tenant);
     }
 
     /// Forgets the credit and the requests of all tenants.

@@ -18,7 +18,7 @@ const SPARE_PACKETS: u64 = 16;
 pub struct Flight {
     window_bytes: u64,
     packet_bytes: u64,
-    /// Bytes per second.
+    /// Delivery rate of the path.
     rate: u64,
     /// Bytes of the packets that were in flight at the last acknowledgement.
     in_flight_bytes: u64,
@@ -84,6 +84,7 @@ impl Flight {
     /// window, so that written bytes wait only for the pacing.
     #[must_use]
     pub fn congestion_window(&self) -> u64 {
+        // The margin is an eighth of the window, and a few packets.
         let spare = self.window_bytes / 8 + SPARE_PACKETS * self.packet_bytes;
         (self.window_bytes + spare).saturating_add(self.bytes_of_unsent_micros())
     }
@@ -100,6 +101,7 @@ impl Flight {
         self.window_bytes
     }
 
+    /// Returns the bytes that the path delivers in [`UNSENT_MICROS`].
     const fn bytes_of_unsent_micros(&self) -> u64 {
         self.rate / (1_000_000 / UNSENT_MICROS)
     }

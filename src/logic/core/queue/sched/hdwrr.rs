@@ -10,11 +10,11 @@
 //! A queued frame is never dropped for another tenant. [`admission`] decides which new frames enter a full edge.
 //!
 //! Tenants may have their own connections ([`Hdwrr::gate`]). While such a connection is missing or busy, its tenant is
-//! held: its frames stay queued and count against every limit, but it takes no turns and delays no other tenant.
+//! *gated*: its frames stay queued and count against every limit, but it takes no turns and delays no other tenant.
 //!
-//! A tenant above a cap ([`Hdwrr::set_terms`]) rests in the same way until the cap has tokens. If only one class is
-//! above its cap, the other classes continue. Caps are checked when the tenant has its turn, not when a frame is
-//! queued. So the drainer always knows when to return ([`Hdwrr::wakes_at`]).
+//! A tenant above a cap ([`Hdwrr::set_terms`]) is *throttled*: it waits in the same way until the cap has tokens. If
+//! only one class is above its cap, the other classes continue. Caps are checked when the tenant has its turn, not when
+//! a frame is queued. So the drainer always knows when to return ([`Hdwrr::wakes_at`]).
 //!
 //! If the edge passes a line ([`Hdwrr::set_credit_window`]), a lane without credit waits in the same way for a grant.
 
@@ -111,7 +111,7 @@ pub struct Hdwrr {
     weights: HashMap<TenantKey, u32>,
     /// Caps and class weights of tenants, unless they are the default ones.
     tenant_shapers: HashMap<TenantKey, Box<TenantShaper>>,
-    /// Tenants that rest because they are above a cap, by the end of their rest.
+    /// Tenants that are above a cap, by the time at which they may send again.
     resting: BTreeSet<(Time, TenantKey)>,
     /// Rate limiter of the whole edge, if the edge has a stated rate.
     shaper: Option<Shaper>,
@@ -147,7 +147,7 @@ struct Flow {
     lacks_credit: bool,
     /// True if the tenant's own connection is missing or busy.
     is_held: bool,
-    /// End of the rest, if the tenant is above a cap. It is also in `resting` then.
+    /// Time until which the tenant is throttled, if it is above a cap. It is also in `throttled` then.
     rests: Option<Time>,
     /// True if the tenant's terms have a bandwidth cap. Other tenants need no look-up of their shaper for a slice.
     is_capped: bool,
@@ -234,7 +234,8 @@ impl Hdwrr {
     ) -> Option<Slice> {
         let flow = self.flows.get_mut(&tenant)?;
         if flow.is_capped
-            && let Some(until) = self.tenant_shapers.get(&tenant).and_then(|pace| pace.apply_caps(&mut flow.lanes, now))
+            && let Some(until) =
+                self.tenant_shapers.get(&tenant).and_then(|shaper| shaper.apply_caps(&mut flow.lanes, now))
         {
             self.rest(tenant, until);
             return None;
@@ -425,8 +426,8 @@ impl Hdwrr {
         let mut flow = self.spare.pop().unwrap_or_default();
         flow.is_held = self.open.as_ref().is_some_and(|open| !open.contains(&tenant.own()));
         flow.is_out_of_round = false;
-        let pace = self.tenant_shapers.get(&tenant).map(|pace| pace.terms());
-        flow.set_terms(pace);
+        let terms = self.tenant_shapers.get(&tenant).map(|shaper| shaper.terms());
+        flow.set_terms(terms);
         flow.weight = self.round_weight(tenant);
         self.weight_sum += u64::from(flow.weight);
         self.flows.insert(tenant, flow);
@@ -522,18 +523,19 @@ fn charge_caps(
     bytes: usize,
     now: Time,
 ) {
-    if let Some(pace) = tenant_shapers.get_mut(&tenant) {
-        pace.charge(class, bytes, now);
+    if let Some(shaper) = tenant_shapers.get_mut(&tenant) {
+        shaper.charge(class, bytes, now);
     }
     if tenant.is_granted()
-        && let Some(pace) = tenant_shapers.get_mut(&tenant.own())
+        && let Some(shaper) = tenant_shapers.get_mut(&tenant.own())
     {
-        pace.charge(class, bytes, now);
+        shaper.charge(class, bytes, now);
     }
 }
 
 impl Lanes for Hdwrr {
-    /// Returns true if the drainer has no work. Frames of tenants that are held, rest or await credit do not count.
+    /// Returns true if the drainer has no work. Frames of tenants that are gated, throttled or without credit do not
+    /// count.
     fn is_empty(&self) -> bool {
         self.sums.active == 0 && !self.credits.has_requests()
     }

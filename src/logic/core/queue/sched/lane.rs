@@ -14,10 +14,11 @@ use crate::usage::Volume;
 /// Counts of the messages in a slice. Pinned frames do not count as messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
-    /// Number of the messages that end in them.
+    /// Number of the messages that end in the slice.
     pub(super) messages: u64,
     /// Those of them that count in the usage.
     pub(super) counted: Volume,
+    /// Bytes of the slice that belong to messages.
     pub(super) message_bytes: usize,
 }
 
@@ -165,19 +166,18 @@ impl Lane {
 
     /// Coalesces a response with the last frame if that frame consists of short responses, too. Thousands of separate
     /// frames would take far more memory than their bytes. Returns false if the response does not fit.
-    pub(super) fn extend_answers(&mut self, answer: &[u8]) -> bool {
+    pub(super) fn extend_answers(&mut self, response: &[u8]) -> bool {
         let Some(last) = self.frames.back_mut() else { return false };
-        if !last.pinned || last.len() + answer.len() > ANSWERS_TOGETHER_BYTES_MAX {
+        if !last.pinned || last.len() + response.len() > ANSWERS_TOGETHER_BYTES_MAX {
             return false;
         }
-
         // The buffer is extended in place, unless it is shared.
-        let answers = std::mem::take(&mut last.bytes).try_into_mut();
-        let mut answers = answers.unwrap_or_else(|shared| BytesMut::from(&shared[..]));
-        answers.extend_from_slice(answer);
-        last.bytes = answers.freeze();
-        self.bytes += answer.len();
-        self.pinned_held += answer.len();
+        let mut responses =
+            std::mem::take(&mut last.bytes).try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+        responses.extend_from_slice(response);
+        last.bytes = responses.freeze();
+        self.bytes += response.len();
+        self.pinned_held += response.len();
         true
     }
 
@@ -255,7 +255,8 @@ impl Lane {
 
     /// Removes the first frame as a whole. If `expires`, expired frames are added to `aged` instead.
     pub(super) fn pop(&mut self, expires: bool, now: Time, aged: &mut DroppedFrames) -> Option<QueuedFrame> {
-        let frame = self.next_frame(true, expires, now, aged);
+        let may_begin = true;
+        let frame = self.next_frame(may_begin, expires, now, aged);
         if let Some(frame) = &frame {
             self.bytes -= frame.len();
         }
@@ -265,14 +266,20 @@ impl Lane {
         frame
     }
 
-    /// Removes the partly sent frame or, if `begin` is true, the next frame that has not expired. The caller subtracts
-    /// the bytes that it takes from `self.bytes`.
+    /// Removes the partly sent frame or, if `may_begin` is true, the next frame that has not expired. The caller
+    /// subtracts the bytes that it takes from `self.bytes`.
     #[inline]
-    fn next_frame(&mut self, begin: bool, expires: bool, now: Time, aged: &mut DroppedFrames) -> Option<QueuedFrame> {
+    fn next_frame(
+        &mut self,
+        may_begin: bool,
+        expires: bool,
+        now: Time,
+        aged: &mut DroppedFrames,
+    ) -> Option<QueuedFrame> {
         if let Some(frame) = self.partial.take() {
             return Some(frame);
         }
-        if !begin {
+        if !may_begin {
             return None;
         }
         while let Some(frame) = self.pop_front() {

@@ -174,7 +174,7 @@ impl Line {
 
     /// Forgets the requests of an edge whose bridge has ended.
     pub fn forget_edge(&mut self, edge: EdgeKey) {
-        for ((tenant, class, _), _) in self.wanted.extract_if(|(_, _, of), _| *of == edge) {
+        for ((tenant, class, _), _) in self.wanted.extract_if(|(_, _, lane_edge), _| *lane_edge == edge) {
             if let Some(requests) = self.tenants.get_mut(&tenant) {
                 class.of_mut(&mut requests.edges).retain(|other| *other != edge);
             }

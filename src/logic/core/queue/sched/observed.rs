@@ -60,15 +60,15 @@ impl ObservedLanes {
         self.held
     }
 
-    /// Queues a frame of `tenant` by the rule of its class. All observed tenants together have the same capacity as
-    /// the session's own tenant.
+    /// Queues a frame of `tenant` by the rule of its class. All observed tenants together have the same capacity as the
+    /// session's own tenant.
     pub(super) fn push(
         &mut self,
         config: &ClassConfig,
         tenant: TenantKey,
         class: Class,
         frame: QueuedFrame,
-        is_short: bool,
+        is_memory_short: bool,
         now: Time,
     ) -> Pushed {
         let count = self.queues.len() + usize::from(!self.queues.contains_key(&tenant));
@@ -79,7 +79,7 @@ impl ObservedLanes {
             ObservedTenant { queue: ClassQueue::default(), served: self.virtual_time }
         });
         let before = observed.queue.held();
-        let pushed = if is_short {
+        let pushed = if is_memory_short {
             observed.queue.push_in_place(&config, class, frame, now)
         } else {
             observed.queue.push(&config, class, frame, Pressure { excess: 0, is_short: false }, now)

@@ -1,8 +1,8 @@
 //! Token buckets that enforce one tenant's bandwidth caps on one connection between brokers (an *edge*).
 //!
-//! A cap is a bucket of bytes that is charged for sent bytes. A tenant or class that has used it up rests until the
-//! bucket holds a packet again, so that the edge does not wake up for every byte. Tokens and debt outlive the tenant's
-//! queue. So neither an empty queue nor a change of the cap yields extra tokens.
+//! A cap is a bucket of bytes that is charged for sent bytes. A tenant or class that has used it up is throttled until
+//! the bucket holds a packet again, so that the edge does not wake up for every byte. Tokens and debt outlive the
+//! tenant's queue. So neither an empty queue nor a change of the cap yields extra tokens.
 
 use super::classes::ClassQueue;
 use crate::access::bundle::EdgeTerms;
@@ -39,15 +39,17 @@ impl TenantShaper {
         }
     }
 
-    /// Sets the resting classes in the lanes. Returns the end of the whole tenant's rest, or `None` if it may send now.
+    /// Marks the throttled classes in the lanes. Returns the time until which the whole tenant is throttled, or `None`
+    /// if it may send now.
     pub(super) fn apply_caps(&self, lanes: &mut ClassQueue, now: Time) -> Option<Time> {
-        let of_classes = self.classes.each_ref().map(|cap| rests_until(cap.as_ref()));
-        lanes.set_resting(of_classes.map(|until| until > now));
+        let by_class = self.classes.each_ref().map(|cap| rests_until(cap.as_ref()));
+        lanes.set_resting(by_class.map(|until| until > now));
 
         // The tenant may send when its overall cap allows it, and so does the cap of one class that has frames to send.
-        let soonest = Class::ALL.iter().zip(of_classes).filter(|(class, _)| lanes.can_send(**class));
-        let until = rests_until(self.all.as_ref()).max(soonest.map(|(_, until)| until).min().unwrap_or_default());
-        (until > now).then_some(until)
+        let backlogged = Class::ALL.iter().zip(by_class).filter(|(class, _)| lanes.can_send(**class));
+        let soonest_class = backlogged.map(|(_, until)| until).min().unwrap_or_default();
+        let until = rests_until(self.all.as_ref()).max(soonest_class);
+        if until > now { Some(until) } else { None }
     }
 }
 
@@ -56,6 +58,7 @@ fn rests_until(cap: Option<&Cap>) -> Time {
     cap.map_or(Time(0), |cap| cap.rests_until)
 }
 
+/// Token bucket of one cap.
 #[derive(Debug)]
 struct Cap {
     bucket: TokenBucket,
@@ -63,11 +66,13 @@ struct Cap {
 }
 
 impl Cap {
+    /// Creates, changes or removes a cap, so that it has this rate in bytes per second.
     fn adapt(cap: &mut Option<Self>, rate: Option<u64>, now: Time) {
         let Some(rate) = rate else {
             *cap = None;
             return;
         };
+        // The burst holds at least two packets.
         let burst = (rate.saturating_mul(EDGE_CAP_BURST_MS) / 1000).max(2 * PACKET_BYTES_DEFAULT as u64);
         match cap {
             Some(cap) => {
@@ -83,6 +88,7 @@ impl Cap {
         self.rest(now);
     }
 
+    /// Computes the end of the throttling. An empty bucket must first refill with one packet.
     fn rest(&mut self, now: Time) {
         let is_over = self.bucket.wait_micros(1, now) > 0;
         let wait = if is_over { self.bucket.wait_micros(PACKET_BYTES_DEFAULT as u64, now) } else { 0 };

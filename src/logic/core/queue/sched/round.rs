@@ -19,7 +19,8 @@ use std::collections::{BinaryHeap, VecDeque};
 use crate::keys::TenantKey;
 use crate::limits::GRANTED_SHARE_DIVISOR;
 
-/// Returns the weight of a tenant's key in a round. Granted messages get a part of the tenant's weight.
+/// Returns the weight of a tenant's key in a round. Own messages have [`GRANTED_SHARE_DIVISOR`] times the weight of
+/// granted ones.
 pub(super) const fn part_of(tenant: TenantKey, weight: u32) -> u32 {
     if tenant.is_granted() { weight } else { weight.saturating_mul(GRANTED_SHARE_DIVISOR) }
 }

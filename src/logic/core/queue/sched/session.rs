@@ -161,13 +161,13 @@ impl SessionLanes {
     /// [`SLOW_CONSUMER_MS_MAX`].
     pub fn shed(&mut self, now: Time, drops: &mut Drops) {
         let Some(charge) = &self.charge else { return };
-        let keep = charge.account().keep();
-        if self.held() <= keep {
+        let held_max = charge.account().keep();
+        if self.held() <= held_max {
             return;
         }
-        self.observed.shed(keep.saturating_sub(self.control_held + self.classes.held()), drops);
-        self.classes.shed(keep.saturating_sub(self.control_held + self.observed.held()), None, drops);
-        if self.promised_held() + self.control_held > 0 && self.held() > keep {
+        self.observed.shed(held_max.saturating_sub(self.control_held + self.classes.held()), drops);
+        self.classes.shed(held_max.saturating_sub(self.control_held + self.observed.held()), None, drops);
+        if self.promised_held() + self.control_held > 0 && self.held() > held_max {
             self.full_since.get_or_insert(now);
         }
         self.charge_memory();
@@ -213,13 +213,13 @@ impl SessionLanes {
     pub fn owes_answers(&mut self, now: Time) -> bool {
         self.begin();
         let behind_messages: usize = Class::ALL.iter().map(|class| self.classes.lane(*class).pinned_held()).sum();
-        let owes = self.control_held + behind_messages > self.room.min(SESSION_CONTROL_QUEUE_BYTES_MAX) / 2;
-        if !owes {
+        let is_backlogged = self.control_held + behind_messages > self.room.min(SESSION_CONTROL_QUEUE_BYTES_MAX) / 2;
+        if !is_backlogged {
             self.owes_since = None;
         } else if self.owes_since.is_none() {
             self.owes_since = Some(now);
         }
-        owes
+        is_backlogged
     }
 
     /// Queues a response behind the messages in the lane of `class`, for protocols in which the order of responses and
@@ -228,13 +228,13 @@ impl SessionLanes {
     ///
     /// # Errors
     /// Same as [`Self::push_control`].
-    pub fn push_response(&mut self, class: Class, answer: Bytes, now: Time) -> Result<(), ControlOverflow> {
-        let frame = QueuedFrame::new(answer.clone()).pinned();
+    pub fn push_response(&mut self, class: Class, response: Bytes, now: Time) -> Result<(), ControlOverflow> {
+        let frame = QueuedFrame::new(response.clone()).pinned();
         if self.classes.lane(class).pinned_held() + frame.held() > self.config.lane_max(class) {
-            return self.push_control(answer);
+            return self.push_control(response);
         }
         self.begin();
-        let pushed = if self.classes.lane_mut(class).extend_answers(&answer) {
+        let pushed = if self.classes.lane_mut(class).extend_answers(&response) {
             Pushed::Queued
         } else {
             self.push(class, frame, now)
@@ -242,7 +242,7 @@ impl SessionLanes {
         self.charge_memory();
         match pushed {
             Pushed::Queued => Ok(()),
-            Pushed::DroppedNewest => self.push_control(answer),
+            Pushed::DroppedNewest => self.push_control(response),
             Pushed::DroppedOldest { frames, bytes } => {
                 self.displaced.add(None, class, self.lost_by(), DroppedFrames { frames, bytes });
                 Ok(())
@@ -271,8 +271,8 @@ impl SessionLanes {
         // The tenant's memory limit applies in addition to the limit of the lane.
         let may_be_short = self.room != usize::MAX && !frame.admitted;
         // A response in a lane has the same minimum capacity as one in the control queue.
-        let room = if frame.pinned { self.room.max(SESSION_CONTROL_QUEUE_BYTES_MIN) } else { self.room };
-        self.is_short = may_be_short && self.held() + frame.held() > room;
+        let capacity_bytes = if frame.pinned { self.room.max(SESSION_CONTROL_QUEUE_BYTES_MIN) } else { self.room };
+        self.is_short = may_be_short && self.held() + frame.held() > capacity_bytes;
         if self.is_short {
             self.classes.push_in_place(&self.config, class, frame, now)
         } else {
@@ -312,14 +312,14 @@ impl SessionLanes {
         }
         let lane = self.classes.lane(class);
         let taken = reserved + if lane.takes_any() { 0 } else { lane.held() };
-        let free = if taken == 0 { usize::MAX } else { self.config.lane_max(class).saturating_sub(taken) };
+        let free_in_lane = if taken == 0 { usize::MAX } else { self.config.lane_max(class).saturating_sub(taken) };
 
         // The tenant's memory limit may be tighter than the limit of the lane.
         self.begin();
         let free = match self.room {
-            usize::MAX => free,
-            // Lossy frames are dropped for it, at the latest in [`Self::shed`].
-            room => free.min(room.saturating_sub(self.promised_held() + reserved)),
+            usize::MAX => free_in_lane,
+            // Lossy frames do not count, because they are dropped for a reliable one, at the latest in `shed`.
+            capacity_bytes => free_in_lane.min(capacity_bytes.saturating_sub(self.promised_held() + reserved)),
         };
         if free < bytes && reserved == 0 && self.may_fill_up(class) {
             self.full_since.get_or_insert(now);
@@ -378,11 +378,8 @@ impl SessionLanes {
             self.sent_bytes += slice.bytes as u64;
 
             // Only progress in the session's own lanes ends backpressure, or resets the slow-consumer timer.
-            match slice.class {
-                _ if tenant.is_some() => {}
-                Class::Live => self.backpressure.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
-                Class::Tele => {}
-                Class::Ctrl | Class::Bulk => self.full_since = None,
+            if tenant.is_none() {
+                self.note_progress(slice.class, now);
             }
         }
         if filled > 0 {
@@ -430,18 +427,25 @@ impl SessionLanes {
         classes.filter_map(|class| Some((later_pushes(class)?, class))).max().map(|(_, class)| class)
     }
 
-    /// Removes the first frame of such a lane, for a machine that translates frames and so chooses among the lanes
-    /// itself. The caller must then call [`Self::charge_memory`].
+    /// Removes the first frame of a lane of the session's own tenant. This is for a state machine that translates
+    /// frames, and so chooses among the lanes itself. The caller must then call [`Self::charge_memory`].
     pub fn pop_frame(&mut self, class: Class, now: Time, drops: &mut Drops) -> Option<QueuedFrame> {
         let frame = self.classes.pop_frame(class, now, drops)?;
         self.sent_messages += u64::from(frame.frames);
         self.sent_bytes += frame.len() as u64;
+        self.note_progress(class, now);
+        Some(frame)
+    }
+
+    /// Updates the backpressure or the slow-consumer timer, after bytes have left a lane of the session's own
+    /// tenant.
+    #[inline]
+    fn note_progress(&mut self, class: Class, now: Time) {
         match class {
             Class::Live => self.backpressure.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
             Class::Tele => {}
             Class::Ctrl | Class::Bulk => self.full_since = None,
         }
-        Some(frame)
     }
 
     /// Returns the bytes that remain of the frame in which the last write ended; zero between frames.

@@ -12,7 +12,7 @@ const INTERVAL_MICROS: u64 = 200_000;
 /// Time of the rate for which charged bytes wait for their report, in microseconds. Unused grants are refunded up to
 /// it.
 const UNREPORTED_MICROS_MAX: u64 = 400_000;
-/// The scheduler keeps one in this many bytes of the rate, however much other traffic there is.
+/// Divisor of the stated rate: the scheduler keeps at least this fraction, however much other traffic there is.
 const KEPT_ONE_IN: u64 = 4;
 
 /// Token bucket for the bytes on the wire.

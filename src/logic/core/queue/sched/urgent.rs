@@ -51,6 +51,7 @@ pub struct CumulativeAck {
     pub through: u64,
 }
 
+/// Urgent frame that waits.
 #[derive(Debug)]
 struct Entry {
     frame: QueuedFrame,

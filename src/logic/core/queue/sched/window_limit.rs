@@ -67,6 +67,7 @@ impl WindowLimit {
 
         if lost_packets >= LOST_PACKETS_MAX || now >= self.needed_at.plus_millis(KEPT_MS) {
             self.steps.pop();
+        // The limit grows when three quarters of it are in use.
         } else if sample.in_flight_bytes >= self.bytes() / 4 * 3 && self.steps.len() < STEPS_MAX {
             self.steps.extend(pool.lend(STEP_BYTES));
         }

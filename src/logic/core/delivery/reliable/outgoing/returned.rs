@@ -73,10 +73,10 @@ impl<M: Clone, R> Outgoing<M, R> {
         let copy = target.copies.get_mut(index)?;
         let found = copy.groups.iter().position(|listed| listed == group)?;
         let groups = SmallVec::from_iter([copy.groups.remove(found)]);
-        let message = self.unacknowledged.get(&seq)?;
-        let receipt = message.receipt;
-        let bytes = message.bytes;
-        let message = message.message.clone();
+        let stored = self.unacknowledged.get(&seq)?;
+        let receipt = stored.receipt;
+        let bytes = stored.bytes;
+        let message = stored.message.clone();
         // The copy stays until it is acknowledged, so the orphan needs its own share of the receipt.
         self.retain(receipt);
         Some(Orphan { message, bytes, groups, plain: false, counts: true, receipt })

@@ -108,13 +108,15 @@ impl<M: Clone, R> Outgoing<M, R> {
         sendings.sort_by_key(|sending| sending.seq);
     }
 
-    /// Releases the unsent copies of message `seq` whose first hop is `way`, each after the earlier copies for its
+    /// Releases the unsent copies of message `seq` that go over `first_hop`, each after the earlier copies for its
     /// target.
-    fn release_over(&mut self, way: FirstHop, seq: u64, now: Time, sendings: &mut Vec<Sending<M>>) {
+    fn release_over(&mut self, first_hop: FirstHop, seq: u64, now: Time, sendings: &mut Vec<Sending<M>>) {
         let Some(stored) = self.unacknowledged.get_mut(&seq) else { return };
-        let released: Vec<_> = stored.unsent.extract_if(.., |(_, first_hop)| *first_hop == way).collect();
+        let released: Vec<_> = stored.unsent.extract_if(.., |(_, hop)| *hop == first_hop).collect();
         for (broker, _) in released {
-            let Some(target) = self.targets.get_mut(&broker).filter(|target| target.way == Some(way)) else { continue };
+            let Some(target) = self.targets.get_mut(&broker).filter(|target| target.way == Some(first_hop)) else {
+                continue;
+            };
             while let Some((copy, step)) = target.next_through(seq, now)
                 && let Some(stored) = self.unacknowledged.get(&copy.seq)
             {

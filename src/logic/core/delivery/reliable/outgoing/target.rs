@@ -27,6 +27,7 @@ pub(super) struct UnackedCopy {
     pub(super) counts: bool,
     /// Time at which the message was accepted.
     pub(super) since: Time,
+    /// Time of the last transmission; `None` before the first one.
     pub(super) sent: Option<Time>,
     pub(super) is_retransmission: bool,
     /// Value of [`Target::delivered`] when the copy was sent.
@@ -124,7 +125,7 @@ impl Target {
         });
         self.bytes += bytes;
 
-        // Only `look` switches to another path, because all earlier copies must be sent on that path first.
+        // Only `check_route` switches to another path, because all earlier copies must be sent on that path first.
         if wanted.way.is_none() || self.way != wanted.way {
             return None;
         }
@@ -137,10 +138,11 @@ impl Target {
 
     /// Removes the copies up to `through`, adds them to `done`, and adapts the window. Returns their size in bytes.
     pub(super) fn remove_through(&mut self, through: u64, now: Time, done: &mut SmallVec<[DoneCopy; 16]>) -> usize {
+        // The window counts as used if at least half of it was filled.
         let was_window_used = self.bytes.min(self.flight_limit.bytes()) * 2 >= self.window.bytes();
         let mut freed_bytes = 0;
         let mut largest_bytes = 0;
-        let mut sample = None;
+        let mut last_acknowledged = None;
         while self.copies.front().is_some_and(|copy| copy.seq <= through) {
             let Some(copy) = self.copies.pop_front() else { break };
             // After a rewind, an acknowledged copy may no longer count as in flight.
@@ -151,11 +153,16 @@ impl Target {
             self.bytes -= copy.bytes;
             freed_bytes += copy.bytes;
             largest_bytes = largest_bytes.max(copy.bytes);
-            sample = copy.sent.map(|sent| (now.micros_since(sent), copy.delivered_before, copy.is_retransmission));
             done.push(DoneCopy { seq: copy.seq, counts: copy.counts });
+            last_acknowledged = Some(copy);
         }
+        // Half of the freed bytes repay the overdraft, and the other half is available to publishers.
         self.overdraft = self.overdraft.saturating_sub(freed_bytes.div_ceil(2));
-        let Some((micros, delivered_before, is_retransmission)) = sample else { return freed_bytes };
+        let Some(UnackedCopy { sent: Some(sent_at), delivered_before, is_retransmission, .. }) = last_acknowledged
+        else {
+            return freed_bytes;
+        };
+        let micros = now.micros_since(sent_at);
 
         // The acknowledgement of a retransmitted copy may belong to either transmission (Karn's algorithm).
         if !is_retransmission {
@@ -163,7 +170,8 @@ impl Target {
         }
         self.delivered = self.delivered.wrapping_add(freed_bytes);
         let delivered = self.delivered.wrapping_sub(delivered_before);
-        if self.flight_limit.measured(delivered, micros, self.idle_round_trip_micros()) {
+        let is_congested = self.flight_limit.measured(delivered, micros, self.idle_round_trip_micros());
+        if is_congested {
             self.window.shrink(freed_bytes, self.flight_limit.bytes());
         } else {
             self.window.acknowledged(freed_bytes, was_window_used);
@@ -252,15 +260,15 @@ impl Target {
         if has_lasted(self.last_acknowledgement, RELIABLE_SILENT_MS_MAX) {
             return Outlook::Gone;
         }
-        let Some(Route { way, round_trip_ms }) = route else {
+        let Some(Route { way: first_hop, round_trip_ms }) = route else {
             let since = *self.unreachable_since.get_or_insert(now);
             return if has_lasted(since, RELIABLE_GIVE_UP_MS) { Outlook::Gone } else { Outlook::Unreachable };
         };
         self.route_micros = round_trip_ms.saturating_mul(1000);
         let has_returned = self.unreachable_since.take().is_some();
-        if self.way != Some(way) {
+        if self.way != Some(first_hop) {
             // Copies on the old path may be lost, so all are retransmitted without a probe.
-            self.way = Some(way);
+            self.way = Some(first_hop);
             self.window.rerouted();
             self.not_before = now;
             self.rewind(0);

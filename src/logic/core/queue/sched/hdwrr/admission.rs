@@ -1,10 +1,10 @@
 //! Admission control for the queues of an edge. A flood must never keep another tenant's frames out.
 //!
-//! The limit for all lanes is a threshold, which the tenants with a place share by weight. A frame enters if, before it
-//! is counted, one of these conditions holds:
+//! The limit for all lanes is a threshold, which the tenants in the scheduler share by weight. A frame enters if,
+//! before it is counted, one of these conditions holds:
 //!
 //! - The edge is below the threshold.
-//! - The tenant is below its part.
+//! - The tenant is below its share.
 //! - The lane is nearly empty.
 //!
 //! So the size of a frame does not matter, and no frame is dropped for another tenant. Otherwise a `live` frame
@@ -49,7 +49,7 @@ impl Hdwrr {
         pushed
     }
 
-    /// Returns true if `held` bytes are at least the tenant's part of the threshold.
+    /// Returns true if `held` bytes are at least the tenant's share of the threshold.
     pub(super) fn reaches_part(&self, flow: &Flow, held: usize) -> bool {
         held as u128 * u128::from(self.weight_sum) >= self.config.held_bytes_max as u128 * u128::from(flow.weight)
     }
@@ -70,8 +70,11 @@ impl Hdwrr {
         // Below the threshold, an empty queue takes any one frame, so that a tenant without memory never stalls.
         let needs_memory = is_full || flow.held > 0;
         self.is_short = needs_memory && flow.is_short_of(&frame, tenant, self.pool.as_ref());
-        if self.is_short && !(may_enter && flow.displace_lossy(tenant, class, &frame, is_full, drops)) {
-            return flow.lanes.push_in_place(config, class, frame, now);
+        if self.is_short {
+            let has_freed_memory = may_enter && flow.displace_lossy(tenant, class, &frame, is_full, drops);
+            if !has_freed_memory {
+                return flow.lanes.push_in_place(config, class, frame, now);
+            }
         }
 
         let lane_held = flow.lanes.lane(class).held();
@@ -118,6 +121,7 @@ impl Flow {
         let lossy = self.held - reliable;
         // The frame may be larger than all that it displaces only where an empty queue would take it.
         let fits = lossy >= frame.held() || (!is_edge_full && reliable < SMALL_BYTES);
+        // Lossy frames yield only while they hold more memory than the reliable lane.
         if !class.is_reliable() || lossy <= self.lanes.lane(class).held() || !fits {
             return false;
         }

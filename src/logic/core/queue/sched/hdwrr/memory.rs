@@ -27,15 +27,15 @@ impl Share {
         Self { charge, credit: 0 }
     }
 
-    /// Returns true if the tenant may not hold `bytes` more here.
-    fn is_short(&mut self, held: usize, bytes: usize, least: usize) -> bool {
+    /// Returns true if the tenant may not hold `bytes` more here. The queue may always grow to `capacity_min` bytes.
+    fn is_short(&mut self, held: usize, bytes: usize, capacity_min: usize) -> bool {
         if let Some(left) = self.credit.checked_sub(bytes) {
             self.credit = left;
             return false;
         }
 
         // The local credit is used up, so the shared account decides.
-        let capacity = self.charge.account().room().max(least);
+        let capacity = self.charge.account().room().max(capacity_min);
         let Some(left) = capacity.checked_sub(held + bytes) else {
             self.credit = 0;
             return true;
@@ -53,8 +53,8 @@ impl Flow {
             return false;
         }
         self.open_share(tenant, pool);
-        let least = if frame.pinned { SESSION_CONTROL_QUEUE_BYTES_MIN } else { MEMORY_STEP_BYTES };
-        self.share.as_mut().is_some_and(|share| share.is_short(self.held, frame.held(), least))
+        let capacity_min = if frame.pinned { SESSION_CONTROL_QUEUE_BYTES_MIN } else { MEMORY_STEP_BYTES };
+        self.share.as_mut().is_some_and(|share| share.is_short(self.held, frame.held(), capacity_min))
     }
 
     pub(super) fn charge(&mut self, tenant: TenantKey, pool: Option<&Arc<Pool>>) {
@@ -85,8 +85,8 @@ impl Hdwrr {
     #[must_use]
     pub fn backlog(&self, tenant: TenantKey, class: Class) -> Backlog {
         let Some(flow) = self.flows.get(&tenant) else { return Backlog::default() };
-        let room = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().room());
-        flow.lanes.backlog(&self.config.classes, class, room)
+        let capacity_bytes = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().room());
+        flow.lanes.backlog(&self.config.classes, class, capacity_bytes)
     }
 
     /// Returns the reason for drops in the last push.
@@ -99,16 +99,16 @@ impl Hdwrr {
     pub fn shed(&mut self, drops: &mut Drops) {
         let mut tenants = Vec::new();
         for (tenant, flow) in &self.flows {
-            let keep = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().keep());
-            if flow.held > keep {
-                tenants.push((*tenant, keep));
+            let held_max = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().keep());
+            if flow.held > held_max {
+                tenants.push((*tenant, held_max));
             }
         }
         // The order of the map differs between processes.
         tenants.sort_unstable();
-        for (tenant, keep) in tenants {
+        for (tenant, held_max) in tenants {
             let Some(flow) = self.flows.get_mut(&tenant) else { continue };
-            flow.lanes.shed(keep, Some(tenant), drops);
+            flow.lanes.shed(held_max, Some(tenant), drops);
             self.update(tenant);
         }
     }

@@ -19,6 +19,7 @@ impl Hdwrr {
     #[must_use]
     pub fn fills_its_part(&self, tenant: TenantKey) -> bool {
         let is_edge_full = self.sums.held > self.config.held_bytes_max / 4 * 3;
+        // Four thirds of the held bytes reach the share exactly if the held bytes reach three quarters of it.
         is_edge_full && self.flows.get(&tenant).is_some_and(|flow| self.reaches_part(flow, flow.held + flow.held / 3))
     }
 }

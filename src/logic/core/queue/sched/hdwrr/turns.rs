@@ -39,7 +39,7 @@ impl Hdwrr {
         }
         if let Some(flow) = self.flows.get_mut(&tenant) {
             flow.set_terms(Some(&terms));
-            // Its next turn shows if it must rest all the same.
+            // The tenant's next turn shows whether it is still above a cap.
             self.end_rest(tenant);
         }
     }
@@ -47,7 +47,7 @@ impl Hdwrr {
     /// Returns a tenant's terms.
     #[must_use]
     pub fn terms(&self, tenant: TenantKey) -> EdgeTerms {
-        self.tenant_shapers.get(&tenant).map_or(EdgeTerms::DEFAULT, |pace| *pace.terms())
+        self.tenant_shapers.get(&tenant).map_or(EdgeTerms::DEFAULT, |shaper| *shaper.terms())
     }
 
     /// Returns true if a lane waits because its class or its tenant is above a cap.
@@ -61,13 +61,13 @@ impl Hdwrr {
         self.resting.len()
     }
 
-    /// Returns the time at which the first resting tenant may continue. The drainer must return by itself then, and
+    /// Returns the time at which the first throttled tenant may continue. The drainer must return by itself then, and
     /// call [`Self::wake`].
     pub fn wakes_at(&self) -> Option<Time> {
         self.resting.first().map(|(until, _)| *until)
     }
 
-    /// Resumes all tenants whose rest has expired.
+    /// Resumes all tenants whose throttling has expired.
     pub fn wake(&mut self, now: Time) {
         while let Some(&(until, tenant)) = self.resting.first()
             && until <= now
@@ -76,17 +76,19 @@ impl Hdwrr {
         }
     }
 
-    /// Lets the tenant rest until `until`.
+    /// Suspends a tenant that is above a cap, until `until`.
     pub(super) fn rest(&mut self, tenant: TenantKey, until: Time) {
         self.resting.insert((until, tenant));
         self.change(tenant, |flow| flow.rests = Some(until));
     }
 
-    /// Ends the rest of a tenant if a new frame may be sent earlier. Its next turn shows how much earlier.
+    /// Resumes a throttled tenant if a new frame may be sent earlier. Its next turn shows how much earlier.
     pub(super) fn end_early_rest(&mut self, tenant: TenantKey, now: Time) {
-        let (Some(flow), Some(pace)) = (self.flows.get_mut(&tenant), self.tenant_shapers.get(&tenant)) else { return };
+        let (Some(flow), Some(shaper)) = (self.flows.get_mut(&tenant), self.tenant_shapers.get(&tenant)) else {
+            return;
+        };
         let Some(until) = flow.rests else { return };
-        let new_until = pace.apply_caps(&mut flow.lanes, now);
+        let new_until = shaper.apply_caps(&mut flow.lanes, now);
         if new_until.is_none_or(|new_until| new_until < until) {
             self.end_rest(tenant);
         }
@@ -99,11 +101,11 @@ impl Hdwrr {
         }
     }
 
-    /// With `on`, holds every tenant until [`Self::release`]. Otherwise holds none.
-    pub fn gate(&mut self, on: bool) {
-        self.open = on.then(HashSet::new);
+    /// Turns the gate on or off. With a gate, every tenant is suspended until [`Self::release`]. Without one, none is.
+    pub fn gate(&mut self, is_on: bool) {
+        self.open = if is_on { Some(HashSet::new()) } else { None };
         for tenant in self.sorted_tenants() {
-            self.change(tenant, |flow| flow.is_held = on);
+            self.change(tenant, |flow| flow.is_held = is_on);
         }
     }
 
@@ -114,7 +116,7 @@ impl Hdwrr {
         tenants
     }
 
-    /// Holds the tenant until [`Self::release`]. Has no effect without a gate.
+    /// Suspends the tenant until [`Self::release`]. Has no effect without a gate.
     pub fn hold(&mut self, tenant: TenantKey) {
         if self.open.as_mut().is_some_and(|open| open.remove(&tenant)) {
             for key in tenant.both() {

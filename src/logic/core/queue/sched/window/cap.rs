@@ -79,8 +79,9 @@ impl Cap {
         let packets = take_packets(&mut self.acknowledged_bytes, bytes, packet_bytes);
         self.losses = self.losses.unbounded_shl(packets);
         if let Some(cap) = self.bytes {
+            // The cap grows slowly while the path has a queue, and by half of the acknowledged bytes otherwise.
             let raised = cap + if self.has_queue() { bytes / PACKET_PARTS } else { bytes / 2 };
-            self.bytes = (raised <= window_bytes).then_some(raised);
+            self.bytes = if raised <= window_bytes { Some(raised) } else { None };
         }
     }
 

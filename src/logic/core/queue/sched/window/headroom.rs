@@ -35,6 +35,7 @@ impl Headroom {
     /// Updates the smoothed jitter with the spread of the round trips in a round with a full window.
     pub(super) fn measure_jitter(&mut self, round: &RoundSample, path_micros: u64) {
         let jitter_micros = round.jitter_micros().min(path_micros);
+        // Exponential moving average, in which the new sample has a weight of 1/8.
         self.jitter_micros = (self.jitter_micros * 7 + jitter_micros) / 8;
     }
 
@@ -69,8 +70,8 @@ impl Headroom {
         self.step_micros = 0;
     }
 
-    /// Resets the headroom because of heavy loss. If the headroom was large enough to have caused the loss, its growth
-    /// also pauses.
+    /// Resets the headroom because of heavy loss. If the headroom was at least an eighth of the round trip, it may have
+    /// caused the loss, so its growth also pauses.
     pub(super) const fn on_overrun(&mut self, path_micros: u64) {
         if self.micros >= path_micros / 8 {
             self.paused_rounds = PAUSE_ROUNDS;

@@ -23,6 +23,7 @@ pub(super) struct LeastRtt {
     measuring: Option<Measuring>,
 }
 
+/// Measurement in progress.
 #[derive(Clone, Copy, Debug)]
 struct Measuring {
     until: Time,
@@ -59,9 +60,10 @@ impl LeastRtt {
                 *self = Self { full_micros: Some(measuring.least_micros), ..Self::new(measuring.least_micros, now) };
             }
         } else if is_limited && micros <= self.micros.saturating_add(self.micros / 16) {
-            // A sample near the minimum, taken without a full window, confirms the minimum.
+            // A sample within a sixteenth of the minimum, taken without a full window, confirms the minimum.
             self.measured = now;
         } else if now.micros_since(self.measured) > self.micros.saturating_mul(AGE_ROUND_TRIPS).max(AGE_MICROS_MIN) {
+            // The minimum is old, so a measurement of two round trips begins.
             let duration_micros = micros.saturating_mul(2).max(MEASURING_MICROS_MIN);
             self.measuring = Some(Measuring { until: now.plus_micros(duration_micros), least_micros: micros });
         }

@@ -35,7 +35,7 @@ impl WindowedMax {
     }
 }
 
-/// Decision how much is added to the window for bursts.
+/// Decides how much is added to the window for bursts.
 ///
 /// A window that is too small for bursts lowers the rate, and the lower rate makes the window smaller. So less is added
 /// only while the rate is more than half of the rate with full additions. If it falls below that, full additions are
@@ -54,17 +54,17 @@ pub(super) struct NeededBurst {
 impl NeededBurst {
     /// Applies the rate of a round without idle time.
     pub(super) fn add(&mut self, rate: u64, now: Time, period_micros: u64) {
-        let ends = now.micros_since(self.period.since) > period_micros;
+        let is_period_over = now.micros_since(self.period.since) > period_micros;
         self.period.add(rate, now, period_micros);
-        if !ends {
+        if !is_period_over {
             return;
         }
-        let seen = self.period.before;
-        if self.sparing && seen < self.known / 2 {
+        let period_rate = self.period.before;
+        if self.sparing && period_rate < self.known / 2 {
             *self = Self { keep: BURST_PERIODS, period: self.period, ..Self::default() };
             return;
         }
-        self.known = self.known.max(seen);
+        self.known = self.known.max(period_rate);
         self.sparing = self.keep == 0 && self.known > 0;
         self.keep = self.keep.saturating_sub(1);
     }

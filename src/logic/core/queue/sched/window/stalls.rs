@@ -39,11 +39,13 @@ impl Stalls {
 
     /// Applies a round. `spread_micros` is the distance between its shortest and longest round trip.
     pub(super) fn add(&mut self, spread_micros: u64, least_rtt_micros: u64) {
-        let is_held_up = spread_micros > (least_rtt_micros / 4 * 3).max(STALL_MICROS_MIN);
+        // A stall delays packets by at least three quarters of a round trip.
+        let has_stalled = spread_micros > (least_rtt_micros / 4 * 3).max(STALL_MICROS_MIN);
         *self = match *self {
             Self::Settling { rounds_left: 0 } => Self::Watching { owed: 0 },
             Self::Settling { rounds_left } => Self::Settling { rounds_left: rounds_left - 1 },
-            Self::Watching { owed } if !is_held_up => Self::Watching { owed: owed.saturating_sub(1) },
+            Self::Watching { owed } if !has_stalled => Self::Watching { owed: owed.saturating_sub(1) },
+            // Each stall adds to the debt. A stall on top of a debt of more than one stall marks the link as lossy.
             Self::Watching { owed } if owed <= ROUNDS_PER_STALL => Self::Watching { owed: owed + ROUNDS_PER_STALL },
             Self::Watching { .. } => Self::Lossy { rounds_left: LOSSY_ROUNDS },
             Self::Lossy { rounds_left: 0 } => Self::default(),
