@@ -18,6 +18,7 @@ pub const SENDER_PREFIX: &str = "$SENDER.";
 /// Key in the metadata of a stream that stores the header.
 pub const SENDER_KEY: &str = "glocal.sender";
 
+/// First line of a header block without a status.
 const VERSION: &[u8] = b"NATS/1.0";
 /// Letters of the header's name.
 const LETTERS: &[u8] = b"glocalsender";
@@ -108,18 +109,27 @@ fn remove_claims(block: &[u8]) -> Vec<u8> {
 /// Lines that are not valid headers are omitted. They could hide the sender, or become a part of its value.
 #[must_use]
 pub fn with(block: &[u8], sender: &str) -> Option<Vec<u8>> {
-    let is_plain = |line: &&[u8]| line.iter().all(|byte| (b' '..=b'~').contains(byte) && *byte != b':');
-    let first = lines(block).next().map(<[u8]>::trim_ascii_end);
-    let first = first.filter(|first| first.starts_with(b"NATS/1.0 ")).filter(is_plain).unwrap_or(VERSION);
+    // The first line stays only if it has a status that no client could mistake for a header.
+    let first = match lines(block).next().map(<[u8]>::trim_ascii_end) {
+        Some(first) if is_plain_status_line(first) => first,
+        _ => VERSION,
+    };
     let mut out = [first, b"\r\n", SENDER_HEADER.as_bytes(), b": ", sender.as_bytes(), b"\r\n"].concat();
-
-    let is_header =
-        |line: &&[u8]| line.first().is_some_and(|first| *first > b' ') && line.contains(&b':') && line.ends_with(b"\n");
-    for line in lines(block).skip(1).filter(is_header).filter(|line| !claims(line)) {
+    for line in lines(block).skip(1).filter(|line| is_header_line(line) && !claims(line)) {
         out.extend_from_slice(line);
     }
     out.extend_from_slice(b"\r\n");
     if out.len() <= HEADERS_BYTES_MAX { Some(out) } else { None }
+}
+
+/// Returns true for a version and a status in printable ASCII without a colon.
+fn is_plain_status_line(line: &[u8]) -> bool {
+    line.starts_with(b"NATS/1.0 ") && line.iter().all(|byte| (b' '..=b'~').contains(byte) && *byte != b':')
+}
+
+/// Returns true for a complete line with a colon that does not continue the previous line.
+fn is_header_line(line: &[u8]) -> bool {
+    line.first().is_some_and(|first| *first > b' ') && line.contains(&b':') && line.ends_with(b"\n")
 }
 
 fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {

@@ -29,6 +29,9 @@ pub const ALL_SITES: &str = "*";
 /// Number of tokens of a short acknowledgement subject after [`ACK_PREFIX`].
 const ACK_TOKENS: usize = 7;
 
+/// Number of further tokens of an acknowledgement subject that names a store: the store and the account.
+const ACK_STORE_TOKENS: usize = 2;
+
 /// For each key-value bucket that a site mirrors under the same name, the store that has the original.
 pub type BucketOrigins = BTreeMap<String, String>;
 
@@ -51,16 +54,17 @@ impl<'n> Addressed<'n> {
         Self::parse_rest(name.strip_prefix(STREAMS_PREFIX)?)
     }
 
+    /// Parses the part of a name after [`STREAMS_PREFIX`].
     fn parse_rest(rest: &'n str) -> Option<Self> {
         let split = |text| match split_token(text) {
             (token, Some(rest)) => Some((token, rest)),
             (_, None) => None,
         };
-        // Fast exit for acknowledgements, which are parsed several times each. One in the home's form has two tokens
-        // fewer, because it lacks the store and the account.
-        if rest.starts_with("ACK.") && count_dots(rest.as_bytes()) < 2 + ACK_TOKENS {
+        // Fast exit for acknowledgements in the home's form, which are parsed several times each.
+        if rest.starts_with("ACK.") && count_dots(rest.as_bytes()) < ACK_STORE_TOKENS + ACK_TOKENS {
             return None;
         }
+        // The store is the first token, except in an acknowledgement. `API` or `FC` in its place is the home's form.
         let (store, rest) = split(rest)?;
         let addressed = match (store, split(rest)?) {
             ("API" | "FC", _) => return None,

@@ -1,6 +1,6 @@
 //! A tenant's routing table, which finds the local sessions and remote brokers that subscribe to a subject.
 //!
-//! Each tenant has its own table. A published table is immutable. The control half builds the next one with structural
+//! Each tenant has its own table. A published table is immutable. The control task builds the next one with structural
 //! sharing, so a new subscription copies one path and not the whole table. Filters without wildcards are found by one
 //! map look-up; the trie holds the rest.
 //!
@@ -94,7 +94,7 @@ impl Table {
         self.is_unopened
     }
 
-    /// Returns what this broker remembers about the tenant's streams at another one.
+    /// Returns the state of this broker's knowledge about the tenant's streams at another broker.
     pub const fn far_streams(&self) -> FarStreams {
         self.far_streams
     }

@@ -74,7 +74,8 @@ pub struct Sweeps {
     pub lines: Sweep,
     /// Sweep that removes expired reply routes.
     pub replies: Sweep,
-    /// Log lines about withheld messages, and about frames with a missing or wrong seal.
+    /// Log lines that the node has not written yet: about withheld messages, frames with a missing or wrong seal, and
+    /// confined brokers.
     pub withheld: WaitingLines,
 }
 
@@ -83,11 +84,15 @@ pub struct Sweeps {
 pub struct Sweep(AtomicU32);
 
 impl Sweep {
-    /// Requests two sweeps, because the first one may run before the caller has made its change.
+    /// Number of sweeps after a request. There are two, because the first one may run before the caller has made its
+    /// change.
+    const RUNS_PER_REQUEST: u32 = 2;
+
+    /// Requests the sweep.
     #[inline]
     pub fn request(&self) {
-        if self.0.load(Ordering::Relaxed) != 2 {
-            self.0.store(2, Ordering::Relaxed);
+        if self.0.load(Ordering::Relaxed) != Self::RUNS_PER_REQUEST {
+            self.0.store(Self::RUNS_PER_REQUEST, Ordering::Relaxed);
         }
     }
 
@@ -196,7 +201,7 @@ impl TenantState {
         self.table.load()
     }
 
-    /// Publishes a new table. Only the control half calls this.
+    /// Publishes a new table. Only the control task calls this.
     pub(crate) fn publish(&self, table: Table) {
         let generation = table.generation();
         self.table.store(Arc::new(table));
@@ -237,15 +242,16 @@ impl TenantState {
     }
 
     /// Counts one more session. Returns false and counts nothing if the tenant has reached the limit of its section, or
-    /// if the remaining slots are reserved for other `tenants`. `places` are the node's slots, of which `open` are
-    /// taken.
+    /// if the remaining slots are reserved for other `tenants`. `limits` has the number of the node's slots, of which
+    /// `open` are taken.
     #[must_use]
-    pub fn enter(&self, places: Places, open: usize, tenants: &Tenants) -> bool {
+    pub fn enter(&self, limits: Places, open: usize, tenants: &Tenants) -> bool {
         let max = self.section.load().sessions_max;
+        let is_unlimited = max == 0;
         let increment = |held: u32| {
-            let is_within_limit = max == 0 || held < max;
+            let is_within_limit = is_unlimited || held < max;
             let counts = tenants.by_id.values().map(|tenant| tenant.session_count() as usize);
-            if is_within_limit && places.admits(held as usize, open, counts) { held.checked_add(1) } else { None }
+            if is_within_limit && limits.admits(held as usize, open, counts) { held.checked_add(1) } else { None }
         };
         self.sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }

@@ -333,26 +333,10 @@ impl Driver {
                 }
             }
             Command::EdgeUp { edge, effective, peer_incarnation } => {
-                if self.shared.link(edge).is_some_and(|link| link.edge().is_up()) {
-                    // A newer bridge takes over. Announced and queued records belong to the lanes of the old one.
-                    self.apply(Command::EdgeDown { edge });
-                }
-                self.pending.retain(|(pending_edge, _), _| *pending_edge != edge);
-                if let Some(link) = self.shared.link(edge) {
-                    link.outbox().with(Outbox::clear);
-                    link.set_silent(false);
-                }
-                return Outcome::Lists(self.control.edge_up(edge, effective, peer_incarnation));
+                return Outcome::Lists(self.edge_up(edge, effective, peer_incarnation));
             }
             Command::EdgeReady { edge, lists } => self.control.edge_ready(edge, lists),
-            Command::EdgeDown { edge } => {
-                self.control.edge_down(edge);
-                self.pending.retain(|(pending_edge, _), _| *pending_edge != edge);
-                if let Some(link) = self.shared.link(edge) {
-                    link.inbox().with(|lanes| lanes.clear(&self.shared.tenants()));
-                    link.forget_credit(&self.shared);
-                }
-            }
+            Command::EdgeDown { edge } => self.edge_down(edge),
             Command::Record { edge, tenant, origin, incarnation, record } => {
                 if let Err(error) = self.control.record(edge, tenant, origin, incarnation, record) {
                     return Outcome::RecordRefused(error);
@@ -386,6 +370,30 @@ impl Driver {
         Outcome::Done
     }
 
+    /// Resets the edge's queues of records for a new bridge. Returns the number of full tenant lists that will be sent.
+    fn edge_up(&mut self, edge: EdgeKey, effective: TenantSet, peer_incarnation: u64) -> u32 {
+        if self.shared.link(edge).is_some_and(|link| link.edge().is_up()) {
+            // A newer bridge takes over. Announced and queued records belong to the lanes of the old one.
+            self.edge_down(edge);
+        }
+        self.pending.retain(|(pending_edge, _), _| *pending_edge != edge);
+        if let Some(link) = self.shared.link(edge) {
+            link.outbox().with(Outbox::clear);
+            link.set_silent(false);
+        }
+        self.control.edge_up(edge, effective, peer_incarnation)
+    }
+
+    /// Drops everything that is queued for an edge whose bridge has closed.
+    fn edge_down(&mut self, edge: EdgeKey) {
+        self.control.edge_down(edge);
+        self.pending.retain(|(pending_edge, _), _| *pending_edge != edge);
+        if let Some(link) = self.shared.link(edge) {
+            link.inbox().with(|lanes| lanes.clear(&self.shared.tenants()));
+            link.forget_credit(&self.shared);
+        }
+    }
+
     /// Returns true if the sender of a command need not wait for other brokers any more.
     pub fn is_ready(&self, outcome: Outcome) -> bool {
         match outcome {
@@ -404,7 +412,8 @@ impl Driver {
         let incarnation = routed.incarnation;
         match &routed.control {
             wire::Control::InterestPull(body) => {
-                let _counted_there = self.control.pull(tenant, origin, incarnation, interest::pull(body));
+                // The control half counts a refused pull itself.
+                let _ = self.control.pull(tenant, origin, incarnation, interest::pull(body));
                 if routed.tenant.table().is_unopened() {
                     self.shared.reliable.home.note_wanted(tenant.own());
                 }

@@ -115,8 +115,8 @@ impl Asker {
     /// Returns true if the requester may make this inquiry.
     #[must_use]
     pub fn may_ask(&self, question: &Question) -> bool {
-        let is_about_itself = matches!(question, Question::Trace(probe) if probe.agent.is_none());
-        is_about_itself || *question == Question::Site || self.rank >= Rank::Administrator
+        let is_own_trace = matches!(question, Question::Trace(probe) if probe.agent.is_none());
+        is_own_trace || *question == Question::Site || self.rank >= Rank::Administrator
     }
 }
 

@@ -57,8 +57,11 @@ pub const LIVENESS_GAP_MS_MAX: u64 = 250;
 /// Maximum number of edge records that are sent to one bridge at once. The rest waits, and newer states replace older
 /// ones.
 pub const LINK_RECORDS_AT_ONCE: usize = 64;
-/// Longest encoded target list of one data frame, in bytes: the rest of the extension block holds the fixed fields.
-pub const TARGETS_BYTES_MAX: usize = EXT_BYTES_MAX - 272;
+/// Part of a data frame's extension block that is kept for the fields other than the target list, in bytes.
+const EXT_FIXED_BYTES: usize = 272;
+
+/// Longest encoded target list of one data frame, in bytes.
+pub const TARGETS_BYTES_MAX: usize = EXT_BYTES_MAX - EXT_FIXED_BYTES;
 /// Maximum number of advisories per tenant and second. The next advisory reports the number of omitted ones.
 pub const ADVISORIES_PER_SECOND: u32 = 100;
 /// Size of the advisories about one tenant's sessions that wait for its turns, in bytes. Further ones are omitted.

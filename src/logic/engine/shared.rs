@@ -61,6 +61,7 @@ pub struct Shared {
     pub max_payload_bytes: u32,
     /// Relation between tenant ids and the `O=` field of certificates.
     pub tenant_id_form: TenantIdForm,
+    /// Epoch and version of the bundle in force.
     bundle: ArcSwap<(u64, u64)>,
     policy: CurrentPolicy,
     brokers: ArcSwap<Brokers>,

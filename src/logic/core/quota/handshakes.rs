@@ -18,6 +18,9 @@ use hashbrown::HashMap;
 use crate::limits::HANDSHAKE_CANDIDATES_MAX;
 use crate::time::Time;
 
+/// Number of low bits of an IPv6 address that differ within a /64.
+const IPV6_HOST_BITS: u32 = 64;
+
 /// Source of connections for fairness: an IPv4 address, or an IPv6 /64, because one client can use all addresses of a
 /// /64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -26,7 +29,7 @@ pub struct Network(IpAddr);
 impl From<IpAddr> for Network {
     fn from(address: IpAddr) -> Self {
         Self(match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
+            IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> IPV6_HOST_BITS << IPV6_HOST_BITS).into(),
             address @ IpAddr::V4(_) => address,
         })
     }
@@ -120,12 +123,12 @@ impl<T> HandshakePool<T> {
         self.next_number += 1;
         *self.networks.entry(network).or_insert(0) += 1;
         let held = Some(Held { network, number, handshake });
-        let place = self.free.pop().unwrap_or(self.places.len());
-        match self.places.get_mut(place) {
+        let slot = self.free.pop().unwrap_or(self.places.len());
+        match self.places.get_mut(slot) {
             Some(free) => *free = held,
             None => self.places.push(held),
         }
-        Ok((Ticket { place, number }, evicted))
+        Ok((Ticket { place: slot, number }, evicted))
     }
 
     /// Releases the slot of a handshake that has terminated. Must also be called for an evicted handshake.
@@ -139,17 +142,21 @@ impl<T> HandshakePool<T> {
     /// most slots, counting the new handshake, this is the one that has been idle for longest.
     fn victim(&mut self, network: Network, now: Time, idle_from: impl Fn(&T) -> Option<Time>) -> Option<Ticket> {
         let count = |source: Network| self.networks.get(&source).copied().unwrap_or(0) + usize::from(source == network);
+
+        // Each search starts at the next offset, so that every slot becomes a candidate over time.
         let step = (self.places.len() / HANDSHAKE_CANDIDATES_MAX).max(1);
         self.next_candidate = (self.next_candidate + 1) % step;
-        let places = self.places.iter().enumerate().skip(self.next_candidate);
-        let candidates = places.step_by(step).take(HANDSHAKE_CANDIDATES_MAX);
-        let ranked = candidates.filter_map(|(place, held)| {
+        let slots = self.places.iter().enumerate().skip(self.next_candidate);
+        let candidates = slots.step_by(step).take(HANDSHAKE_CANDIDATES_MAX);
+
+        // The smallest rank loses its slot: the largest network, then the longest idle time, then the oldest ticket.
+        let ranks = candidates.filter_map(|(slot, held)| {
             let held = held.as_ref()?;
-            let idle = idle_from(&held.handshake).unwrap_or(Time(u64::MAX));
-            Some((std::cmp::Reverse(count(held.network)), idle, held.number, place))
+            let idle_at = idle_from(&held.handshake).unwrap_or(Time(u64::MAX));
+            Some((std::cmp::Reverse(count(held.network)), idle_at, held.number, slot))
         });
-        let (std::cmp::Reverse(victim_count), idle, number, place) = ranked.min()?;
-        if count(network) < victim_count || idle <= now { Some(Ticket { place, number }) } else { None }
+        let (std::cmp::Reverse(victim_count), idle_at, number, slot) = ranks.min()?;
+        if count(network) < victim_count || idle_at <= now { Some(Ticket { place: slot, number }) } else { None }
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<T> {

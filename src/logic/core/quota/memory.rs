@@ -51,6 +51,9 @@ pub use reading::{ReadGrant, Reading};
 pub use reserved::Reserved;
 pub use trim::Trim;
 
+/// Divisor of the memory for messages. When less than that part is free, each tenant is limited to an equal share.
+const SHORTAGE_PARTS: usize = 8;
+
 /// Memory limits of a node and of any one tenant, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBounds {
@@ -164,7 +167,7 @@ impl Pool {
     fn budget(&self, used: usize) -> usize {
         let node_bytes = self.unreserved();
         let tenant_bytes = self.bounds().tenant_bytes;
-        if used <= node_bytes / 8 * 7 {
+        if used <= node_bytes / SHORTAGE_PARTS * (SHORTAGE_PARTS - 1) {
             return tenant_bytes;
         }
         tenant_bytes.min(shared_out(node_bytes) / self.usage.holders.load(Ordering::Relaxed).max(1))
@@ -257,16 +260,16 @@ impl Account {
         self.part(self.pool.used())
     }
 
-    /// Returns the tenant's limit for messages, given the bytes `in_all` that the whole pool has charged.
-    fn budget(&self, in_all: usize) -> usize {
+    /// Returns the tenant's limit for messages, given the bytes that the whole pool has charged.
+    fn budget(&self, pool_used: usize) -> usize {
         let unreserved = self.max() - self.reserved().min(self.max() / 2);
-        self.pool.budget(in_all).min(unreserved)
+        self.pool.budget(pool_used).min(unreserved)
     }
 
     /// Returns the limit of one holder: an equal share of the tenant's budget, or `usize::MAX` while the tenant is
     /// within that budget.
-    fn part(&self, in_all: usize) -> usize {
-        let budget = self.budget(in_all);
+    fn part(&self, pool_used: usize) -> usize {
+        let budget = self.budget(pool_used);
         if self.used() <= budget {
             return usize::MAX;
         }

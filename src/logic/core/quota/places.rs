@@ -6,6 +6,12 @@ use crate::limits::{
     SESSIONS_WITH_ANY_MEMORY, TENANT_SESSIONS_KEPT,
 };
 
+/// Divisor of the available descriptors: at most that part is kept for uses other than clients.
+const SPARE_PARTS: usize = 4;
+
+/// Divisor of the descriptors for clients: that part is the number of unfinished handshakes.
+const HANDSHAKE_PARTS: usize = 16;
+
 /// Maximum numbers of clients' connections, derived from the process's limits for file descriptors and memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Places {
@@ -23,9 +29,9 @@ impl Places {
     #[must_use]
     pub fn of(limit: usize, own: usize) -> Self {
         let available = limit.saturating_sub(own);
-        let spare = (available / 4).min(DESCRIPTORS_SPARE);
+        let spare = (available / SPARE_PARTS).min(DESCRIPTORS_SPARE);
         let for_clients = available - spare;
-        let handshakes = (for_clients / 16).min(HANDSHAKES_MAX);
+        let handshakes = (for_clients / HANDSHAKE_PARTS).min(HANDSHAKES_MAX);
         Self { handshakes, sessions: (for_clients - 2 * handshakes).min(SESSIONS_MAX) }
     }
 

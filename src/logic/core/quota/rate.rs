@@ -29,6 +29,11 @@ const SCALE: i64 = 1_000_000;
 /// Largest balance in tokens, far above any burst and far from overflow.
 const TOKENS_MAX: u64 = 1 << 42;
 
+/// Divisor of a burst: messages that can wait leave at most that part for those that cannot.
+const FLOOR_BURST_PARTS: u64 = 8;
+
+const MICROS_PER_SECOND: u64 = 1_000_000;
+
 /// Bucket of tokens (bytes or messages) that fills at a steady rate up to a burst.
 #[derive(Clone, Debug)]
 pub struct TokenBucket {
@@ -112,14 +117,14 @@ impl TokenBucket {
     }
 
     /// Returns the number of tokens that classes with waiting publishers must leave for the other classes: an eighth of
-    /// the burst, at most [`RATE_FLOOR_MICROS`] of the rate. Returns zero if `leaves` is false.
-    fn floor(&self, leaves: bool) -> u64 {
-        if leaves { (self.burst / 8).min(self.earned_in(RATE_FLOOR_MICROS)) } else { 0 }
+    /// the burst, at most [`RATE_FLOOR_MICROS`] of the rate. Returns zero if `keeps_floor` is false.
+    fn floor(&self, keeps_floor: bool) -> u64 {
+        if keeps_floor { (self.burst / FLOOR_BURST_PARTS).min(self.earned_in(RATE_FLOOR_MICROS)) } else { 0 }
     }
 
     /// Returns the number of whole tokens that are earned in `micros`.
     const fn earned_in(&self, micros: u64) -> u64 {
-        self.rate.saturating_mul(micros) / 1_000_000
+        self.rate.saturating_mul(micros) / MICROS_PER_SECOND
     }
 
     fn refill(&mut self, now: Time) {
@@ -140,17 +145,18 @@ fn scaled(tokens: u64) -> i64 {
 struct Dual([Option<TokenBucket>; 2]);
 
 impl Dual {
+    /// Pairs each existing bucket with its amount.
     fn with(&mut self, amounts: [u64; 2]) -> impl Iterator<Item = (&mut TokenBucket, u64)> {
         self.0.iter_mut().zip(amounts).filter_map(|(bucket, n)| Some((bucket.as_mut()?, n)))
     }
 
-    /// Returns the microseconds until both buckets would grant the request. If `leaves` is true, each bucket must also
-    /// keep its floor for classes whose publishers cannot wait.
-    fn wait_micros(&mut self, request: [u64; 2], leaves: bool, now: Time) -> u64 {
+    /// Returns the microseconds until both buckets would grant the request. If `keeps_floor` is true, each bucket must
+    /// also keep its floor for classes whose publishers cannot wait.
+    fn wait_micros(&mut self, request: [u64; 2], keeps_floor: bool, now: Time) -> u64 {
         let mut longest_micros = 0;
         for (bucket, tokens) in self.with(request) {
             if tokens > 0 {
-                let needed = tokens.saturating_add(bucket.floor(leaves));
+                let needed = tokens.saturating_add(bucket.floor(keeps_floor));
                 longest_micros = bucket.wait_micros(needed, now).max(longest_micros);
             }
         }
@@ -172,11 +178,11 @@ impl Dual {
     }
 
     /// Returns the messages and bytes that could be taken now beyond the current message, at most as many as are earned
-    /// in `micros`; `None` for no limit. `leaves` is the same as for [`Self::wait_micros`].
-    fn spare(&mut self, micros: u64, leaves: bool, now: Time) -> [Option<u64>; 2] {
+    /// in `micros`; `None` for no limit. `keeps_floor` is the same as for [`Self::wait_micros`].
+    fn spare(&mut self, micros: u64, keeps_floor: bool, now: Time) -> [Option<u64>; 2] {
         self.0.each_mut().map(|bucket| {
             let bucket = bucket.as_mut()?;
-            Some(bucket.tokens(now).saturating_sub(bucket.floor(leaves)).min(bucket.earned_in(micros)))
+            Some(bucket.tokens(now).saturating_sub(bucket.floor(keeps_floor)).min(bucket.earned_in(micros)))
         })
     }
 

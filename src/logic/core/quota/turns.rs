@@ -43,13 +43,14 @@ const FRACTION_BITS: u32 = 20;
 #[derive(Debug)]
 pub struct Turns<C> {
     places: usize,
+    /// Number of slots that are taken.
     admitted: usize,
     payers: HashMap<Payer, Queue<C>>,
     /// Payers with a queue, ordered by a lower bound of their used time.
     order: BinaryHeap<Reverse<(VirtualTime, Payer)>>,
     /// Used time of the payer that received the latest slot.
     level: VirtualTime,
-    /// Number of payers above which idle ones are removed, except those that have used more time than `level`.
+    /// Number of payers above which idle ones are removed, except those that have used more time than `virtual_now`.
     payers_max: usize,
     /// Lowest weight of the tenants that were charged since the last change of a weight.
     least_weight: Option<u32>,
@@ -57,6 +58,7 @@ pub struct Turns<C> {
 
 #[derive(Debug)]
 struct Queue<C> {
+    /// Processor time that the payer has used.
     taken: VirtualTime,
     /// Weight of the tenant at its last charge.
     weight: Option<u32>,
@@ -64,15 +66,21 @@ struct Queue<C> {
     running: usize,
 }
 
+impl<C> Queue<C> {
+    fn new(used_time: VirtualTime) -> Self {
+        Self { taken: used_time, weight: None, waiting: VecDeque::new(), running: 0 }
+    }
+}
+
 impl<C> Turns<C> {
     /// Smallest value of `payers_max`.
     const PAYERS_MIN: usize = 64;
 
-    /// Returns empty queues. At most `places` connections run at once.
+    /// Returns empty queues. At most `slots` connections run at once.
     #[must_use]
-    pub fn new(places: usize) -> Self {
+    pub fn new(slots: usize) -> Self {
         Self {
-            places,
+            places: slots,
             admitted: 0,
             payers: HashMap::new(),
             order: BinaryHeap::new(),
@@ -85,8 +93,7 @@ impl<C> Turns<C> {
     /// Appends a connection to the queue of its payer. A payer gains nothing from idle time: it then counts as having
     /// used at least as much as the payer that received the latest slot.
     pub fn wait(&mut self, payer: Payer, connection: C) {
-        let new = || Queue { taken: 0, weight: None, waiting: VecDeque::new(), running: 0 };
-        let queue = self.payers.entry(payer).or_insert_with(new);
+        let queue = self.payers.entry(payer).or_insert_with(|| Queue::new(0));
         if queue.waiting.is_empty() {
             if queue.running == 0 {
                 queue.taken = queue.taken.max(self.level);
@@ -141,36 +148,43 @@ impl<C> Turns<C> {
         if nanos == 0 {
             return;
         }
-        let level = self.level;
-        let new = || Queue { taken: level, weight: None, waiting: VecDeque::new(), running: 0 };
-        let mut queue = self.payers.entry(payer).or_insert_with(new);
+        let virtual_now = self.level;
+        let mut queue = self.payers.entry(payer).or_insert_with(|| Queue::new(virtual_now));
         if payer.is_some() && queue.weight != Some(weight) {
+            // Earlier charges were on another scale if this tenant's weight has changed, or if no weight was known.
             if queue.weight.is_some() || self.least_weight.is_none() {
                 self.cancel_leads();
             }
             self.least_weight = Some(self.least_weight.unwrap_or(weight).min(weight));
-            queue = self.payers.entry(payer).or_insert_with(new);
+            queue = self.payers.entry(payer).or_insert_with(|| Queue::new(virtual_now));
             queue.weight = Some(weight);
         }
+
         let weight = if payer.is_some() { weight } else { self.least_weight.unwrap_or(1) };
         queue.taken += (VirtualTime::from(nanos) << FRACTION_BITS) / VirtualTime::from(weight.max(1));
-
         if self.payers.len() > self.payers_max {
-            // An idle payer at or below the level would be raised to it anyway, so its entry holds no information.
-            self.payers.retain(|_, queue| queue.running > 0 || !queue.waiting.is_empty() || queue.taken > level);
-            self.payers_max = Self::PAYERS_MIN.max(2 * self.payers.len());
+            self.remove_idle_payers();
         }
     }
 
-    /// Resets the used time of all payers to the current level, and forgets their weights.
+    /// Removes the idle payers that are not ahead of `virtual_now`. They would be raised to it anyway, so their
+    /// entries hold no information.
+    fn remove_idle_payers(&mut self) {
+        let virtual_now = self.level;
+        self.payers.retain(|_, queue| queue.running > 0 || !queue.waiting.is_empty() || queue.taken > virtual_now);
+        // Doubling the threshold makes the cost of this scan constant on average.
+        self.payers_max = Self::PAYERS_MIN.max(2 * self.payers.len());
+    }
+
+    /// Resets the used time of all payers to `virtual_now`, and forgets their weights.
     #[cold]
     fn cancel_leads(&mut self) {
-        let level = self.level;
+        let virtual_now = self.level;
         for queue in self.payers.values_mut() {
-            queue.taken = level;
+            queue.taken = virtual_now;
             queue.weight = None;
         }
-        self.order = self.order.drain().map(|Reverse((_, payer))| Reverse((level, payer))).collect();
+        self.order = self.order.drain().map(|Reverse((_, payer))| Reverse((virtual_now, payer))).collect();
         self.least_weight = None;
     }
 

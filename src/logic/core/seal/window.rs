@@ -31,8 +31,8 @@ impl Window {
 
         // Clear the words that the window advances over, because they still hold older counters.
         let newest_word = self.highest / WORD_BITS;
-        let passed = (counter / WORD_BITS).saturating_sub(newest_word);
-        for number in (1..=passed.min(WORDS)).map(|step| newest_word + step) {
+        let words_advanced = (counter / WORD_BITS).saturating_sub(newest_word);
+        for number in (1..=words_advanced.min(WORDS)).map(|step| newest_word + step) {
             if let Some(word) = self.word(number) {
                 *word = 0;
             }

@@ -36,62 +36,86 @@ pub enum Health {
 
 /// Picks the member for one message. `seed` should differ from message to message.
 ///
-/// `may` filters local members, for instance a publisher that wants no echo. A parked member is the last choice.
-/// `health` is asked only if there is a choice between brokers.
+/// `is_eligible` filters local members, for instance a publisher that wants no echo. A parked member is the last
+/// choice. `health` is called only if there is a choice between brokers.
 #[must_use]
 pub fn choose<'m>(
     group: &'m GroupMatch,
     seed: u64,
-    may: impl Fn(&Subscription) -> bool,
+    is_eligible: impl Fn(&Subscription) -> bool,
     health: impl Fn(BrokerIndex) -> Health,
 ) -> Option<Member<'m>> {
     let turn = group.next_turn(seed);
-    let local = local_at(group, turn, &may);
+    let local = local_at(group, turn, &is_eligible);
     let has_local = local.is_some_and(|sub| !sub.session().is_parked());
-    let is_candidate =
-        |remote: &&RemoteMembers| if has_local { remote.shares_with_locals } else { remote.shares_without_locals };
-    let candidates = group.remotes.iter().filter(is_candidate);
-    if candidates.clone().next().is_none() {
+    let locals = if has_local { group.locals.len() as u64 } else { 0 };
+    let rotation = Rotation { group, turn, locals };
+    if rotation.candidates().next().is_none() {
         return local.map(Member::Local);
     }
-    let locals = if has_local { group.locals.len() as u64 } else { 0 };
-    let member = |owner| match owner {
-        RotationOwner::Local(position) => local_at(group, position, &may).map(Member::Local),
+
+    // The owner of the turn gets the message, unless it is a broker with an impaired path and has a substitute.
+    let mut owner = owner_at(turn, locals, rotation.candidates())?;
+    if let RotationOwner::Remote(broker) = owner
+        && group.is_spread()
+    {
+        let impairment = health(broker);
+        if impairment != Health::Good {
+            owner = rotation.substitute(impairment, &health).unwrap_or(owner);
+        }
+    }
+
+    match owner {
+        RotationOwner::Local(position) => local_at(group, position, &is_eligible).map(Member::Local),
         RotationOwner::Remote(broker) => Some(Member::Remote(broker)),
-    };
-
-    // The owner of the turn gets the message, unless it is a broker with an impaired path.
-    let first = owner_at(turn, locals, candidates.clone())?;
-    let RotationOwner::Remote(broker) = first else { return member(first) };
-    let impairment = if group.is_spread() { health(broker) } else { Health::Good };
-    if impairment == Health::Good {
-        return member(first);
-    }
-
-    // Congestion only delays a message, so it does not justify the cost of a metered path.
-    let is_usable = |remote: &&RemoteMembers| {
-        (impairment == Health::Silent || !remote.is_metered) && health(remote.broker) == Health::Good
-    };
-    let others: SmallVec<[_; 4]> = candidates.take(GROUP_PROBES_MAX).filter(is_usable).collect();
-    // A broker has its turns at regular intervals. Without the hash, they could all go to the same substitute.
-    let substitute = owner_at(mix(turn), locals, others.iter().copied());
-    if let Some(substitute) = substitute {
-        return member(substitute);
-    }
-
-    // No candidate is usable. A farther broker takes the message, or else the impaired one keeps it.
-    let mut farther = group.remotes.iter().filter(|remote| !is_candidate(remote)).take(GROUP_PROBES_MAX);
-    match farther.find(is_usable) {
-        Some(remote) => Some(Member::Remote(remote.broker)),
-        None => member(first),
     }
 }
 
 /// Picks a member on this broker for a message that another broker has sent here. `seed` is as for [`choose`].
 #[must_use]
-pub fn choose_local(group: &GroupMatch, seed: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
+pub fn choose_local(
+    group: &GroupMatch,
+    seed: u64,
+    is_eligible: impl Fn(&Subscription) -> bool,
+) -> Option<&Arc<Subscription>> {
     // The origin may have used the same seed. If both choices followed the same number, some members would get nothing.
-    local_at(group, group.next_turn(!seed), may)
+    local_at(group, group.next_turn(!seed), is_eligible)
+}
+
+/// Round robin of a group, as one message sees it.
+struct Rotation<'m> {
+    group: &'m GroupMatch,
+    /// Position of the message in the rotation.
+    turn: u64,
+    /// Number of local members that take part. It is zero if none of them can take the message now.
+    locals: u64,
+}
+
+impl Rotation<'_> {
+    fn is_candidate(&self, remote: &RemoteMembers) -> bool {
+        if self.locals > 0 { remote.shares_with_locals } else { remote.shares_without_locals }
+    }
+
+    fn candidates(&self) -> impl Iterator<Item = &RemoteMembers> + Clone {
+        self.group.remotes.iter().filter(move |remote| self.is_candidate(remote))
+    }
+
+    /// Returns the member that takes the turn of a broker with this `impairment`: another candidate, or else a farther
+    /// broker.
+    fn substitute(&self, impairment: Health, health: impl Fn(BrokerIndex) -> Health) -> Option<RotationOwner> {
+        // Congestion only delays a message, so it does not justify the cost of a metered path.
+        let is_usable = |remote: &&RemoteMembers| {
+            (impairment == Health::Silent || !remote.is_metered) && health(remote.broker) == Health::Good
+        };
+        let others: SmallVec<[_; 4]> = self.candidates().take(GROUP_PROBES_MAX).filter(is_usable).collect();
+        // A broker has its turns at regular intervals. Without the hash, they could all go to the same substitute.
+        if let Some(owner) = owner_at(mix(self.turn), self.locals, others.iter().copied()) {
+            return Some(owner);
+        }
+
+        let mut farther = self.group.remotes.iter().filter(|remote| !self.is_candidate(remote)).take(GROUP_PROBES_MAX);
+        farther.find(is_usable).map(|remote| RotationOwner::Remote(remote.broker))
+    }
 }
 
 /// Owner of a turn in the rotation.
@@ -125,23 +149,27 @@ fn owner_at<'r>(
 }
 
 /// Returns the local member whose turn it is, or the next one that is connected.
-fn local_at(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
-    let chosen = allowed_at(group, turn, &may)?;
+fn local_at(group: &GroupMatch, turn: u64, is_eligible: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
+    let chosen = allowed_at(group, turn, &is_eligible)?;
     if !chosen.session().is_parked() {
         return Some(chosen);
     }
     let probes = 0..group.locals.len().min(GROUP_PROBES_MAX) as u64;
     let mut next = probes.filter_map(|offset| pick(&group.locals, turn.wrapping_add(offset)));
-    next.find(|sub| !sub.session().is_parked() && may(sub)).or(Some(chosen))
+    next.find(|sub| !sub.session().is_parked() && is_eligible(sub)).or(Some(chosen))
 }
 
-/// Returns the local member whose turn it is. If `may` rejects it, the turn rotates among the permitted members.
-fn allowed_at(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
+/// Returns the local member whose turn it is. If it is not eligible, the turn rotates among the eligible members.
+fn allowed_at(
+    group: &GroupMatch,
+    turn: u64,
+    is_eligible: impl Fn(&Subscription) -> bool,
+) -> Option<&Arc<Subscription>> {
     let first = pick(&group.locals, turn)?;
-    if may(first) {
+    if is_eligible(first) {
         return Some(first);
     }
-    let allowed: Vec<_> = group.locals.iter().filter(|s| may(s)).collect();
+    let allowed: Vec<_> = group.locals.iter().filter(|sub| is_eligible(sub)).collect();
     pick(&allowed, turn).copied()
 }
 

@@ -28,6 +28,15 @@ use crate::name::{Class, ClassSet, NameForm, QueueGroup, RawName};
 use crate::queue::session::{SessionHandle, Subscription};
 use crate::quota::work::Work;
 
+/// Weight of the allocation of a [`Withheld`], in list entries.
+const WITHHELD_WEIGHT: usize = 3;
+/// Weight of each queue group in a [`Withheld`], in list entries.
+const WITHHELD_GROUP_WEIGHT: usize = 2;
+/// Weight of the allocation of an [`Unreached`], in list entries.
+const UNREACHED_WEIGHT: usize = 2;
+/// Estimated average size of a list entry. Many entries are only a pointer.
+const ENTRY_BYTES: usize = size_of::<SessionTarget>().div_ceil(2);
+
 /// Session with its plain subscriptions that matched.
 #[derive(Debug)]
 pub struct SessionTarget {
@@ -122,13 +131,19 @@ impl Match {
 
     /// Returns the approximate number of entries in all lists.
     pub fn weight(&self) -> usize {
-        let withheld = self.withheld.as_ref().map_or(0, |withheld| 3 + 2 * withheld.group_count());
+        let withheld = self
+            .withheld
+            .as_ref()
+            .map_or(0, |withheld| WITHHELD_WEIGHT + WITHHELD_GROUP_WEIGHT * withheld.group_count());
         1 + self.subscriptions
             + self.sessions.len()
             + self.groups.len()
             + self.edges.len()
             + self.homes.len()
-            + self.unreached.as_ref().map_or(0, |unreached| 2 + unreached.known.len() + unreached.presumed.len())
+            + self
+                .unreached
+                .as_ref()
+                .map_or(0, |unreached| UNREACHED_WEIGHT + unreached.known.len() + unreached.presumed.len())
             + withheld
     }
 
@@ -151,9 +166,11 @@ impl Match {
                     self.groups.pop();
                 }
                 dropped
-            } else if let Some(places) = self.group_index.0.pop() {
-                places.len()
-            } else if self.withheld.as_mut().is_some_and(|withheld| withheld.free_group()) {
+            } else if let Some(map) = self.group_index.0.pop() {
+                map.len()
+            } else if let Some(withheld) = &mut self.withheld
+                && withheld.free_group()
+            {
                 1
             } else {
                 return false;
@@ -165,7 +182,7 @@ impl Match {
 
     /// Returns the approximate memory on the heap, in bytes.
     pub fn bytes(&self) -> usize {
-        self.weight() * size_of::<SessionTarget>().div_ceil(2)
+        self.weight() * ENTRY_BYTES
     }
 }
 
@@ -187,11 +204,11 @@ impl<K: Eq + Hash> ListIndex<K> {
     const MANY: usize = 4_096;
 
     /// Returns the index of an item. The last item is tried first.
-    fn find<T>(&self, items: &[T], key: &K, is: impl Fn(&T) -> bool) -> Option<usize> {
+    fn find<T>(&self, items: &[T], key: &K, has_key: impl Fn(&T) -> bool) -> Option<usize> {
         if items.len() <= Self::FEW {
-            return items.iter().rposition(is);
+            return items.iter().rposition(has_key);
         }
-        if items.last().is_some_and(is) {
+        if items.last().is_some_and(has_key) {
             return Some(items.len() - 1);
         }
         self.0.iter().find_map(|map| map.get(key).copied())
@@ -270,6 +287,7 @@ impl<'t> Visitor<'t> for Search<'t> {
     }
 
     fn leaf(&mut self, leaf: &'t Leaf, has_leading_star: bool) -> ControlFlow<()> {
+        // A stream whose subject begins with `*` does not store the subjects that escape wildcards.
         let skips_streams = has_leading_star && escapes_wildcard(self.raw.as_str());
         let after_local = self.found.after_local.take();
         let after_remote = self.found.after_remote.take();
@@ -319,12 +337,13 @@ impl<'t> Search<'t> {
         Self { table, class, raw, section, found, left }
     }
 
-    /// Searches until everything is found or the permitted work is done. Also returns the remaining work.
-    pub(super) fn run(mut self, named: bool) -> (Result<Match, Box<PartialMatch>>, u32) {
+    /// Searches until everything is found or the permitted work is done. Also returns the remaining work. With
+    /// `skips_leading_wildcards`, filters that begin with a wildcard do not match.
+    pub(super) fn run(mut self, skips_leading_wildcards: bool) -> (Result<Match, Box<PartialMatch>>, u32) {
         let table = self.table;
         let raw = self.raw;
         let bookmark = self.found.bookmark;
-        let ended = table.trie.search(raw, named, bookmark, &mut self);
+        let ended = table.trie.search(raw, skips_leading_wildcards, bookmark, &mut self);
         let left = self.left;
         match ended {
             ControlFlow::Continue(()) => (Ok(self.finish()), left),
@@ -455,34 +474,17 @@ impl<'t> Search<'t> {
         Some(Box::new(Unreached { copies, known, presumed }))
     }
 
+    /// Completes the result after the last matching filter.
     fn finish(mut self) -> Match {
         let unreached = self.take_unreached();
-        let Self { table, found, section, class, raw, .. } = self;
+        let mut unsynced = self.unsynced_targets();
+        self.add_presumed_homes(&unsynced);
+        // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all lossy,
+        // it must stay in `lossy`, so that it does not slow publishers.
+        self.found.resolve_lossy();
+
+        let Self { table, found, class, .. } = self;
         let PartialMatch { mut matched, mut brokers, mut responding, .. } = found;
-
-        // Unsynced brokers receive every message, and may have responders.
-        let unsynced = table.unsynced().iter().filter(|broker| table.routes.hop(**broker).is_some());
-        let mut unsynced: Vec<BrokerIndex> =
-            unsynced.copied().filter(|broker| table.routes.may_read(*broker, raw)).collect();
-        if let Some(terms) = &section.streams {
-            // A broker that stands by would refuse every request, even one that a subscriber answers.
-            let may_store = |broker: &&BrokerIndex| !terms.home.is_cell() || table.routes.term(**broker).is_some();
-            matched.homes.extend(unsynced.iter().filter(may_store).map(|broker| (Some(*broker), HomeGroup::Serves)));
-        }
-        if table.is_unopened() {
-            matched.homes.push((None, HomeGroup::Serves));
-        }
-
-        // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all
-        // lossy, it must stay in `lossy`, so that it does not slow publishers.
-        if !matched.lossy.is_empty() {
-            responding.sort_unstable();
-            matched.lossy.sort_unstable();
-            matched.lossy.dedup();
-            matched.lossy.retain(|broker| responding.binary_search(broker).is_err());
-            responding.extend(&matched.lossy);
-        }
-
         if class.is_reliable() {
             let is_speculative =
                 |broker: &BrokerIndex| table.outdated().contains_key(broker) && !responding.contains(broker);
@@ -491,6 +493,7 @@ impl<'t> Search<'t> {
             // Without acknowledgements, the backlog on the path is unknown. So time limits the speculation.
             unsynced.retain(|broker| table.outdated().get(broker) != Some(&Resync::Overdue));
         }
+        // Unsynced brokers receive every message, and may have responders.
         brokers.extend(&unsynced);
         responding.extend(unsynced);
 
@@ -517,6 +520,29 @@ impl<'t> Search<'t> {
             has_lost_streams: table.has_lost_streams,
             far_streams: table.far_streams,
             ..matched
+        }
+    }
+
+    /// Returns the reachable brokers whose filters are not known here, and that may read the name.
+    fn unsynced_targets(&self) -> Vec<BrokerIndex> {
+        let routes = &self.table.routes;
+        let reachable = self.table.unsynced().iter().copied().filter(|broker| routes.hop(*broker).is_some());
+        reachable.filter(|broker| routes.may_read(*broker, self.raw)).collect()
+    }
+
+    /// Adds the brokers that may have a stream for the name, because the subjects of their streams are not known here.
+    fn add_presumed_homes(&mut self, unsynced: &[BrokerIndex]) {
+        let homes = &mut self.found.matched.homes;
+        if let Some(terms) = &self.section.streams {
+            for broker in unsynced {
+                // A broker that stands by would refuse every request, even one that a subscriber answers.
+                if !terms.home.is_cell() || self.table.routes.term(*broker).is_some() {
+                    homes.push((Some(*broker), HomeGroup::Serves));
+                }
+            }
+        }
+        if self.table.is_unopened() {
+            homes.push((None, HomeGroup::Serves));
         }
     }
 }
@@ -583,6 +609,19 @@ impl PartialMatch {
     /// Returns the result for a name that no subscription can match.
     pub(super) fn without_subscribers(self, table: &Table) -> Match {
         Match { generation: table.generation, in_sync: true, ..self.matched }
+    }
+
+    /// Keeps in `lossy` only the brokers without another responder, and then counts them as responding.
+    fn resolve_lossy(&mut self) {
+        let Self { matched, responding, .. } = self;
+        if matched.lossy.is_empty() {
+            return;
+        }
+        responding.sort_unstable();
+        matched.lossy.sort_unstable();
+        matched.lossy.dedup();
+        matched.lossy.retain(|broker| responding.binary_search(broker).is_err());
+        responding.extend(&matched.lossy);
     }
 
     fn add_plain(&mut self, sub: &Arc<Subscription>) {

@@ -90,7 +90,7 @@ impl<K: Key, V: Value> Tree<K, V> {
                 Self::Bucket(entries) => {
                     return entries.iter().find(|entry| entry.is(hash, text)).map(|entry| &entry.value);
                 }
-                Self::Branch(ways) => tree = ways.get(way(hash, depth)?)?,
+                Self::Branch(children) => tree = children.get(way(hash, depth)?)?,
             }
             depth += 1;
         }
@@ -101,7 +101,7 @@ impl<K: Key, V: Value> Tree<K, V> {
         match self {
             Self::Empty => ControlFlow::Continue(()),
             Self::Bucket(entries) => entries.iter().try_for_each(|entry| visit(&entry.key, &entry.value)),
-            Self::Branch(ways) => ways.iter().try_for_each(|tree| tree.walk(visit)),
+            Self::Branch(children) => children.iter().try_for_each(|tree| tree.walk(visit)),
         }
     }
 
@@ -113,8 +113,10 @@ impl<K: Key, V: Value> Tree<K, V> {
 
     fn update_at(&mut self, depth: u32, hash: u32, text: &[u8], key: &dyn Fn() -> K, change: &mut dyn FnMut(&mut V)) {
         match self {
-            Self::Branch(ways) => {
-                let Some(tree) = way(hash, depth).and_then(|way| Arc::make_mut(ways).get_mut(way)) else { return };
+            Self::Branch(children) => {
+                let Some(tree) = way(hash, depth).and_then(|index| Arc::make_mut(children).get_mut(index)) else {
+                    return;
+                };
                 tree.update_at(depth + 1, hash, text, key, change);
                 // A branch can only merge if none of its children is a branch.
                 if matches!(tree, Self::Empty | Self::Bucket(_)) {
@@ -155,6 +157,7 @@ impl<K: Key, V: Value> Tree<K, V> {
     fn insert(&mut self, depth: u32, entry: Entry<K, V>) {
         match self {
             Self::Empty => *self = Self::Bucket(Arc::from([entry])),
+            // A full bucket still grows if all bits of the hash are used, because it cannot split.
             Self::Bucket(entries) if entries.len() < BUCKET_ENTRIES || way(0, depth).is_none() => {
                 let more = entries.iter().cloned().chain(std::iter::once(entry));
                 *self = Self::Bucket(more.collect());
@@ -163,14 +166,14 @@ impl<K: Key, V: Value> Tree<K, V> {
                 // The bucket is full, so it splits into a branch.
                 let mut parts: [Vec<Entry<K, V>>; WAYS] = Default::default();
                 for entry in entries.iter().cloned().chain(std::iter::once(entry)) {
-                    if let Some(part) = way(entry.hash, depth).and_then(|way| parts.get_mut(way)) {
+                    if let Some(part) = way(entry.hash, depth).and_then(|index| parts.get_mut(index)) {
                         part.push(entry);
                     }
                 }
                 *self = Self::Branch(Arc::new(parts.map(|part| Self::of(depth + 1, part))));
             }
-            Self::Branch(ways) => {
-                if let Some(tree) = way(entry.hash, depth).and_then(|way| Arc::make_mut(ways).get_mut(way)) {
+            Self::Branch(children) => {
+                if let Some(tree) = way(entry.hash, depth).and_then(|index| Arc::make_mut(children).get_mut(index)) {
                     tree.insert(depth + 1, entry);
                 }
             }
@@ -194,20 +197,22 @@ impl<K: Key, V: Value> Tree<K, V> {
 
     /// Turns this branch into a bucket if it has few entries.
     fn merge(&mut self) {
-        let Self::Branch(ways) = self else { return };
-        let mut left = 0;
-        for tree in ways.iter() {
+        let Self::Branch(children) = self else { return };
+        let mut entry_count = 0;
+        for tree in children.iter() {
             match tree {
                 Self::Empty => {}
-                Self::Bucket(entries) => left += entries.len(),
+                Self::Bucket(entries) => entry_count += entries.len(),
                 Self::Branch(_) => return,
             }
         }
-        if left > MERGE_ENTRIES {
+        if entry_count > MERGE_ENTRIES {
             return;
         }
+
+        // So few entries fit into one bucket, so the depth does not matter.
         let buckets =
-            ways.iter().filter_map(|tree| if let Self::Bucket(entries) = tree { Some(entries) } else { None });
+            children.iter().filter_map(|tree| if let Self::Bucket(entries) = tree { Some(entries) } else { None });
         *self = Self::of(0, buckets.flat_map(|entries| entries.iter().cloned()).collect());
     }
 }

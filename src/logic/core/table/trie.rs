@@ -54,7 +54,7 @@ impl Key for Token {
     }
 }
 
-/// Continuation after a token. Most filters soon reach a token that no other filter has; the last one needs no node.
+/// Subtree after a token. If it holds only one filter, which ends here or with `>`, it needs no allocated [`Node`].
 #[derive(Clone, Debug, Default)]
 enum Child {
     #[default]
@@ -87,11 +87,14 @@ impl Value for Child {
 impl Child {
     /// Changes the leaf of the filter that continues with `rest`; `None` if it ends here.
     fn update(&mut self, rest: Option<&str>, change: &mut dyn FnMut(&mut Leaf)) {
+        // A new filter starts in its compact form, if it has one.
         match (&mut *self, rest) {
             (Self::Nothing, None) => *self = Self::Here(Leaf::default()),
             (Self::Nothing, Some(">")) => *self = Self::Tail(Leaf::default()),
             _ => {}
         }
+        // A compact form for this filter changes in place. Any other case expands to a node, and is compacted
+        // afterwards.
         match (&mut *self, rest) {
             (Self::Here(leaf), None) | (Self::Tail(leaf), Some(">")) => {
                 change(leaf);

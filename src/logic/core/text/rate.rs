@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+const BITS_PER_BYTE: u64 = 8;
+const SIGNIFICANT_DIGITS: u32 = 3;
+
 /// Rate in bits per second. It is displayed in a form that settings accept, such as `1.5 Mbit/s`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BitRate(pub u64);
@@ -10,8 +13,9 @@ impl BitRate {
     /// Returns a measured rate, rounded to three significant digits.
     #[must_use]
     pub fn measured(bytes_per_s: u64) -> Self {
-        let bits = bytes_per_s.saturating_mul(8);
-        let step = 10u64.pow(bits.max(1).ilog10().saturating_sub(2));
+        let bits = bytes_per_s.saturating_mul(BITS_PER_BYTE);
+        let digits = bits.max(1).ilog10() + 1;
+        let step = 10u64.pow(digits.saturating_sub(SIGNIFICANT_DIGITS));
         Self(bits.saturating_add(step / 2) / step * step)
     }
 }

@@ -14,20 +14,19 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    /// Changes the date to `next`. Returns the record `ended`, and records for the days between it and `next`, which
+    /// Changes the date to `next`. Returns the record `closed`, and records for the days between it and `next`, which
     /// get the stored sizes of `latest`.
-    pub fn turn(&mut self, mut ended: Record, latest: &Record, next: Day, random: impl FnMut() -> u32) -> Vec<Record> {
-        let day = ended.heading.day;
-        // A correction returns to the previous date, or to the day after it if midnight passed while the clock was
-        // wrong.
+    pub fn turn(&mut self, mut closed: Record, latest: &Record, next: Day, random: impl FnMut() -> u32) -> Vec<Record> {
+        let day = closed.heading.day;
+        // A correction returns to the previous date, or to the day after it if midnight passed while the clock was wrong.
         let is_correction = self.came_from.is_some_and(|from| (0..=1).contains(&(next.0 - from.0)));
         self.came_from = if !is_correction && next != day { Some(day) } else { None };
-        let mut records = latest.sizes_under(ended.heading).fill_pause(next, random);
+        let mut records = latest.sizes_under(closed.heading).fill_pause(next, random);
         if is_correction || next < day {
-            ended.withdraw_sizes();
+            closed.withdraw_sizes();
             records.iter_mut().for_each(Record::withdraw_sizes);
         }
-        records.push(ended);
+        records.push(closed);
         records
     }
 }

@@ -7,6 +7,8 @@ use crate::time::{UnixTime, civil, days_since_1970};
 /// Length of a day, in seconds.
 const SECONDS: i64 = 86_400;
 
+const MONTH_DAYS_MAX: i64 = 31;
+
 /// Number of days since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Day(pub i64);
@@ -38,8 +40,8 @@ impl Day {
     pub fn month(self) -> (Self, Self) {
         let (_, _, day_of_month) = civil(self.0);
         let first = self.0 - day_of_month + 1;
-        // No month has more than 31 days, so this day lies in the next month.
-        let in_next_month = first + 31;
+        // This day lies in the next month, whatever the length of this one.
+        let in_next_month = first + MONTH_DAYS_MAX;
         let (_, _, day_of_next_month) = civil(in_next_month);
         (Self(first), Self(in_next_month - day_of_next_month))
     }

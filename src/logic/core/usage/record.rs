@@ -95,6 +95,7 @@ pub struct Row {
 /// A parsed row that borrows from the record's text.
 pub(super) struct Line<'t> {
     pub(super) tenant: &'t str,
+    /// Time that distinguishes tenants with the same id, see [`Key`].
     pub(super) since: i64,
     pub(super) counts: Counts,
     pub(super) stored: Option<(&'t str, u64)>,
@@ -207,7 +208,7 @@ impl Record {
         Ok(Self { heading: heading.ok_or(RecordError::Damaged)?, rows, changed: BTreeSet::new() })
     }
 
-    /// Adds a sample of one tenant.
+    /// Adds a sample of one tenant. `since` distinguishes the tenant from a removed one with the same id.
     pub fn add(&mut self, tenant: &str, since: i64, sample: Row) {
         let key = (tenant.to_owned(), since);
         let peak = self.rows.get(&key).and_then(|row| row.stored.as_ref()).map_or(0, |(_, bytes)| *bytes);

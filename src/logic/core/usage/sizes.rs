@@ -24,8 +24,9 @@ impl DaySizes {
         if is_withdrawn {
             return;
         }
-        let is_of_pause = heading.revision == 0 && matches!(heading.ending, RecordEnd::Stopped | RecordEnd::Unknown);
-        if !is_of_pause {
+        // Records for days of downtime are created closed, and never change.
+        let is_downtime = heading.revision == 0 && matches!(heading.ending, RecordEnd::Stopped | RecordEnd::Unknown);
+        if !is_downtime {
             raise(self.measured.get_or_insert_default(), sizes);
         } else if let Some(carried) = &mut self.carried {
             for (store, bytes) in carried {

@@ -72,6 +72,13 @@ impl Names {
     }
 }
 
+/// Value of [`Sum::part`], with its number in [`Names`].
+#[derive(Clone, Copy)]
+struct Part<'n> {
+    number: usize,
+    name: &'n str,
+}
+
 /// Sums of records, which must be added in the order of their days.
 #[derive(Debug, Default)]
 pub struct Summary {
@@ -109,14 +116,15 @@ impl Summary {
             self.end_day();
             self.day = day;
         }
-        let part = match self.by {
+        let part_name = match self.by {
             By::Broker => broker.to_owned(),
             By::Day => day.to_string(),
             By::Tenant | By::Edge => String::new(),
         };
-        let part = (self.names.number(&part), part.as_str());
+        let part = Part { number: self.names.number(&part_name), name: &part_name };
+
         let mut heading = None;
-        let mut is_whole = true;
+        let mut is_intact = true;
         let mut is_shown = false;
         let mut sizes = Sizes::new();
         for line in body(text).unwrap_or_default().lines() {
@@ -125,12 +133,14 @@ impl Summary {
             } else if self.only.as_ref().is_none_or(|only| line.split(' ').next() == Some(only)) {
                 match Line::parse(line) {
                     Some(line) => is_shown |= self.add_line(&line, part, &mut sizes),
-                    None => is_whole = false,
+                    None => is_intact = false,
                 }
             }
         }
+
+        // A damaged record counts like that of a killed broker, because both may lack counts.
         let heading = match heading {
-            Some(heading) if is_whole => heading,
+            Some(heading) if is_intact => heading,
             _ => Heading { ending: RecordEnd::Killed, ..Heading::default() },
         };
         if self.today.is_none_or(|today| day <= today) {
@@ -140,36 +150,39 @@ impl Summary {
         is_shown
     }
 
-    fn add_line(&mut self, line: &Line<'_>, part: (usize, &str), sizes: &mut Sizes) -> bool {
+    /// Adds one tenant's row to its sum, and its stored size to `sizes`. Returns false if the row is hidden.
+    fn add_line(&mut self, line: &Line<'_>, part: Part<'_>, sizes: &mut Sizes) -> bool {
         let is_removed = self.removals.get(line.tenant).is_some_and(|removal| line.since < removal.0);
         if is_removed && self.only.is_some() {
             return false;
         }
+
         if self.by == By::Edge {
             for (edge, bytes) in &line.edges {
-                let part = (self.names.number(edge), *edge);
-                let place = self.place(line.tenant, is_removed, part);
-                if let Some(sum) = self.sums.get_mut(place) {
+                let part = Part { number: self.names.number(edge), name: edge };
+                let index = self.place(line.tenant, is_removed, part);
+                if let Some(sum) = self.sums.get_mut(index) {
                     grow(&mut sum.edge_bytes, *bytes);
                 }
             }
             return true;
         }
-        let place = self.place(line.tenant, is_removed, part);
-        if let Some(sum) = self.sums.get_mut(place) {
+
+        let index = self.place(line.tenant, is_removed, part);
+        if let Some(sum) = self.sums.get_mut(index) {
             sum.counts.iter_mut().zip(line.counts).for_each(|(count, more)| grow(count, more));
             line.edges.iter().for_each(|(_, bytes)| grow(&mut sum.edge_bytes, *bytes));
         }
         if let Some((store, bytes)) = line.stored {
-            raise(sizes, [((place, self.names.number(store)), bytes)]);
+            raise(sizes, [((index, self.names.number(store)), bytes)]);
         }
         true
     }
 
     /// Returns the index of a sum in `sums`, and creates the sum if it is new.
-    fn place(&mut self, tenant: &str, is_removed: bool, (number, part): (usize, &str)) -> usize {
-        *self.places.entry((self.names.number(tenant), is_removed, number)).or_insert_with(|| {
-            self.sums.push(Sum { tenant: tenant.to_owned(), is_removed, part: part.to_owned(), ..Sum::default() });
+    fn place(&mut self, tenant: &str, is_removed: bool, part: Part<'_>) -> usize {
+        *self.places.entry((self.names.number(tenant), is_removed, part.number)).or_insert_with(|| {
+            self.sums.push(Sum { tenant: tenant.to_owned(), is_removed, part: part.name.to_owned(), ..Sum::default() });
             self.sums.len() - 1
         })
     }
@@ -182,11 +195,11 @@ impl Summary {
             raise(&mut stores, sizes.chosen());
         }
         let mut stored = HashMap::<usize, u64>::new();
-        for ((place, _), bytes) in stores {
-            grow(stored.entry(place).or_default(), bytes);
+        for ((index, _), bytes) in stores {
+            grow(stored.entry(index).or_default(), bytes);
         }
-        for (place, bytes) in stored {
-            let Some(sum) = self.sums.get_mut(place) else { continue };
+        for (index, bytes) in stored {
+            let Some(sum) = self.sums.get_mut(index) else { continue };
             sum.peak_stored_bytes = sum.peak_stored_bytes.max(bytes);
             grow(&mut sum.stored_byte_days, bytes);
         }
@@ -231,6 +244,7 @@ fn judge(headings: &[Heading], is_today: bool, has_later: bool) -> Option<GapKin
     // A restored broker has no records of the days on which it ran after the backup, but the controller may have them.
     let is_unknown = count(RecordEnd::Unknown) > 0 && count(RecordEnd::Midnight) == 0;
     let open = count(RecordEnd::Open);
+    // A second open record, or one that later days have overtaken, will never be closed.
     let is_abandoned = open > 1 || (open == 1 && has_later && !is_today);
     if is_unknown || is_abandoned || count(RecordEnd::Killed) > 0 || headings.iter().any(|heading| heading.follows_loss)
     {

@@ -33,7 +33,7 @@ pub struct Allowance {
     peer: PeerSet,
     /// Next set of the peer, of which some frames are missing.
     arriving: Option<Arriving>,
-    /// Number of the peer's updates since `minute`, for a fixed-window rate limit.
+    /// Number of the peer's updates since `window_start`, for a fixed-window rate limit.
     updates: u32,
     /// Start of the current window of that limit.
     minute: Time,

@@ -119,9 +119,9 @@ impl Gossip {
     }
 
     /// Queues the announcements, offers and requests that follow from the current bundle. Must be called when the
-    /// bridge is up, after every change, and after a notice. `configured` returns true for tenants that local
+    /// bridge is up, after every change, and after a notice. `is_allowed` returns true for tenants that local
     /// configuration allows on the edge.
-    pub fn look(&mut self, holding: &HeldBundle, configured: impl Fn(&TenantId) -> bool, now: Time) {
+    pub fn look(&mut self, holding: &HeldBundle, is_allowed: impl Fn(&TenantId) -> bool, now: Time) {
         let signed = holding.signed();
         if self.announced != Some(signed.digest) {
             self.announced = Some(signed.digest);
@@ -129,11 +129,12 @@ impl Gossip {
             let notice = BundleNotice { epoch: signed.head.epoch, version: signed.head.version, digest: signed.digest };
             self.out.push_back(notice.into());
         }
+
         self.wanted.retain(|digest| holding.wants(digest));
         self.declined.retain(|digest| holding.wants(digest));
         if self.has_same_head(holding) {
             let mut fresh = Vec::new();
-            for digest in holding.offers(&self.edge, configured) {
+            for digest in holding.offers(&self.edge, is_allowed) {
                 if self.offered.insert(digest) {
                     fresh.push(digest);
                 }
@@ -183,7 +184,7 @@ impl Gossip {
         if self.peer.as_ref().is_none_or(|known| known.digest != notice.digest) {
             // Another head lists other sections, so earlier offers no longer count.
             self.offered.clear();
-            // A peer that changes its head faster than it reads would otherwise collect them.
+            // Queued offers would otherwise accumulate for a peer that changes its head faster than it reads.
             self.out.retain(|control| !matches!(control, Control::SectionOffer(_)));
         }
         self.peer = Some(notice);
@@ -276,13 +277,14 @@ impl Gossip {
     }
 
     /// Returns the next message for the peer, with at most one part of a bundle, or `None` if there is none.
-    pub fn next(&mut self, holding: &HeldBundle, configured: impl Fn(&TenantId) -> bool) -> Option<Control> {
+    pub fn next(&mut self, holding: &HeldBundle, is_allowed: impl Fn(&TenantId) -> bool) -> Option<Control> {
         if let Some(control) = self.out.pop_front() {
             return Some(control);
         }
         if self.sending.is_none() {
             let digest = self.requests.pop_front()?;
-            let Some(bytes) = self.read(&digest, holding, configured) else {
+            let Some(bytes) = self.read(&digest, holding, is_allowed) else {
+                // A part with the total 0 tells the peer that it will not get these bytes.
                 return Some(BundlePart { digest, total: 0, offset: 0, bytes: Vec::new() }.into());
             };
             self.sending = Some(Sending { digest, bytes, offset: 0 });
@@ -314,7 +316,7 @@ impl Gossip {
         &mut self,
         digest: &[u8; 32],
         holding: &HeldBundle,
-        configured: impl Fn(&TenantId) -> bool,
+        is_allowed: impl Fn(&TenantId) -> bool,
     ) -> Option<Bytes> {
         let signed = holding.signed();
         if *digest == signed.digest {
@@ -323,7 +325,7 @@ impl Gossip {
 
         // Checked again, because the peer may request any digest of the head, offered or not.
         let piece = holding.piece(digest)?;
-        if !configured(&piece.section.tenant) || !holding.may_cross(&piece.section, &self.edge) {
+        if !is_allowed(&piece.section.tenant) || !holding.may_cross(&piece.section, &self.edge) {
             self.refused += 1;
             return None;
         }
@@ -343,8 +345,8 @@ impl Gossip {
             return;
         }
         let Some(notice) = &self.peer else { return };
-        let held = &holding.signed().head;
         let signed = holding.signed();
+        let held = &signed.head;
         // Another head with the same version is requested, too: only its signature shows if it is forged.
         let is_due = (notice.epoch, notice.version) >= (held.epoch, held.version) && notice.digest != signed.digest;
         let is_rejected = self.rejected.is_some_and(|(digest, until)| digest == notice.digest && now < until);

@@ -133,8 +133,8 @@ pub fn check_hello(
     }
 
     let links = shared.links();
-    let is_meant = |edge: &Edge| edge.name().as_str() == hello.edge && edge.peer() == peer && !edge.is_retired();
-    let link = links.iter().find(|l| is_meant(l.edge())).ok_or(HandshakeError::Edge)?;
+    let is_named = |edge: &Edge| edge.name().as_str() == hello.edge && edge.peer() == peer && !edge.is_retired();
+    let link = links.iter().find(|link| is_named(link.edge())).ok_or(HandshakeError::Edge)?;
     let is_dedicated = hello.features & FEATURE_DEDICATED != 0;
     if is_dedicated != link.edge().is_dedicated() {
         let ours = mode(!is_dedicated);

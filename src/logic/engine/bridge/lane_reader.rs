@@ -57,6 +57,9 @@ pub use incoming::{Carries, Incoming};
 use prepared::RouteCache;
 use relay::UnfinishedFrame;
 
+/// Maximum capacity of the map of lanes for each open lane. A map with more shrinks when a lane closes.
+const LANE_MAP_SLACK: usize = 4;
+
 /// Reason to close a bridge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BridgeFault {
@@ -99,7 +102,7 @@ impl BridgeFault {
 pub struct Arrivals {
     /// Frames for sessions and next hops.
     pub batch: Batch,
-    /// Commands for the control half, in order.
+    /// Commands for the control task, in order.
     pub commands: Vec<Command>,
     /// Refused tenants, for the log. Their grammar makes escaping unnecessary.
     pub refused: Vec<String>,
@@ -127,14 +130,14 @@ impl Arrivals {
     }
 
     /// Passes on a record of a broker with the given incarnation.
-    fn record(&mut self, on: &Incoming, tenant: &Tenant, origin: BrokerIndex, incarnation: u64, record: Record) {
-        self.command(Command::Record { edge: on.edge.key(), tenant: tenant.key(), origin, incarnation, record });
+    fn record(&mut self, incoming: &Incoming, tenant: &Tenant, origin: BrokerIndex, incarnation: u64, record: Record) {
+        self.command(Command::Record { edge: incoming.edge.key(), tenant: tenant.key(), origin, incarnation, record });
     }
 
     /// Passes on a record about the peer itself, which needs no incarnation.
-    fn record_of_peer(&mut self, on: &Incoming, tenant: &Tenant, record: Record) {
-        if let Some(peer) = on.shared.brokers().index(on.edge.peer()) {
-            self.record(on, tenant, peer, 0, record);
+    fn record_of_peer(&mut self, incoming: &Incoming, tenant: &Tenant, record: Record) {
+        if let Some(peer) = incoming.shared.brokers().index(incoming.edge.peer()) {
+            self.record(incoming, tenant, peer, 0, record);
         }
     }
 }
@@ -335,10 +338,11 @@ impl LaneReader {
 
         let shared = &self.incoming.shared;
         let known = shared.tenant(tenant);
-        let is_misplaced = known.as_ref().is_some_and(|t| !self.incoming.carries.has(t.key()));
-        let allowed = known.filter(|t| self.incoming.may_receive(t.key()));
-        let allowed = allowed.map(|tenant| if is_granted { Arc::clone(tenant.granted()) } else { tenant });
-        let refused = allowed.is_none();
+        let is_misplaced = known.as_ref().is_some_and(|tenant| !self.incoming.carries.has(tenant.key()));
+        let allowed = known
+            .filter(|tenant| self.incoming.may_receive(tenant.key()))
+            .map(|tenant| if is_granted { Arc::clone(tenant.granted()) } else { tenant });
+        let is_refused = allowed.is_none();
         let limits = FrameLimits::open(shared.max_payload_bytes);
         let account = allowed.as_ref().map(|tenant| Arc::clone(tenant.memory()));
         // A refused lane is opened, too, so that its slices can be skipped.
@@ -359,7 +363,7 @@ impl LaneReader {
                 unfinished: None,
             },
         );
-        if refused {
+        if is_refused {
             arrivals.refused.push(tenant.to_owned());
             self.incoming.refuse_lane(is_misplaced)?;
         }
@@ -377,7 +381,7 @@ impl LaneReader {
 
     fn close(&mut self, id: u32, forgotten: &mut Forgotten) -> Result<(), BridgeFault> {
         let mut lane = self.lanes.remove(&id).ok_or(BridgeFault::Lane(id))?;
-        self.lanes.shrink_to(4 * self.lanes.len());
+        self.lanes.shrink_to(LANE_MAP_SLACK * self.lanes.len());
         self.incoming.lanes.fetch_sub(1, Ordering::Relaxed);
         let held = lane.held_bytes();
         lane.discard();

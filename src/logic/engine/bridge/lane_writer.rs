@@ -108,11 +108,11 @@ impl LaneWriter {
             linger.wrote(lanes.is_empty(), now);
         }
 
-        let heads = std::mem::take(&mut self.head_bytes);
+        let slice_headers = std::mem::take(&mut self.head_bytes);
         if lanes.sched().shaped_rate().is_some() {
             // The scheduler has charged the content of the slices. Slice headers and packet overhead come on top.
             let bytes: usize = writes.iter().flat_map(|write| &write.parts).map(Bytes::len).sum();
-            let headers = heads + lanes.sched().header_bytes(bytes.saturating_sub(heads));
+            let headers = slice_headers + lanes.sched().header_bytes(bytes.saturating_sub(slice_headers));
             lanes.sched_mut().charge(headers, now);
         }
 
@@ -144,7 +144,7 @@ impl LaneWriter {
             self.parts.clear();
             let Some(slice) = lanes.next_slice(now, &mut self.parts) else { break };
             let may_send = |key| checked == Some(key) || link.edge().may_send(key);
-            let Some(tenant) = tenants.by_key(slice.tenant).filter(|t| may_send(t.key())) else {
+            let Some(tenant) = tenants.by_key(slice.tenant).filter(|tenant| may_send(tenant.key())) else {
                 self.finish_part(writes.last_mut());
                 self.refuse_slice(link, lanes, &tenants, &slice, &mut writes);
                 continue;
@@ -154,8 +154,8 @@ impl LaneWriter {
             // Consecutive slices share a write if they go to the same stream of the same connection.
             let stream = stream_of(tenant.id().as_str());
             let key = slice.tenant.own();
-            let is_next = |last: &StreamWrite| last.stream == stream && (!is_dedicated || last.tenant == key);
-            if !writes.last().is_some_and(is_next) {
+            let is_same_stream = |last: &StreamWrite| last.stream == stream && (!is_dedicated || last.tenant == key);
+            if !writes.last().is_some_and(is_same_stream) {
                 self.finish_part(writes.last_mut());
                 writes.push(StreamWrite { tenant: key, stream, parts: Vec::new() });
             }

@@ -31,6 +31,12 @@ const OVERDUE_IDLE_MS_MAX: u64 = 60_000;
 /// Time after which an overdue probe ends its bridge in any case, in milliseconds.
 const OVERDUE_MS_MAX: u64 = 300_000;
 
+/// Silence after which the link counts as stalled, in milliseconds: two keep-alives are missing.
+const STALLED_MS: u64 = 2 * KEEP_ALIVE_MS;
+
+/// Divisor of the waiting bytes that estimates their packet headers and retransmissions.
+const OVERHEAD_DIVISOR: u64 = 4;
+
 /// State of a peer, by the time since its last frame or by its responses to probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pulse {
@@ -105,14 +111,14 @@ impl Liveness {
     /// did not run or the link has stalled.
     #[must_use]
     pub fn pause_micros(&self, now: Time) -> u64 {
-        let passed = self.passed_micros(now);
-        let is_stalled = self.silent_micros > 2 * KEEP_ALIVE_MS * 1000;
-        if is_stalled { passed } else { passed.saturating_sub(LIVENESS_GAP_MS_MAX * 1000) }
+        let elapsed = self.passed_micros(now);
+        let is_stalled = self.silent_micros > STALLED_MS * 1000;
+        if is_stalled { elapsed } else { elapsed.saturating_sub(LIVENESS_GAP_MS_MAX * 1000) }
     }
 
     /// Returns the state of the peer. `received` is the total number of frames received from it.
     pub fn check(&mut self, received: u64, rtt_micros: u64, now: Time) -> Pulse {
-        let passed = now.micros_since(self.checked).min(LIVENESS_GAP_MS_MAX * 1000);
+        let elapsed = now.micros_since(self.checked).min(LIVENESS_GAP_MS_MAX * 1000);
         self.checked = now;
 
         let is_heard = received != self.received;
@@ -120,18 +126,19 @@ impl Liveness {
             self.sent.is_unanswered = false;
         }
         let is_awaited = !is_heard && (self.pace == Pace::Fast || self.sent.is_unanswered);
-        self.unheard_micros = if is_heard { 0 } else { self.unheard_micros + passed };
-        self.silent_micros = if is_awaited { self.silent_micros + passed } else { 0 };
+        self.unheard_micros = if is_heard { 0 } else { self.unheard_micros + elapsed };
+        self.silent_micros = if is_awaited { self.silent_micros + elapsed } else { 0 };
         self.received = received;
 
-        let dying_micros = if self.pace == Pace::Metered { self.silent_micros } else { self.unheard_micros };
+        // A healthy metered edge may be idle for long, so only the time in which a frame was due counts.
+        let outage_micros = if self.pace == Pace::Metered { self.silent_micros } else { self.unheard_micros };
         let exceeds = |micros: u64, millis: u64, round_trips| {
             micros.saturating_sub(self.grace_micros) >= rtt_micros.saturating_mul(round_trips).max(millis * 1000)
         };
         // No bridge survives such a round trip, so a pause of the machine is in the measurement. All time-outs would
         // grow with it.
-        let is_rtt_spoilt = rtt_micros > METERED_IDLE_MS_MAX * 1000;
-        if is_rtt_spoilt || exceeds(dying_micros, DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
+        let is_rtt_invalid = rtt_micros > METERED_IDLE_MS_MAX * 1000;
+        if is_rtt_invalid || exceeds(outage_micros, DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
             Pulse::Dead
         } else if exceeds(self.silent_micros, SILENT_MS_MIN, SILENT_ROUND_TRIPS) {
             Pulse::Silent
@@ -189,9 +196,9 @@ struct PendingProbe {
     id: u64,
     /// Total bytes written and transmitted before the probe was written.
     before: Totals,
-    /// Number of transmitted bytes at which the probe has left.
+    /// Number of transmitted bytes at which the probe has left the machine.
     left_at: u64,
-    /// Time at which the probe had left.
+    /// Time at which the probe was found to have left the machine.
     left: Option<Time>,
     /// Total of lost packets before the probe was written.
     lost_before: u64,
@@ -246,8 +253,8 @@ impl PathProbes {
 
     /// Extends the time of the open probes by a pause in which no response could be read.
     pub fn excuse(&mut self, pause_micros: u64) {
-        for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
-            asked.left = asked.left.map(|left| left.plus_micros(pause_micros));
+        for probe in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
+            probe.left = probe.left.map(|sent_at| sent_at.plus_micros(pause_micros));
         }
     }
 
@@ -260,8 +267,8 @@ impl PathProbes {
     pub fn overtake(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         self.written = self.written.saturating_add(bytes);
-        for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
-            asked.left_at = asked.left_at.saturating_add(bytes + bytes / 4);
+        for probe in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
+            probe.left_at = probe.left_at.saturating_add(bytes + bytes / OVERHEAD_DIVISOR);
         }
     }
 
@@ -279,25 +286,30 @@ impl PathProbes {
         let before = Totals { written: self.written, transmitted };
         let sent = transmitted.saturating_sub(self.base.transmitted);
         let waiting = self.written.saturating_sub(self.base.written).saturating_sub(sent);
-        // Adds a quarter for headers and retransmissions.
-        let left_at = transmitted.saturating_add(waiting).saturating_add(waiting / 4);
-        let mut asked = Vec::new();
-        for (place, stream) in self.streams.iter_mut().enumerate() {
+        let sent_at_bytes = transmitted.saturating_add(waiting).saturating_add(waiting / OVERHEAD_DIVISOR);
+
+        let mut started = Vec::new();
+        for (index, stream) in self.streams.iter_mut().enumerate() {
             if stream.used && stream.asked.is_none() && now >= stream.due {
                 self.newest += 1;
-                stream.asked =
-                    Some(PendingProbe { id: self.newest, before, left_at, left: None, lost_before: self.lost_packets });
-                asked.push((place, self.newest));
+                stream.asked = Some(PendingProbe {
+                    id: self.newest,
+                    before,
+                    left_at: sent_at_bytes,
+                    left: None,
+                    lost_before: self.lost_packets,
+                });
+                started.push((index, self.newest));
             }
         }
-        asked
+        started
     }
 
     /// Processes a response. The response to an unknown probe has no effect.
     pub fn on_answer(&mut self, id: u64, now: Time) {
-        let probed = self.streams.iter_mut().find(|stream| stream.asked.is_some_and(|asked| asked.id == id));
+        let probed = self.streams.iter_mut().find(|stream| stream.asked.is_some_and(|probe| probe.id == id));
         let Some(stream) = probed else { return };
-        if let Some(asked) = stream.asked.take() {
+        if let Some(probe) = stream.asked.take() {
             let pace = if self.is_sparing && self.pace == Pace::Fast { Pace::Calm } else { self.pace };
             stream.due = now.plus_millis(match pace {
                 Pace::Fast => PATH_PROBE_MS,
@@ -309,7 +321,7 @@ impl PathProbes {
                 stream.used = false;
             }
             self.progressed = now;
-            self.base = self.base.max(asked.before);
+            self.base = self.base.max(probe.before);
         }
     }
 
@@ -324,17 +336,17 @@ impl PathProbes {
         if is_idle || now >= since.plus_millis(OVERDUE_MS_MAX) { Pulse::Dead } else { Pulse::Silent }
     }
 
-    /// Returns true if the response to a probe is overdue.
+    /// Notes which probes have left the machine. Returns true if the response to one is overdue.
     fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
-        for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
-            if asked.left.is_none() && transmitted >= asked.left_at {
-                asked.left = Some(now);
+        for probe in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
+            if probe.left.is_none() && transmitted >= probe.left_at {
+                probe.left = Some(now);
             }
             // Each lost packet before the probe, and each loss of its retransmission, costs another round trip.
             let round_trips =
-                if self.lost_packets > asked.lost_before { LOSSY_PROBE_ROUND_TRIPS } else { DEAD_ROUND_TRIPS };
+                if self.lost_packets > probe.lost_before { LOSSY_PROBE_ROUND_TRIPS } else { DEAD_ROUND_TRIPS };
             let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(round_trips));
-            if asked.left.is_some_and(|left| now >= left.plus_micros(timeout)) {
+            if probe.left.is_some_and(|sent_at| now >= sent_at.plus_micros(timeout)) {
                 return true;
             }
         }

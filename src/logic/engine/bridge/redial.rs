@@ -18,6 +18,9 @@ const UDP_TRIAL_MS_MIN: u64 = 5_000;
 /// Longest time between two such trials, in milliseconds.
 const UDP_TRIAL_MS_MAX: u64 = 240_000;
 
+/// Divisor of the pause of a metered edge: jitter shortens the pause by at most that part.
+const METERED_JITTER_DIVISOR: u64 = 4;
+
 const REDIAL_MS: Backoff<u64> = Backoff { first: REDIAL_MS_MIN, longest: REDIAL_MS_MAX };
 const TUNNEL_PREFERENCE_MS: Backoff<u64> = Backoff { first: TUNNEL_FIRST_MS, longest: TUNNEL_FIRST_MS_MAX };
 const UDP_TRIAL_MS: Backoff<u64> = Backoff { first: UDP_TRIAL_MS_MIN, longest: UDP_TRIAL_MS_MAX };
@@ -26,6 +29,7 @@ const UDP_TRIAL_MS: Backoff<u64> = Backoff { first: UDP_TRIAL_MS_MIN, longest: U
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Redial {
     pause_ms: u64,
+    /// True if another broker used this broker's name in the last attempt.
     duplicate: bool,
     /// Time for which the edge has had no bridge that lasted, in milliseconds.
     failing_ms: u64,
@@ -72,7 +76,7 @@ impl Redial {
     pub fn metered_pause_ms(&mut self, lived_ms: u64, random: u64) -> u64 {
         self.failing_ms = if lived_ms >= UDP_SHORT_LIFE_MS { 0 } else { self.failing_ms.saturating_add(lived_ms) };
         let longest_ms = (self.failing_ms / METERED_RETRY_DIVISOR).min(METERED_RETRY_MS_MAX);
-        let pause_ms = self.pause_ms(random).max(longest_ms - random % (longest_ms / 4 + 1));
+        let pause_ms = self.pause_ms(random).max(longest_ms - random % (longest_ms / METERED_JITTER_DIVISOR + 1));
         self.failing_ms = self.failing_ms.saturating_add(pause_ms);
         pause_ms
     }

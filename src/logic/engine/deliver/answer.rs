@@ -46,6 +46,7 @@ pub(crate) fn hand_over(shared: &Shared, message: &Message<'_>, now: Time, batch
 }
 
 #[cold]
+/// Takes the open call that a reply names, and delivers the reply if the owner still grants that call.
 fn answer_call(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> bool {
     let Some(name) = AnswerName::parse(message.destination.raw().as_str()) else { return false };
     if name.broker != shared.node {
@@ -75,7 +76,8 @@ fn answer_call(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Ba
 /// Delivers a reply as a message of the caller's tenant. If the caller's lane is full, the reply is dropped, so that a
 /// caller never slows the owner.
 fn deliver(call: &Call, answer: &Message<'_>, now: Time, batch: &mut Batch) -> bool {
-    let (tenant, inbox) = (&call.tenant, call.inbox.name());
+    let tenant = &call.tenant;
+    let inbox = call.inbox.name();
     let class = answer.destination.class();
     let cleaned = sender::without(answer.headers);
     let message = Message {

@@ -1,6 +1,6 @@
 //! Decides what leaves and what enters a [confined region](glocal_core::access::bundle::Confinement). The region is not
 //! trusted: the brokers outside it check each message by its origin, its sender and its name. The store checks the
-//! contents of requests and copies.
+//! contents of requests and of replicated messages.
 //!
 //! | sender in the region | message | may leave if |
 //! | --- | --- | --- |
@@ -9,7 +9,7 @@
 //! | client's broker | flow control, a request about retained messages | always; the home knows the true origin and the client's permissions |
 //! | client's broker | takeover of an MQTT session | the client is of the region |
 //! | client of another tenant | any | a grant allows it, and the region may write the name |
-//! | store | request of a copy | it is for the home |
+//! | store | replication request | it is for the home |
 //! | store or broker | response to one session | it has a reply's name, and shows only what the region may store |
 //! | store or broker | advisory, republished message | the region may store the name |
 //!
@@ -36,11 +36,17 @@ use crate::shared::Shared;
 /// Kind of a message from a confined region, by what its frame claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outward {
+    /// A client's publish or reply.
     Publish,
+    /// Flow control or a request about retained messages, which a broker sends for one of its sessions.
     ForSession,
+    /// Takeover of an MQTT session.
     Takeover,
+    /// A store's replication request.
     CopyRequest,
+    /// A store's response to one session.
     Answer,
+    /// An advisory or a republished message.
     OfBroker,
 }
 
@@ -122,29 +128,31 @@ fn may_publish(shared: &Shared, message: &Message<'_>) -> bool {
     let policy = shared.policy();
     let rule = match policy.authorize_entered(client, Write(message.destination)) {
         Ok(permit) => permit.rule().clone(),
-        // A mere relay of a sealed tenant gets these only after the rules have allowed the name.
+        // A broker that only relays a sealed tenant gets these refusals only after the rules have allowed the name.
         Err(Deny::SealedElsewhere | Deny::NoKey) => Rule::Own,
         Err(_) => return false,
     };
-    // The broker makes these reply subjects, and only a store or a called service can answer them.
-    let is_made = |reply: &str| reply.starts_with(ANSWER_PREFIX) || is_answer(reply);
+    // The broker generates these reply subjects, and only a store or a called service can answer them.
+    let is_generated = |reply: &str| reply.starts_with(ANSWER_PREFIX) || is_answer(reply);
     message.reply.is_empty()
-        || str::from_utf8(message.reply).is_ok_and(is_made)
+        || str::from_utf8(message.reply).is_ok_and(is_generated)
         || policy.check_reply(client, message.tenant, &rule, message.destination.class(), message.reply).is_ok()
 }
 
-/// Another site may run a release that would not check the request.
+/// Returns true for a replication request to the home. Another site may run a release that would not check the request.
 fn is_copy_from_home(name: &str) -> bool {
     home_form(name).starts_with(COPY_PREFIX) && Addressed::parse(name).is_none_or(|name| name.store == SiteName::HOME)
 }
 
+/// Returns true if a store's response goes to a permitted name, and shows only a subject that the region may store.
 fn may_answer(region: Region<'_>, message: &Message<'_>) -> bool {
     let name = message.destination.raw();
     // The number of a session can be guessed, so a response could reach any of its subscriptions.
-    let is_asked = is_reply(name.as_str()) || name.as_str().starts_with(COPY_INBOX_PREFIX) || region.may_write(name);
+    let is_permitted_name =
+        is_reply(name.as_str()) || name.as_str().starts_with(COPY_INBOX_PREFIX) || region.may_write(name);
     let may_show =
         |shown: &str| is_of_bucket(shown) || RawName::parse_text(shown).is_ok_and(|shown| region.may_store(shown));
-    is_asked && message.shown.is_none_or(|shown| shown.is_empty() || may_show(shown))
+    is_permitted_name && message.shown.is_none_or(|shown| shown.is_empty() || may_show(shown))
 }
 
 /// Returns true if a receiver that responds to a reply subject does nothing that the region could not do itself.

@@ -97,7 +97,7 @@ impl<'d> Device<'d> {
     }
 
     /// Gives a message of a shared subscription to another member. Returns false if there is none. Unless the session
-    /// ends, only a reachable member that is not known to be parked counts.
+    /// `is_closing`, only a reachable member that is not known to be parked counts.
     ///
     /// The message only moves within its tenant's memory, so it needs no capacity check. `turn` spreads the choice.
     pub(crate) fn hand_on(
@@ -105,7 +105,7 @@ impl<'d> Device<'d> {
         record: &Record<'_>,
         class: Class,
         turn: u64,
-        is_last: bool,
+        is_closing: bool,
         now: Time,
         batch: &mut Batch,
     ) -> bool {
@@ -131,8 +131,8 @@ impl<'d> Device<'d> {
         };
         batch.begin();
         match member {
-            Some(Member::Local(sub)) if is_last || !sub.session().is_parked() => batch.deliver_to(sub, &message),
-            Some(Member::Remote(broker)) if is_last || found.routes.hop(broker).is_some() => {
+            Some(Member::Local(sub)) if is_closing || !sub.session().is_parked() => batch.deliver_to(sub, &message),
+            Some(Member::Remote(broker)) if is_closing || found.routes.hop(broker).is_some() => {
                 let target = TargetBroker::member(broker, &group);
                 queue_for_broker(shared, session, &found.routes, target, &message, now, batch);
                 true

@@ -68,6 +68,8 @@ impl Drain {
         left
     }
 
+    /// Counts the unacknowledged messages up to the cutoff, by tenant and target. Moves the cutoff while messages are
+    /// deferred.
     fn count(&mut self, shared: &Shared, now: Time) -> BTreeMap<(TenantKey, BrokerIndex), usize> {
         // A deferred message gets its time only when it enters the window, which may have been just now.
         if self.has_deferred {

@@ -103,7 +103,7 @@ fn relay_over(
     while !rest.is_empty() {
         let (chunk, after) = rest.split_at(frame_targets(rest, 0));
         batch.relay(&link, chunk, message);
-        reached += chunk.iter().filter(|one| one.counts).count();
+        reached += chunk.iter().filter(|target| target.counts).count();
         rest = after;
     }
     reached

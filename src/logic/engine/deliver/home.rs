@@ -138,22 +138,20 @@ impl HomeCopy {
             return Self::for_named_store(shared, &section, addressed, &found.routes);
         }
 
-        // All other names are for the home.
-        let home = &section.streams.as_ref()?.home;
+        Self::for_home(shared, tenant, &section.streams.as_ref()?.home, name, found)
+    }
+
+    /// Returns the copy of a request or a storable message that names no particular store.
+    #[inline]
+    fn for_home(shared: &Shared, tenant: &Tenant, home: &Home, name: RawName<'_>, found: &Match) -> Option<Self> {
         let home_broker = HomeBroker::find(home, &shared.brokers(), &found.routes)?;
         let broker = home_broker.broker;
-        let is_in_reach = broker == shared.own || found.routes.hop(broker).is_some();
-        if is_request {
-            return Some(Self { is_away: !is_in_reach, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
+        let is_reachable = broker == shared.own || found.routes.hop(broker).is_some();
+        if is_for_home(name.as_str()) {
+            return Some(Self { is_away: !is_reachable, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
         }
-
-        if !is_in_reach {
-            let is_known = group_for_refusal(shared, home, found) == HomeGroup::Serves;
-            let is_unknown = found.far_streams == FarStreams::Unknown && found.routes.cuts().edge(broker).is_some();
-            // Few streams store advisories, and each connection would count as a loss.
-            let is_presumed = !is_known && is_unknown && name.tokens().next() != Some(ADVISORY_TOKEN);
-            let copy = Self { is_away: true, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
-            return (is_known || is_presumed).then_some(copy);
+        if !is_reachable {
+            return Self::for_unreachable_home(shared, home, broker, name, found);
         }
 
         let group = if home_broker.is_standby() {
@@ -162,14 +160,31 @@ impl HomeCopy {
             let of_home = found.homes.iter().filter(|(at, _)| at.unwrap_or(shared.own) == broker);
             of_home.map(|(_, group)| *group).min()?
         };
-        let is_away = match group {
+        let is_unavailable = match group {
             HomeGroup::Serves => home_broker.is_standby(),
             // The home cannot read its streams, as before the import of a migration. One of them has stored this name.
             HomeGroup::Unknown => found.is_stored_far,
         };
         let is_unlisted = found.far_streams != FarStreams::Unknown && !found.is_stored_far;
-        let is_guess = is_unlisted && !home_broker.is_standby() && tenant.table().unsynced().contains(&broker);
-        Some(Self { is_away, is_guess, ..Self::new(broker, group, Class::Bulk) })
+        let is_speculative = is_unlisted && !home_broker.is_standby() && tenant.table().unsynced().contains(&broker);
+        Some(Self { is_away: is_unavailable, is_guess: is_speculative, ..Self::new(broker, group, Class::Bulk) })
+    }
+
+    /// Returns the copy that an unreachable home misses, if it is known or presumed to store the name.
+    fn for_unreachable_home(
+        shared: &Shared,
+        home: &Home,
+        broker: BrokerIndex,
+        name: RawName<'_>,
+        found: &Match,
+    ) -> Option<Self> {
+        let is_stored = group_for_refusal(shared, home, found) == HomeGroup::Serves;
+        let has_unknown_streams =
+            found.far_streams == FarStreams::Unknown && found.routes.cuts().edge(broker).is_some();
+        // Few streams store advisories, and each connection would count as a loss.
+        let is_presumed = !is_stored && has_unknown_streams && name.tokens().next() != Some(ADVISORY_TOKEN);
+        let copy = Self { is_away: true, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
+        (is_stored || is_presumed).then_some(copy)
     }
 }
 
@@ -249,21 +264,13 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     }
 
     let table = message.tenant.table();
-    let section = message.tenant.section();
     let class = message.destination.class();
     let (subs, nodes) = table.subscriptions_of(requester, class, inbox);
     batch.work.add(nodes.saturating_mul(WORK_TABLE_NODE));
 
     let Some(session) = subs.first().map(|sub| sub.session()) else { return Ok(false) };
-    // The home has checked the shown subject, too, but it may have an older bundle.
-    let shown = message.shown.and_then(|shown| RawName::parse_text(shown).ok());
-    let of_shown = shown.map(|shown| (shown, section.check_delivery(session.principal(), shown)));
-    for (name, checked) in of_shown.into_iter().chain([(inbox, section.check_answer(session.principal(), inbox))]) {
-        if let Err(reason) = checked {
-            let copy = Withholding { reason, subscriber: Arc::clone(session.principal()), copies: 1 };
-            message.tenant.note_withheld(name, [&copy], now);
-            return Ok(false);
-        }
+    if is_withheld(session, message, now) {
+        return Ok(false);
     }
     if session.inbox().is_closed() || session.inbox().with(|lanes| lanes.is_stuck(now)) {
         return Ok(false);
@@ -291,6 +298,25 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     }
     count_answer(session, message, now);
     Ok(batch.deliver_to_each(&subs, message))
+}
+
+/// Returns true if the session may not read the response or the subject that it shows. Counts the withheld copy.
+fn is_withheld(session: &SessionHandle, message: &Message<'_>, now: Time) -> bool {
+    let section = message.tenant.section();
+    let inbox = message.destination.raw();
+    // The home has checked the shown subject, too, but it may have an older bundle.
+    let (name, reason) = if let Some(shown) = message.shown.and_then(|shown| RawName::parse_text(shown).ok())
+        && let Err(reason) = section.check_delivery(session.principal(), shown)
+    {
+        (shown, reason)
+    } else if let Err(reason) = section.check_answer(session.principal(), inbox) {
+        (inbox, reason)
+    } else {
+        return false;
+    };
+    let copy = Withholding { reason, subscriber: Arc::clone(session.principal()), copies: 1 };
+    message.tenant.note_withheld(name, [&copy], now);
+    true
 }
 
 /// Returns the pulls of a session if the message says that the home has lost count of them.

@@ -99,14 +99,14 @@ impl From<Pause> for Uncollected {
 
 impl LocalDelivery {
     /// Collects the copies for a list of pieces, and continues after a pause. The caller must pass the same list each
-    /// time. `goes_on` is called after each piece, and returns true if another one may follow in this turn. Returns
-    /// false if pieces are left.
+    /// time. `may_continue` is called after each piece, and returns true if another one may follow in this turn.
+    /// Returns false if pieces are left.
     pub(crate) fn deliver<'f>(
         &mut self,
         pieces: impl Iterator<Item = DeliveryStep<'f>>,
         message: &Message<'_>,
         batch: &mut Batch,
-        mut goes_on: impl FnMut(&mut Batch) -> bool,
+        mut may_continue: impl FnMut(&mut Batch) -> bool,
     ) -> bool {
         let mut may_follow = true;
         let marked = marked_takers(message);
@@ -118,28 +118,29 @@ impl LocalDelivery {
             if !may_follow {
                 return false;
             }
-
             self.pieces += 1;
             if is_first {
                 self.is_counted = false;
             }
-            let is_queued = plain.is_some_and(|plain| takes_from_store(takers, session, plain))
+
+            // An MQTT session that gets the message from the session store needs no live copy, but counts as reached.
+            let is_served_by_store = plain.is_some_and(|plain| takes_from_store(takers, session, plain))
                 && !arrived_at.is_some_and(|at| session.takes_live(at));
-            let is_delivered = is_queued || batch.deliver(session, form, subs.iter(), message);
+            let is_delivered = is_served_by_store || batch.deliver(session, form, subs.iter(), message);
 
             // A session with several pieces counts once.
             if is_delivered && !self.is_counted && subs.iter().any(|sub| !sub.is_observer()) {
                 self.sessions += 1;
                 self.is_counted = true;
             }
-            may_follow = goes_on(batch);
+            may_follow = may_continue(batch);
         }
         true
     }
 
     /// Collects the copies for members of queue groups, as the last step for a message of another broker. Groups
-    /// without a member are counted and passed to `without`. Withheld copies are counted. If a session may reply to the
-    /// message, the route of the reply is stored.
+    /// without a member are counted and passed to `on_memberless`. Withheld copies are counted. If a session may reply
+    /// to the message, the route of the reply is stored.
     pub(crate) fn finish<'f>(
         &mut self,
         found: &Match,
@@ -147,7 +148,7 @@ impl LocalDelivery {
         message: &Message<'_>,
         now: Time,
         batch: &mut Batch,
-        mut without: impl FnMut(&QueueGroup),
+        mut on_memberless: impl FnMut(&QueueGroup),
     ) {
         let name = message.destination.raw();
         if let Some(withheld) = &found.withheld
@@ -166,23 +167,30 @@ impl LocalDelivery {
                 if let Some(withheld) = &found.withheld {
                     message.tenant.note_withheld(name, withheld.of_group(group), now);
                 }
-                without(group);
+                on_memberless(group);
             }
         }
-
-        if self.sessions > 0
-            && let Ok(reply) = RawName::parse(message.reply)
-            && !is_for_home(reply.as_str())
-            && !is_answer(reply.as_str())
-        {
-            let mut route = ReplyRoute::direct(message.sender.origin(), message.reply_token.unwrap_or(0));
-            // Across the border of a confined region, a route also permits the reply. So none is inherited there.
-            let is_permission = found.routes.is_across_border(route.origin);
-            if !is_permission && !message.tenant.key().is_granted() {
-                route.inherited = message.inherited.filter(|broker| !found.routes.is_across_border(*broker));
-            }
-            let lifetime_ms = if is_permission { REPLY_ROUTE_SHORT_MS } else { REPLY_ROUTE_MS };
-            message.tenant.remember_reply(reply.as_str(), route, lifetime_ms, now);
+        if self.sessions > 0 {
+            remember_reply_route(found, message, now);
         }
     }
+}
+
+/// Stores the route for the reply to a message of another broker. Replies to stores and to calls need
+/// none.
+#[inline]
+fn remember_reply_route(found: &Match, message: &Message<'_>, now: Time) {
+    let Ok(reply) = RawName::parse(message.reply) else { return };
+    if is_for_home(reply.as_str()) || is_answer(reply.as_str()) {
+        return;
+    }
+
+    let mut route = ReplyRoute::direct(message.sender.origin(), message.reply_token.unwrap_or(0));
+    // Across the border of a confined region, a route also permits the reply. So none is inherited there.
+    let is_permission = found.routes.is_across_border(route.origin);
+    if !is_permission && !message.tenant.key().is_granted() {
+        route.inherited = message.inherited.filter(|broker| !found.routes.is_across_border(*broker));
+    }
+    let lifetime_ms = if is_permission { REPLY_ROUTE_SHORT_MS } else { REPLY_ROUTE_MS };
+    message.tenant.remember_reply(reply.as_str(), route, lifetime_ms, now);
 }

@@ -66,6 +66,7 @@ pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u6
     }
 }
 
+/// Gives up the copies for targets that have been unreachable for too long, and sends the due queries of one lane.
 fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
     let mut due = Vec::new();
     let mut lost = 0;

@@ -231,23 +231,14 @@ pub(crate) fn publish(
     let inherited = if message.reply.is_empty() { None } else { choose::inherited_route(found, message) };
 
     loop {
-        let further = progress.part as u64;
-        let part = Message { seq: message.seq + further, groups_only: further > 0, headers, inherited, ..*message };
+        let index = progress.part as u64;
+        let part = Message { seq: message.seq + index, groups_only: index > 0, headers, inherited, ..*message };
         if !progress.earlier.subscribers {
             publish_part(publisher, found, &part, progress, now, batch)?;
         }
-
         let is_last = progress.earlier.subscribers || found.groups.len() <= (progress.part + 1) * TARGET_GROUPS_MAX;
         if is_last {
-            if progress.has_missed_home
-                && let Some(home) = home
-            {
-                message.tenant.counters().class(home.class).dropped(DropReason::NoRoute, 1);
-                progress.reached.wanted = true;
-            }
-            if !found.routes.cuts().is_empty() || found.unreached.is_some() || home.is_some_and(|home| home.is_away) {
-                tell_missed(publisher, found, home, message, progress);
-            }
+            report_losses(publisher, found, home, message, progress);
             return Ok(finish(message, progress, batch));
         }
 
@@ -273,15 +264,7 @@ fn publish_part(
     if !progress.has_capacity && !found.groups.is_empty() {
         choose::members(publisher, found, message, progress, now, &mut batch.work);
     }
-    let mut reply_route = choose::reply_route(shared, found, message, now);
-    if let Some(lost) = reply_route.take_if(|route| choose::is_lost(found, message, route.origin)) {
-        // The reply to a forwarded request needs only the first requester's broker.
-        let requester = lost.inherited.filter(|broker| found.routes.hop(*broker).is_some());
-        reply_route = requester.map(|broker| ReplyRoute::direct(broker, lost.token));
-        if requester.is_none() {
-            progress.lost_requester = Some(lost.origin);
-        }
-    }
+    let reply_route = reachable_reply_route(shared, found, message, progress, now);
     let as_reply = reply_route.map(|route| Message { reply_token: Some(route.token), ..*message });
     let message = as_reply.as_ref().unwrap_or(message);
     let sessions = choose::sessions(publisher, found, message, &progress.members, progress.local.takers);
@@ -323,6 +306,48 @@ fn publish_part(
         progress.reached.responders |= reached_brokers > 0 && may_answer;
     }
     Ok(())
+}
+
+/// Returns the route to the requester, if the message is a reply. An unreachable requester is noted in `progress`
+/// instead.
+#[inline]
+fn reachable_reply_route(
+    shared: &Shared,
+    found: &Match,
+    message: &Message<'_>,
+    progress: &mut Progress,
+    now: Time,
+) -> Option<ReplyRoute> {
+    let route = choose::reply_route(shared, found, message, now)?;
+    if !choose::is_lost(found, message, route.origin) {
+        return Some(route);
+    }
+    // The reply to a forwarded request needs only the first requester's broker.
+    let requester = route.inherited.filter(|broker| found.routes.hop(*broker).is_some());
+    if requester.is_none() {
+        progress.lost_requester = Some(route.origin);
+    }
+    requester.map(|broker| ReplyRoute::direct(broker, route.token))
+}
+
+/// Counts the copy that the home has missed, and notifies the publisher during an outage. Follows the last part.
+#[inline]
+fn report_losses(
+    publisher: &Publisher<'_>,
+    found: &Match,
+    home: Option<&HomeCopy>,
+    message: &Message<'_>,
+    progress: &mut Progress,
+) {
+    if progress.has_missed_home
+        && let Some(home) = home
+    {
+        message.tenant.counters().class(home.class).dropped(DropReason::NoRoute, 1);
+        progress.reached.wanted = true;
+    }
+    if !found.routes.cuts().is_empty() || found.unreached.is_some() || home.is_some_and(|home| home.is_away) {
+        tell_missed(publisher, found, home, message, progress);
+    }
 }
 
 /// Counts the copies for unreachable subscribers.
@@ -397,7 +422,7 @@ fn publish_to_sessions(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    let (Some(entering), Some(queued)) = (publisher.entering, progress.unqueued) else { return Ok(()) };
+    let (Some(ingress), Some(queued)) = (publisher.entering, progress.unqueued) else { return Ok(()) };
     let queued = queued.with_id(publisher.session, message);
     batch.work.add(WORK_KEPT);
     batch.work.add_bytes(message.payload.len());
@@ -412,7 +437,7 @@ fn publish_to_sessions(
     // The wait must not end early if it includes the home's acknowledgement of its own copy.
     let may_end_early = queued.is_far() && !progress.reached.pending;
     let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
-    if let Err(Full) = entering.queue(message, queued, ticket, now) {
+    if let Err(Full) = ingress.queue(message, queued, ticket, now) {
         if let Some(ticket) = ticket {
             commits.withdraw(ticket);
         }
@@ -446,10 +471,10 @@ fn publish_to_home(
     // The response topic of an MQTT client is for subscribers. The store responds to the client's session instead,
     // if the session waits for the commit.
     let is_mqtt = publisher.session.dialect() == Dialect::Mqtt;
-    let commit = publisher
-        .number
-        .filter(|number| is_mqtt && *number != WILL_NUMBER)
-        .map(|number| PendingRequest::Commit(number).reply_subject());
+    let commit = match publisher.number {
+        Some(number) if is_mqtt && number != WILL_NUMBER => Some(PendingRequest::Commit(number).reply_subject()),
+        _ => None,
+    };
     let reply = if is_mqtt { commit.as_deref().unwrap_or_default().as_bytes() } else { message.reply };
 
     if home.taker == ReceivingStore::Lost {
@@ -487,9 +512,29 @@ fn publish_to_home(
         return Ok(());
     }
 
+    queue_for_remote_home(publisher, routes, home, HomeMessage { original: message, copy: &copy }, progress, now, batch)
+}
+
+/// Published message, and the home's copy of it, which may have another class and reply subject.
+#[derive(Clone, Copy)]
+struct HomeMessage<'m> {
+    original: &'m Message<'m>,
+    copy: &'m Message<'m>,
+}
+
+/// Collects the copy for a home at another, reachable broker.
+fn queue_for_remote_home(
+    publisher: &Publisher<'_>,
+    routes: &Routes,
+    home: &HomeCopy,
+    HomeMessage { original: message, copy }: HomeMessage<'_>,
+    progress: &mut Progress,
+    now: Time,
+    batch: &mut Batch,
+) -> Result<(), Full> {
     let is_speculative = home.is_guess && message.tenant.table().outdated().contains_key(&home.broker);
     if is_speculative {
-        match speculate::judge(publisher.shared, home.broker, &copy, now) {
+        match speculate::judge(publisher.shared, home.broker, copy, now) {
             Verdict::Send => {}
             Verdict::Wait => return Err(Full),
             Verdict::Drop => {
@@ -502,8 +547,7 @@ fn publish_to_home(
 
     let mut brokers = TargetBrokers::new();
     brokers.push(TargetBroker::home(home.broker, home.group));
-
-    reserve::in_windows(publisher, &brokers, routes, || false, &copy, now)?;
+    reserve::in_windows(publisher, &brokers, routes, || false, copy, now)?;
 
     let may_await = publisher.awaits_home(message, home.class);
     let is_awaited = may_await && !is_speculative;
@@ -511,12 +555,12 @@ fn publish_to_home(
         progress.awaited.span_classes(Queued::default());
     }
     let requester = Publisher { number: if may_await { publisher.number } else { None }, ..*publisher };
-    progress.awaited.expect_answers(&requester, &copy, &brokers);
+    progress.awaited.expect_answers(&requester, copy, &brokers);
 
     // A publisher without a number opens no receipt, so its acknowledgement does not wait for this copy.
     let publisher = Publisher { number: if is_awaited { publisher.number } else { None }, ..*publisher };
     batch.begin();
-    queue::acknowledged(&publisher, routes, &copy, &mut brokers, &mut progress.awaited, now, batch);
+    queue::acknowledged(&publisher, routes, copy, &mut brokers, &mut progress.awaited, now, batch);
 
     progress.is_at_home = true;
     progress.reached.targets = 1;

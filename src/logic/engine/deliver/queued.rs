@@ -100,24 +100,25 @@ impl Ingress<'_> {
             }
             // Neither can a will, which nobody would publish again.
             (StoreState::Opening, Some(mqtt)) if mqtt.is_will => {
-                let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
                 queued = Queued {
                     here: StoredReceivers::Persistent,
-                    elsewhere: receivers_if(is_for_tables, StoredReceivers::All),
+                    elsewhere: receivers_if(is_retained_at_other_stores(mqtt, message), StoredReceivers::All),
                     id: 0,
                 };
             }
             (StoreState::Opening, _) => return Plan::Undecided,
+            // Other stores get an MQTT client's message for all their sessions, and any other message only for their
+            // persistent ones.
             (StoreState::Open, Some(mqtt)) => {
-                let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
-                queued.elsewhere = receivers_if(is_for_tables || interest.has(Interest::PEER), StoredReceivers::All);
+                let is_wanted_elsewhere = is_retained_at_other_stores(mqtt, message) || interest.has(Interest::PEER);
+                queued.elsewhere = receivers_if(is_wanted_elsewhere, StoredReceivers::All);
             }
             (StoreState::Open, None) => {
                 queued.elsewhere =
                     receivers_if(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::Persistent);
             }
-            // Connected subscribers get a retained will now. The others get it as the topic's value when the store
-            // works again.
+            // In the remaining cases, the store is degraded. Connected subscribers get a retained will now. The others
+            // get it as the topic's value when the store works again.
             (_, Some(mqtt)) if mqtt.is_will && mqtt.writer.is_some() => return Plan::Queue(Queued::default()),
             // The store refuses the message, and its publisher repeats it. It keeps a will.
             _ if is_awaited => {
@@ -129,6 +130,12 @@ impl Ingress<'_> {
             }
         }
 
+        self.adjust_plan(queued, message)
+    }
+
+    /// Adapts the planned receivers to the order of the connection, to an earlier attempt, and to the limit for
+    /// headers.
+    fn adjust_plan(&self, mut queued: Queued, message: &Message<'_>) -> Plan {
         if self.mqtt.is_some_and(|mqtt| mqtt.is_for_all) {
             queued.here = StoredReceivers::All;
         }
@@ -159,10 +166,10 @@ impl Ingress<'_> {
         let author =
             if self.principal.role() == Role::Internal { Vec::new() } else { Credential::encode(self.principal) };
         let mut copy = message::Message { id: queued.id, ..copy_of(message, &author) };
-        let mut asked = ticket.map(PendingRequest::Ticket);
+        let mut pending = ticket.map(PendingRequest::Ticket);
         if let Some(&MqttFacts { qos, is_will, is_greeting, writer, .. }) = self.mqtt {
             copy = message::Message { qos: qos as u8, is_will, is_greeting, writer, ..copy };
-            asked = if queued.here == StoredReceivers::All {
+            pending = if queued.here == StoredReceivers::All {
                 Some(PendingRequest::Ordered(self.number.unwrap_or(0)))
             } else {
                 self.number.map(PendingRequest::Queued)
@@ -182,10 +189,10 @@ impl Ingress<'_> {
         if let Some(will) = self.mqtt.filter(|mqtt| mqtt.is_will) {
             let caller = Caller::new(Arc::clone(message.sender), Arc::clone(message.tenant));
             let request = Request::Will { publish, connection: will.connection };
-            home.tell_sessions(self.shared, &caller, request, asked, true, now);
+            home.tell_sessions(self.shared, &caller, request, pending, true, now);
             return Ok(());
         }
-        home.push_for_sessions(message, Request::Publish(publish), asked, Some(self.session), now)
+        home.push_for_sessions(message, Request::Publish(publish), pending, Some(self.session), now)
     }
 }
 
@@ -233,6 +240,7 @@ pub(crate) fn marked_takers(message: &Message<'_>) -> StoredReceivers {
     }
     let sender = message.sender;
     match mark_of(message.headers) {
+        // The broker's own messages have no session, which the number 0 stands for.
         Some(Mark { takers, session: 0, .. }) if sender.is_nameless() => takers,
         // The mark of a publisher here is for other brokers.
         Some(Mark { takers, session, .. }) if session == sender.info.session && !sender.is_session(session) => takers,
@@ -246,6 +254,11 @@ pub(crate) fn takes_from_store(takers: StoredReceivers, session: &SessionHandle,
     takers != StoredReceivers::None
         && session.is_among(takers)
         && (takers == StoredReceivers::All || subs.iter().any(|sub| !sub.is_lossy()))
+}
+
+/// Returns true if the message is retained, and the tenant has further stores whose tables must get it.
+fn is_retained_at_other_stores(mqtt: &MqttFacts<'_>, message: &Message<'_>) -> bool {
+    mqtt.writer.is_some() && !message.tenant.section().sites().is_empty()
 }
 
 /// Returns `receivers` if they want the message, and no receivers otherwise.

@@ -91,6 +91,8 @@ fn acknowledge(batch: &mut Batch, shared: &Shared, now: Time) {
 fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, now: Time) -> bool {
     let OwedAck { flow, tenant, origin, deliverer, .. } = &*owed;
     let mut is_due = owed.is_due;
+    // Each round delivers the stored messages that are ready, and pushes them. The acknowledgement of the last round,
+    // which delivers nothing, covers them all.
     let (acknowledgement, is_done) = loop {
         let mut incoming = flow.incoming.lock();
         // Everything that was collected so far is in the lanes, since the batch has just been pushed.

@@ -124,11 +124,7 @@ fn queue(
         let Some(routed) = make() else { return Pushed::DroppedNewest };
         let is_urgent = is_urgent(class, &routed);
         let ack = cumulative_ack(ends, &routed);
-        let order = match routed.kind {
-            _ if !is_urgent => Placement::Fifo,
-            InterestUpdate::KIND => Placement::Leading,
-            _ => Placement::Urgent,
-        };
+        let order = placement(class, &routed);
 
         let mut frame = BytesMut::new();
         append(&mut frame, &routed.into());
@@ -152,6 +148,17 @@ fn queue(
     match pushed {
         Some(Pushed::DroppedNewest) | None => lost(DropReason::Unsaid),
         Some(Pushed::DroppedOldest { .. } | Pushed::Queued) => true,
+    }
+}
+
+/// Returns the position of a frame in a lane of `class`.
+fn placement(class: Class, routed: &Routed) -> Placement {
+    if !is_urgent(class, routed) {
+        Placement::Fifo
+    } else if routed.kind == InterestUpdate::KIND {
+        Placement::Leading
+    } else {
+        Placement::Urgent
     }
 }
 

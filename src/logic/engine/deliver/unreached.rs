@@ -53,12 +53,13 @@ impl Missed {
         let others = home.map(|home| home.broker).into_iter().chain(requester).filter(|broker| !is_subscribed(*broker));
         let brokers = known.clone().count() + presumed.clone().count() + others.count();
 
-        let first = match (home, known.chain(requester).next()) {
+        // The notice names one broker: the home, or else one that certainly wants the message, or else a presumed one.
+        let named = match (home, known.chain(requester).next()) {
             (Some(home), _) => Self { is_stream: true, is_presumed: home.is_presumed, ..Self::one(home.broker) },
             (None, Some(broker)) => Self::one(broker),
             (None, None) => Self { is_presumed: true, ..Self::one(presumed.min()?) },
         };
-        Some(Self { brokers: u32::try_from(brokers).unwrap_or(u32::MAX), ..first })
+        Some(Self { brokers: u32::try_from(brokers).unwrap_or(u32::MAX), ..named })
     }
 
     /// Returns all that the holder of a grant may learn: that the owner's streams are unreachable. The result does not

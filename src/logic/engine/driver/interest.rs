@@ -12,8 +12,11 @@ use glocal_wire::control as wire;
 use crate::message::encoder::append;
 use crate::shared::link::Handles;
 
-/// Wire code of [`Start::Anew`]. An update without a start has the code 0.
+/// Wire code of [`Start::Anew`].
 const START_ANEW: u8 = 1;
+/// Wire code of an update without a start.
+const START_NONE: u8 = 0;
+
 /// Wire code of [`Start::Kept`].
 const START_KEPT: u8 = 2;
 
@@ -52,7 +55,7 @@ pub(crate) fn body(message: &Message) -> wire::Control {
             stream: update.stream,
             number: update.number,
             start: match update.start {
-                None => 0,
+                None => START_NONE,
                 Some(Start::Anew) => START_ANEW,
                 Some(Start::Kept) => START_KEPT,
             },

@@ -20,11 +20,11 @@ impl Driver {
     /// Frees one batch. Returns true if the caller should call again without a pause.
     pub fn sweep(&mut self, now: Time) -> bool {
         let Some(table) = self.unswept.pop_front() else { return false };
-        let is_left = match table {
+        let has_more = match table {
             Unswept::Calls(tenant) => self.shared.calls.sweep(tenant, now),
             Unswept::Replies(tenant) => self.tenants().by_key(tenant).is_some_and(|tenant| tenant.replies().sweep(now)),
         };
-        if is_left {
+        if has_more {
             self.unswept.push_back(table);
         }
         !self.unswept.is_empty()

@@ -17,6 +17,10 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{INQUIRY_TENANTS_MAX, TRACE_LISTED_MAX};
 use crate::shared::Shared;
 
+/// Maximum number of edges that [`cuts`] lists singly. Two more entries summarise the rest: the edges that are down,
+/// and the others.
+const LISTED_EDGES_MAX: usize = TRACE_LISTED_MAX - 2;
+
 /// Brokers of a tenant, as seen from one of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -130,12 +134,12 @@ impl Reach {
             classes.iter().map(|counters| counters.published.value() + counters.relayed_in.value()).sum::<u64>()
         };
         let all = shared.tenants();
-        let open = all.iter().filter(|tenant| !tenant.id().is_shared() && tenant.seal().check_write().is_ok());
+        let writable = all.iter().filter(|tenant| !tenant.id().is_shared() && tenant.seal().check_write().is_ok());
         // This broker refuses inquiries about a tenant that confines it, so such tenants are counted but not listed.
-        let (confining, open): (Vec<_>, Vec<_>) =
-            open.partition(|tenant| tenant.section().confined_region(shared.node.region()).is_some());
+        let (confining, listable): (Vec<_>, Vec<_>) =
+            writable.partition(|tenant| tenant.section().confined_region(shared.node.region()).is_some());
         let mut ranked: Vec<_> =
-            open.into_iter().map(|tenant| (std::cmp::Reverse(messages(tenant)), tenant.id())).collect();
+            listable.into_iter().map(|tenant| (std::cmp::Reverse(messages(tenant)), tenant.id())).collect();
         ranked.sort_unstable();
         Self {
             tenants: ranked.iter().take(INQUIRY_TENANTS_MAX).map(|(_, id)| id.to_string()).collect(),
@@ -150,13 +154,80 @@ impl Reach {
 #[must_use]
 pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     let section = tenant.section();
-    let allowed: BTreeSet<&Label> = section.edges.iter().collect();
     let reached = reached(shared, tenant);
     let islands = Islands::of(edges.head, &reached, &brokers_of(edges.head, &section));
-    let graph = Graph::of_tenant(edges.head, &section);
-    let transit = graph.transit(&shared.node);
+    let mut blocked = blocked_edges(shared, &section, edges, &reached, &islands);
+    blocked.sort_by_key(|edge| edge.obstacle);
 
-    let mut found = Vec::new();
+    // If a failed edge explains an island, omit the edges to it that the plan never allowed. An island is identified by
+    // its first broker.
+    let down = blocked.iter().filter(|edge| edge.is_down());
+    let explained: BTreeSet<_> = down.map(|edge| edge.behind.first().copied()).collect();
+    blocked.retain(|edge| edge.obstacle != Obstacle::Plan || !explained.contains(&edge.behind.first().copied()));
+
+    let further = blocked.split_off(blocked.len().min(LISTED_EDGES_MAX));
+    let (down, others): (Vec<_>, Vec<_>) = further.into_iter().partition(BlockedEdge::is_down);
+    let mut cuts: Vec<_> = blocked.iter().map(|edge| edge.describe(tenant)).collect();
+    cuts.extend(summarise(&down, tenant));
+    cuts.extend(summarise(&others, tenant));
+    cuts
+}
+
+/// Edge that the tenant cannot cross, and behind which it has brokers.
+struct BlockedEdge<'e> {
+    obstacle: Obstacle,
+    name: &'e Label,
+    /// Both ends, in the order of the plan.
+    ends: [&'e NodeId; 2],
+    /// The reachable end.
+    near: &'e NodeId,
+    /// Brokers of the tenant behind the edge.
+    behind: &'e [&'e NodeId],
+}
+
+impl BlockedEdge<'_> {
+    fn is_down(&self) -> bool {
+        self.obstacle == Obstacle::Down
+    }
+
+    fn describe(&self, tenant: &Tenant) -> Cut {
+        let id = tenant.id();
+        let cause = match self.obstacle {
+            Obstacle::Down => "is down".to_owned(),
+            Obstacle::Confinement => {
+                format!(
+                    "leads out of the region {}, which is confined for '{id}' and relays nothing",
+                    self.near.region()
+                )
+            }
+            Obstacle::Configuration => {
+                format!("does not carry '{id}', because the configuration of one end leaves it out")
+            }
+            Obstacle::Plan => format!("does not carry '{id}', because the plan does not allow it there"),
+        };
+        let [one, other] = self.ends;
+        Cut {
+            edge: self.name.to_string(),
+            is_down: self.is_down(),
+            is_confined: self.obstacle == Obstacle::Confinement,
+            text: format!("the edge {} between {} and {} {cause}", self.name, one, other),
+            behind: self.behind.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+/// Returns the edges from a `reached` broker to an island with brokers of the tenant.
+fn blocked_edges<'e>(
+    shared: &Shared,
+    section: &Section,
+    edges: Edges<'e>,
+    reached: &BTreeSet<NodeId>,
+    islands: &'e Islands<'e>,
+) -> Vec<BlockedEdge<'e>> {
+    let allowed: BTreeSet<&Label> = section.edges.iter().collect();
+    let graph = Graph::of_tenant(edges.head, section);
+    let transit = graph.transit(&shared.node);
+    let mut blocked = Vec::new();
     for edge in &edges.head.edges {
         let (near, far) = match (reached.contains(&edge.a), reached.contains(&edge.b)) {
             (true, false) => (&edge.a, &edge.b),
@@ -174,50 +245,25 @@ pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
         };
         let behind = islands.around(far);
         if !behind.is_empty() {
-            found.push((obstacle, edge, near, behind));
+            blocked.push(BlockedEdge { obstacle, name: &edge.name, ends: [&edge.a, &edge.b], near, behind });
         }
     }
-    found.sort_by_key(|(obstacle, ..)| *obstacle);
+    blocked
+}
 
-    // If a failed edge explains an island, omit the edges to it that the plan never allowed. An island is identified by
-    // its first broker.
-    let down = found.iter().filter(|(obstacle, ..)| *obstacle == Obstacle::Down);
-    let explained: BTreeSet<_> = down.map(|(.., behind)| behind.first()).collect();
-    found.retain(|(obstacle, .., behind)| *obstacle != Obstacle::Plan || !explained.contains(&behind.first()));
-    let further = found.split_off(found.len().min(TRACE_LISTED_MAX - 2));
-
-    let mut cuts = Vec::new();
-    for (obstacle, edge, near, behind) in found {
-        let id = tenant.id();
-        let cause = match obstacle {
-            Obstacle::Down => "is down".to_owned(),
-            Obstacle::Confinement => {
-                format!("leads out of the region {}, which is confined for '{id}' and relays nothing", near.region())
-            }
-            Obstacle::Configuration => {
-                format!("does not carry '{id}', because the configuration of one end leaves it out")
-            }
-            Obstacle::Plan => format!("does not carry '{id}', because the plan does not allow it there"),
-        };
-        cuts.push(Cut {
-            edge: edge.name.to_string(),
-            is_down: obstacle == Obstacle::Down,
-            is_confined: obstacle == Obstacle::Confinement,
-            text: format!("the edge {} between {} and {} {cause}", edge.name, edge.a, edge.b),
-            behind: behind.iter().map(ToString::to_string).collect(),
-        });
-    }
-    for is_down in [true, false] {
-        let alike = further.iter().filter(|(obstacle, ..)| (*obstacle == Obstacle::Down) == is_down);
-        let Some((_, first, ..)) = alike.clone().next() else { continue };
-        let state = if is_down { "that are down".to_owned() } else { format!("that do not carry '{}'", tenant.id()) };
-        let text = format!("there are more edges {state}: {} in all, such as {}", alike.clone().count(), first.name);
-        let is_confined = alike.clone().all(|(obstacle, ..)| *obstacle == Obstacle::Confinement);
-        let behind: BTreeSet<_> = alike.flat_map(|(.., behind)| behind.iter()).collect();
-        let behind = behind.into_iter().map(ToString::to_string).collect();
-        cuts.push(Cut { edge: first.name.to_string(), is_down, is_confined, text, behind });
-    }
-    cuts
+/// Returns one entry for several edges, of which either all or none are down. Returns `None` for no edges.
+fn summarise(edges: &[BlockedEdge<'_>], tenant: &Tenant) -> Option<Cut> {
+    let first = edges.first()?;
+    let is_down = first.is_down();
+    let state = if is_down { "that are down".to_owned() } else { format!("that do not carry '{}'", tenant.id()) };
+    let behind: BTreeSet<_> = edges.iter().flat_map(|edge| edge.behind.iter()).collect();
+    Some(Cut {
+        edge: first.name.to_string(),
+        is_down,
+        is_confined: edges.iter().all(|edge| edge.obstacle == Obstacle::Confinement),
+        text: format!("there are more edges {state}: {} in all, such as {}", edges.len(), first.name),
+        behind: behind.into_iter().map(ToString::to_string).collect(),
+    })
 }
 
 /// Returns the brokers of a tenant that no path of edges connects with this broker. [`cuts`] cannot report them.

@@ -257,7 +257,8 @@ impl Tracer<'_> {
         let without_tenant = agent.strip_prefix(&format!("{}/", self.tenant.id())).filter(|rest| rest.contains('/'));
         let name = NodeId::parse(without_tenant.unwrap_or(agent))
             .map_err(|_| QuestionError::Publisher(self.tenant.id().to_string()))?;
-        let (region, agent) = (name.region().clone(), name.agent().clone());
+        let region = name.region().clone();
+        let agent = name.agent().clone();
         Ok(Arc::new(Principal::announced(self.tenant.id().clone(), Some(region), Some(agent)).in_role(self.role)))
     }
 
@@ -266,7 +267,8 @@ impl Tracer<'_> {
         let policy = self.shared.policy();
         let translated = policy.translate(publisher, Some(class), probe.subject.as_bytes())?;
         let destination = Destination::qualify(publisher.tenant(), class, &translated.text)?;
-        let (class, name) = (destination.class(), destination.raw());
+        let class = destination.class();
+        let name = destination.raw();
         class.as_str().clone_into(&mut step.class);
         match policy.authorize(publisher, Write(destination)) {
             Ok(permit) if *permit.rule() == Rule::Own && destination.tenant() == self.tenant.id().as_str() => {}
@@ -286,31 +288,45 @@ impl Tracer<'_> {
             Err(reason) => return Err(reason),
         }
 
-        if probe.targets.is_none() {
+        self.route(publisher, class, name, probe, step);
+        Ok(())
+    }
+
+    /// Records the receivers here and the next edges of a permitted message, or explains why there are none.
+    fn route(&self, publisher: &Arc<Principal>, class: Class, name: RawName<'_>, probe: &Probe, step: &mut Step) {
+        let is_origin = probe.targets.is_none();
+        if is_origin {
             step.allowed_by = self.fleet_rule(publisher, name);
         }
         step.is_request = is_request(name.as_str());
         let found = self.tenant.table().find(class, name, &self.tenant.section());
         let home = self.store_copy(name, &found, probe, step);
-        let is_origin = probe.targets.is_none();
-        let mut targets = probe.targets.as_ref().map_or_else(|| self.targets(&found), |names| self.indexes(names));
+
+        // The origin chooses the target brokers, and later brokers take them from the probe.
+        let mut targets = match &probe.targets {
+            Some(names) => self.indexes(names),
+            None => self.targets(&found),
+        };
         let is_for_here = targets.remove(&self.shared.own) || is_origin;
 
         if is_for_here {
             self.list_subscribers(&found, class, step);
             self.list_withheld(&found, name, step);
-            let home = home.filter(|home| is_origin || home.broker == self.shared.own);
-            step.home = home.map(|home| self.name(home.broker));
-            step.site = home.and_then(|home| self.site_at(home.broker));
+            let shown_home = home.filter(|home| is_origin || home.broker == self.shared.own);
+            step.home = shown_home.map(|home| self.name(home.broker));
+            step.site = shown_home.and_then(|home| self.site_at(home.broker));
         }
+
         if is_origin {
             targets.extend(home.map(|home| home.broker).filter(|home| *home != self.shared.own));
         }
-        let home = home.filter(|home| targets.contains(&home.broker));
+        let remote_home = home.filter(|home| targets.contains(&home.broker));
         let targets: Vec<_> = targets.into_iter().collect();
         for next in found.routes.by_edge(&targets) {
-            self.list_edge(&next, class, home, is_origin, step);
+            self.list_edge(&next, class, remote_home, is_origin, step);
         }
+
+        // This is decided before partitions are added to the stops, so that a missing match is explained as well.
 
         let is_unmatched = step.subscriber_count + step.observer_count == 0 && step.home.is_none();
         let is_unexplained = is_for_here && is_unmatched && step.stops.is_empty() && (!is_origin || targets.is_empty());
@@ -326,7 +342,6 @@ impl Tracer<'_> {
         if is_unexplained {
             self.explain_no_match(class, name, step);
         }
-        Ok(())
     }
 
     /// Returns the copy for a store, if one can take the message.

@@ -25,6 +25,9 @@ pub use crate::shared::devices::split_session_key;
 pub use crate::shared::session_registry::{Counts, Figures};
 use crate::shared::session_registry::{Sample, UsageRow};
 
+/// Number of rows in each list, unless the query asks for another.
+const ROWS_DEFAULT: usize = 10;
+
 /// Sort order of a list. The largest value comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -113,7 +116,7 @@ pub struct Query {
 
 impl Default for Query {
     fn default() -> Self {
-        Self { sort: Sort::default(), limit: 10 }
+        Self { sort: Sort::default(), limit: ROWS_DEFAULT }
     }
 }
 
@@ -303,6 +306,7 @@ impl Report {
             all.counts.agents = all.counts.agents.saturating_add(report.counts.agents);
             all.counts.sessions = all.counts.sessions.saturating_add(report.counts.sessions);
             all.counts.stored = all.counts.stored.saturating_add(report.counts.stored);
+            // Brokers up to 0.8.0 send these two lists without their lengths.
             all.counts.holders = all.counts.holders.saturating_add(report.counts.holders.max(report.holders.len()));
             all.counts.stores = all.counts.stores.saturating_add(report.counts.stores.max(report.stores.len()));
             all.stored.extend(report.stored);
@@ -313,6 +317,7 @@ impl Report {
             all.agents.extend(report.agents);
             all.sessions.extend(report.sessions);
         }
+        // A tenant or an agent at several brokers gets one row, and counts once.
         for (rows, count) in [(&mut all.tenants, &mut all.counts.tenants), (&mut all.agents, &mut all.counts.agents)] {
             let listed = rows.len();
             *rows = sums(std::mem::take(rows));

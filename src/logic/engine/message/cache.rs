@@ -59,12 +59,17 @@ struct RecentNames {
 }
 
 impl RecentNames {
-    /// Eight bits for each name.
-    const WORDS: usize = CACHE_ENTRIES_MAX * 2 * 8 / 64;
+    /// Number of names after which the filter is reset.
+    const NAMES_MAX: usize = 2 * CACHE_ENTRIES_MAX;
+    const BITS_PER_NAME: usize = 8;
+    const WORDS: usize = Self::NAMES_MAX * Self::BITS_PER_NAME / u64::BITS as usize;
+    /// Number of hash bits that select one bit of a word.
+    const BIT_INDEX_BITS: u32 = u64::BITS.ilog2();
+    const BIT_INDEX_MASK: u64 = (1 << Self::BIT_INDEX_BITS) - 1;
 
     /// Adds a name. Returns true if it was added before.
     fn note(&mut self, hash: u64) -> bool {
-        if self.bits.is_empty() || self.count == 2 * CACHE_ENTRIES_MAX {
+        if self.bits.is_empty() || self.count == Self::NAMES_MAX {
             self.bits.clear();
             self.bits.resize(Self::WORDS, 0);
             self.count = 0;
@@ -72,9 +77,11 @@ impl RecentNames {
         }
 
         // Both bits are in one word, so a check reads only one cache line.
-        let mask = 1 << (hash & 63) | 1 << (hash >> 6 & 63);
-        let place = usize::try_from((hash >> 12) % Self::WORDS as u64).unwrap_or(0);
-        let Some(word) = self.bits.get_mut(place) else { return false };
+        let first_bit = hash & Self::BIT_INDEX_MASK;
+        let second_bit = (hash >> Self::BIT_INDEX_BITS) & Self::BIT_INDEX_MASK;
+        let mask: u64 = (1 << first_bit) | (1 << second_bit);
+        let index = usize::try_from((hash >> (2 * Self::BIT_INDEX_BITS)) % Self::WORDS as u64).unwrap_or(0);
+        let Some(word) = self.bits.get_mut(index) else { return false };
         let is_known = *word & mask == mask;
         *word |= mask;
         if !is_known {
@@ -295,13 +302,13 @@ impl<V: Value> Cache<V> {
             *at = place;
         }
 
-        let forgotten = self.entries.swap_remove(place);
-        self.bytes -= forgotten.bytes;
+        let removed = self.entries.swap_remove(place);
+        self.bytes -= removed.bytes;
         self.trim();
         // A small entry is dropped at once. Dropping a large one may take longer than a turn.
-        if forgotten.bytes > CACHE_DROPPED_BYTES_MAX {
-            self.forgotten_bytes += forgotten.bytes;
-            self.forgotten.push(forgotten);
+        if removed.bytes > CACHE_DROPPED_BYTES_MAX {
+            self.forgotten_bytes += removed.bytes;
+            self.forgotten.push(removed);
         }
     }
 

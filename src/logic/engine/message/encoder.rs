@@ -76,7 +76,8 @@ pub(crate) fn of(session: &SessionHandle) -> &'static dyn Encoder {
 #[cold]
 pub(crate) fn encode_with_sender(delivery: &Delivery<'_, '_>, chunk: &mut BytesMut) -> Option<Encoded> {
     let Delivery { session, message, .. } = *delivery;
-    let (reader, publisher) = (session.principal(), message.sender.principal().ok()?);
+    let reader = session.principal();
+    let publisher = message.sender.principal().ok()?;
     // The owner of a grant learns who uses it. Its holder learns nothing about the owner's agents.
     let is_owner = message.tenant.key().is_granted() && reader.tenant() == message.tenant.id();
     let may_know = is_owner || reader.tenant() == publisher.tenant() || reader.role() == Role::Superuser;
@@ -121,7 +122,9 @@ impl Template {
         match self {
             Self::Data(template) => template.write_into(out, message.seq, headers, payload),
             Self::Msg(template, _) if !nats_tail.is_empty() => template.write_tail_into(out, nats_tail),
-            Self::Msg(template, reads) => template.write_into(out, if *reads { headers } else { b"" }, payload),
+            Self::Msg(template, reads_headers) => {
+                template.write_into(out, if *reads_headers { headers } else { b"" }, payload)
+            }
             Self::Record(template) => template.write_into(out, headers, payload),
         }
     }

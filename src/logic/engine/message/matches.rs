@@ -79,7 +79,7 @@ impl<V: Value> MatchCache<V> {
         self.entries.get_mut(place)
     }
 
-    /// Returns the entry under a key if `holds` returns true for it. Otherwise `decide` returns a new entry and its
+    /// Returns the entry under a key if `is_valid` returns true for it. Otherwise `decide` returns a new entry and its
     /// memory in bytes. The flag is true for a new entry.
     ///
     /// # Errors
@@ -87,42 +87,51 @@ impl<V: Value> MatchCache<V> {
     pub(crate) fn find<E: From<Pause>>(
         &mut self,
         key: Key<'_>,
-        holds: impl FnOnce(&V) -> bool,
+        is_valid: impl FnOnce(&V) -> bool,
         work: &mut Work,
         decide: impl FnOnce(&mut Search, &mut Work) -> Result<(V, usize), E>,
     ) -> Result<(&V, bool), E> {
-        let held = self.entries.place(key).filter(|place| self.entries.get(*place).is_some_and(holds));
-        let place = match held {
-            Some(place) => place,
-            None => {
-                self.is_unfinished = true;
-                if self.drop_lists(work) {
-                    return Err(Pause::Turn.into());
-                }
-                if self.claim.as_ref().is_some_and(|claim| !claim.is_due()) {
-                    return Err(Pause::Memory.into());
-                }
-
-                work.add(WORK_DECISION);
-                // A search survives only if it has paused again in this turn.
-                let decided = decide(&mut self.search, work);
-                self.search.begun = self.search.paused.take();
-                self.is_unfinished = self.search.begun.is_some();
-                if decided.is_err() && !self.keep_search() {
-                    return Err(Pause::Turn.into());
-                }
-                let (entry, bytes) = decided?;
-                self.put(key, entry, bytes, work)?
-            }
+        let cached = self.entries.place(key).filter(|position| self.entries.get(*position).is_some_and(is_valid));
+        let position = match cached {
+            Some(position) => position,
+            None => self.decide_and_put(key, work, decide)?,
         };
-        self.entries.get(place).map(|entry| (entry, held.is_none())).ok_or_else(|| Pause::Turn.into())
+        self.entries.get(position).map(|entry| (entry, cached.is_none())).ok_or_else(|| Pause::Turn.into())
+    }
+
+    /// Handles a cache miss: begins or continues the search, adds its result, and returns the position of the new
+    /// entry.
+    fn decide_and_put<E: From<Pause>>(
+        &mut self,
+        key: Key<'_>,
+        work: &mut Work,
+        decide: impl FnOnce(&mut Search, &mut Work) -> Result<(V, usize), E>,
+    ) -> Result<usize, E> {
+        self.is_unfinished = true;
+        if self.drop_lists(work) {
+            return Err(Pause::Turn.into());
+        }
+        if self.claim.as_ref().is_some_and(|claim| !claim.is_due()) {
+            return Err(Pause::Memory.into());
+        }
+
+        work.add(WORK_DECISION);
+        // A search survives only if it has paused again in this turn.
+        let decided = decide(&mut self.search, work);
+        self.search.begun = self.search.paused.take();
+        self.is_unfinished = self.search.begun.is_some();
+        if decided.is_err() && !self.keep_search() {
+            return Err(Pause::Turn.into());
+        }
+        let (entry, bytes) = decided?;
+        self.put(key, entry, bytes, work).map_err(E::from)
     }
 
     /// Reserves memory for the rest of a paused search. Returns false if there is none and the search's claim is not
     /// due. The search is then dropped, and begins again when the claim is due.
     fn keep_search(&mut self) -> bool {
-        let room = self.search.begun.as_ref().map_or(0, |begun| begun.room);
-        let is_kept = self.entries.keep_capacity(room) || self.is_due();
+        let bytes_max = self.search.begun.as_ref().map_or(0, |begun| begun.room);
+        let is_kept = self.entries.keep_capacity(bytes_max) || self.is_due();
         if !is_kept {
             // This was the first turn, so there is little to drop.
             self.search.begun = None;
@@ -147,7 +156,8 @@ impl<V: Value> MatchCache<V> {
         Ok(place)
     }
 
-    /// Returns true if a list may exist without memory. Otherwise the session is woken when it may.
+    /// Joins the queue of claims. Returns true if a list may exist without memory. Otherwise the session is woken when
+    /// it may.
     fn is_due(&mut self) -> bool {
         self.claim.get_or_insert_with(|| Claim::new(&self.claims, self.waiter.as_ref())).is_due()
     }
@@ -155,11 +165,11 @@ impl<V: Value> MatchCache<V> {
     /// Drops removed entries and the one that is not charged. Returns true if another turn is needed.
     #[inline]
     fn drop_lists(&mut self, work: &mut Work) -> bool {
-        let is_left = self.entries.forget_unpaid(work);
-        if !is_left {
+        let has_more = self.entries.forget_unpaid(work);
+        if !has_more {
             self.list = None;
         }
-        is_left
+        has_more
     }
 
     /// Drops everything that is not charged, unless the last request must be repeated. Returns true if another turn is
@@ -204,8 +214,9 @@ impl MatchCache<Match> {
         work: &mut Work,
     ) -> Result<&Match, Pause> {
         let generation = tenant.generation();
-        let holds = |found: &Match| found.generation == generation;
-        let found = self.find((0, name.as_str().as_bytes()), holds, work, |search, work| {
+        let is_valid = |found: &Match| found.generation == generation;
+        // The cache is for one tenant and class, so the number in the key is not needed.
+        let found = self.find((0, name.as_str().as_bytes()), is_valid, work, |search, work| {
             let found = search.find(tenant, class, name, work)?;
             let bytes = found.bytes();
             Ok::<_, Pause>((found, bytes))
@@ -253,7 +264,7 @@ impl Search {
         let key = tenant.key();
         let is_same = |begun: &Begun| (begun.tenant, begun.class, begun.name.name()) == (key, class, name);
         let current = tenant.table();
-        let (table, found, room) = match self.begun.take().filter(is_same) {
+        let (table, found, bytes_max) = match self.begun.take().filter(is_same) {
             Some(begun) => (Some(begun.table), begun.found, begun.room),
             None => (None, PartialMatch::new(current.routes()), tenant.memory().reserved() / LIST_PARTS),
         };
@@ -264,7 +275,8 @@ impl Search {
             Err(found) => {
                 // The search keeps its snapshot of the table, and continues there in the next turn.
                 let name = OwnedName::from(name);
-                self.paused = Some(Begun { tenant: key, class, name, table: Arc::clone(table), found: *found, room });
+                self.paused =
+                    Some(Begun { tenant: key, class, name, table: Arc::clone(table), found: *found, room: bytes_max });
                 Err(Pause::Turn)
             }
         }

@@ -23,6 +23,9 @@ use crate::limits::MQTT_NARROWED_MAX;
 pub(crate) const SIDS_PER_FILTER: u32 = 128;
 const _: () = assert!(2 * MQTT_NARROWED_MAX <= SIDS_PER_FILTER as usize);
 
+/// Size of an encoded [`Tag`].
+const TAG_BYTES: usize = 6;
+
 /// Options and identifier of a subscription, as its tag. The subscription for takeover messages has an empty tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag {
@@ -35,13 +38,13 @@ pub(crate) struct Tag {
 
 impl Tag {
     /// The options come first, where [`glocal_core::queue::session::Subscription::is_lossy`] reads them.
-    pub(crate) const fn encode(self) -> [u8; 6] {
+    pub(crate) const fn encode(self) -> [u8; TAG_BYTES] {
         let [a, b, c, d] = self.id.to_be_bytes();
         [self.options.to_byte(), self.has_dollar as u8, a, b, c, d]
     }
 
     pub(crate) fn decode(tag: &[u8]) -> Option<Self> {
-        let [options, has_dollar, id @ ..] = <[u8; 6]>::try_from(tag).ok()?;
+        let [options, has_dollar, id @ ..] = <[u8; TAG_BYTES]>::try_from(tag).ok()?;
         Some(Self { options: Options::from_byte(options)?, id: u32::from_be_bytes(id), has_dollar: has_dollar != 0 })
     }
 
@@ -93,12 +96,14 @@ pub(crate) struct Record<'r> {
 /// Size of the lengths of reply subject, headers and payload. A [`RecordTemplate`] has what follows them.
 const VARYING_BYTES: usize = 8;
 
+/// Size of the fixed part of a record: the varying lengths, the lengths of name and identifiers, QoS and flags.
+const FIXED_BYTES: usize = VARYING_BYTES + 2 * size_of::<u16>() + 2 * size_of::<u8>();
+
 impl<'r> Record<'r> {
     /// Returns the size of the whole record in bytes.
     pub(crate) const fn bytes(&self) -> usize {
-        let share_bytes = if let Some(share) = &self.share { 2 + share.group.len() } else { 0 };
-        VARYING_BYTES
-            + 6
+        let share_bytes = if let Some(share) = &self.share { size_of::<u16>() + share.group.len() } else { 0 };
+        FIXED_BYTES
             + share_bytes
             + self.ids.len()
             + self.name.len()
@@ -136,7 +141,7 @@ impl<'r> Record<'r> {
     /// parts.
     #[inline]
     pub(crate) fn take(rest: &mut &'r [u8], mut tail: &'r [u8]) -> Option<Self> {
-        let mut fixed = rest.split_off(..VARYING_BYTES + 6)?;
+        let mut fixed = rest.split_off(..FIXED_BYTES)?;
         let payload_bytes = fixed.get_u32() as usize;
         let [reply_bytes, header_bytes, name_bytes, id_bytes] = [(); 4].map(|()| usize::from(fixed.get_u16()));
         let qos = Qos::from_bits(fixed.get_u8())?;
@@ -181,6 +186,7 @@ impl RecordTemplate {
     }
 }
 
+/// Appends the lengths of payload, reply subject and headers in one write.
 #[inline]
 fn put_varying(out: &mut impl BufMut, reply: &[u8], headers: &[u8], payload: &[u8]) {
     let payload_bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);

@@ -16,6 +16,9 @@ use parking_lot::Mutex;
 /// Maximum number of remote senders whose last delivered sequence number a node remembers over all edges.
 const DELIVERED_SENDERS_MAX: usize = 262_144;
 
+/// Divisor of [`DELIVERED_SENDERS_MAX`]: a scan of the full map must free at least that part.
+const SCAN_GAIN_PARTS: usize = 16;
+
 /// Value of [`Principal::uid`] without a certificate.
 const NO_CERTIFICATE: &str = "-";
 
@@ -63,9 +66,11 @@ impl DeliveredSenders {
             return delivered;
         }
 
-        // A peer can keep the map full. So the map is scanned only if the scan frees at least a sixteenth of it.
+        // A peer can keep the map full. So the map is scanned only if the scan frees enough of it.
         let in_use = Arc::strong_count(&self.listed);
-        if known.len() >= DELIVERED_SENDERS_MAX && in_use < DELIVERED_SENDERS_MAX / 16 * 15 {
+        if known.len() >= DELIVERED_SENDERS_MAX
+            && in_use < DELIVERED_SENDERS_MAX / SCAN_GAIN_PARTS * (SCAN_GAIN_PARTS - 1)
+        {
             known.retain(|_, delivered| delivered.strong_count() > 0);
         }
         if known.len() >= DELIVERED_SENDERS_MAX {

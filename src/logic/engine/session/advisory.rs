@@ -126,8 +126,8 @@ impl Advisor {
         }
         drop(table);
         let admitted = self.queues.with(|queues| self.queue(queues, &tenant, Topic::Sessions, now).admit(now));
-        let Some(left_out) = admitted else { return };
-        let payload = payload(&self.shared, principal, session, event, left_out).to_string().into();
+        let Some(omitted) = admitted else { return };
+        let payload = payload(&self.shared, principal, session, event, omitted).to_string().into();
         let advisory = Queued { name: name(principal, event), class: Class::Ctrl, headers: Bytes::new(), payload };
         self.push(&tenant, Topic::Sessions, advisory, now);
     }
@@ -176,23 +176,24 @@ impl Advisor {
         });
     }
 
-    fn push(&self, tenant: &Arc<Tenant>, topic: Topic, message: Queued, now: Time) {
+    fn push(&self, tenant: &Arc<Tenant>, kind: Topic, message: Queued, now: Time) {
         self.queues.push_batch(|queues| {
-            let queue = self.queue(queues, tenant, topic, now);
+            let queue = self.queue(queues, tenant, kind, now);
             queue.set_bytes(queue.bytes + message.bytes());
             queue.messages.push_back(message);
-            let resting = queue.publisher.take();
-            queues.woken.extend(resting);
+            let parked = queue.publisher.take();
+            queues.woken.extend(parked);
         });
     }
 
-    fn queue<'q>(&self, queues: &'q mut Queues, tenant: &Arc<Tenant>, topic: Topic, now: Time) -> &'q mut Queue {
-        queues.all.entry((tenant.key(), topic)).or_insert_with(|| {
+    /// Returns a tenant's queue, which is created at its first use.
+    fn queue<'q>(&self, queues: &'q mut Queues, tenant: &Arc<Tenant>, kind: Topic, now: Time) -> &'q mut Queue {
+        queues.all.entry((tenant.key(), kind)).or_insert_with(|| {
             Box::new(Queue {
                 messages: VecDeque::new(),
                 bytes: 0,
                 charge: Charge::new(Arc::clone(tenant.memory())),
-                publisher: Some(AdvisoryPublisher::open(&self.shared, tenant, topic, now)),
+                publisher: Some(AdvisoryPublisher::open(&self.shared, tenant, kind, now)),
                 limiter: LineLimit::new(ADVISORIES_PER_SECOND),
                 unqueued: 0,
             })
@@ -232,7 +233,7 @@ fn name(principal: &Principal, event: &Event) -> String {
     }
 }
 
-fn payload(shared: &Shared, principal: &Principal, session: u64, event: &Event, left_out: u64) -> serde_json::Value {
+fn payload(shared: &Shared, principal: &Principal, session: u64, event: &Event, omitted: u64) -> serde_json::Value {
     let mut body = serde_json::json!({
         "event": event.token(),
         "node": shared.node.to_string(),
@@ -251,8 +252,8 @@ fn payload(shared: &Shared, principal: &Principal, session: u64, event: &Event, 
     };
     if let (Some(body), serde_json::Value::Object(more)) = (body.as_object_mut(), more) {
         body.extend(more);
-        if left_out > 0 {
-            body.insert("left_out".to_owned(), left_out.into());
+        if omitted > 0 {
+            body.insert("left_out".to_owned(), omitted.into());
         }
     }
     body

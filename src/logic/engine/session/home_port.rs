@@ -49,6 +49,9 @@ mod stream_copies;
 
 pub use stream_copies::StreamCopyRequest;
 
+/// Divisor of a tenant's memory limit: waiting responses take at most that part.
+const OUTBOX_TENANT_PARTS: usize = 4;
+
 /// Message for one requester. A port sends both the home's responses and the responses to inquiries in this form.
 #[derive(Clone, Debug)]
 pub struct Response {
@@ -183,6 +186,7 @@ impl Port {
         if filters.is_none() || (self.has_lost_streams && !is_site) {
             wanted.extend(RawFilter::parse(b">").into_iter().map(|all| (HomeGroup::Unknown, all)));
         }
+        // Filters that are already subscribed leave `wanted`, so that only the new ones remain.
         let ended: Vec<_> = self.subscribed.extract_if(.., |(known, _)| !wanted.remove(known)).collect();
         let mut commands = Vec::new();
         for (group, raw) in wanted {
@@ -266,39 +270,40 @@ impl Port {
     }
 
     /// Sends a response, or defers it to a later turn. The caller begins a turn with [`Batch::work`].
-    pub fn send(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
+    pub fn send(&mut self, shared: &Shared, response: Response, now: Time, batch: &mut Batch) {
         if self.unsent.is_empty() && has_time(batch) {
-            return self.send_now(shared, answer, now, batch);
+            return self.send_now(shared, response, now, batch);
         }
-        self.unsent_bytes += answer.bytes();
-        self.unsent.push_back(answer);
+        self.unsent_bytes += response.bytes();
+        self.unsent.push_back(response);
         self.charge.set_held(self.bytes + self.unsent_bytes);
     }
 
     /// Sends a response, or queues it behind the waiting responses for the same broker and lane.
-    fn send_now(&mut self, shared: &Shared, answer: Response, now: Time, batch: &mut Batch) {
+    fn send_now(&mut self, shared: &Shared, response: Response, now: Time, batch: &mut Batch) {
         batch.work.add(WORK_PUBLISH);
-        let lane = self.lane(&answer);
-        let key = (answer.to.origin, lane);
+        let lane = self.lane(&response);
+        let key = (response.to.origin, lane);
         let is_first = !self.outboxes.contains_key(&key);
-        if is_first && let Ok(lost) = self.try_send(shared, &answer, now, batch) {
-            return self.finish(answer, lost);
+        if is_first && let Ok(lost) = self.try_send(shared, &response, now, batch) {
+            return self.finish(response, lost);
         }
-        if !is_first && self.bytes + answer.bytes() > self.outbox_bytes_max(lane) {
-            return self.finish(answer, Some(DropReason::Congested));
+        if !is_first && self.bytes + response.bytes() > self.outbox_bytes_max(lane) {
+            return self.finish(response, Some(DropReason::Congested));
         }
-        if is_first && answer.is_delivery {
-            self.reports.push(Report::Congested(answer.to.origin, true));
+
+        if is_first && response.is_delivery {
+            self.reports.push(Report::Congested(response.to.origin, true));
         }
-        self.bytes += answer.bytes();
+        self.bytes += response.bytes();
         self.charge.set_held(self.bytes + self.unsent_bytes);
-        self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), answer));
+        self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), response));
     }
 
-    fn lane(&self, answer: &Response) -> Lane {
-        if answer.is_delivery {
+    fn lane(&self, response: &Response) -> Lane {
+        if response.is_delivery {
             Lane::Deliveries
-        } else if is_granted(&self.tenant, &answer.to.inbox) {
+        } else if is_granted(&self.tenant, &response.to.inbox) {
             Lane::Granted
         } else {
             Lane::Answers
@@ -307,22 +312,25 @@ impl Port {
 
     fn outbox_bytes_max(&self, lane: Lane) -> usize {
         let memory = self.tenant.memory();
-        let bytes_max = HOME_OUTBOX_BYTES_MAX.min(memory.max() / 4).min(memory.messages_max());
+        let bytes_max = HOME_OUTBOX_BYTES_MAX.min(memory.max() / OUTBOX_TENANT_PARTS).min(memory.messages_max());
         if lane == Lane::Granted { bytes_max / GRANTED_SHARE_DIVISOR as usize } else { bytes_max }
     }
 
     /// Starts tracking a broker that has sent a pull, and reports changes of its reachability. The caller must then
     /// call [`Self::follow_routes`] after every change of the routes.
     pub fn watch(&mut self, shared: &Shared, origin: BrokerIndex) {
-        let reach = self.reach(origin);
+        let incarnation = self.reach(origin);
         let link = self.tenant.table().routes().hop(origin).and_then(|hop| shared.link(hop.edge.key()));
         let is_silent = link.is_some_and(|link| link.is_silent()) || shared.reliable.silenced.read().contains(&origin);
         let has_silence_changed = if is_silent { self.silent.insert(origin) } else { self.silent.remove(&origin) };
-        let old = self.origins.insert(origin, reach);
-        if old.flatten().is_some() && old != Some(reach) {
+
+        let old = self.origins.insert(origin, incarnation);
+        let was_reachable = old.flatten().is_some();
+        let has_changed = old != Some(incarnation);
+        if was_reachable && has_changed {
             self.reports.push(Report::Lost(origin));
         }
-        if old != Some(reach) || has_silence_changed {
+        if has_changed || has_silence_changed {
             self.report_congestion(origin);
         }
     }
@@ -366,11 +374,13 @@ impl Port {
         batch.work.begin();
         let before = self.bytes;
         self.retry_outboxes(shared, now, batch);
+        // Another turn follows at once only if this one made progress, and left responses for lack of time.
         self.is_retrying = !has_time(batch) && (1..before).contains(&self.bytes);
+
         // At least one deferred response is sent, even if the outboxes have used the whole budget.
-        while let Some(answer) = self.unsent.pop_front() {
-            self.unsent_bytes -= answer.bytes();
-            self.send_now(shared, answer, now, batch);
+        while let Some(response) = self.unsent.pop_front() {
+            self.unsent_bytes -= response.bytes();
+            self.send_now(shared, response, now, batch);
             if !has_time(batch) {
                 break;
             }
@@ -383,21 +393,21 @@ impl Port {
     fn retry_outboxes(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
         for ((origin, lane), mut outbox) in std::mem::take(&mut self.outboxes) {
             while has_time(batch)
-                && let Some((until, answer)) = outbox.pop_front()
+                && let Some((until, response)) = outbox.pop_front()
             {
                 batch.work.add(WORK_PUBLISH);
-                let lost = match self.try_send(shared, &answer, now, batch) {
+                let lost = match self.try_send(shared, &response, now, batch) {
                     Ok(lost) => lost,
-                    Err(Full) if now >= until && !self.may_wait_longer(shared, &answer, until, now) => {
+                    Err(Full) if now >= until && !self.may_wait_longer(shared, &response, until, now) => {
                         Some(DropReason::Congested)
                     }
                     Err(Full) => {
-                        outbox.push_front((until, answer));
+                        outbox.push_front((until, response));
                         break;
                     }
                 };
-                self.bytes -= answer.bytes();
-                self.finish(answer, lost);
+                self.bytes -= response.bytes();
+                self.finish(response, lost);
             }
             if !outbox.is_empty() {
                 self.outboxes.insert((origin, lane), outbox);
@@ -408,10 +418,10 @@ impl Port {
     }
 
     /// Returns true if a response that was due at `until` waits only for a slow path.
-    fn may_wait_longer(&self, shared: &Shared, answer: &Response, until: Time, now: Time) -> bool {
+    fn may_wait_longer(&self, shared: &Shared, response: &Response, until: Time, now: Time) -> bool {
         // Consumers pause while their deliveries wait. Other responses keep arriving, so they need a time limit.
-        let has_time_left = answer.is_delivery || now < until.plus_millis(TRANSIT_WAIT_MS_MAX);
-        has_time_left && shared.transit.is_delayed(self.tenant.key(), answer.to.origin, now)
+        let has_time_left = response.is_delivery || now < until.plus_millis(TRANSIT_WAIT_MS_MAX);
+        has_time_left && shared.transit.is_delayed(self.tenant.key(), response.to.origin, now)
     }
 
     /// Returns the events since the last call.
@@ -423,11 +433,11 @@ impl Port {
     fn try_send(
         &self,
         shared: &Shared,
-        answer: &Response,
+        response: &Response,
         now: Time,
         batch: &mut Batch,
     ) -> Result<Option<DropReason>, Full> {
-        let Response { to, shown, reply, headers, payload, .. } = answer;
+        let Response { to, shown, reply, headers, payload, .. } = response;
         // An oversized frame would make the next broker close the bridge, for all tenants.
         if payload.len() > shared.max_payload_bytes as usize || headers.len() > HEADERS_BYTES_MAX {
             return Ok(Some(DropReason::TooLarge));
@@ -438,8 +448,8 @@ impl Port {
             Ok(inbox) if are_names => inbox,
             _ => return Ok(Some(DropReason::Malformed)),
         };
-        let destination = Destination::of(self.tenant.id(), answer.class(), inbox);
-        let tenant = if self.lane(answer) == Lane::Granted { self.tenant.granted() } else { &self.tenant };
+        let destination = Destination::of(self.tenant.id(), response.class(), inbox);
+        let tenant = if self.lane(response) == Lane::Granted { self.tenant.granted() } else { &self.tenant };
         let pattern = Message::pattern(tenant, destination, &self.sender, shared.incarnation());
         let message = Message {
             reply: reply.as_bytes(),
@@ -468,13 +478,13 @@ impl Port {
     }
 
     /// Counts and reports a response if it was lost.
-    fn finish(&mut self, answer: Response, lost: Option<DropReason>) {
+    fn finish(&mut self, response: Response, lost: Option<DropReason>) {
         let Some(reason) = lost else { return };
-        self.tenant.counters().class(answer.class()).dropped(reason, 1);
+        self.tenant.counters().class(response.class()).dropped(reason, 1);
         // A message that can never be sent keeps its lease. Otherwise it would be redelivered at once, and block its
         // consumer for ever.
-        if answer.is_delivery && !matches!(reason, DropReason::TooLarge | DropReason::Malformed) {
-            self.reports.push(Report::Undelivered(answer.to, answer.reply));
+        if response.is_delivery && !matches!(reason, DropReason::TooLarge | DropReason::Malformed) {
+            self.reports.push(Report::Undelivered(response.to, response.reply));
         }
     }
 }

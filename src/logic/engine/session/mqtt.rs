@@ -168,15 +168,15 @@ impl MqttSession {
         if self.has_parted { self.parked_state.lock().as_ref()?.wakes_at() } else { self.state.as_ref()?.wakes_at() }
     }
 
-    /// Does one turn of work: appends acknowledgements, and about `room_bytes` of messages, to the replies.
+    /// Does one turn of work: appends acknowledgements, and about `capacity_bytes` of messages, to the replies.
     ///
     /// # Errors
     /// The reason to close the connection. There is none after [`Self::part`].
-    pub fn work(&mut self, room_bytes: usize, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
+    pub fn work(&mut self, capacity_bytes: usize, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
         effects.batch.work.begin();
         if !self.has_parted {
             let Some(state) = self.state.as_mut() else { return Ok(()) };
-            return state.work(room_bytes, now, effects);
+            return state.work(capacity_bytes, now, effects);
         }
         let mut parked_state = self.parked_state.lock();
         if let Some(ended) = parked_state.take_if(|state| state.work_away(now, effects)) {
@@ -207,6 +207,7 @@ impl MqttSession {
         self.has_parted && self.parked_state.lock().is_none()
     }
 
+    /// Processes the `CONNECT`, if it is still due, and then the packets that follow it. Returns their length in bytes.
     fn take(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
         let used = if self.state.is_none() { self.take_connect(buffer, now, effects)? } else { 0 };
         let Some(state) = &mut self.state else { return Ok(0) };

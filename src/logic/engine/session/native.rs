@@ -202,15 +202,15 @@ impl NativeSession {
                 Ok(Next::Control { kind, body, frame_bytes }) => {
                     effects.batch.work.add(WORK_OPERATION);
                     effects.batch.work.add_bytes(frame_bytes);
-                    let control = Control::decode(kind, body, limits.control_bytes_max)?;
-                    if let Some(control) = &control
-                        && !self.may_process(control, now, effects)
-                    {
-                        return Ok(used);
-                    }
-                    match control {
-                        Some(control) => self.on_control(control, now, effects)?,
+                    match Control::decode(kind, body, limits.control_bytes_max)? {
+                        Some(control) => {
+                            if !self.may_process(&control, now, effects) {
+                                return Ok(used);
+                            }
+                            self.on_control(control, now, effects)?;
+                        }
                         None if self.client.is_none() => return Err(SessionEnd::Unexpected("frame before hello")),
+                        // A frame of an unknown kind is skipped.
                         None => {}
                     }
                     used += frame_bytes;
@@ -357,8 +357,9 @@ impl NativeSession {
         let Some(client) = &self.client else { return };
         let text = subscribe.filter.as_bytes();
         let queue = subscribe.queue.as_deref();
-        let asked = client.subscribe(&self.identity, text, queue, subscribe.sid, &[], subscribe.local_only, effects);
-        if let Err(reason) = asked {
+        let subscribed =
+            client.subscribe(&self.identity, text, queue, subscribe.sid, &[], subscribe.local_only, effects);
+        if let Err(reason) = subscribed {
             let operation = Operation { access: Access::Read, subject: text, id: u64::from(subscribe.sid) };
             self.deny(operation, reason, None, now, effects);
         }
@@ -468,6 +469,7 @@ pub fn take_replies(effects: &mut Effects) -> Option<Bytes> {
     replies
 }
 
+// A refusal or a notice with two subjects and a text must fit into one control frame.
 const _: () = assert!(CONTROL_BYTES_MAX >= QUALIFIED_BYTES_MAX * 2 + TEXT_BYTES_MAX);
 
 #[cfg(test)]

@@ -178,16 +178,16 @@ impl NatsSession {
         let qualified = advisory_filter(self.identity.principal.tenant().as_str(), subject);
         let text = qualified.as_deref().unwrap_or(subject);
         let queue_text = std::str::from_utf8(queue);
-        let queue_name = queue_text.ok().filter(|q| !q.is_empty());
-        let mut tokens = subject.split(|b| *b == b'.');
+        let queue_name = queue_text.ok().filter(|name| !name.is_empty());
+        let mut tokens = subject.split(|byte| *byte == b'.');
         let is_inbox = tokens.next() == Some(REPLY_TOKEN.as_bytes()) && !matches!(tokens.next(), Some(b"*" | b">"));
-        let asked = if queue_text.is_err() || self.subscriptions.len() >= SESSION_SUBSCRIPTIONS_MAX {
+
+        let subscribed = if queue_text.is_err() || self.subscriptions.len() >= SESSION_SUBSCRIPTIONS_MAX {
             Err(Deny::Limit)
         } else {
             client.subscribe(&self.identity, text, queue_name, self.next_sid, sid, is_inbox, effects)
         };
-
-        match asked {
+        match subscribed {
             Ok(()) => {
                 self.subscriptions.insert(Box::from(sid), self.next_sid);
                 self.next_sid = self.next_sid.wrapping_add(1);
@@ -240,10 +240,11 @@ impl NatsSession {
             return true;
         }
 
-        let invalid = self.options.pedantic && has_wildcard(subject);
+        // Only a pedantic client is refused for wildcards in the subject of a publish.
+        let is_invalid_subject = self.options.pedantic && has_wildcard(subject);
         let class = class_of(outgoing.headers);
         let Some(client) = &mut self.client else { return true };
-        let checked = if invalid { Err(Deny::MalformedName) } else { class };
+        let checked = if is_invalid_subject { Err(Deny::MalformedName) } else { class };
         let published = match checked {
             Ok(class) => {
                 outgoing.class = class;
@@ -268,7 +269,7 @@ impl NatsSession {
                 }
                 true
             }
-            Err(unpublished) => self.on_unpublished(unpublished, subject, invalid, now, effects),
+            Err(unpublished) => self.on_unpublished(unpublished, subject, is_invalid_subject, now, effects),
         }
     }
 
@@ -277,7 +278,7 @@ impl NatsSession {
         &mut self,
         unpublished: Unpublished<'_>,
         subject: &[u8],
-        invalid: bool,
+        is_invalid_subject: bool,
         now: Time,
         effects: &mut Effects,
     ) -> bool {
@@ -287,7 +288,9 @@ impl NatsSession {
                 return false;
             }
             Unpublished::Later => return false,
-            Unpublished::Denied(..) if invalid => Refusal::InvalidPublishSubject.encode_into(&mut effects.replies),
+            Unpublished::Denied(..) if is_invalid_subject => {
+                Refusal::InvalidPublishSubject.encode_into(&mut effects.replies)
+            }
             Unpublished::Denied(subject, reason) => {
                 let text = self.identity.refuse(Access::Write, subject, reason, now, effects);
                 let is_invalid = self.options.pedantic && reason == Deny::MalformedName;
@@ -477,21 +480,7 @@ impl NatsSession {
                     return Ok(used);
                 }
                 Ok(Next::Op { op, bytes }) => {
-                    // A client that flushes may pass its inbox on next, in the payload of a message.
-                    if matches!(op, Op::Ping) && self.has_new_inbox {
-                        self.has_new_inbox = false;
-                        effects.commands.push(Command::AnnounceInboxes { session: self.identity.id });
-                    }
-                    // Earlier subscriptions must take effect before a publish is routed or a ping is answered.
-                    let waits = matches!(op, Op::Pub { .. } | Op::Hpub { .. } | Op::Ping);
-                    if waits && !effects.commands.is_empty() {
-                        return Ok(used);
-                    }
-                    let pays = matches!(op, Op::Sub { .. } | Op::Unsub { .. } | Op::Ping);
-                    if pays
-                        && let Some(client) = &mut self.client
-                        && !client.may_command(now, effects)
-                    {
+                    if !self.prepare_op(&op, now, effects) {
                         return Ok(used);
                     }
 
@@ -514,6 +503,29 @@ impl NatsSession {
                     }
                 },
             }
+        }
+    }
+
+    /// Queues the commands that must precede an operation, and charges it to the rate limit of commands. Returns false
+    /// if the operation must be repeated later.
+    #[inline]
+    fn prepare_op(&mut self, op: &Op<'_>, now: Time, effects: &mut Effects) -> bool {
+        // A client that flushes may pass its inbox on next, in the payload of a message.
+        if matches!(op, Op::Ping) && self.has_new_inbox {
+            self.has_new_inbox = false;
+            effects.commands.push(Command::AnnounceInboxes { session: self.identity.id });
+        }
+
+        // Earlier subscriptions must take effect before a publish is routed or a ping is answered.
+        let awaits_commands = matches!(op, Op::Pub { .. } | Op::Hpub { .. } | Op::Ping);
+        if awaits_commands && !effects.commands.is_empty() {
+            return false;
+        }
+
+        let is_command = matches!(op, Op::Sub { .. } | Op::Unsub { .. } | Op::Ping);
+        match &mut self.client {
+            Some(client) if is_command => client.may_command(now, effects),
+            _ => true,
         }
     }
 

@@ -152,6 +152,7 @@ impl Puller {
             // The review is delayed, because a home that is shutting down would also abandon each retransmitted pull.
             self.review_at(now.plus_millis(PULL_REPEAT_MS));
         }
+        // The empty name precedes all inboxes, so the review begins with the first one.
         if self.reviewed.is_none() && self.reviews_at.take_if(|time| *time <= now).is_some() {
             self.reviewed = Some("".into());
         }
@@ -183,17 +184,17 @@ impl Puller {
             }
             return;
         }
-        let repeated = match expected.single {
+        let retry_body = match expected.single {
             Some(single) if is_lost => repetition(single, now),
             _ => None,
         };
-        let messages = expected.rest.messages.saturating_sub(u64::from(repeated.is_some()));
+        let messages = expected.rest.messages.saturating_sub(u64::from(retry_body.is_some()));
         if messages > 0 && self.tell_client(inbox, Amount { messages, ..expected.rest }, now, batch).is_err() {
             return self.review_at(next_review);
         }
         // The home may still have the pulls, so they are cancelled before one is retransmitted.
         self.end(inbox, expected, now, batch);
-        if let Some(body) = repeated {
+        if let Some(body) = retry_body {
             self.repeat(inbox, &Expected { era, ..expected.clone() }, &body, now, batch);
         }
     }

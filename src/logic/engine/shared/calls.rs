@@ -61,6 +61,7 @@ struct Table {
 /// Calls of one tenant.
 #[derive(Debug)]
 struct Account {
+    /// Tickets in the order of their expiry.
     ends: BTreeSet<(Time, Ticket)>,
     bytes: usize,
     reserved: Reserved,
@@ -87,20 +88,21 @@ impl Calls {
             return Err(Deny::OpenRequests);
         }
         let memory = call.tenant.memory();
-        let Account { ends, bytes, reserved } = table.callers.entry(tenant).or_insert_with(|| Account {
+        let account = table.callers.entry(tenant).or_insert_with(|| Account {
             ends: BTreeSet::new(),
             bytes: 0,
             reserved: Reserved::new(Arc::clone(memory)),
         });
-        let wanted = *bytes + call.bytes();
+        let wanted = account.bytes + call.bytes();
         // Calls may use only half of the tenant's memory, so that the rest stays free for sessions and subscriptions.
-        if wanted > reserved.half_of_limit() || !reserved.cover(wanted) {
+        if wanted > account.reserved.half_of_limit() || !account.reserved.cover(wanted) {
             return Err(Deny::Memory);
         }
-        *bytes = wanted;
-        let end = now.plus_millis(CALL_MS);
-        ends.insert((end, ticket));
-        table.calls.insert(ticket, (end, call));
+
+        account.bytes = wanted;
+        let expires_at = now.plus_millis(CALL_MS);
+        account.ends.insert((expires_at, ticket));
+        table.calls.insert(ticket, (expires_at, call));
         Ok(())
     }
 
@@ -144,12 +146,12 @@ impl Table {
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<Call> {
-        let (end, call) = self.calls.remove(&ticket)?;
-        if let Some(Account { ends, bytes, reserved }) = self.callers.get_mut(&call.tenant.key()) {
-            ends.remove(&(end, ticket));
-            *bytes -= call.bytes();
+        let (expires_at, call) = self.calls.remove(&ticket)?;
+        if let Some(account) = self.callers.get_mut(&call.tenant.key()) {
+            account.ends.remove(&(expires_at, ticket));
+            account.bytes -= call.bytes();
             // A smaller reservation always fits.
-            let _ = reserved.cover(*bytes);
+            let _ = account.reserved.cover(account.bytes);
         }
         Some(call)
     }

@@ -53,12 +53,12 @@ pub(crate) enum Outcome {
 
 impl Commits {
     /// Adds a publish, and returns its ticket. Also removes the publishes for which the store's response is overdue.
-    pub(crate) fn add(&self, waiting: Waiting, brief_for: Option<TenantKey>, now: Time) -> u64 {
+    pub(crate) fn add(&self, waiting: Waiting, short_wait_tenant: Option<TenantKey>, now: Time) -> u64 {
         let mut table = self.0.lock();
         while pop_older(&mut table.waiting, MQTT_COMMIT_MS_MAX, now).is_some() {}
         table.last_ticket += 1;
         let ticket = table.last_ticket;
-        table.waiting.insert(ticket, Publish { waiting, since: now, brief_for });
+        table.waiting.insert(ticket, Publish { waiting, since: now, brief_for: short_wait_tenant });
         ticket
     }
 
@@ -115,8 +115,8 @@ impl Commits {
 
     /// Removes a committed publish that has waited too long for other brokers, and returns it with its tenant.
     pub(crate) fn take_late(&self, now: Time) -> Option<(Waiting, TenantKey)> {
-        let Publish { waiting, brief_for, .. } = pop_older(&mut self.0.lock().committed, MQTT_QUEUED_ACK_MS_MAX, now)?;
-        Some((waiting, brief_for?))
+        let publish = pop_older(&mut self.0.lock().committed, MQTT_QUEUED_ACK_MS_MAX, now)?;
+        Some((publish.waiting, publish.brief_for?))
     }
 }
 

@@ -37,7 +37,8 @@ impl FarTopics {
     /// Returns the subject filters of the home's streams that still capture one of a tenant's recorded topics.
     pub fn subjects(&self, tenant: &Tenant) -> BTreeSet<String> {
         let names = self.0.lock().get(&tenant.key()).cloned().unwrap_or_default();
-        let (table, section) = (tenant.table(), tenant.section());
+        let table = tenant.table();
+        let section = tenant.section();
         let names = names.iter().filter_map(|name| RawName::parse(name.as_bytes()).ok());
         let far = names.filter(|name| is_far(&table.find(Class::Ctrl, *name, &section)));
         let subjects = far.filter_map(|name| table.far_subjects().iter().find(|subject| subject.matches(name)));
@@ -45,6 +46,7 @@ impl FarTopics {
     }
 }
 
+/// Returns true if a stream at another broker stores the name, and none at this broker does.
 fn is_far(found: &Match) -> bool {
     found.is_stored_far && found.homes.iter().all(|(at, _)| at.is_some())
 }

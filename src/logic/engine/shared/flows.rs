@@ -76,7 +76,7 @@ pub(crate) struct StoredMessage {
 pub(crate) struct LocalDelivery {
     /// MQTT sessions that get the message from the session store of this broker instead.
     pub(crate) takers: StoredReceivers,
-    /// Time at which `takers` was determined, for a message of another broker in a reliable class.
+    /// Time at which `stored_receivers` was determined, for a message of another broker in a reliable class.
     pub(crate) arrived_at: Option<Time>,
     /// Number of delivered pieces in the current list.
     pub(crate) pieces: usize,
@@ -196,8 +196,8 @@ pub(crate) struct StoredDelivery {
 }
 
 impl StoredDelivery {
-    pub(crate) fn new(tenant: &Tenant, lists: &Arc<Claims>) -> Self {
-        let matches = MatchCache::new(Some(Arc::clone(tenant.memory())), Arc::clone(lists), None);
+    pub(crate) fn new(tenant: &Tenant, claims: &Arc<Claims>) -> Self {
+        let matches = MatchCache::new(Some(Arc::clone(tenant.memory())), Arc::clone(claims), None);
         Self { matches, seq: 0, local: LocalDelivery::default() }
     }
 }
@@ -513,8 +513,8 @@ impl Requests {
     /// remain.
     pub(crate) fn shrink(&mut self, max: usize, bytes_max: usize, now: Time) {
         while let Some((since, key)) = self.order.front().copied() {
-            let old = now >= since.plus_millis(REQUESTS_KEPT_MS);
-            if !old && self.order.len() <= max && self.bytes <= bytes_max {
+            let is_expired = now >= since.plus_millis(REQUESTS_KEPT_MS);
+            if !is_expired && self.order.len() <= max && self.bytes <= bytes_max {
                 return;
             }
             self.order.pop_front();

@@ -13,6 +13,9 @@ use crate::limits::{HANDSHAKES_MIN, HANDSHAKES_NODE_PARTS, ROUNDING_PARTS};
 /// Divisor of a node's memory: all loans together take at most that part.
 const LOANS_NODE_PARTS: usize = 8;
 
+/// Divisor of the free memory: handshakes take at most that part, so that twice their memory stays free.
+const HANDSHAKES_FREE_PARTS: usize = 3;
+
 /// Memory that one owner has set aside. It is released on drop.
 #[derive(Debug)]
 pub struct SetAside {
@@ -60,7 +63,7 @@ impl Pool {
     pub fn handshakes_max(&self, held: usize, bytes: usize) -> usize {
         let node_bytes = self.bounds().node_bytes;
         let free = node_bytes.saturating_sub(self.taken().saturating_sub(held * bytes));
-        let limit_bytes = (free / 3).max(node_bytes / HANDSHAKES_NODE_PARTS);
+        let limit_bytes = (free / HANDSHAKES_FREE_PARTS).max(node_bytes / HANDSHAKES_NODE_PARTS);
         (limit_bytes / bytes).max(HANDSHAKES_MIN)
     }
 }

@@ -75,9 +75,9 @@ impl Reading {
     /// Counts a buffer of `bytes` for the owner. Returns false if it may not have one.
     fn claim(&self, bytes: usize) -> bool {
         let mut readers = self.account.readers.lock();
-        let further_bytes = readers.held(self.owner).saturating_sub(self.held);
-        let fits = self.free_after(bytes).is_some_and(|free_bytes| further_bytes <= free_bytes);
-        let needs_no_capacity = further_bytes == 0 && readers.others(self.owner) < READING_NAMES_WITHOUT_CAPACITY;
+        let other_buffers_bytes = readers.held(self.owner).saturating_sub(self.held);
+        let fits = self.free_after(bytes).is_some_and(|free_bytes| other_buffers_bytes <= free_bytes);
+        let needs_no_capacity = other_buffers_bytes == 0 && readers.others(self.owner) < READING_NAMES_WITHOUT_CAPACITY;
         if !fits && !needs_no_capacity {
             return false;
         }

@@ -60,10 +60,10 @@ impl Account {
         (self.max() / 2).min(free.saturating_sub(bytes))
     }
 
-    /// Reserves `bytes` if the tenant's total then does not exceed `most`.
-    fn reserve_within(&self, most: usize, bytes: usize) -> bool {
-        let more = |reserved: usize| reserved.checked_add(bytes).filter(|sum| *sum <= most);
-        let fits = self.usage.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok();
+    /// Reserves `bytes` if the tenant's total then does not exceed `limit`.
+    fn reserve_within(&self, limit: usize, bytes: usize) -> bool {
+        let add = |reserved: usize| reserved.checked_add(bytes).filter(|sum| *sum <= limit);
+        let fits = self.usage.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if fits {
             self.pool.usage.reserved.fetch_add(bytes, Ordering::Relaxed);
         }
@@ -156,7 +156,9 @@ impl Reserved {
             return true;
         }
         let more = bytes - self.bytes;
-        if self.owner.is_some_and(|owner| !self.account.claim_for(owner, more, excess_bytes)) {
+        if let Some(owner) = self.owner
+            && !self.account.claim_for(owner, more, excess_bytes)
+        {
             return false;
         }
         if !self.account.reserve(more) {

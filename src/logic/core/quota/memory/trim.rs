@@ -10,6 +10,15 @@ use hashbrown::HashMap;
 
 use crate::limits::LANE_KEEP_FRAMES;
 
+/// Divisor of the capacity: a collection that uses less than that part shrinks.
+const SPARSE_PARTS: usize = 4;
+
+/// Capacity per entry after shrinking. The spare capacity keeps the next insertions from reallocating.
+const HEADROOM_FACTOR: usize = 2;
+
+/// Capacity up to which shrinking frees too little to be worth a reallocation.
+const SMALL_CAPACITY_MAX: usize = 2 * LANE_KEEP_FRAMES;
+
 /// Collection whose size a peer or a client controls.
 pub trait Trim {
     /// Frees capacity if less than a quarter of it is used. Calling this after each removal takes constant time on
@@ -19,7 +28,7 @@ pub trait Trim {
 
 /// Returns the capacity to shrink to, or `None` if that is not worth a copy.
 const fn smaller(len: usize, capacity: usize) -> Option<usize> {
-    if capacity > 2 * LANE_KEEP_FRAMES && len < capacity / 4 { Some(2 * len) } else { None }
+    if capacity > SMALL_CAPACITY_MAX && len < capacity / SPARSE_PARTS { Some(HEADROOM_FACTOR * len) } else { None }
 }
 
 impl<T> Trim for Vec<T> {
@@ -43,7 +52,7 @@ impl<T> Trim for VecDeque<T> {
 impl<K: Eq + Hash, V> Trim for HashMap<K, V> {
     fn trim(&mut self) {
         // Removals can lower `capacity` without freeing anything, so the true capacity is estimated from the
-        // allocation.
+        // allocation. Only half of it counts, because a hash table needs empty buckets and control bytes.
         let capacity = self.allocation_size() / size_of::<(K, V)>().max(1) / 2;
         if let Some(capacity) = smaller(self.len(), capacity) {
             self.shrink_to(capacity);

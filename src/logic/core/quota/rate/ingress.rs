@@ -148,16 +148,16 @@ impl Ingress {
         let mut buckets = self.buckets.lock();
         buckets.renew(now);
         buckets.refund(demand.class, held.unused());
-        let leaves = demand.waits;
-        let request = demand.tokens;
-        let by_all = buckets.all.wait_micros(request, leaves, now);
-        let by_class = demand.class.of_mut(&mut buckets.classes).wait_micros(request, false, now);
-        let wait = by_all.max(by_class).max(demand.own_micros);
+        // Only the tenant's buckets keep a floor for other classes, because no other class uses those of this class.
+        let tenant_micros = buckets.all.wait_micros(demand.tokens, demand.waits, now);
+        let class_micros = demand.class.of_mut(&mut buckets.classes).wait_micros(demand.tokens, false, now);
+        let wait = tenant_micros.max(class_micros).max(demand.own_micros);
         if wait > demand.wait_micros_max {
             return Answer::Over(wait);
         }
-        buckets.charge(demand.class, request, now);
-        if wait > 0 { Answer::Reserved(wait) } else { Answer::Granted(buckets.lease(demand.class, leaves, now)) }
+
+        buckets.charge(demand.class, demand.tokens, now);
+        if wait > 0 { Answer::Reserved(wait) } else { Answer::Granted(buckets.lease(demand.class, demand.waits, now)) }
     }
 
     pub(super) fn refund(&self, class: Class, unused: [u64; 2]) {
@@ -193,8 +193,8 @@ impl Buckets {
     }
 
     /// Takes additional tokens that a session can spend without the lock.
-    fn lease(&mut self, class: Class, leaves: bool, now: Time) -> Lease {
-        let [messages, bytes] = self.all.spare(RATE_LEASE_MICROS, leaves, now);
+    fn lease(&mut self, class: Class, keeps_floor: bool, now: Time) -> Lease {
+        let [messages, bytes] = self.all.spare(RATE_LEASE_MICROS, keeps_floor, now);
         let [class_messages, class_bytes] = class.of_mut(&mut self.classes).spare(RATE_LEASE_MICROS, false, now);
         let lease = Lease([least(messages, class_messages), least(bytes, class_bytes)]);
         self.charge(class, lease.unused(), now);

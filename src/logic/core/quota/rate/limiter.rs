@@ -59,12 +59,14 @@ pub struct RateLimiter {
     admission: Option<Arc<Admission>>,
 }
 
+/// Cached refusal: messages of at least `bytes` are refused until the time `until`.
 #[derive(Clone, Copy, Debug)]
 struct Dry {
     bytes: u64,
     until: Time,
 }
 
+/// Tokens that are already taken, and become valid at the time `until`.
 #[derive(Clone, Copy, Debug)]
 struct Reserved {
     class: Class,
@@ -155,12 +157,17 @@ impl RateLimiter {
         self.charge(class, bytes, excess, waits, now)
     }
 
+    /// Takes the tokens for one message, from the lease of its class if that suffices. `waits` is true if the message
+    /// may wait for them.
     fn charge(&mut self, class: Class, bytes: u64, excess: Excess, waits: bool, now: Time) -> Result<(), Over> {
         let is_free = excess == Excess::Acknowledges && self.ingress.take_free_ack();
         let tokens = [u64::from(!is_free), bytes];
         let own_micros = self.own.wait_micros(tokens, waits, now);
-        let stock = class.of_mut(&mut self.stock).as_mut();
-        if own_micros == 0 && stock.is_some_and(|lease| lease.spend(tokens)) {
+        let lease = class.of_mut(&mut self.stock).as_mut();
+        if own_micros == 0
+            && let Some(lease) = lease
+            && lease.spend(tokens)
+        {
             self.own.charge(tokens, now);
             return self.granted();
         }
@@ -193,8 +200,8 @@ impl RateLimiter {
     /// Grants or refuses a message that cannot wait.
     fn try_now(&mut self, demand: Demand, now: Time) -> Result<(), Over> {
         let Demand { class, tokens: [_, bytes], own_micros, .. } = demand;
-        if let Some(dry) = class.of(&self.dry).filter(|dry| now < dry.until && bytes >= dry.bytes) {
-            return Err(refused(dry.until.micros_since(now).max(own_micros)));
+        if let Some(refusal) = class.of(&self.dry).filter(|refusal| now < refusal.until && bytes >= refusal.bytes) {
+            return Err(refused(refusal.until.micros_since(now).max(own_micros)));
         }
         if own_micros > 0 {
             return Err(refused(own_micros));
@@ -236,8 +243,8 @@ impl RateLimiter {
     /// Requests tokens from the tenant's buckets, and charges the session's buckets if the request was granted.
     fn ask(&mut self, demand: Demand, now: Time) -> Answer {
         let Demand { class, tokens, .. } = demand;
-        let stock = class.of_mut(&mut self.stock).take();
-        let mut answer = self.ingress.ask(&demand, stock.unwrap_or_default(), now);
+        let lease = class.of_mut(&mut self.stock).take();
+        let mut answer = self.ingress.ask(&demand, lease.unwrap_or_default(), now);
         if matches!(answer, Answer::Over(_)) && self.stock.iter().any(Option::is_some) {
             // Unused tokens of another class may be enough.
             self.refund();

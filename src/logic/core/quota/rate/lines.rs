@@ -97,7 +97,8 @@ pub struct TenantLines {
 }
 
 impl TenantLines {
-    /// Notes that a limit has refused the client whose name has this hash.
+    /// Notes that a limit has refused the client whose name has this hash. `cause` is the reason, and whether the
+    /// client was within its share.
     pub(crate) fn note_client(&self, cause: (Deny, bool), hash: u64, name: impl FnOnce() -> String, now: Time) {
         self.refused.lock().entry(cause).or_default().note(hash, name, now);
     }

@@ -50,12 +50,13 @@ struct Search<'v, V> {
 }
 
 impl Trie {
-    /// Calls the visitor for each filter that matches `name`, starting at `bookmark`. With `named`, filters that begin
-    /// with a wildcard are skipped. Returns the place where the visitor has stopped the search, if it did.
+    /// Calls the visitor for each filter that matches `name`, starting at `bookmark`. With `skips_leading_wildcards`,
+    /// filters that begin with a wildcard are skipped. Returns the place where the visitor has stopped the search, if
+    /// it did.
     pub(in crate::table) fn search<'t, V: Visitor<'t>>(
         &'t self,
         name: RawName<'_>,
-        named: bool,
+        skips_leading_wildcards: bool,
         bookmark: Bookmark,
         visitor: &mut V,
     ) -> ControlFlow<Bookmark> {
@@ -70,7 +71,7 @@ impl Trie {
                 None
             }
         };
-        let mut search = Search { visitor, stars: 0, resume_at, named };
+        let mut search = Search { visitor, stars: 0, resume_at, named: skips_leading_wildcards };
         search.child(&self.wild, Some(name.as_str()), 0)
     }
 }
@@ -81,27 +82,13 @@ impl<'t, V: Visitor<'t>> Search<'_, V> {
         if child.is_empty() {
             return ControlFlow::Continue(());
         }
-        let is_named_start = self.named && tokens == 0;
-
+        let skips_wildcards = self.named && tokens == 0;
         // Nodes above the bookmark were visited before the pause, so a resumed search only passes through them.
         let resume_at = self.resume_at.filter(|path| path.tokens > tokens);
         if resume_at.is_none() {
             self.resume_at = None;
-            let leaf = match (child, rest) {
-                (Child::Here(leaf), None) | (Child::Tail(leaf), Some(_)) => Some(leaf),
-                (Child::Node(node), None) => Some(&node.here),
-                (Child::Node(node), Some(_)) => Some(&node.tail),
-                _ => None,
-            };
-            let leaf = leaf.filter(|leaf| !leaf.is_empty() && !is_named_start);
-            let has_leading_star = tokens > 0 && self.stars & 1 != 0;
-            let mut flow = self.visitor.node();
-            if flow.is_continue()
-                && let Some(leaf) = leaf
-            {
-                flow = self.visitor.leaf(leaf, has_leading_star);
-            }
-            if flow.is_break() {
+            let leaf = if skips_wildcards { None } else { matching_leaf(child, rest) };
+            if self.visit(leaf, tokens).is_break() {
                 return ControlFlow::Break(Bookmark::Node(NodePath { tokens, stars: self.stars }));
             }
         }
@@ -117,10 +104,32 @@ impl<'t, V: Visitor<'t>> Search<'_, V> {
             }
         }
 
-        if is_named_start || node.star.is_empty() {
+        if skips_wildcards || node.star.is_empty() {
             return ControlFlow::Continue(());
         }
         self.stars |= star;
         self.child(&node.star, rest, tokens + 1)
     }
+
+    /// Passes the node at depth `tokens` and its matching leaf to the visitor.
+    #[inline]
+    fn visit(&mut self, leaf: Option<&'t Leaf>, tokens: u32) -> ControlFlow<()> {
+        self.visitor.node()?;
+        let Some(leaf) = leaf else { return ControlFlow::Continue(()) };
+        let has_leading_star = tokens > 0 && self.stars & 1 != 0;
+        self.visitor.leaf(leaf, has_leading_star)
+    }
+}
+
+/// Returns the subscribers at a node that match: those of the filter that ends there if the subject ends too, and
+/// otherwise those of `>`.
+#[inline]
+fn matching_leaf<'t>(child: &'t Child, rest: Option<&str>) -> Option<&'t Leaf> {
+    let leaf = match (child, rest) {
+        (Child::Here(leaf), None) | (Child::Tail(leaf), Some(_)) => leaf,
+        (Child::Node(node), None) => &node.here,
+        (Child::Node(node), Some(_)) => &node.tail,
+        _ => return None,
+    };
+    if leaf.is_empty() { None } else { Some(leaf) }
 }

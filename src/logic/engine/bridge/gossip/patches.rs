@@ -15,7 +15,7 @@ use glocal_core::access::bundle::{EncodedSection, HeldBundle};
 use super::{Arrival, Gossip, head_file};
 use crate::bridge::patch;
 
-/// No head and no section begins like this.
+/// Prefix of a patch. No head and no section begins like this.
 const MARK: &[u8] = b"glpatch1";
 
 /// State of the sending side.

@@ -86,11 +86,11 @@ impl LaneBacklog {
     fn drop_older_half(&mut self) -> u64 {
         let count = self.frames.len();
         let half = self.bytes / 2;
-        let mut passed = 0;
+        let mut scanned = 0;
         let mut kept = 0;
         self.frames.retain(|frame| {
-            passed += cost(frame);
-            let stays = passed > half || !is_data(frame);
+            scanned += cost(frame);
+            let stays = scanned > half || !is_data(frame);
             if stays {
                 kept += cost(frame);
             }

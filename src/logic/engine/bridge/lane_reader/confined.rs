@@ -1,7 +1,7 @@
 //! Stops the messages and control frames that a [confined region](crate::deliver::confined) must not send.
 //!
-//! They are counted, but are no violation of the protocol: an honest site may have older rules, and a closed bridge
-//! would cut off all its tenants.
+//! Such frames are counted, but are no violation of the protocol: an honest site may have older rules, and a closed
+//! bridge would disconnect all its tenants.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::{IN_TRANSIT_MS, ReplyRoute};
@@ -45,7 +45,8 @@ pub(super) fn admit(
         return false;
     }
 
-    // Only the reply to a request from the region may enter it, and this broker may be a mere relay of both.
+    // Only the reply to a request from the region may enter it. So a broker that merely relays the request must
+    // remember the reply subject, too.
     let is_relayed = targets.any(|target| target != shared.own);
     if let Ok(reply) = str::from_utf8(message.reply)
         && is_relayed

@@ -40,20 +40,7 @@ impl Lane {
         }
 
         // The order of the lane is kept: first the frame that has begun, then the waiting ones, then the new ones.
-        if !turn.arrivals.batch.work.is_spent()
-            && let Some(unfinished) = self.unfinished.take()
-        {
-            match unfinished {
-                UnfinishedFrame::Frame(frame) => self.on_frame(&frame, turn)?,
-                UnfinishedFrame::Delivery(delivery) => self.resume_delivery(*delivery, turn)?,
-            }
-        }
-        while !turn.arrivals.batch.work.is_spent()
-            && self.unfinished.is_none()
-            && let Some(frame) = self.backlog.next()
-        {
-            self.on_frame(&frame, turn)?;
-        }
+        self.process_waiting(turn)?;
 
         // New frames take the fast path if they are complete in `bytes`, and their route is cached.
         while !turn.arrivals.batch.work.is_spent() && !self.is_behind() {
@@ -78,6 +65,26 @@ impl Lane {
         if dropped > 0 {
             tenant.counters().class(self.class).relayed_in.add(dropped);
             tenant.counters().class(self.class).dropped(DropReason::Behind, dropped);
+        }
+        Ok(())
+    }
+
+    /// Processes the unfinished frame and then the backlog, until the turn is over.
+    #[inline]
+    fn process_waiting(&mut self, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
+        if !turn.arrivals.batch.work.is_spent()
+            && let Some(unfinished) = self.unfinished.take()
+        {
+            match unfinished {
+                UnfinishedFrame::Frame(frame) => self.on_frame(&frame, turn)?,
+                UnfinishedFrame::Delivery(delivery) => self.resume_delivery(*delivery, turn)?,
+            }
+        }
+        while !turn.arrivals.batch.work.is_spent()
+            && self.unfinished.is_none()
+            && let Some(frame) = self.backlog.next()
+        {
+            self.on_frame(&frame, turn)?;
         }
         Ok(())
     }
@@ -116,30 +123,8 @@ impl Lane {
     fn on_control(&mut self, control: Control, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
         let LaneTurn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
         match control {
-            Control::AnnounceBroker(body) => {
-                let node = NodeId::parse(&body.node).ok();
-                let index = node.and_then(|node| incoming.shared.brokers().index(&node));
-                let Some(index) = index else { return incoming.refuse() };
-                if !self.brokers.contains_key(&body.handle) {
-                    Self::check_handle_limit(
-                        self.brokers.len(),
-                        HANDLES_PER_BROKER_MAX * incoming.shared.brokers().len(),
-                    )?;
-                }
-                let broker = RemoteBroker { index, incarnation: body.incarnation };
-                if self.brokers.insert(body.handle, broker).is_some() {
-                    // Cached routes may depend on the earlier meaning of the handle.
-                    self.route_cache.clear();
-                }
-            }
-            // Subscribers would refuse frames with names outside the grammar.
-            Control::AnnounceSender(info) if !has_valid_names(&info) => return incoming.refuse(),
-            Control::AnnounceSender(info) => {
-                Self::check_handle_limit(self.senders.len(), LANE_HANDLES_MAX)?;
-                if self.senders.insert(info.handle, RemoteSender { active: None, info, last_seq: 0 }).is_some() {
-                    self.route_cache.clear();
-                }
-            }
+            Control::AnnounceBroker(body) => self.on_broker_announced(&body, incoming)?,
+            Control::AnnounceSender(info) => self.on_sender_announced(info, incoming)?,
             Control::ForgetHandles(_) => {
                 self.brokers.clear();
                 arrivals.forgotten.take(&mut self.senders);
@@ -170,6 +155,33 @@ impl Lane {
             Control::PresenceEnd(body) => arrivals.record_of_peer(incoming, tenant, Record::End { sent: body.sent }),
             Control::Routed(routed) => self.on_routed(routed, turn)?,
             other => return Err(BridgeFault::Unexpected(other.name())),
+        }
+        Ok(())
+    }
+
+    fn on_broker_announced(&mut self, body: &wire::AnnounceBroker, incoming: &Incoming) -> Result<(), BridgeFault> {
+        let node = NodeId::parse(&body.node).ok();
+        let index = node.and_then(|node| incoming.shared.brokers().index(&node));
+        let Some(index) = index else { return incoming.refuse() };
+        if !self.brokers.contains_key(&body.handle) {
+            Self::check_handle_limit(self.brokers.len(), HANDLES_PER_BROKER_MAX * incoming.shared.brokers().len())?;
+        }
+        let broker = RemoteBroker { index, incarnation: body.incarnation };
+        if self.brokers.insert(body.handle, broker).is_some() {
+            // Cached routes may depend on the earlier meaning of the handle.
+            self.route_cache.clear();
+        }
+        Ok(())
+    }
+
+    fn on_sender_announced(&mut self, info: wire::AnnounceSender, incoming: &Incoming) -> Result<(), BridgeFault> {
+        // Subscribers would refuse frames with names outside the grammar.
+        if !has_valid_names(&info) {
+            return incoming.refuse();
+        }
+        Self::check_handle_limit(self.senders.len(), LANE_HANDLES_MAX)?;
+        if self.senders.insert(info.handle, RemoteSender { active: None, info, last_seq: 0 }).is_some() {
+            self.route_cache.clear();
         }
         Ok(())
     }

@@ -186,6 +186,7 @@ impl Lane {
             return Ok(());
         }
         let fields = frame.ext.fields();
+        // The frame must be sealed exactly if the tenant is.
         if fields.seal.is_some() != tenant.seal().is_on() {
             // The peer is not blamed: it may have passed the frame on before it got the tenant's newest section.
             let reason = if fields.seal.is_some() { DropReason::NoKey } else { DropReason::Unsealed };
@@ -193,6 +194,22 @@ impl Lane {
             return Ok(());
         }
 
+        self.relay_checked(bytes, frame, raw, tenant, decided_in, turn)
+    }
+
+    /// Identifies the sender of an authorised frame, passes its message on unless it is late, and caches the route.
+    fn relay_checked(
+        &mut self,
+        bytes: &Bytes,
+        frame: &DataFrame<'_>,
+        raw: RawName<'_>,
+        tenant: &Arc<Tenant>,
+        decided_in: Versions,
+        turn: &mut LaneTurn<'_>,
+    ) -> Result<(), BridgeFault> {
+        let LaneTurn { incoming, now, .. } = *turn;
+        let counters = tenant.counters().class(self.class);
+        let fields = frame.ext.fields();
         let seq = frame.seq.unwrap_or(0);
         let Some(source) = self.source(incoming, tenant, frame) else {
             counters.dropped(DropReason::BadTarget, 1);
@@ -413,13 +430,13 @@ impl Lane {
             local.sessions += 1;
         }
         // Read before the members of groups are added to the count.
-        let plain = local.sessions > 0;
+        let has_plain_receiver = local.sessions > 0;
         let mut memberless = Vec::new();
         let members = members(found, groups, message, &mut batch.work);
         local.finish(found, members, message, now, batch, |group| memberless.push(group.as_str().to_owned()));
         let is_unanswered = !message.reply.is_empty() && local.sessions == 0;
         if reliable::is_kept(message) && (is_unanswered || !memberless.is_empty()) {
-            reliable::unserved(shared, message, memberless, plain, now);
+            reliable::unserved(shared, message, memberless, has_plain_receiver, now);
         }
     }
 

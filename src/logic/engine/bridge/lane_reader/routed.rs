@@ -3,6 +3,10 @@
 
 use std::sync::Arc;
 
+use glocal_core::mesh::routes::BrokerIndex;
+/* Stray line, to be deleted:
+use glocal_core::PLACEHOLDER;
+*/
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::tenant::Tenant;
@@ -47,37 +51,49 @@ impl Lane {
             return Ok(());
         }
 
-        match Control::decode(routed.kind, &routed.body, CONTROL_BYTES_MAX) {
-            Ok(Some(control)) if control == transit::notice() => {
-                shared.transit.note_inbound(tenant.key(), origin, now);
-                Ok(())
-            }
-            Ok(Some(control)) if !matches!(control, Control::Routed(_)) => {
-                // Reports about this broker's own messages do not concern the control half.
-                let batch = &mut arrivals.batch;
-                let Some(control) = reliable::on_routed(shared, tenant, origin, incarnation, control, now, batch)
-                else {
-                    return Ok(());
-                };
-                let Some(control) = loss_report::on_routed(shared, tenant, origin, incarnation, control, now) else {
-                    return Ok(());
-                };
-                if tenant.key().is_granted() {
-                    // Interest belongs to the tenant itself.
-                    counters.dropped(DropReason::Malformed, 1);
-                    return incoming.refuse();
-                }
-                let tenant = Arc::clone(tenant);
-                arrivals.command(Command::RoutedControl(RoutedControl { tenant, origin, incarnation, control }));
-                Ok(())
-            }
-            Ok(None) => Ok(()),
-            Ok(Some(_)) | Err(_) => {
+        self.accept_routed(&routed, origin, incarnation, turn)
+    }
+
+    /// Processes a frame whose target is this broker.
+    fn accept_routed(
+        &self,
+        routed: &Routed,
+        origin: BrokerIndex,
+        incarnation: u64,
+        turn: &mut LaneTurn<'_>,
+    ) -> Result<(), BridgeFault> {
+        let LaneTurn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
+        let shared = &incoming.shared;
+        let counters = tenant.counters().class(self.class);
+        let control = match Control::decode(routed.kind, &routed.body, CONTROL_BYTES_MAX) {
+            Ok(None) => return Ok(()),
+            Ok(Some(Control::Routed(_))) | Err(_) => {
                 // The origin made the mistake. The peer could not detect it, so the bridge is not closed at once.
                 counters.dropped(DropReason::Malformed, 1);
-                incoming.refuse()
+                return incoming.refuse();
             }
+            Ok(Some(control)) => control,
+        };
+        if control == transit::notice() {
+            shared.transit.note_inbound(tenant.key(), origin, now);
+            return Ok(());
         }
+
+        // Reports about this broker's own messages do not concern the control task. Each handler returns the frame if
+        // it is not of its kind.
+        let batch = &mut arrivals.batch;
+        let unhandled = reliable::on_routed(shared, tenant, origin, incarnation, control, now, batch)
+            .and_then(|control| loss_report::on_routed(shared, tenant, origin, incarnation, control, now));
+        let Some(control) = unhandled else { return Ok(()) };
+
+        if tenant.key().is_granted() {
+            // Interest belongs to the tenant itself.
+            counters.dropped(DropReason::Malformed, 1);
+            return incoming.refuse();
+        }
+        let tenant = Arc::clone(tenant);
+        arrivals.command(Command::RoutedControl(RoutedControl { tenant, origin, incarnation, control }));
+        Ok(())
     }
 
     /// Returns the target and the origin of a frame, or `None` if a handle was not announced.

@@ -33,6 +33,7 @@ pub(super) fn open(
     // Copies for other brokers may share the encrypted bytes. Those for sessions must not.
     batch.scratch.begin();
     batch.work.add(WORK_SEAL);
+    // The bytes are processed twice: they are copied, and then decrypted.
     batch.work.add_bytes(2 * frame.len());
 
     let mut copy = frame.to_vec();

@@ -63,11 +63,12 @@ pub(super) fn relay(
     let mut addressees = addressees.as_slice();
     while !members.is_empty() {
         let count = frame_targets(members, Addressee::BYTES);
-        let (chunk, addressed);
-        (chunk, members) = members.split_at(count);
-        (addressed, addressees) = addressees.split_at(count);
-        if collect(key, link, chunk, addressed, message, batch) {
-            reached += chunk.iter().filter(|one| one.counts).count();
+        let (chunk, other_members) = members.split_at(count);
+        let (chunk_addressees, other_addressees) = addressees.split_at(count);
+        members = other_members;
+        addressees = other_addressees;
+        if collect(key, link, chunk, chunk_addressees, message, batch) {
+            reached += chunk.iter().filter(|target| target.counts).count();
         }
     }
     reached
@@ -87,6 +88,7 @@ fn collect(
     text.extend_from_slice(message.headers);
     text.extend_from_slice(message.payload);
     batch.work.add(WORK_SEAL);
+    // The bytes are processed twice: they are copied, and then encrypted.
     batch.work.add_bytes(2 * text.len());
     let Some(seal) = seal::seal(key, message, addressees, &mut text) else {
         message.counters().dropped(DropReason::NoKey, targets.len() as u64);

@@ -13,6 +13,8 @@ const PULL_BODY_BYTES_MAX: usize = 1024;
 
 const FIRST_LINE: &str = "NATS/1.0";
 
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
 /// Request for the messages of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pull<'m> {
@@ -33,14 +35,16 @@ impl<'m> Pull<'m> {
         let (consumer, body) = match name.strip_prefix(PULL_PREFIX.as_bytes()) {
             Some(consumer) => (consumer, payload),
             None => {
+                // An acknowledgement with `+NXT` is a pull, too. Its first two tokens name the stream and the consumer.
                 let body = payload.trim_ascii_start().strip_prefix(b"+NXT")?;
                 let tokens = name.strip_prefix(ACK_PREFIX.as_bytes())?;
                 let (end, _) = tokens.iter().enumerate().filter(|(_, byte)| **byte == b'.').nth(1)?;
                 (tokens.get(..end)?, body)
             }
         };
-        let body = Some(body.trim_ascii()).filter(|text| text.len() <= PULL_BODY_BYTES_MAX);
-        let body = body.and_then(read_body).unwrap_or_default();
+        let text = body.trim_ascii();
+        let parsed = if text.len() <= PULL_BODY_BYTES_MAX { read_body(text) } else { None };
+        let body = parsed.unwrap_or_default();
         let positive = |value: &Value| value.as_u64().filter(|number| *number > 0);
         let number = |key: &str| body.get(key).and_then(positive);
         let messages = positive(&body).or(number("batch")).unwrap_or(1);
@@ -48,7 +52,7 @@ impl<'m> Pull<'m> {
         Some(Self {
             consumer: std::str::from_utf8(consumer).ok()?,
             wanted: Amount { messages, bytes: number("max_bytes") },
-            expires_ms: number("expires").map(|ns| ns / 1_000_000).or(is_immediate.then_some(0)),
+            expires_ms: number("expires").map(|nanos| nanos / NANOS_PER_MILLI).or(is_immediate.then_some(0)),
             heartbeat_ns: number("idle_heartbeat").unwrap_or(0),
         })
     }

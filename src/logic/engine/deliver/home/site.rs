@@ -65,8 +65,8 @@ impl HomeCopy {
     }
 }
 
-/// Returns the nearest store, which responds that the tenant has no such site. Returns `None` if the client would take
-/// that error for a stored message, or expects none.
+/// Returns the nearest store, which responds that the tenant has no such site. Returns `None` if the client would
+/// mistake that error for a stored message, or expects no response.
 fn refuser<'s>(shared: &Shared, section: &'s Section, name: Addressed<'_>) -> Option<Store<'s>> {
     let asks_for_messages = name.starts_with(PULL_PREFIX) || name.starts_with(DIRECT_PREFIX);
     if !name.is_publish() && (asks_for_messages || !name.starts_with(API_PREFIX)) {

@@ -148,7 +148,7 @@ pub(super) fn members(
 ) {
     let Publisher { shared, session: publisher, .. } = *publisher;
     let health = |broker| health::of_path(shared, message.tenant, message.destination.class(), broker, now);
-    let takes = |sub: &Subscription| !sub.is_over() && may_receive(sub.session(), publisher);
+    let is_eligible = |sub: &Subscription| !sub.is_over() && may_receive(sub.session(), publisher);
     let groups = found.groups.iter().enumerate().skip(progress.part * TARGET_GROUPS_MAX).take(TARGET_GROUPS_MAX);
 
     progress.members.clear();
@@ -158,7 +158,7 @@ pub(super) fn members(
             // The choice may have to skip every local member, if they all belong to the publisher.
             work.add_many(group.locals.len() / MEMBERS_PER_WORK, 1);
         }
-        match table::choose(group, message.seed(), takes, health) {
+        match table::choose(group, message.seed(), is_eligible, health) {
             Some(table::Member::Local(sub)) => progress.members.push(Member::Local(Arc::clone(sub))),
             Some(table::Member::Remote(broker)) => progress.members.push(Member::Remote { broker, group: position }),
             None => {}

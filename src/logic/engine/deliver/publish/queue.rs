@@ -79,6 +79,7 @@ pub(super) fn for_brokers(
 
     progress.reached.wanted |= counted > 0;
     let requester = progress.awaited.requester();
+    // A job expects no reply, and has a queue group in which another broker could replace the chosen member.
     let is_job = requester.is_none() && !publisher.is_granted && has_substitutes(found, &progress.members);
     // The reply token tells the target that the origin keeps the message, and expects a report if no member is left.
     let message = if is_job { &Message { reply_token: message.reply_token.or(Some(0)), ..*message } } else { message };
@@ -119,7 +120,7 @@ pub(super) fn acknowledged(
     outgoing.reaches(receipt, u32::try_from(counted).unwrap_or(u32::MAX));
     if let Some(queue) = deferred.reserved_by(publisher.session) {
         // The second step has deferred the message. It gets its sequence number when it enters the windows.
-        let receipt = if wanted.iter().any(|one| one.counts) { receipt } else { Receipt::default() };
+        let receipt = if wanted.iter().any(|target| target.counts) { receipt } else { Receipt::default() };
         outgoing.retain(receipt);
         flow.budget.take(bytes);
         queue.push(DeferredMessage { stored, bytes, wanted: wanted.into_vec(), receipt });
@@ -153,7 +154,8 @@ fn give_up_unreachable(flow: &Flow, chosen_with: &Routes, message: &Message<'_>,
         return;
     }
     let table = message.tenant.table();
-    let cut_off = wanted.iter().map(|one| one.broker).filter(|broker| is_cut_off(chosen_with, table.routes(), *broker));
+    let cut_off =
+        wanted.iter().map(|target| target.broker).filter(|broker| is_cut_off(chosen_with, table.routes(), *broker));
     let orphans = flow.outgoing.lock().refuse(seq, cut_off, &flow.budget);
     flow.orphans.lock().extend(orphans);
 }

@@ -68,12 +68,16 @@ pub(super) fn in_windows(
 
     // Observers never slow a publisher. Their copies are dropped if the window is full. So are those for lossy
     // subscribers, unless their broker acknowledges quickly: a burst must not lose messages on a fast edge.
-    let is_quick = |broker: &TargetBroker<'_>| outgoing.lag(broker.target.broker, now).1 < PUBLISHER_WAIT_MS_MAX;
-    let needs_capacity = |broker: &&TargetBroker<'_>| broker.is_awaited() || (broker.is_lossy && is_quick(broker));
-    let needing_capacity = brokers.iter().filter(needs_capacity).map(|broker| broker.target.broker);
+    let lag_ms = |broker| outgoing.lag(broker, now).1;
     let table = message.tenant.table();
-    let needing_capacity: SmallVec<[_; 4]> =
-        needing_capacity.filter(|broker| !is_cut_off(chosen_with, table.routes(), *broker)).collect();
+    let needing_capacity: SmallVec<[_; 4]> = brokers
+        .iter()
+        .filter(|broker| {
+            broker.is_awaited() || (broker.is_lossy && lag_ms(broker.target.broker) < PUBLISHER_WAIT_MS_MAX)
+        })
+        .map(|broker| broker.target.broker)
+        .filter(|broker| !is_cut_off(chosen_with, table.routes(), *broker))
+        .collect();
 
     // A message must not overtake its session's deferred ones, so it enters the windows only if none is ahead of it.
     let all = brokers.iter().map(|broker| broker.target.broker);

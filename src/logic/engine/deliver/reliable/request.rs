@@ -62,24 +62,26 @@ impl Retransmitter<'_> {
         groups.retain(|group| body.groups.iter().any(|name| name == group.as_str()));
         let stored = Arc::new(kept.stored.redirected(from));
         let mut lost = usize::from(plain && !body.plain);
-        let mut instead: SmallVec<[(BrokerIndex, QueueGroup); 1]> = SmallVec::new();
+        let mut redirects: SmallVec<[(BrokerIndex, QueueGroup); 1]> = SmallVec::new();
         for group in groups {
             match self.choose_other_member(class, body.seq, &stored, &group) {
                 Some(Replacement::Here) => {}
-                Some(Replacement::There(other)) => instead.push((other, group)),
+                Some(Replacement::There(other)) => redirects.push((other, group)),
                 None => lost += 1,
             }
         }
-        if !instead.is_empty() {
+
+        // The new targets may report in turn, so they are recorded before their copies are sent.
+        if !redirects.is_empty() {
             kept.stored = Arc::clone(&stored);
         }
-        for (broker, group) in &instead {
+        for (broker, group) in &redirects {
             let groups = Groups::from_iter([group.clone()]);
             kept.targets.push(RequestTarget { broker: *broker, plain: false, groups });
         }
         drop(requests);
 
-        for (target, group) in instead {
+        for (target, group) in redirects {
             let groups = Groups::from_iter([group]);
             let step = TargetGroups::plain(target).step;
             let sending =

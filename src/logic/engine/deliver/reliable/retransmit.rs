@@ -19,6 +19,7 @@ use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
 use glocal_core::table::choose_local;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
+use glocal_wire::control::Unsendable;
 use glocal_wire::control::{Ack, Control, Delivered, LossReport, Memberless, NoResponders, clip};
 use smallvec::SmallVec;
 
@@ -41,7 +42,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
     batch.work.begin();
     end_late_publishes(shared, now);
     let mut is_behind = false;
-    // Copied, because `rest` below takes the same lock for writing.
+    // Copied, because `deactivate` below takes the same lock for writing.
     let active = shared.reliable.active.read().clone();
     let tenants = shared.tenants();
     for (key, flows) in active {
@@ -62,7 +63,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
         }
         flush_if_large(batch, shared, now);
         if flows.is_idle() {
-            // `rest` keeps flows to which anybody else has a reference.
+            // `deactivate` keeps flows to which anybody else has a reference.
             drop(flows);
             shared.reliable.rest(key);
         }
@@ -130,8 +131,8 @@ impl Retransmitter<'_> {
 
         let waiting: SmallVec<[(BrokerIndex, u64); 4]> = incoming.waiting().collect();
         let work = &mut self.batch.work;
-        flow.deliveries.lock().retain(|of, delivery| {
-            if !waiting.contains(of) {
+        flow.deliveries.lock().retain(|key, delivery| {
+            if !waiting.contains(key) {
                 // The entry stays until its cache is dropped, which may take several ticks.
                 return delivery.matches.clear(work);
             }
@@ -201,6 +202,25 @@ impl Retransmitter<'_> {
         self.send_due_for(&flow, from);
     }
 
+    /// Gives up the copy for a target that a relay can never pass the message to.
+    fn on_unsendable(&self, body: &Unsendable) {
+        let Self { shared, tenant, now, .. } = *self;
+        let Some(target) = NodeId::parse(&body.target).ok().and_then(|node| shared.brokers().index(&node)) else {
+            return;
+        };
+        let Some(flow) = self.own_flow(body.class, body.incarnation) else { return };
+        let refused = Refused {
+            tenant: Arc::clone(tenant),
+            class: flow.class,
+            origin: shared.own,
+            incarnation: body.incarnation,
+            seq: body.seq,
+            never: SmallVec::from_iter([target]),
+        };
+        refuse(shared, refused, now);
+    }
+
+    /// Handles the report that a queue group has no member left at a target.
     fn on_memberless(&mut self, from: BrokerIndex, body: &Memberless) {
         let Some(flow) = self.own_flow(body.class, body.incarnation) else { return };
         let Ok(group) = QueueGroup::parse(&body.group) else { return };
@@ -410,22 +430,7 @@ pub(crate) fn on_routed(
                 flow.outgoing.lock().dropped(body.seq, now);
             }
         }
-        Control::Unsendable(body) => {
-            let target = NodeId::parse(&body.target).ok().and_then(|node| shared.brokers().index(&node));
-            if let Some(target) = target
-                && let Some(flow) = retransmitter.own_flow(body.class, body.incarnation)
-            {
-                let refused = Refused {
-                    tenant: Arc::clone(tenant),
-                    class: flow.class,
-                    origin: shared.own,
-                    incarnation: body.incarnation,
-                    seq: body.seq,
-                    never: SmallVec::from_iter([target]),
-                };
-                refuse(shared, refused, now);
-            }
-        }
+        Control::Unsendable(body) => retransmitter.on_unsendable(&body),
         Control::Unserved(body) => {
             let is_known = body.incarnation == shared.incarnation() && retransmitter.on_unserved(from, &body);
             if !is_known && let Some(class) = Class::from_code(body.class) {
@@ -446,7 +451,7 @@ impl StoredMessage {
     fn reason_of_loss(&self, tenant: &Arc<Tenant>, class: Class) -> DropReason {
         let is_from_home = self.shown.is_some();
         let is_request =
-            self.message(tenant, class, 0).is_some_and(|one| home::is_request(one.destination.raw().as_str()));
+            self.message(tenant, class, 0).is_some_and(|message| home::is_request(message.destination.raw().as_str()));
         if is_from_home || is_request { DropReason::Gone } else { DropReason::TargetGone }
     }
 

@@ -28,8 +28,8 @@ impl Retransmitter<'_> {
             return;
         }
         // Time at which the next frame in the flow's lane was queued.
-        let lane_since = |way: FirstHop| {
-            let link = shared.link(way.edge)?;
+        let lane_since = |hop: FirstHop| {
+            let link = shared.link(hop.edge)?;
             link.inbox().with(|lanes| lanes.sched().lane_since(tenant.key(), flow.class))
         };
         outgoing.hold(now, lane_since);
@@ -94,8 +94,9 @@ impl Retransmitter<'_> {
             let publisher = queue.publisher();
             let has_turn = |message: &DeferredMessage| {
                 // The window of an unreachable broker would open only when its copies are given up.
-                let awaited = message.wanted.iter().filter(|one| one.counts && routes.is_routed_or_missed(one.broker));
-                let awaited: SmallVec<[_; 4]> = awaited.map(|one| one.broker).collect();
+                let awaited =
+                    message.wanted.iter().filter(|target| target.counts && routes.is_routed_or_missed(target.broker));
+                let awaited: SmallVec<[_; 4]> = awaited.map(|target| target.broker).collect();
                 let turn = WindowTurn { shared: self.shared, tenant: self.tenant, flow, publisher, now: self.now };
                 let mut outgoing = flow.outgoing.lock();
                 outgoing.may_keep(message.bytes) && turn.take(&mut outgoing, &awaited, || false, message.bytes)
@@ -108,12 +109,14 @@ impl Retransmitter<'_> {
         has_admitted
     }
 
+    /// Moves a deferred message into the windows. Copies for which nobody waits are dropped if their window is full.
     fn admit(&mut self, flow: &Flow, message: DeferredMessage) {
         let DeferredMessage { stored, bytes, mut wanted, receipt } = message;
         self.batch.work.add(WORK_KEPT);
         flow.budget.give(bytes);
-        let is_congested =
-            |one: &mut MessageTarget| !one.counts && !flow.outgoing.lock().room([one.broker], bytes, &flow.budget);
+        let is_congested = |target: &mut MessageTarget| {
+            !target.counts && !flow.outgoing.lock().room([target.broker], bytes, &flow.budget)
+        };
         let congested = wanted.extract_if(.., is_congested).count();
         self.tenant.counters().class(flow.class).dropped(DropReason::Congested, congested as u64);
 
@@ -133,19 +136,19 @@ impl Retransmitter<'_> {
         wanted: &mut [MessageTarget],
         receipt: Receipt,
     ) {
-        for one in wanted.iter_mut() {
-            one.incarnation = self.shared.reliable.incarnation(one.broker);
-            one.way = self.route(one.broker).map(|route| route.way);
+        for target in wanted.iter_mut() {
+            target.incarnation = self.shared.reliable.incarnation(target.broker);
+            target.way = self.route(target.broker).map(|route| route.way);
         }
         let accepted = flow.outgoing.lock().accept(Arc::clone(stored), bytes, wanted, receipt, &flow.budget, self.now);
         let mut sendings = accepted.earlier;
-        for (one, step) in wanted.iter().zip(accepted.steps) {
+        for (target, step) in wanted.iter().zip(accepted.steps) {
             // A copy without a step cannot be sent now.
             let Some(step) = step else { continue };
             sendings.push(Sending {
                 seq: accepted.seq,
-                target: one.broker,
-                groups: one.groups.clone(),
+                target: target.broker,
+                groups: target.groups.clone(),
                 step,
                 message: Arc::clone(stored),
                 is_retransmission: false,

@@ -17,12 +17,17 @@ use crate::deliver::health::responds;
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, StoredMessage, Waiting};
 
+/// Maximum number of bytes that a tenant may keep beyond its windows.
+const SPARE_BYTES_MAX: usize = RELIABLE_KEPT_BYTES_MAX / 4;
+/// Divisor of a tenant's memory for messages: at most that part is kept beyond its windows.
+const SPARE_TENANT_PARTS: usize = 8;
+
 /// Attempt of one publisher to get capacity in the windows of a flow.
 pub(crate) struct WindowTurn<'t> {
     pub(crate) shared: &'t Shared,
     pub(crate) tenant: &'t Tenant,
     pub(crate) flow: &'t Flow,
-    /// Number under which the publisher waits.
+    /// Session number that identifies the publisher in the queue of a full window.
     pub(crate) publisher: u64,
     pub(crate) now: Time,
 }
@@ -61,5 +66,5 @@ impl WindowTurn<'_> {
 /// Returns the bytes that a tenant may keep beyond its windows. The rest of its memory stays free for brokers that keep
 /// up.
 pub(crate) fn spare_bytes(tenant: &Tenant) -> usize {
-    (RELIABLE_KEPT_BYTES_MAX / 4).min(tenant.memory().messages_max() / 8)
+    SPARE_BYTES_MAX.min(tenant.memory().messages_max() / SPARE_TENANT_PARTS)
 }

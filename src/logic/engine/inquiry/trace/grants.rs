@@ -19,16 +19,17 @@ pub(super) const MISSING: &str =
 impl Tracer<'_> {
     /// Explains a permitted publish to a subject of another tenant.
     pub(super) fn explain_foreign(&self, permit: &Permit<Write<'_>>, step: &mut Step) {
-        let unshown = "the publish is allowed, but the name is not the tenant's own, so its way is not shown";
+        let path_hidden = "the publish is allowed, but the name is not the tenant's own, so its way is not shown";
         let (Rule::Grant(name), Some(owner)) = (permit.rule(), permit.tenant()) else {
-            step.stop("other-tenant", unshown.to_owned());
+            step.stop("other-tenant", path_hidden.to_owned());
             return;
         };
         let raw = permit.object().0.raw();
         let id = owner.id();
         match owner.section().request_grant(permit.principal().tenant(), raw) {
             Some(grant) => {
-                let (name, seconds) = (&grant.name, CALL_MS / 1_000);
+                let name = &grant.name;
+                let seconds = CALL_MS / 1_000;
                 let text = format!(
                     "the grant '{name}' of {id} allows this request, and its first answer within {seconds} s comes back through this broker"
                 );
@@ -39,7 +40,7 @@ impl Tracer<'_> {
                 ));
             }
             None => {
-                step.stop("other-tenant", unshown.to_owned());
+                step.stop("other-tenant", path_hidden.to_owned());
                 step.notes.push(format!(
                     "the grant '{name}' carries no answers; requests and confirmed publishes need one with access = \"request\""
                 ));

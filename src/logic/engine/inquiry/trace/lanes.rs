@@ -20,6 +20,10 @@ use crate::shared::link::Link;
 /// reliable classes keep the lanes short even on a saturated edge.
 const EDGE_WAITED_MS: u64 = 50;
 
+/// Delay from which a `live` lane counts as dropping expired messages, in milliseconds. Such a lane keeps its oldest
+/// message just below the age limit.
+const EXPIRING_MS: u64 = LIVE_AGE_MS_MAX / 10 * 9;
+
 impl Step {
     fn queue(&mut self, queue: Queue) {
         if self.queues.len() < TRACE_LISTED_MAX {
@@ -66,6 +70,7 @@ impl Tracer<'_> {
         }
     }
 
+    /// Reports the tenant's lane of an edge if it is full or slow.
     fn list_lane(&self, link: &Link, class: Class, step: &mut Step) {
         let key = self.tenant.key();
         let backlog = link.inbox().with(|lanes| lanes.sched().backlog(key, class));
@@ -102,6 +107,7 @@ impl Tracer<'_> {
         }
     }
 
+    /// Returns true if a subscriber's backlog is large enough to report.
     pub(super) fn is_behind(&self, backlog: Backlog) -> bool {
         backlog.is_full || self.waited_ms(backlog) >= TRACE_WAITED_MS
     }
@@ -121,10 +127,9 @@ impl Tracer<'_> {
         backlog.since.map_or(0, |since| self.now.micros_since(since) / 1_000)
     }
 
-    /// Returns true if a `live` lane is dropping expired messages. Such a lane keeps its oldest message just below the
-    /// age limit, so the check uses nine tenths of the limit.
+    /// Returns true if a `live` lane is dropping expired messages.
     fn is_expiring(&self, class: Class, backlog: Backlog) -> bool {
-        class == Class::Live && self.waited_ms(backlog) >= LIVE_AGE_MS_MAX / 10 * 9
+        class == Class::Live && self.waited_ms(backlog) >= EXPIRING_MS
     }
 
     fn describe(&self, class: Class, backlog: Backlog) -> String {

@@ -13,17 +13,26 @@ use crate::limits::TRACE_LISTED_MAX;
 
 impl Tracer<'_> {
     /// Returns the text of a refusal by the tenant's rules.
-    pub(super) fn explain_rule(&self, reason: Deny, principal: &Principal, write: bool, name: RawName<'_>) -> String {
+    pub(super) fn explain_rule(
+        &self,
+        reason: Deny,
+        principal: &Principal,
+        is_write: bool,
+        name: RawName<'_>,
+    ) -> String {
         if self.asker.rank < Rank::Administrator {
             return reason.template().to_owned();
         }
         let section = self.tenant.section();
         let at_home = home_form(name.as_str());
         let mut forms = RawName::parse(at_home.as_bytes()).into_iter().chain([name]);
-        if let Some(rule) = forms.find_map(|name| section.denying_rule(principal, write, name)) {
+        if let Some(rule) = forms.find_map(|name| section.denying_rule(principal, is_write, name)) {
             return format!("denied by the tenant's rule '{rule}'");
         }
-        let fleet_rules = Vec::from_iter(section.allow_rules(principal, write).filter(|rule| rule.is_for_fleet()));
+
+        // No rule allows the name. Rules for fleets have placeholders, so their effect on this principal is spelled
+        // out.
+        let fleet_rules = Vec::from_iter(section.allow_rules(principal, is_write).filter(|rule| rule.is_for_fleet()));
         let mut parts = vec![reason.template().to_owned()];
         for rule in fleet_rules.iter().take(TRACE_LISTED_MAX) {
             parts.push(effect(rule, principal));

@@ -18,6 +18,9 @@ const TRACE_SIMILAR_MAX: usize = 5;
 /// Maximum number of edits between a subject and a similar one.
 const TRACE_EDITS_MAX: usize = 3;
 
+/// Number of characters of a filter for which one more edit is tolerated.
+const CHARS_PER_EDIT: usize = 10;
+
 /// Work for visiting one subscription, in addition to the work for its characters.
 const VISIT_WORK: usize = 20;
 /// Work for one check of the policy, per rule of the tenant.
@@ -38,9 +41,9 @@ pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>,
 
     let mut nearest = BTreeSet::new();
     let mut work = 0;
-    tenant.table().walk(|filter, counts| {
+    tenant.table().walk(|filter, is_subscriber| {
         work += VISIT_WORK + filter.len() + subject.len();
-        if counts
+        if is_subscriber
             && filter.split('.').next() != Some(REPLY_TOKEN)
             && let Some(edits) = edits(filter, subject, &mut work)
         {
@@ -75,7 +78,7 @@ fn filled(filter: &str, subject: &str) -> String {
 /// Returns the number of edits between a filter and a subject, if they are few for the filter's length. Wildcards and
 /// the case of letters cost nothing.
 fn edits(filter: &str, subject: &str, work: &mut usize) -> Option<usize> {
-    let max = (1 + filter.len() / 10).min(TRACE_EDITS_MAX);
+    let max = (1 + filter.len() / CHARS_PER_EDIT).min(TRACE_EDITS_MAX);
     let other = filled(filter, subject);
     if subject.len().abs_diff(other.len()) > max {
         return None;

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Share of a limit, in percent, at which its holder is named as a cause, with a command that removes the cause.
 pub const NOTABLE_PERCENT: u64 = 10;
 
+/// Utilisation of a full store, in hundredths of a percent.
+const FULL_BASIS_POINTS: u64 = 10_000;
+
 /// Resources that one client identity or peer store uses in a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -85,6 +88,6 @@ impl StoreUsage {
 
     /// Returns the sort key that puts the fullest store first: its highest utilisation, in hundredths of a percent.
     pub(super) fn rank(&self) -> Reverse<Option<u64>> {
-        Reverse(self.limits().into_iter().map(|(used, max)| used.saturating_mul(10_000) / max.max(1)).max())
+        Reverse(self.limits().into_iter().map(|(used, max)| used.saturating_mul(FULL_BASIS_POINTS) / max.max(1)).max())
     }
 }

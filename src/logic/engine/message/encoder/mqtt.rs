@@ -17,6 +17,7 @@ use crate::message::record::{Record, RecordTemplate, Retain, SIDS_PER_FILTER, Sh
 
 pub(super) struct Mqtt;
 
+/// Encoded subscription identifiers of one record.
 type Ids = SmallVec<[u8; 16]>;
 
 impl Encoder for Mqtt {
@@ -31,6 +32,7 @@ impl Encoder for Mqtt {
     fn encode(&self, delivery: &Delivery<'_, '_>, chunk: &mut BytesMut, scratch: &mut Scratch) -> Option<Encoded> {
         let mut ids = Ids::new();
         let Some(record) = record(delivery, &mut ids) else {
+            // No subscription wants a record, but the message may be a takeover.
             note_takeover(delivery);
             return Some((0, None));
         };
@@ -95,6 +97,7 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
             ids.extend(id.to_be_bytes());
         }
     }
+    // The unreliable classes have QoS 0, and QoS 2 needs a publish with QoS 2.
     let qos = match granted? {
         _ if !message.destination.class().is_reliable() => Qos::Zero,
         Qos::Two if Facts::read(message.headers).qos != Some(Qos::Two) => Qos::One,
@@ -120,6 +123,7 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
 /// Passes a takeover message for the session's client id to its machine, if the true sender is the same agent.
 fn note_takeover(delivery: &Delivery<'_, '_>) {
     let Delivery { session, subs, message, .. } = *delivery;
+    // Only the subscription for takeovers has an empty tag. The size limit keeps the note small.
     if !subs.iter().any(|sub| sub.tag().is_empty()) || message.payload.len() > 2 * MQTT_CLIENT_ID_BYTES_MAX {
         return;
     }

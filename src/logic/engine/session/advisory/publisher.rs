@@ -47,11 +47,11 @@ pub struct AdvisoryPublisher {
 }
 
 impl AdvisoryPublisher {
-    pub(super) fn open(shared: &Arc<Shared>, tenant: &Arc<Tenant>, topic: Topic, now: Time) -> Self {
+    pub(super) fn open(shared: &Arc<Shared>, tenant: &Arc<Tenant>, kind: Topic, now: Time) -> Self {
         let internal = Arc::new(Principal::internal(tenant.id().clone()));
         let identity = Identity::new(Arc::clone(shared), internal, None);
         let client = Client::open(&identity, Arc::clone(tenant), Dialect::Native, Class::Ctrl, true, now);
-        Self { topic, tenant: Arc::clone(tenant), identity, client, current: None, owed: None }
+        Self { topic: kind, tenant: Arc::clone(tenant), identity, client, current: None, owed: None }
     }
 
     /// Returns the tenant that pays for the turns.

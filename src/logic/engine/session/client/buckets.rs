@@ -118,6 +118,8 @@ impl Client {
 /// operations on one bucket yield the same subject.
 fn sample_subject(name: &str, payload: &[u8], work: &mut Work) -> Option<String> {
     let Some(request) = name.strip_prefix(API_PREFIX) else { return sample_of_subject(name) };
+    // The stream is the third token of a request, as in `STREAM.INFO.<stream>`, or the fourth, as in
+    // `STREAM.MSG.GET.<stream>`.
     let tokens: Vec<&str> = request.splitn(5, '.').collect();
     let stream = match *tokens {
         // Clients look for the stream of an object's chunks by their subject.

@@ -17,6 +17,7 @@ use crate::shared::calls::Call;
 /// State of a session that has made a call.
 #[derive(Debug, Default)]
 pub(super) struct Caller {
+    /// Token that each open call of the session holds a clone of.
     of_session: Arc<()>,
     /// Ticket of the call that is being published.
     ticket: Option<Ticket>,

@@ -33,7 +33,7 @@ impl Client {
         Caller::new(Arc::clone(&self.sender), Arc::clone(self.tenant()))
     }
 
-    /// Returns true if the session store has no interest in a name, as far as the last decision about it knows.
+    /// Returns true if the cached decision about a name says that the session store has no interest in it.
     pub(crate) fn is_unqueued(&mut self, name: &[u8]) -> bool {
         self.cache.interest_in(Class::Live, name) == Some(Interest::NONE)
     }

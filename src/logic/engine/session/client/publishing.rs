@@ -97,7 +97,9 @@ impl Client {
         effects: &mut Effects,
     ) -> Result<Published, Unpublished<'m>> {
         effects.batch.work.add(WORK_PUBLISH);
-        let (shared, principal, session) = (&identity.shared, &*identity.principal, &self.session);
+        let shared = &identity.shared;
+        let principal = &*identity.principal;
+        let session = &self.session;
         let class = outgoing.class.unwrap_or(self.default_class);
 
         // A publish that has begun continues with the same subscribers, even if the table or the policy has changed.
@@ -120,46 +122,15 @@ impl Client {
             }
         };
 
-        let mut message = outgoing.message(resolution, &self.sender, shared.incarnation(), progress.seq);
-        if let Some(caller) = self.publishes.caller.as_ref()
-            && is_call
-        {
-            message.reply = caller.reply();
-        }
-        // A client must not name its own sender in the headers. A stream that republishes a message may do so, because
-        // it passes the stored sender on.
         let cleaned = glocal_core::sender::without(outgoing.headers);
-        if let Some(headers) = cleaned.as_deref()
-            && principal.role() != Role::Internal
-        {
-            message.headers = headers;
-        }
-
+        let message = self.publishes.message(attempt, cleaned.as_deref(), progress.seq);
         let is_granted = matches!(resolution.rule, Rule::Grant(_));
         let publisher = Publisher { shared, session, number: outgoing.number, is_granted, entering: Some(&ingress) };
         let home = if outgoing.done.store { None } else { resolution.home.as_ref() };
         let collected = publish(&publisher, &resolution.found, home, &message, &mut progress, now, &mut effects.batch);
         let reached = match collected {
             Ok(reached) => reached,
-            Err(Uncollected::Paused) => {
-                self.begun = Some(progress);
-                return Err(effects.pause());
-            }
-            // Some receivers have the message already, so it can no longer be refused.
-            Err(Uncollected::Full) if progress.is_under_way() => {
-                self.begun = Some(progress);
-                return Err(Unpublished::Wait(None));
-            }
-            Err(Uncollected::Full) => {
-                let unpublished = wait_or_refuse(&mut self.publishes.waiting, outgoing.name, now);
-                // A missed broker soon leaves the match. The next attempt would then succeed without a copy for it.
-                if matches!(unpublished, Unpublished::Wait(_)) && resolution.found.routes.has_missed() {
-                    self.begun = Some(progress);
-                } else {
-                    self.publishes.withdraw(attempt);
-                }
-                return Err(unpublished);
-            }
+            Err(reason) => return Err(self.publishes.suspend(attempt, reason, progress, &mut self.begun, effects)),
         };
 
         let is_counted = !outgoing.is_repeat() && principal.role() != Role::Internal && message.is_counted();
@@ -242,6 +213,62 @@ impl Publishes {
         }
         let seq = self.number_next(resolution.class);
         Ok(Progress::new(seq).planning(plan.queued(), outgoing.done))
+    }
+
+    /// Returns the message that goes to subscribers. `cleaned_headers` lack the header `Glocal-Sender`, if the client
+    /// has written one.
+    #[inline(always)]
+    fn message<'a>(&'a self, attempt: Attempt<'a, 'a>, cleaned_headers: Option<&'a [u8]>, seq: u64) -> Message<'a> {
+        let Attempt { identity, sender, outgoing, resolution, is_call, .. } = attempt;
+        let mut message = outgoing.message(resolution, sender, identity.shared.incarnation(), seq);
+        if let Some(caller) = self.caller.as_ref()
+            && is_call
+        {
+            message.reply = caller.reply();
+        }
+        // A client must not name its own sender in the headers. A stream that republishes a message may do so, because it
+        // passes the stored sender on.
+        if let Some(headers) = cleaned_headers
+            && identity.principal.role() != Role::Internal
+        {
+            message.headers = headers;
+        }
+        message
+    }
+
+    /// Returns the result of a publish whose copies are not all collected. Stores its `progress` in `begun` if the next
+    /// attempt must continue it.
+    #[inline(always)]
+    fn suspend<'m>(
+        &mut self,
+        attempt: Attempt<'_, 'm>,
+        reason: Uncollected,
+        progress: Progress,
+        begun: &mut Option<Progress>,
+        effects: &mut Effects,
+    ) -> Unpublished<'m> {
+        let Attempt { outgoing, resolution, now, .. } = attempt;
+        match reason {
+            Uncollected::Paused => {
+                *begun = Some(progress);
+                effects.pause()
+            }
+            // Some receivers have the message already, so it can no longer be refused.
+            Uncollected::Full if progress.is_under_way() => {
+                *begun = Some(progress);
+                Unpublished::Wait(None)
+            }
+            Uncollected::Full => {
+                let unpublished = wait_or_refuse(&mut self.waiting, outgoing.name, now);
+                // A missed broker soon leaves the match. The next attempt would then succeed without a copy for it.
+                if matches!(unpublished, Unpublished::Wait(_)) && resolution.found.routes.has_missed() {
+                    *begun = Some(progress);
+                } else {
+                    self.withdraw(attempt);
+                }
+                unpublished
+            }
+        }
     }
 
     /// Takes back a message that has found no capacity, and of which no receiver has a copy.
@@ -383,8 +410,8 @@ fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached,
 }
 
 pub(super) fn copies(resolution: &Resolution, progress: &Progress) -> Copies {
-    let is_guess = resolution.home.is_some_and(|home| home.is_guess);
-    Copies { is_at_home: progress.is_at_home(), is_guess, queued: progress.queued() }
+    let is_speculative = resolution.home.is_some_and(|home| home.is_guess);
+    Copies { is_at_home: progress.is_at_home(), is_guess: is_speculative, queued: progress.queued() }
 }
 
 /// Checks the size of a message and its reply subject, which may be empty.

@@ -35,6 +35,7 @@ impl Client {
         let raw = written_raw(outgoing.name);
         let addressed = addressed(raw);
         let store = addressed.map_or(SiteName::HOME, |name| name.store);
+        // The outer `None` is an unknown store, and the inner one is the home.
         let site = self.quota.tenant.section().store_named(store).map(|store| store.site.cloned());
         let at_home = addressed.map(|name| name.home_form());
         let pull = Pull::parse(at_home.as_ref().map_or(raw, |name| name.as_bytes()), outgoing.payload);

@@ -37,8 +37,9 @@ impl Port {
         commands: &mut Vec<Command>,
     ) {
         let mut subs = self.interests.remove(&filter).unwrap_or_default();
-        let parts = [Interest(interest.0 & Interest::HERE.0), Interest(interest.0 & !Interest::HERE.0)];
-        for ((known, sid), part) in subs.iter_mut().zip(parts) {
+        let announced = Interest(interest.0 & Interest::HERE.0);
+        let local = Interest(interest.0 & !Interest::HERE.0);
+        for ((known, sid), part) in subs.iter_mut().zip([announced, local]) {
             if *known == part {
                 continue;
             }

@@ -53,19 +53,21 @@ impl Port {
     /// routes and of the bundle.
     pub fn ask(&mut self, shared: &Shared, request: StreamCopyRequest<'_>, now: Time, batch: &mut Batch) {
         let site = request.site.cloned();
-        let reach = self.find_store(shared, request.site);
+        let connection = self.find_store(shared, request.site);
         let has_changed = match self.stores.get(&site) {
-            Some(known) => *known != reach,
+            Some(known) => *known != connection,
             // Without a report, a replica assumes that its store is reachable over a fast edge.
-            None => reach.is_none_or(|reach| reach.pace != Pace::Fast),
+            None => connection.is_none_or(|connection| connection.pace != Pace::Fast),
         };
-        if reach.is_none() || has_changed {
-            self.report_reach(request.site, reach);
+        if connection.is_none() || has_changed {
+            self.report_reach(request.site, connection);
         }
-        self.stores.insert(site, reach);
+        self.stores.insert(site, connection);
 
-        let lost = match reach {
-            Some(reach) => self.try_ask(shared, reach.broker, request, now, batch).unwrap_or(Some(DropReason::Unsaid)),
+        let lost = match connection {
+            Some(connection) => {
+                self.try_ask(shared, connection.broker, request, now, batch).unwrap_or(Some(DropReason::Unsaid))
+            }
             None => Some(DropReason::Unsaid),
         };
         if let Some(reason) = lost {
@@ -77,27 +79,28 @@ impl Port {
     pub fn follow_stores(&mut self, shared: &Shared) {
         let mut stores = std::mem::take(&mut self.stores);
         for (site, known) in &mut stores {
-            let reach = self.find_store(shared, site.as_ref());
-            if reach != *known {
-                *known = reach;
-                self.report_reach(site.as_ref(), reach);
+            let connection = self.find_store(shared, site.as_ref());
+            if connection != *known {
+                *known = connection;
+                self.report_reach(site.as_ref(), connection);
             }
         }
         self.stores = stores;
     }
 
-    fn report_reach(&mut self, site: Option<&SiteName>, reach: Option<StoreConnection>) {
-        if let Some(reach) = reach {
-            self.reports.push(Report::Paced(site.cloned(), reach.pace));
+    fn report_reach(&mut self, site: Option<&SiteName>, connection: Option<StoreConnection>) {
+        if let Some(connection) = connection {
+            self.reports.push(Report::Paced(site.cloned(), connection.pace));
         }
-        self.reports.push(Report::Reachable(site.cloned(), reach.is_some()));
+        self.reports.push(Report::Reachable(site.cloned(), connection.is_some()));
     }
 
     /// Returns the store that has sent a response, if this port has sent it a request. Counts any other response as
     /// dropped.
     pub fn store_of(&self, shared: &Shared, answer: &StreamCopyAnswer) -> Option<&Option<SiteName>> {
         let is_addressed = answer.token == token(self.session.id(), shared.incarnation());
-        let queried = self.stores.iter().find(|(_, reach)| reach.is_some_and(|reach| reach.broker == answer.origin));
+        let queried =
+            self.stores.iter().find(|(_, known)| known.is_some_and(|connection| connection.broker == answer.origin));
         let store = if is_addressed { queried.map(|(site, _)| site) } else { None };
         if store.is_none() {
             self.tenant.counters().class(answer.class).dropped(DropReason::Gone, 1);

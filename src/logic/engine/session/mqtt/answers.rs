@@ -46,6 +46,9 @@ use pending::{Pending, Store};
 /// Number of entries for which an empty queue keeps memory.
 const KEEP_ENTRIES: usize = 8;
 
+/// Estimated memory of one entry of `unreleased`, in bytes.
+const UNRELEASED_ENTRY_BYTES: usize = 2 * size_of::<u64>();
+
 /// The publishes of one session that await their response.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
@@ -90,6 +93,7 @@ impl Answers {
         self.has_refused && self.pending.front().is_some_and(|first| first.refusal.is_some() && !first.is_orphan)
     }
 
+    /// Returns true if the last publish has begun, and is neither published nor refused yet.
     fn is_open(&self) -> bool {
         self.pending.back().is_some_and(|last| last.is_open)
     }
@@ -122,11 +126,14 @@ impl Answers {
     /// attempt on this connection still waits for its response.
     fn earlier(&mut self, sent: Sent) -> Option<ServedReceivers> {
         let Sent { id, qos, is_duplicate, fingerprint, done } = sent;
+        // A QoS 2 publish with a known id and fingerprint is a retransmission, even without the DUP flag.
         let is_unreleased = qos == Qos::Two && self.unreleased.insert(id, fingerprint) == Some(fingerprint);
-        let noted = if self.unanswered.is_empty() { None } else { self.unanswered.remove(&id) };
+        let recorded = if self.unanswered.is_empty() { None } else { self.unanswered.remove(&id) };
         if !is_duplicate && qos != Qos::Two {
             return Some(ServedReceivers::default());
         }
+
+        // The earlier attempt may still be pending.
         let number = self.answered + self.pending.len() as u64 + 1;
         let is_same = |first: &&mut Pending| {
             (first.id, first.fingerprint) == (id, fingerprint) && (is_unreleased || first.is_orphan)
@@ -141,8 +148,13 @@ impl Answers {
             first.leaves_result = first.refusal.is_none();
             return Some(if first.leaves_result { ServedReceivers::ALL } else { first.result() });
         }
-        let noted = noted.filter(|(known, _)| *known == fingerprint).map(|(_, done)| done);
-        Some(if is_unreleased { ServedReceivers::ALL } else { noted.or(done).unwrap_or_default() })
+
+        // Otherwise only its result is left, from this session or an earlier one.
+        if is_unreleased {
+            return Some(ServedReceivers::ALL);
+        }
+        let served = recorded.filter(|(known, _)| *known == fingerprint).map(|(_, served)| served);
+        Some(served.or(done).unwrap_or_default())
     }
 
     /// Returns the receivers that earlier attempts of the current publish have reached.
@@ -372,12 +384,13 @@ impl Answers {
     /// A refusal in MQTT 3.1.1, which can report it only by closing the connection.
     pub(super) fn write(&mut self, terms: &ConnectOptions, out: &mut BytesMut) -> Result<(), Refusal> {
         while let Some(first) = self.pending.front().filter(|first| first.is_decided()) {
-            let closes = terms.version == Version::V3 && first.refusal.is_some() && !first.is_orphan;
-            let is_answered = !closes && !first.is_orphan;
+            let closes_connection = terms.version == Version::V3 && first.refusal.is_some() && !first.is_orphan;
+            let is_answered = !closes_connection && !first.is_orphan;
             if !first.is_orphan {
-                self.has_refused = closes;
+                self.has_refused = closes_connection;
             }
-            if closes && !first.is_overdue && self.pending.iter().any(Pending::awaits_store) {
+            // The connection stays open until the stores have responded to the later publishes.
+            if closes_connection && !first.is_overdue && self.pending.iter().any(Pending::awaits_store) {
                 break;
             }
             let Some(Pending { id, qos, topic, is_orphan, refusal, .. }) = self.pop(is_answered) else { break };
@@ -454,7 +467,7 @@ impl Answers {
 
     pub(super) fn held_bytes(&self) -> usize {
         self.pending.capacity() * size_of::<Pending>()
-            + self.unreleased.len() * 2 * size_of::<u64>()
+            + self.unreleased.len() * UNRELEASED_ENTRY_BYTES
             + self.unanswered.len() * PUBLISH_BYTES
     }
 }

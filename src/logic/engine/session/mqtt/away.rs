@@ -43,8 +43,8 @@ impl State {
         }
         self.farewell.is_hurried |= disconnect_kind == DisconnectKind::Shutdown;
         // A client that never got its `CONNACK` has not learnt that its session is new, so that session is discarded.
-        let is_unknown = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
-        self.is_discarded |= disconnect_kind != DisconnectKind::Lost || is_unknown;
+        let is_unknown_to_client = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
+        self.is_discarded |= disconnect_kind != DisconnectKind::Lost || is_unknown_to_client;
         self.phase = Phase::Away { since: since.unwrap_or(now), retries_at: Some(Time::IMMEDIATELY) };
     }
 
@@ -87,27 +87,9 @@ impl State {
             self.queue(now, effects);
         }
 
-        let is_due = |state: &Self| state.is_discarded || now >= state.next_deadline(since);
-        let mut retries_at = if is_due(self) { self.publish_will(since, now, effects) } else { None };
-        if retries_at.is_none() {
-            retries_at = self.await_will(now, effects);
-        }
-        if !has_handed_on || self.has_queued_shares() {
-            retries_at = Some(Time::IMMEDIATELY);
-        }
-        self.end_stored_will(now);
-        // The client's next connection must not overtake a message that is passing through the session store.
-        if retries_at.is_none() && is_due(self) {
-            retries_at = self.store.via_store.ends_at();
-        }
-        // The next connection must also wait while the session is handed over to that store.
-        if retries_at.is_none()
-            && let Some(attached) = self.store.attached.as_ref()
-        {
-            retries_at = attached.gives_up_at();
-        }
+        let retries_at = self.advance_will(since, has_handed_on, now, effects);
         self.phase = Phase::Away { since, retries_at };
-        let has_ended = retries_at.is_none() && is_due(self);
+        let has_ended = retries_at.is_none() && self.is_deadline_due(since, now);
         if has_ended {
             self.leave_repeats(now);
             self.confirm_takeover(now, effects);
@@ -119,6 +101,32 @@ impl State {
         }
         self.charge_memory();
         has_ended
+    }
+
+    /// Returns true if the will must be published or the session must end.
+    fn is_deadline_due(&self, since: Time, now: Time) -> bool {
+        self.is_discarded || now >= self.next_deadline(since)
+    }
+
+    /// Publishes the will if it is due. Returns the time of the next turn while the session must neither end nor be
+    /// resumed, and otherwise `None`.
+    fn advance_will(&mut self, since: Time, has_handed_on: bool, now: Time, effects: &mut Effects) -> Option<Time> {
+        let mut retries_at =
+            if self.is_deadline_due(since, now) { self.publish_will(since, now, effects) } else { None };
+        if retries_at.is_none() {
+            retries_at = self.await_will(now, effects);
+        }
+        if !has_handed_on || self.has_queued_shares() {
+            retries_at = Some(Time::IMMEDIATELY);
+        }
+        self.end_stored_will(now);
+
+        // The client's next connection must not overtake a message that is passing through the session store.
+        if retries_at.is_none() && self.is_deadline_due(since, now) {
+            retries_at = self.store.via_store.ends_at();
+        }
+        // The next connection must also wait while the session is handed over to that store.
+        retries_at.or_else(|| self.store.attached.as_ref()?.gives_up_at())
     }
 
     /// Moves the messages from the lanes to the queue.

@@ -55,15 +55,7 @@ impl MqttSession {
         };
         self.terms = ConnectOptions::of(connect, stored_seconds_max);
         let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
-        check(connect)?;
-        if connect.is_proxied() {
-            check_proxied(&self.identity)?;
-        }
-        if self.is_astray(&tenant) {
-            let text =
-                "no edge leads from this broker to the tenant's streams: connect to a broker of the device's region";
-            return Err(MqttEnd::refused(Code::ServerUnavailable, text));
-        }
+        self.check_admission(connect, &tenant)?;
         let retains = self.identity.shared.devices.retains(&tenant, now);
         if connect.version == Version::V5 && !retains && connect.will.is_some_and(|will| will.retain) {
             return Err(MqttEnd::refused(Code::RetainNotSupported, super::publish::NO_RETAINING));
@@ -81,19 +73,35 @@ impl MqttSession {
         // In MQTT 3.1.1, the client never learns an id that the broker has assigned, so it cannot reconnect with that
         // id.
         let can_return = assigned.is_none() || connect.version == Version::V5;
-        let listens = if can_return && !is_present { state.subscribe_to_takeovers(effects) } else { Ok(()) };
+        let subscribed = if can_return && !is_present { state.subscribe_to_takeovers(effects) } else { Ok(()) };
         let takeover =
             if assigned.is_none() && state.prepare_takeover(effects) { Takeover::Unasked } else { Takeover::Done };
         let properties = self.announcements(connect, assigned.as_deref(), retains);
         let begun = state.begin_connection(self.random, will.is_some(), now);
         let opens_clean = Some(connect.is_clean);
         state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, takeover, opens_clean }));
-        state.is_discarded = listens.is_err();
+        state.is_discarded = subscribed.is_err();
         state.handle().set_parked(false);
         self.handle = Some(Arc::clone(state.handle()));
         self.state = Some(state);
-        listens.map_err(|reason| self.refusal(reason))?;
+
+        // Errors are returned only now, so that the session ends in the ordinary way.
+        subscribed.map_err(|reason| self.refusal(reason))?;
         begun.map(|()| true)
+    }
+
+    /// Refuses a `CONNECT` that this broker cannot serve, whatever its will and its session are.
+    fn check_admission(&self, connect: &Connect<'_>, tenant: &Tenant) -> Result<(), MqttEnd> {
+        check(connect)?;
+        if connect.is_proxied() {
+            check_proxied(&self.identity)?;
+        }
+        if self.is_astray(tenant) {
+            let text =
+                "no edge leads from this broker to the tenant's streams: connect to a broker of the device's region";
+            return Err(MqttEnd::refused(Code::ServerUnavailable, text));
+        }
+        Ok(())
     }
 
     /// Returns true for a device of another region, at a broker that has no path to the tenant's streams even with all

@@ -76,13 +76,14 @@ impl State {
         }
         effects.batch.work.add(WORK_OPERATION);
         effects.batch.work.add_bytes(bytes);
+        if let Packet::Subscribe { filters, .. } | Packet::Unsubscribe { filters, .. } = *packet
+            && !self.pay_filters(filters.count(), now, effects)
+        {
+            return Ok(false);
+        }
+
         match *packet {
             Packet::Publish(publish) => return self.on_publish(publish, now, effects),
-            Packet::Subscribe { filters, .. } | Packet::Unsubscribe { filters, .. }
-                if !self.pay_filters(filters.count(), now, effects) =>
-            {
-                return Ok(false);
-            }
             Packet::Subscribe { id, subscription_id, filters } => {
                 self.on_subscribe(id, subscription_id, filters, now, effects)?;
             }
@@ -93,8 +94,10 @@ impl State {
                 return Ok(false);
             }
             Packet::Step { step, id, code } => self.on_step(step, id, code, now, effects),
-            Packet::Ping if !self.client.may_command(now, effects) => return Ok(false),
             Packet::Ping => {
+                if !self.client.may_command(now, effects) {
+                    return Ok(false);
+                }
                 effects.batch.work.add(WORK_PING);
                 effects.replies.extend_from_slice(&encode::PINGRESP);
             }

@@ -13,7 +13,7 @@ use glocal_wire::mqtt::names::is_hidden;
 use crate::limits::MQTT_NARROWED_MAX;
 
 /// Returns the parts of a filter that the allow rules permit to a client. No part covers another. Each rule that
-/// overlaps the filter uses one unit of the budget `room`.
+/// overlaps the filter uses one unit of `budget`.
 ///
 /// # Errors
 /// [`Deny::Limit`] if too many rules overlap the filter.
@@ -21,15 +21,15 @@ pub(super) fn parts_of(
     filter: &RawFilter,
     section: &Section,
     principal: &Principal,
-    room: &mut usize,
+    budget: &mut usize,
 ) -> Result<Vec<RawFilter>, Deny> {
     let mut parts: Vec<RawFilter> = Vec::new();
     let topics = section.readable_parts(principal, filter).filter(|part| !is_hidden(filter, part.as_str()));
     for (count, part) in topics.enumerate() {
-        if count >= MQTT_NARROWED_MAX || *room == 0 {
+        if count >= MQTT_NARROWED_MAX || *budget == 0 {
             return Err(Deny::Limit);
         }
-        *room -= 1;
+        *budget -= 1;
         if !parts.iter().any(|known| known.covers(&part)) {
             parts.retain(|known| !part.covers(known));
             parts.push(part);

@@ -62,24 +62,7 @@ impl State {
                     self.answers.miss_stream(number, Refusal { code: Code::Unspecified, text });
                 }
                 Note::Refused { sid, is_limit } => self.on_refused(sid, is_limit, effects),
-                Note::Answer { key, payload } => match PendingRequest::parse(&key) {
-                    Some(PendingRequest::Commit(number)) => self.on_commit(number, &payload),
-                    Some(PendingRequest::Retain(number)) => self.on_retained(number, &payload, now),
-                    Some(PendingRequest::Page(number)) => self.on_page(number, &payload, now),
-                    Some(request @ (PendingRequest::Queued(_) | PendingRequest::Ordered(_))) => {
-                        let outcome = match Verdict::refusal_of_sessions(&payload) {
-                            Some(refusal) => Err(refusal),
-                            None => Ok(Enqueued::default()),
-                        };
-                        self.on_queued(request, outcome);
-                    }
-                    Some(PendingRequest::Open(attempt)) => {
-                        if let Some(refusal) = Verdict::refusal_of_sessions(&payload) {
-                            self.on_open_refused(attempt, &refusal, now, effects);
-                        }
-                    }
-                    Some(PendingRequest::Ticket(_)) | None => {}
-                },
+                Note::Answer { key, payload } => self.on_store_response(&key, &payload, now, effects),
                 Note::Queued { key, queued } => {
                     if let Some(request) = PendingRequest::parse(&key) {
                         self.on_queued(request, Ok(queued));
@@ -94,6 +77,28 @@ impl State {
                 Note::Takeover { broker, payload } => self.on_takeover(broker, &payload),
                 Note::Claimed => self.follow_claim(),
             }
+        }
+    }
+
+    /// Passes a store's response to the handler of its request. `key` is the rest of the reply subject.
+    fn on_store_response(&mut self, key: &str, payload: &Bytes, now: Time, effects: &mut Effects) {
+        match PendingRequest::parse(key) {
+            Some(PendingRequest::Commit(number)) => self.on_commit(number, payload),
+            Some(PendingRequest::Retain(number)) => self.on_retained(number, payload, now),
+            Some(PendingRequest::Page(number)) => self.on_page(number, payload, now),
+            Some(request @ (PendingRequest::Queued(_) | PendingRequest::Ordered(_))) => {
+                let outcome = match Verdict::refusal_of_sessions(payload) {
+                    Some(refusal) => Err(refusal),
+                    None => Ok(Enqueued::default()),
+                };
+                self.on_queued(request, outcome);
+            }
+            Some(PendingRequest::Open(attempt)) => {
+                if let Some(refusal) = Verdict::refusal_of_sessions(payload) {
+                    self.on_open_refused(attempt, &refusal, now, effects);
+                }
+            }
+            Some(PendingRequest::Ticket(_)) | None => {}
         }
     }
 
@@ -118,9 +123,9 @@ impl State {
         }
     }
 
-    fn on_queued(&mut self, asked: PendingRequest, outcome: Result<Enqueued, Refusal>) {
-        let (PendingRequest::Queued(number) | PendingRequest::Ordered(number)) = asked else { return };
-        if asked == PendingRequest::Ordered(number) {
+    fn on_queued(&mut self, request: PendingRequest, outcome: Result<Enqueued, Refusal>) {
+        let (PendingRequest::Queued(number) | PendingRequest::Ordered(number)) = request else { return };
+        if request == PendingRequest::Ordered(number) {
             self.store.via_store.note_answer();
         }
         match outcome {
@@ -131,6 +136,7 @@ impl State {
                 }
             }
             Err(refusal) => {
+                // A publish with the number 0 has no acknowledgement, so only the counter shows its failure.
                 self.count_not_retained(usize::from(number == 0));
                 self.answers.refuse_queuing(number, refusal);
             }
@@ -139,7 +145,7 @@ impl State {
 
     fn on_retained(&mut self, number: u64, payload: &[u8], now: Time) {
         // An expired wait has already been counted. A publish with the number 0 never waits.
-        let is_uncounted = self.answers.end_retaining(number) || number == 0;
+        let must_count = self.answers.end_retaining(number) || number == 0;
         match Verdict::read(payload) {
             Verdict::Committed => return self.answers.on_retained(number),
             verdict if verdict.is_of_old_home() => self.note_old_home(now),
@@ -147,7 +153,7 @@ impl State {
             Verdict::NoStream | Verdict::Refused(Some(ErrorKind::Unavailable | ErrorKind::NotEnabled), _) => {}
             Verdict::Refused(_, refusal) => self.refuse_retaining(number, refusal),
         }
-        self.count_not_retained(usize::from(is_uncounted));
+        self.count_not_retained(usize::from(must_count));
     }
 
     /// Informs an MQTT 5 client that its message is published, but not retained. An MQTT 3.1.1 client could only be

@@ -158,6 +158,7 @@ pub(super) struct Outbox {
     is_draining: bool,
     /// Acknowledgements that have not been reported to the session store yet.
     acknowledgements: Vec<Acknowledgement>,
+    /// Buffer for the topic of the current packet.
     topic: Vec<u8>,
 }
 
@@ -181,7 +182,7 @@ impl Outbox {
         self.last_id.wrapping_add(1).max(self.stored_ids + 1)
     }
 
-    /// Appends the packet of a record. For QoS 1 and 2, the outbox must be open.
+    /// Appends the packet of a record. For QoS 1 and 2, [`Self::is_open`] must be true.
     ///
     /// # Errors
     /// The reason why the client does not get the message.
@@ -195,7 +196,7 @@ impl Outbox {
         out: &mut BytesMut,
     ) -> Result<(), DropReason> {
         if let Some(entry) = arrival.entry {
-            return self.send_entry(record, (arrival, entry), terms, now, out);
+            return self.send_entry(record, arrival, entry, terms, now, out);
         }
         let id = self.next_id();
         let packet = Packet { record, arrival, id, is_duplicate: false };
@@ -215,10 +216,12 @@ impl Outbox {
         Ok(())
     }
 
+    /// Appends the packet of a record that comes from the session store.
     fn send_entry(
         &mut self,
         record: &Record<'_>,
-        (arrival, entry): (Arrival, Entry),
+        arrival: Arrival,
+        entry: Entry,
         terms: &ConnectOptions,
         now: Time,
         out: &mut BytesMut,
@@ -306,7 +309,11 @@ impl Outbox {
         self.unanswered.retain(|delivery| delivery.kept == StoredDelivery::Nothing);
         self.unsent = self.unsent.min(self.unanswered.len());
         self.is_draining &= !self.unanswered.is_empty();
-        self.backlog.retain_mut(|held| held.arrival.entry.take().is_none_or(|entry| !entry.has_packet_id));
+        // Entries with a packet id leave the backlog. The others stay, without their link to the store.
+        self.backlog.retain(|held| held.arrival.entry.is_none_or(|entry| !entry.has_packet_id));
+        for held in &mut self.backlog {
+            held.arrival.entry = None;
+        }
         self.backlog_bytes = self.backlog.iter().map(OwnedRecord::held_bytes).sum();
     }
 
@@ -374,22 +381,24 @@ impl Outbox {
     ) -> Option<(Class, DropReason)> {
         let position = self.unanswered.len() - self.unsent;
         let Unanswered { id, held, .. } = self.unanswered.get(position)?;
-        let written = match held.as_ref().and_then(|held| Some((held.record()?, held.arrival))) {
-            Some((record, _)) if !may_read(record.name) => Err(None),
-            Some((record, arrival)) => {
-                let packet = Packet { record: &record, arrival, id: *id, is_duplicate: true };
-                packet.write(terms, now, &mut self.topic, out).map_err(|reason| Some((arrival.class, reason)))
-            }
-            None => {
-                encode::step(out, terms.version, Step::Release, *id, Code::Success, &[]);
-                Ok(())
-            }
+        let Some((record, arrival)) = held.as_ref().and_then(|held| Some((held.record()?, held.arrival))) else {
+            // The client has the message, so only the `PUBREL` is due.
+            encode::step(out, terms.version, Step::Release, *id, Code::Success, &[]);
+            self.unsent -= 1;
+            return None;
         };
-        match written {
-            Ok(()) => self.unsent -= 1,
-            Err(_) => self.give_up_repeat(position),
+        if !may_read(record.name) {
+            self.give_up_repeat(position);
+            return None;
         }
-        written.err()?
+
+        let packet = Packet { record: &record, arrival, id: *id, is_duplicate: true };
+        if let Err(reason) = packet.write(terms, now, &mut self.topic, out) {
+            self.give_up_repeat(position);
+            return Some((arrival.class, reason));
+        }
+        self.unsent -= 1;
+        None
     }
 
     /// Drops the message of a delivery. A delivery of QoS 2 stays until its `PUBREL` is complete.

@@ -69,10 +69,10 @@ impl State {
     }
 
     fn has_output(&self, lanes: &SessionLanes) -> bool {
-        let is_open = self.outbox.is_open(&self.terms);
+        let has_capacity = self.outbox.is_open(&self.terms);
         self.outbox.may_resend(&self.terms)
-            || (is_open && (self.outbox.has_backlog() || self.reading.has_page() || self.has_site_states()))
-            || next_lane(lanes, is_open).is_some()
+            || (has_capacity && (self.outbox.has_backlog() || self.reading.has_page() || self.has_site_states()))
+            || next_lane(lanes, has_capacity).is_some()
     }
 
     /// Returns true if states of sites are due. They must not precede the `SUBACK` of their subscription.
@@ -102,37 +102,41 @@ impl State {
     }
 
     /// Does one turn of work for a session with a connection.
-    pub(super) fn work(&mut self, room_bytes: usize, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
+    pub(super) fn work(&mut self, output_bytes_max: usize, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
         self.settle(now, effects)?;
         if !matches!(self.phase, Phase::Connected) {
             return Ok(());
         }
-        let capacity_bytes_of_tenant = self.client.tenant().memory().room();
-        self.outbox.set_capacity(capacity_bytes_of_tenant);
-        self.reading.set_capacity(capacity_bytes_of_tenant);
+
+        let memory_bytes_max = self.client.tenant().memory().room();
+        self.outbox.set_capacity(memory_bytes_max);
+        self.reading.set_capacity(memory_bytes_max);
         let mut turn = TurnOutput {
-            end: effects.replies.len() + room_bytes,
+            end: effects.replies.len() + output_bytes_max,
             effects,
             now,
             written: [0; 4],
             delivered: Volume::default(),
         };
+
         self.look_at_sites(&mut turn);
         // Site states are sent first, so that a long queue does not delay the notification of an outage.
         self.send_site_states(&mut turn);
         self.send_held(&mut turn);
-        let is_left = self.send_lanes(&mut turn);
+        let has_queued_frames = self.send_lanes(&mut turn);
         while self.send_page(&mut turn) {}
-        self.send_offered(is_left, &mut turn);
+        self.send_offered(has_queued_frames, &mut turn);
+
         for (class, written) in Class::ALL.into_iter().zip(turn.written).filter(|(_, written)| *written > 0) {
             self.client.tenant().counters().class(class).written.add(written);
         }
         self.client.tenant().usage().deliver(turn.delivered);
+
         self.ask_for_page(now, effects);
         self.recent.take_if(|recent| recent.has_ended(now) && self.reading.is_idle());
         self.report_to_store(now);
         self.charge_memory();
-        self.look(is_left, now)
+        self.look(has_queued_frames, now)
     }
 
     fn look_at_sites(&mut self, turn: &mut TurnOutput<'_>) {
@@ -251,7 +255,7 @@ impl State {
             };
             let (frame, arrival) = match self.pop_frame(choose, turn.now) {
                 Ok(popped) => popped,
-                Err(is_left) => return is_left,
+                Err(has_queued_frames) => return has_queued_frames,
             };
             for record in records(&frame) {
                 let is_behind = arrival.class.is_reliable() && self.outbox.has_backlog();
@@ -317,11 +321,11 @@ impl State {
         true
     }
 
-    /// Sends the values that the session store has offered, and whose live copies have not arrived. `is_left` is true
-    /// if the lanes still have messages, which may be these live copies.
-    fn send_offered(&mut self, is_left: bool, turn: &mut TurnOutput<'_>) {
+    /// Sends the values that the session store has offered, and whose live copies have not arrived. `has_queued_frames`
+    /// is true if the lanes still have messages, which may be these live copies.
+    fn send_offered(&mut self, has_queued_frames: bool, turn: &mut TurnOutput<'_>) {
         let Some(mut recent) = self.recent.take() else { return };
-        while !is_left
+        while !has_queued_frames
             && turn.has_capacity()
             && self.outbox.is_open(&self.terms)
             && !self.outbox.has_backlog()
@@ -426,7 +430,7 @@ impl State {
     }
 
     /// Frees the memory of lanes that the client does not drain, and disconnects a client that stays stuck.
-    fn look(&mut self, is_left: bool, now: Time) -> Result<(), MqttEnd> {
+    fn look(&mut self, has_queued_frames: bool, now: Time) -> Result<(), MqttEnd> {
         if self.looks_at.take_if(|time| *time <= now).is_some() {
             let mut drops = Drops::new();
             let is_stuck = self.handle().inbox().with(|lanes| {
@@ -441,7 +445,7 @@ impl State {
                 return Err(MqttEnd::NotReading);
             }
         }
-        if is_left {
+        if has_queued_frames {
             self.looks_at.get_or_insert(now.plus_millis(POLL_INTERVAL_MS));
         }
         Ok(())

@@ -59,8 +59,8 @@ impl State {
     /// Returns true if the current message of QoS 0 may bypass the session store, because it need not stay in order
     /// with messages there.
     fn may_pass_store(&mut self) -> bool {
-        let is_free = self.store.published >= MQTT_GREETINGS_MAX && self.store.via_store.ends_at().is_none();
-        self.store.state == StoreState::Off || (is_free && self.client.is_unqueued(&self.name))
+        let is_unordered = self.store.published >= MQTT_GREETINGS_MAX && self.store.via_store.ends_at().is_none();
+        self.store.state == StoreState::Off || (is_unordered && self.client.is_unqueued(&self.name))
     }
 
     /// Handles a `PUBLISH` packet. Returns false if the caller must pass the same packet again later.
@@ -86,6 +86,7 @@ impl State {
                 number = self.answers.begin(self.sent(&publish, now), logged_topic, now);
             }
             if number.is_none() {
+                // The packet is a retransmission that only needs its response.
                 return self.write_answers(effects).map(|()| true);
             }
         }
@@ -212,22 +213,35 @@ impl State {
         };
         self.is_retained &= matches!(attempt, Attempt::Waits(_) | Attempt::Later);
         if let Attempt::Published(published) = &attempt {
-            self.store.published = self.store.published.saturating_add(1);
-            self.store.is_ordered |= message.retain;
-            // With No Local, the client gets no live copy of its own value.
-            if message.retain
-                && let Some(recent) = &mut self.recent
-            {
-                recent.note_live(message.name, now);
-            }
-            if published.is_unwanted && number.is_some() {
-                self.note_unreceived(message, now);
-            }
-            if published.copies.queued.is_some_and(|queued| queued.here == StoredReceivers::All) {
-                self.store.via_store.add(is_stored_retained, now);
-            }
+            self.update_after_publish(message, published, number, is_stored_retained, now);
         }
         attempt
+    }
+
+    /// Updates the session's state after a successful publish. `is_stored_retained` is true if the session
+    /// store retains the message.
+    fn update_after_publish(
+        &mut self,
+        message: &Message<'_>,
+        published: &Published,
+        number: Option<u64>,
+        is_stored_retained: bool,
+        now: Time,
+    ) {
+        self.store.published = self.store.published.saturating_add(1);
+        self.store.is_ordered |= message.retain;
+        // With No Local, the client gets no live copy of its own value.
+        if message.retain
+            && let Some(recent) = &mut self.recent
+        {
+            recent.note_live(message.name, now);
+        }
+        if published.is_unwanted && number.is_some() {
+            self.note_unreceived(message, now);
+        }
+        if published.copies.queued.is_some_and(|queued| queued.here == StoredReceivers::All) {
+            self.store.via_store.add(is_stored_retained, now);
+        }
     }
 
     /// Records a message that a site acknowledges although it has no receiver, because the device will assume that the
@@ -330,6 +344,7 @@ impl State {
         let mut request = Vec::with_capacity(retained.page_bytes() + Provenance::BYTES);
         retained.encode_into(&mut request);
         let shared = &self.identity.shared;
+        // The provenance is optional, so a message that fits only without it is still retained.
         if request.len() + Provenance::BYTES <= shared.max_payload_bytes as usize {
             let provenance = Provenance {
                 writer: self.writer(now),

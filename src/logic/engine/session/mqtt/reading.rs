@@ -29,6 +29,9 @@ use crate::message::record::Tag;
 /// second suits slow links.
 const REREAD_PAUSES_MS: [u64; 2] = [500, 5_000];
 
+/// Divisor by which the estimated size of a page decays with each smaller response.
+const ESTIMATE_DECAY_DIVISOR: usize = 8;
+
 /// Progress of fetching the retained messages for one subscription.
 #[derive(Debug)]
 pub(super) struct Job {
@@ -112,7 +115,7 @@ struct Answered {
     at: Time,
 }
 
-/// Jobs of one session. Each job is in exactly one of `due`, `asked`, `pages` and `paused`.
+/// Jobs of one session. Each job is in exactly one of `due`, `requested`, `pages` and `paused`.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     /// Jobs whose next page must be requested.
@@ -285,8 +288,8 @@ impl Reading {
 
     fn take_answered(&mut self, number: u64, bytes: usize, now: Time) -> Option<Job> {
         let job = self.asked.remove(&number)?;
-        // The estimate rises at once with a large response, and decays by an eighth with each smaller one.
-        self.expected_bytes = bytes.max(self.expected_bytes - self.expected_bytes / 8);
+        // The estimate rises at once with a large response, and decays slowly.
+        self.expected_bytes = bytes.max(self.expected_bytes - self.expected_bytes / ESTIMATE_DECAY_DIVISOR);
         self.extension.note_response();
         self.gives_up_at = now.plus_millis(MQTT_COMMIT_MS_MAX);
         Some(job)

@@ -93,9 +93,9 @@ impl RecentRetained {
         !self.is_full() && self.topics.get(&key(name)).is_none_or(is_older)
     }
 
-    /// Keeps a value that the store has offered. Returns false if the waiting values exceed `room_bytes`.
-    pub(super) fn offer(&mut self, value: Delivery, room_bytes: usize, now: Time) -> bool {
-        if self.offered_bytes > room_bytes {
+    /// Keeps a value that the store has offered. Returns false if the waiting values exceed `capacity_bytes`.
+    pub(super) fn offer(&mut self, value: Delivery, capacity_bytes: usize, now: Time) -> bool {
+        if self.offered_bytes > capacity_bytes {
             return false;
         }
         self.offered_bytes += held_bytes(&value);
@@ -134,6 +134,7 @@ impl RecentRetained {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
+        // The nodes of the map may be half empty, so each topic counts twice.
         size_of::<Self>() + self.offered_bytes + self.topics.len() * 2 * size_of::<(u64, LastValue)>()
     }
 }

@@ -13,6 +13,9 @@ use super::subscribe::SENDER_LEVEL;
 use crate::limits::{MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use crate::session::client::Effects;
 
+/// Retain Handling of a client that wants no retained messages when it subscribes.
+const RETAIN_HANDLING_NEVER: u8 = 2;
+
 impl State {
     /// Acknowledges a `SUBSCRIBE` or `UNSUBSCRIBE` whose commands have taken effect. Returns false while the store's
     /// response is pending.
@@ -61,14 +64,18 @@ impl State {
     pub(super) fn register_subscriptions(&mut self, needs_values: bool, now: Time) {
         let Some(attachment) = self.store.attached.as_ref().map(|attached| attached.attachment) else { return };
         let is_current = |sid| self.deferred.as_ref().is_some_and(|answer| answer.added.contains_key(sid));
-        let known = self.subscriptions.iter().filter(|(_, sid)| !is_current(*sid));
-        let known = known.filter_map(|(text, sid)| self.stored_subscription(text, *sid));
-        // Retain Handling 2 means that the client does not want retained messages when it subscribes.
-        let known: Vec<_> = known
-            .map(|sub| NewSubscription { needs_values: needs_values && sub.retain_handling() != 2, subscription: sub })
+        let subscriptions: Vec<_> = self
+            .subscriptions
+            .iter()
+            .filter(|(_, sid)| !is_current(*sid))
+            .filter_map(|(text, sid)| self.stored_subscription(text, *sid))
+            .map(|subscription| NewSubscription {
+                needs_values: needs_values && subscription.retain_handling() != RETAIN_HANDLING_NEVER,
+                subscription,
+            })
             .collect();
-        if !known.is_empty() {
-            self.change_stored(Request::Subscribe(attachment, known), now);
+        if !subscriptions.is_empty() {
+            self.change_stored(Request::Subscribe(attachment, subscriptions), now);
         }
     }
 
@@ -113,6 +120,7 @@ impl State {
     pub(super) fn restore_subscriptions(&mut self, now: Time, effects: &mut Effects) {
         self.narrowing_capacity = MQTT_NARROWED_PACKET_MAX;
         for _ in 0..MQTT_FILTERS_MAX {
+            // One topic filter has up to two subject filters, and each may need the largest number of parts.
             if self.narrowing_capacity <= 2 * MQTT_NARROWED_MAX {
                 return;
             }

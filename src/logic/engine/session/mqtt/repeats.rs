@@ -30,8 +30,8 @@ impl State {
     /// Returns the fields of a QoS 1 or 2 publish by which a retransmission is recognised.
     pub(super) fn sent(&self, publish: &Publish<'_>, now: Time) -> Sent {
         let Publish { id, qos, is_duplicate, .. } = *publish;
-        let may_repeat = self.terms.version == Version::V3 || self.terms.is_persistent() || is_duplicate;
-        let fingerprint = if may_repeat || qos == Qos::Two { publish.fingerprint() } else { 0 };
+        let may_retransmit = self.terms.version == Version::V3 || self.terms.is_persistent() || is_duplicate;
+        let fingerprint = if may_retransmit || qos == Qos::Two { publish.fingerprint() } else { 0 };
         let mut done = None;
         if let Some(returning) = &self.returning
             && returning.is_known

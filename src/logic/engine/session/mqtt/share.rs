@@ -48,13 +48,14 @@ impl State {
     /// another turn is needed.
     pub(super) fn hand_on_held(&mut self, since: Time, now: Time, effects: &mut Effects) -> bool {
         let Some(leaving) = &self.leaving else { return true };
-        let is_last = !self.is_kept() || now >= since.plus_millis(u64::from(self.terms.expiry_seconds) * 1_000);
-        let mut position = if is_last == leaving.is_last { leaving.position } else { 0 };
+        let is_closing = !self.is_kept() || now >= since.plus_millis(u64::from(self.terms.expiry_seconds) * 1_000);
+        // A session that begins to close offers all its messages again, because more members qualify then.
+        let mut position = if is_closing == leaving.is_last { leaving.position } else { 0 };
         while position < self.outbox.len() && !effects.batch.work.is_spent() {
             effects.batch.work.add(WORK_SESSION_COPY);
             let held = self.outbox.movable(position).and_then(|held| Some((held.record()?, held.arrival)));
             if let Some((record, arrival)) = held
-                && self.hand_on(&record, arrival, is_last, now, effects)
+                && self.hand_on(&record, arrival, is_closing, now, effects)
             {
                 self.outbox.remove_moved(position);
             } else {
@@ -65,7 +66,7 @@ impl State {
         if let Some(leaving) = &mut self.leaving {
             // Messages that the parked session gets later stay with it.
             leaving.position = if is_done { usize::MAX } else { position };
-            leaving.is_last = is_last;
+            leaving.is_last = is_closing;
         }
         is_done
     }
@@ -78,8 +79,8 @@ impl State {
         now: Time,
         effects: &mut Effects,
     ) -> bool {
-        let Some(is_last) = self.leaving.as_ref().map(|leaving| leaving.is_last) else { return false };
-        (is_last || self.was_for_connection(arrival.at)) && self.hand_on(record, arrival, is_last, now, effects)
+        let Some(is_closing) = self.leaving.as_ref().map(|leaving| leaving.is_last) else { return false };
+        (is_closing || self.was_for_connection(arrival.at)) && self.hand_on(record, arrival, is_closing, now, effects)
     }
 
     /// Returns true if the lanes may still have messages to hand on.
@@ -94,18 +95,25 @@ impl State {
     }
 
     /// Passes a message of a shared subscription to another member. Returns true on success. For an expired message it
-    /// returns `is_last`, because the message is dropped only if the session ends.
-    fn hand_on(&self, record: &Record<'_>, arrival: Arrival, is_last: bool, now: Time, effects: &mut Effects) -> bool {
+    /// returns `is_closing`, because the message is dropped only if the session ends.
+    fn hand_on(
+        &self,
+        record: &Record<'_>,
+        arrival: Arrival,
+        is_closing: bool,
+        now: Time,
+        effects: &mut Effects,
+    ) -> bool {
         let (Some(share), Some(leaving)) = (record.share, &self.leaving) else { return false };
         let mut headers = if share.has_sender { None } else { sender::without(record.headers) };
         if let Some(seconds) = Facts::read(record.headers).expiry {
             let left = u32::try_from(renewed_seconds(seconds.into(), arrival.age_ms_at(now))).unwrap_or(seconds);
             if left == 0 {
                 // The client of a persistent session may already have the message, and may still acknowledge it.
-                if is_last {
+                if is_closing {
                     self.count_lost(arrival.class, DropReason::Aged, 1);
                 }
-                return is_last;
+                return is_closing;
             }
             if left < seconds {
                 headers = Some(with_expiry(headers.as_deref().unwrap_or(record.headers), left));
@@ -121,6 +129,6 @@ impl State {
         });
         leaving.turn.add(1);
         let device = Device { sender, ..self.client.device(&self.identity) };
-        device.hand_on(&record, arrival.class, leaving.turn.value(), is_last, now, &mut effects.batch)
+        device.hand_on(&record, arrival.class, leaving.turn.value(), is_closing, now, &mut effects.batch)
     }
 }

@@ -16,6 +16,9 @@ use crate::shared::Shared;
 
 /// Prefix of the state topics. Its last token distinguishes them from the topics of Mosquitto's bridges.
 const PREFIX: &str = "%24SYS.broker.connection.glocal-site-";
+/// Number of whole tokens in [`PREFIX`].
+const PREFIX_TOKENS: usize = 3;
+
 /// Interval at which a subscribed session reads the routes, in milliseconds.
 const POLL_INTERVAL_MS: u64 = 1_000;
 /// Memory of one entry with the longest name of a site, in bytes.
@@ -56,9 +59,9 @@ pub(super) fn is_site_state(name: &[u8]) -> bool {
 
 /// Returns true if a filter may match a state. MQTT allows no wildcard in the first three levels of these topics.
 pub(super) fn may_match(filter: &RawFilter) -> bool {
-    let has_wildcard = matches!(filter.tokens().nth(3), Some("*" | ">"));
-    let is_of_connections = filter.tokens().take(3).eq(PREFIX.split('.').take(3));
-    is_site_state(filter.as_str().as_bytes()) || (is_of_connections && has_wildcard)
+    let has_wildcard = matches!(filter.tokens().nth(PREFIX_TOKENS), Some("*" | ">"));
+    let has_prefix = filter.tokens().take(PREFIX_TOKENS).eq(PREFIX.split('.').take(PREFIX_TOKENS));
+    is_site_state(filter.as_str().as_bytes()) || (has_prefix && has_wildcard)
 }
 
 /// Returns the current states of a tenant's sites.

@@ -186,14 +186,7 @@ impl State {
         }
         let has_changed = std::mem::replace(&mut self.store.state, state) != state;
         if has_changed || self.store.active.is_some() {
-            let active = self.active_elsewhere();
-            // The previously active broker may have lost messages that this broker has not acknowledged yet.
-            let has_moved = self.store.active.is_some() && self.store.active != active;
-            if has_moved || active.is_some_and(HomeBroker::is_standby) {
-                self.answers.refuse_all(&Refusal { code: Code::Unspecified, text: NO_ACTIVE_BROKER.to_owned() });
-                self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, NO_ACTIVE_BROKER));
-            }
-            self.store.active = active;
+            self.follow_active_broker();
         }
 
         self.detach_if_silent(now, effects);
@@ -202,16 +195,31 @@ impl State {
             return;
         }
         let needs_store = self.terms.is_persistent() || !self.subscriptions.is_empty();
-        let is_free = matches!(self.phase, Phase::Connected) && self.deferred.is_none() && self.end.is_none();
-        if state == StoreState::Open && needs_store && is_free {
+        let may_attach = matches!(self.phase, Phase::Connected) && self.deferred.is_none() && self.end.is_none();
+        if state == StoreState::Open && needs_store && may_attach {
             self.hand_over(now);
         } else if let Some(time) = &mut self.store.retries_at {
             *time = now.plus_millis(MQTT_STORE_RETRY_MS);
         }
     }
 
+    /// Closes the connection if this broker is a standby, and its cell has changed or lost its active broker.
+    fn follow_active_broker(&mut self) {
+        let active = self.active_elsewhere();
+        // The previously active broker may have lost messages that this broker has not acknowledged yet.
+        let has_moved = self.store.active.is_some() && self.store.active != active;
+        if has_moved || active.is_some_and(HomeBroker::is_standby) {
+            self.answers.refuse_all(&Refusal { code: Code::Unspecified, text: NO_ACTIVE_BROKER.to_owned() });
+            self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, NO_ACTIVE_BROKER));
+        }
+        self.store.active = active;
+    }
+
+    /// Stops accepting live copies when the overlap after a move to the store has ended, and later frees its state.
     fn tend_overlap(&mut self, now: Time) {
-        if self.overlap.as_mut().is_some_and(|overlap| overlap.has_ended(now)) {
+        if let Some(overlap) = &mut self.overlap
+            && overlap.has_ended(now)
+        {
             self.handle().set_live_until(Time::IMMEDIATELY);
         }
         if matches!(self.phase, Phase::Connected) {
@@ -333,18 +341,21 @@ impl State {
     }
 
     fn on_delivery(&mut self, delivery: &Delivery, now: Time, effects: &mut Effects) {
-        let Delivery { seq, is_repeat, .. } = *delivery;
+        let Delivery { seq, is_repeat: may_be_duplicate, .. } = *delivery;
         let qos = Qos::from_bits(delivery.qos).unwrap_or(Qos::One);
         let message = Message::decode(&delivery.message);
         let id = message.map_or(0, |message| message.id);
         // A retained value from the store's table has the default writer, because no connection has just written it.
         let is_value = message.is_some_and(|message| message.writer == Some(Writer::default()));
-        let kind = match is_value {
-            true if delivery.is_initial && !is_repeat => EntryKind::InitialValue,
-            true => EntryKind::Value,
-            false => EntryKind::Message,
+        let kind = if !is_value {
+            EntryKind::Message
+        } else if delivery.is_initial && !may_be_duplicate {
+            EntryKind::InitialValue
+        } else {
+            EntryKind::Value
         };
-        let entry = Entry { seq, id, is_repeat, has_packet_id: self.store.is_persistent && qos != Qos::Zero, kind };
+        let has_packet_id = self.store.is_persistent && qos != Qos::Zero;
+        let entry = Entry { seq, id, is_repeat: may_be_duplicate, has_packet_id, kind };
         let Some(message) = message.filter(|message| !names::is_reserved(message.name.as_bytes())) else {
             return self.outbox.give_up(entry, qos);
         };
@@ -359,9 +370,9 @@ impl State {
 
     /// Holds back a retained value for a new subscription, so that its live copy has time to arrive.
     fn on_value(&mut self, value: Delivery, now: Time) {
-        let room_bytes = self.client.tenant().memory().room();
+        let capacity_bytes = self.client.tenant().memory().room();
         let Some(recent) = &mut self.recent else { return };
-        if !recent.offer(value, room_bytes, now) {
+        if !recent.offer(value, capacity_bytes, now) {
             self.count_not_retained(1);
         }
     }
@@ -406,13 +417,13 @@ impl State {
     /// Detaches from the store when the connection closes, and decides how long the remaining state stays in memory.
     pub(super) fn leave_store(&mut self, now: Time) {
         self.report_to_store(now);
-        let is_unknown = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
+        let is_unknown_to_client = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
         let is_removed = self.handle().is_disconnected();
         if let Some(mut attached) = self.store.attached.take() {
             // A client that never received `CONNACK` has not learned that its session is new, so that session is
             // deleted.
-            let ends = is_removed || (is_unknown && attached.is_open);
-            attached.expiry_seconds = if ends { 0 } else { self.terms.expiry_seconds };
+            let must_delete = is_removed || (is_unknown_to_client && attached.is_open);
+            attached.expiry_seconds = if must_delete { 0 } else { self.terms.expiry_seconds };
         }
         self.store.retries_at = None;
         self.store.unrestored = Vec::new();

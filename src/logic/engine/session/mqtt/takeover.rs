@@ -37,11 +37,12 @@ impl State {
 
     /// Requests the subscriptions of other brokers. Returns false if no other broker can have an older session.
     pub(super) fn prepare_takeover(&mut self, effects: &mut Effects) -> bool {
-        let may_have = self.identity.principal.named().is_some() && !self.identity.shared.links().is_empty();
-        if may_have {
+        let may_have_older_session =
+            self.identity.principal.named().is_some() && !self.identity.shared.links().is_empty();
+        if may_have_older_session {
             self.client.announce(effects);
         }
-        may_have
+        may_have_older_session
     }
 
     /// Sends `CONNACK` when the older sessions have ended, and a stored session is open. Returns false until then.

@@ -21,10 +21,11 @@ pub(super) const STRICT_LANGUAGE: &str = "python";
 pub(super) fn ask_for_nats_keys(outgoing: &Outgoing<'_>) -> Option<Vec<u8>> {
     let name = std::str::from_utf8(written_raw(outgoing.name)).ok().filter(|name| name.starts_with(STREAMS_PREFIX))?;
     let name = home_form(name);
-    let is_about = name.starts_with("$JS.API.STREAM.") || name.starts_with("$JS.API.CONSUMER.");
-    let is_open =
-        is_about && !name.starts_with(PULL_PREFIX) && header_value(outgoing.headers, KEYS_HEADER.as_bytes()).is_none();
-    if is_open { with_header(outgoing.headers, KEYS_HEADER, "nats") } else { None }
+    let is_management = name.starts_with("$JS.API.STREAM.") || name.starts_with("$JS.API.CONSUMER.");
+    let needs_header = is_management
+        && !name.starts_with(PULL_PREFIX)
+        && header_value(outgoing.headers, KEYS_HEADER.as_bytes()).is_none();
+    if needs_header { with_header(outgoing.headers, KEYS_HEADER, "nats") } else { None }
 }
 
 impl NatsSession {

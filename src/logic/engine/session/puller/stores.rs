@@ -30,7 +30,7 @@ struct StoreConnection {
 pub(super) struct StoreContact {
     /// `None` while no route leads to the store, or no broker of its cell is active.
     reach: Option<StoreConnection>,
-    /// Generation number, which changes whenever `reach` changes.
+    /// Generation number, which changes whenever `connection` changes.
     era: u64,
     /// Credit that has not been sent yet because the queue towards the store was full.
     credit_bytes: u64,
@@ -39,7 +39,7 @@ pub(super) struct StoreContact {
 impl StoreContact {
     /// Returns the broker of the store, if it is reachable.
     pub(super) fn broker(&self) -> Option<BrokerIndex> {
-        self.reach.map(|reach| reach.broker)
+        self.reach.map(|connection| connection.broker)
     }
 
     /// Returns the generation number of the connection, or `None` if the store is unreachable.
@@ -53,17 +53,22 @@ impl Puller {
     /// Starts tracking a store, or records a change of the connection to it. Returns the connection's generation
     /// number.
     pub(crate) fn follow_store(&mut self, site: Option<&SiteName>, now: Time) -> u64 {
-        let reach = self.find_store(site);
+        let connection = self.find_store(site);
         if !self.stores.contains_key(&site.cloned()) {
             self.review_at(now);
         }
-        let link = self.stores.entry(site.cloned()).or_insert(StoreContact { reach, era: self.era, credit_bytes: 0 });
-        if link.reach == reach {
-            return link.era;
+        let contact = self.stores.entry(site.cloned()).or_insert(StoreContact {
+            reach: connection,
+            era: self.era,
+            credit_bytes: 0,
+        });
+        if contact.reach == connection {
+            return contact.era;
         }
+
         self.era += 1;
-        link.reach = reach;
-        link.era = self.era;
+        contact.reach = connection;
+        contact.era = self.era;
         self.repeats_at = Some(now);
         self.review_at(now);
         self.era
@@ -72,7 +77,7 @@ impl Puller {
     /// Records the changes of all connections.
     pub(super) fn follow_stores(&mut self, now: Time, batch: &mut Batch) {
         batch.work.add_many(self.stores.len(), WORK_TABLE_NODE);
-        let changed = self.stores.iter().filter(|(site, link)| link.reach != self.find_store(site.as_ref()));
+        let changed = self.stores.iter().filter(|(site, contact)| contact.reach != self.find_store(site.as_ref()));
         let changed: Vec<_> = changed.map(|(site, _)| site.clone()).collect();
         for site in changed {
             self.follow_store(site.as_ref(), now);
@@ -101,27 +106,29 @@ impl Puller {
     }
 
     pub(super) fn owes_credit(&self) -> bool {
-        self.stores.values().any(|link| link.credit_bytes > 0)
+        self.stores.values().any(|contact| contact.credit_bytes > 0)
     }
 
+    /// Divides the session's new credit among its stores, and sends all credit that is owed.
     pub(super) fn give_credit(&mut self, now: Time, batch: &mut Batch) {
         if let Some(bytes) = self.session.credit() {
             let shares = self.pulls.lock().credited(bytes);
             for (broker, share) in shares {
                 let site = self.site_at(broker);
-                if let Some(link) = self.stores.get_mut(&site) {
-                    link.credit_bytes += share;
+                if let Some(contact) = self.stores.get_mut(&site) {
+                    contact.credit_bytes += share;
                 }
             }
         }
+
         let mut credited = Vec::new();
-        for (site, link) in &self.stores {
-            if link.credit_bytes > 0 && self.credit(site.as_ref(), link.credit_bytes, now, batch).is_ok() {
+        for (site, contact) in &self.stores {
+            if contact.credit_bytes > 0 && self.credit(site.as_ref(), contact.credit_bytes, now, batch).is_ok() {
                 credited.push(site.clone());
             }
         }
         for site in credited {
-            self.stores.entry(site).and_modify(|link| link.credit_bytes = 0);
+            self.stores.entry(site).and_modify(|contact| contact.credit_bytes = 0);
         }
     }
 
@@ -137,18 +144,18 @@ impl Puller {
         let Note { site, subject, inbox, headers, payload } = note;
         let at_site = site.map(|site| site_form(site.as_str(), subject));
         let name = RawName::parse(at_site.as_deref().unwrap_or(subject).as_bytes());
-        let reach = self.stores.get(&site.cloned()).and_then(|link| link.reach);
-        let (Some(reach), Ok(name)) = (reach, name) else { return Ok(()) };
+        let connection = self.stores.get(&site.cloned()).and_then(|contact| contact.reach);
+        let (Some(connection), Ok(name)) = (connection, name) else { return Ok(()) };
 
         let shared = &*self.shared;
         let pattern = self.pattern(Class::Ctrl, name);
         let reply_token = Some(self.session.id());
         let message = Message { reply: inbox.as_bytes(), headers, payload, reply_token, groups_only: true, ..pattern };
         batch.work.add(WORK_KEPT);
-        if reach.broker == shared.own {
+        if connection.broker == shared.own {
             return enqueue(shared, &message, None, now);
         }
-        let store = TargetBroker::home(reach.broker, HomeGroup::Serves);
+        let store = TargetBroker::home(connection.broker, HomeGroup::Serves);
         publish_to_broker(shared, &self.session, self.tenant.table().routes(), store, &message, now, batch)
     }
 }

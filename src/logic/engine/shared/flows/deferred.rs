@@ -49,7 +49,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Returns the number under which the queue waits for windows.
+    /// Returns the session number that identifies this queue among the publishers that wait for a window.
     pub(crate) fn publisher(&self) -> u64 {
         self.session.id()
     }
@@ -104,8 +104,8 @@ impl Deferred {
         brokers: impl Iterator<Item = BrokerIndex> + Clone,
     ) -> Option<&Queue> {
         let overlaps = |queue: &Queue| brokers.clone().any(|broker| queue.targets.contains(&broker));
-        let is_left = |queue: &Queue| queue.is_closed() && queue.client == session.principal().owner_hash();
-        let inherited = || self.queues.iter().position(|queue| overlaps(queue) && is_left(queue));
+        let is_abandoned = |queue: &Queue| queue.is_closed() && queue.client == session.principal().owner_hash();
+        let inherited = || self.queues.iter().position(|queue| overlaps(queue) && is_abandoned(queue));
         let at = self.position(session).or_else(inherited)?;
         let queue = self.queues.get_mut(at)?;
         queue.session = Arc::clone(session);

@@ -91,15 +91,15 @@ impl Pending {
     }
 
     /// Completes the attempt. From now on, the publish waits only for the stores that have received these copies.
-    pub(super) fn close(&mut self, Copies { is_at_home, is_guess, queued }: Copies) {
+    pub(super) fn close(&mut self, copies: Copies) {
         self.is_open = false;
-        if !is_at_home {
+        if !copies.is_at_home {
             self.store = Store::None;
-        } else if is_guess && self.store == Store::Awaited {
+        } else if copies.is_guess && self.store == Store::Awaited {
             self.store = Store::Guessed;
         }
-        match queued {
-            Some(takers) => self.done.takers = takers,
+        match copies.queued {
+            Some(receivers) => self.done.takers = receivers,
             None => self.awaits_queues = false,
         }
     }
