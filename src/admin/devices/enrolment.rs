@@ -109,11 +109,12 @@ pub async fn enrol_all<R: Report>(
     each(folders, async |folder| certify(&applicant, folder, key_kind, R::waits).await, report).await
 }
 
+/// Renews a device whose key is in its folder, if its certificate is due or `force` is true.
 async fn renew_one(
     folder: &Folder,
     force: bool,
     proxy: Option<&Proxy>,
-    tell: fn(&str),
+    on_retry: fn(&str),
 ) -> Result<Outcome, DeviceError> {
     let options = with_proxy(folder.options(), proxy);
     let attempt = || async {
@@ -126,36 +127,39 @@ async fn renew_one(
             }
         }
     };
-    Ok(when_ready(attempt, tell).await?)
+    Ok(when_ready(attempt, on_retry).await?)
 }
 
+/// Gets a certificate for a device through a token, and stores it in the device's folder.
 async fn certify(
     applicant: &Applicant,
     folder: &Folder,
     key_kind: Option<KeyKind>,
-    tell: fn(&str),
+    on_retry: fn(&str),
 ) -> Result<Outcome, DeviceError> {
     let (name, root) = (folder.name(), applicant.root_pem());
     match (folder.request(), folder.chain()) {
         (Some(request), Some(old)) => {
-            let chain = when_ready(|| applicant.renew_request(name, request, old), tell).await?;
+            let chain = when_ready(|| applicant.renew_request(name, request, old), on_retry).await?;
             folder.store_renewal(&root, &chain)?;
             Ok(Outcome::Renewed(chain))
         }
         (Some(request), None) => {
-            let chain = when_ready(|| applicant.enrol_request(name, request), tell).await?;
+            let chain = when_ready(|| applicant.enrol_request(name, request), on_retry).await?;
             folder.store(&root, None, &chain)?;
             Ok(Outcome::Enrolled(chain))
         }
         (None, _) => {
             let key = key_kind.or(folder.key_kind()).unwrap_or_default().generate()?;
-            let chain = when_ready(|| applicant.enrol_as(name, &key), tell).await?;
+            let chain = when_ready(|| applicant.enrol_as(name, &key), on_retry).await?;
             folder.store(&root, Some(&key), &chain)?;
             Ok(Outcome::Enrolled(chain))
         }
     }
 }
 
+/// Runs `work` for all folders, several at a time, and reports the results. After a failure that affects all devices,
+/// the other results of its group are still reported.
 async fn each<R: Report>(
     folders: &[&Folder],
     work: impl AsyncFn(&Folder) -> Result<Outcome, DeviceError>,
@@ -167,6 +171,7 @@ async fn each<R: Report>(
         for (folder, result) in group.iter().zip(results) {
             match result {
                 Err(error) if !error.is_of_one_device() => fatal_error = Some(error),
+                // A new folder already has its forms. Those of an existing folder may be missing or outdated.
                 Ok(outcome @ (Outcome::Renewed(_) | Outcome::NotDue(_))) => {
                     report.add(folder, folder.write_forms().map(|()| outcome))?;
                 }

@@ -67,11 +67,14 @@ pub fn prepare(out: &Path) -> Result<()> {
 #[must_use]
 pub fn unlisted(out: &Path, prefix: &str, names: &[Label]) -> BTreeSet<String> {
     let listed: BTreeSet<_> = names.iter().map(Label::as_str).collect();
-    let entries =
-        out.read_dir().into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let is_of_device =
-        |name: &String| chain_in(&out.join(name)).is_ok_and(|chain| agent_name(&chain) == format!("{prefix}{name}"));
-    entries.filter(|name| !listed.contains(name.as_str())).filter(is_of_device).collect()
+    // Unreadable entries are skipped, because the result is only a hint.
+    let Ok(entries) = out.read_dir() else { return BTreeSet::new() };
+    entries
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| !listed.contains(name.as_str()))
+        .filter(|name| chain_in(&out.join(name)).is_ok_and(|chain| agent_name(&chain) == format!("{prefix}{name}")))
+        .collect()
 }
 
 /// Returns the certificate in the folder of a client.
@@ -100,10 +103,10 @@ impl Folder {
     pub fn open(out: &Path, tenant: &TenantId, region: &Label, name: Label, forms: &Forms) -> Result<Self> {
         let path = out.join(name.as_str());
         let agent = format!("{tenant}/{region}/{name}");
-        let is_free = !path.exists() || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
-        let read = if is_free { Ok(None) } else { chain_in(&path).map(Some) };
-        let fault = read.as_ref().err().map(DeviceError::with_causes);
-        let chain = read.unwrap_or_default();
+        let is_new = !path.exists() || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+        let certificate = if is_new { Ok(None) } else { chain_in(&path).map(Some) };
+        let fault = certificate.as_ref().err().map(DeviceError::with_causes);
+        let chain = certificate.unwrap_or_default();
         if let Some(other) = chain.as_ref().map(agent_name).filter(|other| *other != agent) {
             return Err(DeviceError::OtherDevice { path, found: other, wanted: agent });
         }
@@ -116,7 +119,8 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Checks that the key or the request belongs to the certificate.
+    /// Checks that the key belongs to the certificate. If the folder has a request instead of a key, loads and checks
+    /// the request.
     fn read_key(&mut self) -> Result<()> {
         let file = self.path.join(REQUEST);
         if self.path.join(KEY).exists() || !file.exists() {

@@ -18,6 +18,7 @@ use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use crate::error::{DeviceError, Result};
 use crate::password::new_password;
 
+/// File with the password of the key stores.
 const PASSWORD: &str = "pkcs12.password";
 /// Number of key derivation iterations, which equals OpenSSL's default. More iterations take seconds on small devices.
 const ITERATIONS: u32 = 2_048;
@@ -169,8 +170,13 @@ fn write_der(
     if let Some(key) = key {
         update(&folder.join("agent.key.der"), key.secret_pkcs8_der(), SECRET)?;
     }
-    let files = [("agent.der", chain.first()), ("ca.der", chain.get(1)), ("root.der", roots.first())];
-    for (name, certificate) in files.into_iter().chain([("next-root.der", roots.get(1))]) {
+    let files = [
+        ("agent.der", chain.first()),
+        ("ca.der", chain.get(1)),
+        ("root.der", roots.first()),
+        ("next-root.der", roots.get(1)),
+    ];
+    for (name, certificate) in files {
         let file = folder.join(name);
         match certificate {
             Some(certificate) => update(&file, certificate, PUBLIC)?,
@@ -181,6 +187,7 @@ fn write_der(
     Ok(())
 }
 
+/// Writes a file unless it already has these contents. `mode` applies only to a new file.
 fn update(file: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     if std::fs::read(file).is_ok_and(|old| old == bytes) {
         return Ok(());

@@ -38,7 +38,9 @@ const GENERIC_HEADINGS: [&str; 12] =
 const NO_NAMES: [&str; 8] = ["total", "sum", "na", "nan", "null", "none", "tbd", "unknown"];
 /// Number of leading rows that are searched for the header. Exported reports often have a title above the header.
 const HEADER_ROWS: usize = 10;
+/// Advice for a mistake in one name.
 const CORRECT: &str = "correct the line";
+/// Advice if the column with the names is uncertain.
 const NAME_COLUMN: &str =
     "pass --column with the heading of the names, or with the number of their column if there is no header";
 
@@ -60,17 +62,22 @@ pub struct Mistake {
 /// The first mistake.
 pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<Vec<Label>, Mistake> {
     let rows = rows::parse(text)?;
-    let number = column.and_then(|column| column.trim().parse::<usize>().ok()?.checked_sub(1));
-    let heading = if number.is_some() { None } else { column };
-    let header = find_header(&rows, heading, number.is_some())?;
-    let body =
-        rows.iter().filter(|row| header.is_none_or(|(header, _)| row.line > header.line && row.cells != header.cells));
-    let body: Vec<_> = body.filter(|row| !row.is_comment()).collect();
+    // Users count columns from 1.
+    let given_index = column.and_then(|column| column.trim().parse::<usize>().ok()?.checked_sub(1));
+    let heading = if given_index.is_some() { None } else { column };
+    let header = find_header(&rows, heading, given_index.is_some())?;
+
+    // The body follows the header. Concatenated exports repeat the header, so its repetitions are skipped.
+    let body: Vec<_> = rows
+        .iter()
+        .filter(|row| header.is_none_or(|(header, _)| row.line > header.line && row.cells != header.cells))
+        .filter(|row| !row.is_comment())
+        .collect();
     let Some(first) = body.first() else {
         let line = header.map_or(1, |(header, _)| header.line);
         return Err(Mistake { line, text: "the list has no names".to_owned(), advice: "write one name in each line" });
     };
-    let index = match (header, number) {
+    let index = match (header, given_index) {
         (_, Some(index)) | (Some((_, index)), None) => index,
         (None, None) => guess_column(first, &body)?,
     };
@@ -78,20 +85,10 @@ pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<V
     let mut lines = HashMap::new();
     let mut names = Vec::new();
     for row in &body {
-        let cell = row.cell(index);
-        if NO_NAMES.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
-            let prefix = prefix.unwrap_or("TENANT/REGION/");
-            let text = format!("'{cell}' looks like a sum or a missing value; as a name, write it as {prefix}{cell}");
-            return Err(row.mistake(text, CORRECT));
-        }
-        let is_column_guessed = header.is_none() && column.is_none() && names.is_empty();
-        let advice = if is_column_guessed { NAME_COLUMN } else { CORRECT };
-        let without_prefix = match prefix {
-            Some(prefix) => cell.strip_prefix(prefix),
-            None => cell.splitn(3, '/').nth(2),
-        };
-        let name =
-            label_name(without_prefix.unwrap_or(cell)).map_err(|error| row.mistake(error.to_string(), advice))?;
+        // If the very first name of a guessed column is invalid, the guess was probably wrong.
+        let is_guess_unproven = header.is_none() && column.is_none() && names.is_empty();
+        let advice = if is_guess_unproven { NAME_COLUMN } else { CORRECT };
+        let name = name_in(row, index, prefix, advice)?;
         // Names are compared without case, because the file system of a USB stick is case-insensitive.
         if let Some(earlier) = lines.insert(name.as_str().to_ascii_lowercase(), row.line) {
             return Err(row.mistake(format!("'{name}' is also in line {earlier}, perhaps in other capitals"), CORRECT));
@@ -101,7 +98,26 @@ pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<V
     Ok(names)
 }
 
-/// Returns the header, and the index of the column with the names.
+/// Returns the name in a row's column `index`, without its tenant and region. `advice` is given for an invalid
+/// name.
+fn name_in(row: &Row, index: usize, prefix: Option<&str>, advice: &'static str) -> Result<Label, Mistake> {
+    let cell = row.cell(index);
+    if NO_NAMES.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
+        let prefix = prefix.unwrap_or("TENANT/REGION/");
+        let text = format!("'{cell}' looks like a sum or a missing value; as a name, write it as {prefix}{cell}");
+        return Err(row.mistake(text, CORRECT));
+    }
+
+    let without_prefix = match prefix {
+        Some(prefix) => cell.strip_prefix(prefix),
+        // The name is the third part of `<tenant>/<region>/<name>`.
+        None => cell.splitn(3, '/').nth(2),
+    };
+    label_name(without_prefix.unwrap_or(cell)).map_err(|error| row.mistake(error.to_string(), advice))
+}
+
+/// Returns the header, and the index of the column with the names. `wanted` is the heading that the user has given.
+/// `is_numbered` is true if the user has given the column's number instead.
 fn find_header<'r>(
     rows: &'r [Row],
     wanted: Option<&str>,
@@ -115,17 +131,19 @@ fn find_header<'r>(
         let is_name = Label::parse(row.first()).is_ok();
         let is_surely_name = is_name && has_digit(row.first());
         let headings = headings_in(row, wanted);
-        let may_be_header = wanted.is_some() || !(is_surely_name || has_names && row.is_comment());
-        let best_heading = if may_be_header { headings.first() } else { None };
+        // A row that starts with a name, or a comment among the names, is no header, unless the user has named it.
+        let is_in_body = is_surely_name || (has_names && row.is_comment());
+        let best_heading = if wanted.is_some() || !is_in_body { headings.first() } else { None };
         let Some(&(best, index)) = best_heading else {
             // This row is a title or a name. A title is narrower than the table, or is not a valid name.
-            has_names |= is_name && row.filled() >= width || is_surely_name && found.is_some();
+            has_names |= (is_name && row.filled() >= width) || (is_surely_name && found.is_some());
             continue;
         };
         if has_names && found.is_none() && wanted.is_none() && row.cell(index) == row.first() {
             let text = format!("'{}' looks like a heading, but there are names above it", row.first());
             return Err(row.mistake(text, "remove this line, or those above it"));
         }
+        // The body has begun, so this row is a part of it.
         if has_names && (found.is_some() || wanted.is_none()) {
             break;
         }
@@ -169,7 +187,8 @@ fn simplified(heading: &str) -> String {
     heading.chars().filter(|letter| letter.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// Returns true if the first cell of a column looks unlike those of the other rows.
+/// Returns true if the first cell of a column looks unlike those of the other rows, and so may be a heading. A cell's
+/// *stem* is its leading letters, as `press` in `press-17`.
 fn is_unlike(first: &str, rest: &[&Row], index: usize) -> bool {
     let stem = |cell: &str| {
         cell.chars().take_while(|letter| letter.is_alphabetic()).flat_map(char::to_lowercase).collect::<String>()
@@ -180,22 +199,25 @@ fn is_unlike(first: &str, rest: &[&Row], index: usize) -> bool {
     if others().any(|other| stem(other) == stem(first)) || is_hex(first) {
         return false;
     }
-    let common =
-        others().next().map(stem).filter(|common| rest.len() > 1 && others().all(|other| stem(other) == *common));
-    GENERIC_HEADINGS.contains(&stem(first).as_str()) || common.is_some() || rest.len() > 1 && others().all(is_hex)
+    let is_generic = GENERIC_HEADINGS.contains(&stem(first).as_str());
+    // One other row is too few to show a pattern.
+    if rest.len() <= 1 {
+        return is_generic;
+    }
+    let share_stem = others().next().map(stem).is_some_and(|common| others().all(|other| stem(other) == common));
+    is_generic || share_stem || others().all(is_hex)
 }
 
 /// Returns the first non-empty column. Fails if the column may contain a heading or row numbers instead of names.
 fn guess_column(first: &Row, body: &[&Row]) -> Result<usize, Mistake> {
     let index = body.iter().filter_map(|row| row.cells.iter().position(|cell| !cell.is_empty())).min().unwrap_or(0);
-    let has_digit = |row: &&Row| has_digit(row.cell(index));
     let is_number = |row: &&Row| row.cell(index).bytes().all(|byte| byte.is_ascii_digit());
     let rest = body.get(1..).unwrap_or_default();
+    let only_first_lacks_digit = !has_digit(first.cell(index)) && rest.iter().all(|row| has_digit(row.cell(index)));
+
     let doubt = if first.filled() > 1 && rest.is_empty() {
         "the only line has several values, but each name needs a line of its own".to_owned()
-    } else if !rest.is_empty()
-        && (!has_digit(&first) && rest.iter().all(has_digit) || is_unlike(first.cell(index), rest, index))
-    {
+    } else if !rest.is_empty() && (only_first_lacks_digit || is_unlike(first.cell(index), rest, index)) {
         format!("'{}' may be a heading or a name", first.cell(index))
     } else if first.filled() > 1 && body.iter().all(is_number) {
         "the first column has only numbers, which may be names or not".to_owned()

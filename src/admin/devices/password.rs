@@ -14,6 +14,6 @@ pub fn new_password() -> Result<String> {
     const RANDOM_CHARACTERS: usize = 20;
     let mut random = [0; RANDOM_CHARACTERS];
     aws_lc_rs::rand::fill(&mut random).map_err(|_| DeviceError::NoRandomBytes)?;
-    let signs = random.iter().filter_map(|byte| SIGNS.get(usize::from(*byte) % SIGNS.len()));
-    Ok(b"g".iter().chain(signs).copied().map(char::from).collect())
+    let characters = random.iter().filter_map(|byte| SIGNS.get(usize::from(*byte) % SIGNS.len()));
+    Ok(b"g".iter().chain(characters).copied().map(char::from).collect())
 }

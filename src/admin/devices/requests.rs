@@ -31,27 +31,28 @@ pub fn assign_requests(source: Option<&Path>, folders: &mut [Folder], replaced: 
     for folder in folders {
         let name = folder.name().clone();
         let old_key = folder.chain().and_then(Chain::key);
-        let is_new = old_key.is_none() && folder.fault().is_none() || replaced.contains(&name);
+        let needs_certificate = (old_key.is_none() && folder.fault().is_none()) || replaced.contains(&name);
         let Some(file) = source.map(|source| file_of(source, &name)) else {
-            if is_new && folder.request().is_some() {
+            if needs_certificate && folder.request().is_some() {
                 return Err(DeviceError::ReplacementWithoutRequest(name));
             }
             continue;
         };
-        if !is_new && !file.exists() {
+        // A device that keeps its certificate needs no request. If it has one, the key must not have changed.
+        if !needs_certificate && !file.exists() {
             continue;
         }
         let request = read_request(&file)?;
         if let Some(other) = owners.insert(request.key(), name.clone()) {
             return Err(DeviceError::SharedKey { file, other });
         }
-        let is_same = old_key == Some(request.key());
-        if is_new && is_same {
+        let is_same_key = old_key == Some(request.key());
+        if needs_certificate && is_same_key {
             return Err(DeviceError::RevokedKey { file, name });
         }
-        if is_new {
+        if needs_certificate {
             folder.set_request(request);
-        } else if !is_same && old_key.is_some() {
+        } else if !is_same_key && old_key.is_some() {
             return Err(DeviceError::ChangedKey { file, name });
         }
     }
@@ -62,7 +63,8 @@ fn file_of(source: &Path, name: &Label) -> PathBuf {
     if source.is_dir() { source.join(format!("{name}.csr")) } else { source.to_owned() }
 }
 
-/// Splits the folders into two lists: those whose certificates are due or outdated by a rekey, and all others.
+/// Returns the folders whose certificates are due or outdated by a rekey, and the other folders that have a
+/// certificate.
 pub(crate) async fn by_need<'f>(
     folders: &[&'f Folder],
     force: bool,
@@ -74,6 +76,7 @@ pub(crate) async fn by_need<'f>(
     for folder in folders {
         let Some(chain) = folder.chain() else { continue };
         let mut options = with_proxy(folder.options(), proxy);
+        // The key stays in the device, so the controller is called without a client certificate.
         options.identity = None;
         let roots =
             options.root_certificates().unwrap_or_default().iter().map(|root| root.to_vec()).collect::<Vec<_>>();

@@ -1,5 +1,8 @@
-//! Limits that several modules of this crate share, each with its unit and its reason. Those of several crates are in
-//! [`glocal_core::limits`].
+//! Limits that several modules of this crate share, each with its unit and its reason. Limits that several crates share
+//! are in [`glocal_core::limits`].
+//!
+//! `COPY_` limits concern replication by sources and mirrors. A *cost* measures work, in the bytes whose writing would
+//! take as long.
 
 use glocal_core::limits::{LISTEN_REPEAT_MS, MAX_PAYLOAD_BYTES_CEILING, SITES_MAX};
 
@@ -47,8 +50,8 @@ pub const SURVEY_QUEUES_MAX: usize = 2000;
 /// Maximum number of one tenant's queues in a survey, so that a tenant cannot hide the queues of others.
 pub const SURVEY_TENANT_QUEUES_MAX: usize = 100;
 
-/// Maximum number of origins of one stream after expanding the sources that stand for all sites. It allows two of
-/// these.
+/// Maximum number of origins of one stream, after each source that stands for all sites is expanded. The limit allows
+/// two such sources.
 pub const STREAM_SOURCES_MAX: usize = 2 * SITES_MAX;
 /// Size of a batch of replicated messages, in bytes: small enough not to delay other traffic. A larger message is sent
 /// alone.

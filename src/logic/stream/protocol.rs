@@ -148,6 +148,7 @@ pub fn consumer_name(store: &str, stream: &str, copy: u64) -> String {
     let truncate = |name: &str| -> String {
         name.char_indices().take_while(|(index, _)| *index < SHOWN_BYTES).map(|(_, c)| c).collect()
     };
+    // The name has the upper half of the hash.
     let number = digest(format!("{store} {stream} {copy}").as_bytes()) >> 32;
     format!("copy-{}-{}-{number:08x}", truncate(store), truncate(stream))
 }

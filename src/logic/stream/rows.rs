@@ -38,6 +38,22 @@ const MESSAGE_OVERHEAD_BYTES: usize = 30;
 /// Additional overhead that nats-server counts for a message with headers, in bytes.
 const HEADERS_OVERHEAD_BYTES: usize = 4;
 
+/// First byte of a row of pending messages. It keeps the value from being empty, because the row overrides the position
+/// rows even if nothing is pending.
+const PENDING_PREFIX: u8 = 0;
+/// Number of low bits that hold the phase of an open message. The bits above hold its number of deliveries.
+const PHASE_BITS: u32 = 3;
+const PHASE_MASK: u64 = (1 << PHASE_BITS) - 1;
+/// Encodings of [`Phase`].
+const PHASE_HELD: u64 = 0;
+const PHASE_LEASED: u64 = 1;
+const PHASE_DELAYED: u64 = 2;
+const PHASE_DUE: u64 = 3;
+const PHASE_DEAD: u64 = 4;
+/// Typical size of an encoded index entry, in bytes. It only sizes the buffer.
+const TYPICAL_ENTRY_BYTES: usize = 16;
+/// Space for the time and the lengths of an encoded message, in bytes.
+const MESSAGE_HEAD_BYTES: usize = 20;
 /// Defines a row that consists of numbers.
 macro_rules! numbers {
     ($(#[$doc:meta])* struct $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }) => {
@@ -128,8 +144,10 @@ pub(crate) struct StreamRow {
     /// Agent with whose permissions `subject_transform` and `republish` run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mapped_by: Option<Box<str>>,
+    /// State of the definition, if the stream exists at every site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) defined: Option<Box<Defined>>,
+    /// Counts of the writers, if the stream is a log at a site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) written: Option<Box<Written>>,
     /// `None` for the streams of clients.
@@ -294,7 +312,7 @@ pub(crate) struct CopyRow {
     /// True if the copy had already replicated messages before the current count began.
     #[serde(default, rename = "is_tally_late")]
     pub(crate) is_count_late: bool,
-    /// Life of the origin in which the last batch was created.
+    /// Id of the origin's [`HistoryEpoch`] (*life*) in which the last batch was created.
     pub(crate) served: u64,
     /// Earlier lives in which the copy's position may lie, oldest first. The oldest is dropped first.
     pub(crate) lives: Vec<HistoryEpoch>,
@@ -372,8 +390,7 @@ pub(crate) struct Pending {
 
 /// Encodes the pending messages of one block of consumers, by their numbers. Consumers that are left out have none.
 pub(crate) fn encode_pending(consumers: impl Iterator<Item = (u32, Pending)>) -> Vec<u8> {
-    // The value must not be empty, because the row overrides the position rows even if nothing is pending.
-    let mut out = vec![0];
+    let mut out = vec![PENDING_PREFIX];
     for (number, pending) in consumers {
         out.number(number.into()).number(pending.messages).number(pending.from);
     }
@@ -381,7 +398,7 @@ pub(crate) fn encode_pending(consumers: impl Iterator<Item = (u32, Pending)>) ->
 }
 
 pub(crate) fn decode_pending(value: &[u8]) -> Option<Vec<(u32, Pending)>> {
-    let mut read = Read(value.strip_prefix(&[0])?);
+    let mut read = Read(value.strip_prefix(&[PENDING_PREFIX])?);
     let mut consumers = Vec::new();
     while !read.is_over() {
         consumers.push((read.small()?, Pending { messages: read.number()?, from: read.number()? }));
@@ -427,25 +444,25 @@ impl Phase {
 /// Encodes the open messages of one block. Sequences and delivery numbers are delta-encoded.
 pub(crate) fn encode_open<'o>(open: impl Iterator<Item = (&'o u64, &'o Open)>, clock: &Clock) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut last = 0;
-    let mut number = 0_u64;
+    let mut previous_seq = 0;
+    let mut previous_delivery = 0_u64;
     for (seq, open) in open {
         let phase = match open.phase {
-            Phase::Held => 0,
-            Phase::Leased(_) => 1,
-            Phase::Delayed(_) => 2,
-            Phase::Due => 3,
-            Phase::Dead => 4,
+            Phase::Held => PHASE_HELD,
+            Phase::Leased(_) => PHASE_LEASED,
+            Phase::Delayed(_) => PHASE_DELAYED,
+            Phase::Due => PHASE_DUE,
+            Phase::Dead => PHASE_DEAD,
         };
         // A redelivery has a higher number than the next message, so the difference can be negative.
-        let step = open.delivery.wrapping_sub(number).cast_signed();
-        out.number(seq - last).number(u64::from(open.deliveries) << 3 | phase);
+        let step = open.delivery.wrapping_sub(previous_delivery).cast_signed();
+        out.number(seq - previous_seq).number((u64::from(open.deliveries) << PHASE_BITS) | phase);
         out.number(zigzag(step)).number(open.order.into());
         if let Phase::Delayed(time) = open.phase {
             out.number(clock.ns_at(time));
         }
-        last = *seq;
-        number = open.delivery;
+        previous_seq = *seq;
+        previous_delivery = open.delivery;
     }
     out
 }
@@ -461,14 +478,14 @@ pub(crate) fn decode_open(value: &[u8], clock: &Clock, lease: impl Fn(u32) -> Ti
         let head = read.number()?;
         let step = read.number()?;
         let order = read.small()?;
-        let deliveries = u32::try_from(head >> 3).ok()?;
+        let deliveries = u32::try_from(head >> PHASE_BITS).ok()?;
         delivery = delivery.wrapping_add_signed(unzigzag(step));
-        let phase = match head & 7 {
-            0 => Phase::Held,
-            1 => Phase::Leased(lease(deliveries)),
-            2 => Phase::Delayed(clock.time_at(read.number()?)),
-            3 => Phase::Due,
-            4 => Phase::Dead,
+        let phase = match head & PHASE_MASK {
+            PHASE_HELD => Phase::Held,
+            PHASE_LEASED => Phase::Leased(lease(deliveries)),
+            PHASE_DELAYED => Phase::Delayed(clock.time_at(read.number()?)),
+            PHASE_DUE => Phase::Due,
+            PHASE_DEAD => Phase::Dead,
             _ => return None,
         };
         open.push((seq, Open { deliveries, delivery, order, phase }));
@@ -490,9 +507,10 @@ pub(crate) struct Entry {
     pub(crate) due_ns: u64,
 }
 
-/// Encodes the entries of one block. A subject that equals the one before is left out.
+/// Encodes the entries of one block. A subject that equals the one before is left out. The size and the roll-up flag
+/// share one number, with the flag in the lowest bit.
 pub(crate) fn encode_block(entries: &[Entry]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(entries.len() * 16);
+    let mut out = Vec::with_capacity(entries.len() * TYPICAL_ENTRY_BYTES);
     let mut last = &Entry::default();
     for entry in entries {
         let subject = if entry.subject == last.subject { "" } else { &entry.subject };
@@ -591,7 +609,7 @@ impl Stored {
     /// but never write one, so no publisher can have forged the mark.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let bytes = self.subject.len() + self.headers.len() + self.payload.len();
-        let mut out = Vec::with_capacity(bytes + 20);
+        let mut out = Vec::with_capacity(bytes + MESSAGE_HEAD_BYTES);
         out.number(self.ns).bytes(self.subject.as_bytes()).number(self.headers.len() as u64);
         if sender::read(&self.headers).is_some() {
             out.pad();

@@ -37,6 +37,10 @@ const BLOOM_PROBES: u64 = 7;
 /// Pseudo-position under which a Bloom filter stores whole subjects. No token has this position.
 const WHOLE: usize = usize::MAX;
 
+/// Bits of a varint's byte that hold its value.
+const VARINT_VALUE_MASK: u8 = 0x7f;
+/// After a failed grouping, the number of blank positions grows by one, plus their number divided by this.
+const BLANK_GROWTH_DIVISOR: usize = 4;
 /// Distinct subjects of a span, from which its summary is built.
 #[derive(Debug)]
 pub(crate) struct SpanSubjects<'e> {
@@ -44,6 +48,7 @@ pub(crate) struct SpanSubjects<'e> {
     latest_ns: u64,
 }
 
+/// Distinct subject, with its number of messages.
 #[derive(Debug)]
 struct Subject<'e> {
     text: &'e [u8],
@@ -98,6 +103,7 @@ impl<'e> SpanSubjects<'e> {
                 None => hashed.extend(tokens_at(&self.subjects, position).iter().map(|(token, _)| (position, *token))),
             }
         }
+        // Whole subjects rule out literal filters that the tables alone cannot decide.
         if blanks.len() > 1 || !hashed.is_empty() {
             hashed.extend(self.subjects.iter().map(|subject| (WHOLE, subject.text)));
         }
@@ -123,11 +129,12 @@ impl<'e> SpanSubjects<'e> {
                 return (blanks.to_vec(), groups);
             }
             // The growing step limits the attempts for subjects with very many tokens.
-            count += 1 + count / 4;
+            count += 1 + count / BLANK_GROWTH_DIVISOR;
         }
     }
 
-    /// Returns the groups for some blank positions, or `None` if their patterns exceed the limits.
+    /// Returns the groups for some blank positions. With `has_limits`, returns `None` if their patterns exceed the
+    /// limits.
     fn group_by(&self, blanks: &[usize], has_limits: bool) -> Option<Groups<'_>> {
         let mut groups = Groups::new();
         let mut bytes = 0;
@@ -195,6 +202,7 @@ fn shared_length(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
+/// Builds a Bloom filter of texts, each with the position of its token.
 fn bloom_filter(texts: &[(usize, &[u8])], hasher: SipHasher13) -> Vec<u8> {
     let length = (texts.len() * BLOOM_BITS_PER_TEXT).div_ceil(8).min(SUMMARY_BLOOM_BYTES_MAX);
     let mut bloom = vec![0; length];
@@ -230,6 +238,7 @@ pub(crate) struct Summary<'v> {
     groups: Read<'v>,
 }
 
+/// Group of a stored summary.
 #[derive(Clone, Copy, Debug)]
 struct Group<'v> {
     pattern: &'v [u8],
@@ -293,6 +302,7 @@ impl<'v> Summary<'v> {
         count
     }
 
+    /// Returns false only if the Bloom filter proves that a text is absent from a position.
     fn may_have(&self, position: usize, text: &[u8], hasher: SipHasher13) -> bool {
         let is_set = |(index, bit): (usize, u8)| self.bloom.get(index).is_none_or(|byte| byte & bit != 0);
         self.bloom.is_empty() || probes(self.bloom.len(), position, text, hasher).all(is_set)
@@ -329,11 +339,12 @@ pub(crate) fn without(value: &[u8], subject: &str) -> Option<Vec<u8>> {
 /// Subtracts 1 from the positive varint at the beginning of `bytes`, without changing the length of its encoding.
 fn decrement(bytes: &mut [u8]) {
     for byte in bytes {
-        if *byte & 0x7f != 0 {
+        if *byte & VARINT_VALUE_MASK != 0 {
             *byte -= 1;
             return;
         }
-        *byte |= 0x7f;
+        // Borrow from the next byte.
+        *byte |= VARINT_VALUE_MASK;
     }
 }
 
@@ -361,6 +372,7 @@ impl<'v> Group<'v> {
         pairs.filter(|(_, (in_pattern, _))| in_pattern.is_empty()).map(|(position, (_, token))| (position, token))
     }
 
+    /// Returns the table of a blank position, if the group has one.
     fn table(&self, position: usize) -> Option<Read<'v>> {
         let mut read = self.tables;
         loop {

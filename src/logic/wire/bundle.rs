@@ -34,6 +34,8 @@ pub const SIGNATURE_BYTES: usize = 64;
 /// Maximum ratio of the memory of a decoded list to its encoded size.
 const MEMORY_FACTOR: usize = 4;
 
+/// Same as [`MEMORY_FACTOR`] for a bundle file, which consists mostly of plain bytes.
+const FILE_MEMORY_FACTOR: usize = 2;
 /// A bundle file. Its parts are still encoded, as they were signed.
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Envelope {
@@ -177,6 +179,7 @@ pub fn encode_head(head: &Head) -> Result<Vec<u8>, BundleCodecError> {
 /// [`BundleCodecError`] for malformed bytes.
 pub fn decode_head(bytes: &[u8]) -> Result<Head, BundleCodecError> {
     let config = limit::<{ HEAD_BYTES_MAX * MEMORY_FACTOR }>();
+    // If the bytes are not in the first layout either, report the error of the current layout.
     read(bytes, "head", HEAD_BYTES_MAX, config).or_else(|error| {
         let first_layout = read(bytes, "head", HEAD_BYTES_MAX, config);
         first_layout.map(|FirstHead(head)| head).map_err(|_| error)
@@ -234,7 +237,7 @@ impl Envelope {
         format::check_magic(file, MAGIC_PREFIX, format::FIRST)
             .map_err(|format| BundleCodecError::Newer { part, format })?;
         let body = file.strip_prefix(BUNDLE_MAGIC).ok_or(BundleCodecError::Magic)?;
-        let config = limit::<{ BUNDLE_BYTES_MAX * 2 }>();
+        let config = limit::<{ BUNDLE_BYTES_MAX * FILE_MEMORY_FACTOR }>();
         let (signed, rest): (SignedParts, _) = decode(body, part, BUNDLE_BYTES_MAX, config)?;
         let mut envelope = Self::new(signed.bundle_key_cert, signed.head, signed.signature, signed.sections);
         // A file of the second layout must continue. If it were truncated here, it would silently lose its earlier
@@ -249,6 +252,7 @@ impl Envelope {
         Ok(envelope)
     }
 
+    /// Checks the sizes of all parts.
     fn check(&self) -> Result<(), BundleCodecError> {
         check_parts(&self.bundle_key_cert, &self.head, &self.signature, &self.sections)?;
         let check = |of: &EarlierSections| check_parts(&of.bundle_key_cert, &of.head, &of.signature, &of.sections);

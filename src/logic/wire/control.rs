@@ -197,13 +197,18 @@ control! {
     LinkSilence = 0x3f;
 }
 
-/// Kind of the keep-alive frame of release ccba7be. No later release sends it, and the number is never used again.
+/// Kind of the keep-alive frame of the earliest releases. No later release sends it, and the number is never used
+/// again.
 pub const RETIRED_PROBE_KIND: u8 = 0x13;
 
+/// First kind that receivers skip when they do not know it.
+const SKIPPABLE_KINDS_START: u8 = 0x20;
+/// First kind after the skippable ones.
+const SKIPPABLE_KINDS_END: u8 = 0x40;
 /// Returns true if receivers skip this kind when they do not know it.
 #[must_use]
 pub const fn is_skippable(kind: u8) -> bool {
-    kind >= 0x20 && kind < 0x40
+    kind >= SKIPPABLE_KINDS_START && kind < SKIPPABLE_KINDS_END
 }
 
 /// Returns true if a frame of this kind is decoded or skipped. All other kinds are protocol errors.

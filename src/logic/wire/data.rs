@@ -39,6 +39,11 @@ pub const CLASS_DEFAULT: u8 = 0xff;
 /// Length of the fields into which [`Prefix::field_lengths`] splits the mark in the headers of an MQTT live copy.
 const MARK_FIELD_BYTES: usize = 4;
 
+/// Fields into which [`Prefix::field_lengths`] splits the prefix: `len`, `kind` to `hops`, `name_len`, and the other
+/// lengths.
+const PREFIX_FIELD_BYTES: [usize; 4] = [LEN_BYTES, 4, 2, 6];
+
+/// Flags of a frame that has a sequence number, or a time to live.
 const FLAG_SEQ: u8 = 0x01;
 const FLAG_TTL: u8 = 0x02;
 
@@ -112,9 +117,9 @@ impl Prefix {
     /// several fields, because usually only one part changes. `head` is the beginning of the frame. The list stops at
     /// an extension that is incomplete in `head`.
     pub(crate) fn field_lengths(&self, head: &[u8]) -> Vec<usize> {
-        // The fields are `len`, `kind` to `hops`, `name_len`, and the other lengths.
-        let mut lengths = vec![LEN_BYTES, 4, 2, 6];
+        let mut lengths = PREFIX_FIELD_BYTES.to_vec();
         if self.has_seq() {
+            // The lowest byte changes with every message, and the others seldom do.
             lengths.extend([1, SEQ_BYTES - 1]);
         }
         if self.flags & FLAG_TTL != 0 {
@@ -136,12 +141,14 @@ impl Prefix {
     }
 }
 
+/// Returns the length of the prefix and of the optional numbers that `flags` announces.
 const fn head_bytes(flags: u8) -> usize {
     let seq_bytes = if flags & FLAG_SEQ == 0 { 0 } else { SEQ_BYTES };
     let ttl_bytes = if flags & FLAG_TTL == 0 { 0 } else { TTL_BYTES };
     PREFIX_BYTES + seq_bytes + ttl_bytes
 }
 
+/// Decodes the length of a part, and checks it against `max`.
 #[inline]
 fn part(part: &'static str, len: [u8; 2], max: usize) -> Result<usize, FrameError> {
     let bytes = usize::from(u16::from_le_bytes(len));
@@ -386,6 +393,7 @@ impl DataHead {
     }
 }
 
+/// Returns the length field of a part, after checking it against `max`.
 #[inline]
 fn length(part: &'static str, bytes: usize, max: usize) -> Result<u16, EncodeError> {
     match u16::try_from(bytes) {

@@ -109,34 +109,22 @@ impl<'a> ExtBlock<'a> {
     fn parse_some(kind: DataKind, bytes: &'a [u8]) -> Result<Self, FrameError> {
         let mut fields = ExtFields::default();
         let allowed = allowed(kind);
-        // One bit for each of the 256 types. Duplicates of unknown types are refused too, so that no two releases can
-        // read different values from one frame.
-        let mut seen = [0u64; 4];
+        let mut seen = TypeSet::default();
         let mut rest = bytes;
         while !rest.is_empty() {
             let (ext, value);
             (ext, value, rest) = take_entry(rest).ok_or(FrameError::Truncated)?;
-            if let Some(word) = seen.get_mut(usize::from(ext >> 6)) {
-                let bit = 1u64 << (ext & 63);
-                if *word & bit != 0 {
-                    return Err(FrameError::DuplicateExt(ext));
-                }
-                *word |= bit;
+            // Duplicates of unknown types are refused too, so that no two releases can read different values from
+            // one frame.
+            if !seen.insert(ext) {
+                return Err(FrameError::DuplicateExt(ext));
             }
-            // `INCARNATIONS` and `SHOWN` are in the skippable range, so that releases without them still accept the
-            // frame.
-            if ext == INCARNATIONS && kind == DataKind::Relay {
-                fields.incarnations = Some(U64List::parse(value).ok_or(FrameError::BadExt(ext))?);
-            }
+
             if ext >= SKIPPABLE_MIN {
-                if ext == SHOWN {
-                    fields.shown = Some(shown(kind, value)?);
-                } else if ext == REQUESTER && kind == DataKind::Relay {
-                    fields.requester = Some(sender_text(value).ok_or(FrameError::BadExt(ext))?);
-                }
+                fields.set_skippable(kind, ext, value)?;
                 continue;
             }
-            if ext == 0 || ext > GROUPS_ONLY {
+            if !(TARGETS..=GROUPS_ONLY).contains(&ext) {
                 return Err(FrameError::UnknownExt(ext));
             }
             // This check keeps a client from naming an origin, a target or a sender.
@@ -166,6 +154,21 @@ impl<'a> ExtBlock<'a> {
     }
 }
 
+/// Set of extension types, with one bit for each of the 256 types.
+#[derive(Default)]
+struct TypeSet([u64; 4]);
+
+impl TypeSet {
+    /// Adds a type. Returns false if the set already had it.
+    #[inline]
+    fn insert(&mut self, ext: u8) -> bool {
+        let Some(word) = self.0.get_mut(usize::from(ext) / u64::BITS as usize) else { return true };
+        let bit = 1 << (u32::from(ext) % u64::BITS);
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        is_new
+    }
+}
 /// Returns the type and value of the first extension, and the bytes after it.
 #[inline]
 fn take_entry(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
@@ -208,6 +211,22 @@ pub struct ExtFields<'a> {
 }
 
 impl<'a> ExtFields<'a> {
+    /// Sets the field of an extension from [`SKIPPABLE_MIN`] on, and ignores unknown types. The known types are in this
+    /// range so that releases without them still accept the frame.
+    #[inline]
+    fn set_skippable(&mut self, kind: DataKind, ext: u8, value: &'a [u8]) -> Result<(), FrameError> {
+        match (ext, kind) {
+            (INCARNATIONS, DataKind::Relay) => {
+                self.incarnations = Some(U64List::parse(value).ok_or(FrameError::BadExt(ext))?)
+            }
+            (SHOWN, _) => self.shown = Some(shown(kind, value)?),
+            (REQUESTER, DataKind::Relay) => self.requester = Some(sender_text(value).ok_or(FrameError::BadExt(ext))?),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Sets the field of an extension below [`SKIPPABLE_MIN`].
     fn set(&mut self, ext: u8, value: &'a [u8]) -> Result<(), FrameError> {
         let bad = FrameError::BadExt(ext);
         match ext {

@@ -320,6 +320,7 @@ fn similar_frames() -> Vec<u8> {
     [frame(1), frame(2)].concat()
 }
 
+/// Returns a sample of every kind of slice.
 fn slices() -> Vec<(&'static str, Vec<u8>)> {
     let open = OpenHeader { class: Class::Tele, tenant: "tenantA" };
     let header = |lane, len, kind| {
@@ -328,6 +329,7 @@ fn slices() -> Vec<(&'static str, Vec<u8>)> {
         out
     };
     let opened = |lane, kind| {
+        // The length covers the open header (9 bytes) and the data `ab`.
         let mut opened = header(lane, 9 + 2, kind);
         open.encode_into(&mut opened).expect("a tenant");
         opened.extend_from_slice(b"ab");
@@ -365,6 +367,7 @@ fn unhex(text: &str) -> Vec<u8> {
     parse_hex(text).expect("hex")
 }
 
+/// Returns the lines of the golden file, each as its name and its bytes.
 fn stored() -> Vec<(&'static str, Vec<u8>)> {
     let lines = FILE.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     lines.map(|line| line.split_once(' ').map(|(name, hex)| (name, unhex(hex))).expect("name hex")).collect()

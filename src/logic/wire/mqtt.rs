@@ -67,6 +67,7 @@ pub enum Next<'b> {
 #[inline]
 pub fn next_packet<'b>(buffer: &'b [u8], limits: &Limits) -> Result<Next<'b>, MqttError> {
     let Some((&first, rest)) = buffer.split_first() else { return Ok(Next::Need(0)) };
+    // The high four bits of the first byte are the packet's kind.
     let is_connect = first >> 4 == kind::CONNECT;
     match (limits.version, is_connect) {
         (None, false) => return Err(MqttError::Violation("the first packet is not CONNECT")),

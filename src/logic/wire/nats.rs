@@ -182,18 +182,20 @@ const NAMES: [(&[u8], Name); 7] = [
 /// Returns the name and its length if the buffer begins with PUB or HPUB and a blank. Uses few comparisons.
 #[inline]
 fn publish_name(buffer: &[u8]) -> Option<(Name, usize)> {
-    const LOWER: u32 = 0x2020_2020;
-    const PUB: u32 = u32::from_le_bytes(*b"pub ") & 0x00ff_ffff;
+    const LOWER_CASE_BITS: u32 = 0x2020_2020;
+    const FIRST_THREE_BYTES: u32 = 0x00ff_ffff;
+    const PUB: u32 = u32::from_le_bytes(*b"pub ") & FIRST_THREE_BYTES;
     const HPUB: u32 = u32::from_le_bytes(*b"hpub");
+
     let &[a, b, c, d] = buffer.first_chunk::<4>()?;
-    // Setting this bit turns ASCII letters to lower case. It would also turn a zero into a space, so blanks are tested
-    // in the original bytes.
-    let folded = u32::from_le_bytes([a, b, c, d]) | LOWER;
-    if folded & 0x00ff_ffff == PUB && line::is_blank(d) {
-        return Some((Name::Pub, 3));
+    // Setting these bits turns ASCII letters to lower case. It would also turn a zero into a space, so blanks are
+    // tested in the original bytes.
+    let folded = u32::from_le_bytes([a, b, c, d]) | LOWER_CASE_BITS;
+    if folded & FIRST_THREE_BYTES == PUB && line::is_blank(d) {
+        return Some((Name::Pub, "PUB".len()));
     }
-    if folded == HPUB && line::is_blank(*buffer.get(4)?) {
-        return Some((Name::Hpub, 4));
+    if folded == HPUB && line::is_blank(*buffer.get("HPUB".len())?) {
+        return Some((Name::Hpub, "HPUB".len()));
     }
     None
 }
@@ -243,8 +245,8 @@ fn publish<'a>(name: Name, buffer: &'a [u8], tokens: &Tokens<'a>, line_bytes: us
     let (headers, payload, bytes) = line::message(text, buffer, line_bytes, [header_size, Some(size)], max)?;
     // The flag avoids a second pass over the subjects in the common case.
     if tokens.has_control {
-        checked("subject", subject, true, bytes)?;
-        checked("reply subject", reply, true, bytes)?;
+        check_argument("subject", subject, Name::Pub, bytes)?;
+        check_argument("reply subject", reply, Name::Pub, bytes)?;
     }
     let op = match name {
         Name::Hpub => Op::Hpub { subject, reply, headers, payload },
@@ -263,8 +265,8 @@ fn subscribe<'a>(tokens: &Tokens<'a>, bytes: usize) -> Result<Op<'a>, NatsError>
     if line::has_control(sid) {
         return Err(NatsError::BadArguments("SUB"));
     }
-    checked("subject", subject, false, bytes)?;
-    checked("queue group", queue, false, bytes)?;
+    check_argument("subject", subject, Name::Sub, bytes)?;
+    check_argument("queue group", queue, Name::Sub, bytes)?;
     Ok(Op::Sub { subject, queue, sid })
 }
 
@@ -278,8 +280,9 @@ fn unsubscribe<'a>(tokens: &Tokens<'a>) -> Result<Op<'a>, NatsError> {
 }
 
 /// Refuses an argument with a control character. The operation is complete, so the caller can skip its bytes.
-fn checked(part: &'static str, text: &[u8], publish: bool, skip_bytes: usize) -> Result<(), NatsError> {
+fn check_argument(part: &'static str, text: &[u8], operation: Name, skip_bytes: usize) -> Result<(), NatsError> {
     if line::has_control(text) {
+        let publish = matches!(operation, Name::Pub | Name::Hpub);
         return Err(NatsError::BadSubject { part, publish, skip_bytes });
     }
     Ok(())

@@ -7,8 +7,8 @@
 //! [delta slice](DeltaWriter) (flag 16) has data of its lane in a shorter form.
 //!
 //! [`SliceReader`] decodes one stream without delaying or copying payload. [`LaneBuffer`] reassembles the frames of one
-//! lane and copies only frames that span several chunks. Both allocate memory in proportion to the received bytes. The bridge
-//! manages the lanes, their permissions and their total memory.
+//! lane and copies only frames that span several chunks. Both allocate memory in proportion to the received bytes. The
+//! bridge manages the lanes, their permissions and their total memory.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ const OPEN_FIXED_BYTES: usize = 2;
 /// Maximum length of an open header.
 pub const OPEN_HEADER_BYTES_MAX: usize = OPEN_FIXED_BYTES + LABEL_BYTES_MAX;
 
-/// Most memory that an incomplete frame takes for each of its bytes that has arrived.
+/// Maximum memory that an incomplete frame reserves for each of its bytes that has arrived.
 const RESERVED_PER_ARRIVED_BYTE: usize = 4;
 
 const FLAG_OPEN: u8 = 1;
@@ -196,10 +196,10 @@ impl<'a> OpenHeader<'a> {
 
 /// Returns the text if it is a well-formed tenant id, plain or opaque. The bridge checks if the tenant exists.
 fn tenant_form(bytes: &[u8]) -> Option<&str> {
-    let good = bytes.len() <= LABEL_BYTES_MAX
+    let is_valid = bytes.len() <= LABEL_BYTES_MAX
         && bytes.first().is_some_and(u8::is_ascii_alphanumeric)
         && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
-    if good { std::str::from_utf8(bytes).ok() } else { None }
+    if is_valid { std::str::from_utf8(bytes).ok() } else { None }
 }
 
 /// Event on a data stream.
@@ -248,6 +248,7 @@ pub struct SliceReader {
     heads: BTreeMap<u32, Bytes>,
 }
 
+/// Part of a slice that the reader expects next.
 #[derive(Clone, Copy, Debug)]
 enum State {
     Header,
@@ -384,6 +385,7 @@ impl SliceReader {
 }
 
 impl State {
+    /// Returns the state for a slice of which `left` bytes of data remain.
     const fn after(lane: u32, left: usize) -> Self {
         if left == 0 { Self::Header } else { Self::Data { lane, left } }
     }
@@ -434,8 +436,8 @@ impl LaneBuffer {
     fn append(&mut self, chunk: &mut Bytes, missing: usize) {
         let piece = chunk.split_to(missing.min(chunk.len()));
         if self.partial.capacity() - self.partial.len() < piece.len() {
-            // Each growth copies the bytes so far, so a large frame should need few. But the peer can announce any
-            // length, and must not get much more memory than it has sent.
+            // Each growth copies the bytes so far, so a large frame should grow only a few times. But the peer can
+            // announce any length, and must not get much more memory than it has sent.
             let arrived = self.partial.len() + piece.len();
             let capacity = (self.partial.len() + missing).min(arrived * RESERVED_PER_ARRIVED_BYTE);
             let mut larger = BytesMut::with_capacity(capacity);

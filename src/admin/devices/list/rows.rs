@@ -66,6 +66,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Row>, Mistake> {
     Ok(rows)
 }
 
+/// Parses a text as CSV with a separator, and omits empty rows.
 fn split(text: &str, separator: u8) -> Vec<Row> {
     let mut reader = ReaderBuilder::new().delimiter(separator).build();
     let mut rest = text.as_bytes();
@@ -74,10 +75,10 @@ fn split(text: &str, separator: u8) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut cells = Vec::new();
     let mut line = 1;
-    let mut begins = None;
+    let mut row_line = None;
     loop {
         // The reader skips empty lines before a row.
-        let first_line = *begins.get_or_insert_with(|| line + rest.iter().take_while(|byte| **byte == b'\n').count());
+        let first_line = *row_line.get_or_insert_with(|| line + rest.iter().take_while(|byte| **byte == b'\n').count());
         let (result, taken, written) = reader.read_field(rest, buffer.get_mut(filled..).unwrap_or_default());
         line += rest.split_off(..taken).unwrap_or_default().iter().filter(|byte| **byte == b'\n').count();
         filled += written;
@@ -93,7 +94,7 @@ fn split(text: &str, separator: u8) -> Vec<Row> {
             if row.filled() > 0 {
                 rows.push(row);
             }
-            begins = None;
+            row_line = None;
         }
     }
 }

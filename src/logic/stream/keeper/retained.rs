@@ -26,11 +26,15 @@ use crate::config::{StreamConfig, literal};
 use crate::limits::{COMMIT_QUANTUM_BYTES, MQTT_PAGE_BYTES};
 use crate::rows::{Stored, StreamRow};
 
+/// Number of nanoseconds in one second.
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Page that a request has collected so far.
 #[derive(Debug)]
 pub(super) struct Collected {
     stream: StreamId,
+    /// Range of sequences that remains to be searched.
     unread: Unread,
+    /// Encoded messages.
     messages: Vec<u8>,
 }
 
@@ -99,9 +103,13 @@ impl Keeper {
         // A filter that is too long with the prefix matches no stored name.
         let prefixed = |text| RawFilter::parse(format!("{RETAINED_PREFIX}{text}").as_bytes()).ok();
         let filters: Vec<_> = request.filters.split(' ').take(PAGE_FILTERS).filter_map(prefixed).collect();
-        let (Ok(stream), false) = (self.catalog.stream_id(RETAINED_STREAM), filters.is_empty()) else {
-            self.answer(operation, Page { unread: Unread { first: 1, last: 0 }, messages: &[] }.encode().into());
-            return Ok(Progress::Done(()));
+        let stream = match self.catalog.stream_id(RETAINED_STREAM) {
+            Ok(stream) if !filters.is_empty() => stream,
+            _ => {
+                // Nothing can match. An empty range tells the session that no page follows.
+                self.answer(operation, Page { unread: Unread { first: 1, last: 0 }, messages: &[] }.encode().into());
+                return Ok(Progress::Done(()));
+            }
         };
         let job = self.job();
         job.turn_to(Owner::Stream(stream));
@@ -121,6 +129,7 @@ impl Keeper {
         result
     }
 
+    /// Returns an empty page, with the range of sequences to search. A single literal filter needs only one sequence.
     fn begin_page(
         &mut self,
         stream: StreamId,
@@ -136,12 +145,14 @@ impl Keeper {
         {
             // The response reveals this sequence, so a denied topic must look like a topic without a message.
             let seq = if permissions.may_read(only) { done!(self.last_of(stream, only.as_str(), true)?) } else { None };
+            // No message has the sequence 0, so it makes the range empty.
             let seq = seq.unwrap_or(0);
             unread = Unread { first: unread.first.max(seq), last: unread.last.min(seq) };
         }
         Ok(Progress::Done(Collected { stream, unread, messages: Vec::new() }))
     }
 
+    /// Adds messages to a page until it is full, the range is exhausted, or the step has used its share of work.
     fn fill_page(
         &mut self,
         page: &mut Collected,
@@ -182,7 +193,7 @@ impl Keeper {
 
     fn as_retained<'m>(&self, stored: &'m Stored) -> Retained<'m> {
         let age_ns = self.clock.ns.saturating_sub(self.clock.past(stored.ns));
-        let age_seconds = u32::try_from(age_ns / 1_000_000_000).unwrap_or(u32::MAX);
+        let age_seconds = u32::try_from(age_ns / NANOS_PER_SECOND).unwrap_or(u32::MAX);
         Retained { name: ruled_name(&stored.subject), headers: &stored.headers, payload: &stored.payload, age_seconds }
     }
 

@@ -28,6 +28,7 @@
 //! | `publish`, `fan_out` | accepts a message; appends it to the queues |
 //! | `scan` | retained messages for a new filter |
 //! | `wills`, `debts` | wills; deferred wills |
+//! | `newcomers` | subscriptions that other brokers may not know yet |
 //! | `stale` | retained messages that arrive after those of a later connection |
 //! | `transit` | the time that messages spend on a link |
 //! | `peers` | sessions of other stores |
@@ -101,9 +102,11 @@ pub(super) struct Sessions {
     state: StoreState,
     /// Latest time of a publish that the store may have failed to queue.
     gap_at: Option<Time>,
+    /// Sessions of clients, including ended ones whose rows are still being deleted.
     clients: BTreeMap<Number, Box<Client>>,
     /// Clients whose session has not ended, by agent and client id.
     by_key: BTreeMap<Arc<str>, Number>,
+    /// Sessions that have a connection.
     attached: BTreeMap<Attachment, Number>,
     peers: BTreeMap<Number, Box<Peer>>,
     /// Sites whose filters a restored home may lack, see `peers::unchecked`.
@@ -118,6 +121,7 @@ pub(super) struct Sessions {
     fan_outs: VecDeque<FanOut>,
     debts: Debts,
     newcomers: Newcomers,
+    /// Unfinished scans for the retained messages of new filters, by session.
     scans: BTreeMap<Number, Scans>,
     /// Unfinished scans that were loaded from the rows, and that the start has yet to resume.
     owed: Vec<(Number, OwedValues)>,
@@ -203,6 +207,7 @@ impl Sessions {
         Ok(if self.is_behind() { Progress::More } else { Progress::Done(()) })
     }
 
+    /// Returns true if a fan-out or a trim is pending.
     fn is_behind(&self) -> bool {
         !self.fan_outs.is_empty() || self.trimming.is_due()
     }
@@ -210,6 +215,7 @@ impl Sessions {
     /// Returns a number that no session or queue uses.
     fn next_number(&mut self) -> Number {
         loop {
+            // The number 0 stands for no session.
             self.last_number = self.last_number.wrapping_add(1).max(1);
             let number = self.last_number;
             if !self.clients.contains_key(&number) && !self.peers.contains_key(&number) && !self.queues.has(number) {

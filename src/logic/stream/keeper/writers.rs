@@ -30,6 +30,9 @@ pub(super) const WRITER_HEADER: &str = "Glocal-Mqtt-Writer";
 /// Estimated memory of a retained message that waits for another store, without its topic, in bytes.
 const PENDING_BASE_BYTES: u64 = 160;
 
+/// Factor by which the pending values of a site may exceed the limits of retained messages. A writer at its limit can
+/// thus still change each of its values during a partition.
+const PENDING_LIMIT_FACTOR: u64 = 2;
 /// State of the accounting of retained messages.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
@@ -42,12 +45,17 @@ pub(super) struct Writers {
     pub(super) transits: Transits,
 }
 
-/// Writer and size of the value that a message replaces.
-type Replaced = Option<(AccountId, u64)>;
+/// Value that a new retained message replaces.
+#[derive(Clone, Copy)]
+struct Replaced {
+    writer: AccountId,
+    bytes: u64,
+}
 
 /// Limit that a retained message would exceed.
 struct Excess {
     reason: String,
+    /// True if the writer is within its fair share, so that other writers have caused the refusal.
     is_within_share: bool,
 }
 
@@ -136,43 +144,51 @@ impl Keeper {
         let replaced = self.replaced_by(stream, &message)?;
         let Some(excess) = self.excess_of(stream, &message, replaced)? else { return Ok(message) };
         let writer = writer_in(&message.headers);
-        if let Some((AccountId::NOBODY, old_bytes)) = replaced {
+        if let Some(old) = replaced
+            && old.writer == AccountId::NOBODY
+        {
             let unowned = Stored { headers: without(&message.headers, &[WRITER_HEADER]), ..message };
-            if unowned.size() <= old_bytes {
+            if unowned.size() <= old.bytes {
                 return Ok(unowned);
             }
         }
         Err(self.refuse_writer(writer, excess.is_within_share, excess.reason).into())
     }
 
-    fn replaced_by(&mut self, stream: StreamId, message: &Stored) -> Result<Replaced, StepError> {
+    /// Returns the current value of a message's subject.
+    fn replaced_by(&mut self, stream: StreamId, message: &Stored) -> Result<Option<Replaced>, StepError> {
         let Some(old_seq) = self.subject(stream, &message.subject)?.newest.last().copied() else { return Ok(None) };
         let Some(old) = self.entry(stream, old_seq)?.cloned() else { return Ok(None) };
-        Ok(Some((self.writer_of(stream, &old)?, old.bytes)))
+        Ok(Some(Replaced { writer: self.writer_of(stream, &old)?, bytes: old.bytes }))
     }
 
     /// Returns the limit that a retained message would exceed, if there is one.
-    fn excess_of(&self, stream: StreamId, message: &Stored, replaced: Replaced) -> Result<Option<Excess>, StepError> {
+    fn excess_of(
+        &self,
+        stream: StreamId,
+        message: &Stored,
+        replaced: Option<Replaced>,
+    ) -> Result<Option<Excess>, StepError> {
         let writer = writer_in(&message.headers);
-        let old_writer = replaced.map(|(writer, _)| writer);
-        let old_bytes = replaced.map_or(0, |(_, bytes)| bytes);
-        let more_in_all = message.size().saturating_sub(old_bytes);
-        let more = if old_writer == Some(writer) { more_in_all } else { message.size() };
+        let total_growth = message.size().saturating_sub(replaced.map_or(0, |old| old.bytes));
+        // A writer gets no credit for replacing the value of another.
+        let own_growth = if replaced.is_some_and(|old| old.writer == writer) { total_growth } else { message.size() };
 
         let RetainedLimits { all, one_writer } = self.retained_limits();
         // If the operator lets one writer use more than half, no capacity is reserved for the others.
-        let leaves_capacity = one_writer > all / 2 || self.ledger.admits(writer, Resource::Retained, more_in_all, all);
-        let exceeds_own = more > 0 && self.ledger.held(writer, Resource::Retained) + more > one_writer;
+        let leaves_capacity = one_writer > all / 2 || self.ledger.admits(writer, Resource::Retained, total_growth, all);
+        let exceeds_own = own_growth > 0 && self.ledger.held(writer, Resource::Retained) + own_growth > one_writer;
         let reason = if exceeds_own {
             format!(
                 "this client's retained messages may have {one_writer} bytes: delete some, or raise retained_agent_percent"
             )
-        } else if more_in_all > 0 && (!leaves_capacity || self.state(stream)?.bytes + more_in_all > all) {
+        } else if total_growth > 0 && (!leaves_capacity || self.state(stream)?.bytes + total_growth > all) {
             format!("all retained messages may have {all} bytes: delete some, or raise retained_percent")
         } else {
             return Ok(None);
         };
-        let is_within_share = !exceeds_own && self.is_within_share(writer, Resource::Retained, more_in_all, all);
+
+        let is_within_share = !exceeds_own && self.is_within_share(writer, Resource::Retained, total_growth, all);
         Ok(Some(Excess { reason, is_within_share }))
     }
 
@@ -184,17 +200,17 @@ impl Keeper {
         }
         let writer = writer_in(&message.headers);
         let bytes = message.size();
-        // With twice the limits, a writer at its limit can still change each of its values during a partition.
         let RetainedLimits { all, one_writer } = self.retained_limits();
-        let has_capacity = self.ledger.held(writer, Resource::Pending) + bytes <= 2 * one_writer
-            && self.ledger.total(Resource::Pending) + bytes <= 2 * all;
+        let has_capacity = self.ledger.held(writer, Resource::Pending) + bytes <= PENDING_LIMIT_FACTOR * one_writer
+            && self.ledger.total(Resource::Pending) + bytes <= PENDING_LIMIT_FACTOR * all;
         let memory_bytes = pending_memory_bytes(&message.subject);
         if has_capacity && self.ledger.admits(writer, Resource::Memory, memory_bytes, self.memory_bytes_max) {
             return Ok(());
         }
         let reason = "too many retained messages of this client wait for the home: try again when the link is up";
-        let is_within_share = self.is_within_share(writer, Resource::Pending, bytes, 2 * one_writer.min(all))
-            && self.is_within_share(writer, Resource::Memory, memory_bytes, self.memory_bytes_max);
+        let is_within_share =
+            self.is_within_share(writer, Resource::Pending, bytes, PENDING_LIMIT_FACTOR * one_writer.min(all))
+                && self.is_within_share(writer, Resource::Memory, memory_bytes, self.memory_bytes_max);
         Err(self.refuse_writer(writer, is_within_share, reason.to_owned()))
     }
 

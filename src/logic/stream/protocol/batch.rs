@@ -157,12 +157,12 @@ impl CopyBatch {
 
     /// Returns true if the messages and the deleted ranges are ascending, and do not lie after the position.
     fn is_ordered(&self) -> bool {
-        let passed = 1..=self.position.through;
-        let is_passed = |range: &RangeInclusive<u64>| passed.contains(range.start()) && passed.contains(range.end());
+        let covered = 1..=self.position.through;
+        let is_covered = |range: &RangeInclusive<u64>| covered.contains(range.start()) && covered.contains(range.end());
         self.messages.is_sorted_by(|a, b| a.seq < b.seq)
-            && self.messages.iter().all(|message| passed.contains(&message.seq))
+            && self.messages.iter().all(|message| covered.contains(&message.seq))
             && self.deleted.is_sorted_by(|a, b| a.end() < b.start())
-            && self.deleted.iter().all(|range| !range.is_empty() && is_passed(range))
+            && self.deleted.iter().all(|range| !range.is_empty() && is_covered(range))
     }
 }
 

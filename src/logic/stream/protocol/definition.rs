@@ -92,6 +92,7 @@ impl Definition {
         let is_yielding = settings.remove(YIELDING_KEY).is_some();
         let companions = settings.remove(COMPANIONS_KEY).map(serde_json::from_value).transpose().ok()?;
         let companions: BTreeMap<_, _> = companions.unwrap_or_default();
+        // The stream itself and its companions together must not exceed the limit.
         if !read.is_over() || companions.len() >= MOVING_STREAMS_MAX {
             return None;
         }

@@ -36,6 +36,7 @@ impl MigrationBatch {
     /// Returns the value of [`Self::held`] for a payload.
     #[must_use]
     pub fn checksum(payload: &[u8]) -> u64 {
+        // The value 0 is reserved for a batch without a held payload.
         digest(payload).max(1)
     }
 

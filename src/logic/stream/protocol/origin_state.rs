@@ -28,6 +28,7 @@ pub(crate) struct OriginState {
 
 impl OriginState {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
+        // An optional number is encoded as 0 if it is absent, and as its successor otherwise.
         let optional = |number: Option<u64>| number.map_or(0, |number| number.saturating_add(1));
         out.number(self.clock_ns).number(optional(self.kept)).number(self.gaps).number(optional(self.holds));
         self.lives.write(out);

@@ -33,6 +33,12 @@ const UNPACKED_BYTES_PER_COST: u64 = 4;
 /// Cost of the library's state for one batch.
 const START_COST: u64 = 512;
 
+/// Bits of a frame's descriptor that must be zero: the dictionary flag, the checksum flag, and two unused bits.
+const FORBIDDEN_DESCRIPTOR_BITS: u8 = 0b1_1111;
+/// Bit of a frame's descriptor that is set if the header has no window descriptor.
+const SINGLE_SEGMENT_BIT: u8 = 0b10_0000;
+/// Type of a block that repeats one byte.
+const RLE_BLOCK: u32 = 1;
 /// Packer of one run. It pauses after batches that do not shrink.
 #[derive(Debug, Default)]
 pub(crate) struct Packer {
@@ -69,6 +75,7 @@ impl Packer {
             self.pause_batches = 0;
         } else {
             self.pause_bytes = self.pause_batches * plain.len();
+            // The pause grows exponentially: 0, 1, 3, 7, … batches.
             self.pause_batches = (2 * self.pause_batches + 1).min(PACKED_PAUSE_BATCHES_MAX);
         }
         packed
@@ -124,6 +131,7 @@ fn shrink(plain: &[u8]) -> Option<Vec<u8>> {
     Some(packed)
 }
 
+/// Returns true if `frame` is exactly one frame that is cheap enough to unpack to `unpacked_bytes`.
 fn is_within_limits(frame: &[u8], unpacked_bytes: usize) -> bool {
     let is_smaller = frame.len() < unpacked_bytes;
     let blocks_max = 1 + unpacked_bytes / PACKED_BLOCK_BYTES_MIN;
@@ -133,13 +141,13 @@ fn is_within_limits(frame: &[u8], unpacked_bytes: usize) -> bool {
 /// Returns the bytes after a frame, if the frame has at most `blocks_max` blocks, and neither a dictionary nor a
 /// checksum (RFC 8878, 3.1.1).
 fn after_frame(frame: &[u8], blocks_max: usize) -> Option<&[u8]> {
-    const REPEATED_BYTE: u32 = 1;
     let (descriptor, rest) = frame.strip_prefix(&MAGIC)?.split_first()?;
-    // The low five bits are the dictionary flag, the checksum flag, and two bits that must be unused.
-    if descriptor & 0b1_1111 != 0 {
+    if descriptor & FORBIDDEN_DESCRIPTOR_BITS != 0 {
         return None;
     }
-    let has_window = descriptor & 0b10_0000 == 0;
+
+    // Skip the window descriptor, and the content size, whose length the two highest bits encode.
+    let has_window = descriptor & SINGLE_SEGMENT_BIT == 0;
     let size_bytes = match descriptor >> 6 {
         0 => usize::from(!has_window),
         flag => 1 << flag,
@@ -150,7 +158,7 @@ fn after_frame(frame: &[u8], blocks_max: usize) -> Option<&[u8]> {
         let (&[low, middle, high], contents) = rest.split_first_chunk()?;
         let header = u32::from_le_bytes([low, middle, high, 0]);
         // A block header has the last-block flag in bit 0, the type in bits 1 and 2, and the size in the rest.
-        let bytes = if (header >> 1) & 0b11 == REPEATED_BYTE { 1 } else { header >> 3 };
+        let bytes = if (header >> 1) & 0b11 == RLE_BLOCK { 1 } else { header >> 3 };
         rest = contents.get(bytes as usize..)?;
         let is_last = header & 1 == 1;
         if is_last {

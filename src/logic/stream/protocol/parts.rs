@@ -16,6 +16,8 @@ use crate::limits::COPY_ENCODED_BYTES_MAX;
 
 /// First byte of a packed batch, and of its parts.
 const PACKED_VERSION: u8 = 2;
+/// Value in place of the size if a payload holds a whole batch.
+const WHOLE_BATCH: u8 = 0;
 /// Number of bytes in front of a whole batch.
 const WHOLE_HEAD_BYTES: usize = 2;
 /// Upper bound for the bytes in front of the contents of a part.
@@ -47,6 +49,7 @@ pub struct Assembly {
     contents: Vec<u8>,
 }
 
+/// JSON body of an error response.
 #[derive(Deserialize)]
 struct Refusal {
     error: Error,
@@ -71,11 +74,11 @@ impl CopyBatch {
     pub(crate) fn encode_with(&self, packer: Option<&mut Packer>, payload_bytes_max: usize) -> Vec<Bytes> {
         let bytes: usize = self.messages.iter().map(Message::bytes).sum();
         let mut plain = Vec::with_capacity(bytes + BATCH_HEAD_BYTES);
-        plain.extend([VERSION, 0]);
+        plain.extend([VERSION, WHOLE_BATCH]);
         self.write(&mut plain);
         let (_, contents) = plain.split_at(WHOLE_HEAD_BYTES);
         let (version, whole) = match packer.and_then(|packer| packer.pack(contents)) {
-            Some(packed) => (PACKED_VERSION, [&[PACKED_VERSION, 0], packed.as_slice()].concat()),
+            Some(packed) => (PACKED_VERSION, [&[PACKED_VERSION, WHOLE_BATCH], packed.as_slice()].concat()),
             None => (VERSION, plain),
         };
         if whole.len() <= payload_bytes_max {
@@ -119,16 +122,20 @@ impl Assembly {
         self.contents.capacity()
     }
 
+    /// Reads a whole batch or a part. Returns `None` if it is unreadable.
     fn read(&mut self, payload: &Bytes) -> Option<Reply> {
         let (version, rest) =
             payload.split_first().filter(|(version, _)| [VERSION, PACKED_VERSION].contains(version))?;
         let mut read = Read(rest);
-        match read.number()? {
-            0 => complete(*version, &payload.slice_ref(read.0)),
-            batch_bytes => self.add(*version, batch_bytes, read),
+        let batch_bytes = read.number()?;
+        if batch_bytes == u64::from(WHOLE_BATCH) {
+            complete(*version, &payload.slice_ref(read.0))
+        } else {
+            self.add(*version, batch_bytes, read)
         }
     }
 
+    /// Appends a part. Returns `None` if it does not continue the earlier parts, or if the batch is invalid.
     fn add(&mut self, version: u8, batch_bytes: u64, mut read: Read<'_>) -> Option<Reply> {
         let offset = read.number()?;
         let checksum = read.number()?;

@@ -144,6 +144,7 @@ impl Lives {
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.number(self.0.len() as u64);
+        // Each end is encoded as the distance from the previous one, which keeps the numbers short.
         let mut before = 0;
         for life in &self.0 {
             out.number(life.id).number(life.end.wrapping_sub(before));

@@ -8,6 +8,16 @@ use super::{Position, VERSION, list, open, write_position};
 use crate::codec::{Read, Write};
 use crate::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX};
 
+/// Encodings of [`RequestPurpose`]. The next number identifies a [`super::Definition`].
+const PURPOSE_MESSAGES: u64 = 0;
+const PURPOSE_END: u64 = 1;
+const PURPOSE_PURGE: u64 = 2;
+const PURPOSE_CLAIM: u64 = 3;
+
+/// Encodings of [`Start`].
+const START_FIRST: u64 = 0;
+const START_SEQUENCE: u64 = 1;
+const START_TIME: u64 = 2;
 /// Request of a source or mirror (the *copy*) to its origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
@@ -116,16 +126,17 @@ impl Request {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (start, from) = match self.start {
-            Start::First => (0, 0),
-            Start::Sequence(seq) => (1, seq),
-            Start::Time(ns) => (2, ns),
+            Start::First => (START_FIRST, 0),
+            Start::Sequence(seq) => (START_SEQUENCE, seq),
+            Start::Time(ns) => (START_TIME, ns),
         };
+
         let mut out = vec![VERSION];
         match self.want {
-            RequestPurpose::Messages => out.number(0),
-            RequestPurpose::End => out.number(1),
-            RequestPurpose::Purge { keep } => out.number(2).number(keep),
-            RequestPurpose::Claim => out.number(3),
+            RequestPurpose::Messages => out.number(PURPOSE_MESSAGES),
+            RequestPurpose::End => out.number(PURPOSE_END),
+            RequestPurpose::Purge { keep } => out.number(PURPOSE_PURGE).number(keep),
+            RequestPurpose::Claim => out.number(PURPOSE_CLAIM),
         };
         out.bytes(self.store.as_bytes()).bytes(self.stream.as_bytes());
         out.number(self.created_ns).number(self.copy).number(self.number).number(self.window_bytes);
@@ -147,10 +158,10 @@ impl Request {
         let mut read = open(payload)?;
         let request = Self {
             want: match read.number()? {
-                0 => RequestPurpose::Messages,
-                1 => RequestPurpose::End,
-                2 => RequestPurpose::Purge { keep: read.number()? },
-                3 => RequestPurpose::Claim,
+                PURPOSE_MESSAGES => RequestPurpose::Messages,
+                PURPOSE_END => RequestPurpose::End,
+                PURPOSE_PURGE => RequestPurpose::Purge { keep: read.number()? },
+                PURPOSE_CLAIM => RequestPurpose::Claim,
                 _ => return None,
             },
             store: read.text().filter(|name| is_name(name))?.to_owned(),
@@ -162,9 +173,9 @@ impl Request {
             creator: text(&mut read, COPY_CREATOR_BYTES_MAX)?,
             mode: choice(&mut read, &[Mode::Source, Mode::Mirror, Mode::Bucket])?,
             start: match (read.number()?, read.number()?) {
-                (0, _) => Start::First,
-                (1, seq) => Start::Sequence(seq),
-                (2, ns) => Start::Time(ns),
+                (START_FIRST, _) => Start::First,
+                (START_SEQUENCE, seq) => Start::Sequence(seq),
+                (START_TIME, ns) => Start::Time(ns),
                 _ => return None,
             },
             filters: list(&mut read, CONFIG_FILTERS_MAX, |read| text(read, RAW_BYTES_MAX))?,

@@ -55,8 +55,8 @@ impl SiteBroker {
         broker
     }
 
-    /// Returns the record of this broker as the sender of a message. Its `revoked_before` is a time before which the
-    /// sender's certificate cannot have begun.
+    /// Returns the record to store with a message from this broker. `certified_from` is the earliest time at which the
+    /// broker's certificate can have begun, so revocations up to that time do not apply to the message.
     pub(crate) fn as_sender(&self, certified_from: Option<i64>) -> Self {
         Self { revoked_before: self.revoked_before.max(certified_from), ..self.clone() }
     }

@@ -1,4 +1,4 @@
-//! The legacy encoding of the bundle: the layout that its head and sections had in release ccba7be.
+//! The legacy encoding of the bundle: the layout of its head and sections in the earliest releases.
 //!
 //! The first layout has no addresses for clients, ids of sections, administrators or streams, and its grants never
 //! expire. Both layouts begin with form 1, so a reader tries the second layout first.
@@ -31,12 +31,14 @@ pub(super) struct FirstHead(pub(super) Head);
 /// A section in the first layout.
 pub(super) struct FirstSection(pub(super) Section);
 
+/// A [`NodeEntry`] in the first layout.
 struct FirstNode {
     node: NodeId,
     tenant: TenantId,
     issuers: Vec<KeyId>,
 }
 
+/// A [`Grant`] in the first layout. It allows either writing or reading.
 struct FirstGrant {
     name: Label,
     tenant: TenantId,

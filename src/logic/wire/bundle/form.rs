@@ -23,10 +23,16 @@ const EXTENDED: u16 = 4;
 /// them.
 const WITH_FLEETS: u16 = 4;
 
+/// Tags of the variants of [`Revocation`].
+const REVOCATION_SERIAL: u32 = 0;
+const REVOCATION_ISSUED_BEFORE: u32 = 1;
 /// Reason to refuse the bytes of a value.
 pub(super) enum Fault {
+    /// The bytes are malformed.
     Bytes(DecodeError),
+    /// A name is invalid.
     Name(NameError),
+    /// The encoding version (*form*) is unknown.
     Form(u16),
 }
 
@@ -57,6 +63,7 @@ pub(super) trait Layout: Sized {
 }
 
 impl<T: Form> Layout for T {
+    // The versions below `EXTENDED` were used by the first layout, so they do not indicate a later release.
     const NEWEST: u16 = EXTENDED - 1;
 
     fn read_body(form: u16, from: &mut impl Decoder) -> Result<Self, Fault> {
@@ -78,6 +85,7 @@ impl Layout for Section {
             if section.extensions.is_empty() {
                 return Err(DecodeError::Other("the list of extensions is empty").into());
             }
+            // Restore the fields whose values are carried by extensions.
             section.complete_home();
             section.complete_sites();
             section.complete_rules();
@@ -131,6 +139,7 @@ impl<T: Form> Encode for Versioned<&T> {
     }
 }
 
+/// The fault is a part of the decoded value, because bincode's error type cannot carry it.
 impl<T: Layout> Decode<()> for Versioned<Result<T, Fault>> {
     fn decode<D: Decoder<Context = ()>>(from: &mut D) -> Result<Self, DecodeError> {
         let form = u16::decode(from)?;
@@ -376,12 +385,12 @@ impl Form for Revocation {
     fn write(&self, to: &mut impl Encoder) -> Result<(), EncodeError> {
         match self {
             Self::Serial { issuer, serial } => {
-                0u32.encode(to)?;
+                REVOCATION_SERIAL.encode(to)?;
                 issuer.write(to)?;
                 serial.write(to)
             }
             Self::IssuedBefore { region, agent, before } => {
-                1u32.encode(to)?;
+                REVOCATION_ISSUED_BEFORE.encode(to)?;
                 region.write(to)?;
                 agent.write(to)?;
                 before.write(to)
@@ -391,8 +400,8 @@ impl Form for Revocation {
 
     fn read(from: &mut impl Decoder) -> Result<Self, Fault> {
         match u32::read(from)? {
-            0 => Ok(Self::Serial { issuer: Form::read(from)?, serial: Form::read(from)? }),
-            1 => Ok(Self::IssuedBefore {
+            REVOCATION_SERIAL => Ok(Self::Serial { issuer: Form::read(from)?, serial: Form::read(from)? }),
+            REVOCATION_ISSUED_BEFORE => Ok(Self::IssuedBefore {
                 region: Form::read(from)?,
                 agent: Form::read(from)?,
                 before: Form::read(from)?,

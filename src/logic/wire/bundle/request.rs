@@ -8,6 +8,7 @@ use glocal_core::limits::{TENANT_PART_BYTES_MAX, TENANT_REQUEST_BYTES_MAX};
 use super::form::Versioned;
 use super::{BundleCodecError, MEMORY_FACTOR, check_end, decode, encode, limit, read};
 
+/// Name of the part in errors.
 const PART: &str = "request";
 /// Prefix of the signed bytes, for domain separation. No other signature of an agent's key covers bytes with this
 /// prefix.

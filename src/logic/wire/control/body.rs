@@ -3,12 +3,14 @@
 
 use bincode::{Decode, Encode};
 
+/// Maximum number of bytes that follow the first byte of a character in UTF-8.
+const UTF8_CONTINUATION_BYTES_MAX: usize = 3;
 /// Converts bytes of any length and encoding to text for a control field. Replaces invalid UTF-8, and truncates the
 /// text to `bytes_max` at a character boundary.
 #[must_use]
 pub fn clip(bytes: &[u8], bytes_max: usize) -> String {
-    // Decode three more bytes, so that a character across the limit is decoded completely and then removed.
-    let head = bytes.get(..bytes_max.saturating_add(3)).unwrap_or(bytes);
+    // Decode a little more, so that a character across the limit is decoded completely and then removed.
+    let head = bytes.get(..bytes_max.saturating_add(UTF8_CONTINUATION_BYTES_MAX)).unwrap_or(bytes);
     let mut text = String::from_utf8_lossy(head).into_owned();
     // Each replacement character has three bytes, so the text may be much longer than its input.
     while text.len() > bytes_max {

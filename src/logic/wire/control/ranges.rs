@@ -28,11 +28,15 @@ const LEAF_SIGNATURE_BYTES_MAX: usize = 512;
 /// Maximum total size of the certificate chain of a link key, in bytes: three certificates of the largest size.
 const LINK_CHAIN_BYTES_MAX: usize = 3 * CERTIFICATE_BYTES_MAX;
 
+/// Highest code in a field that has two values: `access`, `tenant_id_form` and `by`.
+const BINARY_CODE_MAX: u8 = 1;
+/// Highest code in [`InterestUpdate::start`](super::InterestUpdate::start).
+const INTEREST_START_MAX: u8 = 2;
 /// Result of a check. The error is the name of the first field that is out of range.
 type Checked = Result<(), &'static str>;
 
-fn ensure(field: &'static str, good: bool) -> Checked {
-    if good { Ok(()) } else { Err(field) }
+fn ensure(field: &'static str, is_valid: bool) -> Checked {
+    if is_valid { Ok(()) } else { Err(field) }
 }
 
 fn at_most(field: &'static str, len: usize, max: usize) -> Checked {
@@ -43,7 +47,7 @@ fn length(text: &Option<String>) -> usize {
     text.as_ref().map_or(0, String::len)
 }
 
-/// Checks fields of bodies that clients and brokers exchange.
+/// Checks the fields of any body. The bodies of clients' sessions are checked here, and the others by helpers.
 pub(super) fn check(control: &Control) -> Checked {
     match control {
         Control::Hello(body) => {
@@ -64,7 +68,7 @@ pub(super) fn check(control: &Control) -> Checked {
             at_most("queue", length(&body.queue), QUEUE_GROUP_BYTES_MAX)
         }
         Control::Denied(body) => {
-            ensure("access", body.access <= 1)?;
+            ensure("access", body.access <= BINARY_CODE_MAX)?;
             at_most("subject", body.subject.len(), QUALIFIED_BYTES_MAX)?;
             reason(&body.code, &body.text)
         }
@@ -94,7 +98,7 @@ fn check_bridge(control: &Control) -> Checked {
             at_most("node", body.node.len(), NODE_ID_BYTES_MAX)?;
             at_most("edge", body.edge.len(), LABEL_BYTES_MAX)?;
             max_payload(body.max_payload)?;
-            ensure("tenant_id_form", body.tenant_id_form <= 1)
+            ensure("tenant_id_form", body.tenant_id_form <= BINARY_CODE_MAX)
         }
         Control::BridgeError(body) => reason(&body.code, &body.text),
         Control::AllowedSet(AllowedSet { macs, .. }) | Control::AllowedUpdate(AllowedUpdate { macs, .. }) => {
@@ -109,13 +113,10 @@ fn check_bridge(control: &Control) -> Checked {
         Control::TenantAttach(TenantAttach { edge, .. })
         | Control::LinkUp(LinkUp { edge, .. })
         | Control::EdgeExclusion(EdgeExclusion { edge, .. }) => at_most("edge", edge.len(), LABEL_BYTES_MAX),
-        Control::LinkSilence(body) => {
-            at_most("edge", body.edge.len(), LABEL_BYTES_MAX)?;
-            ensure("by", body.by <= 1)
-        }
-        Control::LinkDown(body) => {
-            at_most("edge", body.edge.len(), LABEL_BYTES_MAX)?;
-            ensure("by", body.by <= 1)
+        Control::LinkSilence(super::LinkSilence { edge, by, .. })
+        | Control::LinkDown(super::LinkDown { edge, by, .. }) => {
+            at_most("edge", edge.len(), LABEL_BYTES_MAX)?;
+            ensure("by", *by <= BINARY_CODE_MAX)
         }
         Control::LinkKey(body) => {
             at_most("node", body.node.len(), NODE_ID_BYTES_MAX)?;
@@ -128,7 +129,7 @@ fn check_bridge(control: &Control) -> Checked {
         Control::LineRequest(super::LineRequest { lanes }) | Control::LineGrant(super::LineGrant { lanes }) => {
             at_most("lanes", lanes.len(), glocal_core::limits::LINE_CREDITS_MAX)?;
             ensure("lanes", lanes.iter().all(|lane| lane.tenant.len() <= LABEL_BYTES_MAX))?;
-            ensure("lanes", lanes.iter().all(|lane| glocal_core::name::Class::from_code(lane.class).is_some()))
+            ensure("lanes", lanes.iter().all(|lane| Class::from_code(lane.class).is_some()))
         }
         Control::LinkInventory(body) => at_most("hashes", body.hashes.len(), glocal_core::limits::LINK_INVENTORY_MAX),
         Control::SectionOffer(SectionOffer { digests }) | Control::BundleGet(BundleGet { digests }) => {
@@ -171,7 +172,7 @@ fn check_lane(control: &Control) -> Checked {
         }
         Control::InterestPull(body) => ensure("stream", body.stream > 0),
         Control::InterestUpdate(body) => {
-            ensure("start", body.start <= 2)?;
+            ensure("start", body.start <= INTEREST_START_MAX)?;
             for change in &body.changes {
                 at_most("filter", change.filter.len(), RAW_BYTES_MAX)?;
                 ensure("classes", ClassSet::from_bits(change.classes).is_some())?;
@@ -179,6 +180,7 @@ fn check_lane(control: &Control) -> Checked {
             }
             Ok(())
         }
+        // Every value of the remaining bodies is valid.
         _ => Ok(()),
     }
 }

@@ -9,6 +9,8 @@ use super::{
 };
 use crate::EncodeError;
 
+/// Size of the extensions that a builder holds without an allocation, in bytes.
+const INLINE_BYTES: usize = 128;
 /// Encoder of extensions. [`ExtBuilder::clear`] makes it reusable for the next frame. [`ExtBuilder::bytes`] returns the
 /// first error, if any.
 ///
@@ -16,7 +18,7 @@ use crate::EncodeError;
 /// encoder in debug builds.
 #[derive(Clone, Debug, Default)]
 pub struct ExtBuilder {
-    bytes: SmallVec<[u8; 128]>,
+    bytes: SmallVec<[u8; INLINE_BYTES]>,
     error: Option<EncodeError>,
 }
 
@@ -136,6 +138,7 @@ impl ExtBuilder {
         self
     }
 
+    /// Appends the head of an extension, and returns the offset of its value.
     fn begin(&mut self, ext: u8) -> usize {
         // `end` replaces the zeros with the length of the value.
         self.bytes.extend_from_slice(&[ext, 0, 0]);
@@ -146,7 +149,7 @@ impl ExtBuilder {
     fn end(&mut self, start: usize) {
         let bytes = self.bytes.len();
         let len = if bytes <= EXT_BYTES_MAX { u16::try_from(bytes - start).ok() } else { None };
-        match (len, self.bytes.get_mut(start - 2..start)) {
+        match (len, self.bytes.get_mut(start - size_of::<u16>()..start)) {
             (Some(len), Some(slot)) => slot.copy_from_slice(&len.to_le_bytes()),
             _ => self.fail(EncodeError::PartTooLong { part: "ext", bytes }),
         }
@@ -162,8 +165,10 @@ impl ExtBuilder {
 #[derive(Debug)]
 pub struct TargetsBuilder<'a> {
     ext: &'a mut ExtBuilder,
+    /// Offset of the extension's value.
     start: usize,
     count: usize,
+    /// Offset of the byte that counts the groups of the last target.
     groups_at: Option<usize>,
 }
 

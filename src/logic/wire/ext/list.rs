@@ -11,6 +11,7 @@ pub type U32List<'a> = List<'a, 4>;
 pub type U64List<'a> = List<'a, 8>;
 
 impl<'a, const N: usize> List<'a, N> {
+    /// Returns `None` if `value` is empty, or is not a whole number of items.
     pub(super) fn parse(value: &'a [u8]) -> Option<Self> {
         match value.as_chunks::<N>() {
             ([], _) => None,

@@ -8,6 +8,33 @@ use super::packet::{Connect, Filters, Packet, Publish, Qos, Secret, Step, Versio
 use super::properties::{Properties, id};
 use super::reader::Reader;
 
+/// Bits of a packet's first byte that hold its flags. The high four bits hold its kind.
+const FLAGS_MASK: u8 = 0x0f;
+/// Flags of `PUBLISH`. The two bits between them hold the QoS.
+const RETAIN_FLAG: u8 = 0x01;
+const DUP_FLAG: u8 = 0x08;
+/// Fixed flags of `PUBREL`, `SUBSCRIBE` and `UNSUBSCRIBE`, which stand for QoS 1.
+const QOS_1_FLAGS: u8 = 0x02;
+/// Flags of a retransmission of these packets in MQTT 3.1.
+const RETRANSMITTED_QOS_1_FLAGS: u8 = QOS_1_FLAGS | DUP_FLAG;
+/// Bit of the protocol level that a Mosquitto bridge sets.
+const BRIDGE_BIT: u8 = 0x80;
+/// Valid bits of a subscription's options in MQTT 5.
+const OPTION_BITS_V5: u8 = 0x3f;
+/// Valid bits of a subscription's options in MQTT 3.1.1, which has only the QoS.
+const OPTION_BITS_V3: u8 = 0x03;
+
+/// Flags of `CONNECT` (MQTT 5, section 3.1.2.3).
+mod connect_flag {
+    pub(super) const RESERVED: u8 = 0x01;
+    pub(super) const CLEAN: u8 = 0x02;
+    pub(super) const WILL: u8 = 0x04;
+    /// Position of the two bits of the will's QoS.
+    pub(super) const WILL_QOS_SHIFT: u32 = 3;
+    pub(super) const WILL_RETAIN: u8 = 0x20;
+    pub(super) const PASSWORD: u8 = 0x40;
+    pub(super) const USER: u8 = 0x80;
+}
 /// Properties that `CONNECT` may have.
 const OF_CONNECT: &[u8] = &[
     id::SESSION_EXPIRY,
@@ -43,24 +70,24 @@ const OF_DISCONNECT: &[u8] = &[id::SESSION_EXPIRY, id::REASON_STRING, id::SERVER
 /// Decodes a packet from its first byte and its complete body.
 #[inline]
 pub(super) fn packet<'b>(first: u8, body: Reader<'b>, limits: &Limits) -> Result<Packet<'b>, MqttError> {
-    let flags = first & 0x0f;
+    let flags = first & FLAGS_MASK;
     match (first >> 4, flags, limits.version) {
         (kind::PUBLISH, _, Some(version)) => publish(flags, body, version, limits).map(Packet::Publish),
         (kind::CONNECT, 0, _) => connect(body, limits).map(Packet::Connect),
         (kind::PUBACK, 0, Some(version)) => step(Step::Ack, body, version),
         (kind::PUBREC, 0, Some(version)) => step(Step::Received, body, version),
-        (kind::PUBREL, 2, Some(version)) => step(Step::Release, body, version),
+        (kind::PUBREL, QOS_1_FLAGS, Some(version)) => step(Step::Release, body, version),
         (kind::PUBCOMP, 0, Some(version)) => step(Step::Complete, body, version),
-        (kind::SUBSCRIBE, 2, Some(version)) => subscribe(body, version),
-        (kind::UNSUBSCRIBE, 2, Some(version)) => unsubscribe(body, version),
+        (kind::SUBSCRIBE, QOS_1_FLAGS, Some(version)) => subscribe(body, version),
+        (kind::UNSUBSCRIBE, QOS_1_FLAGS, Some(version)) => unsubscribe(body, version),
         (kind::PINGREQ, 0, _) => body.end().map(|()| Packet::Ping),
         (kind::DISCONNECT, 0, Some(version)) => {
             let (code, properties) = reason(body, version, OF_DISCONNECT)?;
             Ok(Packet::Disconnect { code, session_expiry: properties.number(id::SESSION_EXPIRY) })
         }
-        // In MQTT 3.1, these packets have QoS 1, so their retransmissions have the DUP flag (0x08), which is ignored.
-        (kind::PUBREL | kind::SUBSCRIBE | kind::UNSUBSCRIBE, 0x0a, _) if limits.is_v31 => {
-            packet(first & !0x08, body, limits)
+        // In MQTT 3.1, these packets have QoS 1, so their retransmissions have the DUP flag, which is ignored.
+        (kind::PUBREL | kind::SUBSCRIBE | kind::UNSUBSCRIBE, RETRANSMITTED_QOS_1_FLAGS, _) if limits.is_v31 => {
+            packet(first & !DUP_FLAG, body, limits)
         }
         _ => Err(MqttError::Malformed("no packet of a client has this kind with these flags")),
     }
@@ -77,7 +104,8 @@ fn properties<'b>(body: &mut Reader<'b>, version: Version, allowed: &[u8]) -> Re
 #[inline]
 fn publish<'b>(flags: u8, mut body: Reader<'b>, version: Version, limits: &Limits) -> Result<Publish<'b>, MqttError> {
     let qos = Qos::from_bits(flags >> 1).ok_or(MqttError::Malformed("QoS 3"))?;
-    let (retain, is_duplicate) = (flags & 1 != 0, flags & 8 != 0);
+    let retain = flags & RETAIN_FLAG != 0;
+    let is_duplicate = flags & DUP_FLAG != 0;
     if qos == Qos::Zero && is_duplicate {
         return Err(MqttError::Malformed("QoS 0 with the flag DUP"));
     }
@@ -104,22 +132,27 @@ pub(super) struct Protocol {
 pub(super) fn protocol(body: &mut Reader<'_>) -> Result<Protocol, MqttError> {
     let name = body.binary()?;
     let level = body.u8()?;
-    let with = |version| Protocol { version, is_v31: name == b"MQIsdp", is_bridge: level & 0x80 != 0 };
-    // A Mosquitto bridge sets the high bit of the level.
-    match (name, level) {
-        (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84) => Ok(with(Version::V3)),
-        (b"MQTT", 5) => Ok(with(Version::V5)),
-        (b"MQTT" | b"MQIsdp", _) => Err(MqttError::Version),
-        _ => Err(MqttError::Malformed("the protocol's name is not MQTT")),
-    }
+    let is_bridge = level & BRIDGE_BIT != 0;
+    // The levels are 3 for MQTT 3.1, 4 for 3.1.1, and 5 for MQTT 5, in which bridges do not mark themselves.
+    let version = match (name, level & !BRIDGE_BIT) {
+        (b"MQIsdp", 3) | (b"MQTT", 4) => Version::V3,
+        (b"MQTT", 5) if !is_bridge => Version::V5,
+        (b"MQTT" | b"MQIsdp", _) => return Err(MqttError::Version),
+        _ => return Err(MqttError::Malformed("the protocol's name is not MQTT")),
+    };
+    Ok(Protocol { version, is_v31: name == b"MQIsdp", is_bridge })
 }
 
 fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, MqttError> {
     let Protocol { version, is_v31, is_bridge } = protocol(&mut body)?;
     let flags = body.u8()?;
-    let [is_reserved, is_clean, has_will, retain, has_password, has_user] =
-        [0x01, 0x02, 0x04, 0x20, 0x40, 0x80].map(|bit| flags & bit != 0);
-    let qos = Qos::from_bits(flags >> 3).ok_or(MqttError::Malformed("a will has QoS 3"))?;
+    let is_reserved = flags & connect_flag::RESERVED != 0;
+    let is_clean = flags & connect_flag::CLEAN != 0;
+    let has_will = flags & connect_flag::WILL != 0;
+    let retain = flags & connect_flag::WILL_RETAIN != 0;
+    let has_password = flags & connect_flag::PASSWORD != 0;
+    let has_user = flags & connect_flag::USER != 0;
+    let qos = Qos::from_bits(flags >> connect_flag::WILL_QOS_SHIFT).ok_or(MqttError::Malformed("a will has QoS 3"))?;
     let lacks_will = !has_will && (retain || qos != Qos::Zero);
     let lacks_user = version == Version::V3 && has_password && !has_user;
     // MQTT 3.1 has none of these rules.
@@ -180,8 +213,7 @@ fn reason<'b>(mut body: Reader<'b>, version: Version, allowed: &[u8]) -> Result<
 fn subscribe(mut body: Reader<'_>, version: Version) -> Result<Packet<'_>, MqttError> {
     let id = body.packet_id()?;
     let subscription_id = properties(&mut body, version, &[id::SUBSCRIPTION_ID])?.number(id::SUBSCRIPTION_ID);
-    // Mask of the valid bits in the subscription options. MQTT 3.1.1 has only the QoS.
-    let option_bits = Some(if version == Version::V5 { 0x3f } else { 0x03 });
+    let option_bits = Some(if version == Version::V5 { OPTION_BITS_V5 } else { OPTION_BITS_V3 });
     Ok(Packet::Subscribe { id, subscription_id, filters: checked(Filters { rest: body, option_bits })? })
 }
 

@@ -8,6 +8,12 @@ use super::packet::{Qos, Step, Version, kind};
 use super::properties::{PropertyWriter, id};
 use super::reader::{length_bytes, put_binary, put_length};
 
+/// Fixed flags in the first byte of `PUBREL`.
+const PUBREL_FLAGS: u8 = 0x02;
+/// Length of a packet id, in bytes.
+const PACKET_ID_BYTES: u8 = 2;
+/// Length of the field that precedes a string, in bytes.
+const STRING_LENGTH_BYTES: usize = 2;
 /// The complete `PINGRESP` packet.
 pub const PINGRESP: [u8; 2] = [kind::PINGRESP << 4, 0];
 
@@ -35,12 +41,13 @@ pub fn step(out: &mut BytesMut, version: Version, step: Step, id: u16, code: Cod
     let first = match step {
         Step::Ack => kind::PUBACK << 4,
         Step::Received => kind::PUBREC << 4,
-        Step::Release => kind::PUBREL << 4 | 2,
+        Step::Release => (kind::PUBREL << 4) | PUBREL_FLAGS,
         Step::Complete => kind::PUBCOMP << 4,
     };
     let [high, low] = id.to_be_bytes();
     if version == Version::V3 || code == Code::Success {
-        out.put_slice(&[first, 2, high, low]);
+        // The short form has only the packet id as its body.
+        out.put_slice(&[first, PACKET_ID_BYTES, high, low]);
     } else {
         packet(out, first, &[high, low, code as u8], version, properties, &[]);
     }
@@ -48,6 +55,7 @@ pub fn step(out: &mut BytesMut, version: Version, step: Step, id: u16, code: Cod
 
 /// Appends `SUBACK`. Each of the `codes` is a granted QoS or a [`Code`].
 pub fn suback(out: &mut BytesMut, version: Version, id: u16, codes: &[u8], properties: &[u8]) {
+    // MQTT 3.1.1 has only one code for all failures.
     let highest = if version == Version::V3 { Code::FAILURE } else { u8::MAX };
     let codes: Vec<u8> = codes.iter().map(|code| highest.min(*code)).collect();
     packet(out, kind::SUBACK << 4, &id.to_be_bytes(), version, properties, &codes);
@@ -99,6 +107,7 @@ impl Delivery<'_> {
     #[inline]
     pub fn encode_into(&self, out: &mut BytesMut) {
         out.reserve(self.bytes());
+        // The flags are DUP in bit 3, the QoS in bits 1 and 2, and RETAIN in bit 0.
         out.put_u8(
             kind::PUBLISH << 4 | u8::from(self.is_duplicate) << 3 | (self.qos as u8) << 1 | u8::from(self.retain),
         );
@@ -113,11 +122,13 @@ impl Delivery<'_> {
 
     #[inline]
     fn body_bytes(&self) -> usize {
-        let id_bytes = if self.qos == Qos::Zero { 0 } else { 2 };
-        2 + self.topic.len() + id_bytes + properties_bytes(self.version, self.properties) + self.payload.len()
+        let id_bytes = if self.qos == Qos::Zero { 0 } else { usize::from(PACKET_ID_BYTES) };
+        let topic_bytes = STRING_LENGTH_BYTES + self.topic.len();
+        topic_bytes + id_bytes + properties_bytes(self.version, self.properties) + self.payload.len()
     }
 }
 
+/// Appends a packet whose body consists of `head`, the properties and `tail`. `first` holds its kind and flags.
 fn packet(out: &mut BytesMut, first: u8, head: &[u8], version: Version, properties: &[u8], tail: &[u8]) {
     out.put_u8(first);
     put_length(out, head.len() + properties_bytes(version, properties) + tail.len());

@@ -34,6 +34,15 @@ impl MqttError {
     }
 }
 
+/// Return codes of `CONNACK` in MQTT 3.1.1 (section 3.2.2.3).
+mod return_code {
+    pub(super) const ACCEPTED: u8 = 0;
+    pub(super) const UNACCEPTABLE_VERSION: u8 = 1;
+    pub(super) const IDENTIFIER_REJECTED: u8 = 2;
+    pub(super) const SERVER_UNAVAILABLE: u8 = 3;
+    pub(super) const BAD_USER_NAME_OR_PASSWORD: u8 = 4;
+    pub(super) const NOT_AUTHORIZED: u8 = 5;
+}
 /// Reason code that this server sends (MQTT 5, section 2.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -75,13 +84,13 @@ impl Code {
     /// sends no `CONNACK`.
     pub(super) const fn of_connack_v3(self) -> Option<u8> {
         match self {
-            Self::Success => Some(0),
-            Self::UnsupportedVersion => Some(1),
-            Self::ClientIdNotValid => Some(2),
+            Self::Success => Some(return_code::ACCEPTED),
+            Self::UnsupportedVersion => Some(return_code::UNACCEPTABLE_VERSION),
+            Self::ClientIdNotValid => Some(return_code::IDENTIFIER_REJECTED),
             Self::MalformedPacket | Self::ProtocolError | Self::PacketTooLarge => None,
-            Self::BadUserNameOrPassword => Some(4),
-            Self::NotAuthorized | Self::TopicNameInvalid => Some(5),
-            _ => Some(3),
+            Self::BadUserNameOrPassword => Some(return_code::BAD_USER_NAME_OR_PASSWORD),
+            Self::NotAuthorized | Self::TopicNameInvalid => Some(return_code::NOT_AUTHORIZED),
+            _ => Some(return_code::SERVER_UNAVAILABLE),
         }
     }
 }

@@ -78,7 +78,8 @@ pub fn add(block: &mut Vec<u8>, name: &[u8], value: &[u8]) {
         block.extend_from_slice(HEADER_VERSION);
         block.extend_from_slice(b"\r\n");
     } else {
-        block.truncate(block.len().saturating_sub(2));
+        // Remove the empty line that ends the block.
+        block.truncate(block.len().saturating_sub(b"\r\n".len()));
     }
     for part in [name, b": ", value, b"\r\n\r\n"] {
         block.extend_from_slice(part);
@@ -120,6 +121,7 @@ impl Facts {
         let mut facts = Self::default();
         for (name, value) in lines(block) {
             match (name, value) {
+                // The two lowest bits of an ASCII digit up to 3 are its value.
                 (QOS, [digit @ b'0'..=b'2']) => facts.qos = Qos::from_bits(*digit),
                 (RETAIN, b"1") => facts.retain = true,
                 (EXPIRY, _) => facts.expiry = as_text(value).and_then(|text| text.parse().ok()),
@@ -133,23 +135,23 @@ impl Facts {
 /// Appends the properties for a header block of any protocol, except the expiry. Omits reserved headers, which an MQTT
 /// client could not publish, and invalid ones, which would make it close its connection.
 pub fn properties_into(block: &[u8], properties: &mut PropertyWriter) {
-    let mut seen = Vec::new();
-    let mut is_first = |id: u8| {
-        let is_first = !seen.contains(&id);
-        if is_first {
-            seen.push(id);
-        }
-        is_first
-    };
+    // MQTT allows each of these properties only once, so later headers with the same name are omitted.
+    let mut has_format = false;
+    let mut has_correlation = false;
+    let mut has_content_type = false;
+
     for (name, value) in lines(block) {
         match (name, value) {
-            (FORMAT, [digit @ (b'0' | b'1')]) if is_first(id::PAYLOAD_FORMAT) => {
+            (FORMAT, [digit @ (b'0' | b'1')]) if !has_format => {
+                has_format = true;
                 properties.u8(id::PAYLOAD_FORMAT, digit - b'0');
             }
-            (CORRELATION, _) if is_first(id::CORRELATION_DATA) => {
+            (CORRELATION, _) if !has_correlation => {
+                has_correlation = true;
                 properties.binary(id::CORRELATION_DATA, &decoded(value, Part::Binary));
             }
-            (CONTENT_TYPE, _) if is_first(id::CONTENT_TYPE) => {
+            (CONTENT_TYPE, _) if !has_content_type => {
+                has_content_type = true;
                 if let Some(text) = as_text(&decoded(value, Part::Text)) {
                     properties.binary(id::CONTENT_TYPE, text.as_bytes());
                 }
@@ -165,7 +167,7 @@ pub fn properties_into(block: &[u8], properties: &mut PropertyWriter) {
     }
 }
 
-/// Returns the names and values in a block.
+/// Returns the names and values in a block, after its first line with the version.
 #[inline]
 fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     block.split(|byte| *byte == b'\n').skip(1).filter_map(|line| {
@@ -179,8 +181,8 @@ fn is_reserved(name: &[u8]) -> bool {
     let starts_with = |prefix: &[u8]| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
     // A device may copy the properties of a request into its reply. Its broker then removes the sender's header, as for
     // every client.
-    let is_shown = name == b"Nats-Msg-Id" || name == SENDER_HEADER.as_bytes();
-    (starts_with(b"Nats-") || starts_with(b"Glocal-")) && !is_shown
+    let is_exempt = name == b"Nats-Msg-Id" || name == SENDER_HEADER.as_bytes();
+    (starts_with(b"Nats-") || starts_with(b"Glocal-")) && !is_exempt
 }
 
 /// Percent-encodes the bytes that are not allowed in this part of a header.

@@ -169,15 +169,17 @@ pub fn topic_warning(text: &str) -> Option<String> {
 /// show.
 #[must_use]
 pub fn space_warning(topic: &str) -> Option<String> {
-    let is_unseen =
+    // Soft hyphen, zero-width characters and direction marks, word joiner, and byte order mark.
+    let is_invisible =
         |c: char| c.is_whitespace() || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
-    let has_unseen = topic.split('/').any(|level| level.starts_with(is_unseen) || level.ends_with(is_unseen));
-    if !has_unseen {
+    let has_invisible = topic.split('/').any(|level| level.starts_with(is_invisible) || level.ends_with(is_invisible));
+    if !has_invisible {
         return None;
     }
     Some(format!("'{}' has a space or an invisible character, which is part of the name", topic.escape_debug()))
 }
 
+/// Checks that a topic or filter is not empty, reserved or too long.
 fn check(text: &str) -> Result<(), TopicError> {
     match text.as_bytes() {
         [] => Err(TopicError::Invalid),
@@ -264,11 +266,12 @@ fn put_character(character: char, name: &mut Vec<u8>) {
 
 /// Appends the topic level for a token. The caller must check that the level maps back to the same token.
 fn put_token(mut token: &[u8], topic: &mut Vec<u8>) {
+    // The token `/` stands for an empty level.
     while token != b"/" {
         let (byte, length) = match (token, unescaped(token)) {
             ([], _) => return,
-            (_, Some(byte)) => (byte, 3),
-            ([b'/', b'/', ..], _) => (b'.', 2),
+            (_, Some(byte)) => (byte, "%XX".len()),
+            ([b'/', b'/', ..], _) => (b'.', "//".len()),
             ([byte, ..], _) => (*byte, 1),
         };
         topic.push(byte);

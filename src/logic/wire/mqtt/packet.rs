@@ -177,6 +177,12 @@ pub struct Publish<'b> {
     pub payload: &'b [u8],
 }
 
+/// Bits in the byte of a subscription's options. The two lowest bits hold the QoS.
+const NO_LOCAL_BIT: u8 = 0x04;
+const RETAIN_AS_PUBLISHED_BIT: u8 = 0x08;
+/// Position of Retain Handling in the byte of options.
+const RETAIN_HANDLING_SHIFT: u32 = 4;
+const RETAIN_HANDLING_MAX: u8 = 2;
 /// Options of a subscription (MQTT 5, section 3.8.3.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
@@ -194,17 +200,24 @@ impl Options {
     /// Reads the byte of options. Returns `None` if it has a reserved value.
     #[must_use]
     pub fn from_byte(byte: u8) -> Option<Self> {
-        let retain_handling = byte >> 4;
-        if retain_handling > 2 {
+        let retain_handling = byte >> RETAIN_HANDLING_SHIFT;
+        if retain_handling > RETAIN_HANDLING_MAX {
             return None;
         }
         let qos = Qos::from_bits(byte)?;
-        Some(Self { qos, no_local: byte & 4 != 0, retain_as_published: byte & 8 != 0, retain_handling })
+        Some(Self {
+            qos,
+            no_local: byte & NO_LOCAL_BIT != 0,
+            retain_as_published: byte & RETAIN_AS_PUBLISHED_BIT != 0,
+            retain_handling,
+        })
     }
 
     /// Returns the byte of options.
     pub const fn to_byte(self) -> u8 {
-        self.qos as u8 | (self.no_local as u8) << 2 | (self.retain_as_published as u8) << 3 | self.retain_handling << 4
+        let no_local = if self.no_local { NO_LOCAL_BIT } else { 0 };
+        let retain_as_published = if self.retain_as_published { RETAIN_AS_PUBLISHED_BIT } else { 0 };
+        self.qos as u8 | no_local | retain_as_published | (self.retain_handling << RETAIN_HANDLING_SHIFT)
     }
 }
 

@@ -52,6 +52,7 @@ impl<'b> Properties<'b> {
         let bytes = reader.length()?;
         let all = Reader(reader.take(bytes)?);
         let mut rest = all;
+        // One bit for each identifier. The parser accepts none above 63.
         let mut seen = 0u64;
         while !rest.0.is_empty() {
             let (id, _) = next(&mut rest)?;

@@ -7,6 +7,13 @@ use super::error::MqttError;
 /// Error for a read past the end of the packet.
 const SHORT: MqttError = MqttError::Malformed("a field is longer than the packet");
 
+/// Each byte of a variable byte integer holds this many bits of the value, the lowest first.
+const VALUE_BITS: u32 = 7;
+const VALUE_MASK: u8 = 0x7f;
+/// Bit that is set in every byte of a variable byte integer except the last.
+const CONTINUATION_BIT: u8 = 0x80;
+/// Maximum length of a variable byte integer, in bytes.
+const LENGTH_BYTES_MAX: u32 = 4;
 /// Cursor over the unread bytes of a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reader<'b>(pub(super) &'b [u8]);
@@ -42,10 +49,10 @@ impl<'b> Reader<'b> {
     #[inline]
     pub(super) fn partial_length(&mut self) -> Result<Option<usize>, MqttError> {
         let mut value = 0;
-        for shift in [0, 7, 14, 21] {
+        for index in 0..LENGTH_BYTES_MAX {
             let Ok(byte) = self.u8() else { return Ok(None) };
-            value |= usize::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
+            value |= usize::from(byte & VALUE_MASK) << (index * VALUE_BITS);
+            if byte & CONTINUATION_BIT == 0 {
                 return Ok(Some(value));
             }
         }
@@ -76,6 +83,7 @@ impl<'b> Reader<'b> {
         }
     }
 
+    /// Checks that no bytes are left.
     pub(super) const fn end(self) -> Result<(), MqttError> {
         if self.0.is_empty() { Ok(()) } else { Err(MqttError::Malformed("bytes follow the last field")) }
     }
@@ -92,9 +100,9 @@ pub(super) fn as_text(bytes: &[u8]) -> Option<&str> {
 #[inline]
 pub(super) fn put_length(out: &mut impl BufMut, mut value: usize) {
     loop {
-        let [low, ..] = (value & 0x7f).to_le_bytes();
-        value >>= 7;
-        out.put_u8(if value > 0 { low | 0x80 } else { low });
+        let [low, ..] = (value & usize::from(VALUE_MASK)).to_le_bytes();
+        value >>= VALUE_BITS;
+        out.put_u8(if value > 0 { low | CONTINUATION_BIT } else { low });
         if value == 0 {
             return;
         }

@@ -122,6 +122,7 @@ impl<'de> Visitor<'de> for OptionsVisitor {
     }
 }
 
+/// Sets an option, unless the JSON value was null.
 fn set<T>(option: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *option = value;

@@ -14,6 +14,12 @@ pub const PONG: &[u8] = b"PONG\r\n";
 /// Maximum number of digits of a `usize`.
 const DIGITS: usize = 20;
 
+const LINE_END_BYTES: usize = b"\r\n".len();
+/// Maximum length of the two sizes of a message with the space between them, in bytes.
+const SIZES_BYTES_MAX: usize = 2 * DIGITS + 1;
+/// Maximum length of a message's line without its subjects and subscription id, in bytes. Each of these three is
+/// followed by a space.
+const LINE_OVERHEAD_BYTES_MAX: usize = b"HMSG ".len() + 3 + SIZES_BYTES_MAX + LINE_END_BYTES;
 /// Appends a whole message: HMSG if there are headers, otherwise MSG. `reply` may be empty. `headers` is a complete
 /// header block.
 ///
@@ -29,7 +35,7 @@ pub fn encode_msg_into(
     payload: &[u8],
 ) -> Result<(), NatsEncodeError> {
     let body = headers.len() + payload.len();
-    prefix_into(out, subject, sid, reply, headers.len(), payload.len(), body + 2)?;
+    prefix_into(out, subject, sid, reply, headers.len(), payload.len(), body + LINE_END_BYTES)?;
     body_into(out, headers, payload);
     Ok(())
 }
@@ -78,9 +84,9 @@ impl MsgTemplate {
     #[inline]
     pub fn write_into(&self, out: &mut BytesMut, headers: &[u8], payload: &[u8]) -> usize {
         let before = out.len();
-        // The 5 bytes are the space between the two sizes, and two CR LF.
-        out.reserve(self.line.len() + 2 * DIGITS + 5 + headers.len() + payload.len());
+        out.reserve(self.line.len() + SIZES_BYTES_MAX + 2 * LINE_END_BYTES + headers.len() + payload.len());
         if headers.is_empty() {
+            // Skipping the leading `H` turns the HMSG line into a MSG line.
             out.extend_from_slice(self.line.get(1..).unwrap_or_default());
         } else {
             out.extend_from_slice(&self.line);
@@ -127,7 +133,7 @@ pub fn encode_no_responders_into(
 /// Appends the header block of [`encode_no_responders_into`]. The caller must have checked the subject.
 pub fn no_responders_headers_into(out: &mut BytesMut, subject: &[u8]) {
     const STATUS: &[u8] = b"NATS/1.0 503\r\nNats-Subject: ";
-    out.reserve(STATUS.len() + subject.len() + 4);
+    out.reserve(STATUS.len() + subject.len() + 2 * LINE_END_BYTES);
     out.extend_from_slice(STATUS);
     out.extend_from_slice(subject);
     out.extend_from_slice(b"\r\n\r\n");
@@ -149,8 +155,7 @@ fn prefix_into(
     if !reply.is_empty() {
         argument("reply subject", reply)?;
     }
-    // The constants count the operation name (5), the spaces (4), the two sizes, and CR LF (2).
-    out.reserve(5 + 4 + 2 * DIGITS + 2 + subject.len() + sid.len() + reply.len() + reserve);
+    out.reserve(LINE_OVERHEAD_BYTES_MAX + subject.len() + sid.len() + reply.len() + reserve);
     out.extend_from_slice(if headers_bytes == 0 { b"MSG " } else { b"HMSG " });
     out.extend_from_slice(subject);
     out.extend_from_slice(b" ");
@@ -191,7 +196,7 @@ pub(super) fn decimal_into(out: &mut BytesMut, number: usize) {
 /// Appends a decimal number and CR LF.
 #[inline]
 fn size_into(out: &mut BytesMut, number: usize) {
-    let mut line = [0; DIGITS + 2];
+    let mut line = [0; DIGITS + LINE_END_BYTES];
     let (digits, end) = line.split_at_mut(DIGITS);
     end.copy_from_slice(b"\r\n");
     let begin = digits_of(number, digits);

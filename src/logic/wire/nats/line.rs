@@ -5,6 +5,8 @@ use super::{NatsError, NatsLimits};
 /// Maximum number of arguments: HMSG with a reply subject has 5.
 const ARGUMENTS: usize = 5;
 
+/// Length of CR LF.
+const LINE_END_BYTES: usize = 2;
 /// Returns true for a space or a tab, which separate arguments.
 #[inline]
 pub(super) const fn is_blank(byte: u8) -> bool {
@@ -50,7 +52,7 @@ pub(super) fn name<T: Copy>(buffer: &[u8], names: &[(&[u8], T)]) -> Result<(T, u
 pub(super) fn find(buffer: &[u8], name_bytes: usize, max: usize) -> Result<(&[u8], usize), Undecoded> {
     // The search is limited to the longest valid line with its CR LF, so an unterminated line is not buffered
     // indefinitely.
-    let longest = name_bytes.saturating_add(max).saturating_add(2);
+    let longest = name_bytes.saturating_add(max).saturating_add(LINE_END_BYTES);
     let window = buffer.get(..longest).unwrap_or(buffer);
     let Some(end) = window.iter().position(|byte| *byte == b'\n') else {
         if window.len() >= longest {
@@ -112,7 +114,7 @@ pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tok
         match rest.split_first()? {
             (b' ' | b'\t', after) => rest = after,
             (b'\n', after) => break (after, 1),
-            (b'\r', after) => break (after.strip_prefix(b"\n")?, 2),
+            (b'\r', after) => break (after.strip_prefix(b"\n")?, LINE_END_BYTES),
             // The general path decides which error a control character causes.
             (0..=b' ', _) => return None,
             _ => {
@@ -135,6 +137,8 @@ pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tok
 /// Maximum number of digits of a size for [`PlainPub::split`]. All payload limits have fewer.
 const USUAL_DIGITS: usize = 8;
 
+/// Space that a plain line reserves for its two sizes, each with a separator and a spare byte.
+const PLAIN_SIZES_BYTES_MAX: usize = 2 * (USUAL_DIGITS + 2);
 /// A complete PUB or HPUB without reply subject and with one space before each argument, as client libraries write it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlainPub<'a> {
@@ -180,7 +184,7 @@ impl<'a> PlainPub<'a> {
 #[inline(always)]
 fn usual_subject<'a>(arguments: &'a [u8], limits: &NatsLimits) -> Option<(&'a [u8], &'a [u8])> {
     let (subject, rest) = arguments.split_at_checked(token_bytes(arguments))?;
-    if subject.is_empty() || subject.len() + 2 * (USUAL_DIGITS + 2) > limits.control_line_bytes_max {
+    if subject.is_empty() || subject.len() + PLAIN_SIZES_BYTES_MAX > limits.control_line_bytes_max {
         return None;
     }
     Some((subject, rest.strip_prefix(b" ")?))
@@ -287,11 +291,11 @@ pub(super) fn message<'a>(
     let end = line_bytes.saturating_add(total);
     match buffer.get(end..) {
         Some([b'\r', b'\n', ..]) => {}
-        None | Some([] | [b'\r']) => return Err(Undecoded::Need(end.saturating_add(2))),
+        None | Some([] | [b'\r']) => return Err(Undecoded::Need(end.saturating_add(LINE_END_BYTES))),
         // The size was wrong, so the start of the next operation is unknown.
         Some(_) => return Err(NatsError::PayloadNotTerminated.into()),
     }
     let message = buffer.get(line_bytes..end).unwrap_or_default();
     let (headers, payload) = message.split_at_checked(header_bytes).unwrap_or_default();
-    Ok((headers, payload, end + 2))
+    Ok((headers, payload, end + LINE_END_BYTES))
 }

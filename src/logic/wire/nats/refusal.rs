@@ -154,7 +154,7 @@ fn escaped_into(out: &mut BytesMut, text: &[u8], max: usize, quote: u8) {
         for byte in chunk.valid().bytes() {
             match byte {
                 _ if byte == quote || byte == b'\\' => out.extend_from_slice(&[b'\\', byte]),
-                0..0x20 | 0x7f => hex_into(out, byte),
+                _ if byte.is_ascii_control() => hex_into(out, byte),
                 _ => out.extend_from_slice(&[byte]),
             }
         }

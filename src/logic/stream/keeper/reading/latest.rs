@@ -25,6 +25,10 @@ const SCANNED_BYTES: u64 = 80;
 /// Number of subject rows that one step decodes.
 const STEP_ROWS: usize = 64;
 
+/// Work of recording one candidate, in visits (see `Cache::visit`).
+const CANDIDATE_VISITS: usize = 4;
+/// Number of sequences in a subject row that are decoded for the cost of one visit.
+const SEQUENCES_PER_VISIT: usize = 4;
 /// Scan for the last message of each matching subject. The stream may change between its steps.
 #[derive(Debug)]
 pub(in crate::keeper) struct Latest {
@@ -32,8 +36,8 @@ pub(in crate::keeper) struct Latest {
     filters: Arc<[RawFilter]>,
     /// Lowest sequence that can be chosen.
     from: u64,
-    /// Number of leading filters whose subject rows are still unread. These rows replace a scan of the index before
-    /// `next`.
+    /// Number of filters whose subject rows are still unread. The rows are read from the last filter to the first. They
+    /// replace a scan of the index before `next`.
     unread: usize,
     /// Next sequence to read from the index.
     next: u64,
@@ -58,8 +62,8 @@ pub(in crate::keeper) struct Chosen {
 }
 
 impl Latest {
-    /// Begins a scan of the messages from the sequence `from` on. `unrecorded` is the field of the stream's state. If
-    /// there are more than [`CONFIG_FILTERS_MAX`] filters, they must be literal and sorted.
+    /// Begins a scan of the messages from the sequence `from` on. Subject rows cover the messages before the sequence
+    /// `unrecorded`. If there are more than [`CONFIG_FILTERS_MAX`] filters, they must be literal and sorted.
     pub(in crate::keeper) fn new(stream: StreamId, filters: Arc<[RawFilter]>, from: u64, unrecorded: u64) -> Self {
         let uses_rows = unrecorded > from && are_literal(&filters);
         let unread = if uses_rows { filters.len() } else { 0 };
@@ -91,7 +95,7 @@ impl Latest {
             true
         });
         self.next = cursor;
-        cache.visit(4 * visited);
+        cache.visit(CANDIDATE_VISITS * visited);
         result
     }
 
@@ -102,10 +106,11 @@ impl Latest {
         for _ in 0..STEP_ROWS {
             let Some(filter) = unread.next() else { return Ok(Progress::Done(())) };
             let row = subject_row(catalog, cache, self.stream, filter.as_str()).inspect_err(|_| {
+                // Request the next rows together with the missing one, to save round trips to the store.
                 let later = unread.clone().take(ROWS_AHEAD_MAX);
                 cache.want(later.map(|filter| subject_key(catalog, self.stream, filter.as_str())));
             })?;
-            cache.visit(4 + row.newest.len() / 4);
+            cache.visit(CANDIDATE_VISITS + row.newest.len() / SEQUENCES_PER_VISIT);
             self.unread -= 1;
             match row.newest.iter().rfind(|seq| **seq <= last) {
                 Some(&seq) if seq >= self.from => self.choose(catalog.hash(filter.as_str()), seq),
@@ -121,6 +126,7 @@ impl Latest {
         Ok(Progress::More)
     }
 
+    /// Records `seq` as the last message of a subject, unless a later one is known.
     fn choose(&mut self, subject: Hash, seq: u64) {
         let chosen = self.by_subject.entry(subject).or_default();
         if seq > *chosen {
@@ -161,7 +167,8 @@ impl Consumer {
         self.chosen.sequences.contains(&seq)
     }
 
-    /// Returns true if a matching message that is not open is pending or chosen, or if a scan may still choose it.
+    /// Returns true if a matching message is pending or chosen, or if a scan may still choose it. The caller must
+    /// handle open messages, which the consumer has already taken and which await an acknowledgement.
     pub(in crate::keeper) fn may_deliver(&self, seq: u64) -> bool {
         let passed = if self.chosen.is_unknown { self.position.delivered } else { self.position.looked };
         seq > passed || self.has_chosen(seq)

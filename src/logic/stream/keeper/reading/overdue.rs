@@ -109,6 +109,7 @@ impl Keeper {
     fn is_overdue(&self, stream_id: StreamId, ns: u64) -> Result<bool, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let has_ttls = stream.row.config.allow_msg_ttl && !stream.row.config.sealed;
+        // `schedule_ns` is the stream's earliest deadline, or 0 if it has none.
         if has_ttls && (1..=ns.saturating_sub(stream.lead_ns(&self.clock))).contains(&stream.state.schedule_ns) {
             return Ok(true);
         }
@@ -120,11 +121,14 @@ impl Keeper {
         if !self.is_overdue(stream, self.clock.ns)? {
             return Ok(false);
         }
-        let ns = self.catalog.stream(stream)?.aging_ns(&self.clock);
+        let stored = self.catalog.stream(stream)?;
+        let now_ns = stored.aging_ns(&self.clock);
         let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
-        let max_age = self.catalog.stream(stream)?.row.config.max_age;
-        let age_ns = ns.saturating_sub(self.catalog.stream(stream)?.born_ns(&self.clock, entry.ns));
+        let max_age = stored.row.config.max_age;
+        let age_ns = now_ns.saturating_sub(stored.born_ns(&self.clock, entry.ns));
+        // A `max_age` or `due_ns` of 0 means that there is no such limit.
         let is_too_old = max_age != 0 && entry.due_ns != NEVER_NS && age_ns >= max_age;
-        Ok((is_too_old || (1..=ns).contains(&entry.due_ns)) && !self.is_schedule(stream, entry)?)
+        let is_past_ttl = (1..=now_ns).contains(&entry.due_ns);
+        Ok((is_too_old || is_past_ttl) && !self.is_schedule(stream, entry)?)
     }
 }

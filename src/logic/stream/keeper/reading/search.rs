@@ -23,12 +23,14 @@ const PART_GROWTH: u64 = 16;
 /// Position and results of one search.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Search {
+    /// Next sequence to visit.
     next: u64,
     /// Last sequence of the stream when the search began. Later messages are ignored.
     pub(in crate::keeper) last: u64,
     is_over: bool,
     /// First sequence of the part that [`Keeper::find_last`] searches now.
     part_from: u64,
+    /// Result of a search for one message. The fields below collect the results of the callers' visitors.
     pub(in crate::keeper) found: Option<u64>,
     pub(in crate::keeper) subjects: BTreeMap<Arc<str>, u64>,
     /// Estimated memory of `subjects`.
@@ -51,6 +53,7 @@ impl Keeper {
         self.search_since(stream, from, filters, 0, visit)
     }
 
+    /// Like [`Self::search`], but skips the messages that were stored before `from_ns`.
     fn search_since(
         &mut self,
         stream: StreamId,
@@ -108,10 +111,11 @@ impl Keeper {
         let length = search.last + 1 - search.part_from;
         let keep_latest = |search: &mut Search, entry: &Entry| {
             search.found = Some(entry.seq);
+            // A short part is scanned to its end. A long one is bisected after its first match.
             length <= INDEX_BLOCK
         };
         done!(search.follow(Walk::new(spans, filters, search.last), &mut self.cache, keep_latest)?);
-        // Nothing matches after `last`, except `found`.
+        // The part was scanned to its end, so it has no match after `found`. Exclude it from the search.
         if search.next > search.last {
             search.last = search.part_from.saturating_sub(1);
         }

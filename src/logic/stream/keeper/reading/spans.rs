@@ -31,7 +31,7 @@ pub(in crate::keeper) struct Spans {
     pub(in crate::keeper) stream: StreamId,
     /// First sequence of the stream.
     pub(in crate::keeper) first: u64,
-    /// First span from which on there are no summaries.
+    /// No span from this one on has a summary.
     pub(in crate::keeper) end: u64,
     pub(in crate::keeper) hasher: SipHasher13,
     /// First span whose counts no deletion has made inexact.
@@ -132,9 +132,10 @@ impl Keeper {
     /// Reads the row that [`Self::uncount`] needs.
     pub(in crate::keeper) fn prepare_uncount(&self, stream: StreamId, seq: u64) -> Result<(), StepError> {
         let spans = self.spans(stream)?;
-        let key = spans.key(seq / SPAN);
+        let span = seq / SPAN;
+        let key = spans.key(span);
         if spans.is_log
-            && spans.is_counted(key.a)
+            && spans.is_counted(span)
             && let Err(missing @ StepError::Missing(_)) = self.cache.value(key, key.next())
         {
             return Err(missing);
@@ -145,17 +146,20 @@ impl Keeper {
     /// Updates or invalidates the summary of a span after an entry was deleted from the index.
     pub(in crate::keeper) fn uncount(&mut self, stream: StreamId, entry: &Entry) -> Result<(), ApiError> {
         let spans = self.spans(stream)?;
-        let key = spans.key(entry.seq / SPAN);
-        if key.a >= spans.end {
+        let span = entry.seq / SPAN;
+        let key = spans.key(span);
+        if span >= spans.end {
             return Ok(());
         }
-        if spans.is_counted(key.a) {
+
+        if spans.is_counted(span) {
             if spans.is_log {
                 self.lower_counts(key, entry);
                 return Ok(());
             }
-            self.summarized_mut(stream)?.counted_from = key.a + 1;
+            self.summarized_mut(stream)?.counted_from = span + 1;
         }
+        // The summary is inexact now. Delete it with the first block that becomes empty.
         if self.cache.block(stream, entry.seq).is_ok_and(<[Entry]>::is_empty) {
             self.cache.put(key, None);
         }

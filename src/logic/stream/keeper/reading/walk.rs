@@ -27,6 +27,7 @@ pub(in crate::keeper) enum Matched<'e> {
     Span(u64),
 }
 
+/// Parameters of a walk. The caller keeps the cursor, so that the walk can continue in a later step.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) struct Walk<'f> {
     spans: Spans,
@@ -84,7 +85,7 @@ impl<'f> Walk<'f> {
         &self,
         cache: &mut Cache,
         cursor: &mut u64,
-        mut passes: impl FnMut(Matched<'_>) -> bool,
+        mut visitor: impl FnMut(Matched<'_>) -> bool,
     ) -> Result<Progress, StepError> {
         let began = *cursor;
         let cost_before = cache.cost;
@@ -93,8 +94,8 @@ impl<'f> Walk<'f> {
             if has_moved && cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
                 return Ok(Progress::More);
             }
-            let next = match self.plan(cache, *cursor, &mut passes) {
-                Ok(Move::Scan(until)) => self.scan(cache, *cursor, until, &mut passes),
+            let next = match self.plan(cache, *cursor, &mut visitor) {
+                Ok(Move::Scan(until)) => self.scan(cache, *cursor, until, &mut visitor),
                 Ok(Move::To(seq)) => Ok(Continue(seq)),
                 Err(error) => Err(error),
             };
@@ -104,7 +105,8 @@ impl<'f> Walk<'f> {
                     break;
                 }
                 Ok(Continue(seq)) => *cursor = seq.min(self.last + 1),
-                // The cache is emptied only after a step that ends without missing rows.
+                // End the step without the error, because the cache is emptied only after a step without missing rows.
+                // The next step meets the error again.
                 Err(_) if has_moved => return Ok(Progress::More),
                 Err(error) => return Err(error),
             }
@@ -117,7 +119,7 @@ impl<'f> Walk<'f> {
         &self,
         cache: &mut Cache,
         from: u64,
-        passes: &mut impl FnMut(Matched<'_>) -> bool,
+        visitor: &mut impl FnMut(Matched<'_>) -> bool,
     ) -> Result<Move, StepError> {
         // The index may still have purged entries before the first sequence.
         if from < self.spans.first {
@@ -133,23 +135,30 @@ impl<'f> Walk<'f> {
             return Ok(Move::Scan(span_last));
         }
 
+        // Find the first summary from this span on. A summary's key has the number of its span in `a`.
         let end = self.spans.key(self.spans.end.min(self.last / SPAN + 1));
-        let next = cache.first_before(self.spans.key(span), end)?.unwrap_or(end);
-        if next.a > span {
-            return self.plan_without_summary(cache, span, next.a * SPAN - 1);
+        let summary_key = cache.first_before(self.spans.key(span), end)?.unwrap_or(end);
+        let summarized_span = summary_key.a;
+        if summarized_span > span {
+            return self.plan_without_summary(cache, span, summarized_span * SPAN - 1);
         }
-        let value = cache.value(next, end).ok().flatten();
+
+        let value = cache.value(summary_key, end).ok().flatten();
         let Some((bytes, summary)) = value.and_then(|value| Some((value.len(), Summary::decode(value)?))) else {
             return self.plan_without_summary(cache, span, span_last);
         };
-        let is_early = summary.latest_ns < self.from_ns;
-        let count = if is_early { Some(0) } else { summary.count(self.filters, self.spans.hasher) };
+        let is_too_early = summary.latest_ns < self.from_ns;
+        let count = if is_too_early { Some(0) } else { summary.count(self.filters, self.spans.hasher) };
         let visited = self.filters.len().max(1) * (summary.group_count + bytes / SEARCHED_BYTES_PER_VISIT);
         cache.visit(1 + visited);
 
         let is_exact = self.counts && self.spans.is_counted(span) && span_last <= self.last;
-        let is_passed = count.is_some_and(|count| count == 0 || (is_exact && passes(Matched::Span(count))));
-        Ok(if is_passed { Move::To(span_last + 1) } else { Move::Scan(span_last) })
+        let skips_span = match count {
+            Some(0) => true,
+            Some(count) if is_exact => visitor(Matched::Span(count)),
+            _ => false,
+        };
+        Ok(if skips_span { Move::To(span_last + 1) } else { Move::Scan(span_last) })
     }
 
     /// Plans the move into a span without a valid summary, and writes the summary if possible. No span up to the
@@ -169,7 +178,7 @@ impl<'f> Walk<'f> {
         cache: &mut Cache,
         from: u64,
         until: u64,
-        passes: &mut impl FnMut(Matched<'_>) -> bool,
+        visitor: &mut impl FnMut(Matched<'_>) -> bool,
     ) -> Result<ControlFlow<u64, u64>, StepError> {
         let until = until.min(self.last);
         let entries = cache.entries(self.spans.stream, from, until)?;
@@ -177,7 +186,7 @@ impl<'f> Walk<'f> {
         let mut compared = 0;
         for entry in entries.iter().take_while(|entry| entry.seq <= until) {
             compared += 1;
-            if entry.ns >= self.from_ns && matches(self.filters, &entry.subject) && !passes(Matched::Message(entry)) {
+            if entry.ns >= self.from_ns && matches(self.filters, &entry.subject) && !visitor(Matched::Message(entry)) {
                 next = Break(entry.seq);
                 break;
             }

@@ -149,6 +149,7 @@ impl Keeper {
         self.advise_about_consumer(id, token, "consumer_action", json!({ "action": word }))
     }
 
+    /// Publishes an advisory about a stream. `token` names the event in the subject, and `kind` in the body's `type`.
     pub(in crate::keeper) fn advise_about_stream(
         &mut self,
         id: StreamId,
@@ -160,6 +161,7 @@ impl Keeper {
         self.advise_about(id, &format!("STREAM.{token}.{stream}"), kind, details)
     }
 
+    /// Like [`Self::advise_about_stream`], but for a consumer.
     pub(in crate::keeper) fn advise_about_consumer(
         &mut self,
         id: ConsumerId,
@@ -190,7 +192,7 @@ impl Keeper {
     }
 
     /// Publishes an advisory, and passes it to its stream. `name` is the subject after `$JS.EVENT.ADVISORY.`. `failed`
-    /// is the consumer, if the advisory is about a delivery.
+    /// is the consumer whose delivery failed, if the advisory is about a delivery.
     pub(in crate::keeper) fn send_advisory(&mut self, name: &str, facts: &Value, failed: Option<ConsumerId>) {
         let subject = format!("{EVENT_PREFIX}ADVISORY.{name}");
         let payload = Bytes::from(facts.to_string());

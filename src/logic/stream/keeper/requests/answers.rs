@@ -1,4 +1,5 @@
-//! Builds the JSON responses and status messages of the JetStream API.
+//! Builds the JSON responses and status messages of the JetStream API, and rewrites the headers of stored messages for
+//! delivery.
 
 use bytes::Bytes;
 use glocal_core::home::PATH_HEADER;
@@ -56,7 +57,7 @@ impl Answer {
         Self::status(to, &format!("503\r\nNats-Subject: {subject}")).unordered()
     }
 
-    /// Marks a status that belongs to no pull.
+    /// Marks a status that belongs to no pull, so that it need not keep its order among deliveries.
     pub(in crate::keeper) fn unordered(self) -> Self {
         Self { is_delivery: false, ..self }
     }
@@ -120,9 +121,12 @@ impl Keeper {
     /// Returns the error response to a refused operation, or `None` if the operation gets no response.
     pub(crate) fn refusal(&self, operation: &Operation, error: &ApiError) -> Option<Answer> {
         // Until the catalog is loaded, the stream is unknown. The publisher still gets the error.
-        let knows_stream = operation.is_publish() && self.is_open();
-        let stream = if knows_stream { self.confirming_stream(&operation.subject) } else { Some("") };
-        let stream = match stream {
+        let can_find_stream = operation.is_publish() && self.is_open();
+        if !can_find_stream {
+            return operation.refusal(error, "");
+        }
+
+        let stream = match self.confirming_stream(&operation.subject) {
             Some(name) => name,
             None if operation.is_of_device() => "",
             None => return None,
@@ -178,43 +182,49 @@ pub(in crate::keeper) fn merged(mut object: Value, more: Value) -> Value {
     object
 }
 
-/// Returns a header block that starts with the headers in `facts`. An existing header is omitted if `facts` has its
+/// Returns a header block that starts with the headers in `added`. An existing header is omitted if `added` has its
 /// name, if its name starts with a prefix in `dropped`, or if the block would be too large.
-pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: &[&str]) -> Bytes {
+pub(in crate::keeper) fn rewrite(block: &[u8], added: &[(&str, &str)], dropped: &[&str]) -> Bytes {
     const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
+    const BLOCK_END: &[u8] = b"\r\n";
+
     let mut out = FIRST_LINE.to_vec();
-    for (name, value) in facts {
+    for (name, value) in added {
         out.extend_from_slice(format!("{name}: {value}\r\n").as_bytes());
     }
+    let added_end = out.len();
 
-    let facts_end = out.len();
+    // Copy the existing headers, which follow the block's first line.
     for line in block.split_inclusive(|byte| *byte == b'\n').skip(1) {
         let Some(name) = line.iter().position(|byte| *byte == b':').and_then(|end| line.get(..end)) else { continue };
-        let is_replaced = facts.iter().any(|(fact, _)| name == fact.as_bytes());
-        let is_dropped = || dropped.iter().any(|start| name.starts_with(start.as_bytes()));
+        let is_replaced = added.iter().any(|(added_name, _)| name == added_name.as_bytes());
+        if !line.ends_with(b"\n") || is_replaced {
+            continue;
+        }
         // Some clients join a line that begins with a space to the one before it.
-        let extends_fact =
-            !facts.is_empty() && out.len() == facts_end && line.first().is_some_and(u8::is_ascii_whitespace);
-        if line.ends_with(b"\n") && !is_replaced && !extends_fact && !is_dropped() {
+        let extends_added =
+            !added.is_empty() && out.len() == added_end && line.first().is_some_and(u8::is_ascii_whitespace);
+        if !extends_added && !dropped.iter().any(|prefix| name.starts_with(prefix.as_bytes())) {
             out.extend_from_slice(line);
         }
     }
 
-    if out.len() + 2 > HEADERS_BYTES_MAX {
-        out.truncate(facts_end);
+    if out.len() + BLOCK_END.len() > HEADERS_BYTES_MAX {
+        out.truncate(added_end);
         // Keep the sender and the origin. Otherwise, a publisher could remove them by sending large headers.
         let sender = sender::read(block).map(|name| format!("{SENDER_HEADER}: {name}\r\n"));
         let origin = if dropped.contains(&ORIGIN_HEADER) { None } else { origin_lines(block) };
         for lines in sender.into_iter().chain(origin) {
-            if out.len() + lines.len() + 2 <= HEADERS_BYTES_MAX {
+            if out.len() + lines.len() + BLOCK_END.len() <= HEADERS_BYTES_MAX {
                 out.extend_from_slice(lines.as_bytes());
             }
         }
     }
+
     if out == FIRST_LINE {
         return Bytes::new();
     }
-    out.extend_from_slice(b"\r\n");
+    out.extend_from_slice(BLOCK_END);
     out.into()
 }
 

@@ -76,6 +76,17 @@ impl Keeper {
         let mut content = done!(self.carry_out(&tokens, operation)?);
         self.note_api_request(&tokens);
         fit_keys(&mut content, operation);
+        self.respond_to_api_request(request, &tokens, content, operation)
+    }
+
+    /// Queues the response to an API request, and charges the tenant for its size.
+    fn respond_to_api_request(
+        &mut self,
+        request: &str,
+        tokens: &[&str],
+        content: Value,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
         let Some(to) = operation.reply.clone() else {
             // The response was built even though it is not sent, so the tenant is charged for it.
             self.cache.cost += content.to_string().len() as u64;
@@ -83,7 +94,8 @@ impl Keeper {
         };
         let is_push_creation = matches!(*tokens, ["CONSUMER", "CREATE" | "DURABLE", ..])
             && content.pointer("/config/deliver_subject").is_some();
-        // A nats-py watcher assumes that a bucket is empty if it reads "nothing pending" before the first message.
+        // Order the response among the consumer's deliveries. A nats-py watcher assumes that a bucket is empty if it
+        // reads "nothing pending" before the first message.
         let is_delivery = match *tokens {
             ["CONSUMER", "INFO", stream, name] => {
                 self.catalog.consumer_id(stream, name).is_ok_and(|id| self.consumers().is_listening(id, &to))

@@ -53,11 +53,12 @@ pub(in crate::keeper) enum Purpose {
     Define,
 }
 
-/// Work of one step, or of a few. The number is the position of a change in its set.
+/// Unit of work that takes one or a few steps. The index is the position of a change in its set.
 #[derive(Clone, Copy, Debug)]
 enum Task {
     /// Adds the change to the draft.
     Read(usize),
+    /// Runs the checks of the equivalent single request.
     Check(usize),
     /// Checks whether the stream takes over a subject from another stream.
     FindTaken(usize),
@@ -67,6 +68,7 @@ enum Task {
     Decide,
     /// Applies the changes of all streams that exchange subjects.
     Move,
+    /// Applies one change.
     Make(usize),
     /// Applies the new limits of a stream.
     Settle(usize),
@@ -78,9 +80,11 @@ enum Rank {
     Stream,
     /// A work queue's consumer releases its subjects before another consumer takes them.
     NarrowedWorkers,
+    /// Any other update of a work queue's consumer.
     Workers,
     /// From this rank on, a long change yields to other operations, as its single request would.
     Reader,
+    /// A new consumer comes last, when the others have released its subjects.
     NewConsumer,
 }
 
@@ -99,7 +103,9 @@ pub(in crate::keeper) struct ChangeSet {
     added_bytes: u64,
     /// Changes of the streams that exchange subjects.
     moving: BTreeSet<usize>,
+    /// Errors of the refused changes, by index.
     refusals: BTreeMap<usize, ApiError>,
+    /// Indexes of the changes that have been applied.
     made: Vec<usize>,
 }
 
@@ -114,12 +120,16 @@ impl Operation {
 }
 
 impl ChangeSet {
+    /// Plans the checks of a set. Streams come before consumers, because a consumer is checked against its stream.
     pub(in crate::keeper) fn new(changes: Vec<Change>, purpose: Purpose) -> Self {
         let is_consumer = |index: &usize| changes.get(*index).is_some_and(|change| change.consumer().is_some());
         let (consumers, streams): (Vec<_>, Vec<_>) = (0..changes.len()).partition(is_consumer);
-        let all = || streams.iter().chain(&consumers).copied();
-        let links = streams.iter().flat_map(|index| [Task::FindTaken(*index), Task::FindGiven(*index)]);
-        let tasks = all().map(Task::Read).chain(all().map(Task::Check)).chain(links).chain([Task::Decide]).collect();
+
+        let mut tasks = VecDeque::new();
+        tasks.extend(streams.iter().chain(&consumers).copied().map(Task::Read));
+        tasks.extend(streams.iter().chain(&consumers).copied().map(Task::Check));
+        tasks.extend(streams.iter().flat_map(|index| [Task::FindTaken(*index), Task::FindGiven(*index)]));
+        tasks.push_back(Task::Decide);
         Self {
             changes,
             purpose,
@@ -176,6 +186,7 @@ impl ChangeSet {
                 format!("at most {MOVING_STREAMS_MAX} streams exchange subjects at once: move some of them first");
             self.refusals.entry(*surplus).or_insert_with(|| ApiError::stream_config(reason));
         }
+        // A site skips the refused definitions. The rest is checked again, because it may depend on them.
         if self.purpose == Purpose::Define && !self.refusals.is_empty() {
             let changes = std::mem::take(&mut self.changes).into_iter().enumerate();
             let rest = changes.filter(|(index, _)| !self.refusals.contains_key(index)).map(|(_, change)| change);
@@ -298,19 +309,14 @@ impl Keeper {
     fn do_task(&mut self, set: &mut ChangeSet, task: Task) -> Result<Progress, StepError> {
         match task {
             Task::Read(index) => self.read_change(set, index)?,
+            // Skip the checks of a change that has no effect or is already refused.
             Task::Check(index) | Task::FindTaken(index) | Task::FindGiven(index)
                 if !set.ranks.contains_key(&index) || set.refusals.contains_key(&index) => {}
             Task::Check(index) => return self.check_change(set, index),
             Task::FindTaken(index) => return self.find_taken(set, index),
             Task::FindGiven(index) => return self.find_given(set, index),
             Task::Decide => set.decide(),
-            Task::Move => {
-                let mut moving = Vec::from_iter(set.moving.iter().copied());
-                // Marked streams go first, so that a stream's first definition finds the move in the other definitions.
-                let id = |index: &usize| self.catalog.stream_id(&set.changes.get(*index)?.stream).ok();
-                moving.sort_by_key(|index| !id(index).is_some_and(|id| self.catalog.marked.contains(&id)));
-                moving.into_iter().try_for_each(|index| self.make_stream(set, index))?;
-            }
+            Task::Move => self.apply_moving_streams(set)?,
             Task::Make(index) => return self.make_change(set, index),
             Task::Settle(index) => {
                 self.job().may_step_aside = true;
@@ -320,6 +326,15 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
+    /// Applies the changes of all streams that exchange subjects.
+    fn apply_moving_streams(&mut self, set: &mut ChangeSet) -> Result<(), ApiError> {
+        let mut moving = Vec::from_iter(set.moving.iter().copied());
+        // Marked streams go first. Their definitions then already show the move when another stream gets its first
+        // definition.
+        let stream_id = |index: &usize| self.catalog.stream_id(&set.changes.get(*index)?.stream).ok();
+        moving.sort_by_key(|index| !stream_id(index).is_some_and(|id| self.catalog.marked.contains(&id)));
+        moving.into_iter().try_for_each(|index| self.make_stream(set, index))
+    }
     fn make_change(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
         let change = set.change(index)?;
         let Some(name) = change.consumer() else { return Ok(Progress::Done(self.make_stream(set, index)?)) };

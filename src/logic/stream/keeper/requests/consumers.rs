@@ -72,7 +72,8 @@ impl Keeper {
         self.catalog.insert_consumer(consumer);
     }
 
-    /// Makes a stream with retention by interest check the messages that a consumer has needed so far.
+    /// Schedules a check of the messages that a consumer has not finished, if its stream has retention by interest. The
+    /// stream deletes those that no consumer needs any more.
     fn check_interest(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         if self.catalog.stream(id.stream)?.row.config.retention != Retention::Interest {
             return Ok(());

@@ -3,6 +3,7 @@
 
 use glocal_core::home::KEYS_HEADER;
 use glocal_core::jetstream::ORDER_KEY;
+use serde_json::Map;
 use serde_json::{Value, json};
 
 use crate::keeper::Operation;
@@ -27,23 +28,29 @@ pub(in crate::keeper) fn fit_keys(content: &mut Value, operation: &Operation) {
 fn remove_added(info: &mut Value) {
     let Some(info) = info.as_object_mut() else { return };
     info.remove("num_dead");
-    for (key, value) in info {
-        let copies = match (key.as_str(), value) {
-            ("mirror", mirror) => std::slice::from_mut(mirror),
-            ("sources", Value::Array(sources)) => sources.as_mut_slice(),
-            ("config", Value::Object(config)) => {
-                // Move the setting into the metadata, so that it survives if the client sends the configuration back.
-                if let Some(max) = config.remove("max_ack_pending_per_subject")
-                    && let Value::Object(metadata) = config.entry("metadata").or_insert(json!({}))
-                {
-                    metadata.insert(ORDER_KEY.to_owned(), max.to_string().into());
-                }
-                continue;
-            }
-            _ => continue,
-        };
-        for copy in copies.iter_mut().filter_map(Value::as_object_mut) {
-            copy.retain(|key, _| KEYS_OF_COPY.contains(&key.as_str()));
-        }
+    if let Some(Value::Object(config)) = info.get_mut("config") {
+        move_order_to_metadata(config);
+    }
+    if let Some(mirror) = info.get_mut("mirror") {
+        retain_nats_keys(mirror);
+    }
+    if let Some(Value::Array(sources)) = info.get_mut("sources") {
+        sources.iter_mut().for_each(retain_nats_keys);
+    }
+}
+
+/// Moves the limit per subject into the metadata, so that it survives if the client sends the configuration back.
+fn move_order_to_metadata(config: &mut Map<String, Value>) {
+    if let Some(max) = config.remove("max_ack_pending_per_subject")
+        && let Value::Object(metadata) = config.entry("metadata").or_insert(json!({}))
+    {
+        metadata.insert(ORDER_KEY.to_owned(), max.to_string().into());
+    }
+}
+
+/// Removes Glocal's own keys from the information about a source or mirror.
+fn retain_nats_keys(source: &mut Value) {
+    if let Some(source) = source.as_object_mut() {
+        source.retain(|key, _| KEYS_OF_COPY.contains(&key.as_str()));
     }
 }

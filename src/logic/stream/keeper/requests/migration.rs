@@ -82,20 +82,23 @@ impl Keeper {
             let reason = "only an administrator of the tenant may migrate or import streams";
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }
+        // Only some actions have a JSON body, and only some need an existing stream, so both errors are deferred.
         let request = || read_json::<Request>(&operation.payload);
-        let is_of_values = name == RETAINED_STREAM;
-        let closed = if is_of_values { self.catalog.stream_id(name) } else { self.catalog.closed_id(name) };
+        let is_retained = name == RETAINED_STREAM;
+        let target = if is_retained { self.catalog.stream_id(name) } else { self.catalog.closed_id(name) };
+
+        // `BEGIN` and `OPEN` respond with the stream's information. The other actions return their own responses.
         let stream = match action {
             "CHECK" => return self.check_migration(name, &request()?, operation),
-            "BEGIN" if is_of_values && request()?.import.is_some() => self.begin_values()?,
-            "OPEN" if is_of_values => closed?,
-            "CONSUMER" | "UNFINISHED" if is_of_values => return Err(ApiError::bad_request().into()),
-            "UNFINISHED" => return self.add_unfinished(closed?, &request()?),
+            "BEGIN" if is_retained && request()?.import.is_some() => self.begin_values()?,
             "BEGIN" => done!(self.begin_migration(name, &request()?, operation)?),
-            "HOLD" => return Ok(Progress::Done(self.hold_payload(closed?, operation)?)),
-            "STORE" => return self.unpack(closed?, operation),
-            "CONSUMER" => return self.place_consumer(closed?, &request()?, operation),
-            "OPEN" => done!(self.open_migrated(closed?, &request()?)?),
+            "HOLD" => return Ok(Progress::Done(self.hold_payload(target?, operation)?)),
+            "STORE" => return self.unpack(target?, operation),
+            "CONSUMER" | "UNFINISHED" if is_retained => return Err(ApiError::bad_request().into()),
+            "CONSUMER" => return self.place_consumer(target?, &request()?, operation),
+            "UNFINISHED" => return self.add_unfinished(target?, &request()?),
+            "OPEN" if is_retained => target?,
+            "OPEN" => done!(self.open_migrated(target?, &request()?)?),
             _ => return Err(ApiError::bad_request().into()),
         };
         let migration = json!({ "migration": self.catalog.stream(stream)?.row.migration });
@@ -122,6 +125,7 @@ impl Keeper {
         Err(ApiError::new(ErrorKind::StreamExists, format!("{reason}: delete it with 'glocal stream delete'")))
     }
 
+    /// Serves `BEGIN`. A stream that is already open stays unchanged.
     fn begin_migration(
         &mut self,
         name: &str,
@@ -194,6 +198,7 @@ impl Keeper {
         Ok(())
     }
 
+    /// Serves `CONSUMER`: creates a consumer at the position that it had on the other server.
     fn place_consumer(
         &mut self,
         stream: StreamId,
@@ -218,6 +223,7 @@ impl Keeper {
 
         let state = self.state(stream)?;
         let start_seq = request.position.map_or(request.start_seq, |position| position.looked.saturating_add(1));
+        // The upper bound keeps later sums of sequences from overflowing.
         let mut first = start_seq.clamp(state.first, 2 * FIRST_SEQUENCE_MAX.max(state.first));
         if let Some(ns) = time_of(request.start_time.as_deref())? {
             self.job().turn_to(Owner::Stream(stream));
@@ -231,6 +237,7 @@ impl Keeper {
         Ok(Progress::Done(self.consumer_info(id)?))
     }
 
+    /// Serves `OPEN`: claims the stream's subjects, and opens it to clients.
     fn open_migrated(&mut self, id: StreamId, request: &Request) -> Result<Progress<StreamId>, StepError> {
         let stream = self.catalog.stream(id)?;
         let (config, filters, state) = (stream.row.config.clone(), stream.filters.clone(), stream.state);

@@ -44,6 +44,12 @@ const DELETED_SEQUENCE_BYTES: usize = 64;
 /// Maximum number of closed streams that a list names.
 const CLOSED_NAMES_LISTED: usize = 64;
 
+/// Work of matching one subject filter for a list of streams, in visits (see `Cache::visit`).
+const LISTED_FILTER_VISITS: usize = 4;
+/// Maximum number of bytes that a JSON escape adds to one byte of text.
+const ESCAPE_BYTES_MAX: usize = 5;
+/// Size of the quotes, the colon, the comma and the largest count around a subject in JSON, in bytes.
+const ITEM_OVERHEAD_BYTES: usize = 24;
 /// Number of messages of each subject.
 type SubjectCounts = BTreeMap<Arc<str>, u64>;
 
@@ -54,6 +60,19 @@ pub(in crate::keeper) struct StreamDescription {
     counts_subjects: bool,
 }
 
+/// One page of a stream's subjects.
+struct SubjectPage {
+    /// Number of messages of each subject on the page.
+    counts: Map<String, Value>,
+    /// The keys `total`, `offset` and `limit` of the response.
+    range: Value,
+}
+
+impl SubjectPage {
+    fn empty() -> Self {
+        Self { counts: Map::new(), range: json!({ "total": 0, "offset": 0, "limit": 0 }) }
+    }
+}
 impl Keeper {
     pub(in crate::keeper) fn create_stream(
         &mut self,
@@ -87,7 +106,7 @@ impl Keeper {
         }
     }
 
-    /// Checks a client's new stream. Returns the agent of its mappings.
+    /// Checks a client's new stream. Returns the client identity under which its subject mappings publish.
     pub(super) fn check_stream_creation(
         &mut self,
         draft: &Draft,
@@ -117,6 +136,7 @@ impl Keeper {
         Ok(stream_id)
     }
 
+    /// Checks a new stream against the quota, the other streams and its origins.
     pub(in crate::keeper) fn check_new_stream(
         &mut self,
         draft: &Draft,
@@ -137,7 +157,7 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Checks the mark in a request. `old` is the stream that the request updates.
+    /// Checks the mark that declares a stream to exist at every site. `old` is the stream that the request updates.
     pub(super) fn check_mark(&self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
         config.check_mark(self.site().is_none())?;
         match self.copies_view().added_offer_bytes(config, old) {
@@ -208,32 +228,42 @@ impl Keeper {
     ) -> Result<Progress<Value>, StepError> {
         let (config, filters) = self.read_update(name, operation)?;
         let stream_id = self.catalog.stream_id(name)?;
-        // Apply the update only once: another update may run while this one is set aside, and must not be undone.
+        let permissions = &*operation.permissions;
+
+        // The job may be set aside only after the update was applied. It must not apply the update again then, because
+        // that could undo another update that has run meanwhile.
         let is_applied = self.job().may_step_aside;
-        if is_applied || self.catalog.stream(stream_id)?.row.config == config {
-            if !is_applied {
-                self.copies().plan_sources(stream_id, Some(&*operation.permissions))?;
-                self.copies().adopt_refused(stream_id, &*operation.permissions)?;
-                self.adopt_mappings(stream_id, &*operation.permissions)?;
-                self.check_mark(&config, Some(stream_id))?;
-                self.copies().define(stream_id, Some(&config), &*operation.permissions)?;
+        if !is_applied {
+            if self.catalog.stream(stream_id)?.row.config != config {
+                let mapped_by =
+                    done!(self.check_stream_update(&Draft::default(), stream_id, &config, &filters, permissions)?);
+                let row = StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) };
+                self.replace_stream(stream_id, row, filters, permissions)?;
+                // The next steps find the new configuration, apply its limits, and send the response.
+                return Ok(Progress::More);
             }
-            self.job().may_step_aside = true;
-            done!(self.settle(stream_id)?);
-            return Ok(Progress::Done(self.configured(stream_id, operation)?));
+            self.adopt_stream(stream_id, &config, permissions)?;
         }
 
-        let permissions = &*operation.permissions;
-        let mapped_by =
-            done!(self.check_stream_update(&Draft::default(), stream_id, &config, &filters, permissions)?);
-        self.replace_stream(
-            stream_id,
-            StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) },
-            filters,
-            permissions,
-        )?;
-        // The next steps find the new configuration, apply its limits, and send the response.
-        Ok(Progress::More)
+        self.job().may_step_aside = true;
+        done!(self.settle(stream_id)?);
+        Ok(Progress::Done(self.configured(stream_id, operation)?))
+    }
+
+    /// Renews the sources, mappings and definition of a stream under the permissions of an update's sender. This
+    /// happens even if the update changes no setting.
+    fn adopt_stream(
+        &mut self,
+        stream_id: StreamId,
+        config: &StreamConfig,
+        permissions: &dyn Permissions,
+    ) -> Result<(), StepError> {
+        self.copies().plan_sources(stream_id, Some(permissions))?;
+        self.copies().adopt_refused(stream_id, permissions)?;
+        self.adopt_mappings(stream_id, permissions)?;
+        self.check_mark(config, Some(stream_id))?;
+        self.copies().define(stream_id, Some(config), permissions)?;
+        Ok(())
     }
 
     /// Checks that a stream may get another configuration. Returns the agent of its mappings.
@@ -407,7 +437,6 @@ impl Keeper {
             self.check_search(stream_id, &filters, &*operation.permissions)?;
         }
         let state = self.state(stream_id)?;
-        let page_bytes = self.page_bytes();
         let job = self.job();
         job.may_step_aside = true;
         // Each step must make the same searches, so this is decided once, however the stream grows.
@@ -415,25 +444,17 @@ impl Keeper {
             let counts_subjects = state.unrecorded == 0 && state.messages <= COUNTED_MESSAGES;
             job.put_state(StreamDescription { counts_subjects });
         }
-        let is_counted = job.state::<StreamDescription>().counts_subjects;
-        let deleted = if query.deleted_details { done!(self.deleted(stream_id)?) } else { Vec::new() };
-        let count = if is_counted { done!(self.count_subjects(stream_id, &[])?).map_or(0, BTreeMap::len) } else { 0 };
+        let counts_subjects = job.state::<StreamDescription>().counts_subjects;
 
-        let mut subjects = Map::new();
-        let mut page = json!({ "total": 0, "offset": 0, "limit": 0 });
-        if !filters.is_empty() {
-            let all = done!(self.count_subjects(stream_id, &filters)?).ok_or_else(ApiError::too_many_subjects)?;
-            // nats.js computes its offsets from the first page, so all pages have the same length.
-            let largest_bytes = all.keys().map(|subject| item_bytes(subject)).max().unwrap_or(1);
-            let length = (page_bytes / largest_bytes).max(1);
-            for (subject, messages) in all.iter().skip(query.offset).take(length) {
-                check_subject(&*operation.permissions, subject)?;
-                subjects.insert(subject.to_string(), (*messages).into());
-            }
-            let total = all.len();
-            page = json!({ "total": total, "offset": query.offset.min(total), "limit": length.min(total) });
-            self.cache.visit(total);
-        }
+        // Run the searches that the request asks for.
+        let deleted = if query.deleted_details { done!(self.deleted(stream_id)?) } else { Vec::new() };
+        let count =
+            if counts_subjects { done!(self.count_subjects(stream_id, &[])?).map_or(0, BTreeMap::len) } else { 0 };
+        let SubjectPage { counts: subjects, range } = if filters.is_empty() {
+            SubjectPage::empty()
+        } else {
+            done!(self.subject_page(stream_id, &filters, query.offset, &*operation.permissions)?)
+        };
 
         // A mirror never has two messages under one sequence, and its times are not those of this store.
         let reports_resumptions = query.glocal_resumed && self.catalog.stream(stream_id)?.row.config.mirror.is_none();
@@ -449,7 +470,33 @@ impl Keeper {
             "glocal_refusal": refusal,
             "glocal_foreign_seq": if query.glocal_foreign_seq { Some(foreign_seq) } else { None },
         });
-        Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, page)))
+        Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, range)))
+    }
+
+    /// Returns the page of the matching subjects that begins at `offset`.
+    fn subject_page(
+        &mut self,
+        stream_id: StreamId,
+        filters: &[RawFilter],
+        offset: usize,
+        permissions: &dyn Permissions,
+    ) -> Result<Progress<SubjectPage>, StepError> {
+        let page_bytes = self.page_bytes();
+        let all = done!(self.count_subjects(stream_id, filters)?).ok_or_else(ApiError::too_many_subjects)?;
+        // nats.js computes its offsets from the first page, so all pages have the same length.
+        let largest_bytes = all.keys().map(|subject| item_bytes(subject)).max().unwrap_or(1);
+        let length = (page_bytes / largest_bytes).max(1);
+
+        let mut counts = Map::new();
+        for (subject, messages) in all.iter().skip(offset).take(length) {
+            check_subject(permissions, subject)?;
+            counts.insert(subject.to_string(), (*messages).into());
+        }
+
+        let total = all.len();
+        let range = json!({ "total": total, "offset": offset.min(total), "limit": length.min(total) });
+        self.cache.visit(total);
+        Ok(Progress::Done(SubjectPage { counts, range }))
     }
 
     /// Returns the number of messages of each matching subject, or `None` if there are too many subjects.
@@ -487,6 +534,7 @@ impl Keeper {
         Ok(Progress::Done(search.sequences.iter().copied().chain(last_gap).take(sequences_max).collect()))
     }
 
+    /// Returns one page of the streams that the sender may see, sorted by name.
     pub(in crate::keeper) fn list_streams(
         &mut self,
         names_only: bool,
@@ -494,32 +542,45 @@ impl Keeper {
         permissions: &dyn Permissions,
     ) -> Result<Value, StepError> {
         let wanted = optional_filter(&query.subject)?;
-        let fits = |stream: &Stream| {
-            wanted.iter().all(|wanted| stream.subjects().iter().any(|one| subject_overlaps(one, wanted)))
-        };
-        let present = || self.catalog.streams.iter().filter(|(_, one)| one.row.is_visible() && !one.row.is_closed());
-        // Clients look for an object store by its subjects, and a mirror has none.
-        let is_stored = present().any(|(_, stream)| fits(stream));
-        let is_mirrored = |stream: &Stream| !is_stored && wanted.iter().all(|wanted| stream.mirrors_bucket(wanted));
-        let is_listed = listed_for(permissions);
-        let streams = present().filter(|(_, stream)| fits(stream) || is_mirrored(stream));
-        let streams = streams.filter(|(_, stream)| is_listed(&stream.row.config.name));
-        let mut streams: Vec<_> = streams.map(|(stream_id, stream)| (&stream.row.config.name, *stream_id)).collect();
-        streams.sort_unstable();
-        self.cache.visit(4 * self.catalog.filters.len() + self.catalog.consumers.len());
+        self.cache.visit(LISTED_FILTER_VISITS * self.catalog.filters.len() + self.catalog.consumers.len());
+        let streams = self.matching_streams(&wanted, permissions);
+
         let items = streams.iter().skip(query.offset).filter_map(|(name, stream_id)| {
             if names_only { Some(json!(name)) } else { self.stream_info(*stream_id, Value::Null).ok() }
         });
         let page_length = if names_only { NAMES_PAGE_MAX } else { LIST_PAGE_MAX };
-        let page = Page { total: streams.len(), offset: query.offset, limit: page_length };
-        // Closed streams are listed under `missing`, where nats-server lists the streams that are offline.
-        let closed = self.catalog.streams.values().filter(|one| one.row.is_closed() && !names_only);
+        let page = self.page("streams", Page { total: streams.len(), offset: query.offset, limit: page_length }, items);
+        Ok(if names_only { page } else { merged(page, self.closed_streams_info()) })
+    }
+
+    /// Returns the names and ids of the open streams that match the filters and that the sender may see, sorted.
+    fn matching_streams(&self, filters: &[RawFilter], permissions: &dyn Permissions) -> Vec<(&String, StreamId)> {
+        let matches = |stream: &Stream| {
+            filters.iter().all(|filter| stream.subjects().iter().any(|subject| subject_overlaps(subject, filter)))
+        };
+        let open = self.catalog.streams.iter().filter(|(_, stream)| stream.row.is_visible() && !stream.row.is_closed());
+        let has_match = open.clone().any(|(_, stream)| matches(stream));
+        let is_listed = listed_for(permissions);
+
+        let mut streams = Vec::new();
+        for (stream_id, stream) in open {
+            // Clients look for an object store by its subjects, and a mirror has none.
+            let is_mirror = !has_match && filters.iter().all(|filter| stream.mirrors_bucket(filter));
+            if (is_mirror || matches(stream)) && is_listed(&stream.row.config.name) {
+                streams.push((&stream.row.config.name, *stream_id));
+            }
+        }
+        streams.sort_unstable();
+        streams
+    }
+
+    /// Lists the closed streams under `missing`, where nats-server lists the streams that are offline.
+    fn closed_streams_info(&self) -> Value {
+        let closed = self.catalog.streams.values().filter(|stream| stream.row.is_closed());
         let omitted = NonZero::new(closed.clone().count().saturating_sub(CLOSED_NAMES_LISTED));
-        let closed: Vec<_> = closed.map(|one| &one.row.config.name).take(CLOSED_NAMES_LISTED).collect();
-        Ok(merged(
-            self.page("streams", page, items),
-            json!({ "missing": Some(closed).filter(|names| !names.is_empty()), "glocal_missing_omitted": omitted }),
-        ))
+        let names: Vec<_> = closed.map(|stream| &stream.row.config.name).take(CLOSED_NAMES_LISTED).collect();
+        let missing = if names.is_empty() { None } else { Some(names) };
+        json!({ "missing": missing, "glocal_missing_omitted": omitted })
     }
 
     /// Returns the information about a stream. `more` has further keys of its state.
@@ -548,10 +609,10 @@ impl Keeper {
 /// Returns the largest size of a subject with its count in JSON.
 fn item_bytes(subject: &str) -> usize {
     let escapes = subject.bytes().filter(|byte| byte.is_ascii_control() || b"\"\\".contains(byte)).count();
-    // An escape adds at most 5 bytes. The quotes, the colon, the comma and the largest count take 24 bytes.
-    subject.len() + 5 * escapes + 24
+    subject.len() + ESCAPE_BYTES_MAX * escapes + ITEM_OVERHEAD_BYTES
 }
 
+/// Parses the configuration in a request, which must have the stream name of the request's subject.
 pub(in crate::keeper) fn read_config(name: &str, body: &[u8]) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
     check_configurable(name)?;
     let (config, filters) = StreamConfig::read(body)?;

@@ -13,6 +13,11 @@ use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 use crate::keeper::{Keeper, Progress};
 use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 
+/// Maximum number of unused filters that one admission evicts. This frees enough memory for the largest request, and
+/// maintenance evicts the rest.
+const EVICTIONS_MAX: usize = 4 * MQTT_STEP_ITEMS_MAX;
+/// The margin of [`Sessions::has_ample_memory`] is at most the memory limit divided by this number.
+const AMPLE_MARGIN_DIVISOR: u64 = 8;
 /// Returns the client identity in a session key: `<region>/<agent>`, or the uid of a certificate without these parts.
 pub(super) fn name_in_key(key: &str) -> &str {
     let owner = key.split_once(' ').map_or(key, |(owner, _client_id)| owner);
@@ -20,15 +25,19 @@ pub(super) fn name_in_key(key: &str) -> &str {
 }
 
 impl Keeper {
-    /// Returns true if the session store has used up three quarters of its memory.
-    pub(super) fn is_short_of_memory(&self) -> bool {
-        self.ledger.total(Resource::Memory) > self.memory_bytes_max / 4 * 3
+    /// Returns the memory use up to which optional data is admitted: three quarters of the limit.
+    fn optional_bytes_max(&self) -> u64 {
+        self.memory_bytes_max / 4 * 3
     }
 
-    /// Returns true if an account may allocate `bytes` for optional data. Optional data must leave a quarter of the
-    /// memory free.
+    /// Returns true if the session store has no memory left for optional data.
+    pub(super) fn is_short_of_memory(&self) -> bool {
+        self.ledger.total(Resource::Memory) > self.optional_bytes_max()
+    }
+
+    /// Returns true if an account may allocate `bytes` for optional data.
     pub(super) fn has_spare_memory(&self, account: AccountId, bytes: u64) -> bool {
-        self.ledger.admits(account, Resource::Memory, bytes, self.memory_bytes_max / 4 * 3)
+        self.ledger.admits(account, Resource::Memory, bytes, self.optional_bytes_max())
     }
 
     /// Returns true if an account may allocate `bytes` more.
@@ -59,8 +68,7 @@ impl Sessions {
 
     /// Returns true if an account may allocate `bytes`, and evicts unused filters for that if needed. Counts a refusal.
     pub(super) fn admit(&mut self, keeper: &mut Keeper, account: AccountId, bytes: u64) -> bool {
-        // This many evictions free enough memory for the largest request. Maintenance evicts the rest.
-        for _ in 0..4 * MQTT_STEP_ITEMS_MAX {
+        for _ in 0..EVICTIONS_MAX {
             if keeper.has_memory_for(account, bytes) {
                 return true;
             }
@@ -91,7 +99,7 @@ impl Sessions {
         let unused_bytes = self.filters.unused.count_of(account) as u64 * MQTT_STORED_FILTER_BYTES;
         let used_bytes = keeper.ledger.held(account, Resource::Memory).saturating_sub(unused_bytes);
         // The unused filters of other accounts leave a quarter free, and this account's unused filters can be evicted.
-        let margin_bytes = (keeper.memory_bytes_max / 8).min(MQTT_PAGE_BYTES as u64);
+        let margin_bytes = (keeper.memory_bytes_max / AMPLE_MARGIN_DIVISOR).min(MQTT_PAGE_BYTES as u64);
         let more_bytes = (used_bytes + margin_bytes).saturating_sub(unused_bytes);
         more_bytes == 0 || keeper.has_memory_for(account, more_bytes)
     }

@@ -45,25 +45,41 @@ impl Sessions {
         for (key, value) in rows_of_kind(rows, Kind::Session) {
             findings.decoded(key, loaded.load(&Row { key, value: value.clone() }));
         }
-        let [kept, stored] = [self, &loaded].map(|sessions| {
+        self.compare_clients(&loaded, findings);
+        self.compare_queues(&loaded, findings);
+        self.compare_peers(&loaded, findings);
+
+        let unchecked = self.peers.iter().filter(|(_, peer)| peer.recovery.unchecked_ns != 0);
+        findings.compare("unchecked sites", &self.unchecked, &unchecked.map(|(number, _)| *number).collect());
+    }
+
+    /// Compares the stored fields of the persistent sessions with those in `loaded`.
+    fn compare_clients(&self, loaded: &Self, findings: &mut Findings) {
+        let [in_memory, stored] = [self, loaded].map(|sessions| {
             let living = sessions.clients.iter().filter(|(_, client)| client.is_persistent && !client.has_ended);
-            let facts = living.map(|(number, client)| {
+            let fields = living.map(|(number, client)| {
                 (number, &client.key, client.bytes(), client.absent_ns, &client.subscriptions, &client.packet_ids)
             });
-            facts.collect::<Vec<_>>()
+            fields.collect::<Vec<_>>()
         });
-        findings.compare("persistent sessions", kept, stored);
+        findings.compare("persistent sessions", in_memory, stored);
+    }
 
-        let [kept, stored] = [self, &loaded].map(|sessions| {
+    /// Compares the stored counters of the queues with those in `loaded`.
+    fn compare_queues(&self, loaded: &Self, findings: &mut Findings) {
+        let [in_memory, stored] = [self, loaded].map(|sessions| {
             let counts =
                 |queue: &Queue| (queue.sent, queue.next, queue.size, queue.unanswered, queue.dropped, queue.received);
             sessions.queues.all().map(|(number, queue)| (number, counts(queue))).collect::<Vec<_>>()
         });
-        findings.compare("rows of queues", kept, stored);
+        findings.compare("rows of queues", in_memory, stored);
+    }
 
-        let [kept, stored] = [self, &loaded].map(|sessions| {
+    /// Compares the stored fields, demands and last values of the peer sessions with those in `loaded`.
+    fn compare_peers(&self, loaded: &Self, findings: &mut Findings) {
+        let [in_memory, stored] = [self, loaded].map(|sessions| {
             let living = sessions.peers.iter().filter(|(_, peer)| !peer.has_ended);
-            let facts = living.map(|(number, peer)| {
+            let fields = living.map(|(number, peer)| {
                 let demands = peer
                     .wanted
                     .iter()
@@ -72,13 +88,12 @@ impl Sessions {
                 let recovery = (peer.recovery.unchecked_ns, peer.recovery.owes_values);
                 (number, peer.account, recovery, demands.collect::<Vec<_>>(), values.collect::<Vec<_>>())
             });
-            facts.collect::<Vec<_>>()
+            fields.collect::<Vec<_>>()
         });
-        findings.compare("peer sessions", kept, stored);
-        let unchecked = self.peers.iter().filter(|(_, peer)| peer.recovery.unchecked_ns != 0);
-        findings.compare("unchecked sites", &self.unchecked, &unchecked.map(|(number, _)| *number).collect());
+        findings.compare("peer sessions", in_memory, stored);
     }
 
+    /// Checks each queue against its entries, and that its receiver pays for it.
     fn audit_queues(&self, rows: &BTreeMap<Key, Bytes>, findings: &mut Findings) {
         let numbers: BTreeSet<_> = rows_of_kind(rows, Kind::Queued).map(|(key, _)| key.stream).collect();
         findings.require("each entry has a queue", numbers.iter().all(|number| self.queues.has(*number)));
@@ -104,6 +119,7 @@ impl Sessions {
                 }
             }
         }
+        // Compare each filter's holders, and collect the unused filters and the demands of each peer meanwhile.
         let mut unused = Unused::default();
         let mut of_peers: BTreeMap<Number, (BTreeSet<_>, u64)> = BTreeMap::new();
         for (filter, holders) in &self.filters.all {
@@ -133,6 +149,7 @@ impl Sessions {
         findings.require("each demand has a peer", of_peers.is_empty());
     }
 
+    /// Checks the indexes of the sessions by key and by connection, and that only receivers have entries in flight.
     fn audit_connections(&self, findings: &mut Findings) {
         let living = || self.clients.iter().filter(|(_, client)| !client.has_ended);
         let by_key = living().map(|(number, client)| (client.key.clone(), *number)).collect();

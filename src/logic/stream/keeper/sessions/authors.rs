@@ -26,6 +26,7 @@ pub(super) struct Authors {
     pub(super) sizes: BTreeMap<AccountId, Amount>,
     /// Sequences whose entries are not counted yet.
     pub(super) uncounted: Range<u64>,
+    /// True if the queue belongs to a peer store, whose entries have another format than those of a client.
     is_of_peer: bool,
     /// Name of the store's tenant.
     tenant: Box<str>,
@@ -102,6 +103,7 @@ pub(super) fn author_of(message: &Message<'_>, tenant: &str) -> AccountId {
 
 /// Returns the identity in a credential, in the form of [`crate::keeper::Author`].
 pub(super) fn name_in(credential: &[u8], own_tenant: &str) -> String {
+    // The time is irrelevant, because only the name is read.
     match Credential::decode(credential, UnixTime(0)).map(|credential| credential.leaf) {
         Some(LeafName { tenant, region: Some(region), agent: Some(agent), .. }) if tenant.as_str() == own_tenant => {
             format!("{region}/{agent}")

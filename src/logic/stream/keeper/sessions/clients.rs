@@ -28,6 +28,8 @@ pub(super) const FREE_PACKET_IDS: usize = 8;
 /// still resume its sessions.
 const SMALL_WILL_BYTES: u64 = 512;
 
+/// Number of nanoseconds in one second.
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Use of a packet id that a session has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PacketId {
@@ -141,6 +143,23 @@ impl Sessions {
             Some(number) => number,
             None => self.add_client(keeper, open)?,
         };
+        self.attach_connection(keeper, number, attachment, open);
+
+        let Some(client) = self.clients.get(&number) else { return Ok(Progress::Done(())) };
+        keeper.cache.visit(client.subscriptions.len() + client.packet_ids.len());
+        let releasing = |id: &PacketId| if let PacketId::Releasing(id) = id { Some(*id) } else { None };
+        let opened = Opened {
+            is_present: resumed.is_some(),
+            is_persistent: client.is_persistent,
+            subscriptions: client.subscriptions.values().map(|sub| Subscription::clone(sub)).collect(),
+            releasing: client.packet_ids.iter().filter_map(releasing).collect(),
+        };
+        self.answer_client(keeper, number, Event::Opened(Box::new(opened)));
+        Ok(Progress::Done(()))
+    }
+
+    /// Records a new connection in its session, and cancels the session's expiry.
+    fn attach_connection(&mut self, keeper: &mut Keeper, number: Number, attachment: Attachment, open: &Open) {
         let attached_from = self.queues.get(number).map_or(0, |queue| queue.next);
         let connected_ns = keeper.clock.ns;
         self.change_client(keeper, number, |client| {
@@ -161,21 +180,10 @@ impl Sessions {
             client.attached_from = attached_from;
             client.live_until = open.live_until;
         });
+
         self.attached.insert(attachment, number);
         self.timers.set(number, None);
         self.ready.insert(number);
-
-        let Some(client) = self.clients.get(&number) else { return Ok(Progress::Done(())) };
-        keeper.cache.visit(client.subscriptions.len() + client.packet_ids.len());
-        let releasing = |id: &PacketId| if let PacketId::Releasing(id) = id { Some(*id) } else { None };
-        let opened = Opened {
-            is_present: resumed.is_some(),
-            is_persistent: client.is_persistent,
-            subscriptions: client.subscriptions.values().map(|sub| Subscription::clone(sub)).collect(),
-            releasing: client.packet_ids.iter().filter_map(releasing).collect(),
-        };
-        self.answer_client(keeper, number, Event::Opened(Box::new(opened)));
-        Ok(Progress::Done(()))
     }
 
     /// Checks that the client's account has the memory for a new connection. A refusal leaves any existing session
@@ -205,7 +213,7 @@ impl Sessions {
             self.publish_will(keeper, number);
             return Progress::More;
         }
-        self.detach(keeper, number, true);
+        self.disconnect(keeper, number);
         Progress::Done(Some(number))
     }
 
@@ -245,9 +253,10 @@ impl Sessions {
         if client.is_persistent { keeper.notify(notice) } else { keeper.notify_now(notice) }
     }
 
+    /// Handles the closing of a connection. Its session ends now, or after `expiry_seconds` if it is persistent.
     pub(super) fn close(&mut self, keeper: &mut Keeper, attachment: Attachment, expiry_seconds: u32) {
         let Some(&number) = self.attached.get(&attachment) else { return };
-        self.detach(keeper, number, false);
+        self.detach(keeper, number);
         if expiry_seconds == 0 || !self.clients.get(&number).is_some_and(|client| client.is_persistent) {
             return self.end_client(keeper, number);
         }
@@ -259,16 +268,19 @@ impl Sessions {
         self.plan_absence(keeper, number);
     }
 
-    /// Detaches a session from its connection, if it has one. With `is_told`, the connection is notified.
-    fn detach(&mut self, keeper: &mut Keeper, number: Number, is_told: bool) {
-        let Some(attachment) = self.clients.get_mut(&number).and_then(|client| client.attachment.take()) else {
-            return;
-        };
+    /// Detaches a session from its connection, and returns the connection if there was one.
+    fn detach(&mut self, keeper: &mut Keeper, number: Number) -> Option<Attachment> {
+        let attachment = self.clients.get_mut(&number)?.attachment.take()?;
         self.attached.remove(&attachment);
         self.queues.rewind(&mut keeper.ledger, number);
         self.waiting.remove(&(self.account_of(number), number));
         self.wake_waiting(number);
-        if is_told {
+        Some(attachment)
+    }
+
+    /// Detaches a session from its connection, if it has one, and notifies that connection.
+    fn disconnect(&mut self, keeper: &mut Keeper, number: Number) {
+        if let Some(attachment) = self.detach(keeper, number) {
             keeper.notify_now(Notice::Event(attachment, Event::Detached));
         }
     }
@@ -277,7 +289,7 @@ impl Sessions {
     pub(super) fn plan_absence(&mut self, keeper: &Keeper, number: Number) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         let seconds = client.expiry_seconds.min(self.terms.session_seconds);
-        let ends_at = keeper.clock.time_at(keeper.clock.past(client.absent_ns) + u64::from(seconds) * 1_000_000_000);
+        let ends_at = keeper.clock.time_at(keeper.clock.past(client.absent_ns) + u64::from(seconds) * NANOS_PER_SECOND);
         client.ends_at = Some(ends_at);
         self.timers.set(number, Some(client.will_due().map_or(ends_at, |due| due.min(ends_at))));
     }
@@ -305,6 +317,7 @@ impl Sessions {
         }
     }
 
+    /// Deletes the stored will of a session, unless a later connection has replaced it.
     pub(super) fn end_will(&mut self, keeper: &mut Keeper, key: &str, connection: u32) {
         let Some(&number) = self.by_key.get(key) else { return };
         let will = self.clients.get(&number).and_then(|client| client.will.as_ref());
@@ -325,7 +338,7 @@ impl Sessions {
 
     /// Ends a session at once. Later steps may have to delete its other rows.
     pub(super) fn end_client(&mut self, keeper: &mut Keeper, number: Number) {
-        self.detach(keeper, number, true);
+        self.disconnect(keeper, number);
         self.change_client(keeper, number, |client| client.has_ended = true);
         if let Some(client) = self.clients.get(&number) {
             self.by_key.remove(&client.key);

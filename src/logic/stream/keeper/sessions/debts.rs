@@ -34,9 +34,15 @@ pub(super) enum Duty {
     Correct,
 }
 
-/// Identity of a debt: the hashes of a client and of a topic, and the kind.
+/// Identity of a debt. A new debt replaces the one with the same slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Slot(u64, u64, Kind);
+pub(super) struct Slot {
+    /// Hash of the client, or 0 for a correction.
+    client: u64,
+    /// Hash of the topic, or 0 for a will that is not retained.
+    topic: u64,
+    kind: Kind,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
@@ -48,6 +54,7 @@ enum Kind {
     Correction,
 }
 
+/// Deferred action on one message.
 #[derive(Clone, Debug)]
 pub(super) struct Debt {
     pub(super) duty: Duty,
@@ -58,17 +65,23 @@ pub(super) struct Debt {
     pub(super) will_of: Option<(Arc<str>, u32)>,
     /// An encoded [`Message`].
     pub(super) message: Bytes,
+    /// Time of the message.
     pub(super) ns: u64,
+    /// Receivers at this store.
     pub(super) here: Audience,
+    /// Receivers at the other stores.
     pub(super) elsewhere: Audience,
 }
 
 /// Time at which a debt is due, and its number.
 type DueKey = (Time, u64);
 
+/// Debts of one session store.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Debts {
+    /// Unpaid debts, in the order of their due times.
     open: BTreeMap<DueKey, Debt>,
+    /// Key in `open` of each slot's debt.
     places: BTreeMap<Slot, DueKey>,
     last_number: u64,
     /// Paid debts whose commits are not confirmed yet, each with the number of its commit.
@@ -81,16 +94,20 @@ pub(super) struct Debts {
 impl Slot {
     /// Returns the slot of a will of the session with this key.
     pub(super) fn of_will(keeper: &Keeper, will: &Message<'_>, key: &str, connection: u32) -> Self {
-        Self::of_value(keeper, will).unwrap_or_else(|| Self(keeper.catalog.hash(key).low, 0, Kind::Event(connection)))
+        Self::of_value(keeper, will).unwrap_or_else(|| Self {
+            client: keeper.catalog.hash(key).low,
+            topic: 0,
+            kind: Kind::Event(connection),
+        })
     }
 
     /// Returns the slot of a message, if it is retained.
     pub(super) fn of_value(keeper: &Keeper, message: &Message<'_>) -> Option<Self> {
-        Some(Self(message.writer?.client, keeper.catalog.hash(message.name).low, Kind::Value))
+        Some(Self { client: message.writer?.client, topic: keeper.catalog.hash(message.name).low, kind: Kind::Value })
     }
 
     pub(super) fn of_correction(keeper: &Keeper, message: &Message<'_>) -> Self {
-        Self(0, keeper.catalog.hash(message.name).low, Kind::Correction)
+        Self { client: 0, topic: keeper.catalog.hash(message.name).low, kind: Kind::Correction }
     }
 }
 
@@ -175,8 +192,8 @@ impl Debts {
         let mut debts = self.clone();
         debts.confirm(keeper);
         while let Some((_, place, debt)) = debts.unconfirmed.pop_back() {
-            // Reopen the debt unless a newer will has its slot. A debt with the same time is only this will's own retry
-            // to be retained, so it is replaced.
+            // Reopen the debt unless a newer will has its slot. A debt with the same time only retries retaining this
+            // same will, so it is replaced.
             if debts.get(debt.slot).is_none_or(|later| later.ns == debt.ns) {
                 debts.remove(debt.slot);
                 debts.insert(place, debt);

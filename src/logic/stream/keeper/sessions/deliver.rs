@@ -25,6 +25,12 @@ const MQTT_WINDOW_BYTES_MAX: u64 = 256 * 1024;
 /// less than twice this number, so half of the id space remains before the ids wrap around.
 const MQTT_SKIPPED_IDS_MIN: u64 = 8192;
 
+/// MQTT 5 Retain Handling option that asks for no retained messages at subscription.
+const RETAIN_HANDLING_NEVER: u8 = 2;
+/// Work of sending one delivery, in visits (see `Cache::visit`).
+const DELIVERY_VISITS: usize = 8;
+/// Number of nanoseconds in one millisecond.
+const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Message for one client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Offer<'m> {
@@ -74,39 +80,37 @@ impl Sessions {
         let Offer { message, encoded, ns, audience, is_own } = offer;
         let client = self.clients.get(&number).filter(|client| !client.has_ended)?;
         let is_value = audience.is_value();
-        let mut entry = ForClient {
-            ns,
-            qos: 0,
-            is_retained: is_value,
-            wants_sender: false,
-            ids: Bytes::new(),
-            message: encoded.clone(),
-        };
+
+        // Combine the options of all matching subscriptions, because the client gets the message only once.
         let mut granted = None;
+        let mut is_retained = is_value;
+        let mut wants_sender = false;
         let mut identifiers = Vec::new();
         for (id, subscription) in ids.iter().filter_map(|id| client.subscriptions.get_key_value(id)) {
             // A new subscription has never received the retained value, so it does not need the deletion.
             let is_needless = || message.payload.is_empty() && self.awaits_scan(number, *id);
-            let skips_value = is_value && (subscription.retain_handling() == 2 || is_needless());
+            let skips_value = is_value && (subscription.retain_handling() == RETAIN_HANDLING_NEVER || is_needless());
             if skips_value || (is_own && subscription.skips_own()) {
                 continue;
             }
             granted = granted.max(Some(subscription.qos()));
-            entry.is_retained |=
-                subscription.keeps_retain_flag() && raw_value(message.headers, RETAIN_HEADER).is_some();
-            entry.wants_sender |= subscription.wants_sender;
+            is_retained |= subscription.keeps_retain_flag() && raw_value(message.headers, RETAIN_HEADER).is_some();
+            wants_sender |= subscription.wants_sender;
+            // The identifier 0 means that the subscription has none.
             if subscription.id != 0 {
                 identifiers.extend(subscription.id.to_be_bytes());
             }
         }
+
         let granted = granted?;
         if audience == Audience::Persistent && (granted == 0 || !client.is_persistent) {
             return None;
         }
-        // An entry that the client never gets would still show as a gap between its packet ids.
+        // Check the permission now. An entry that the client never gets would show as a gap between its packet ids.
         if !keeper.may_receive(&client.credential, message.name) {
             return None;
         }
+
         let qos = granted.min(message.qos);
         if qos == 0 && client.attachment.is_none() {
             keeper.count_dropped_in(class_of(qos), DropReason::Parked, 1);
@@ -116,7 +120,7 @@ impl Sessions {
             keeper.count_dropped_in(class_of(qos), DropReason::Aged, 1);
             return None;
         }
-        Some(ForClient { qos, ids: identifiers.into(), ..entry })
+        Some(ForClient { ns, qos, is_retained, wants_sender, ids: identifiers.into(), message: encoded.clone() })
     }
 
     /// Returns true if the window has capacity for an entry, and the entry's packet id is free.
@@ -173,7 +177,7 @@ impl Sessions {
         let is_repeat = self.queues.send(keeper, number, slot);
         let is_initial = self.clients.get(&number).is_some_and(|client| seq < client.scanned_until);
         let delivery = Delivery { seq, is_repeat, is_initial, ..delivery_of(keeper, entry) };
-        keeper.cache.visit(8);
+        keeper.cache.visit(DELIVERY_VISITS);
         keeper.notify(Notice::Event(attachment, Event::Delivery(Box::new(delivery))));
     }
 
@@ -207,19 +211,8 @@ impl Sessions {
                 return Ok(Progress::Done(()));
             };
             let entry = ForClient::decode(&found.value);
-            let reason = match entry.as_ref().and_then(|entry| Some((entry, Message::decode(&entry.message)?))) {
-                None => Some(DropReason::Damaged),
-                Some((entry, _)) if entry.qos == 0 && found.slot.seq < attached_from => Some(DropReason::Parked),
-                Some((entry, message)) if has_expired(keeper, &message, entry.ns) => Some(DropReason::Aged),
-                Some((entry, message)) => {
-                    if keeper.may_pass_on(&message, entry.ns) {
-                        None
-                    } else {
-                        Some(DropReason::Revoked)
-                    }
-                }
-            };
-            if let Some(reason) = reason {
+            if let Some(reason) = drop_reason(keeper, entry.as_ref(), found.slot.seq, attached_from) {
+                // A damaged entry is counted as if it had QoS 1.
                 keeper.count_dropped_in(class_of(entry.as_ref().map_or(1, |entry| entry.qos)), reason, 1);
                 self.remove_undelivered(keeper, number, found.slot, entry.as_ref());
             } else if let Some(entry) = entry {
@@ -245,6 +238,7 @@ impl Sessions {
         }
     }
 
+    /// Applies a connection's acknowledgements, and lets its session send again.
     pub(super) fn acknowledge(&mut self, keeper: &mut Keeper, attachment: Attachment, list: &[Acknowledgement]) {
         let Some(&number) = self.attached.get(&attachment) else { return };
         for acknowledgement in list {
@@ -274,6 +268,20 @@ impl Sessions {
     }
 }
 
+/// Returns the reason why the queued entry `seq` must be dropped instead of sent. `entry` is `None` if it is damaged.
+fn drop_reason(keeper: &Keeper, entry: Option<&ForClient>, seq: u64, attached_from: u64) -> Option<DropReason> {
+    let Some(entry) = entry else { return Some(DropReason::Damaged) };
+    let Some(message) = Message::decode(&entry.message) else { return Some(DropReason::Damaged) };
+    if entry.qos == 0 && seq < attached_from {
+        Some(DropReason::Parked)
+    } else if has_expired(keeper, &message, entry.ns) {
+        Some(DropReason::Aged)
+    } else if !keeper.may_pass_on(&message, entry.ns) {
+        Some(DropReason::Revoked)
+    } else {
+        None
+    }
+}
 /// Returns the first delivery of an entry, without a sequence.
 fn delivery_of(keeper: &Keeper, entry: ForClient) -> Delivery {
     let ForClient { ns, qos, is_retained, wants_sender, ids, message } = entry;
@@ -299,5 +307,5 @@ fn has_expired(keeper: &Keeper, message: &Message<'_>, ns: u64) -> bool {
 }
 
 const fn age_ms(keeper: &Keeper, ns: u64) -> u64 {
-    keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / 1_000_000
+    keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / NANOS_PER_MILLI
 }

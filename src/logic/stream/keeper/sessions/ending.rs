@@ -20,11 +20,12 @@ impl Sessions {
     /// Ends the next session that the request matches. After the last session, it notifies the broker once the commit
     /// is stored.
     pub(super) fn end_sessions(&mut self, keeper: &mut Keeper, end: &Arc<End>) -> Progress {
-        let first = format!("{} {}", end.owner, end.client_id.as_deref().unwrap_or_default());
-        let passed = keeper.job().state::<Ending>().passed.as_deref();
-        let from = passed.map_or(Bound::Included(first.as_str()), Bound::Excluded);
-        let is_named = |key: &str| if end.client_id.is_some() { key == first } else { key.starts_with(&first) };
-        let next = self.by_key.range::<str, _>((from, Bound::Unbounded)).next().filter(|(key, _)| is_named(key));
+        // Keys are sorted, so the matching sessions are adjacent. Without a client id, `prefix` ends after the owner.
+        let prefix = format!("{} {}", end.owner, end.client_id.as_deref().unwrap_or_default());
+        let last_visited = keeper.job().state::<Ending>().passed.as_deref();
+        let from = last_visited.map_or(Bound::Included(prefix.as_str()), Bound::Excluded);
+        let matches = |key: &str| if end.client_id.is_some() { key == prefix } else { key.starts_with(&prefix) };
+        let next = self.by_key.range::<str, _>((from, Bound::Unbounded)).next().filter(|(key, _)| matches(key));
         let Some((key, number)) = next.map(|(key, number)| (Arc::clone(key), *number)) else {
             let ended = keeper.job().state::<Ending>().ended;
             keeper.notify(Notice::Ended(Arc::clone(end), ended));

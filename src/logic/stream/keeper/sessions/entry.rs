@@ -12,6 +12,31 @@ use glocal_core::name::{Class, RawFilter};
 use crate::codec::{Read, Write as _};
 use crate::keeper::bounds::ledger::AccountId;
 
+/// Bits of the QoS in the flags of a [`ForClient`].
+const QOS_MASK: u8 = 0b0011;
+/// Flag for [`ForClient::is_retained`].
+const RETAINED_FLAG: u8 = 0b0100;
+/// Flag for [`ForClient::wants_sender`].
+const SENDER_FLAG: u8 = 0b1000;
+/// Usual size of the numbers at the start of an encoded [`ForClient`], in bytes. It only sizes the buffer.
+const CLIENT_HEAD_BYTES: usize = 12;
+/// Size of the tag, the audience and the loss of an encoded [`Item::Message`], in bytes.
+const MESSAGE_HEAD_BYTES: usize = 3;
+
+/// Numbers that identify the variants of [`Item`] in rows and between stores. They must never change.
+mod tag {
+    pub(super) const NOTHING: u64 = 0;
+    pub(super) const MESSAGE: u64 = 1;
+    pub(super) const WANT: u64 = 2;
+    pub(super) const CHECK: u64 = 3;
+    pub(super) const ASK_LIST: u64 = 4;
+    pub(super) const LIST_BEGIN: u64 = 5;
+    pub(super) const LIST_END: u64 = 6;
+    pub(super) const VALUES_BEGIN: u64 = 7;
+    pub(super) const VALUES_END: u64 = 8;
+    pub(super) const RESTORED: u64 = 9;
+    pub(super) const UNFOLLOWED: u64 = 20;
+}
 /// Sessions that receive a message, and how it is delivered to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Audience {
@@ -57,8 +82,8 @@ pub(super) enum Loss {
 impl Audience {
     pub(super) const ALL: [Self; 5] = [Self::Nobody, Self::Persistent, Self::All, Self::Value, Self::Silent];
 
-    pub(super) const fn of(takers: StoredReceivers) -> Self {
-        match takers {
+    pub(super) const fn of(receivers: StoredReceivers) -> Self {
+        match receivers {
             StoredReceivers::None => Self::Nobody,
             StoredReceivers::Persistent => Self::Persistent,
             StoredReceivers::All => Self::All,
@@ -95,18 +120,27 @@ pub(super) fn filter(read: &mut Read<'_>) -> Option<RawFilter> {
 /// Entry for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ForClient {
+    /// Time of the message.
     pub(super) ns: u64,
     pub(super) qos: u8,
     pub(super) is_retained: bool,
     pub(super) wants_sender: bool,
+    /// Identifiers of the matching subscriptions, each in big-endian order.
     pub(super) ids: Bytes,
+    /// An encoded [`Message`].
     pub(super) message: Bytes,
 }
 
 impl ForClient {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(12 + self.ids.len() + self.message.len());
-        let flags = self.qos | u8::from(self.is_retained) << 2 | u8::from(self.wants_sender) << 3;
+        let mut out = Vec::with_capacity(CLIENT_HEAD_BYTES + self.ids.len() + self.message.len());
+        let mut flags = self.qos;
+        if self.is_retained {
+            flags |= RETAINED_FLAG;
+        }
+        if self.wants_sender {
+            flags |= SENDER_FLAG;
+        }
         out.number(self.ns).number(flags.into()).bytes(&self.ids).extend_from_slice(&self.message);
         out
     }
@@ -117,7 +151,14 @@ impl ForClient {
         let flags = u8::try_from(read.number()?).ok()?;
         let ids = value.slice_ref(read.bytes()?);
         let message = value.slice_ref(read.0);
-        Some(Self { ns, qos: flags & 3, is_retained: flags & 4 != 0, wants_sender: flags & 8 != 0, ids, message })
+        Some(Self {
+            ns,
+            qos: flags & QOS_MASK,
+            is_retained: flags & RETAINED_FLAG != 0,
+            wants_sender: flags & SENDER_FLAG != 0,
+            ids,
+            message,
+        })
     }
 }
 
@@ -161,6 +202,7 @@ impl Item {
     /// Returns the class in which the loss of the item is counted, or `None` if the item is not a message.
     pub(super) fn class(&self) -> Option<Class> {
         let Self::Message(_, loss, message) = self else { return None };
+        // A damaged message is counted as if it had QoS 1.
         Some(loss.class(Message::decode(message).map_or(1, |message| message.qos)))
     }
 }
@@ -179,24 +221,25 @@ impl ForPeer {
         let mut out = Vec::new();
         out.number(ns).number(self.seen);
         match &self.item {
-            Item::Nothing => out.number(0),
+            Item::Nothing => out.number(tag::NOTHING),
             Item::Message(audience, loss, message) => {
-                out.reserve_exact(3 + message.len());
-                out.number(1).number(*audience as u64).number(*loss as u64).extend_from_slice(message);
+                out.reserve_exact(MESSAGE_HEAD_BYTES + message.len());
+                out.number(tag::MESSAGE).number(*audience as u64).number(*loss as u64).extend_from_slice(message);
                 &mut out
             }
             Item::Want(WantChange { filter, want, needs_values, payer }) => {
-                out.number(2).bytes(filter.as_str().as_bytes()).number(*want as u64).number((*needs_values).into());
+                out.number(tag::WANT).bytes(filter.as_str().as_bytes());
+                out.number(*want as u64).number((*needs_values).into());
                 if let Some(AccountId(payer)) = payer { out.number(*payer) } else { &mut out }
             }
-            Item::Check(digest) => out.number(3).number(*digest),
-            Item::AskList => out.number(4),
-            Item::ListBegin => out.number(5),
-            Item::ListEnd => out.number(6),
-            Item::ValuesBegin(filter) => out.number(7).bytes(filter.as_str().as_bytes()),
-            Item::ValuesEnd(filter) => out.number(8).bytes(filter.as_str().as_bytes()),
-            Item::Restored(lost_ms) => out.number(9).number(*lost_ms),
-            Item::Unfollowed(filter) => out.number(20).bytes(filter.as_str().as_bytes()),
+            Item::Check(digest) => out.number(tag::CHECK).number(*digest),
+            Item::AskList => out.number(tag::ASK_LIST),
+            Item::ListBegin => out.number(tag::LIST_BEGIN),
+            Item::ListEnd => out.number(tag::LIST_END),
+            Item::ValuesBegin(filter) => out.number(tag::VALUES_BEGIN).bytes(filter.as_str().as_bytes()),
+            Item::ValuesEnd(filter) => out.number(tag::VALUES_END).bytes(filter.as_str().as_bytes()),
+            Item::Restored(lost_ms) => out.number(tag::RESTORED).number(*lost_ms),
+            Item::Unfollowed(filter) => out.number(tag::UNFOLLOWED).bytes(filter.as_str().as_bytes()),
         };
         out
     }
@@ -217,21 +260,23 @@ impl ForPeer {
         let read = &mut Read(body);
         let seen = read.number()?;
         let item = match read.number()? {
-            1 => Item::Message(variant(read, &Audience::ALL)?, variant(read, &Loss::ALL)?, body.slice_ref(read.0)),
-            2 => Item::Want(WantChange {
+            tag::MESSAGE => {
+                Item::Message(variant(read, &Audience::ALL)?, variant(read, &Loss::ALL)?, body.slice_ref(read.0))
+            }
+            tag::WANT => Item::Want(WantChange {
                 filter: filter(read)?,
                 want: variant(read, &DemandLevel::ALL)?,
                 needs_values: read.number()? != 0,
                 payer: read.number().map(AccountId),
             }),
-            3 => Item::Check(read.number()?),
-            4 => Item::AskList,
-            5 => Item::ListBegin,
-            6 => Item::ListEnd,
-            7 => Item::ValuesBegin(filter(read)?),
-            8 => Item::ValuesEnd(filter(read)?),
-            9 => Item::Restored(read.number()?),
-            20 => Item::Unfollowed(filter(read)?),
+            tag::CHECK => Item::Check(read.number()?),
+            tag::ASK_LIST => Item::AskList,
+            tag::LIST_BEGIN => Item::ListBegin,
+            tag::LIST_END => Item::ListEnd,
+            tag::VALUES_BEGIN => Item::ValuesBegin(filter(read)?),
+            tag::VALUES_END => Item::ValuesEnd(filter(read)?),
+            tag::RESTORED => Item::Restored(read.number()?),
+            tag::UNFOLLOWED => Item::Unfollowed(filter(read)?),
             _ => Item::Nothing,
         };
         Some(Self { seen, item })

@@ -18,6 +18,12 @@ use crate::limits::MQTT_FAN_OUT_COST_MAX;
 /// Allowance for the time on the link, which the age of a peer's entry does not include, in milliseconds.
 const JITTER_MS: u64 = 500;
 
+/// Work of offering a message to one session, in visits (see `Cache::visit`).
+const RECEIVER_VISITS: usize = 8;
+/// Work of one look-up in the index of filters, in visits.
+const LOOKUP_VISITS: usize = 4;
+/// Number of nanoseconds in one millisecond.
+const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Progress of appending one message to the queues of its receivers.
 #[derive(Debug)]
 pub(super) struct FanOut {
@@ -50,6 +56,7 @@ impl FanOut {
 impl Sessions {
     /// Begins the fan-out of a message. It needs no read, so it may follow the other changes of a step.
     pub(super) fn begin_fan_out(&mut self, keeper: &mut Keeper, mut fan_out: FanOut) {
+        // Behind an unfinished fan-out, the message is stored at once, in the next row.
         if let Some(last) = self.fan_outs.back() {
             fan_out.store(keeper, last.row.map_or(0, |row| row + 1));
             return self.fan_outs.push_back(fan_out);
@@ -71,11 +78,15 @@ impl Sessions {
         while keeper.cache.cost - cost_before + copied_bytes < MQTT_FAN_OUT_COST_MAX
             && let Some(&(number, _)) = receivers.last()
         {
+            // Take all matches of the next session, which are adjacent.
             ids.clear();
-            ids.extend(std::iter::from_fn(|| receivers.pop_if(|(next, _)| *next == number)).map(|(_, id)| id));
+            while let Some((_, id)) = receivers.pop_if(|(next, _)| *next == number) {
+                ids.push(id);
+            }
             copied_bytes += encoded.len() as u64;
-            keeper.cache.visit(8 + ids.len());
+            keeper.cache.visit(RECEIVER_VISITS + ids.len());
             if self.peers.contains_key(&number) {
+                // For a peer, `ids` holds demand levels in ascending order, and the highest applies.
                 let want = ids.last().and_then(|want| DemandLevel::ALL.get(usize::try_from(*want).ok()?));
                 self.offer_to_peer(keeper, number, want.copied().unwrap_or_default(), &fan_out, &message);
                 continue;
@@ -91,6 +102,7 @@ impl Sessions {
         self.limit_queues(keeper);
 
         let Some(&(next, _)) = receivers.last() else { return fan_out.erase(keeper) };
+        // Store the progress. Row 0 is used only if the fan-out has no row yet.
         fan_out.next = next;
         fan_out.receivers = Some(receivers);
         fan_out.store(keeper, 0);
@@ -108,7 +120,7 @@ impl Sessions {
             return false;
         }
         // The session tracks the ids of live copies only from the takeover on, so it cannot deduplicate older messages.
-        let age_ms = keeper.clock.ns.saturating_sub(fan_out.ns) / 1_000_000;
+        let age_ms = keeper.clock.ns.saturating_sub(fan_out.ns) / NANOS_PER_MILLI;
         keeper.now.plus_millis(MQTT_OVERLAP_MS) < live_until.plus_millis(age_ms.saturating_add(JITTER_MS))
     }
 
@@ -123,9 +135,10 @@ impl Sessions {
             if is_for_clients {
                 receivers.extend(holders.subscriptions());
             } else if is_for_newcomers {
-                let subscriptions = holders.subscriptions().inspect(|_| subscriptions_seen += 1);
-                receivers
-                    .extend(subscriptions.filter(|subscription| self.newcomers.contains(*subscription, keeper.now)));
+                subscriptions_seen += holders.subscriptions().len();
+                receivers.extend(
+                    holders.subscriptions().filter(|subscription| self.newcomers.contains(*subscription, keeper.now)),
+                );
             }
             let peers = holders.peers.iter().filter(|demand| is_for_peers && demand.peer != fan_out.source);
             receivers.extend(peers.map(|demand| (demand.peer, demand.want as u64)));
@@ -137,7 +150,7 @@ impl Sessions {
         if is_for_peers && message.writer.is_some() && keeper.site().is_some() {
             receivers.extend(self.peers.keys().map(|home| (*home, DemandLevel::Values as u64)));
         }
-        keeper.cache.visit(4 * lookups + subscriptions_seen + receivers.len());
+        keeper.cache.visit(LOOKUP_VISITS * lookups + subscriptions_seen + receivers.len());
         receivers.retain(|(number, _)| *number >= fan_out.next);
         receivers.sort_unstable_by(|one, other| other.cmp(one));
         // Several filters of one subscription can match.

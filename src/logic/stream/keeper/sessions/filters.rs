@@ -26,6 +26,8 @@ pub(super) const WANT_BYTES: u64 = 64;
 /// Encoded form of a leading `$` in a topic. A filter with a leading wildcard does not match these topics.
 const DOLLAR: &str = "%24";
 
+/// Number of nanoseconds in one second.
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Demand of this store's own clients, as last announced to its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OwnDemand {
@@ -51,6 +53,7 @@ pub(super) struct Demand {
 struct Names {
     /// The first two accounts. Each has the number of a peer if it holds the filter only through that peer.
     first: [Option<(AccountId, Option<Number>)>; 2],
+    /// True if there are more than two accounts.
     has_more: bool,
 }
 
@@ -77,6 +80,7 @@ pub(super) struct Summary {
     names: Names,
 }
 
+/// Index of all filters of a session store.
 #[derive(Debug, Default)]
 pub(super) struct Filters {
     pub(super) all: BTreeMap<RawFilter, Holders>,
@@ -87,11 +91,11 @@ pub(super) struct Filters {
 impl OwnDemand {
     /// Returns the entry in the index of unused filters, if the filter has no subscribers here.
     pub(super) fn unused(self, filter: &RawFilter) -> Option<(AccountId, UnusedFilter)> {
-        let seconds = if has_leading_wildcard(filter) { MQTT_WILDCARD_LINGER_SECONDS } else { MQTT_LINGER_SECONDS };
-        let ends_ns = self.unused_ns.saturating_add(seconds * 1_000_000_000);
         if self.want != DemandLevel::Values {
             return None;
         }
+        let seconds = if has_leading_wildcard(filter) { MQTT_WILDCARD_LINGER_SECONDS } else { MQTT_LINGER_SECONDS };
+        let ends_ns = self.unused_ns.saturating_add(seconds * NANOS_PER_SECOND);
         Some((self.payer, UnusedFilter { peer: None, ends_ns, filter: filter.clone() }))
     }
 }
@@ -102,6 +106,7 @@ impl Demand {
         if self.want != DemandLevel::Values {
             return None;
         }
+        // The peer decides when its filter expires, so `ends_ns` is not used.
         Some((self.payer, UnusedFilter { peer: Some(self.peer), ends_ns: 0, filter: filter.clone() }))
     }
 
@@ -112,10 +117,12 @@ impl Demand {
 }
 
 impl Names {
-    fn add(&mut self, name: AccountId, through: Option<Number>) {
-        match self.first.iter_mut().find(|known| known.is_none_or(|(known, _)| known == name)) {
+    /// Records that an account holds the filter, either at this store or `through` a peer.
+    fn add(&mut self, account: AccountId, through: Option<Number>) {
+        // Find the account's own entry, or else the first free one.
+        match self.first.iter_mut().find(|entry| entry.is_none_or(|(known, _)| known == account)) {
             Some(Some((_, only_peer))) => *only_peer = None,
-            Some(free) => *free = Some((name, through)),
+            Some(free) => *free = Some((account, through)),
             None => self.has_more = true,
         }
     }
@@ -193,6 +200,7 @@ impl Holders {
         if self.own.want != DemandLevel::Nothing {
             summary.names.add(self.own.payer, None);
         }
+        // Subscriptions are sorted by account, so the last one reveals a second account besides the payer.
         if let Some((account, ..)) = self.subscriptions.last() {
             summary.names.add(*account, None);
         }
@@ -241,11 +249,13 @@ impl Filters {
     pub(super) fn find(&self, name: &str, mut visit: impl FnMut(&Holders)) -> usize {
         let mut lookups = 0;
         if !self.all.is_empty() {
+            // The prefix grows to the name's length, plus a separator and a wildcard.
             self.descend(&mut String::with_capacity(name.len() + 2), name, &mut lookups, &mut visit);
         }
         lookups
     }
 
+    /// Visits the filters that begin with `prefix`, and whose remaining tokens match `rest`.
     fn descend(&self, prefix: &mut String, rest: &str, lookups: &mut usize, visit: &mut impl FnMut(&Holders)) {
         let (token, later) = match rest.split_once('.') {
             Some((token, later)) => (token, Some(later)),
@@ -293,6 +303,7 @@ impl Filters {
 
 /// Returns the estimated memory of a filter without its holders, in bytes.
 pub(super) fn filter_bytes(filter: &RawFilter) -> u64 {
+    // The text is held twice: in the index, and by its holder.
     MQTT_STORED_FILTER_BYTES + 2 * filter.as_str().len() as u64
 }
 

@@ -35,8 +35,8 @@ impl Keeper {
             return false;
         }
         let has_changed = self.sessions.is_some() != terms.is_some();
-        if terms.is_some() {
-            self.sessions = terms.map(|terms| Box::new(Sessions::new(terms)));
+        if let Some(terms) = terms {
+            self.sessions = Some(Box::new(Sessions::new(terms)));
         } else if let Some(sessions) = &mut self.sessions {
             sessions.is_switched_off = true;
         }
@@ -47,11 +47,11 @@ impl Keeper {
     pub(in crate::keeper) fn restart_sessions(&self) -> (Option<Box<Sessions>>, Vec<Answer>) {
         let Some(old) = &self.sessions else { return (None, Vec::new()) };
         let is_on = !old.is_switched_off;
-        let state = if is_on && old.state != StoreState::Off { StoreState::Degraded } else { StoreState::Off };
         let has_opened = old.state != StoreState::Opening;
+        let state = if is_on && old.state != StoreState::Off { StoreState::Degraded } else { StoreState::Off };
         // A store that was just switched on has reported no state yet, and keeps its publishers waiting.
-        let state = if !is_on || has_opened { Some(Notice::State(state)) } else { None };
-        let notices = state.into_iter().chain(old.closing_notices());
+        let state_notice = if !is_on || has_opened { Some(Notice::State(state)) } else { None };
+        let notices = state_notice.into_iter().chain(old.closing_notices());
         // A store that has never opened has lost no commit.
         let gap_at = if has_opened { old.gap_at.max(Some(self.now)) } else { old.gap_at };
         let debts = old.debts.after_reset(self);
@@ -130,6 +130,7 @@ impl Keeper {
         if let Some(result) = self.with_sessions(|sessions, keeper| sessions.serve(keeper, request, operation)) {
             return result;
         }
+        // Without an open session store, each request gets an empty or negative response.
         match request {
             Request::Open(attachment, _) => self.notify_now(Notice::Event(*attachment, Event::Declined)),
             Request::End(end) => self.notify(Notice::Ended(Arc::clone(end), Ended::default())),
@@ -197,10 +198,11 @@ impl Keeper {
 
     /// Handles the response of a peer. Returns false if the key is not that of a peer session.
     pub(in crate::keeper) fn answer_peer(&mut self, from: Option<&SiteName>, key: &str, payload: &Bytes) -> bool {
-        if key == PEER_KEY {
-            self.with_sessions(|sessions, keeper| sessions.take_part(keeper, from, payload));
+        if key != PEER_KEY {
+            return false;
         }
-        key == PEER_KEY
+        self.with_sessions(|sessions, keeper| sessions.take_part(keeper, from, payload));
+        true
     }
 
     pub(in crate::keeper) fn set_peer_reachable(&mut self, site: Option<&SiteName>, is_reachable: bool) {
@@ -209,9 +211,8 @@ impl Keeper {
 
     /// Returns the estimated memory of the session store, in bytes.
     pub(in crate::keeper) fn session_bytes(&self) -> u64 {
-        let beside_bytes = self.sessions.as_ref().map_or(0, |sessions| sessions.inbound_bytes())
-            + self.ledger.total(Resource::OwedWills);
-        self.ledger.total(Resource::Memory) + beside_bytes
+        let inbound_bytes = self.sessions.as_ref().map_or(0, |sessions| sessions.inbound_bytes());
+        self.ledger.total(Resource::Memory) + self.ledger.total(Resource::OwedWills) + inbound_bytes
     }
 
     /// Sends a notice to the broker after the next commit.
@@ -229,6 +230,7 @@ impl Keeper {
         self.count_dropped_in(Class::Ctrl, reason, messages);
     }
 
+    /// Reports dropped messages to the broker. Consecutive drops of the same class and reason share one notice.
     pub(super) fn count_dropped_in(&mut self, class: Class, reason: DropReason, messages: u64) {
         match self.output.heartbeats.last_mut().map(|last| &mut last.target) {
             Some(Target::Broker(Notice::Dropped { class: of, reason: last, messages: count }))

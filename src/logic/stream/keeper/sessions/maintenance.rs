@@ -15,6 +15,10 @@ use crate::clock::earliest;
 use crate::keeper::{Keeper, MissingRows, Progress};
 use crate::limits::MQTT_STEP_ITEMS_MAX;
 
+/// Number of variants of [`WorkKind`].
+const WORK_KINDS: usize = 4;
+/// Work of checking one session against the bundle, in visits (see `Cache::visit`).
+const REVIEW_VISITS: usize = 16;
 /// Kinds of work. They take turns, so that none starves.
 #[derive(Clone, Copy, Debug, Default)]
 enum WorkKind {
@@ -88,8 +92,8 @@ impl Sessions {
         if was_stopped && !keeper.is_full {
             self.ready.extend(self.scans.keys());
         }
-        // Try each of the four kinds of work once, until one has something to do.
-        for _ in 0..4 {
+        // Try each kind of work once, until one has something to do.
+        for _ in 0..WORK_KINDS {
             let has_worked = match self.maintenance.turn {
                 WorkKind::Send => self.send_next(keeper)?,
                 WorkKind::Receive => self.receive_next(keeper)?,
@@ -104,30 +108,36 @@ impl Sessions {
         Ok(())
     }
 
+    /// Lets the next ready session send. Returns false if no session is ready.
     fn send_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
         let Some(number) = following(&self.ready, self.maintenance.last_sender) else { return Ok(false) };
+
         // Generate the store's own entries first, so that they share a batch instead of causing one each.
-        let made = match self.scan(keeper, number)? {
-            Progress::Done(()) if self.make_up_for_limits(keeper, number) == Progress::Done(()) => {
-                self.list_filters(keeper, number)
+        if self.generate_entries(keeper, number)? == Progress::Done(()) {
+            let cursor_before = self.queues.get(number).map(|queue| queue.cursor);
+            let sent = if self.peers.contains_key(&number) {
+                self.send_batch(keeper, number)?
+            } else {
+                self.send_backlog(keeper, number)?
+            };
+            // If the cursor has moved, a scan may be able to continue, so the session stays ready.
+            if sent == Progress::Done(()) && self.queues.get(number).map(|queue| queue.cursor) == cursor_before {
+                self.ready.remove(&number);
             }
-            _ => Progress::More,
-        };
-        let cursor = |sessions: &Self| sessions.queues.get(number).map(|queue| queue.cursor);
-        let before = cursor(self);
-        let sent = match made {
-            Progress::More => Progress::More,
-            Progress::Done(()) if self.peers.contains_key(&number) => self.send_batch(keeper, number)?,
-            Progress::Done(()) => self.send_backlog(keeper, number)?,
-        };
-        // If the cursor has moved, a scan may be able to continue, so the session stays ready.
-        if sent == Progress::Done(()) && cursor(self) == before {
-            self.ready.remove(&number);
         }
         self.maintenance.last_sender = number;
         Ok(true)
     }
 
+    /// Runs one step of the work that adds the store's own entries to a session's queue: retained values and filters.
+    fn generate_entries(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
+        if self.scan(keeper, number)? == Progress::More || self.make_up_for_limits(keeper, number) == Progress::More {
+            return Ok(Progress::More);
+        }
+        Ok(self.list_filters(keeper, number))
+    }
+
+    /// Applies a received entry of the next peer. Returns false if there is none, or if the disk is full.
     fn receive_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
         if keeper.is_full {
             return Ok(false);
@@ -138,6 +148,7 @@ impl Sessions {
         Ok(true)
     }
 
+    /// Handles the first due timer. Returns false if none is due.
     fn tend_next(&mut self, keeper: &mut Keeper) -> bool {
         let Some(number) = self.timers.due(keeper.now).next() else { return false };
         if self.clients.contains_key(&number) {
@@ -169,10 +180,12 @@ impl Sessions {
         if keeper.is_short_of_memory() { unused.first_of_largest().cloned() } else { None }
     }
 
+    /// Runs one step of the most urgent clean-up. Returns false if none is needed.
     fn clean(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
         if let Some(from) = self.maintenance.review_from {
             self.review(keeper, from);
         } else if let Some(filter) = self.maintenance.unreviewed.pop() {
+            // An empty change recomputes the filter's demand, and announces a difference.
             self.change_filter(keeper, &filter, |_| {});
         } else if let Some(&number) = self.maintenance.ended.first() {
             self.dismantle(keeper, number)?;
@@ -195,14 +208,15 @@ impl Sessions {
         }
         let numbers: Vec<_> = self.clients.range(from..).map(|(number, _)| *number).take(MQTT_STEP_ITEMS_MAX).collect();
         self.maintenance.review_from = numbers.last().and_then(|last| last.checked_add(1));
-        keeper.cache.visit(16 * numbers.len());
+        keeper.cache.visit(REVIEW_VISITS * numbers.len());
         for number in numbers {
             let Some(client) = self.clients.get_mut(&number).filter(|client| !client.has_ended) else { continue };
             if keeper.is_revoked(&client.credential) {
                 self.end_client(keeper, number);
             } else if let Some(ends_at) = &mut client.ends_at {
                 // The operator may have shortened the life of sessions.
-                *ends_at = (*ends_at).min(keeper.now.plus_millis(u64::from(self.terms.session_seconds) * 1000));
+                let lifetime_ms = u64::from(self.terms.session_seconds) * 1000;
+                *ends_at = (*ends_at).min(keeper.now.plus_millis(lifetime_ms));
                 self.timers.wake(number, *ends_at);
             }
         }

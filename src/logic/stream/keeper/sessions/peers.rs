@@ -59,6 +59,8 @@ pub(in crate::keeper) use wire::is_peer_request;
 /// Last token of the reply subject of a peer session's requests.
 pub(super) const PEER_KEY: &str = "mqtt";
 
+/// Number of nanoseconds in one microsecond.
+const NANOS_PER_MICRO: u64 = 1000;
 /// Session with another store of the tenant.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
@@ -78,6 +80,7 @@ pub(super) struct Peer {
     is_unreachable: bool,
     /// State of the series of batches (the *run*) in which the peer reads this store's queue.
     sending: Option<Sending>,
+    /// State of the run in which this store reads the peer's queue.
     receiving: Receiving,
     /// Filters that the peer has requested. `digest` is their digest.
     pub(super) wanted: BTreeSet<RawFilter>,
@@ -97,6 +100,7 @@ pub(super) struct Peer {
     pub(super) recovery: Recovery,
     pub(super) last_values: LastValues,
     values: ValuesAtSite,
+    /// Acknowledgements to publishers that wait for this peer.
     held: DelayedAcks,
 }
 
@@ -160,6 +164,7 @@ impl Sessions {
         number
     }
 
+    /// Records that a peer supports peer sessions.
     fn note_answer(&mut self, keeper: &mut Keeper, number: Number) {
         if let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_answered) {
             peer.has_answered = true;
@@ -170,7 +175,7 @@ impl Sessions {
     /// Advances a queue's next sequence to the current time in microseconds. Sequences therefore never repeat, even if
     /// the rows come from a backup.
     fn skip_sequences(&mut self, keeper: &mut Keeper, number: Number) {
-        let micros = keeper.clock.ns / 1000;
+        let micros = keeper.clock.ns / NANOS_PER_MICRO;
         let queue = self.queues.change(&mut keeper.cache, number);
         if queue.next_at_start == 0 {
             // The minimum is 1, because the peer can hold a position even for a queue that is new at this store.

@@ -20,6 +20,9 @@ use super::{Number, Sessions};
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
 use crate::rows::Stored;
 
+/// Source of a fan-out that no session of this store has sent.
+const NO_SOURCE: Number = 0;
+const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Publish that the store has accepted, and whose acknowledgement waits until the fan-out is complete.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct AcceptedPublish {
@@ -41,19 +44,21 @@ impl Sessions {
         operation: &Operation,
     ) -> Result<Progress, StepError> {
         let accepted = keeper.job.as_deref().and_then(|job| job.find_state::<AcceptedPublish>());
-        let unretained = match accepted.map(|accepted| accepted.unretained.clone()) {
-            Some(unretained) => unretained,
-            None if self.state == StoreState::Off => {
+        let unretained = if let Some(accepted) = accepted {
+            // An earlier step has accepted the publish.
+            accepted.unretained.clone()
+        } else {
+            if self.state == StoreState::Off {
                 keeper.answer(operation, Bytes::new());
                 return Ok(Progress::Done(()));
             }
-            None if !self.admit_packet_id(keeper, publish) => {
+            if !self.admit_packet_id(keeper, publish) {
                 // This refusal concerns one client, so it must not count as a gap of the whole store.
                 let refusal = keeper.refusal(operation, &no_memory());
                 keeper.output.answers.extend(refusal);
                 return Ok(Progress::Done(()));
             }
-            None => done!(self.accept(keeper, publish)?),
+            done!(self.accept(keeper, publish)?)
         };
         if self.is_behind() {
             keeper.job().put_state(AcceptedPublish { unretained: unretained.clone() });
@@ -94,7 +99,7 @@ impl Sessions {
     fn accept(&mut self, keeper: &mut Keeper, publish: &Publish) -> Result<Progress<Option<ApiError>>, StepError> {
         done!(self.catch_up(keeper)?);
         self.maintenance.slowing_peer = None;
-        let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(0);
+        let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(NO_SOURCE);
         if self.is_repeat(source, publish) {
             return Ok(Progress::Done(None));
         }
@@ -131,7 +136,9 @@ impl Sessions {
         let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else { return false };
         let Some(known) = client.unreleased(open.id) else { return false };
         let is_same_request = known == PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
-        is_same_request || (open.is_duplicate && [0, open.fingerprint].contains(&known.fingerprint))
+        // Rows of release 0.7.0 have the fingerprint 0, which matches any message.
+        let is_same_message = known.fingerprint == open.fingerprint || known.fingerprint == 0;
+        is_same_request || (open.is_duplicate && is_same_message)
     }
 
     /// Returns true if a publish would overtake the retransmission of an earlier publish that was refused.
@@ -161,6 +168,7 @@ impl Sessions {
         let class = || class_of(Message::decode(&fan_out.message).map_or(1, |message| message.qos));
         match outcome {
             Outcome::Changed => {}
+            // A new publish reaches its subscribers even if it leaves the table unchanged. A mere value does not.
             Outcome::Same if !fan_out.here.is_value() => {}
             Outcome::Same => return,
             Outcome::Stale if fan_out.here.is_value() => return,
@@ -180,7 +188,7 @@ impl Sessions {
     pub(super) fn pass_value_on(&mut self, keeper: &mut Keeper, stored: &Stored) {
         if !self.peers.is_empty() {
             let Value { message, ns, .. } = Value::of(keeper, stored);
-            self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Nobody, Audience::Silent, 0));
+            self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Nobody, Audience::Silent, NO_SOURCE));
         }
     }
 }
@@ -199,12 +207,13 @@ pub(super) fn retain_for_broker(
     }
     let subject = format!("{RETAINED_PREFIX}{}", retained.name).into();
     let [headers, payload] = [retained.headers, retained.payload].map(|part| operation.payload.slice_ref(part));
+    // Date the message back by its time on the link.
     let origin = operation.reply.as_ref().map(|to| to.origin);
     let delay_ms = match (origin, provenance) {
         (Some(origin), Some(from)) => keeper.writers.transits.delay_ms(origin, from, keeper.now),
         _ => 0,
     };
-    let ns = keeper.clock.ns.saturating_sub(delay_ms.saturating_mul(1_000_000));
+    let ns = keeper.clock.ns.saturating_sub(delay_ms.saturating_mul(NANOS_PER_MILLI));
     let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
     let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
     let agent = operation.permissions.author().name();
@@ -222,8 +231,9 @@ pub(super) fn retain_for_broker(
         (Outcome::Stale, Some(sessions)) => sessions.plan_correction(keeper, message.name, agent),
         (Outcome::Changed | Outcome::Same, Some(sessions)) => {
             let signed = table::signed(&message, agent);
-            sessions.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Silent, Audience::Silent, 0));
+            sessions.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Silent, Audience::Silent, NO_SOURCE));
         }
+        // Without a fan-out, the publish is counted here. An empty payload is a deletion.
         (Outcome::Changed, None) => keeper.catalog.tenant.published += u64::from(!message.payload.is_empty()),
         (Outcome::Stale | Outcome::Same, None) => {}
     }

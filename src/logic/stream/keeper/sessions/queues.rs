@@ -80,6 +80,7 @@ pub(super) struct Queue {
     pub(super) authors: Option<Box<Authors>>,
 }
 
+/// Queues of all sessions, by the number of the session.
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     // Boxes keep the half-empty nodes of the tree small.
@@ -142,6 +143,7 @@ impl Queue {
         self.change_authors(ledger, |authors| authors.iter_mut().for_each(|authors| authors.add(slot)));
     }
 
+    /// Sets `first` to the oldest entry in flight, or to the cursor if there is none.
     fn move_first(&mut self) {
         self.first = self.in_flight.first_key_value().map_or(self.cursor, |(seq, _)| *seq);
     }
@@ -172,12 +174,18 @@ impl Queues {
     }
 
     /// Appends an entry, and charges it to `account`.
-    pub(super) fn append(&mut self, keeper: &mut Keeper, number: Number, account: AccountId, value: Vec<u8>) -> Slot {
+    pub(super) fn append(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        account: AccountId,
+        mut value: Vec<u8>,
+    ) -> Slot {
         let queue = self.change(&mut keeper.cache, number);
         queue.account = account;
         let mut slot = Slot { seq: queue.next, bytes: value.len() as u64, author: AccountId::NOBODY };
-        let mut value = value;
         if queue.authors.is_some() {
+            // Finding the author needs `Bytes`. Neither conversion copies the value.
             let shared = Bytes::from(value);
             slot = queue.slot(slot.seq, &shared);
             value = shared.into();
@@ -226,13 +234,13 @@ impl Queues {
         queue.in_flight.insert(slot.seq, slot);
         queue.in_flight_bytes += slot.bytes;
         keeper.ledger.charge(queue.account, Resource::InFlight, slot.bytes);
-        let is_repeat = slot.seq < queue.sent;
-        if !is_repeat {
+        let is_retransmission = slot.seq < queue.sent;
+        if !is_retransmission {
             queue.sent = slot.seq + 1;
             queue.unanswered.add(slot.bytes);
             keeper.cache.touch(row_key(number));
         }
-        is_repeat
+        is_retransmission
     }
 
     /// Deletes an entry that is in flight. Returns its size, or `None` if there is no such entry.
@@ -307,6 +315,7 @@ impl Queues {
         let size = Amount { messages: read.number()?, bytes: read.number()? };
         let dropped = read.number()?;
         let received = read.number()?;
+        // Rows of earlier releases end here.
         let unanswered = Amount { messages: read.number().unwrap_or(0), bytes: read.number().unwrap_or(0) };
         let heard_ns = read.number().unwrap_or(0);
         let next_at_start = read.number().unwrap_or(0);

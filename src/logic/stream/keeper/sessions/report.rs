@@ -13,6 +13,9 @@ use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{Account, AccountId, Resource};
 use crate::keeper::{Keeper, Now};
 
+/// Share of a limit that stands for all of it. Shares are this fine so that even small holders are ranked correctly.
+const WHOLE_SHARE: u128 = 1_000_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Statistics of all sessions of one tenant at a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionsReport {
@@ -158,31 +161,22 @@ impl Sessions {
             (Resource::Queued, self.queues_bytes_max(keeper)),
             (Resource::Retained, keeper.retained_limits().all),
         ];
-        // Shares are computed in billionths, so that even small holders are ranked correctly.
-        let part_of = |account: &Account| {
-            let parts = limits
-                .map(|(resource, limit)| u128::from(account.held(resource)) * 1_000_000_000 / u128::from(limit.max(1)));
-            parts.into_iter().max().unwrap_or(0)
+        let share_of = |account: &Account| {
+            let shares = limits
+                .map(|(resource, limit)| u128::from(account.held(resource)) * WHOLE_SHARE / u128::from(limit.max(1)));
+            shares.into_iter().max().unwrap_or(0)
         };
-        let named = keeper.ledger.accounts().filter(is_holder);
-        let mut ranked: Vec<_> = named.map(|(id, account)| ((Reverse(part_of(account)), id), account)).collect();
+
+        let accounts = keeper.ledger.accounts().filter(is_holder);
+        let mut ranked: Vec<_> = accounts.map(|(id, account)| ((Reverse(share_of(account)), id), account)).collect();
         if ranked.len() > limit {
             ranked.select_nth_unstable_by_key(limit, |(rank, _)| *rank);
             ranked.truncate(limit);
         }
         ranked.sort_unstable_by_key(|(rank, _)| *rank);
 
-        let report = |id: AccountId, part: u128, account: &Account| HolderReport {
-            name: account.name.clone().unwrap_or_else(|| format!("#{:016x}", id.0).into()),
-            memory_bytes: account.held(Resource::Memory),
-            queued_bytes: account.held(Resource::Queued),
-            retained_bytes: account.held(Resource::Retained),
-            refused: account.refused,
-            percent: u8::try_from(part / 10_000_000).unwrap_or(u8::MAX),
-            ..HolderReport::default()
-        };
         let mut holders: BTreeMap<_, _> =
-            ranked.iter().map(|&((Reverse(part), id), account)| (id, report(id, part, account))).collect();
+            ranked.iter().map(|&((Reverse(share), id), account)| (id, holder_report(id, share, account))).collect();
         self.add_sessions_to(&mut holders);
         ranked.iter().filter_map(|((_, id), _)| holders.remove(id)).collect()
     }
@@ -211,7 +205,7 @@ impl Sessions {
         let is_connected = client.attachment.is_some();
         let absent_ns = clock_ns.saturating_sub(client.absent_ns);
         let report = self.report(number, Receiver::Client(Arc::clone(&client.key)), is_connected);
-        let absent_seconds = if is_connected { None } else { Some(absent_ns / 1_000_000_000) };
+        let absent_seconds = if is_connected { None } else { Some(absent_ns / NANOS_PER_SECOND) };
         Some(SessionReport { absent_seconds, ..report })
     }
 
@@ -233,6 +227,20 @@ impl Sessions {
     }
 }
 
+/// Returns the statistics that the ledger has about an account. `share` is in units of [`WHOLE_SHARE`].
+fn holder_report(id: AccountId, share: u128, account: &Account) -> HolderReport {
+    HolderReport {
+        name: account.name.clone().unwrap_or_else(|| format!("#{:016x}", id.0).into()),
+        memory_bytes: account.held(Resource::Memory),
+        queued_bytes: account.held(Resource::Queued),
+        retained_bytes: account.held(Resource::Retained),
+        refused: account.refused,
+        percent: u8::try_from(share / (WHOLE_SHARE / 100)).unwrap_or(u8::MAX),
+        ..HolderReport::default()
+    }
+}
+
+/// Returns true if an account belongs in the report: it has an owner, who does more than write to logs.
 fn is_holder((id, account): &(AccountId, &Account)) -> bool {
     *id != AccountId::NOBODY && !account.only_writes_logs()
 }

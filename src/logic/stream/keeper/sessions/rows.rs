@@ -44,6 +44,12 @@ const FAN_OUT_TABLE: u32 = 8;
 /// Bit in the key of a packet id that marks [`PacketId::Releasing`].
 const RELEASING: u64 = 1 << 16;
 
+/// Values of `b` in the keys of a fan-out's two rows.
+const MESSAGE_PART: u64 = 0;
+const PROGRESS_PART: u64 = 1;
+/// Work of starting one session or filter, in visits (see `Cache::visit`).
+const START_VISITS: usize = 8;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 impl Keeper {
     /// Writes a row of the session store with the encoder `write`, or deletes the row if `write` is `None`.
     fn put_session_row(&mut self, table: u32, (a, b): (u64, u64), write: Option<impl FnOnce(&mut Vec<u8>)>) {
@@ -154,6 +160,7 @@ impl PacketId {
             Self::Releasing(id) => (RELEASING | u64::from(id), PacketIdUse::default()),
         };
         let write = |out: &mut Vec<u8>| {
+            // A row of release 0.7.0 has only this zero.
             out.push(0);
             if taken.fingerprint != 0 {
                 out.number(taken.fingerprint);
@@ -166,6 +173,7 @@ impl PacketId {
 
     fn decode(key: Key, read: &mut Read<'_>) -> Option<Self> {
         let id = u16::try_from(key.b & !RELEASING).ok()?;
+        // Skip the leading zero.
         let fingerprint = read.number().and_then(|_| read.number()).unwrap_or(0);
         let taken = PacketIdUse { fingerprint, sent_at: Time(read.number().unwrap_or(0)) };
         Some(if key.b & RELEASING == 0 { Self::Unreleased(id, taken) } else { Self::Releasing(id) })
@@ -180,16 +188,19 @@ impl FanOut {
                 out.number(self.ns).number(self.here as u64).number(self.elsewhere as u64).number(self.source.into());
                 out.extend_from_slice(&self.message);
             };
-            keeper.put_session_row(FAN_OUT_TABLE, (first_row, 0), Some(write));
+            keeper.put_session_row(FAN_OUT_TABLE, (first_row, MESSAGE_PART), Some(write));
         }
         let row = *self.row.get_or_insert(first_row);
-        keeper.put_session_row(FAN_OUT_TABLE, (row, 1), Some(|out: &mut Vec<u8>| _ = out.number(self.next.into())));
+        let write_next = |out: &mut Vec<u8>| {
+            out.number(self.next.into());
+        };
+        keeper.put_session_row(FAN_OUT_TABLE, (row, PROGRESS_PART), Some(write_next));
     }
 
     /// Deletes the rows of the fan-out, if it has any.
     pub(super) fn erase(&self, keeper: &mut Keeper) {
         let Some(row) = self.row else { return };
-        for part in [0, 1] {
+        for part in [MESSAGE_PART, PROGRESS_PART] {
             keeper.cache.put(Key::new(Kind::Session, FAN_OUT_TABLE, row, part), None);
         }
     }
@@ -211,6 +222,7 @@ impl Sessions {
     /// Loads a row. Rows must be loaded in the order of their keys. Returns `None` if the row is damaged.
     pub(super) fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
         let read = &mut Read(value);
+        // In all other tables, `a` is the number of a session.
         match key.stream {
             OWN_TABLE => return self.load_own(read),
             FAN_OUT_TABLE => return self.load_fan_out(*key, value),
@@ -281,7 +293,7 @@ impl Sessions {
 
     fn load_fan_out(&mut self, key: Key, value: &Bytes) -> Option<()> {
         let read = &mut Read(value);
-        if key.b != 0 {
+        if key.b != MESSAGE_PART {
             self.fan_outs.back_mut().filter(|last| last.row == Some(key.a))?.next = read.small()?;
             return Some(());
         }
@@ -296,7 +308,7 @@ impl Sessions {
 
     /// Starts a store that has loaded all its rows. No session has a connection at this point.
     pub(super) fn start(&mut self, keeper: &mut Keeper) {
-        keeper.cache.visit(8 * (self.clients.len() + self.filters.all.len()));
+        keeper.cache.visit(START_VISITS * (self.clients.len() + self.filters.all.len()));
         self.open_accounts(keeper);
         for number in self.by_key.values().copied().collect::<Vec<_>>() {
             self.start_client(keeper, number);
@@ -324,6 +336,7 @@ impl Sessions {
         keeper.notify_now(Notice::Loaded(interests));
     }
 
+    /// Marks a loaded session as disconnected, and schedules its will and its expiry.
     fn start_client(&mut self, keeper: &mut Keeper, number: Number) {
         let ns = keeper.clock.ns;
         if self.clients.get(&number).is_some_and(|client| client.absent_ns == 0) {
@@ -332,7 +345,7 @@ impl Sessions {
         if let Some(client) = self.clients.get_mut(&number)
             && let Some(will) = &mut client.will
         {
-            let delay_ns = u64::from(will.will.delay_seconds) * 1_000_000_000;
+            let delay_ns = u64::from(will.will.delay_seconds) * NANOS_PER_SECOND;
             will.due = Some(keeper.clock.time_at(keeper.clock.past(client.absent_ns) + delay_ns));
         }
         self.plan_absence(keeper, number);

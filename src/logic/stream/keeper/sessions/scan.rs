@@ -28,9 +28,16 @@ use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MA
 /// Maximum number of scans whose positions are stored in a queue's row. Each commit of the queue writes them.
 const MQTT_NOTED_SCANS_MAX: usize = 16;
 
+/// Maximum number of entries in one group, see [`ScanPacing`].
+const GROUP_ENTRIES_MAX: usize = 4 * MQTT_STEP_ITEMS_MAX;
+/// Work of skipping one paused payer, in visits (see `Cache::visit`).
+const PAYER_VISITS: usize = 4;
+/// MQTT 5 Retain Handling option that asks for no retained messages at subscription.
+const RETAIN_HANDLING_NEVER: u8 = 2;
 /// Payer of a scan, and its position among that payer's scans.
 type ScanKey = (AccountId, u64);
 
+/// Search for the retained messages of one subscription or filter.
 #[derive(Debug)]
 struct Scan {
     /// Id of the subscription, or of the site's filter.
@@ -94,31 +101,34 @@ impl Scans {
     /// continue.
     ///
     /// A site receives the values of one filter at a time, so a scan for a site does not pause once it has begun.
-    fn choose(&mut self, keeper: &mut Keeper, is_of_peer: bool) -> Result<&mut Scan, Time> {
-        let pause = |payer| keeper.budget.values_pause_until(payer, keeper.now);
+    fn choose(&mut self, keeper: &mut Keeper, is_for_peer: bool) -> Result<&mut Scan, Time> {
         let (last_payer, _) = self.current;
         if self.in_order.get(&self.current).is_some_and(|scan| scan.has_begun) {
-            if let Some(time) = pause(last_payer)
-                && !is_of_peer
+            if let Some(time) = keeper.budget.values_pause_until(last_payer, keeper.now)
+                && !is_for_peer
             {
                 return Err(time);
             }
             return self.in_order.get_mut(&self.current).ok_or(keeper.now);
         }
-        let first_after = |payer| {
-            let mut later = self.in_order.range((Bound::Excluded((payer, u64::MAX)), Bound::Unbounded));
-            later.next().or_else(|| self.in_order.first_key_value()).map(|(place, _)| *place)
-        };
-        let first = first_after(last_payer).ok_or(keeper.now)?;
-        let mut place = first;
+
+        // Try each payer once, beginning after the last one.
+        let first = self.first_key_after(last_payer).ok_or(keeper.now)?;
+        let mut key = first;
         let mut earliest = Time(u64::MAX);
-        while let Some(time) = pause(place.0) {
-            keeper.cache.visit(4);
+        while let Some(time) = keeper.budget.values_pause_until(key.0, keeper.now) {
+            keeper.cache.visit(PAYER_VISITS);
             earliest = earliest.min(time);
-            place = first_after(place.0).filter(|next| *next != first).ok_or(earliest)?;
+            key = self.first_key_after(key.0).filter(|next| *next != first).ok_or(earliest)?;
         }
-        self.current = place;
-        self.in_order.get_mut(&place).ok_or(keeper.now)
+        self.current = key;
+        self.in_order.get_mut(&key).ok_or(keeper.now)
+    }
+
+    /// Returns the key of the next payer's first scan, and wraps around after the last payer.
+    fn first_key_after(&self, payer: AccountId) -> Option<ScanKey> {
+        let mut later = self.in_order.range((Bound::Excluded((payer, u64::MAX)), Bound::Unbounded));
+        later.next().or_else(|| self.in_order.first_key_value()).map(|(key, _)| *key)
     }
 }
 
@@ -131,7 +141,7 @@ impl ScanPacing {
     pub(super) fn add(&mut self, bytes: usize, next: u64) {
         self.entries += 1;
         self.bytes += bytes;
-        if self.entries >= 4 * MQTT_STEP_ITEMS_MAX || self.bytes >= MQTT_PAGE_BYTES {
+        if self.entries >= GROUP_ENTRIES_MAX || self.bytes >= MQTT_PAGE_BYTES {
             *self = Self { mark: next, ..Self::default() };
         }
     }
@@ -164,6 +174,7 @@ impl Sessions {
         search: Search,
     ) {
         self.end_scan(keeper, number, id);
+        // The queue's row records the scan, so it must be written again.
         if search.last > 0 && self.is_persistent(number) {
             self.queues.change(&mut keeper.cache, number);
         }
@@ -222,13 +233,24 @@ impl Sessions {
             }
             let Some(client) = self.clients.get(&number).filter(|client| !client.has_ended) else { continue };
             let session = (number, client.account);
-            let filters_of = |id: u64| Some((id, client.subscriptions.get(&id)?.filters.clone()));
-            let noted = scans.iter().filter_map(|&[id, cursor, last]| Some((filters_of(id)?, Some((cursor, last)))));
-            let others = client.subscriptions.iter().filter(|(id, subscription)| {
-                has_more && subscription.retain_handling() != 2 && scans.iter().all(|[noted, ..]| noted != *id)
-            });
-            let others = others.filter_map(|(id, _)| Some((filters_of(*id)?, None)));
-            for ((id, filters), range) in noted.chain(others).collect::<Vec<_>>() {
+            // Each scan to resume, with its stored range if it has one.
+            let mut resumed = Vec::new();
+            for &[id, cursor, last] in &scans {
+                if let Some(subscription) = client.subscriptions.get(&id) {
+                    resumed.push((id, subscription.filters.clone(), Some((cursor, last))));
+                }
+            }
+            // The row had no space for the other scans, so every other subscription starts again.
+            if has_more {
+                for (&id, subscription) in &client.subscriptions {
+                    let is_stored = scans.iter().any(|[stored_id, ..]| *stored_id == id);
+                    if !is_stored && subscription.retain_handling() != RETAIN_HANDLING_NEVER {
+                        resumed.push((id, subscription.filters.clone(), None));
+                    }
+                }
+            }
+
+            for (id, filters, range) in resumed {
                 let mut search = Search::new(keeper, &filters);
                 if let Some((cursor, last)) = range {
                     search.cursor = cursor;
@@ -246,6 +268,7 @@ impl Sessions {
     /// Returns true if a subscription has got no retained message from its scan yet.
     pub(super) fn awaits_scan(&self, number: Number, id: u64) -> bool {
         let scan = self.scans.get(&number).and_then(|scans| scans.in_order.get(scans.places.get(&id)?));
+        // Sequences begin at 1. A scan that was resumed after a restart has a higher cursor.
         scan.is_some_and(|scan| !scan.has_begun && scan.search.cursor <= 1)
     }
 
@@ -284,11 +307,16 @@ impl Sessions {
             return Ok(Progress::More);
         };
         let value = Value::of(keeper, &stored);
-        if !self.is_lacking_at(keeper, number, &value) {
-            return Ok(Progress::More);
+        if self.is_lacking_at(keeper, number, &value) {
+            self.queue_scanned_value(keeper, number, id, &value);
         }
+        Ok(Progress::More)
+    }
+
+    /// Queues a value that the scan `id` has found, and charges it to the scan's payer.
+    fn queue_scanned_value(&mut self, keeper: &mut Keeper, number: Number, id: u64, value: &Value) {
         if self.peers.contains_key(&number) {
-            self.append_value(keeper, number, &value);
+            self.append_value(keeper, number, value);
         } else if let Some(message) = Message::decode(&value.message) {
             let offer = Offer {
                 message: &message,
@@ -313,7 +341,6 @@ impl Sessions {
                 keeper.budget.charge_value(payer, value.message.len() as u64, keeper.now);
             }
         }
-        Ok(Progress::More)
     }
 
     /// Starts the current scan of a session. At a site, the scan first waits briefly for the home's values.

@@ -33,6 +33,11 @@ const MQTT_PROMPT_MS_MAX: u64 = 1_000;
 /// Number of low bits that the table keeps of a connection's number. The high bits encode its [`ArrivalPath`].
 const CONNECTION_BITS: u32 = 16;
 
+/// Number of bits of a path's tag that encode its kind. The bits above hold the number of the peer or broker.
+const KIND_BITS: u32 = 2;
+const PEER_KIND: u32 = 1;
+const BROKER_KIND: u32 = 2;
+const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Path by which a message has reached this store.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ArrivalPath {
@@ -48,11 +53,12 @@ pub(super) enum ArrivalPath {
 pub(super) fn tagged(message: Message<'_>, path: ArrivalPath) -> Message<'_> {
     let tag = match path {
         ArrivalPath::Here => 0,
-        ArrivalPath::Peer(number) => number << 2 | 1,
-        ArrivalPath::Broker(broker) => broker.0 << 2 | 2,
+        ArrivalPath::Peer(number) => (number << KIND_BITS) | PEER_KIND,
+        ArrivalPath::Broker(broker) => (broker.0 << KIND_BITS) | BROKER_KIND,
     };
+    // A value without a connection has nothing to compare.
     let Some(writer) = message.writer.filter(|writer| *writer != Writer::default()) else { return message };
-    let connection = tag << CONNECTION_BITS | writer.connection & ((1 << CONNECTION_BITS) - 1);
+    let connection = (tag << CONNECTION_BITS) | (writer.connection & ((1 << CONNECTION_BITS) - 1));
     Message { writer: Some(Writer { connection, ..writer }), ..message }
 }
 
@@ -60,15 +66,20 @@ pub(super) fn tagged(message: Message<'_>, path: ArrivalPath) -> Message<'_> {
 pub(super) fn is_stale(keeper: &Keeper, write: Write<'_>, new: &Stored, value: &Stored) -> bool {
     let Some([agent, client, connection, began_ms]) = writer_of(value) else { return false };
     let Some([new_agent, new_client, new_connection, new_began_ms]) = writer_of(new) else { return false };
-    let differing = connection ^ new_connection;
-    let is_of_other_path = differing >> CONNECTION_BITS != 0;
-    let is_of_other_connection = differing.trailing_zeros() < CONNECTION_BITS;
+    let is_same_client = (agent, client) == (new_agent, new_client);
+    let differing_bits = connection ^ new_connection;
+    let is_other_path = differing_bits >> CONNECTION_BITS != 0;
+    let is_other_connection = differing_bits.trailing_zeros() < CONNECTION_BITS;
+    if !is_same_client || !is_other_path || !is_other_connection {
+        return false;
+    }
+
     // A start time in the future comes from a wrong clock: that of this store before a jump, or that of a site that has
     // returned the value.
-    let is_later = new_began_ms < began_ms && began_ms <= keeper.clock.ns / 1_000_000;
-    let age_ms = keeper.clock.ns.saturating_sub(write.ns) / 1_000_000;
+    let is_earlier_connection = new_began_ms < began_ms && began_ms <= keeper.clock.ns / NANOS_PER_MILLI;
+    let age_ms = keeper.clock.ns.saturating_sub(write.ns) / NANOS_PER_MILLI;
     let is_fresh = !write.message.is_will && age_ms <= MQTT_PROMPT_MS_MAX && write.ns >= keeper.clock.past(value.ns);
-    (agent, client) == (new_agent, new_client) && is_of_other_path && is_of_other_connection && is_later && !is_fresh
+    is_earlier_connection && !is_fresh
 }
 
 impl Sessions {

@@ -11,6 +11,10 @@ use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
 use crate::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 
+/// Work of changing one filter, excluding its announcement to each peer, in visits (see `Cache::visit`).
+const FILTER_CHANGE_VISITS: usize = 16;
+/// Estimated memory of a subscription without its texts, in bytes.
+const SUBSCRIPTION_BYTES: u64 = MQTT_STORED_FILTER_BYTES / 4;
 /// Progress of a `SUBSCRIBE` or `UNSUBSCRIBE`.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct SubscriptionChange {
@@ -35,6 +39,7 @@ impl Sessions {
             let old = client.subscriptions.get(&id);
             let is_changed = old.is_none_or(|old| **old != *subscription);
             let lacks_disk = keeper.is_full && client.is_persistent;
+            // Only a new subscription can be refused. The response below lists it.
             if old.is_none() && (lacks_disk || !self.admit(keeper, account, self.new_bytes(subscription))) {
                 continue;
             }
@@ -49,9 +54,14 @@ impl Sessions {
         if progress == Progress::Done(())
             && let Some(client) = self.clients.get(&number)
         {
-            let texts = added.iter().map(|new| &new.subscription.text);
-            let refused = texts.filter(|text| !client.subscriptions.contains_key(&keeper.catalog.hash(&***text).low));
-            let refused = refused.cloned().collect();
+            let refused = added
+                .iter()
+                .map(|new| &new.subscription)
+                .filter(|subscription| {
+                    !client.subscriptions.contains_key(&keeper.catalog.hash(&*subscription.text).low)
+                })
+                .map(|subscription| subscription.text.clone())
+                .collect();
             self.answer_client(keeper, number, Event::Subscribed(refused));
         }
         progress
@@ -78,7 +88,8 @@ impl Sessions {
         progress
     }
 
-    /// Returns the items of a request for this step. Each can cause an entry for every peer.
+    /// Returns the items of a request for this step, and `Done` if they are the last. A step takes fewer items if there
+    /// are many peers, because each item can cause an entry for every peer.
     fn next_part<'l, T>(&self, keeper: &mut Keeper, items: &'l [T]) -> (&'l [T], Progress) {
         let change = keeper.job().state::<SubscriptionChange>();
         let start = change.applied;
@@ -142,7 +153,7 @@ impl Sessions {
 
     /// Changes the holders of a filter, and announces the result to the broker and the peers.
     pub(super) fn change_filter(&mut self, keeper: &mut Keeper, filter: &RawFilter, change: impl FnOnce(&mut Holders)) {
-        keeper.cache.visit(16 + self.peers.len());
+        keeper.cache.visit(FILTER_CHANGE_VISITS + self.peers.len());
         let holders = self.holders(filter);
         let before = holders.summary();
         let charge = |holders: &Holders| (holders.payer(), if holders.is_empty() { 0 } else { filter_bytes(filter) });
@@ -174,6 +185,7 @@ impl Sessions {
         self.filters.all.entry(filter.clone()).or_default()
     }
 
+    /// Queues a change of a filter's demand for each peer whose view of it has changed.
     fn tell_peers(&mut self, keeper: &mut Keeper, filter: &RawFilter, before: Summary, after: Summary) {
         let announced = |summary: &Summary, peer| (summary.toward(peer), summary.payer_toward(peer));
         let changed = self.peers.keys().copied().filter(|peer| announced(&before, *peer) != announced(&after, *peer));
@@ -199,6 +211,7 @@ fn next_own(keeper: &Keeper, holders: &Holders) -> OwnDemand {
     }
 }
 
+/// Returns the demand that a subscription causes.
 pub(super) const fn want_of(subscription: &Subscription, is_persistent: bool) -> DemandLevel {
     match (subscription.qos(), is_persistent) {
         (0, _) => DemandLevel::Lossy,
@@ -210,5 +223,5 @@ pub(super) const fn want_of(subscription: &Subscription, is_persistent: bool) ->
 /// Returns the estimated memory of a subscription without the filters in the index, in bytes.
 pub(super) fn bytes_of(subscription: &Subscription) -> u64 {
     let filter_bytes: usize = subscription.filters.iter().map(|filter| filter.as_str().len()).sum();
-    MQTT_STORED_FILTER_BYTES / 4 + (2 * subscription.text.len() + filter_bytes) as u64
+    SUBSCRIPTION_BYTES + (2 * subscription.text.len() + filter_bytes) as u64
 }

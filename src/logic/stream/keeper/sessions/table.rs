@@ -31,6 +31,12 @@ use crate::rows::{Entry, Stored};
 /// Space reserved for the headers that the table adds, excluding the response topic, in bytes.
 const ADDED_HEADER_BYTES: usize = 256;
 
+/// QoS of a value that has no valid QoS header, and of a deletion.
+const DEFAULT_QOS: u8 = 1;
+/// Highest QoS of MQTT.
+const QOS_MAX: u8 = 2;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Request to write a retained message to the table.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Write<'m> {
@@ -69,6 +75,7 @@ pub(super) struct Search {
     /// The last filter, without the prefix. If it begins with a wildcard, the search hides the topics that begin with
     /// `$`.
     shown: Option<RawFilter>,
+    /// Next sequence to examine.
     pub(super) cursor: u64,
     /// Last sequence of the search. Later values reach the subscriber as new messages.
     pub(super) last: u64,
@@ -78,7 +85,10 @@ impl Value {
     pub(super) fn of(keeper: &Keeper, stored: &Stored) -> Self {
         let name = ruled_name(&stored.subject);
         let message = Message {
-            qos: number_in(&stored.headers, QOS_HEADER).and_then(|qos| qos.try_into().ok()).unwrap_or(1).min(2),
+            qos: number_in(&stored.headers, QOS_HEADER)
+                .and_then(|qos| qos.try_into().ok())
+                .unwrap_or(DEFAULT_QOS)
+                .min(QOS_MAX),
             writer: Some(Writer::default()),
             name,
             reply: raw_value(&stored.headers, RESPONSE_HEADER).unwrap_or_default(),
@@ -89,8 +99,9 @@ impl Value {
         Self { name: name.into(), ns: keeper.clock.past(stored.ns), message: message.encode().into() }
     }
 
+    /// Returns the message that deletes a topic's value.
     pub(super) fn deleted(keeper: &Keeper, name: &str) -> Self {
-        let message = Message { qos: 1, writer: Some(Writer::default()), name, ..Message::default() };
+        let message = Message { qos: DEFAULT_QOS, writer: Some(Writer::default()), name, ..Message::default() };
         Self { name: name.into(), ns: keeper.clock.ns, message: message.encode().into() }
     }
 
@@ -159,8 +170,8 @@ impl Search {
         let walk = Walk::new(keeper.spans(stream)?, &self.filters, self.last.min(keeper.state(stream)?.last));
         let found = done!(walk.find(&mut keeper.cache, &mut self.cursor)?);
         if let Some(entry) = &found
-            && let Some(shown) = &self.shown
-            && is_hidden(shown, ruled_name(&entry.subject))
+            && let Some(filter) = &self.shown
+            && is_hidden(filter, ruled_name(&entry.subject))
         {
             self.pass(entry);
             return Ok(Progress::More);
@@ -190,18 +201,10 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     }
     let stream = keeper.ensure_retained_stream()?;
     let old = done!(entry_of(keeper, stream, &new.subject)?);
-    // Only the home checks for stale messages, and only for those that come from a connection.
-    let may_be_stale = write.message.writer != Some(Writer::default()) && keeper.site().is_none();
-    if (may_be_stale || write.agent.is_none())
-        && let Some(old) = &old
-        && let Some(old) = tolerate(keeper.read_for_sessions(stream, old.seq, 1))?
+    if let Some(old) = &old
+        && let Some(outcome) = compare_with_old(keeper, stream, write, &new, old.seq)?
     {
-        if may_be_stale && is_stale(keeper, write, &new, &old) {
-            return Ok(Progress::Done(Outcome::Stale));
-        }
-        if write.agent.is_none() && is_same(&old, &new) {
-            return Ok(Progress::Done(Outcome::Same));
-        }
+        return Ok(Progress::Done(outcome));
     }
 
     if is_deletion {
@@ -221,6 +224,28 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     Ok(Progress::Done(Outcome::Changed))
 }
 
+/// Compares a write with the current value `old_seq` of its topic. Returns the outcome if the table must not change.
+fn compare_with_old(
+    keeper: &mut Keeper,
+    stream: StreamId,
+    write: Write<'_>,
+    new: &Stored,
+    old_seq: u64,
+) -> Result<Option<Outcome>, MissingRows> {
+    // Only the home checks for stale messages, and only for those that come from a connection.
+    let may_be_stale = write.message.writer != Some(Writer::default()) && keeper.site().is_none();
+    let is_replicated = write.agent.is_none();
+    if !may_be_stale && !is_replicated {
+        return Ok(None);
+    }
+
+    // A damaged value is simply replaced.
+    let Some(old) = tolerate(keeper.read_for_sessions(stream, old_seq, 1))? else { return Ok(None) };
+    if may_be_stale && is_stale(keeper, write, new, &old) {
+        return Ok(Some(Outcome::Stale));
+    }
+    Ok(if is_replicated && is_same(&old, new) { Some(Outcome::Same) } else { None })
+}
 /// Stores an exported value with its time and its writer, unless its topic has a value that is at least as new.
 pub(super) fn import(keeper: &mut Keeper, exported: &Stored) -> Result<Progress, StepError> {
     let stream = keeper.ensure_retained_stream()?;
@@ -248,7 +273,7 @@ pub(super) fn signed(value: &Message<'_>, agent: &str) -> Bytes {
 /// Returns the value of [`WRITER_HEADER`] for a message that was published at the time `ns`.
 fn writer_header(agent: &str, writer: Option<Writer>, ns: u64) -> String {
     let Writer { client, connection, age_ms } = writer.unwrap_or_default();
-    let began_ms = (ns / 1_000_000).saturating_sub(age_ms);
+    let began_ms = (ns / NANOS_PER_MILLI).saturating_sub(age_ms);
     let AccountId(agent) = AccountId::of(agent);
     // The hashes have a fixed width, so the stored size of a message does not depend on its connection.
     format!("{agent:016x} {client:016x} {connection:016x} {began_ms:x}")
@@ -277,9 +302,11 @@ fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Resu
     if !message.reply.is_empty() {
         added.push((RESPONSE_HEADER, String::from_utf8_lossy(message.reply).into_owned()));
     }
-    let age_seconds = keeper.clock.ns.saturating_sub(ns) / 1_000_000_000;
+    // An expiry of 0 counts as one second, because the TTL 0 marks a message that has expired.
+    let age_seconds = keeper.clock.ns.saturating_sub(ns) / NANOS_PER_SECOND;
     let expiry = number_in(message.headers, EXPIRY_HEADER).or_else(|| number_in(message.headers, Header::Ttl.name()));
-    let ttl_seconds = expiry.map(|seconds| if age_seconds < seconds.max(1) { seconds.max(1) } else { 0 });
+    let ttl_seconds =
+        expiry.map(|seconds| seconds.max(1)).map(|seconds| if age_seconds < seconds { seconds } else { 0 });
     if let Some(seconds) = ttl_seconds {
         added.extend([EXPIRY_HEADER, Header::Ttl.name()].map(|name| (name, seconds.to_string())));
     }

@@ -33,11 +33,11 @@ impl Transit {
     /// Records a message that arrives now, and returns its delay in milliseconds.
     pub(super) fn delay_ms(&mut self, sent_ms: u64, now: Time) -> u64 {
         let difference_ms = i128::from(now.as_millis()) - i128::from(sent_ms);
-        let usual_ms = self.usual_ms.unwrap_or(difference_ms);
-        let delay_ms = u64::try_from(difference_ms - usual_ms).unwrap_or(0);
+        let baseline_ms = self.usual_ms.unwrap_or(difference_ms);
+        let delay_ms = u64::try_from(difference_ms - baseline_ms).unwrap_or(0);
         if delay_ms <= MQTT_TRANSIT_JITTER_MS_MAX {
-            // The estimate follows the drift of the clocks.
-            *self = Self { usual_ms: Some(difference_ms.min(usual_ms + 1)), late_since: None };
+            // The baseline falls at once, and rises by at most 1 ms per message, so it follows the drift of the clocks.
+            *self = Self { usual_ms: Some(difference_ms.min(baseline_ms + 1)), late_since: None };
         } else if now > self.late_since.get_or_insert(now).plus_millis(MQTT_TRANSIT_LATE_MS_MAX) {
             *self = Self { usual_ms: Some(difference_ms), late_since: None };
             return 0;

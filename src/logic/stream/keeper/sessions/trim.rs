@@ -26,6 +26,14 @@ use crate::limits::MQTT_STEP_ITEMS_MAX;
 /// as the counts. Counting again would cost more than the memory is worth.
 const KEPT_COUNT_RATIO: u64 = 256;
 
+/// All queues together are trimmed below their limit by the limit divided by this number.
+const TOTAL_MARGIN_DIVISOR: u64 = 32;
+/// One queue is trimmed below its limit by the limit divided by this number.
+const BACKLOG_MARGIN_DIVISOR: u64 = 256;
+/// Work of reading one entry, in visits (see `Cache::visit`).
+const ENTRY_VISITS: usize = 8;
+/// Index of the last pass over a queue that spares last values. Only the home makes one more pass.
+const LAST_SPARING_PASS: u8 = 1;
 /// Size to which one queue must shrink.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
@@ -38,6 +46,13 @@ struct Plan {
     passes: u8,
 }
 
+/// Limit that a queue exceeds.
+#[derive(Clone, Copy, Debug)]
+struct Excess {
+    /// First sequence that may be dropped.
+    from: u64,
+    limit: Amount,
+}
 /// State of the trimming of all queues.
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
@@ -71,7 +86,7 @@ impl Sessions {
     /// before the next trim.
     fn trimmed_bytes(&self, keeper: &Keeper) -> u64 {
         let bytes_max = self.queues_bytes_max(keeper);
-        bytes_max - bytes_max / 32
+        bytes_max - bytes_max / TOTAL_MARGIN_DIVISOR
     }
 
     /// Plans to trim a client's queue if a new entry of `new_bytes` has made it too long.
@@ -81,8 +96,8 @@ impl Sessions {
         // A queue always accepts one message, whatever its size.
         if unsent.exceeds(limit) && unsent.messages > 1 {
             // Trim slightly below the limit, so that a full queue does not need a read for each new entry.
-            let rest = |limit: u64| limit - limit / 256;
-            let backlog = Amount { messages: rest(limit.messages), bytes: rest(limit.bytes).max(new_bytes) };
+            let reduced = |limit: u64| limit - limit / BACKLOG_MARGIN_DIVISOR;
+            let backlog = Amount { messages: reduced(limit.messages), bytes: reduced(limit.bytes).max(new_bytes) };
             self.trimming.plans.entry(number).or_insert(Plan::NONE).backlog = backlog;
         }
     }
@@ -92,35 +107,43 @@ impl Sessions {
         let total_bytes = keeper.ledger.total(Resource::Queued);
         let bytes_max = self.queues_bytes_max(keeper);
         let trimmed_bytes = self.trimmed_bytes(keeper);
-        let Trimming { plans, level_bytes, tolerated_bytes, .. } = &mut self.trimming;
         if total_bytes <= bytes_max {
-            *tolerated_bytes = 0;
+            self.trimming.tolerated_bytes = 0;
             return;
         }
-        *tolerated_bytes = (*tolerated_bytes).min(total_bytes + bytes_max - trimmed_bytes);
-        if total_bytes <= *tolerated_bytes || !plans.is_empty() {
-            return;
-        }
-        // Later calls lower the tolerance to the size that the trimming has left, plus the margin.
-        *tolerated_bytes = total_bytes + bytes_max - trimmed_bytes;
 
+        // The tolerance follows the total down, so it ends one margin above the size that the last trimming has left.
+        let next_tolerated_bytes = total_bytes + bytes_max - trimmed_bytes;
+        self.trimming.tolerated_bytes = self.trimming.tolerated_bytes.min(next_tolerated_bytes);
+        if total_bytes <= self.trimming.tolerated_bytes || self.trimming.is_due() {
+            return;
+        }
+        self.trimming.tolerated_bytes = next_tolerated_bytes;
+        self.plan_fair_trim(keeper, trimmed_bytes);
+    }
+
+    /// Plans to shrink all queues to a total of `target_bytes`, at the expense of the largest accounts.
+    fn plan_fair_trim(&mut self, keeper: &mut Keeper, target_bytes: u64) {
         keeper.cache.visit(keeper.ledger.accounts().len() + self.queues.all().len());
         let sizes = keeper.ledger.accounts().map(|(_, account)| account.held(Resource::Queued));
-        *level_bytes = fair_level(sizes.collect(), trimmed_bytes);
-        let mut of_large: BTreeMap<AccountId, Vec<(Number, &Queue)>> = BTreeMap::new();
+        let level_bytes = fair_level(sizes.collect(), target_bytes);
+        self.trimming.level_bytes = level_bytes;
+
+        let mut large_accounts: BTreeMap<AccountId, Vec<(Number, &Queue)>> = BTreeMap::new();
         for (number, queue) in self.queues.all() {
-            if queue.size.bytes > 0 && keeper.ledger.held(queue.account, Resource::Queued) > *level_bytes {
-                of_large.entry(queue.account).or_default().push((number, queue));
+            if queue.size.bytes > 0 && keeper.ledger.held(queue.account, Resource::Queued) > level_bytes {
+                large_accounts.entry(queue.account).or_default().push((number, queue));
             }
         }
-        for (account, queues) in of_large {
-            let droppable = |queue: &Queue| queue.size.bytes.saturating_sub(queue.in_flight_bytes);
+
+        // Within each large account, the longest queues shrink to a common level.
+        let droppable = |queue: &Queue| queue.size.bytes.saturating_sub(queue.in_flight_bytes);
+        for (account, queues) in large_accounts {
             let allowed_bytes = level_bytes.saturating_sub(keeper.ledger.held(account, Resource::InFlight));
-            let level = fair_level(queues.iter().map(|(_, queue)| droppable(queue)).collect(), allowed_bytes);
-            let long = queues.into_iter().filter(|(_, queue)| droppable(queue) > level);
-            plans.extend(
-                long.map(|(number, queue)| (number, Plan { bytes: queue.in_flight_bytes + level, ..Plan::NONE })),
-            );
+            let queue_level = fair_level(queues.iter().map(|(_, queue)| droppable(queue)).collect(), allowed_bytes);
+            for (number, queue) in queues.into_iter().filter(|(_, queue)| droppable(queue) > queue_level) {
+                self.trimming.plans.insert(number, Plan { bytes: queue.in_flight_bytes + queue_level, ..Plan::NONE });
+            }
         }
     }
 
@@ -142,7 +165,7 @@ impl Sessions {
 
     /// Counts, spares or drops one entry of a queue, or completes the queue's plan.
     fn trim_next(&mut self, keeper: &mut Keeper, number: Number, plan: Plan) -> Result<(), MissingRows> {
-        let Some((from, limit)) = self.excess(keeper, number, plan) else {
+        let Some(Excess { from, limit }) = self.excess(keeper, number, plan) else {
             self.end_plan(keeper, number);
             return Ok(());
         };
@@ -153,15 +176,16 @@ impl Sessions {
         let Some(queue) = self.queues.get_mut(number) else { return Ok(()) };
         let from = from.max(queue.authors.as_ref().map_or(0, |authors| authors.spared_until));
         let found = queue.read(&keeper.cache, number, from)?;
-        keeper.cache.visit(8);
+        keeper.cache.visit(ENTRY_VISITS);
         let Some(authors) = &mut queue.authors else { return Ok(()) };
 
         let Some(found) = found else {
             // An author that was spared may have grown since, so the queue gets a second pass. The home drops last
             // values only in a third pass. A site never drops them, because the home would miss these writes.
-            let last_pass = if peer.is_some() && keeper.site().is_none() { 2 } else { 1 };
+            let may_drop_values = peer.is_some() && keeper.site().is_none();
+            let last_pass = LAST_SPARING_PASS + u8::from(may_drop_values);
             authors.spared_until = 0;
-            authors.drops_values = plan.passes == 1 && last_pass == 2;
+            authors.drops_values = may_drop_values && plan.passes == LAST_SPARING_PASS;
             if plan.passes == last_pass {
                 self.end_plan(keeper, number);
             } else {
@@ -177,23 +201,27 @@ impl Sessions {
         Ok(())
     }
 
-    /// Returns the first sequence that may be dropped from a queue, and the limit that the queue exceeds. Returns
-    /// `None` if the queue needs no more trimming.
-    fn excess(&self, keeper: &Keeper, number: Number, plan: Plan) -> Option<(u64, Amount)> {
+    /// Returns the limit that a queue exceeds, or `None` if the queue needs no more trimming.
+    fn excess(&self, keeper: &Keeper, number: Number, plan: Plan) -> Option<Excess> {
         let queue = self.queues.get(number)?;
         let unsent = queue.unsent();
         if unsent.messages > plan.backlog.messages {
-            return Some((queue.sent, Amount { bytes: u64::MAX, ..plan.backlog }));
+            return Some(Excess { from: queue.sent, limit: Amount { bytes: u64::MAX, ..plan.backlog } });
         }
         if unsent.bytes > plan.backlog.bytes {
-            return Some((queue.sent, Amount { messages: u64::MAX, ..plan.backlog }));
+            return Some(Excess { from: queue.sent, limit: Amount { messages: u64::MAX, ..plan.backlog } });
         }
-        let is_over = queue.size.bytes > plan.bytes
+
+        let exceeds_share = queue.size.bytes > plan.bytes
             && keeper.ledger.held(queue.account, Resource::Queued) > self.trimming.level_bytes
             && keeper.ledger.total(Resource::Queued) > self.trimmed_bytes(keeper);
-        if is_over { Some((queue.cursor, Amount { bytes: plan.bytes, ..Amount::UNLIMITED })) } else { None }
+        if !exceeds_share {
+            return None;
+        }
+        Some(Excess { from: queue.cursor, limit: Amount { bytes: plan.bytes, ..Amount::UNLIMITED } })
     }
 
+    /// Removes a queue's plan. If memory is short, also drops its counts by author, see [`KEPT_COUNT_RATIO`].
     fn end_plan(&mut self, keeper: &mut Keeper, number: Number) {
         self.trimming.plans.remove(&number);
         let Some(queue) = self.queues.get_mut(number) else { return };
@@ -219,7 +247,7 @@ impl Sessions {
         }
         let slot = queue.read(&keeper.cache, number, uncounted.start)?.map(|found| found.slot);
         let slot = slot.filter(|slot| uncounted.contains(&slot.seq));
-        keeper.cache.visit(8);
+        keeper.cache.visit(ENTRY_VISITS);
         if let Some(authors) = &mut queue.authors {
             authors.uncounted.start = slot.map_or(uncounted.end, |slot| slot.seq + 1);
         }
@@ -256,12 +284,14 @@ impl Sessions {
         };
         self.queues.remove(keeper, number, found.slot);
         let item = ForPeer::split(&found.value).and_then(|(_, body)| ForPeer::decode(&body)).map(|entry| entry.item);
-        match item.as_ref().zip(item.as_ref().and_then(Item::class)) {
-            Some((Item::Message(.., message), class)) => {
-                self.note_lost_value(keeper, number, found.slot.seq, message);
-                self.count_loss(keeper, number, class, DropReason::ParkedFull);
-            }
-            _ => peer.needs_check = true,
+        if let Some(item @ Item::Message(.., message)) = &item
+            && let Some(class) = item.class()
+        {
+            self.note_lost_value(keeper, number, found.slot.seq, message);
+            self.count_loss(keeper, number, class, DropReason::ParkedFull);
+        } else {
+            // The entry may have been a change of a filter, so the lists of filters must be compared.
+            peer.needs_check = true;
         }
     }
 

@@ -48,6 +48,7 @@ impl Unused {
         }
     }
 
+    /// Changes a payer's filters and updates the ranking. `change` must return true, to confirm that it had an effect.
     fn change(&mut self, payer: AccountId, change: impl FnOnce(&mut BTreeSet<UnusedFilter>) -> bool) {
         let filters = self.by_payer.entry(payer).or_default();
         self.ranking.remove(&(filters.len(), payer));

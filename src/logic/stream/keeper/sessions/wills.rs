@@ -30,6 +30,20 @@ use super::{Number, Sessions, tolerate};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, Target, done};
 
+/// Source of a fan-out that no session of this store has sent.
+const NO_SOURCE: Number = 0;
+/// Work of one step of a debt, in visits (see `Cache::visit`).
+const DEBT_VISITS: usize = 8;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// Result of paying a debt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Payment {
+    /// The debt has had its effect, or has become obsolete.
+    Complete,
+    /// A limit has kept the message out of the retained table.
+    NotRetained,
+}
 /// Marks a will that was accepted, and whose acknowledgement is sent once the store has caught up.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct AcceptedWill;
@@ -60,10 +74,12 @@ impl Sessions {
         let will_of = (Arc::clone(key), connection);
         if !is_published && !self.debts.has_inherited(&will_of) {
             let [here, elsewhere] = match [publish.here, publish.elsewhere] {
+                // The subscribers of such a will get its live copy, so the store only passes on the retained value.
                 [StoredReceivers::None, _] if will.writer.is_some() => [Audience::Value, Audience::Silent],
-                takers => takers.map(Audience::of),
+                receivers => receivers.map(Audience::of),
             };
-            let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns_at(publish.sent_at), here, elsewhere, 0);
+            let ns = keeper.clock.ns_at(publish.sent_at);
+            let fan_out = FanOut::new(publish.message.clone(), ns, here, elsewhere, NO_SOURCE);
             self.owe_will(keeper, &will, will_of, &fan_out);
         }
         keeper.job().put_state(AcceptedWill);
@@ -87,9 +103,9 @@ impl Sessions {
             return;
         }
         let ns = keeper.clock.ns;
-        let age_ms = ns.saturating_sub(stored.connected_ns) / 1_000_000;
+        let age_ms = ns.saturating_sub(stored.connected_ns) / NANOS_PER_MILLI;
         let message = Message { writer: will.writer.map(|writer| Writer { age_ms, ..writer }), ..will }.encode();
-        let fan_out = FanOut::new(message.into(), ns, Audience::All, Audience::All, 0);
+        let fan_out = FanOut::new(message.into(), ns, Audience::All, Audience::All, NO_SOURCE);
         self.owe_will(keeper, &will, will_of, &fan_out);
 
         // Streams, other protocols and other brokers get a live copy.
@@ -109,10 +125,14 @@ impl Sessions {
     pub(super) fn owe(&mut self, keeper: &mut Keeper, debt: Debt, due: Time) {
         let replaces_will =
             self.debts.get(debt.slot).is_some_and(|old| old.duty == Duty::Publish && !old.here.is_value());
-        keeper.count_dropped(DropReason::Late, replaces_will.into());
-        let is_uncounted = debt.duty == Duty::Publish;
+        if replaces_will {
+            keeper.count_dropped(DropReason::Late, 1);
+        }
+
+        // Other duties concern a message that was already delivered or counted.
+        let is_will = debt.duty == Duty::Publish;
         let class = class_of(Message::decode(&debt.message).map_or(1, |message| message.qos));
-        if !self.debts.add(keeper, debt, due) && is_uncounted {
+        if !self.debts.add(keeper, debt, due) && is_will {
             keeper.count_dropped_in(class, DropReason::Memory, 1);
         }
     }
@@ -134,8 +154,9 @@ impl Sessions {
     pub(super) fn pay_debt(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
         self.debts.confirm(keeper);
         let Some(debt) = self.debts.due(keeper).cloned() else { return Ok(false) };
-        keeper.cache.visit(8);
-        let Progress::Done(is_refused) = self.pay(keeper, &debt)? else { return Ok(true) };
+        keeper.cache.visit(DEBT_VISITS);
+        let Progress::Done(payment) = self.pay(keeper, &debt)? else { return Ok(true) };
+        let is_refused = payment == Payment::NotRetained;
         // A will from a session's row is removed from the row in this commit. After a failed commit, the row still has
         // the will, so the debt need not be kept.
         let is_from_row = debt.will_of.as_ref().is_some_and(|(key, connection)| self.has_left_will(key, *connection));
@@ -162,32 +183,39 @@ impl Sessions {
             && client.will.as_ref().is_some_and(|will| will.connection == connection)
     }
 
-    /// Runs one step of a debt. Returns true if a limit has kept its message out of the table.
-    fn pay(&mut self, keeper: &mut Keeper, debt: &Debt) -> Result<Progress<bool>, MissingRows> {
-        let Some(message) = Message::decode(&debt.message) else { return Ok(Progress::Done(false)) };
-        let source = debt.will_of.as_ref().and_then(|(key, _)| self.by_key.get(key)).copied().unwrap_or(0);
+    /// Runs one step of a debt.
+    fn pay(&mut self, keeper: &mut Keeper, debt: &Debt) -> Result<Progress<Payment>, MissingRows> {
+        const COMPLETE: Progress<Payment> = Progress::Done(Payment::Complete);
+
+        let Some(message) = Message::decode(&debt.message) else { return Ok(COMPLETE) };
+        let source = debt.will_of.as_ref().and_then(|(key, _)| self.by_key.get(key)).copied().unwrap_or(NO_SOURCE);
         let fan_out = debt.fan_out(source);
+
+        // A correction and a retry both depend on the topic's current value.
         if debt.duty != Duty::Publish {
-            let Some(read) = tolerate(Value::read(keeper, message.name))? else { return Ok(Progress::Done(false)) };
+            let Some(read) = tolerate(Value::read(keeper, message.name))? else { return Ok(COMPLETE) };
             let value = done!(read);
             if debt.duty == Duty::Correct {
                 self.begin_fan_out(keeper, FanOut { message: value.message, ns: value.ns, ..fan_out });
-                return Ok(Progress::Done(false));
+                return Ok(COMPLETE);
             }
             // A topic without a value reports the current time, so the debt is dropped in that case, too.
             if value.ns >= debt.ns {
-                return Ok(Progress::Done(false));
+                return Ok(COMPLETE);
             }
         }
+
         if !keeper.may_pass_on(&message, debt.ns) {
             keeper.count_dropped(DropReason::Revoked, 1);
-            return Ok(Progress::Done(false));
+            return Ok(COMPLETE);
         }
+
         let outcome = done!(self.retain(keeper, &fan_out)?);
         let is_refused = matches!(&outcome, Outcome::Refused(error) if error.is(ErrorKind::ResourceLimits));
+        // A will reaches its subscribers even if it is not retained. A failed retry must not deliver it again.
         if !is_refused || debt.duty == Duty::Publish {
             self.pass_on(keeper, fan_out, &outcome);
         }
-        Ok(Progress::Done(is_refused))
+        Ok(if is_refused { Progress::Done(Payment::NotRetained) } else { COMPLETE })
     }
 }

@@ -18,6 +18,8 @@ use crate::store::{KeyRange, Row, Rows};
 /// Cache size that allows one index block to be read ahead, in bytes. A block takes a quarter of this size.
 const BLOCK_SHARE_BYTES: u64 = 32 * 1024;
 
+/// Work of predicting the row of one publish, in visits (see `Cache::visit`).
+const PREDICTION_VISITS: usize = 4;
 impl Keeper {
     /// Returns the ranges to read after [`crate::keeper::Step::Missing`]: the missing one, and then single rows for the
     /// steps that follow. [`Self::give`] must get the result for all of them.
@@ -57,17 +59,17 @@ impl Keeper {
         result
     }
 
+    /// Adds the first row that each waiting publish will miss.
     fn add_rows_of_publishes<'o>(&mut self, keys: &mut BTreeSet<Key>, waiting: impl Iterator<Item = &'o Operation>) {
         // Too many blocks would be evicted from the cache before their publishes are processed.
         let mut blocks_left = self.cache_bytes_max() / BLOCK_SHARE_BYTES;
         for operation in waiting.take(ROWS_AHEAD_MAX - keys.len()).filter(|operation| operation.is_publish()) {
-            self.cache.visit(4);
-            match self.next_row_of(&operation.subject) {
-                Some(key) if key.kind == Kind::Subject => {
-                    keys.insert(key);
-                }
-                Some(key) if blocks_left > 0 => blocks_left -= u64::from(keys.insert(key)),
-                _ => {}
+            self.cache.visit(PREDICTION_VISITS);
+            let Some(key) = self.next_row_of(&operation.subject) else { continue };
+            if key.kind == Kind::Subject {
+                keys.insert(key);
+            } else if blocks_left > 0 && keys.insert(key) {
+                blocks_left -= 1;
             }
         }
     }
@@ -83,6 +85,7 @@ impl Keeper {
         if !self.cache.knows(key) {
             return Some(key);
         }
+        // A full subject also needs the index block of its oldest message, which the publish deletes.
         let max = limit(stream.row.config.max_msgs_per_subject)?;
         let row = self.subject(stream_id, subject).ok().filter(|row| row.messages >= max)?;
         let block = block_key(stream_id, row.oldest()?);

@@ -36,6 +36,8 @@ const AUDITED_ROWS_PER_COMMIT: u64 = 16;
 /// Cost of auditing the configuration of a stream or consumer, as an equivalent number of rows.
 const CONFIG_ROWS: u64 = 16;
 
+/// Number of messages that can be scanned for the cost of auditing one row.
+const SCANNED_MESSAGES_PER_ROW: u64 = 4;
 /// Difference that an audit has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Mismatch {
@@ -53,6 +55,7 @@ pub(in crate::keeper) struct Findings(Vec<Mismatch>);
 /// rows.
 #[derive(Debug, Default)]
 pub(crate) struct AuditPace {
+    /// Number of commits since the last audit.
     skipped: u64,
 }
 
@@ -94,7 +97,7 @@ impl AuditPace {
         // The audit of each consumer scans the messages of its stream, which is cheaper than decoding them.
         let scanned = keeper.catalog.consumers.len() as u64 * keeper.catalog.tenant.messages;
         let configs = (keeper.catalog.consumers.len() + keeper.catalog.streams.len()) as u64;
-        let size = rows.len() as u64 + scanned / 4 + configs * CONFIG_ROWS;
+        let size = rows.len() as u64 + scanned / SCANNED_MESSAGES_PER_ROW + configs * CONFIG_ROWS;
         self.skipped += 1;
         let is_due = size <= ALWAYS_AUDITED_ROWS.max(self.skipped * AUDITED_ROWS_PER_COMMIT);
         if is_due {

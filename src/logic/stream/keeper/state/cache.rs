@@ -3,6 +3,8 @@
 //! A read of the store may overlap a commit, and then returns either version of a row. This is harmless: a changed row
 //! stays in the cache until its commit has succeeded, nothing is evicted while a read runs, and cached rows take
 //! precedence over the rows that were read.
+//!
+//! The cache also accumulates the *cost* of the tenant's work, because nearly all work passes through it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -33,6 +35,10 @@ const VISIT_COST: u64 = 4;
 /// Number of bytes that can be read or sent for the cost of writing one byte.
 pub(in crate::keeper) const READ_BYTES_PER_COST: u64 = 8;
 
+/// Work of freeing one item of garbage, in visits.
+const GARBAGE_ITEM_VISITS: usize = 2;
+/// Work of requesting one row to be prefetched, in visits.
+const PREFETCH_VISITS: usize = 4;
 /// Large value that is no longer needed. Values are freed one per step, because freeing all at once would pause the
 /// home.
 #[derive(Debug)]
@@ -201,7 +207,7 @@ impl Cache {
     /// Frees one value that [`Self::clear`] has left.
     pub(in crate::keeper) fn free_garbage(&mut self) {
         if let Some(garbage) = self.garbage.pop() {
-            self.visit(2 * garbage.items);
+            self.visit(GARBAGE_ITEM_VISITS * garbage.items);
         }
     }
 
@@ -249,7 +255,7 @@ impl Cache {
         }
     }
 
-    /// Charges the work of examining `count` items in memory.
+    /// Charges the work of examining `count` items in memory. Other work is expressed in these *visits*, too.
     pub(in crate::keeper) const fn visit(&mut self, count: usize) {
         self.cost += VISIT_COST * count as u64;
     }
@@ -269,7 +275,7 @@ impl Cache {
     /// Requests more rows to be prefetched with those that the step has missed.
     pub(in crate::keeper) fn want(&mut self, keys: impl Iterator<Item = Key>) {
         self.wanted = keys.take(ROWS_AHEAD_MAX).filter(|key| !self.knows(*key)).collect();
-        self.visit(4 * self.wanted.len());
+        self.visit(PREFETCH_VISITS * self.wanted.len());
     }
 
     pub(in crate::keeper) fn take_wanted(&mut self) -> BTreeSet<Key> {
@@ -366,6 +372,7 @@ impl Cache {
         }
     }
 
+    /// Records that all commits that have begun are stored.
     pub(in crate::keeper) const fn committed(&mut self) {
         self.commits_stored = self.commits_begun;
     }
@@ -398,7 +405,9 @@ impl Cache {
     }
 }
 
+/// Inserts, replaces or deletes the entry of `seq`, and keeps the entries sorted.
 fn put_in_block(entries: &mut Vec<Entry>, seq: u64, entry: Option<Entry>) {
+    // Fast path: most changes append.
     if entries.last().is_none_or(|last| last.seq < seq) {
         return entries.extend(entry);
     }

@@ -167,6 +167,7 @@ pub(in crate::keeper) struct Lookup {
     pub(in crate::keeper) compared: usize,
 }
 
+/// All streams and consumers of one tenant, with their indexes and totals.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Catalog {
     pub(in crate::keeper) tenant: TenantRow,
@@ -345,6 +346,7 @@ impl Catalog {
         Lookup { stream: None, compared }
     }
 
+    /// Adds a stream, and enters it into the indexes that its state calls for.
     pub(in crate::keeper) fn insert_stream(&mut self, id: StreamId, mut stream: Stream) {
         self.stream_changes += 1;
         self.shares = None;
@@ -422,41 +424,12 @@ impl Catalog {
 
     /// Recounts the indexes and totals. With `is_at_rest`, the totals must include the latest changes of the consumers.
     pub(in crate::keeper) fn audit(&self, is_at_rest: bool, findings: &mut Findings) {
-        let hidden = self.streams.iter().filter(|(_, stream)| !stream.row.is_deleted && !stream.row.is_visible());
-        findings.compare("quarantines", &self.quarantined, &hidden.map(|(id, _)| *id).collect());
-        let streams = || self.streams.iter().filter(|(_, stream)| stream.row.is_visible());
-        let (closed, open): (Vec<_>, Vec<_>) = streams().partition(|(_, stream)| stream.row.is_closed());
-        for (kept, streams) in [(&self.stream_names, &open), (&self.closed_names, &closed)] {
-            let names = streams.iter().map(|(id, stream)| (self.hash(&stream.row.config.name), **id));
-            findings.compare("names of streams", kept, &names.collect());
-        }
-        findings.compare("number of streams", self.stream_count(), streams().count());
-        let filters = open.iter().flat_map(|(id, stream)| stream.subjects().iter().map(|filter| (**id, filter)));
-        let mut filters: Vec<_> = filters.collect();
-        let mut kept: Vec<_> = self.filters.iter().map(|stored| (stored.stream, &stored.filter)).collect();
-        filters.sort();
-        kept.sort();
-        findings.compare("filters of streams", kept, filters);
-        findings.require("the filters of streams are sorted", self.filters.is_sorted_by_key(StreamFilter::prefix));
-
-        let consumers = || self.consumers.values().map(Box::as_ref);
-        let named = |consumer: &Consumer| (consumer.id.stream, self.hash(&consumer.row.config.name));
-        let names = consumers().map(|consumer| (named(consumer), consumer.id.number));
-        findings.compare("names of consumers", &self.consumer_names, &names.collect());
-        findings.compare("number of consumers", self.consumer_names.len(), self.consumers.len());
-        self.routes.audit(&self.consumers, self.hasher(), findings);
+        self.audit_stream_indexes(findings);
+        self.audit_consumer_indexes(findings);
         self.audit_shares(findings);
-
-        let of_streams = self.streams.values().map(|stream| config_bytes(&stream.row.config));
-        let of_consumers = consumers().map(|consumer| config_bytes(&consumer.row.config));
-        findings.compare("memory of configurations", self.config_bytes, of_streams.chain(of_consumers).sum());
-        let sum = |count: fn(Counted) -> usize| consumers().map(|consumer| count(consumer.counted)).sum();
-        findings.compare("open messages of the tenant", self.open, sum(|counted| counted.open));
-        findings.compare("pulls of the tenant", self.pulls, sum(|counted| counted.pulls));
-        findings.compare("chosen sequences of the tenant", self.chosen, sum(|counted| counted.chosen));
-        findings.compare("memory of the tenant's runs", self.run_bytes, sum(|counted| counted.run_bytes));
+        self.audit_totals(findings);
         if is_at_rest {
-            for consumer in consumers() {
+            for consumer in self.consumers.values() {
                 findings.compare(
                     format_args!("counted memory of {:?}", consumer.id),
                     consumer.counted,
@@ -464,6 +437,49 @@ impl Catalog {
                 );
             }
         }
+    }
+
+    fn audit_stream_indexes(&self, findings: &mut Findings) {
+        let hidden = self.streams.iter().filter(|(_, stream)| !stream.row.is_deleted && !stream.row.is_visible());
+        findings.compare("quarantines", &self.quarantined, &hidden.map(|(id, _)| *id).collect());
+
+        let visible = self.streams.iter().filter(|(_, stream)| stream.row.is_visible());
+        let (closed, open): (Vec<_>, Vec<_>) = visible.partition(|(_, stream)| stream.row.is_closed());
+        for (kept, streams) in [(&self.stream_names, &open), (&self.closed_names, &closed)] {
+            let names = streams.iter().map(|(id, stream)| (self.hash(&stream.row.config.name), **id));
+            findings.compare("names of streams", kept, &names.collect());
+        }
+        findings.compare("number of streams", self.stream_count(), open.len() + closed.len());
+
+        let mut filters: Vec<_> =
+            open.iter().flat_map(|(id, stream)| stream.subjects().iter().map(|filter| (**id, filter))).collect();
+        let mut kept: Vec<_> = self.filters.iter().map(|stored| (stored.stream, &stored.filter)).collect();
+        filters.sort();
+        kept.sort();
+        findings.compare("filters of streams", kept, filters);
+        findings.require("the filters of streams are sorted", self.filters.is_sorted_by_key(StreamFilter::prefix));
+    }
+
+    fn audit_consumer_indexes(&self, findings: &mut Findings) {
+        let names = self
+            .consumers
+            .values()
+            .map(|consumer| ((consumer.id.stream, self.hash(&consumer.row.config.name)), consumer.id.number));
+        findings.compare("names of consumers", &self.consumer_names, &names.collect());
+        findings.compare("number of consumers", self.consumer_names.len(), self.consumers.len());
+        self.routes.audit(&self.consumers, self.hasher(), findings);
+    }
+
+    fn audit_totals(&self, findings: &mut Findings) {
+        let of_streams = self.streams.values().map(|stream| config_bytes(&stream.row.config));
+        let of_consumers = self.consumers.values().map(|consumer| config_bytes(&consumer.row.config));
+        findings.compare("memory of configurations", self.config_bytes, of_streams.chain(of_consumers).sum());
+
+        let sum = |count: fn(Counted) -> usize| self.consumers.values().map(|consumer| count(consumer.counted)).sum();
+        findings.compare("open messages of the tenant", self.open, sum(|counted| counted.open));
+        findings.compare("pulls of the tenant", self.pulls, sum(|counted| counted.pulls));
+        findings.compare("chosen sequences of the tenant", self.chosen, sum(|counted| counted.chosen));
+        findings.compare("memory of the tenant's runs", self.run_bytes, sum(|counted| counted.run_bytes));
     }
 }
 

@@ -18,6 +18,8 @@ use crate::key::{Key, Kind};
 use crate::rows::{Entry, INDEX_BLOCK, Open, Phase, Stored, SubjectRow, decode_block_at};
 use crate::store::{KeyRange, Row, Rows};
 
+/// Work of hashing the subject of one index entry, in visits (see `Cache::visit`).
+const ENTRY_VISITS: usize = 4;
 /// Progress of rebuilding damaged rows from other rows. The keeper runs no other step meanwhile.
 #[derive(Debug)]
 pub(in crate::keeper) struct Rebuild {
@@ -28,6 +30,7 @@ pub(in crate::keeper) struct Rebuild {
     work: Work,
 }
 
+/// Kind of a rebuild, with its results so far.
 #[derive(Debug)]
 enum Work {
     /// Finds the first message in a range of lost index blocks. Only blocks with a message had a row.
@@ -39,6 +42,7 @@ enum Work {
 }
 
 impl Rebuild {
+    /// Returns the rebuild of a damaged index block, or `None` if the key is not that of a block.
     fn of_block(key: Key) -> Option<Self> {
         // The key itself may be damaged, so none of its parts is trusted.
         if key.kind != Kind::Index || key.b != 0 {
@@ -50,16 +54,19 @@ impl Rebuild {
         Some(Self { keys, ranges, work: Work::Block(Vec::new()) })
     }
 
+    /// Returns the search for the first block in a lost range of the index.
     fn of_blocks(keys: KeyRange) -> Self {
         Self { keys, ranges: [messages_of(keys)].into(), work: Work::FirstBlock(None) }
     }
 
+    /// Returns the rebuild of a subject's row, which has counted the sequences in `counted`.
     fn of_subject(key: Key, counted: Range<u64>) -> Self {
         let block = |seq| block_key(StreamId::of(key), seq);
         let ranges = [KeyRange::new(block(counted.start), block(counted.end).next())].into();
         Self { keys: KeyRange::new(key, key.next()), ranges, work: Work::Subject(SubjectRow::default(), counted) }
     }
 
+    /// Returns the next range to read, or `None` if all are read.
     pub(in crate::keeper) fn missing(&self) -> Option<KeyRange> {
         self.ranges.front().copied()
     }
@@ -102,10 +109,12 @@ impl Keeper {
         let counted = state.first..state.unrecorded;
         match lost.start.kind {
             Kind::Index => self.rebuilds.push_back(Rebuild::of_blocks(lost)),
+            // Without counted messages, the lost range had no subject rows.
             Kind::Subject if state.messages == 0 || counted.is_empty() => _ = self.cache.give(lost, Vec::new()),
             Kind::Subject if lost.end == lost.start.next() => {
                 self.rebuilds.push_back(Rebuild::of_subject(lost.start, counted));
             }
+            // A summary is optional, so a lost one is treated as absent.
             Kind::Summary => _ = self.cache.give(lost, Vec::new()),
             _ => self.cache.give_lost(lost),
         }
@@ -143,7 +152,7 @@ impl Keeper {
             Work::Subject(subject, counted) => {
                 for Row { key, value } in &rows {
                     let entries = decode_block_at(*key, value)?;
-                    self.cache.visit(4 * entries.len());
+                    self.cache.visit(ENTRY_VISITS * entries.len());
                     let has_subject =
                         |entry: &&Entry| subject_key(&self.catalog, stream, &entry.subject) == rebuild.keys.start;
                     for entry in entries.iter().filter(|entry| counted.contains(&entry.seq)).filter(has_subject) {
@@ -155,6 +164,7 @@ impl Keeper {
         Some(())
     }
 
+    /// Puts the result of a complete rebuild into the cache.
     fn finish_rebuild(&mut self, Rebuild { keys, work, .. }: Rebuild) {
         match work {
             Work::FirstBlock(Some(first)) => {

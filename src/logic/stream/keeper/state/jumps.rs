@@ -64,6 +64,7 @@ impl Keeper {
         }
     }
 
+    /// Stores all redelivery delays again after a backward jump, and starts the search for schedules to correct.
     fn rewrite_times(&mut self, before_ns: u64) {
         for consumer in self.catalog.consumers.values() {
             consumer.store_delays(&mut self.cache);
@@ -93,6 +94,7 @@ impl Keeper {
         Ok(Progress::More)
     }
 
+    /// Corrects the schedule or TTL in the row `key`, whose `b` is the sequence of its message.
     fn reschedule(&mut self, key: Key) -> Result<(), StepError> {
         let stream = StreamId::of(key);
         let Some(entry) = self.entry(stream, key.b)?.cloned() else { return Ok(()) };

@@ -13,6 +13,7 @@ use super::resumption::Revisions;
 use crate::Now;
 use crate::check::TENANT_KEY;
 use crate::clock::Clock;
+use crate::keeper::Address;
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::consuming::pull::Pulls;
 use crate::keeper::copies::source::Source;
@@ -26,9 +27,11 @@ use crate::store::{KeyRange, ReadError, Row, Rows};
 /// Range of the catalog's rows of pending counts, which is not adjacent to its other rows.
 const PENDING_ROWS: KeyRange = KeyRange::new(Key::new(Kind::Pending, 0, 0, 0), Key::new(Kind::Summary, 0, 0, 0));
 
+const NANOS_PER_MICRO: u64 = 1000;
 /// Progress of a keeper that reads its catalog and its message ids.
 #[derive(Debug)]
 pub(in crate::keeper) struct Opening {
+    /// Range to read next.
     pub(in crate::keeper) rest: KeyRange,
     /// Pulls that have waited since before a failed commit.
     pulls: BTreeMap<ConsumerId, Pulls>,
@@ -84,45 +87,51 @@ impl Keeper {
     /// Handles the result of reading the range `asked`. After an error, the caller must call [`Self::reset`].
     pub(crate) fn give(&mut self, asked: KeyRange, result: Result<Rows, ReadError>) -> Result<(), ReadError> {
         let ahead = std::mem::take(&mut self.ahead);
-        let Rows { rows, rest } = match result {
-            Err(ReadError::Damaged(_) | ReadError::Lost(_)) if !self.rebuilds.is_empty() => {
-                self.rebuild(None);
-                return Ok(());
-            }
-            Err(ReadError::Damaged(key)) if self.is_open() && self.cache.give_damaged(key) => {
-                self.note_damaged(key);
-                return Ok(());
-            }
-            Err(ReadError::Lost(lost)) if self.is_open() => {
-                self.note_lost(asked, lost);
-                return Ok(());
-            }
-            Err(ReadError::Damaged(key)) if self.is_opening_sessions(asked) && asked.contains(&key) => {
-                self.open_without(asked, KeyRange::new(key, key.next()));
-                return Ok(());
-            }
-            Err(ReadError::Lost(lost)) if self.is_opening_sessions(asked) => {
-                self.open_without(asked, lost);
-                return Ok(());
-            }
-            result => result?,
+        let rows = match result {
+            Ok(rows) => rows,
+            Err(error) => return self.handle_read_error(asked, error),
         };
-        for row in &rows {
+        for row in &rows.rows {
             self.cache.cost += STEP_COST + row.value.len() as u64 / READ_BYTES_PER_COST;
         }
 
-        // `step` requests the rows of a rebuild before any others, so these rows belong to the rebuild.
         if !self.rebuilds.is_empty() {
-            self.rebuild(Some(Rows { rows, rest }));
-            return Ok(());
+            // `step` requests the rows of a rebuild before any others, so these rows belong to the rebuild.
+            self.rebuild(Some(rows));
+        } else if self.is_open() {
+            self.cache_rows(asked, &ahead, rows);
+        } else {
+            self.continue_opening(asked, rows)?;
         }
-        if self.is_open() {
-            self.cache_rows(asked, &ahead, Rows { rows, rest });
-            return Ok(());
+        Ok(())
+    }
+
+    /// Works around damaged rows if possible. Returns the error otherwise.
+    fn handle_read_error(&mut self, asked: KeyRange, error: ReadError) -> Result<(), ReadError> {
+        match error {
+            ReadError::Damaged(_) | ReadError::Lost(_) if !self.rebuilds.is_empty() => self.rebuild(None),
+            ReadError::Damaged(key) if self.is_open() => {
+                if !self.cache.give_damaged(key) {
+                    return Err(error);
+                }
+                self.note_damaged(key);
+            }
+            ReadError::Lost(lost) if self.is_open() => self.note_lost(asked, lost),
+            ReadError::Damaged(key) if self.is_opening_sessions(asked) && asked.contains(&key) => {
+                self.open_without(asked, KeyRange::new(key, key.next()));
+            }
+            ReadError::Lost(lost) if self.is_opening_sessions(asked) => self.open_without(asked, lost),
+            _ => return Err(error),
         }
+        Ok(())
+    }
+
+    /// Loads rows of the catalog. Then chooses the next range to read, or opens the keeper if none is left.
+    fn continue_opening(&mut self, asked: KeyRange, Rows { rows, rest }: Rows) -> Result<(), ReadError> {
         for row in &rows {
             self.load(row).ok_or(ReadError::Damaged(row.key))?;
         }
+
         if let Some(opening) = &mut self.opening {
             for row in &rows {
                 opening.note(row.key);
@@ -135,6 +144,7 @@ impl Keeper {
                 return Err(ReadError::Damaged(*missing));
             }
         }
+
         let next = rest.first().copied().or_else(|| self.opening.as_mut()?.later.pop());
         let next = next.or_else(|| self.catalog_after(asked));
         match (&mut self.opening, next) {
@@ -158,6 +168,7 @@ impl Keeper {
         None
     }
 
+    /// Loads one row of the catalog. Returns `None` if the row is damaged, or if its owner is missing.
     fn load(&mut self, row: &Row) -> Option<()> {
         let Row { key, value } = row;
         // Rows come in the order of their keys, so a stream or consumer is loaded before the rows that belong to it.
@@ -215,11 +226,12 @@ impl Keeper {
         Some(())
     }
 
+    /// Completes the opening after the last row is loaded, and gives the waiting pulls back to their consumers.
     fn open(&mut self) {
         self.ids.charge_all(&mut self.ledger);
         self.open_backlogs();
         // Delivery numbers never repeat, even if the rows come from a backup.
-        self.catalog.tenant.delivery = self.catalog.tenant.delivery.max(self.clock.ns / 1000);
+        self.catalog.tenant.delivery = self.catalog.tenant.delivery.max(self.clock.ns / NANOS_PER_MICRO);
         for consumer in self.catalog.consumers.values_mut() {
             consumer.late_floor = self.catalog.tenant.delivery;
             consumer.loaded_ns = self.clock.ns;
@@ -344,6 +356,7 @@ impl Keeper {
             None => self.revisions(),
         };
         let (sessions, notices) = self.restart_sessions();
+        // Start with a new keeper, and carry over the state that does not come from rows.
         let old = std::mem::replace(self, Self::new(self.quota, self.catalog.secret()));
         self.opening.get_or_insert_default().revisions = revisions;
         self.sites = old.sites;
@@ -367,20 +380,11 @@ impl Keeper {
         self.lost.unavailable += old.outbox.messages();
 
         // The responses that were waiting for the next commit are lost, too.
-        let mut ended = BTreeSet::new();
-        for answer in lost.into_iter().chain(old.output.answers) {
-            if answer.is_delivery
-                && let Target::Requester { to, shown } = answer.target
-                // An info response to a listener is ordered with deliveries, but is neither a message nor a status.
-                && (shown.is_some() || !answer.headers.is_empty())
-                && !self.listeners.has_subject(&to)
-            {
-                ended.insert(to);
-            }
-        }
+        let ended = self.interrupted_pulls(lost.into_iter().chain(old.output.answers));
 
         let runs = old.catalog.consumers.values().filter_map(|consumer| consumer.run.as_ref());
         let interruptions: Vec<_> = runs.flat_map(|run| run.interruption(self.quota.payload_bytes)).collect();
+        // The other pulls wait in the opening until their consumers are loaded again.
         let mut pulls = match old.opening {
             // The keeper has not opened since the last reset, so no consumer has got its pulls back.
             Some(opening) => opening.pulls,
@@ -402,6 +406,21 @@ impl Keeper {
             .collect()
     }
 
+    /// Returns the reply addresses of the pulls that have lost one of these responses.
+    fn interrupted_pulls(&self, lost: impl Iterator<Item = Answer>) -> BTreeSet<Address> {
+        let mut addresses = BTreeSet::new();
+        for answer in lost {
+            if answer.is_delivery
+            && let Target::Requester { to, shown } = answer.target
+    // An info response to a listener is ordered with deliveries, but is neither a message nor a status.
+            && (shown.is_some() || !answer.headers.is_empty())
+            && !self.listeners.has_subject(&to)
+            {
+                addresses.insert(to);
+            }
+        }
+        addresses
+    }
     /// Resets the keeper, and closes all pulls. Returns their statuses.
     pub(crate) fn close(&mut self) -> Vec<Answer> {
         let mut statuses = self.reset(Vec::new());

@@ -32,6 +32,7 @@ impl Keeper {
         self.copies().end_life(id)?;
         let stream = self.catalog.stream_mut(id)?;
         let new = Resumption { seq: stream.state.last + 1, ns: self.clock.ns };
+        // Only the latest resumptions are kept.
         let forgotten = (stream.row.resumed.len() + 1).saturating_sub(RESUMPTIONS_MAX);
         stream.row.resumed = stream.row.resumed.iter().copied().skip(forgotten).chain([new]).collect();
         stream.is_loaded = false;
@@ -45,6 +46,7 @@ impl Keeper {
         Ok(resumed.map(|resumption| json!({ "seq": resumption.seq, "ts": text_of(resumption.ns) })).collect())
     }
 
+    /// Returns the last revision of each key-value bucket.
     pub(in crate::keeper) fn revisions(&self) -> Revisions {
         let is_bucket = |stream: &Stream| {
             !stream.row.is_deleted && stream.row.config.subjects.iter().any(|subject| subject.starts_with("$KV."))

@@ -41,6 +41,7 @@ struct Rank {
 }
 
 impl Rank {
+    // Streams are numbered from 1, so the owners that precede all streams use the stream 0.
     const FIRST: Self = Self { stream: 0, is_source: false, number: 0 };
     const OUTBOX: Self = Self { is_source: true, ..Self::FIRST };
     const SESSIONS: Self = Self { number: 1, ..Self::OUTBOX };

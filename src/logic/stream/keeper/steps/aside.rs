@@ -31,6 +31,10 @@ const HELD_MEMORY_DIVISOR: u64 = 4;
 /// ones.
 const LAST_TURN: usize = LONG_REQUESTS_RUNNING_MAX - 1;
 
+/// Maximum number of running and paused requests together.
+const ASIDE_REQUESTS_MAX: usize = 2 * LONG_REQUESTS_MAX;
+/// Number of paused requests that are checked for the cost of one visit (see `Cache::visit`).
+const PAUSED_REQUESTS_PER_VISIT: usize = 8;
 #[derive(Debug)]
 struct LongRequest {
     operation: Operation,
@@ -86,8 +90,8 @@ impl Aside {
         self.take_turn(LongRequest { operation, job: Box::new(Job::publishing_to(stream)) }, LAST_TURN);
     }
 
-    fn take_turn(&mut self, request: LongRequest, turn: usize) {
-        self.requests.insert(turn.min(self.requests.len()), request);
+    fn take_turn(&mut self, request: LongRequest, position: usize) {
+        self.requests.insert(position.min(self.requests.len()), request);
     }
 
     pub(in crate::keeper) fn audit(&self, findings: &mut Findings) {
@@ -106,7 +110,7 @@ impl Keeper {
     pub(in crate::keeper) fn pause_until<T>(&mut self, time: Time) -> Result<Progress<T>, StepError> {
         // Without a free place, the request is refused. In the tenant's queue, it would block all operations for the
         // pause.
-        if self.aside.requests.len() + self.aside.paused.len() >= 2 * LONG_REQUESTS_MAX {
+        if self.aside.requests.len() + self.aside.paused.len() >= ASIDE_REQUESTS_MAX {
             return Err(ApiError::unavailable().into());
         }
         self.job().resumes_at = Some(time);
@@ -167,7 +171,7 @@ impl Keeper {
 
     /// Runs one step of a long request. If none can run, returns the time at which the first paused request resumes.
     pub(in crate::keeper) fn continue_aside(&mut self) -> Result<Progress<Option<Time>>, StepError> {
-        self.cache.visit(self.aside.paused.len() / 8);
+        self.cache.visit(self.aside.paused.len() / PAUSED_REQUESTS_PER_VISIT);
         self.aside.resume(self.now);
         let Some(LongRequest { operation, job }) = self.aside.requests.pop_front() else {
             return Ok(Progress::Done(self.aside.paused.iter().filter_map(|paused| paused.job.resumes_at).min()));
@@ -177,6 +181,7 @@ impl Keeper {
         self.job = Some(job);
         let result = self.decide(&operation);
 
+        // A request that is complete has cleared the job.
         let Some(job) = self.job.take() else {
             self.output.completed.push(operation);
             if let Some(stream) = publishes_to {

@@ -19,6 +19,8 @@ use crate::keeper::{Cache, Keeper, Owner, Progress, StreamId};
 
 mod state;
 
+/// Number of pairs of filters that one step of a [`Comparison`] compares.
+const STEP_FILTER_PAIRS: usize = 16 * STEP_COMPARISONS;
 /// Progress of an operation that takes several steps.
 ///
 /// Each step runs the operation from its beginning. Its n-th search continues the n-th search of the step before.
@@ -150,7 +152,7 @@ impl Comparison {
         others: &[&RawFilter],
         cache: &mut Cache,
     ) -> Progress<bool> {
-        let filters_per_step = 1 + 16 * STEP_COMPARISONS / (1 + others.len());
+        let filters_per_step = 1 + STEP_FILTER_PAIRS / (1 + others.len());
         for filter in filters.iter().skip(self.compared).take(filters_per_step) {
             cache.visit(others.len());
             if others.iter().any(|other| subjects_collide(other, filter)) {

@@ -7,6 +7,8 @@ use glocal_core::name::RawFilter;
 
 use super::{Change, ChangeKind, ChangeSet, Purpose, Rank};
 use crate::config::Retention;
+use crate::config::StreamConfig;
+use crate::keeper::StreamId;
 use crate::keeper::copies::definitions::OFFER_BYTES;
 use crate::keeper::requests::draft::Draft;
 use crate::keeper::requests::streams::read_config;
@@ -15,6 +17,7 @@ use crate::keeper::{Keeper, Progress, StepError, done};
 use crate::rows::{StateRow, StreamRow};
 
 impl Keeper {
+    /// Parses a change and adds it to the draft. A change that has an effect gets a rank.
     pub(super) fn read_change(&mut self, set: &mut ChangeSet, index: usize) -> Result<(), ApiError> {
         let change = set.change(index)?;
         self.cache.cost += change.operation.payload.len() as u64;
@@ -31,6 +34,7 @@ impl Keeper {
         Ok(())
     }
 
+    /// Adds a stream to the draft. Returns `None` for the creation of a stream that already exists unchanged.
     fn draft_stream(&mut self, set: &mut ChangeSet, change: &Change) -> Result<Option<Rank>, ApiError> {
         let (config, filters) = read_config(&change.stream, &change.operation.payload)?;
         self.cache.visit(filters.len() * filters.len());
@@ -64,6 +68,7 @@ impl Keeper {
         Ok(Some(rank))
     }
 
+    /// Runs the checks of a change, and adds the memory that it needs to the set's total.
     pub(super) fn check_change(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
         let change = set.change(index)?;
         self.cache.cost += change.operation.payload.len() as u64;
@@ -102,24 +107,36 @@ impl Keeper {
         }
         draft.added_streams += usize::from(old.is_none());
 
+        Ok(Progress::Done(self.added_stream_bytes(&config, old)?))
+    }
+
+    /// Returns the additional memory that a stream needs with `config`, in bytes. `old` is `None` for a new stream.
+    fn added_stream_bytes(&mut self, config: &StreamConfig, old: Option<StreamId>) -> Result<u64, ApiError> {
         let previous = match old {
             Some(id) => Some(&self.catalog.stream(id)?.row.config),
             None => None,
         };
+
+        // The home keeps one offer for each site when a stream is first marked to exist at the sites.
         let was_at_sites = previous.is_some_and(|previous| previous.is_at_sites());
         let gets_offers = config.is_at_sites() && self.site().is_none() && !was_at_sites;
         let offer_bytes = if gets_offers { self.sites.all.len() as u64 * OFFER_BYTES } else { 0 };
-        let growth_bytes = config_bytes(&config).saturating_sub(previous.map_or(0, config_bytes));
-        Ok(Progress::Done(growth_bytes + offer_bytes + self.copies().added_source_bytes(&config, old)))
+        let growth_bytes = config_bytes(config).saturating_sub(previous.map_or(0, config_bytes));
+        Ok(growth_bytes + offer_bytes + self.copies().added_source_bytes(config, old))
     }
 
     /// Returns an error that names the subject at which the comparison has stopped, and the stream that it overlaps.
     fn explain_overlap(&mut self, draft: &Draft, name: &str) -> Option<ApiError> {
         self.cache.visit(self.catalog.filters.len());
         let subject = draft.streams.get(name)?.subjects().get(self.job.as_ref()?.comparison.compared)?;
-        let held = self.catalog.streams.iter().filter(|(id, _)| !draft.replaced.contains(id));
-        let held = held.map(|(_, stream)| &**stream).filter(|one| one.row.is_visible() && !one.row.is_closed());
-        held.chain(draft.streams.values()).filter(|other| other.row.config.name != name).find_map(|other| {
+        let unchanged = self
+            .catalog
+            .streams
+            .iter()
+            .filter(|(id, _)| !draft.replaced.contains(id))
+            .map(|(_, stream)| &**stream)
+            .filter(|stream| stream.row.is_visible() && !stream.row.is_closed());
+        unchanged.chain(draft.streams.values()).filter(|other| other.row.config.name != name).find_map(|other| {
             let taken = other.subjects().iter().find(|taken| subjects_collide(taken, subject))?;
             let reason = format!("'{subject}' overlaps '{taken}' of the stream {}", other.row.config.name);
             Some(ApiError::new(ErrorKind::SubjectsOverlap, reason))

@@ -14,7 +14,10 @@ use crate::keeper::{ConsumerId, Keeper, Owner, Progress, StepError, done};
 use crate::key::Kind;
 use crate::rows::Pending;
 
+/// Work of cancelling one waiting pull, in visits (see `Cache::visit`).
+const CANCELLED_PULL_VISITS: usize = 8;
 impl Keeper {
+    /// Pauses a consumer until a time in RFC 3339 format. `None` resumes the consumer.
     pub(super) fn pause(&mut self, id: ConsumerId, until: Option<String>) -> Result<Paused, StepError> {
         let until_ns = match until {
             Some(text) => clock::parse(&text).ok_or_else(ApiError::bad_request)?,
@@ -36,6 +39,7 @@ impl Keeper {
     pub(super) fn check_reset(&mut self, id: ConsumerId, seq: u64) -> Result<Progress, StepError> {
         let config = &self.catalog.consumer(id)?.row.config;
         let reason = match config.deliver_policy {
+            // The sequence 0 stands for the first unacknowledged message, which is always allowed.
             _ if seq == 0 => None,
             DeliverPolicy::All | DeliverPolicy::ByStartSequence => None,
             DeliverPolicy::ByStartTime => {
@@ -85,7 +89,7 @@ impl Keeper {
         self.consumers().close_push(id);
         self.advise_consumer(id, Action::Deleted)?;
         let mut consumer = self.catalog.remove_consumer(id)?;
-        self.cache.visit(8 * consumer.pulls.queue.len());
+        self.cache.visit(CANCELLED_PULL_VISITS * consumer.pulls.queue.len());
         for pull in &consumer.pulls.queue {
             self.output.answers.push(pull.end(StatusLine::ConsumerDeleted));
         }

@@ -92,15 +92,9 @@ impl Keeper {
         job.turn_to(Owner::Stream(stream));
         job.may_step_aside = true;
         let state = self.state(stream)?;
-        let first = match config.deliver_policy {
-            _ if start.is_some() => start,
-            DeliverPolicy::All => Some(state.first),
-            DeliverPolicy::LastPerSubject => done!(self.start_of_latest(stream, &filters)?),
-            DeliverPolicy::New => None,
-            // The upper bound keeps later sums of sequences from overflowing.
-            DeliverPolicy::ByStartSequence => Some(config.opt_start_seq.min(2 * FIRST_SEQUENCE_MAX).max(state.first)),
-            DeliverPolicy::Last => done!(self.find_last(stream, &filters)?),
-            DeliverPolicy::ByStartTime => done!(self.find_first(stream, 0, &[], config.start_ns().unwrap_or(0))?),
+        let first = match start {
+            Some(seq) => Some(seq),
+            None => done!(self.start_by_policy(stream, &config, &filters)?),
         };
         let looked = first.map_or(state.last, |seq| seq - 1);
         let pending = done!(self.count_after(stream, looked, &filters)?);
@@ -124,5 +118,25 @@ impl Keeper {
         self.consumers().open_push(id);
         self.advise_consumer(id, Action::Created)?;
         Ok(Progress::Done(id))
+    }
+
+    /// Returns the first sequence that a deliver policy selects, or `None` to begin after the stream's last message.
+    fn start_by_policy(
+        &mut self,
+        stream: StreamId,
+        config: &ConsumerConfig,
+        filters: &[RawFilter],
+    ) -> Result<Progress<Option<u64>>, StepError> {
+        let state = self.state(stream)?;
+        let first = match config.deliver_policy {
+            DeliverPolicy::All => Some(state.first),
+            DeliverPolicy::LastPerSubject => done!(self.start_of_latest(stream, filters)?),
+            DeliverPolicy::New => None,
+            // The upper bound keeps later sums of sequences from overflowing.
+            DeliverPolicy::ByStartSequence => Some(config.opt_start_seq.min(2 * FIRST_SEQUENCE_MAX).max(state.first)),
+            DeliverPolicy::Last => done!(self.find_last(stream, filters)?),
+            DeliverPolicy::ByStartTime => done!(self.find_first(stream, 0, &[], config.start_ns().unwrap_or(0))?),
+        };
+        Ok(Progress::Done(first))
     }
 }

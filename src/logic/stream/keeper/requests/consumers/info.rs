@@ -16,6 +16,10 @@ const NAMES_PAGE_MAX: usize = 1024;
 /// Maximum number of descriptions on one page of `CONSUMER.LIST`.
 const LIST_PAGE_MAX: usize = 256;
 
+/// Work of listing one consumer, in visits (see `Cache::visit`).
+const CONSUMER_VISITS: usize = 4;
+/// Number of dead messages that are skipped for the cost of one visit.
+const DEAD_MESSAGES_PER_VISIT: usize = 8;
 impl Keeper {
     /// Serves an info request. The position and the open messages are included only for a reader of the consumer.
     pub(super) fn inspect_consumer(
@@ -26,7 +30,7 @@ impl Keeper {
     ) -> Result<Progress<Value>, StepError> {
         done!(self.await_chosen(id)?);
         // Charge for the search for the first unacknowledged message, which skips the dead messages.
-        self.cache.visit(self.catalog.consumer(id)?.phases.dead.len() / 8);
+        self.cache.visit(self.catalog.consumer(id)?.phases.dead.len() / DEAD_MESSAGES_PER_VISIT);
         if place_from.is_some() {
             self.consumers().check_reader(id, operation)?;
         }
@@ -34,6 +38,7 @@ impl Keeper {
         Ok(Progress::Done(ConsumerInfo { glocal_place, ..self.describe_consumer(id)? }.to_json()))
     }
 
+    /// Returns one page of a stream's consumers, sorted by name. Waits until their counters are exact.
     pub(in crate::keeper) fn list_consumers(
         &mut self,
         stream: &str,
@@ -48,7 +53,12 @@ impl Keeper {
         }
         let mut consumers: Vec<_> = self.catalog.consumers_of(stream).collect();
         consumers.sort_unstable_by_key(|consumer| &consumer.row.config.name);
-        self.cache.visit(consumers.iter().map(|consumer| 4 + consumer.phases.dead.len() / 8).sum());
+        self.cache.visit(
+            consumers
+                .iter()
+                .map(|consumer| CONSUMER_VISITS + consumer.phases.dead.len() / DEAD_MESSAGES_PER_VISIT)
+                .sum(),
+        );
         let items = consumers.iter().skip(offset).filter_map(|consumer| {
             if names_only { Some(json!(consumer.row.config.name)) } else { self.consumer_info(consumer.id).ok() }
         });
@@ -95,6 +105,7 @@ impl Keeper {
 fn ack_floor(consumer: &Consumer) -> SequencePair {
     let position = &consumer.position;
     match consumer.floor() {
+        // Nothing has been delivered yet, or the stream's very first message is unacknowledged.
         _ if position.delivery == 0 => SequencePair::default(),
         Some((1, _)) => SequencePair::default(),
         Some((seq, open)) => SequencePair {

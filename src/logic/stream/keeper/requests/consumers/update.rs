@@ -20,17 +20,17 @@ impl Keeper {
         config: ConsumerConfig,
         filters: Vec<RawFilter>,
     ) -> Result<Progress, StepError> {
-        let mut passed = done!(self.check_consumer_update(draft, id, &config, &filters)?);
+        let mut skipped_jobs = done!(self.check_consumer_update(draft, id, &config, &filters)?);
         let old = self.catalog.consumer(id)?;
         let mut position = old.position;
         let mut pending = old.backlog();
         if *old.filters != *filters {
             // Without open messages, rewinding delivers nothing twice: a work queue has deleted the finished jobs.
-            if let Some(first) = passed.first()
+            if let Some(first) = skipped_jobs.first()
                 && self.catalog.consumer(id)?.is_idle()
             {
                 position.looked = first.seq - 1;
-                passed.clear();
+                skipped_jobs.clear();
             }
             pending = done!(self.count_after(id.stream, position.looked, &filters)?);
             self.check_interest(id)?;
@@ -47,7 +47,8 @@ impl Keeper {
         }
         *consumer.position_mut(&mut self.cache) = position;
         consumer.set_backlog(pending);
-        for entry in passed {
+        // A busy consumer cannot rewind, so it opens the skipped jobs as undelivered messages.
+        for entry in skipped_jobs {
             let order = self.catalog.order(&consumer.row.config, &entry.subject);
             consumer.set(entry.seq, Some(consumer.undelivered(order)), &mut self.cache);
         }
@@ -107,16 +108,16 @@ impl Keeper {
             }
             entry.seq < looked && search.entries.len() < wanted
         };
-        let mut passed = done!(self.search(id.stream, 0, filters, collect)?).entries.clone();
-
+        let mut skipped = done!(self.search(id.stream, 0, filters, collect)?).entries.clone();
         let open = self.catalog.consumer(id)?.open();
-        passed.retain(|entry| !open.contains_key(&entry.seq));
-        self.cache.visit(open.len() + passed.len());
-        let lacks_memory = !open.is_empty() && self.check_open_memory(passed.len()).is_err();
-        if passed.len() > jobs_max || lacks_memory {
+        skipped.retain(|entry| !open.contains_key(&entry.seq));
+        self.cache.visit(open.len() + skipped.len());
+
+        let lacks_memory = !open.is_empty() && self.check_open_memory(skipped.len()).is_err();
+        if skipped.len() > jobs_max || lacks_memory {
             return Err(ApiError::too_many_passed_jobs().into());
         }
-        Ok(Progress::Done(passed))
+        Ok(Progress::Done(skipped))
     }
 }
 

@@ -29,6 +29,8 @@ pub(in crate::keeper::requests) struct Wanted {
 
 impl Keeper {
     /// Reads a request to create or update a consumer, and checks it against the stream and the sender's permissions.
+    /// `name` is the stream's name. `rest` holds the consumer's name and filter, if the request's subject includes
+    /// them.
     pub(in crate::keeper::requests) fn read_wanted_consumer(
         &mut self,
         draft: &Draft,
@@ -46,6 +48,7 @@ impl Keeper {
         }
         let mut config = self.read_consumer_config(stream, &request.config, rest)?;
         let filters = config.filters()?;
+        // Check the names and subjects that the consumer uses.
         let old = self.catalog.consumer_id(name, &config.name).and_then(|id| self.catalog.consumer(id)).ok();
         self.check_watcher(name, &config, old.map(|old| old.id), &*operation.permissions)?;
         self.limit_watcher_times(name, &mut config, &*operation.permissions)?;
@@ -60,16 +63,17 @@ impl Keeper {
         check_reach(stream, &config, &filters, kept, operation)?;
 
         let mut replaced = config.replaced(&request.config);
-        if let Some(Consumer { id, row: ConsumerRow { config: old, .. }, .. }) = old {
+        if let Some(Consumer { id, row: ConsumerRow { config: old_config, .. }, .. }) = old {
             self.catalog.check_not_of_copy(*id)?;
             // A worker that creates its consumer at every start must not cancel a pause.
-            if config.pause_ns() > self.clock.ns && config.pause_ns() != old.pause_ns() {
+            if config.pause_ns() > self.clock.ns && config.pause_ns() != old_config.pause_ns() {
                 replaced.push("pause_until");
             }
-            config.pause_until.clone_from(&old.pause_until);
+            config.pause_until.clone_from(&old_config.pause_until);
         }
         let is_changed = old.is_none_or(|old| old.row.config != config);
         let old = old.map(|old| old.id);
+        // Check that the request's action permits this creation or update.
         match old {
             Some(_) if is_changed && request.action == Intent::Create => return Err(ApiError::consumer_exists()),
             // The sender must also be allowed to read the old filters, or it could take over another reader's consumer.
@@ -85,20 +89,22 @@ impl Keeper {
 
     /// Reads the request to create or update a consumer. A patch is merged with the consumer's configuration.
     fn read_creation(&mut self, stream: &str, rest: &[&str], operation: &Operation) -> Result<Create, ApiError> {
-        const ORDER: &str = "max_ack_pending_per_subject";
+        const PER_SUBJECT_KEY: &str = "max_ack_pending_per_subject";
         let mut request: Create = read_json(&operation.payload)?;
         let id = rest.first().ok_or_else(ApiError::bad_request).and_then(|name| self.catalog.consumer_id(stream, name));
-        let old = id.and_then(|id| Ok(&self.catalog.consumer(id)?.row.config));
+        let existing = id.and_then(|id| Ok(&self.catalog.consumer(id)?.row.config));
         let Some(patch) = patch_in(operation)? else {
-            if let Ok(old) = old {
-                old.yield_order(request.config.get(ORDER).cloned().as_ref(), &mut request.config);
+            if let Ok(old) = existing {
+                old.yield_order(request.config.get(PER_SUBJECT_KEY).cloned().as_ref(), &mut request.config);
             }
             return Ok(request);
         };
-        let old = old?;
+
+        // A patch needs an existing consumer.
+        let old = existing?;
         let changes = patch.get("config").and_then(Value::as_object).unwrap_or(&request.config);
         let mut config = patched(old, changes);
-        old.yield_order(changes.get(ORDER), &mut config);
+        old.yield_order(changes.get(PER_SUBJECT_KEY), &mut config);
         let body = Value::Object(config).to_string();
         self.cache.cost += body.len() as u64;
         // The size limit of requests also applies to the result. Otherwise, patches could grow a configuration without

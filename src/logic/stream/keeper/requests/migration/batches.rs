@@ -20,9 +20,9 @@ use crate::rows::{Entry, Stored};
 pub(in crate::keeper) struct Unpacking {
     stream: StreamId,
     batch: MigrationBatch,
-    /// Number of ranges that are done.
+    /// Number of the batch's deleted ranges that have been applied.
     ranges: usize,
-    /// Number of messages that are done.
+    /// Number of the batch's messages that have been applied.
     messages: usize,
 }
 
@@ -33,6 +33,7 @@ impl Keeper {
         self.progress_of(stream)
     }
 
+    /// Runs one step of a `STORE` request.
     pub(super) fn unpack(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress<Value>, StepError> {
         let mut unpacking = match self.job().take_state::<Box<Unpacking>>() {
             Some(unpacking) if unpacking.stream == stream => unpacking,
@@ -60,6 +61,7 @@ impl Keeper {
         Ok(json!({ "stream": stream.row.config.name, "seq": stream.state.last }))
     }
 
+    /// Decodes a batch, and attaches the payload that `HOLD` has buffered.
     fn read_migration_batch(&mut self, stream: StreamId, operation: &Operation) -> Result<MigrationBatch, ApiError> {
         self.cache.cost += operation.payload.len() as u64;
         let mut batch = MigrationBatch::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
@@ -70,6 +72,7 @@ impl Keeper {
         } else if last < batch.after {
             return Err(ApiError::wrong_last_sequence(last));
         }
+        // `held` is the checksum of the buffered payload, or 0 if the batch has all its payloads.
         if batch.held != 0 {
             let payload = std::mem::take(&mut self.held_payload);
             self.cache.cost += payload.len() as u64;
@@ -82,6 +85,7 @@ impl Keeper {
         Ok(batch)
     }
 
+    /// Applies the next deletion or message. Messages that an earlier attempt has stored are skipped.
     fn unpack_next(&mut self, unpacking: &mut Unpacking, permissions: &dyn Permissions) -> Result<Progress, StepError> {
         let stream = unpacking.stream;
         if let Some(range) = unpacking.batch.deleted.get(unpacking.ranges) {

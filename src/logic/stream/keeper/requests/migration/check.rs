@@ -2,6 +2,7 @@
 //! refuse or change. It changes nothing.
 
 use glocal_core::jetstream::ApiError;
+use glocal_core::name::RawFilter;
 use serde_json::{Map, Value, json};
 
 use super::{Request, read_migrated};
@@ -35,6 +36,7 @@ impl Findings {
 }
 
 impl Keeper {
+    /// Serves `CHECK` for a stream, or for a consumer if the request has one.
     pub(super) fn check_migration(
         &mut self,
         name: &str,
@@ -48,39 +50,56 @@ impl Keeper {
             findings.refused.push(error.description);
             settings.remove(key);
         }
-        let read = findings.note(read_migrated(name, &settings));
+        let parsed = findings.note(read_migrated(name, &settings));
+
         if let Some(consumer) = &request.consumer {
-            let (config, filters) = read.unwrap_or_default();
+            let (config, filters) = parsed.unwrap_or_default();
             let stream = Stream::new(StreamRow::new(config, 0), filters.into(), StateRow::default());
             let Findings { refused, changed } = self.check_migrated_consumer(consumer, &stream, operation);
             return Ok(Progress::Done(json!({ "refused": refused, "changed": changed })));
         }
 
-        let known = findings.note(self.migrated(name, &request.origin)).flatten();
-        let known = known.map(|id| self.catalog.stream(id)).transpose()?;
-        let migration = known.and_then(|stream| stream.row.migration.clone());
-        let bytes = known.map_or(0, |stream| stream.state.bytes);
-        if let Some((config, filters)) = read {
-            if let Err(error) = self.check_replicas(&config, 1) {
-                let remedy = "the operator can set stream_ignore_replicas at the store's broker, and restart it";
-                findings.refused.push(format!("{}: {remedy}", error.description));
-            }
-            match self.check_migrator(&config, &filters, operation) {
-                Err(StepError::Refused(error)) => findings.refused.push(error.description),
-                result => drop(done!(result?)),
-            }
-            findings.note(self.check_mark(&config, None));
-            findings.note(self.check_max_bytes(&config, None));
-            findings.note(self.check_config(&config, 0));
-            match self.check_subjects(&Draft::default(), self.catalog.any_id(name), &config, &filters) {
-                Err(StepError::Refused(error)) => findings.refused.push(format!("in Glocal, {}", error.description)),
-                result => done!(result?),
-            }
+        // Report how far an earlier attempt has got.
+        let existing_id = findings.note(self.migrated(name, &request.origin)).flatten();
+        let existing = existing_id.map(|id| self.catalog.stream(id)).transpose()?;
+        let migration = existing.and_then(|stream| stream.row.migration.clone());
+        let bytes = existing.map_or(0, |stream| stream.state.bytes);
+
+        if let Some((config, filters)) = parsed {
+            done!(self.check_migrated_stream(name, &config, &filters, operation, &mut findings)?);
             findings.changed.extend(self.ignored_by(&config).chain(config.replaced(&settings)).map(str::to_owned));
             findings.changed.extend(unknown_settings::<StreamConfig>(&settings));
         }
         let Findings { refused, changed } = findings;
         Ok(Progress::Done(json!({ "refused": refused, "changed": changed, "migration": migration, "bytes": bytes })))
+    }
+
+    /// Runs the checks of a new stream, and records all refusals instead of stopping at the first.
+    fn check_migrated_stream(
+        &mut self,
+        name: &str,
+        config: &StreamConfig,
+        filters: &[RawFilter],
+        operation: &Operation,
+        findings: &mut Findings,
+    ) -> Result<Progress, StepError> {
+        // A new stream is checked as if it had one replica so far.
+        if let Err(error) = self.check_replicas(config, 1) {
+            let remedy = "the operator can set stream_ignore_replicas at the store's broker, and restart it";
+            findings.refused.push(format!("{}: {remedy}", error.description));
+        }
+        match self.check_migrator(config, filters, operation) {
+            Err(StepError::Refused(error)) => findings.refused.push(error.description),
+            result => drop(done!(result?)),
+        }
+        findings.note(self.check_mark(config, None));
+        findings.note(self.check_max_bytes(config, None));
+        findings.note(self.check_config(config, 0));
+        match self.check_subjects(&Draft::default(), self.catalog.any_id(name), config, filters) {
+            Err(StepError::Refused(error)) => findings.refused.push(format!("in Glocal, {}", error.description)),
+            result => done!(result?),
+        }
+        Ok(Progress::Done(()))
     }
 
     fn check_migrated_consumer(

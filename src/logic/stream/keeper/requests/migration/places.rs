@@ -17,6 +17,8 @@ use crate::rows::{Open, Phase};
 /// Upper bound for the JSON of one open message, in bytes.
 const UNFINISHED_BYTES: usize = 128;
 
+/// Largest delivery number that an import restores. The limit keeps later increments from overflowing.
+const IMPORTED_DELIVERY_MAX: u64 = u64::MAX / 2;
 /// Position of a consumer in JSON. [`crate::rows::PositionRow`] describes the fields.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Position {
@@ -71,10 +73,10 @@ impl Keeper {
         // A consumer with acknowledgements uses this store's delivery numbers, not the exported ones.
         let own_delivery = self.catalog.tenant.delivery;
         let consumer = self.catalog.consumer_mut(id)?;
-        let is_counted = !consumer.acknowledges() || position.delivery == 0;
+        let keeps_number = !consumer.acknowledges() || position.delivery == 0;
         let row = consumer.position_mut(&mut self.cache);
         row.delivered = position.delivered.min(row.looked);
-        row.delivery = if is_counted { position.delivery.min(u64::MAX / 2) } else { own_delivery.max(1) };
+        row.delivery = if keeps_number { position.delivery.min(IMPORTED_DELIVERY_MAX) } else { own_delivery.max(1) };
         consumer.forget_chosen();
         Ok(())
     }
@@ -93,8 +95,9 @@ impl Keeper {
             return Err(ApiError::bad_request().into());
         }
 
-        let done = self.job().state::<Reopening>().done;
-        let Some(unfinished) = request.unfinished.get(done) else { return Ok(Progress::Done(json!({}))) };
+        // Each step restores one message.
+        let index = self.job().state::<Reopening>().done;
+        let Some(unfinished) = request.unfinished.get(index) else { return Ok(Progress::Done(json!({}))) };
         self.open_unfinished(id, unfinished)?;
         self.job().state::<Reopening>().done += 1;
         Ok(Progress::More)
@@ -108,11 +111,17 @@ impl Keeper {
             return Ok(());
         }
         let undelivered = consumer.undelivered(self.catalog.order(&consumer.row.config, &entry.subject));
-        let phase = match time_of(unfinished.until.as_deref())? {
-            _ if unfinished.dead => Phase::Dead,
-            _ if unfinished.deliveries == 0 => undelivered.phase,
-            Some(ns) if ns > self.clock.ns => Phase::Delayed(self.clock.time_at(ns)),
-            _ => Phase::Due,
+        let delayed_until_ns = time_of(unfinished.until.as_deref())?;
+        let phase = if unfinished.dead {
+            Phase::Dead
+        } else if unfinished.deliveries == 0 {
+            undelivered.phase
+        } else if let Some(ns) = delayed_until_ns
+            && ns > self.clock.ns
+        {
+            Phase::Delayed(self.clock.time_at(ns))
+        } else {
+            Phase::Due
         };
         self.consumers().set_open(
             id,

@@ -19,6 +19,7 @@ use crate::keeper::writers::WRITER_HEADER;
 impl Sessions {
     /// Returns the region of a peer, if the peer is a confined site.
     fn confined<'k>(&self, keeper: &'k Keeper, number: Number) -> Option<Region<'k>> {
+        // Fast path for a tenant without confined sites.
         keeper.sites.confinement.as_ref()?;
         keeper.sites.confined(self.peers.get(&number)?.site.as_ref()?.as_str())
     }
@@ -67,12 +68,15 @@ impl Sessions {
     /// Rewrites a retained value without an author, so that the confined site is charged for it. Otherwise, its writer
     /// header could name a client in another region. Values that a restored home has requested keep their writers.
     pub(super) fn with_true_payer(&self, keeper: &Keeper, number: Number, encoded: Bytes) -> Bytes {
-        let is_unproved = |message: &Message<'_>| message.author.is_empty() && message.writer.is_some();
-        let is_checked = self.confined(keeper, number).is_some() && !self.owes_values(number);
-        let Some(message) = Message::decode(&encoded).filter(|message| is_checked && is_unproved(message)) else {
+        if self.confined(keeper, number).is_none() || self.owes_values(number) {
             return encoded;
-        };
+        }
+        let Some(message) = Message::decode(&encoded) else { return encoded };
+        if !message.author.is_empty() || message.writer.is_none() {
+            return encoded;
+        }
         let AccountId(site) = self.account_of(number);
+        // The header names the site's account, and leaves the fields about the writer's connection at zero.
         let headers = rewrite(message.headers, &[(WRITER_HEADER, &format!("{site:016x} 0 0 0"))], &[]);
         Message { headers: &headers, ..message }.encode().into()
     }

@@ -27,6 +27,7 @@ pub(in crate::keeper::sessions) struct LastValue {
     pub(in crate::keeper::sessions) needs_repeat: bool,
 }
 
+/// Last values in one peer's queue, by the sequence of their entry and by topic.
 #[derive(Debug, Default)]
 pub(in crate::keeper::sessions) struct LastValues {
     by_seq: BTreeMap<u64, LastValue>,

@@ -20,30 +20,43 @@ use crate::keeper::{Answer, Keeper};
 /// Longest time for which a long queue between stores delays the acknowledgement to a publisher, in milliseconds.
 const MQTT_PEER_HOLD_MS_MAX: u64 = 20_000;
 
-/// Delayed acknowledgements to publishers. Each waits until the peer has confirmed twice the size of its message, or
-/// until a deadline.
+/// A publish is acknowledged once the peer has confirmed this multiple of its size. Publishers thus get half of the
+/// link, and the backlog the other half.
+const CONFIRMED_PER_PUBLISHED: u64 = 2;
+
+/// Acknowledgement to a publisher that waits for a peer.
+#[derive(Debug)]
+struct DelayedAck {
+    /// Value of [`DelayedAcks::confirmed_bytes`] that releases the acknowledgement.
+    due_bytes: u64,
+    deadline: Time,
+    answer: Answer,
+}
+
+/// Delayed acknowledgements to publishers, oldest first. Each waits until the peer has confirmed enough bytes, or until
+/// a deadline.
 #[derive(Debug, Default)]
 pub(super) struct DelayedAcks {
-    /// Each acknowledgement, with the value of `confirmed_bytes` that releases it and with its deadline.
-    answers: VecDeque<(u64, Time, Answer)>,
+    waiting: VecDeque<DelayedAck>,
+    /// Total size of the entries that the peer has confirmed.
     pub(super) confirmed_bytes: u64,
 }
 
 impl DelayedAcks {
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        self.answers.front().map(|(_, time, _)| *time)
+        self.waiting.front().map(|ack| ack.deadline)
     }
 
     /// Sends the acknowledgements that are due.
     pub(super) fn release(&mut self, keeper: &mut Keeper) {
         let due =
-            self.answers.iter().take_while(|(bytes, time, _)| *bytes <= self.confirmed_bytes || *time <= keeper.now);
+            self.waiting.iter().take_while(|ack| ack.due_bytes <= self.confirmed_bytes || ack.deadline <= keeper.now);
         let count = due.count();
-        keeper.output.answers.extend(self.answers.drain(..count).map(|(.., answer)| answer));
+        keeper.output.answers.extend(self.waiting.drain(..count).map(|ack| ack.answer));
     }
 
     pub(super) fn release_all(&mut self, keeper: &mut Keeper) {
-        keeper.output.answers.extend(std::mem::take(&mut self.answers).into_iter().map(|(.., answer)| answer));
+        keeper.output.answers.extend(std::mem::take(&mut self.waiting).into_iter().map(|ack| ack.answer));
     }
 }
 
@@ -71,11 +84,14 @@ impl Sessions {
         if audience == Audience::Value && self.owes_values(number) {
             return;
         }
-        let loss = match message.qos {
-            _ if message.is_will || message.is_greeting => Loss::Never,
-            _ if want <= DemandLevel::Lossy && message.qos > 0 => Loss::Lossy,
-            0 => Loss::Plain,
-            _ => Loss::Never,
+        let loss = if message.is_will || message.is_greeting {
+            Loss::Never
+        } else if message.qos == 0 {
+            Loss::Plain
+        } else if want <= DemandLevel::Lossy {
+            Loss::Lossy
+        } else {
+            Loss::Never
         };
         if self.is_crowded_by(keeper, number, message) {
             // During an outage, messages that may be lost would otherwise evict the acknowledged ones.
@@ -111,18 +127,20 @@ impl Sessions {
     }
 
     /// Returns true if a peer's queue is long, and a message's author holds a large share of it. Until the queue's
-    /// authors are counted, every author counts as large.
+    /// authors are counted, every author counts as large, and this function schedules the counting.
     fn is_crowded_by(&mut self, keeper: &Keeper, number: Number, message: &Message<'_>) -> bool {
-        let bytes_max = self.queues_bytes_max(keeper).min(self.terms.backlog_bytes) / 2;
-        let Some(queue) = self.queues.get(number).filter(|queue| queue.size.bytes > bytes_max / 2) else {
+        // A queue is long at half of its limit. Its authors are counted from half of that size on, to be ready by then.
+        let long_bytes = self.queues_bytes_max(keeper).min(self.terms.backlog_bytes) / 2;
+        let Some(queue) = self.queues.get(number).filter(|queue| queue.size.bytes > long_bytes / 2) else {
             return false;
         };
-        let is_long = queue.size.bytes > bytes_max;
+
+        let is_long = queue.size.bytes > long_bytes;
         let Some(authors) = queue.authors.as_ref().filter(|authors| authors.uncounted.is_empty()) else {
             self.trimming.uncounted.insert(number);
             return is_long;
         };
-        let limit = Amount { bytes: bytes_max, ..Amount::UNLIMITED };
+        let limit = Amount { bytes: long_bytes, ..Amount::UNLIMITED };
         is_long && authors.is_large(author_of(message, keeper.tenant_name()), limit)
     }
 
@@ -131,12 +149,15 @@ impl Sessions {
         let number = self.maintenance.slowing_peer.take();
         let peer = number.and_then(|number| self.peers.get_mut(&number)).filter(|peer| peer.is_connected());
         let (Some(number), Some(peer)) = (number, peer) else { return keeper.output.answers.push(answer) };
-        let held = &mut peer.held;
-        // Publishers get half of the link, and the backlog the other half.
-        let due_bytes = held.answers.back().map_or(held.confirmed_bytes, |(bytes, ..)| *bytes) + 2 * bytes;
-        let due = keeper.now.plus_millis(MQTT_PEER_HOLD_MS_MAX);
-        held.answers.push_back((due_bytes, due, answer));
-        self.timers.wake(number, due);
+        let acks = &mut peer.held;
+        let previous_bytes = acks.waiting.back().map_or(acks.confirmed_bytes, |ack| ack.due_bytes);
+        let deadline = keeper.now.plus_millis(MQTT_PEER_HOLD_MS_MAX);
+        acks.waiting.push_back(DelayedAck {
+            due_bytes: previous_bytes + CONFIRMED_PER_PUBLISHED * bytes,
+            deadline,
+            answer,
+        });
+        self.timers.wake(number, deadline);
     }
 }
 

@@ -15,10 +15,23 @@ use super::super::transit::Transit;
 use super::super::{Number, Sessions};
 use super::PEER_KEY;
 use super::wire::{Entry, Part, PeerBatch, Request};
+use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
 use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, MQTT_PEER_IDLE_MS_MAX};
 use crate::protocol::Packed;
 
+const NANOS_PER_MICRO: u64 = 1000;
+const MICROS_PER_MILLI: u64 = 1000;
+
+/// Batch whose parts have all arrived.
+#[derive(Debug)]
+struct CompleteBatch {
+    batch: PeerBatch,
+    /// Compressed entries. A separate step unpacks them, so that the work counts towards the tenant's turn.
+    packed: Option<Packed>,
+    /// Time at which the peer created the batch, by this store's clock.
+    created_at: Time,
+}
 /// State of the series of batches (the *run*) in which this store reads the queue of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
@@ -31,9 +44,8 @@ pub(super) struct Receiving {
     /// Concatenated parts of the next batch. `parts` is their number.
     joined: Vec<u8>,
     parts: u64,
-    /// Complete batches, each with its packed entries and with the time at which the peer created it. A separate step
-    /// unpacks the entries, so that the work counts towards the tenant's turn.
-    batches: VecDeque<(PeerBatch, Option<Packed>, Time)>,
+    /// Batches that have yet to be applied, oldest first.
+    batches: VecDeque<CompleteBatch>,
     transit: Transit,
     /// Unpacked size of `batches`, plus the size of the parts, in bytes.
     pub(super) bytes: u64,
@@ -45,6 +57,7 @@ pub(super) struct Receiving {
     pub(super) owes_receipt: bool,
     /// Time at which the request is retransmitted, or `None` without a run.
     pub(super) asks_at: Option<Time>,
+    /// Time from the next request to its retransmission.
     pause_ms: u64,
     /// True if the last request over a metered edge got an empty batch, so that this store polls only rarely.
     is_resting: bool,
@@ -63,7 +76,7 @@ impl Receiving {
 
     /// Returns the time since the run has begun, in milliseconds.
     pub(super) const fn age_ms(&self, keeper: &Keeper) -> u64 {
-        (keeper.clock.ns / 1000).saturating_sub(self.run) / 1000
+        (keeper.clock.ns / NANOS_PER_MICRO).saturating_sub(self.run) / MICROS_PER_MILLI
     }
 
     /// Adds a part. Returns `None` if an earlier part was lost, or if the peer has exceeded its window.
@@ -74,20 +87,21 @@ impl Receiving {
         }
         self.joined.extend_from_slice(&part.bytes);
         self.parts += 1;
-        if !part.is_last {
-            return Some(());
-        }
+        if part.is_last { self.complete_batch(part, bytes_max, now) } else { Some(()) }
+    }
+
+    /// Decodes and queues the batch that `last_part` completes. Returns `None` if the batch is invalid, does not
+    /// follow the previous one, or exceeds the window.
+    fn complete_batch(&mut self, last_part: &Part, bytes_max: u64, now: Time) -> Option<()> {
         self.parts = 0;
         let whole = Bytes::from(std::mem::take(&mut self.joined));
         let batch = PeerBatch::decode(&whole).filter(|batch| batch.after == self.expected)?;
-        let mut packed = None;
-        if part.is_packed {
-            let parsed = Packed::parse(&batch.entries)?;
-            if !self.takes_packed {
-                return None;
-            }
-            packed = Some(parsed);
+        if last_part.is_packed && !self.takes_packed {
+            return None;
         }
+        let packed = if last_part.is_packed { Some(Packed::parse(&batch.entries)?) } else { None };
+
+        // From now on, the batch counts with its unpacked size.
         let entries_bytes = packed.as_ref().map_or(batch.entries.len() as u64, Packed::bytes);
         let bytes = self.bytes - whole.len() as u64 + entries_bytes;
         if bytes > bytes_max {
@@ -96,20 +110,20 @@ impl Receiving {
         self.bytes = bytes;
         self.expected = batch.until;
         self.has_all = batch.entries.is_empty();
-        let delay_ms = match part.sent_ms {
+        let delay_ms = match last_part.sent_ms {
             Some(sent_ms) => self.transit.delay_ms(sent_ms, now),
             None => 0,
         };
         if !batch.entries.is_empty() {
-            let created_at = Time(now.0.saturating_sub(delay_ms.saturating_mul(1000)));
-            self.batches.push_back((batch, packed, created_at));
+            let created_at = Time(now.0.saturating_sub(delay_ms.saturating_mul(MICROS_PER_MILLI)));
+            self.batches.push_back(CompleteBatch { batch, packed, created_at });
         }
         Some(())
     }
 
     /// Unpacks the first batch, and returns the cost. Returns `None` if it is not packed.
     fn unpack_first(&mut self) -> Option<u64> {
-        let (batch, packed, _) = self.batches.front_mut()?;
+        let CompleteBatch { batch, packed, .. } = self.batches.front_mut()?;
         let packed = packed.take()?;
         if let Some(entries) = packed.unpack() {
             batch.entries = entries;
@@ -126,7 +140,7 @@ impl Sessions {
     /// Starts a new run, which requests a peer's entries from the stored position on.
     pub(super) fn begin_run(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_ended) else { return };
-        let run = (peer.receiving.run + 1).max(keeper.clock.ns / 1000);
+        let run = (peer.receiving.run + 1).max(keeper.clock.ns / NANOS_PER_MICRO);
         let expected = self.queues.get(number).map_or(0, |queue| queue.received);
         let takes_packed = keeper.quota.compresses;
         peer.receiving = Receiving { run, takes_packed, expected, pause_ms: COPY_PAUSE_MS_MIN, ..Receiving::default() };
@@ -181,7 +195,8 @@ impl Sessions {
         if part.run != receiving.run || receiving.asks_at.is_none() || receiving.has_gap {
             return;
         }
-        keeper.cache.cost += payload.len() as u64 / 8;
+        keeper.cache.cost += payload.len() as u64 / READ_BYTES_PER_COST;
+        // A peer can exceed its window by one message. The limit allows twice that much.
         let bytes_max = 2 * (COPY_WINDOW_BYTES_MAX as u64 + u64::from(keeper.quota.payload_bytes));
         receiving.has_gap = receiving.add(&part, bytes_max, keeper.now).is_none();
         receiving.pause_ms = receiving.pause_ms.max(COPY_IDLE_MS);
@@ -218,44 +233,55 @@ impl Sessions {
             keeper.cache.cost += cost;
             return Ok(());
         }
-        let Some((batch, _, made_at)) = receiving.batches.front() else {
+        let Some(CompleteBatch { batch, created_at, .. }) = receiving.batches.front() else {
             self.inbound.remove(&number);
             if receiving.has_gap {
                 self.begin_run(keeper, number);
             }
             return Ok(());
         };
-        let until = batch.until;
-        let waited_ms = keeper.now.micros_since(*made_at) / 1000;
-        let aged = |entry: Entry| Entry { age_ms: entry.age_ms.saturating_add(waited_ms), ..entry };
+
+        let waited_ms = keeper.now.micros_since(*created_at) / MICROS_PER_MILLI;
         let rest = match Entry::first_of(&batch.entries) {
-            Some((entry, rest)) => match self.apply(keeper, number, &aged(entry))? {
-                Progress::Done(()) => rest,
-                Progress::More => return Ok(()),
-            },
+            Some((entry, rest)) => {
+                let entry = Entry { age_ms: entry.age_ms.saturating_add(waited_ms), ..entry };
+                if self.apply(keeper, number, &entry)? == Progress::More {
+                    return Ok(());
+                }
+                rest
+            }
+            // The rest of a damaged batch is skipped.
             None => Bytes::new(),
         };
+        self.advance_batch(keeper, number, rest);
+        Ok(())
+    }
 
-        let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else { return Ok(()) };
-        let Some((batch, ..)) = receiving.batches.front_mut() else { return Ok(()) };
+    /// Replaces the entries of the first batch with those that remain. If none remain, confirms the batch to the
+    /// peer.
+    fn advance_batch(&mut self, keeper: &mut Keeper, number: Number, rest: Bytes) {
+        let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else { return };
+        let Some(CompleteBatch { batch, .. }) = receiving.batches.front_mut() else { return };
         receiving.bytes -= (batch.entries.len() - rest.len()) as u64;
         batch.entries = rest;
         if !batch.entries.is_empty() {
-            return Ok(());
+            return;
         }
+
+        self.queues.change(&mut keeper.cache, number).received = batch.until;
         receiving.batches.pop_front();
         receiving.pause_ms = COPY_IDLE_MS;
         let owes_receipt = std::mem::take(&mut receiving.owes_receipt);
-        let is_switched = receiving.takes_packed != keeper.quota.compresses;
-        self.queues.change(&mut keeper.cache, number).received = until;
+        let has_compression_changed = receiving.takes_packed != keeper.quota.compresses;
         if owes_receipt {
             self.append_item(keeper, number, Item::Nothing);
         }
-        if is_switched {
+
+        // Compression is agreed at the start of a run.
+        if has_compression_changed {
             self.begin_run(keeper, number);
         } else {
             self.ask(keeper, number);
         }
-        Ok(())
     }
 }

@@ -24,6 +24,20 @@ use crate::limits::MQTT_PEER_IDLE_MS_MAX;
 /// their time on the link.
 const RETURN_MARGIN_MS: u64 = 2_000;
 
+/// Work of looking up the scan of one filter, in visits (see `Cache::visit`).
+const FILTER_VISITS: usize = 4;
+/// Id of the scan with which a site returns its values. Other scans of a peer have the hash of their filter.
+const RETURN_SCAN_ID: u64 = 0;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// Positions of the [`Item::Restored`] entries that this store has queued since its start.
+#[derive(Clone, Copy, Debug)]
+struct ReturnRequests {
+    /// Sequence after the first request.
+    first_end: u64,
+    /// Sequence after the latest request.
+    latest_end: u64,
+}
 /// State of a peer session that concerns restores. Only the first two fields are stored.
 #[derive(Debug, Default)]
 pub(in crate::keeper::sessions) struct Recovery {
@@ -39,8 +53,8 @@ pub(in crate::keeper::sessions) struct Recovery {
     pub(super) is_checked: bool,
     /// Number of filter withdrawals that were not sent to the site.
     pub(super) withheld: u32,
-    /// Sequences after the first and the latest [`Item::Restored`] since the start.
-    asked: Option<(u64, u64)>,
+    /// Requests for the site's values, or `None` if there was none since the start.
+    asked: Option<ReturnRequests>,
     /// Time at which [`Item::Restored`] is sent again.
     pub(super) asks_at: Time,
     /// Time of the oldest value that this site returns. The home does not use it.
@@ -121,11 +135,13 @@ impl Sessions {
             recovery.asks_at = keeper.now.plus_millis(MQTT_PEER_IDLE_MS_MAX);
         }
         self.timers.wake(number, recovery.asks_at);
-        let is_queued = recovery.asked.is_some_and(|(_, end)| queue.first.max(sending.confirmed) < end);
+        // Do not repeat a request that is still in the queue.
+        let is_queued = recovery.asked.is_some_and(|asked| queue.first.max(sending.confirmed) < asked.latest_end);
         if is_due && !is_queued {
-            let end = queue.next + 1;
-            recovery.asked = Some((recovery.asked.map_or(end, |(first, _)| first), end));
-            let lost_ms = keeper.clock.ns.saturating_sub(queue.heard_ns) / 1_000_000;
+            let latest_end = queue.next + 1;
+            let first_end = recovery.asked.map_or(latest_end, |asked| asked.first_end);
+            recovery.asked = Some(ReturnRequests { first_end, latest_end });
+            let lost_ms = keeper.clock.ns.saturating_sub(queue.heard_ns) / NANOS_PER_MILLI;
             self.append_item(keeper, number, Item::Restored(lost_ms));
         }
     }
@@ -141,14 +157,14 @@ impl Sessions {
     /// start. Responses to earlier requests are ignored.
     pub(super) fn end_return(&mut self, keeper: &mut Keeper, number: Number, seen: u64) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
-        let is_response = peer.recovery.owes_values && peer.recovery.asked.is_some_and(|(end, _)| end <= seen);
+        let is_response = peer.recovery.owes_values && peer.recovery.asked.is_some_and(|asked| asked.first_end <= seen);
         if !is_response {
             return;
         }
         peer.recovery.owes_values = false;
         keeper.store_peer(number, Some(peer));
         // Restart the running scans, which would miss the values that were returned after they began.
-        keeper.cache.visit(4 * peer.wanted.len());
+        keeper.cache.visit(FILTER_VISITS * peer.wanted.len());
         for filter in peer.wanted.clone() {
             let id = keeper.catalog.hash(filter.as_str()).low;
             if self.has_scan(number, id) {
@@ -160,10 +176,10 @@ impl Sessions {
     /// At a site, begins to return the values of the last `lost_ms` to the home.
     pub(super) fn return_values(&mut self, keeper: &mut Keeper, number: Number, lost_ms: u64) {
         self.distrust_values(keeper);
-        let since_ns =
-            keeper.clock.ns.saturating_sub(lost_ms.saturating_add(RETURN_MARGIN_MS).saturating_mul(1_000_000));
+        let period_ns = lost_ms.saturating_add(RETURN_MARGIN_MS).saturating_mul(NANOS_PER_MILLI);
+        let since_ns = keeper.clock.ns.saturating_sub(period_ns);
         self.peers.entry(number).and_modify(|peer| peer.recovery.returns_since_ns = since_ns);
-        self.begin_scan(keeper, number, 0, &Vec::from_iter(RawFilter::parse(b">").ok()));
+        self.begin_scan(keeper, number, RETURN_SCAN_ID, &Vec::from_iter(RawFilter::parse(b">").ok()));
     }
 
     /// Returns true if a scan must send a value of the table to a peer. A site skips the values that the home already

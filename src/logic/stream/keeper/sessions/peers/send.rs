@@ -14,6 +14,7 @@ use super::super::queues::ReadEntry;
 use super::super::{Number, Sessions};
 use super::is_peer;
 use super::wire::{Entry, PeerBatch, Request};
+use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Address, Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
 use crate::limits::{
     COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX, COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, MQTT_PEER_IDLE_MS_MAX,
@@ -28,9 +29,18 @@ const MQTT_PEER_DELAY_MS_MAX: u64 = 500;
 /// Age at which a congested peer session drops messages with [`Loss::Plain`], in milliseconds.
 const MQTT_PEER_PLAIN_MS_MAX: u64 = 10_000;
 
+/// Window of a new run, in bytes.
+const INITIAL_WINDOW_BYTES: u64 = 2 * MQTT_PEER_WINDOW_BYTES_MIN;
+/// Round-trip time before the first measurement, in milliseconds. It exceeds any real one, but cannot overflow a sum.
+const UNMEASURED_MS: u64 = u32::MAX as u64;
+/// Work of adding one entry to a batch, in visits (see `Cache::visit`).
+const ENTRY_VISITS: usize = 4;
+const MICROS_PER_MILLI: u64 = 1000;
+const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Batch that the peer has not confirmed.
 #[derive(Clone, Copy, Debug)]
 struct Unconfirmed {
+    /// Position after the batch.
     until: u64,
     sent_at: Time,
 }
@@ -77,6 +87,7 @@ pub(super) struct Sending {
     trend: Trend,
     /// Compressor, or `None` if the peer does not accept packed batches.
     packer: Option<Packer>,
+    /// True if the peer accepts the time of sending in each part.
     takes_stamps: bool,
 }
 
@@ -89,6 +100,35 @@ impl Trend {
 }
 
 impl Sending {
+    /// Starts the run that a request names. `confirmed` is the position that the request confirms, and
+    /// `confirmed_before` the highest one that the peer had confirmed earlier.
+    fn new(keeper: &Keeper, request: &Request<'_>, to: Address, confirmed: u64, confirmed_before: u64) -> Self {
+        let now = keeper.now;
+        // Only a site gathers messages, so that commands from the home to a site's devices never wait.
+        let gathers = keeper.site().is_some() && keeper.sources.is_metered(None);
+        Self {
+            run: request.run,
+            to,
+            began: now,
+            confirmed,
+            lost_until: if request.position < confirmed_before { confirmed_before } else { 0 },
+            position: request.position,
+            unconfirmed: VecDeque::new(),
+            window: INITIAL_WINDOW_BYTES,
+            fastest_ms: UNMEASURED_MS,
+            shrinks_at: now,
+            lingers_until: now,
+            gather_ms: if gathers { METERED_LINGER_MS + METERED_LINGER_SLACK_MS } else { 0 },
+            gathers_until: now,
+            sent_at: now,
+            owes_batch: true,
+            trend: Trend { since: now, ..Trend::default() },
+            packer: if request.takes_packed { Some(Packer::default()) } else { None },
+            takes_stamps: request.takes_stamps,
+        }
+    }
+
+    /// Records a new entry of the queue, and ends the gathering period if the entry must not wait.
     pub(super) fn note_appended(&mut self, bytes: u64, is_message: bool, now: Time) {
         // The live copy of a message is sent now, and a batch that is nearly due can share its packet.
         let is_nearly_due = now.plus_millis(2 * METERED_LINGER_SLACK_MS) >= self.gathers_until;
@@ -102,7 +142,7 @@ impl Sending {
 
     /// Returns the time for which the oldest batch has waited for its confirmation, in milliseconds.
     pub(super) fn waited_ms(&self, now: Time) -> u64 {
-        self.unconfirmed.front().map_or(0, |batch| now.micros_since(batch.sent_at) / 1000)
+        self.unconfirmed.front().map_or(0, |batch| now.micros_since(batch.sent_at) / MICROS_PER_MILLI)
     }
 
     /// Returns the time of the next probe: a batch, possibly empty, that follows an unconfirmed one. Without it, a peer
@@ -119,7 +159,7 @@ impl Sending {
         self.trend.confirmed_bytes += bytes;
         let count = self.unconfirmed.partition_point(|batch| batch.until <= self.confirmed);
         let Some(last) = self.unconfirmed.drain(..count).next_back() else { return };
-        let took_ms = now.micros_since(last.sent_at) / 1000;
+        let took_ms = now.micros_since(last.sent_at) / MICROS_PER_MILLI;
         self.fastest_ms = self.fastest_ms.min(took_ms);
         if took_ms <= self.fastest_ms + MQTT_PEER_DELAY_MS_MAX {
             self.window = (self.window + if was_full { bytes } else { 0 }).min(COPY_WINDOW_BYTES_MAX as u64);
@@ -129,8 +169,9 @@ impl Sending {
         }
     }
 
+    /// Compresses a batch if possible, and sends it in parts.
     fn transmit(&mut self, keeper: &mut Keeper, mut batch: PeerBatch) {
-        keeper.cache.cost += batch.entries.len() as u64 / 8;
+        keeper.cache.cost += batch.entries.len() as u64 / READ_BYTES_PER_COST;
         let mut is_packed = false;
         if keeper.quota.compresses
             && let Some(packer) = &mut self.packer
@@ -157,7 +198,9 @@ impl Sending {
             Loss::Plain => MQTT_PEER_PLAIN_MS_MAX,
             Loss::Lossy => MQTT_PEER_LOSSY_MS_MAX,
         };
-        self.trend.is_growing && age_ms.min(now.micros_since(self.began) / 1000) > age_ms_max + self.gather_ms
+        // The time before the run does not count, because an outage says nothing about the link's speed.
+        let run_ms = now.micros_since(self.began) / MICROS_PER_MILLI;
+        self.trend.is_growing && age_ms.min(run_ms) > age_ms_max + self.gather_ms
     }
 }
 
@@ -197,34 +240,13 @@ impl Sessions {
             return Ok(Progress::Done(()));
         }
 
-        let now = keeper.now;
-        // Commands from the home to a site's devices never wait.
-        let gathers = keeper.site().is_some() && keeper.sources.is_metered(None);
-        peer.sending = Some(Sending {
-            run: request.run,
-            to: to.clone(),
-            began: now,
-            confirmed,
-            lost_until: if request.position < confirmed_before { confirmed_before } else { 0 },
-            position: request.position,
-            unconfirmed: VecDeque::new(),
-            window: 2 * MQTT_PEER_WINDOW_BYTES_MIN,
-            fastest_ms: u64::from(u32::MAX),
-            shrinks_at: now,
-            lingers_until: now,
-            gather_ms: if gathers { METERED_LINGER_MS + METERED_LINGER_SLACK_MS } else { 0 },
-            gathers_until: now,
-            sent_at: now,
-            owes_batch: true,
-            trend: Trend { since: now, ..Trend::default() },
-            packer: if request.takes_packed { Some(Packer::default()) } else { None },
-            takes_stamps: request.takes_stamps,
-        });
+        // The request begins a new run, so everything in flight is sent again.
+        peer.sending = Some(Sending::new(keeper, &request, to.clone(), confirmed, confirmed_before));
         peer.needs_check = true;
         let is_receiving = peer.receiving.asks_at.is_some();
         if request.needs_request {
             // A site that has restarted no longer remembers that it must return its values.
-            peer.recovery.asks_at = now;
+            peer.recovery.asks_at = keeper.now;
         }
         self.queues.rewind(&mut keeper.ledger, number);
         if request.needs_request || !is_receiving {
@@ -273,6 +295,7 @@ impl Sessions {
         let now = keeper.now;
         sending.trend.advance(now);
         sending.owes_batch |= sending.probes_at().is_some_and(|time| now >= time);
+        // Wait for more entries, unless a batch is full or the peer expects one. Two batches fit into the window.
         let batch_bytes = (sending.window / 2).min(COPY_BATCH_BYTES as u64);
         let free_bytes = sending.window.saturating_sub(queue.in_flight_bytes).min(batch_bytes);
         let waiting_bytes = queue.size.bytes.saturating_sub(queue.in_flight_bytes);
@@ -283,18 +306,7 @@ impl Sessions {
         }
 
         let mut entries = Vec::new();
-        let mut until = None;
-        for step in 0..COPY_BATCH_ITEMS_MAX {
-            if entries.len() as u64 >= free_bytes {
-                break;
-            }
-            match self.queues.peek(keeper, number) {
-                Ok(Some(found)) => until = self.add_to_batch(keeper, number, &found, &mut entries).or(until),
-                Ok(None) => break,
-                Err(missing) if step == 0 => return Err(missing),
-                Err(_) => break,
-            }
-        }
+        let until = self.fill_batch(keeper, number, free_bytes, &mut entries)?;
 
         let Some(sending) = self.peers.get_mut(&number).and_then(|peer| peer.sending.as_mut()) else {
             return Ok(Progress::Done(()));
@@ -320,6 +332,29 @@ impl Sessions {
         Ok(Progress::More)
     }
 
+    /// Adds entries to `entries` until it has `bytes_max` bytes. Returns the position after the last added entry.
+    fn fill_batch(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        bytes_max: u64,
+        entries: &mut Vec<u8>,
+    ) -> Result<Option<u64>, MissingRows> {
+        let mut until = None;
+        for index in 0..COPY_BATCH_ITEMS_MAX {
+            if entries.len() as u64 >= bytes_max {
+                break;
+            }
+            match self.queues.peek(keeper, number) {
+                Ok(Some(found)) => until = self.add_to_batch(keeper, number, &found, entries).or(until),
+                Ok(None) => break,
+                Err(missing) if index == 0 => return Err(missing),
+                // The step has already changed the queue, so it must send what it has.
+                Err(_) => break,
+            }
+        }
+        Ok(until)
+    }
     /// Adds the entry at the cursor to a batch, or deletes it. Returns the position after it if it is sent.
     fn add_to_batch(
         &mut self,
@@ -331,46 +366,49 @@ impl Sessions {
         let peer = self.peers.get(&number)?;
         let sending = peer.sending.as_ref()?;
         let ReadEntry { slot, value } = found;
-        let seq = &slot.seq;
-        keeper.cache.visit(4);
-        if *seq < sending.confirmed {
+        let seq = slot.seq;
+        keeper.cache.visit(ENTRY_VISITS);
+
+        // The peer has received the entry in an earlier run.
+        if seq < sending.confirmed {
             self.queues.remove(keeper, number, *slot);
-            self.note_arrived(keeper, number, *seq);
+            self.note_arrived(keeper, number, seq);
             return None;
         }
 
-        let read = ForPeer::split(value).and_then(|(ns, body)| Some((ns, ForPeer::decode(&body)?, body)));
+        let decoded = ForPeer::split(value).and_then(|(ns, body)| Some((ns, ForPeer::decode(&body)?, body)));
+        let Some((ns, ForPeer { seen, item }, body)) = decoded else {
+            self.queues.remove(keeper, number, *slot);
+            self.count_loss(keeper, number, Class::Ctrl, DropReason::Damaged);
+            return None;
+        };
+
         // The rules may have changed while the entry has waited.
-        if let Some((_, ForPeer { item, .. }, _)) = &read
-            && !self.may_queue(keeper, number, item)
-        {
+        if !self.may_queue(keeper, number, &item) {
             keeper.count_dropped(DropReason::Revoked, u64::from(matches!(item, Item::Message(..))));
             self.queues.remove(keeper, number, *slot);
-            self.note_arrived(keeper, number, *seq);
+            self.note_arrived(keeper, number, seq);
             return None;
         }
-        let (class, reason) = match read {
-            Some((ns, ForPeer { seen, item }, body)) => {
-                let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / 1_000_000;
-                let is_late = matches!(item, Item::Message(_, loss, _) if sending.drops(loss, age_ms, keeper.now));
-                if !is_late || peer.last_values.has(*seq) {
-                    self.queues.send(keeper, number, *slot);
-                    let body = match self.cautious_item(number, &item) {
-                        Some(item) => ForPeer { seen, item }.body(),
-                        None => body,
-                    };
-                    Entry { seq: *seq, age_ms, body }.encode_into(out);
-                    return Some(seq + 1);
-                }
-                if let Item::Message(.., message) = &item {
-                    self.note_lost_value(keeper, number, *seq, message);
-                }
-                (Class::Live, DropReason::Congested)
-            }
-            None => (Class::Ctrl, DropReason::Damaged),
+
+        // A slow link drops old messages, but never the last value of a topic.
+        let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / NANOS_PER_MILLI;
+        if let Item::Message(_, loss, message) = &item
+            && sending.drops(*loss, age_ms, keeper.now)
+            && !peer.last_values.has(seq)
+        {
+            self.note_lost_value(keeper, number, seq, message);
+            self.queues.remove(keeper, number, *slot);
+            self.count_loss(keeper, number, Class::Live, DropReason::Congested);
+            return None;
+        }
+
+        self.queues.send(keeper, number, *slot);
+        let body = match self.cautious_item(number, &item) {
+            Some(item) => ForPeer { seen, item }.body(),
+            None => body,
         };
-        self.queues.remove(keeper, number, *slot);
-        self.count_loss(keeper, number, class, reason);
-        None
+        Entry { seq, age_ms, body }.encode_into(out);
+        Some(seq + 1)
     }
 }

@@ -17,9 +17,15 @@ use super::super::table::{self, Outcome, Search, Value};
 use super::super::{Number, Sessions, tolerate};
 use super::wire::Entry;
 use crate::config::literal;
+use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
 use crate::limits::{MQTT_PEER_LOSSY_MS_MAX, MQTT_STEP_ITEMS_MAX};
 
+/// Age from which the live copy of a retained value may have been dropped, in milliseconds.
+const LIVE_COPY_DOUBT_MS: u64 = MQTT_PEER_LOSSY_MS_MAX / 2;
+/// Source of a fan-out that no session has sent.
+const NO_SOURCE: Number = 0;
+const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Progress of a site in receiving the home's values for one filter.
 #[derive(Debug)]
 pub(super) struct Snapshot {
@@ -39,7 +45,7 @@ impl Sessions {
         entry: &Entry,
     ) -> Result<Progress, MissingRows> {
         let ForPeer { seen, item } = ForPeer::decode(&entry.body).unwrap_or(ForPeer { seen: 0, item: Item::Nothing });
-        keeper.cache.cost += entry.body.len() as u64 / 8;
+        keeper.cache.cost += entry.body.len() as u64 / READ_BYTES_PER_COST;
         let is_site = keeper.site().is_some();
         if is_site {
             done!(self.settle_writes(keeper, number, seen)?);
@@ -80,7 +86,7 @@ impl Sessions {
         queue.received = entry.seq.saturating_add(1);
         // A retransmitted request for the values must name the same time, even after another restore.
         if !owes_values {
-            queue.heard_ns = queue.heard_ns.max(keeper.clock.ns.saturating_sub(entry.age_ms.saturating_mul(1_000_000)));
+            queue.heard_ns = queue.heard_ns.max(created_ns(keeper, entry));
         }
     }
 
@@ -90,16 +96,11 @@ impl Sessions {
             let first = self.peers.get(&number).and_then(|peer| peer.last_values.first());
             let Some((seq, pending)) = first.filter(|(seq, _)| *seq < seen) else { return Ok(Progress::Done(())) };
             let name = pending.name.clone();
-            let mut repeat = None;
-            if pending.needs_repeat
-                && let Some(read) = tolerate(Value::read(keeper, &name))?
-            {
-                repeat = Some(done!(read));
-            }
+            let redelivery = if pending.needs_repeat { done!(read_value(keeper, &name)?) } else { None };
             self.forget_last_value(keeper, number, seq);
             self.confirm_name(keeper, number, &name);
-            if let Some(Value { message, ns, .. }) = repeat {
-                self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Value, Audience::Nobody, 0));
+            if let Some(Value { message, ns, .. }) = redelivery {
+                self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Value, Audience::Nobody, NO_SOURCE));
                 break;
             }
         }
@@ -123,66 +124,41 @@ impl Sessions {
             keeper.count_dropped(DropReason::Damaged, 1);
             return Ok(Progress::Done(()));
         };
+        let fan_out = fan_out_of(keeper, number, entry, audience, encoded.clone());
         let is_site = keeper.site().is_some();
-        let is_retained = message.writer.is_some();
-        let ns = keeper.clock.ns.saturating_sub(entry.age_ms.saturating_mul(1_000_000));
-        let here = if audience == Audience::Silent && entry.age_ms > MQTT_PEER_LOSSY_MS_MAX / 2 {
-            Audience::Value
-        } else {
-            audience
-        };
-        let elsewhere = if is_site { Audience::Nobody } else { audience };
-        let fan_out = FanOut::new(encoded.clone(), ns, here, elsewhere, number);
-
         let is_of_region = self.may_take(keeper, number, &message);
-        let is_permitted = is_of_region && keeper.may_pass_on(&message, ns);
-        let pending = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(message.name));
+        let is_permitted = is_of_region && keeper.may_pass_on(&message, fan_out.ns);
+
+        // The home applies this site's pending value later, so the table keeps that value.
         if is_site
-            && is_retained
             && is_permitted
-            && let Some(seq) = pending
+            && message.writer.is_some()
+            && let Some(seq) = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(message.name))
         {
-            // The home applies this site's pending value later, so the table keeps that value.
-            if !here.is_value() {
+            if !fan_out.here.is_value() {
                 self.plan_repeat(keeper, number, seq);
                 self.begin_fan_out(keeper, fan_out);
             }
             return Ok(Progress::Done(()));
         }
+
+        // A value that a site returns to a restored home does not replace a newer one.
         let is_returned = !is_site && audience == Audience::Value;
         if is_returned {
             self.note_returned(keeper, number);
-            if let Some(newer) = done!(newer_value(keeper, message.name, ns)?) {
+            if let Some(newer) = done!(newer_value(keeper, message.name, fan_out.ns)?) {
                 // The site has ignored the home's values while its own was pending.
                 self.pass_entry(keeper, number, entry);
                 self.append_value(keeper, number, &newer);
                 return Ok(Progress::Done(()));
             }
         }
-        let outcome = if is_permitted { Some(done!(self.retain(keeper, &fan_out)?)) } else { None };
 
-        // A rejected write has changed nothing, so the step may still read rows.
-        let mut correction = None;
-        let is_taken = matches!(outcome, Some(Outcome::Changed | Outcome::Same));
-        if is_retained
-            && !is_site
-            && !is_taken
-            && let Some(read) = tolerate(Value::read(keeper, message.name))?
-        {
-            correction = Some(done!(read));
-        }
-        // Advance first, so that the entries that this entry causes report it as seen.
-        self.pass_entry(keeper, number, entry);
-        if let Some(value) = &correction {
-            self.append_value(keeper, number, value);
-        }
-        if is_retained {
-            self.confirm_name(keeper, number, message.name);
-            self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt = true);
-        }
+        let outcome = if is_permitted { Some(done!(self.retain(keeper, &fan_out)?)) } else { None };
+        let correction = done!(self.answer_write(keeper, number, entry, &message, outcome.as_ref())?);
         match outcome {
             // The site has acknowledged the message, so its subscribers must get it.
-            Some(Outcome::Stale) if !message.is_will && !here.is_value() => {
+            Some(Outcome::Stale) if !message.is_will && !fan_out.here.is_value() => {
                 self.pass_stale_on(keeper, fan_out, correction);
             }
             Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
@@ -192,6 +168,35 @@ impl Sessions {
             None => keeper.count_dropped_in(class_of(message.qos), DropReason::Confined, 1),
         }
         Ok(Progress::Done(()))
+    }
+
+    /// Advances past a message's entry, and schedules the receipt for a retained message. `outcome` is `None` if
+    /// the message is not permitted. If the home has rejected a write, it queues its own value for the site and
+    /// returns it.
+    fn answer_write(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        entry: &Entry,
+        message: &Message<'_>,
+        outcome: Option<&Outcome>,
+    ) -> Result<Progress<Option<Value>>, MissingRows> {
+        let is_retained = message.writer.is_some();
+        let is_accepted = matches!(outcome, Some(Outcome::Changed | Outcome::Same));
+        // A rejected write has changed nothing, so the step may still read rows.
+        let needs_correction = is_retained && !is_accepted && keeper.site().is_none();
+        let correction = if needs_correction { done!(read_value(keeper, message.name)?) } else { None };
+
+        // Advance first, so that the entries that this entry causes report it as seen.
+        self.pass_entry(keeper, number, entry);
+        if let Some(value) = &correction {
+            self.append_value(keeper, number, value);
+        }
+        if is_retained {
+            self.confirm_name(keeper, number, message.name);
+            self.peers.entry(number).and_modify(|peer| peer.receiving.owes_receipt = true);
+        }
+        Ok(Progress::Done(correction))
     }
 
     fn begin_snapshot(&mut self, keeper: &Keeper, number: Number, filter: RawFilter) {
@@ -238,7 +243,7 @@ impl Sessions {
             snapshot.old.pass(&old);
             if !stays {
                 let Value { message, ns, .. } = Value::deleted(keeper, name);
-                self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Value, Audience::Nobody, 0));
+                self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Value, Audience::Nobody, NO_SOURCE));
             }
             return Ok(Progress::More);
         }
@@ -253,10 +258,28 @@ impl Sessions {
     }
 }
 
+/// Returns the time at which the peer created an entry, by this store's clock.
+fn created_ns(keeper: &Keeper, entry: &Entry) -> u64 {
+    keeper.clock.ns.saturating_sub(entry.age_ms.saturating_mul(NANOS_PER_MILLI))
+}
+
+/// Returns the fan-out of a message from the peer `source`. Only the home passes the message on to other stores.
+fn fan_out_of(keeper: &Keeper, source: Number, entry: &Entry, audience: Audience, encoded: Bytes) -> FanOut {
+    let may_lack_live_copy = audience == Audience::Silent && entry.age_ms > LIVE_COPY_DOUBT_MS;
+    let here = if may_lack_live_copy { Audience::Value } else { audience };
+    let elsewhere = if keeper.site().is_some() { Audience::Nobody } else { audience };
+    FanOut::new(encoded, created_ns(keeper, entry), here, elsewhere, source)
+}
+
+/// Returns the value of a name in the retained table, or `None` if a row is damaged.
+fn read_value(keeper: &mut Keeper, name: &str) -> Result<Progress<Option<Value>>, MissingRows> {
+    let Some(read) = tolerate(Value::read(keeper, name))? else { return Ok(Progress::Done(None)) };
+    Ok(read.map(Some))
+}
+
 /// Returns the value of a name if it was published after `ns`.
 fn newer_value(keeper: &mut Keeper, name: &str, ns: u64) -> Result<Progress<Option<Value>>, MissingRows> {
-    let Some(read) = tolerate(Value::read(keeper, name))? else { return Ok(Progress::Done(None)) };
-    let value = done!(read);
+    let Some(value) = done!(read_value(keeper, name)?) else { return Ok(Progress::Done(None)) };
     let exists = Message::decode(&value.message).is_some_and(|message| !message.payload.is_empty());
     let is_newer = exists && value.ns > ns;
     Ok(Progress::Done(if is_newer { Some(value) } else { None }))

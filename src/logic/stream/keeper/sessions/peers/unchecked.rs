@@ -25,6 +25,9 @@ use crate::keeper::Keeper;
 /// limit, clients that use a new filter for each request would fill the site's memory.
 const MQTT_WITHHELD_FILTERS_MAX: u32 = 1024;
 
+/// A site's clock may run fast by the elapsed time divided by this number.
+const CLOCK_DRIFT_DIVISOR: u64 = 64;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 impl Sessions {
     /// Adds the unchecked sites to the receivers of a message from another site.
     pub(in crate::keeper::sessions) fn add_unchecked(
@@ -42,14 +45,17 @@ impl Sessions {
         }
         // The source has sent the message for some filter. If the home has no matching filter, an unchecked site must
         // have it. Otherwise, the extra copies are speculative, and must leave capacity for the required messages.
-        let is_owed = receivers.is_empty();
+        let is_required = receivers.is_empty();
         let all_bytes_max = self.queues_bytes_max(keeper);
+        // Speculative copies may fill a quarter of one queue, and half of the space of all queues.
         let has_capacity = |number: Number| {
             let bytes = self.queues.get(number).map_or(0, |queue| queue.size.bytes);
             bytes < all_bytes_max.min(self.terms.backlog_bytes) / 4 && keeper.queued_bytes() < all_bytes_max / 2
         };
+
         let sites = self.unchecked.iter().filter(|number| **number != fan_out.source);
-        let (served, full): (Vec<Number>, Vec<Number>) = sites.partition(|number| is_owed || has_capacity(**number));
+        let (served, full): (Vec<Number>, Vec<Number>) =
+            sites.partition(|number| is_required || has_capacity(**number));
         receivers.extend(served.into_iter().map(|number| (number, DemandLevel::Persistent as u64)));
         keeper.count_dropped_in(Class::Live, DropReason::Congested, full.len() as u64);
     }
@@ -62,16 +68,16 @@ impl Sessions {
         }
         let recovery = &mut self.peers.get_mut(&number)?.recovery;
         match item {
+            // The end of a list withdraws all filters that the list has not named.
             Item::ListEnd => Some(Item::Nothing),
-            Item::Want(WantChange { want: DemandLevel::Nothing, .. })
-                if recovery.withheld >= MQTT_WITHHELD_FILTERS_MAX =>
-            {
-                None
-            }
             Item::Want(WantChange { want: DemandLevel::Nothing, .. }) => {
+                if recovery.withheld >= MQTT_WITHHELD_FILTERS_MAX {
+                    return None;
+                }
                 recovery.withheld += 1;
                 Some(Item::Nothing)
             }
+            // Any other level could be lower than that of the unchecked site.
             Item::Want(change) => Some(Item::Want(WantChange { want: DemandLevel::Persistent, ..change.clone() })),
             _ => None,
         }
@@ -93,9 +99,9 @@ impl Sessions {
     pub(super) fn note_checked(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
         // An entry from before the run does not count, because lost filters can follow it. Each run brings a new check.
-        // The margin of 1/64 allows for a site whose clock runs slightly fast.
+        // The margin allows for a site whose clock runs slightly fast, and for rounding.
         let run_ms = peer.receiving.age_ms(keeper);
-        if entry.age_ms <= run_ms + run_ms / 64 + 1 {
+        if entry.age_ms <= run_ms + run_ms / CLOCK_DRIFT_DIVISOR + 1 {
             peer.recovery.is_checked = true;
             self.end_unchecked(keeper, number);
         }
@@ -107,7 +113,7 @@ impl Sessions {
             return;
         }
         let Some(peer) = self.peers.get(&number) else { return };
-        let life_ns = u64::from(self.terms.session_seconds) * 1_000_000_000;
+        let life_ns = u64::from(self.terms.session_seconds) * NANOS_PER_SECOND;
         let ends_ns = peer.recovery.unchecked_ns.saturating_add(life_ns);
         if ends_ns <= keeper.clock.ns {
             self.end_unchecked(keeper, number);
@@ -116,6 +122,7 @@ impl Sessions {
         }
     }
 
+    /// Makes a site checked. After the last site, all peers compare their filters again.
     pub(super) fn end_unchecked(&mut self, keeper: &mut Keeper, number: Number) {
         if !self.unchecked.remove(&number) {
             return;

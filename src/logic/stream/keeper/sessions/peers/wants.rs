@@ -18,6 +18,8 @@ use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress};
 use crate::limits::MQTT_STEP_ITEMS_MAX;
 
+/// Work of summarising one filter, in visits (see `Cache::visit`).
+const FILTER_VISITS: usize = 4;
 /// Progress of appending the list of this store's demands to a peer's queue.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
@@ -34,6 +36,7 @@ impl Sessions {
         self.holders(filter).set_demand(demand);
     }
 
+    /// Applies a peer's change of a demand. At the home, a new demand also starts a scan for its retained messages.
     pub(super) fn take_want(&mut self, keeper: &mut Keeper, number: Number, change: &WantChange) {
         let WantChange { ref filter, want, needs_values, payer } = *change;
         let demand = Demand { peer: number, want, payer: payer.unwrap_or_else(|| self.account_of(number)) };
@@ -74,6 +77,7 @@ impl Sessions {
         is_admitted
     }
 
+    /// Remembers an account whose filter was refused. The number of remembered accounts is limited.
     fn note_refused(&mut self, keeper: &mut Keeper, number: Number, payer: AccountId) {
         let Some(payers) = self.peers.get_mut(&number).map(|peer| &mut peer.refused_payers) else { return };
         payers.insert(payer);
@@ -97,6 +101,7 @@ impl Sessions {
         self.filters.all.get(filter).map_or(Demand { peer, ..Demand::default() }, |holders| holders.demand_of(peer))
     }
 
+    /// Sets a peer's demand for a filter, and updates its memory charge and its row.
     pub(in crate::keeper::sessions) fn set_want(&mut self, keeper: &mut Keeper, filter: &RawFilter, new: Demand) {
         let old = self.demand_of(new.peer, filter);
         self.note_want(filter, old, new);
@@ -113,6 +118,7 @@ impl Sessions {
         }
     }
 
+    /// Updates the peer's set of filters, its digest and the index of unused filters.
     fn note_want(&mut self, filter: &RawFilter, old: Demand, new: Demand) {
         self.filters.unused.replace(old.unused(filter), new.unused(filter));
         let peer = self.peer_of_row(new.peer);
@@ -125,6 +131,7 @@ impl Sessions {
         }
     }
 
+    /// Compares a peer's digest with that of its known demands, and requests its list if they differ.
     pub(super) fn check_wants(&mut self, keeper: &mut Keeper, number: Number, digest: u64, entry: &Entry) {
         if self.peers.get(&number).is_some_and(|peer| peer.digest != digest) {
             self.append_item(keeper, number, Item::AskList);
@@ -133,6 +140,7 @@ impl Sessions {
         }
     }
 
+    /// Handles the start of a peer's list. Each filter counts as withdrawn until the list names it.
     pub(super) fn begin_their_list(&mut self, keeper: &mut Keeper, number: Number) {
         if let Some(peer) = self.peers.get_mut(&number) {
             keeper.cache.visit(peer.wanted.len());
@@ -225,28 +233,34 @@ impl Sessions {
     pub(in crate::keeper::sessions) fn list_filters(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let peer = self.peers.get_mut(&number).filter(|peer| peer.sending.is_some());
         let (Some(peer), Some(queue)) = (peer, self.queues.get(number)) else { return Progress::Done(()) };
-        let Some(mut listing) = peer.listing.take_if(|listing| listing.pace.is_open(queue.cursor)) else {
+        let Some(listing) = peer.listing.take_if(|listing| listing.pace.is_open(queue.cursor)) else {
             // One check at a time keeps a flapping link from filling the queue.
             if peer.listing.is_none() && peer.needs_check && queue.first >= peer.checked {
                 peer.needs_check = false;
                 peer.checked = queue.next + 1;
-                keeper.cache.visit(4 * self.filters.all.len());
+                keeper.cache.visit(FILTER_VISITS * self.filters.all.len());
                 let digest = self.filters.digest_toward(number, |filter| self.may_learn(keeper, number, filter));
                 self.append_item(keeper, number, Item::Check(digest));
             }
             return Progress::Done(());
         };
 
+        self.continue_list(keeper, number, listing);
+        Progress::More
+    }
+
+    /// Appends the next filters of a list, and keeps the list for the next step unless it has ended.
+    fn continue_list(&mut self, keeper: &mut Keeper, number: Number, mut listing: Listing) {
         let is_site = keeper.site().is_some();
         let from = listing.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self.filters.all.range::<RawFilter, _>((from, Bound::Unbounded)).take(MQTT_STEP_ITEMS_MAX);
-        let next: Vec<_> = next.map(|(filter, holders)| (filter.clone(), holders.summary())).collect();
-        keeper.cache.visit(4 * next.len());
+        let filters = self.filters.all.range::<RawFilter, _>((from, Bound::Unbounded)).take(MQTT_STEP_ITEMS_MAX);
+        let next: Vec<_> = filters.map(|(filter, holders)| (filter.clone(), holders.summary())).collect();
+        keeper.cache.visit(FILTER_VISITS * next.len());
         if next.is_empty() {
             if listing.is_complete {
                 self.append_item(keeper, number, Item::ListEnd);
             }
-            return Progress::More;
+            return;
         }
         for (filter, summary) in next {
             let want = summary.toward(number);
@@ -258,6 +272,5 @@ impl Sessions {
             listing.last = Some(filter);
         }
         self.peers.entry(number).and_modify(|peer| peer.listing = Some(listing));
-        Progress::More
     }
 }

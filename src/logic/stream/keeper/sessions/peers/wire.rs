@@ -7,13 +7,17 @@ use crate::codec::{Read, Write as _};
 
 /// First byte of requests and parts. A later version of the protocol must use a different tag.
 const TAG: u8 = b'M';
-/// Flags of a part.
+/// Flag of the last part of a batch.
 const IS_LAST: u64 = 1;
+/// Flag for [`Part::is_packed`].
 const IS_PACKED: u64 = 2;
+/// Flag of a part that has [`Part::sent_ms`].
 const IS_STAMPED: u64 = 4;
 /// Space reserved for the header of a part, in bytes.
 const PART_HEAD_BYTES: usize = 32;
 
+/// Maximum size of the two positions at the start of a batch, in bytes.
+const BATCH_HEAD_BYTES: usize = 20;
 /// Returns true if a request to the replication subject belongs to a peer session.
 pub(in crate::keeper) fn is_peer_request(payload: &[u8]) -> bool {
     payload.first() == Some(&TAG)
@@ -78,6 +82,7 @@ impl<'r> Request<'r> {
         let mut out = vec![TAG];
         out.bytes(self.store.as_bytes()).number(self.run).number(self.position).number(self.needs_request.into());
         out.number(self.takes_packed.into()).number(self.takes_stamps.into());
+        // Trailing zeros are omitted. The decoder reads missing fields as 0, as it must for earlier releases.
         if self.lost_until > 0 || self.sessions > 0 {
             out.number(self.lost_until);
         }
@@ -123,24 +128,26 @@ impl Part {
 impl PeerBatch {
     /// Returns the encoded parts, each of at most `payload_bytes`.
     pub(super) fn split(&self, run: u64, is_packed: bool, sent_ms: Option<u64>, payload_bytes: usize) -> Vec<Vec<u8>> {
-        let mut whole = Vec::with_capacity(20 + self.entries.len());
+        let mut whole = Vec::with_capacity(BATCH_HEAD_BYTES + self.entries.len());
         whole.number(self.after).number(self.until).extend_from_slice(&self.entries);
         let pieces = whole.chunks(payload_bytes.saturating_sub(PART_HEAD_BYTES).max(1));
         let count = pieces.len() as u64;
-        let kind = if is_packed { IS_PACKED } else { 0 };
-        let kind = if sent_ms.is_some() { kind | IS_STAMPED } else { kind };
-        let encode = |(index, piece): (u64, &[u8])| {
-            let mut out = Vec::with_capacity(PART_HEAD_BYTES + piece.len());
-            out.push(TAG);
-            let flags = if index + 1 == count { kind | IS_LAST } else { kind };
-            out.number(run).number(index).number(flags);
+        let packed_flag = if is_packed { IS_PACKED } else { 0 };
+        let stamped_flag = if sent_ms.is_some() { IS_STAMPED } else { 0 };
+
+        let mut parts = Vec::with_capacity(pieces.len());
+        for (index, piece) in (0_u64..).zip(pieces) {
+            let last_flag = if index + 1 == count { IS_LAST } else { 0 };
+            let mut part = Vec::with_capacity(PART_HEAD_BYTES + piece.len());
+            part.push(TAG);
+            part.number(run).number(index).number(packed_flag | stamped_flag | last_flag);
             if let Some(sent_ms) = sent_ms {
-                out.number(sent_ms);
+                part.number(sent_ms);
             }
-            out.extend_from_slice(piece);
-            out
-        };
-        (0..).zip(pieces).map(encode).collect()
+            part.extend_from_slice(piece);
+            parts.push(part);
+        }
+        parts
     }
 
     /// Reads the joined parts.

@@ -33,12 +33,13 @@ impl Keeper {
             let is_passed = entry.is_some() && seq <= consumer.position.looked;
             findings.require(format_args!("the unfinished message {seq} of {id:?} exists, and was passed"), is_passed);
 
+            // An heir is a consumer whose former filters matched the message.
             let is_heir = || self.catalog.routes.heirs(id.stream, seq).any(|heir| heir == id);
             let is_reached = entry.is_none_or(|entry| matches(&consumer.filters, &entry.subject) || is_heir());
             findings.require(format_args!("a deletion of the message {seq} reaches {id:?}"), is_reached);
         }
-        let is_once = consumer.chosen.sequences.iter().all(|seq| !consumer.open().contains_key(seq));
-        findings.require(format_args!("no chosen message of {id:?} is open"), is_once);
+        let are_disjoint = consumer.chosen.sequences.iter().all(|seq| !consumer.open().contains_key(seq));
+        findings.require(format_args!("no chosen message of {id:?} is open"), are_disjoint);
     }
 }
 
@@ -57,6 +58,7 @@ fn audit_rows(consumer: &Consumer, rows: &BTreeMap<Key, Bytes>, findings: &mut F
     let kept = PositionRow { pending: position.pending, ..consumer.position };
     findings.compare(format_args!("position of {id:?}"), kept, position);
 
+    // The backlog is in a row that several consumers share. Without that row, the position has the count.
     let key = id.stream.key(Kind::Pending, (id.number / PENDING_BLOCK).into(), 0);
     let Some(value) = rows.get(&key) else { return Some(Pending { messages: position.pending, from: 0 }) };
     let block = findings.decoded(key, decode_pending(value))?;

@@ -37,6 +37,7 @@ impl Messages {
 pub(super) fn audit(rows: &BTreeMap<Key, Bytes>, findings: &mut Findings) -> Messages {
     let tenant = rows.get(&TENANT_KEY).and_then(|value| findings.decoded(TENANT_KEY, TenantRow::decode(value)));
     let tenant = tenant.unwrap_or_default();
+    // An otherwise empty catalog provides the tenant's key for hashing subjects.
     let mut hashes = Catalog::default();
     hashes.tenant = tenant;
     audit_owners(rows, tenant, findings);
@@ -72,6 +73,7 @@ fn audit_owners(rows: &BTreeMap<Key, Bytes>, tenant: TenantRow, findings: &mut F
         let number = if matches!(key.kind, Kind::Consumer | Kind::Source) { key.a } else { key.stream.into() };
         findings.require(format_args!("the tenant has counted the number of {key}"), number <= tenant.number.into());
     }
+    // Check the first row of each stream in each kind from `Ids` to before `Session`, and skip to the next stream.
     let mut from = Key::new(Kind::Ids, 0, 0, 0);
     while let Some((&key, _)) = rows.range(from..).next().filter(|(key, _)| key.kind < Kind::Session) {
         let has_stream = rows.contains_key(&StreamId::of(key).key(Kind::Stream, 0, 0));
@@ -91,10 +93,16 @@ impl Stream<'_> {
         self.entries.split_at(self.entries.partition_point(|entry| entry.seq < self.state.first))
     }
 
+    /// Returns the entries that are not purged.
+    fn live(&self) -> &[Entry] {
+        let (_, live) = self.split();
+        live
+    }
     fn rows_of(&self, kind: Kind) -> impl Iterator<Item = (Key, &Bytes)> {
         rows_of(self.rows, kind, self.id.0)
     }
 
+    /// Checks that the index has one matching entry for each stored message.
     fn audit_index(&self, findings: &mut Findings) {
         let id = self.id;
         let stored = self.rows_of(Kind::Message).count();
@@ -107,6 +115,7 @@ impl Stream<'_> {
         }
     }
 
+    /// Checks the counters and sequences in the stream's state against its entries.
     fn audit_state(&self, findings: &mut Findings) {
         let Self { id, state, .. } = self;
         let (purged, live) = self.split();
@@ -114,12 +123,15 @@ impl Stream<'_> {
         findings.compare(format_args!("messages and bytes of {id:?}"), usage, usage_of(live.iter()));
         let first = live.first().map_or((state.last + 1, 0), |entry| (entry.seq, entry.ns));
         findings.compare(format_args!("first sequence and time of {id:?}"), (state.first, state.first_ns), first);
-        let ends_in_time = live.last().is_none_or(|entry| entry.seq <= state.last);
-        findings.require(format_args!("{id:?} has no message after its last one"), ends_in_time);
-        let is_swept = purged.first().is_none_or(|entry| (1..=entry.seq).contains(&state.unswept));
-        findings.require(format_args!("the sweep of {id:?} will reach all purged messages"), is_swept);
+        let is_within_last = live.last().is_none_or(|entry| entry.seq <= state.last);
+        findings.require(format_args!("{id:?} has no message after its last one"), is_within_last);
+
+        // An `unswept` of 0 means that no sweep is pending.
+        let will_be_swept = purged.first().is_none_or(|entry| (1..=entry.seq).contains(&state.unswept));
+        findings.require(format_args!("the sweep of {id:?} will reach all purged messages"), will_be_swept);
     }
 
+    /// Checks that each entry with a due time has a schedule row, and that the stream wakes in time.
     fn audit_schedules(&self, findings: &mut Findings) {
         let Self { id, state, .. } = self;
         let is_timed = |entry: &&Entry| entry.due_ns != 0;
@@ -127,7 +139,7 @@ impl Stream<'_> {
         let stored = self.rows_of(Kind::Schedule).map(|(key, _)| (key.a, key.b)).collect();
         findings.compare(format_args!("schedules of {id:?}"), stored, timed);
 
-        let next_ns = self.split().1.iter().filter(is_timed).map(|entry| entry.due_ns).min();
+        let next_ns = self.live().iter().filter(is_timed).map(|entry| entry.due_ns).min();
         let wakes_in_time = next_ns.is_none_or(|ns| (1..=ns).contains(&state.schedule_ns));
         findings.require(format_args!("{id:?} wakes for its next schedule"), wakes_in_time);
     }
@@ -140,7 +152,7 @@ impl Stream<'_> {
             return;
         }
         let mut subjects = BTreeMap::<&str, Vec<u64>>::new();
-        for entry in self.split().1.iter().take_while(|entry| entry.seq < state.unrecorded) {
+        for entry in self.live().iter().take_while(|entry| entry.seq < state.unrecorded) {
             subjects.entry(&entry.subject).or_default().push(entry.seq);
         }
         let counts = (state.subjects, self.rows_of(Kind::Subject).count());
@@ -152,8 +164,8 @@ impl Stream<'_> {
             let row = self.rows.get(&key).and_then(|value| SubjectRow::decode(value));
             let Some(row) = findings.decoded(key, row) else { continue };
             findings.compare(format_args!("messages of '{subject}' in {id:?}"), row.messages, sequences.len() as u64);
-            let is_true = sequences.ends_with(&row.newest) && sequences.first().is_some_and(|seq| row.from <= *seq);
-            findings.require(format_args!("{row:?} has the sequences of '{subject}' in {id:?}"), is_true);
+            let is_accurate = sequences.ends_with(&row.newest) && sequences.first().is_some_and(|seq| row.from <= *seq);
+            findings.require(format_args!("{row:?} has the sequences of '{subject}' in {id:?}"), is_accurate);
         }
     }
 

@@ -11,6 +11,10 @@ use hashbrown::HashMap;
 use crate::key::{Key, Kind};
 use crate::rows::Entry;
 
+/// Commit number of a row that was only read. Real commits are numbered from 1.
+const NO_COMMIT: u64 = 0;
+
+/// Cached form of a row.
 #[derive(Debug)]
 pub(super) enum Value {
     /// Entries of the index, in order. A block without entries has no row.
@@ -24,7 +28,7 @@ pub(super) enum Value {
 struct Slot {
     /// `None` if the row was deleted here.
     value: Option<Value>,
-    /// Number of the commit with the last change, or 0 if the row was only read.
+    /// Number of the commit with the last change, or [`NO_COMMIT`].
     commit: u64,
 }
 
@@ -64,7 +68,7 @@ impl Table {
 
     /// Adds a row that was read from the store, and that is not cached yet.
     pub(super) fn insert_stored(&mut self, key: Key, value: Value) {
-        self.change(key, 0, |slot| *slot = Some(value));
+        self.change(key, NO_COMMIT, |slot| *slot = Some(value));
     }
 
     /// Changes a row for a commit. Returns true for the row's first change in this commit.
