@@ -124,9 +124,11 @@ impl Requester {
 
 impl StoredMessage {
     pub(crate) fn of(message: &Message<'_>, scratch: &mut Scratch) -> Self {
+        // The clone comes first: its atomic operation would wait for the writes of the copy, which miss the cache.
+        let sender = Arc::clone(message.sender);
         let (tail, lengths) = scratch.tail(message);
         Self {
-            sender: Arc::clone(message.sender),
+            sender,
             incarnation: message.incarnation,
             tail,
             lengths,

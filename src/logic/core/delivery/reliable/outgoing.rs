@@ -27,9 +27,11 @@ mod held;
 mod probing;
 mod returned;
 mod sending;
+mod sequence_map;
 mod target;
 mod waiters;
 
+use sequence_map::SequenceMap;
 use target::{DoneCopy, Target, UnackedCopy};
 
 /// Queue groups with a member at one target.
@@ -233,7 +235,7 @@ struct Waiting<R> {
 #[derive(Debug)]
 pub struct Outgoing<M, R> {
     newest: u64,
-    unacknowledged: HashMap<u64, Unacknowledged<M>>,
+    unacknowledged: SequenceMap<Unacknowledged<M>>,
     receipts: HashMap<u64, Waiting<R>>,
     newest_receipt: u64,
     targets: BTreeMap<BrokerIndex, Target>,
@@ -244,7 +246,7 @@ impl<M, R> Default for Outgoing<M, R> {
     fn default() -> Self {
         Self {
             newest: 0,
-            unacknowledged: HashMap::new(),
+            unacknowledged: SequenceMap::default(),
             receipts: HashMap::new(),
             newest_receipt: 0,
             targets: BTreeMap::new(),
@@ -453,7 +455,7 @@ impl<M: Clone, R> Outgoing<M, R> {
             accepted.steps.push(step);
         }
         let has_unsent = !unsent.is_empty();
-        self.unacknowledged.insert(seq, Unacknowledged { message, bytes, waiting: copies, receipt, unsent });
+        self.unacknowledged.push(seq, Unacknowledged { message, bytes, waiting: copies, receipt, unsent });
         if has_unsent {
             self.join_steps(&mut accepted, wanted, now);
         }
@@ -488,25 +490,26 @@ impl<M: Clone, R> Outgoing<M, R> {
         let freed_bytes = target.remove_through(through, now, &mut done);
         target.note_gap(gap, now);
 
+        let kept_before = self.kept;
         for DoneCopy { seq, counts } in done {
-            let receipt = self.copy_done(seq, counts, budget);
+            let receipt = self.copy_done(seq, counts);
             if let Some(result) = self.release(receipt) {
                 finished.push(result);
             }
         }
+        budget.give(kept_before - self.kept);
         Ok(freed_bytes > 0)
     }
 
-    /// Notes that one copy of a message is done. Returns the receipt for it.
-    fn copy_done(&mut self, seq: u64, counts: bool, budget: &Budget) -> Receipt {
-        let Some(message) = self.unacknowledged.get_mut(&seq) else { return Receipt::default() };
+    /// Notes that one copy of a message is done. Returns the receipt for it. The caller gives freed bytes back to the
+    /// budget.
+    fn copy_done(&mut self, seq: u64, counts: bool) -> Receipt {
+        let Some(message) = self.unacknowledged.get_mut(seq) else { return Receipt::default() };
         let receipt = if counts { message.receipt } else { Receipt::default() };
         message.waiting = message.waiting.saturating_sub(1);
         if message.waiting == 0 {
-            let bytes = message.bytes;
-            self.kept -= bytes;
-            budget.give(bytes);
-            self.unacknowledged.remove(&seq);
+            self.kept -= message.bytes;
+            self.unacknowledged.remove(seq);
         }
         receipt
     }

@@ -4,9 +4,6 @@
 use std::sync::Arc;
 
 use glocal_core::mesh::routes::BrokerIndex;
-/* Stray line, to be deleted:
-use glocal_core::PLACEHOLDER;
-*/
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::tenant::Tenant;

@@ -47,8 +47,10 @@ impl<M: Clone, R> Outgoing<M, R> {
 
     /// Turns a copy that was removed from its target into an orphan, and releases its reference to the message.
     fn orphan(&mut self, copy: UnackedCopy, budget: &Budget) -> Option<Orphan<M>> {
-        let message = self.unacknowledged.get(&copy.seq)?.message.clone();
-        let receipt = self.copy_done(copy.seq, copy.counts, budget);
+        let message = self.unacknowledged.get(copy.seq)?.message.clone();
+        let kept_before = self.kept;
+        let receipt = self.copy_done(copy.seq, copy.counts);
+        budget.give(kept_before - self.kept);
         let UnackedCopy { bytes, groups, plain, counts, .. } = copy;
         Some(Orphan { message, bytes, groups, plain, counts, receipt })
     }
@@ -73,7 +75,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         let copy = target.copies.get_mut(index)?;
         let found = copy.groups.iter().position(|listed| listed == group)?;
         let groups = SmallVec::from_iter([copy.groups.remove(found)]);
-        let stored = self.unacknowledged.get(&seq)?;
+        let stored = self.unacknowledged.get(seq)?;
         let receipt = stored.receipt;
         let bytes = stored.bytes;
         let message = stored.message.clone();

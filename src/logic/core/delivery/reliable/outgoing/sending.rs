@@ -83,7 +83,7 @@ impl<M: Clone, R> Outgoing<M, R> {
 
         while bytes_left > 0
             && let Some((copy, step)) = target.next(now)
-            && let Some(stored) = self.unacknowledged.get(&copy.seq)
+            && let Some(stored) = self.unacknowledged.get(copy.seq)
         {
             bytes_left = bytes_left.saturating_sub(copy.bytes.max(COPY_COST_BYTES_MIN));
             due.sendings.push(Sending::of(copy, broker, step, &stored.message));
@@ -111,14 +111,14 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// Releases the unsent copies of message `seq` that go over `first_hop`, each after the earlier copies for its
     /// target.
     fn release_over(&mut self, first_hop: FirstHop, seq: u64, now: Time, sendings: &mut Vec<Sending<M>>) {
-        let Some(stored) = self.unacknowledged.get_mut(&seq) else { return };
+        let Some(stored) = self.unacknowledged.get_mut(seq) else { return };
         let released: Vec<_> = stored.unsent.extract_if(.., |(_, hop)| *hop == first_hop).collect();
         for (broker, _) in released {
             let Some(target) = self.targets.get_mut(&broker).filter(|target| target.way == Some(first_hop)) else {
                 continue;
             };
             while let Some((copy, step)) = target.next_through(seq, now)
-                && let Some(stored) = self.unacknowledged.get(&copy.seq)
+                && let Some(stored) = self.unacknowledged.get(copy.seq)
             {
                 sendings.push(Sending::of(copy, broker, step, &stored.message));
             }
