@@ -27,9 +27,11 @@ mod held;
 mod probing;
 mod returned;
 mod sending;
+mod sequence_map;
 mod target;
 mod waiters;
 
+use sequence_map::SequenceMap;
 use target::{DoneCopy, Target, UnackedCopy};
 
 /// Queue groups with a member at one target.
@@ -207,6 +209,7 @@ pub struct Snapshot {
     pub oldest_micros: u64,
 }
 
+/// Message with at least one outstanding copy.
 #[derive(Debug)]
 struct Unacknowledged<M> {
     message: M,
@@ -218,10 +221,13 @@ struct Unacknowledged<M> {
     unsent: Vec<(BrokerIndex, FirstHop)>,
 }
 
+/// State of a receipt whose publisher still waits.
 #[derive(Debug)]
 struct Waiting<R> {
     to: R,
+    /// Number of references that keep the receipt open.
     copies: u32,
+    /// Number of targets that the message has reached, or may still reach.
     targets: u32,
 }
 
@@ -229,7 +235,7 @@ struct Waiting<R> {
 #[derive(Debug)]
 pub struct Outgoing<M, R> {
     newest: u64,
-    unacknowledged: HashMap<u64, Unacknowledged<M>>,
+    unacknowledged: SequenceMap<Unacknowledged<M>>,
     receipts: HashMap<u64, Waiting<R>>,
     newest_receipt: u64,
     targets: BTreeMap<BrokerIndex, Target>,
@@ -240,7 +246,7 @@ impl<M, R> Default for Outgoing<M, R> {
     fn default() -> Self {
         Self {
             newest: 0,
-            unacknowledged: HashMap::new(),
+            unacknowledged: SequenceMap::default(),
             receipts: HashMap::new(),
             newest_receipt: 0,
             targets: BTreeMap::new(),
@@ -430,12 +436,13 @@ impl<M: Clone, R> Outgoing<M, R> {
         }
 
         let copies = u32::try_from(wanted.len()).unwrap_or(u32::MAX);
-        let counting = u32::try_from(wanted.iter().filter(|wanted| wanted.counts).count()).unwrap_or(u32::MAX);
+        let awaited_copies = u32::try_from(wanted.iter().filter(|target| target.counts).count()).unwrap_or(u32::MAX);
         self.kept += bytes;
         budget.take(bytes);
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
-            waiting.copies = waiting.copies.saturating_add(counting);
+            waiting.copies = waiting.copies.saturating_add(awaited_copies);
         }
+        // Note the copies that must wait, so that they can later share a frame with a copy over the same first hop.
         let mut unsent = Vec::new();
         for target in wanted {
             let step = self.targets.entry(target.broker).or_default().add(seq, bytes, target, now);
@@ -448,7 +455,7 @@ impl<M: Clone, R> Outgoing<M, R> {
             accepted.steps.push(step);
         }
         let has_unsent = !unsent.is_empty();
-        self.unacknowledged.insert(seq, Unacknowledged { message, bytes, waiting: copies, receipt, unsent });
+        self.unacknowledged.push(seq, Unacknowledged { message, bytes, waiting: copies, receipt, unsent });
         if has_unsent {
             self.join_steps(&mut accepted, wanted, now);
         }
@@ -483,25 +490,26 @@ impl<M: Clone, R> Outgoing<M, R> {
         let freed_bytes = target.remove_through(through, now, &mut done);
         target.note_gap(gap, now);
 
+        let kept_before = self.kept;
         for DoneCopy { seq, counts } in done {
-            let receipt = self.copy_done(seq, counts, budget);
+            let receipt = self.copy_done(seq, counts);
             if let Some(result) = self.release(receipt) {
                 finished.push(result);
             }
         }
+        budget.give(kept_before - self.kept);
         Ok(freed_bytes > 0)
     }
 
-    /// Notes that one copy of a message is done. Returns the receipt for it.
-    fn copy_done(&mut self, seq: u64, counts: bool, budget: &Budget) -> Receipt {
-        let Some(message) = self.unacknowledged.get_mut(&seq) else { return Receipt::default() };
+    /// Notes that one copy of a message is done. Returns the receipt for it. The caller gives freed bytes back to the
+    /// budget.
+    fn copy_done(&mut self, seq: u64, counts: bool) -> Receipt {
+        let Some(message) = self.unacknowledged.get_mut(seq) else { return Receipt::default() };
         let receipt = if counts { message.receipt } else { Receipt::default() };
         message.waiting = message.waiting.saturating_sub(1);
         if message.waiting == 0 {
-            let bytes = message.bytes;
-            self.kept -= bytes;
-            budget.give(bytes);
-            self.unacknowledged.remove(&seq);
+            self.kept -= message.bytes;
+            self.unacknowledged.remove(seq);
         }
         receipt
     }
