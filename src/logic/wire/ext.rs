@@ -217,7 +217,7 @@ impl<'a> ExtFields<'a> {
     fn set_skippable(&mut self, kind: DataKind, ext: u8, value: &'a [u8]) -> Result<(), FrameError> {
         match (ext, kind) {
             (INCARNATIONS, DataKind::Relay) => {
-                self.incarnations = Some(U64List::parse(value).ok_or(FrameError::BadExt(ext))?)
+                self.incarnations = Some(U64List::parse(value).ok_or(FrameError::BadExt(ext))?);
             }
             (SHOWN, _) => self.shown = Some(shown(kind, value)?),
             (REQUESTER, DataKind::Relay) => self.requester = Some(sender_text(value).ok_or(FrameError::BadExt(ext))?),

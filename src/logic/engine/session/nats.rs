@@ -289,7 +289,7 @@ impl NatsSession {
             }
             Unpublished::Later => return false,
             Unpublished::Denied(..) if is_invalid_subject => {
-                Refusal::InvalidPublishSubject.encode_into(&mut effects.replies)
+                Refusal::InvalidPublishSubject.encode_into(&mut effects.replies);
             }
             Unpublished::Denied(subject, reason) => {
                 let text = self.identity.refuse(Access::Write, subject, reason, now, effects);

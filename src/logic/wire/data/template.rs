@@ -52,7 +52,7 @@ impl DataTemplate {
         let head = out.get_mut(start..).unwrap_or_default();
         if let Some((prefix, rest)) = head.split_first_chunk_mut::<PREFIX_BYTES>() {
             prefix[..LEN_BYTES].copy_from_slice(&len.to_le_bytes());
-            prefix[HEADERS_LEN_AT..HEADERS_LEN_AT + size_of::<u16>()].copy_from_slice(&headers_len.to_le_bytes());
+            prefix[HEADERS_LEN_AT..HEADERS_LEN_AT + 2].copy_from_slice(&headers_len.to_le_bytes());
             if prefix[FLAGS_AT] & FLAG_SEQ != 0
                 && let Some(number) = rest.first_chunk_mut::<SEQ_BYTES>()
             {

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::CONTROL_BYTES_MAX;
+use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::tenant::Tenant;
 use glocal_wire::control::{Control, Routed};
 

@@ -92,10 +92,10 @@ impl Shares {
             match (&stream.row.config.mirror, limit(stream.row.config.max_bytes)) {
                 (Some(_), _) => mirrored_bytes += stream.state.bytes,
                 (None, Some(max_bytes)) if stream.state.last_ns != 0 => {
-                    used_limits_bytes = used_limits_bytes.saturating_add(max_bytes)
+                    used_limits_bytes = used_limits_bytes.saturating_add(max_bytes);
                 }
                 (None, Some(max_bytes)) if max_bytes <= half => {
-                    unused_limits_bytes = unused_limits_bytes.saturating_add(max_bytes)
+                    unused_limits_bytes = unused_limits_bytes.saturating_add(max_bytes);
                 }
                 (None, _) => kept_bytes_min = quarter,
             }
