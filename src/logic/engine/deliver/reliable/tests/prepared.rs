@@ -31,7 +31,7 @@ enum Step {
         edge: usize,
     },
     Carry,
-    /// Transfers data to the relay, and loses it behind the relay.
+    /// Transfers data to the relay, and loses it with the next bridge.
     Lose,
     Pass {
         millis: u64,
@@ -93,6 +93,7 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<Got>>, Vec<u64>) {
                 line.cut = true;
                 line.carry_one(G_TO_B);
                 line.cut = false;
+                line.reconnect(line.ways[G_TO_B].edge, [incarnations, incarnations]);
             }
             Step::Pass { millis } => line.pass(*millis),
         }
