@@ -63,7 +63,8 @@ pub fn is_of_bucket(stream: &str) -> bool {
     stream.starts_with("KV_") || stream.starts_with("OBJ_")
 }
 
-/// Reads the tables of one kind. A name must be unique within its `scope`.
+/// Reads the tables named `key`. Two entries may have the same name only if `scope` returns different texts for them,
+/// as for consumers of different streams.
 fn entries<T>(
     root: &Table<'_>,
     key: &'static str,

@@ -61,6 +61,8 @@ impl PurposeScope<'_> {
         Ok(warnings)
     }
 
+    /// Returns the plain rules for one rule by purpose. Its `part` holds the filters that restrict it to some subjects
+    /// or keys, and is empty for the whole stream or bucket.
     fn rules_of(&self, purpose: &Purpose) -> Result<Vec<AgentRule>, String> {
         let part = &purpose.part;
         let mut permissions = match &purpose.target {
@@ -86,6 +88,7 @@ impl PurposeScope<'_> {
         self.steps.streams.get(name).ok_or_else(missing)
     }
 
+    /// Finds the kind of the bucket `name`. `has_objects` is the kind that the rule states, if it states one.
     fn bucket_kind(&self, name: &str, has_objects: Option<bool>) -> Result<BucketKind, String> {
         if !self.held.takes_sets() {
             return Err("a home before 0.9.0 would let these clients use each other's consumers; upgrade it".to_owned());
@@ -99,6 +102,7 @@ impl PurposeScope<'_> {
         }
     }
 
+    /// Returns the permissions that a client needs to read a stream through the named consumers.
     fn to_consume(
         &self,
         config: &StreamConfig,

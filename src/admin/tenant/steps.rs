@@ -144,6 +144,8 @@ impl Steps {
         self.put_stream(config, title, place, lines, losses.unwrap_or_default());
     }
 
+    /// Records whether the stream is marked. If `lines` has differences, also adds the step that creates or updates the
+    /// stream.
     fn put_stream(
         &mut self,
         config: StreamConfig,
@@ -179,25 +181,16 @@ impl Steps {
             return self.refuse(place, format!("there is no stream '{stream}', neither in this file nor at the home"));
         };
         let old = held.consumers.get(&(stream.clone(), name.clone()));
-        // The home accepts any filter for a stream with sources, but sites deliver only the stream's own subjects.
-        let is_new = |filter: &&String| old.is_none_or(|old| old.filters().all(|kept| kept != *filter));
-        let mistake = reader.filter.iter().filter(is_new).find_map(|filter| explain_outside(&stream_config, filter));
-        if site_mark::is_marked(&stream_config)
-            && let Some(mistake) = mistake
-        {
+        if let Some(mistake) = new_filter_mistake(&stream_config, reader, old) {
             if old.is_none() {
                 return self.refuse(place, mistake);
             }
             self.warnings.push(mistake);
         }
+
         let mut defaults = consumer_defaults(&stream_config, name);
         if let Some(dead) = dead_letter_stream(&stream_config, old) {
-            if !self.streams.contains_key(&dead) {
-                let config = StreamConfig::new(&dead).subjects([&dead]);
-                let title = format!("stream {dead}");
-                let lines = differences(&title, None, &StreamSettings::keys(&config));
-                self.put_stream(config, title, place, lines, Vec::new());
-            }
+            self.ensure_dead_letter_stream(&dead, place);
             defaults = defaults.dead_letter(dead);
         }
         let config = match old {
@@ -221,6 +214,17 @@ impl Steps {
             let request = format!("CONSUMER.CREATE.{stream}.{name}");
             self.push(Step { request, body, title, place: place.clone(), lines, losses });
         }
+    }
+
+    /// Adds a step that creates the stream for dead letters, unless the home or the file already has that stream.
+    fn ensure_dead_letter_stream(&mut self, name: &str, place: &Problem) {
+        if self.streams.contains_key(name) {
+            return;
+        }
+        let config = StreamConfig::new(name).subjects([name]);
+        let title = format!("stream {name}");
+        let lines = differences(&title, None, &StreamSettings::keys(&config));
+        self.put_stream(config, title, place, lines, Vec::new());
     }
 
     /// Warns of the subjects of a queue that no worker gets, and of the consumers that miss the new subjects of a log.
@@ -249,6 +253,7 @@ impl Steps {
         }
     }
 
+    /// Adds a step, and prefixes each of its losses with its title.
     fn push(&mut self, step: Step) {
         let losses = step.losses.iter().map(|loss| format!("{}: {loss}", step.title)).collect();
         self.steps.push(Step { losses, ..step });
@@ -257,6 +262,16 @@ impl Steps {
     fn refuse(&mut self, place: &Problem, text: String) {
         self.mistakes.push(Problem::new(place.place.clone(), place.path.clone(), text));
     }
+}
+
+/// Explains the first new filter of a consumer that matches no subject of its marked stream. The home accepts any
+/// filter for a stream with sources, but sites deliver only the stream's own subjects.
+fn new_filter_mistake(stream: &StreamConfig, given: &ConsumerSettings, old: Option<&ConsumerConfig>) -> Option<String> {
+    if !site_mark::is_marked(stream) {
+        return None;
+    }
+    let is_new = |filter: &&String| old.is_none_or(|old| old.filters().all(|kept| kept != *filter));
+    given.filter.iter().filter(is_new).find_map(|filter| explain_outside(stream, filter))
 }
 
 /// Returns `old` with filters for all subjects of its stream, like a new consumer without filters. With `keeps_former`,
@@ -313,6 +328,7 @@ fn is_lowered<T: Copy + Default + Ord>(old: Option<T>, new: Option<T>) -> bool {
     new.is_some_and(|new| old.is_none_or(|old| new < old))
 }
 
+/// Describes a loss for each setting whose flag says that its limit was lowered.
 fn lower_limits(limits: [(&str, bool); 3]) -> Vec<String> {
     limits
         .into_iter()

@@ -209,7 +209,8 @@ impl StreamSettings {
         defaults.subjects(subjects).allow_msg_schedules(true)
     }
 
-    /// Changes a stream's configuration by the given settings.
+    /// Changes a stream's configuration by the given settings. At the home, a marked stream also gets the source that
+    /// collects the sites' streams, unless the user has removed all sources.
     pub fn apply(&self, config: &mut StreamConfig, is_at_home: bool) {
         if let Some(sources) = &self.sources {
             config.sources = sources.iter().map(|given| kept(given, &config.sources)).collect();

@@ -90,7 +90,7 @@ pub struct Row<S: Settings> {
     /// Flag that stands for `false`, or for an empty list.
     pub off: Option<Flag>,
     show: Option<Show<S::Config>>,
-    /// True if only some of the table's commands have this setting.
+    /// True if only some of the table's commands have this setting. For example, `kv` has settings that `object` lacks.
     pub is_special: bool,
 }
 

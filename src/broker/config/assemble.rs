@@ -56,6 +56,8 @@ pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) ->
     }
 }
 
+/// Checks that involve several settings. Errors go to `findings`, and warnings to `notes`. A method that returns a
+/// value returns `None` if that value is absent or if an error was reported.
 struct Rules<'a> {
     table: &'a Table,
     findings: &'a Findings<'a>,
@@ -81,6 +83,7 @@ impl Rules<'_> {
         self.notes.push(Note { warning: true, what });
     }
 
+    /// Returns the broker's role. Exactly one of the three settings must be true.
     fn role(&mut self) -> Option<NodeRole> {
         const ROLES: [(&str, NodeRole); 3] =
             [("is_global", NodeRole::Global), ("is_region", NodeRole::Region), ("is_agent", NodeRole::Agent)];
@@ -106,6 +109,7 @@ impl Rules<'_> {
         }
     }
 
+    /// Returns how clients authenticate. `anonymous_tenant` must be given exactly if certificates are optional.
     fn clients(&mut self) -> Option<ClientAuth> {
         let required = self.table.get("broker_require_client_auth")?;
         let tenant: Option<TenantId> = self.table.get("anonymous_tenant");
@@ -192,6 +196,7 @@ impl Rules<'_> {
         }
     }
 
+    /// Checks each `[[edges]]` table, and returns the edges that are complete.
     fn edges(&mut self) -> Option<Vec<EdgeConfig>> {
         let tables = self.table.get::<Vec<Table>>("edges")?;
         let this_broker = own_id(self.table);
@@ -246,6 +251,7 @@ impl Rules<'_> {
         }
     }
 
+    /// Returns the address of the global broker, if one is given. It stands in for the addresses of exactly one edge.
     fn uplink(&mut self) -> Option<HostPort> {
         let host_key = "global_controller_host";
         let port_key = "global_controller_port";
@@ -312,6 +318,8 @@ impl Rules<'_> {
         }
     }
 
+    /// Checks that the database of a cell comes with its CA and with credentials, and that none of these is given
+    /// alone.
     fn stream_store(&mut self) {
         const STORE: &str = "stream_store";
         const PASSWORD: &str = "stream_store_password_file";
@@ -359,20 +367,29 @@ impl Rules<'_> {
         let ports = Ports::from_fn(|listener| table.integer(listener.key()).or(Some(0)));
         for (listener, port) in ports.fixed() {
             let Some(earlier) = ports.conflict(listener) else { continue };
+            // Report the error at a setting that the operator has written, and not at a default.
             let (blamed, other) = if is_given(listener) { (listener, earlier) } else { (earlier, listener) };
             self.report(blamed.key(), format!("{port} is {}, too; both are {}", other.key(), listener.transport()));
         }
-        let Some(Some(ops)) = self.table.get::<Option<SocketAddr>>("ops_listen") else { return };
+        if let Some(Some(ops)) = table.get::<Option<SocketAddr>>("ops_listen") {
+            self.check_ops_listen(ops, &ports);
+        }
+    }
+
+    /// Checks that no TCP listener has the address and port of `ops_listen`. Warns if `ops_listen` is not on
+    /// loopback.
+    fn check_ops_listen(&mut self, ops: SocketAddr, ports: &Ports) {
         let same_port =
             ports.fixed().find(|(listener, port)| listener.transport() == Transport::Tcp && *port == ops.port());
         if let (Some((other, number)), Some(ip)) = (same_port, self.table.get::<IpAddr>("listen_address")) {
             let other = other.key();
-            let overlap = ip.is_unspecified() || ops.ip().is_unspecified() || ip == ops.ip();
-            if overlap {
+            let addresses_overlap = ip.is_unspecified() || ops.ip().is_unspecified() || ip == ops.ip();
+            if addresses_overlap {
                 let key = if self.table.given("ops_listen").is_some() { "ops_listen" } else { other };
                 self.report(key, format!("port {number} is of both ops_listen and {other}; both are TCP"));
             }
         }
+
         if !ops.ip().is_loopback() {
             let message = format!("{ops} is not loopback: metrics and health are served there without authentication");
             self.warn("ops_listen", message);
@@ -380,6 +397,8 @@ impl Rules<'_> {
     }
 }
 
+/// Builds the configuration from settings that have passed all checks. Fields that come from the bundle or from the
+/// controller stay empty.
 fn assemble(
     file: &Path,
     table: &Table,
@@ -481,14 +500,12 @@ fn stream_store(table: &Table) -> Option<StreamStore> {
 fn edge(table: &Table) -> Option<EdgeConfig> {
     let certificates: Vec<Table> = table.get("certificates")?;
     let entries: Vec<EdgeAddress> = table.get("addresses")?;
-    let addresses = |is_tunnel: bool| {
-        entries.iter().filter(|entry| entry.is_tunnel == is_tunnel).map(|entry| entry.address.clone()).collect()
-    };
+    let (tunnels, direct): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.is_tunnel);
     Some(EdgeConfig {
         name: table.get("name")?,
         peer: table.get("peer")?,
-        addresses: addresses(false),
-        tunnels: addresses(true),
+        addresses: direct.into_iter().map(|entry| entry.address).collect(),
+        tunnels: tunnels.into_iter().map(|entry| entry.address).collect(),
         tenants: TenantSet::new(table.get("tenants")?),
         mode: if table.get::<&str>("mode")? == "dedicated" { EdgeMode::Dedicated } else { EdgeMode::Shared },
         rate_bits_per_second: table.get("rate"),

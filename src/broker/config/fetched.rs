@@ -57,13 +57,21 @@ fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
     format::after_version_line(&text, format::FIRST).ok()?.lines().map(entry).collect()
 }
 
-/// Returns the key and the rank of a file's leaf certificate. A certificate whose validity has started ranks above one
-/// that was issued while a clock was ahead. Otherwise the later expiry ranks higher.
-fn key_and_rank(file: &Path) -> Option<(KeyId, (bool, UnixTime))> {
+/// Order of preference among the certificates of one key. The fields are compared in the order of their declaration.
+#[derive(PartialEq, PartialOrd)]
+struct Rank {
+    /// False for a certificate that is not valid yet, because it was issued while a clock was ahead.
+    has_started: bool,
+    not_after: UnixTime,
+}
+
+/// Returns the key and the rank of a file's leaf certificate.
+fn key_and_rank(file: &Path) -> Option<(KeyId, Rank)> {
     let now = UnixTime::of_millis(unix_ms());
     let text = glocal_core::access::pem::certificates(&glocal_files::read(file, PEM_BYTES_MAX).ok()?).ok()?.to_string();
     CertificateDer::pem_slice_iter(text.as_bytes()).flatten().find_map(|der| {
         let facts = certificate_facts(&der).ok().filter(|facts| !facts.authority)?;
-        Some((glocal_pki::key_of(&der)?, (facts.not_before <= now, facts.not_after)))
+        let rank = Rank { has_started: facts.not_before <= now, not_after: facts.not_after };
+        Some((glocal_pki::key_of(&der)?, rank))
     })
 }

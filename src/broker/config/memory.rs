@@ -12,6 +12,9 @@ mod cgroup;
 
 /// The store uses at most the node's memory divided by this number.
 const STORE_NODE_PARTS: usize = 8;
+
+/// By default, a node uses the machine's memory divided by this number.
+const MACHINE_MEMORY_DIVISOR: u64 = 4;
 /// Maximum memory of a cell's store, in bytes. With this size, the memtables can hold the jobs of a busy queue until
 /// the jobs are finished.
 const CELL_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -30,11 +33,11 @@ pub fn store_bytes(config: &Config) -> usize {
     (bounds(config).node_bytes / STORE_NODE_PARTS).min(store_bytes_max)
 }
 
-/// Returns a quarter of the machine's memory, but at least the minimum. Returns the default if the machine's memory is
-/// unknown.
+/// Returns a node's default share of the machine's memory, but at least [`MEMORY_BYTES_MIN`]. Returns
+/// [`MEMORY_BYTES_DEFAULT`] if the machine's memory is unknown.
 fn of_machine(bytes: Option<u64>) -> usize {
-    let quarter = bytes.and_then(|bytes| usize::try_from(bytes / 4).ok());
-    quarter.map_or(MEMORY_BYTES_DEFAULT, |quarter| quarter.max(MEMORY_BYTES_MIN))
+    let share = bytes.and_then(|bytes| usize::try_from(bytes / MACHINE_MEMORY_DIVISOR).ok());
+    share.map_or(MEMORY_BYTES_DEFAULT, |share| share.max(MEMORY_BYTES_MIN))
 }
 
 /// Returns the machine's memory, or the limit of the control group if that is lower. Returns `None` if both are

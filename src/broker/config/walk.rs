@@ -17,7 +17,8 @@ pub(super) const GLOCAL_PREFIX: &str = "GLOCAL_";
 /// Prefix of Cresco's environment variables.
 pub(super) const CRESCO_PREFIX: &str = "CRESCO_";
 
-/// Settings from the overrides, or from the variables with one prefix, each with its source.
+/// One source of settings beside the file: the `-D` overrides, or the variables with one prefix. Each entry comes with
+/// its location.
 type Outside = Vec<(Entry, Location)>;
 
 /// Checks all sources against the table of keys.
@@ -31,6 +32,7 @@ pub(super) fn walk<'f>(
     // Sorting makes it deterministic which of two spellings of a variable is reported.
     env.sort();
     let mut walker = Walker { findings, notes: Vec::new() };
+    // The layers are in the order of their precedence.
     let outside =
         [walker.overrides(overrides), walker.variables(GLOCAL_PREFIX, &env), walker.variables(CRESCO_PREFIX, &env)];
     let layers = outside
@@ -160,6 +162,7 @@ fn given<'a>(key: &Key, layer: &[Reader<'a>]) -> Option<UncheckedValue<'a>> {
     found.into_iter().next()
 }
 
+/// Returns the slot of a setting that no source gives. Reports the setting if it is required.
 fn absent(key: &'static Key, table: &Reader<'_>) -> Slot {
     let at = table.at_key(key.name);
     let value = match key.presence {

@@ -139,10 +139,14 @@ impl Tags {
         }
     }
 
-    fn include(&self, state: ResourceState<'_>, counts: impl Fn(&Tag) -> bool) -> bool {
+    /// Returns true if the header matches a resource in this state. Only tags that `is_eligible` accepts are compared,
+    /// because `If-Match` never matches a weak tag.
+    fn include(&self, state: ResourceState<'_>, is_eligible: impl Fn(&Tag) -> bool) -> bool {
         match (self, state) {
             (Self::Any, state) => state != ResourceState::Absent,
-            (Self::List(tags), ResourceState::Tagged(text)) => tags.iter().any(|tag| tag.names(text) && counts(tag)),
+            (Self::List(tags), ResourceState::Tagged(text)) => {
+                tags.iter().any(|tag| tag.names(text) && is_eligible(tag))
+            }
             (Self::List(_), _) => false,
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use glocal_client::Streams;
 use glocal_core::deny::Access;
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -50,12 +51,14 @@ pub(crate) async fn respond(link: Arc<OpenSession>, request: Request<Incoming>) 
     answer
 }
 
+/// Finds the route of a request, reads its body, and calls its handler.
 async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answer {
     let (head, body) = request.into_parts();
     let mut input = Input::new(body);
     let access = if head.method.is_safe() { Access::Read } else { Access::Write };
     let mut reserved = link.memory.reservation(access);
     let Some((route, names)) = find(head.method.as_str(), head.uri.path()) else {
+        // Discard a small body, so that the connection can carry another request.
         let is_read = read(&mut input, Takes::Nothing, 0, &mut reserved).await.is_ok();
         let answer = unknown(link, head.uri.path());
         return if is_read { answer } else { answer::with(answer, CONNECTION, "close") };
@@ -65,6 +68,7 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
         Ok(digests) => input.verified(digests),
         Err(failure) => return last(link, failure),
     };
+    // The handler of an upload reads its body itself. All other bodies are read completely here.
     let is_streamed = route.takes == Takes::Contents;
     let (body, contents) = if is_streamed {
         (Bytes::new(), Some(input))
@@ -74,6 +78,7 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
             Err(failure) => return last(link, failure),
         }
     };
+    // The error text may name the site, so the name must outlive the call.
     let mut site = None;
     let outcome = async {
         let target = Target::parse(&names, head.uri.query().unwrap_or_default(), &route.parameters())?;
@@ -83,12 +88,7 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
         reserve_for_json(&body, route.takes, &mut reserved)?;
         let timeout = Duration::from_millis(target.number(&TIMEOUT));
         site = target.text(SITE.name).map(str::to_owned);
-        let streams = link.client.streams(timeout);
-        let streams = if target.text(TIMEOUT.name).is_none() { streams.patient() } else { streams };
-        let streams = match site.as_deref() {
-            Some(site) => streams.at_site(site)?,
-            None => streams,
-        };
+        let streams = select_store(link, &target, timeout)?;
         let conditions = Conditions::of(&head.headers)?;
         let is_head = head.method == Method::HEAD;
         let link = Arc::clone(link);
@@ -112,6 +112,19 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
         Ok(answer) => answer,
         Err(failure) if is_streamed => last(link, failure),
         Err(failure) => answer::failed(&link.memory, failure),
+    }
+}
+
+/// Returns the handle of the store that a request names. Without an explicit timeout, the handle keeps waiting while
+/// the store makes progress.
+fn select_store(link: &OpenSession, target: &Target, timeout: Duration) -> Result<Streams, Failure> {
+    let mut streams = link.client.streams(timeout);
+    if target.text(TIMEOUT.name).is_none() {
+        streams = streams.patient();
+    }
+    match target.text(SITE.name) {
+        Some(site) => Ok(streams.at_site(site)?),
+        None => Ok(streams),
     }
 }
 
@@ -140,25 +153,33 @@ async fn read(
     reserved: &mut Reservation,
 ) -> Result<Bytes, Failure> {
     let bytes_max = takes.bytes_max(payload_bytes_max);
-    let mut ensure_capacity = |body: &mut Vec<u8>, bytes: usize| {
-        if bytes > bytes_max {
-            return Err(Failure::too_large(bytes_max as u64));
-        }
-        if bytes > body.capacity() {
-            let capacity = bytes.max(2 * body.capacity()).min(bytes_max);
-            reserve(reserved, capacity * BODY_COPIES)?;
-            body.reserve_exact(capacity - body.len());
-        }
-        Ok(())
-    };
+    let announced_bytes = usize::try_from(input.announced_bytes().unwrap_or(0)).unwrap_or(usize::MAX);
     let mut body = Vec::new();
-    ensure_capacity(&mut body, usize::try_from(input.announced_bytes().unwrap_or(0)).unwrap_or(usize::MAX))?;
+    ensure_capacity(&mut body, announced_bytes, bytes_max, reserved)?;
     while let Some(part) = input.next().await? {
         let bytes = body.len() + part.len();
-        ensure_capacity(&mut body, bytes)?;
+        ensure_capacity(&mut body, bytes, bytes_max, reserved)?;
         body.extend_from_slice(&part);
     }
     Ok(body.into())
+}
+
+/// Grows `body` so that it can hold `bytes`. The memory is reserved before it is allocated.
+fn ensure_capacity(
+    body: &mut Vec<u8>,
+    bytes: usize,
+    bytes_max: usize,
+    reserved: &mut Reservation,
+) -> Result<(), Failure> {
+    if bytes > bytes_max {
+        return Err(Failure::too_large(bytes_max as u64));
+    }
+    if bytes > body.capacity() {
+        let capacity = bytes.max(2 * body.capacity()).min(bytes_max);
+        reserve(reserved, capacity * BODY_COPIES)?;
+        body.reserve_exact(capacity - body.len());
+    }
+    Ok(())
 }
 
 /// Reserves the memory that a body takes when it is parsed, if it is JSON.

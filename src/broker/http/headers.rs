@@ -17,6 +17,9 @@ pub(crate) const CARRIER: &str = "glocal-header";
 /// Header of a message, a value or an object that names the content coding of its bytes. The broker never decodes them.
 pub(crate) const ENCODING: &str = "Content-Encoding";
 
+/// Maximum length of the value of [`ENCODING`], in bytes. It is stored with the message, and real lists are short.
+const ENCODING_BYTES_MAX: usize = 255;
+
 /// Returns the headers of the message in a request: `Nats-*`, `Glocal-Acks`, [`ENCODING`], and the contents of
 /// [`CARRIER`].
 pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
@@ -156,11 +159,12 @@ pub(crate) fn of_encoding(request: &HeaderMap) -> Result<Headers, Failure> {
     Ok(headers)
 }
 
+/// Returns true for a comma-separated list of coding names, such as `gzip, br`.
 fn is_encoding(text: &str) -> bool {
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.+".contains(&byte))
     };
-    text.len() <= usize::from(u8::MAX) && text.split(',').map(str::trim).all(is_name)
+    text.len() <= ENCODING_BYTES_MAX && text.split(',').map(str::trim).all(is_name)
 }
 
 #[cfg(test)]

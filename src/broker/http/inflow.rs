@@ -169,6 +169,7 @@ impl<R> Inflow<R> {
         if metered.large == Large::Passing {
             return Poll::Ready(());
         }
+        // While the memory of an earlier large message is held, no further input may enter.
         let is_closed = metered.purpose == Purpose::Subscription { is_open: false };
         if is_closed || metered.memory.held() > 0 {
             metered.reader = Some(cx.waker().clone());

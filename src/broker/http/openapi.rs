@@ -118,18 +118,10 @@ pub(crate) fn document(routes: &[Route]) -> Value {
 }
 
 fn operation(route: &Route) -> Value {
-    let names = NAMES.iter().filter(|(name, ..)| route.path.contains(&format!("{{{name}}}"))).map(|(name, doc, example)| {
-        let schema = json!({ "type": "string", "minLength": 1 });
-        json!({ "name": name, "in": "path", "required": true, "description": doc, "schema": schema, "example": example })
-    });
-    let header = |(name, doc): &(&str, &str)| json!({ "name": name, "in": "header", "description": doc, "schema": { "type": "string" } });
-    let of_body: &[_] = match route.takes {
-        Takes::Nothing => &[],
-        Takes::Payload | Takes::Contents => &[DIGEST, ENCODING],
-        _ => &[DIGEST],
-    };
-    let headers = route.headers.iter().chain(of_body).map(header);
-    let parameters: Vec<_> = names.chain(route.parameters().map(query)).chain(headers).collect();
+    let mut parameters = path_parameters(route);
+    parameters.extend(route.parameters().map(query));
+    parameters.extend(header_parameters(route));
+
     let successes = route.gives.iter().map(|(status, gives)| (status.to_string(), success(*gives)));
     let error = |(status, _)| (format!("{status}"), json!({ "$ref": format!("#/components/responses/{status}") }));
     let responses: Map<_, _> = successes.chain(ERRORS.into_iter().map(error)).collect();
@@ -143,10 +135,38 @@ fn operation(route: &Route) -> Value {
     members.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
+fn path_parameters(route: &Route) -> Vec<Value> {
+    let mut parameters = Vec::new();
+    for (name, doc, example) in NAMES {
+        if route.path.contains(&format!("{{{name}}}")) {
+            let schema = json!({ "type": "string", "minLength": 1 });
+            parameters.push(json!({
+                "name": name, "in": "path", "required": true, "description": doc, "schema": schema, "example": example
+            }));
+        }
+    }
+    parameters
+}
+
+/// Describes the route's own headers, and those that apply to its kind of body.
+fn header_parameters(route: &Route) -> Vec<Value> {
+    let body_headers: &[_] = match route.takes {
+        Takes::Nothing => &[],
+        Takes::Payload | Takes::Contents => &[DIGEST, ENCODING],
+        _ => &[DIGEST],
+    };
+    let mut parameters = Vec::new();
+    for (name, doc) in route.headers.iter().chain(body_headers) {
+        parameters.push(json!({ "name": name, "in": "header", "description": doc, "schema": { "type": "string" } }));
+    }
+    parameters
+}
+
 /// Describes the `HEAD` operation of a `GET` route. `HEAD` supports no ranges, and its responses have no body.
 fn head_operation(route: &Route) -> Value {
     let Value::Object(mut members) = operation(route) else { return Value::Null };
     let successes = route.gives.iter().map(|(status, _)| (*status, "Success."));
+    // Only a request for a range can get 206 (Partial Content) or 416 (Range Not Satisfiable).
     let statuses = successes.chain(ERRORS).filter(|(status, _)| ![206, 416].contains(status));
     let responses = statuses.map(|(status, text)| (status.to_string(), json!({ "description": text })));
     members.insert("responses".to_owned(), Value::Object(responses.collect()));

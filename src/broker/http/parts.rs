@@ -49,6 +49,7 @@ impl Wake for PartWaker {
 pub async fn side_by_side<'a>(mut first: Part<'a>, mut second: Part<'a>) -> Part<'a> {
     let woken = Arc::new(Woken { bits: AtomicU8::new(PARTS[0] | PARTS[1]), task: AtomicWaker::new() });
     let [of_first, of_second] = PARTS.map(|bit| Waker::from(Arc::new(PartWaker { woken: Arc::clone(&woken), bit })));
+    // Clears the bit of a part, and returns true if the part was woken.
     let take = |bit: u8| woken.bits.fetch_and(!bit, Ordering::AcqRel) & bit != 0;
     let has_first_ended = poll_fn(|cx| {
         woken.task.register(cx.waker());
@@ -61,6 +62,7 @@ pub async fn side_by_side<'a>(mut first: Part<'a>, mut second: Part<'a>) -> Part
             if take(PARTS[1]) && second.as_mut().poll(&mut Context::from_waker(&of_second)).is_ready() {
                 return Poll::Ready(false);
             }
+            // Sleep only if neither part was woken meanwhile. After this exchange, a waker wakes the task again.
             if woken.bits.compare_exchange(POLLING, 0, Ordering::AcqRel, Ordering::Acquire).is_ok() {
                 return Poll::Pending;
             }

@@ -29,6 +29,7 @@ pub(crate) fn wanted(headers: &HeaderMap, size: u64, tag: &str) -> ByteSelection
     }
 }
 
+/// Parses `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Returns `None` if the header must be ignored.
 fn parse(text: &str, size: u64) -> Option<ByteSelection> {
     let (_, range) = text.split_once('=').filter(|(unit, _)| unit.eq_ignore_ascii_case("bytes"))?;
     let range = match range.trim().split_once('-')? {

@@ -259,13 +259,14 @@ fn take_edge(
     let mut holder = status.holder.lock();
     if let Some(held) = holder.as_mut() {
         duplicate::check(context, status, held, candidate, peer_incarnation)?;
-        let stays = if held.dialled == dialled {
+        // Of two dials from the same end, the later one wins. Of two crossing dials, the lesser name's wins.
+        let holder_stays = if held.dialled == dialled {
             held.dial > dial
         } else {
             let own_is_lesser = context.shared.node < *status.edge().peer();
             now < held.since.plus_millis(OVERLAP_MS) && held.dialled == own_is_lesser
         };
-        if stays {
+        if holder_stays {
             return Err(Ended::new(Failure::Closed, "the edge already has a bridge"));
         }
         held.cancel.cancel();
@@ -330,19 +331,7 @@ async fn serve_bridge(
     // The edge is up from here on, so every path must reach `EdgeDown`.
     let ended = match introduction.control.writer.send(&Ready { tenants: lists }.into()).await {
         Ok(()) => {
-            let remote = candidate.connection.remote_address().to_string();
-            let since = context.clock.now();
-            let dialled = candidate.dialled.is_some();
-            let transport = candidate.carrier.transport;
-            status.up(ConnectionState {
-                since,
-                dialled,
-                remote: remote.clone(),
-                transport: Some(transport),
-                ..ConnectionState::default()
-            });
-            tracing::info!(edge = %link.edge().name(), peer = %link.edge().peer(), %remote, tenants = allowed,
-                transport = transport.code(), "bridge up: {} <-> {}", context.shared.node, link.edge().peer());
+            report_up(context, status, &link, candidate, allowed);
             let agreed =
                 Agreed { control: introduction.control, allowance, tenants, features: introduction.peer.features };
             carry(context, status, &link, candidate, agreed, cancel).await
@@ -361,6 +350,21 @@ async fn serve_bridge(
     commands.push(Command::EdgeDown { edge });
     context.control.apply(commands).await;
     ended
+}
+
+/// Records in the edge's status and in the log that its bridge is up, with `tenants` in its effective set.
+fn report_up(context: &Context, status: &EdgeStatus, link: &Link, candidate: &Candidate, tenants: usize) {
+    let remote = candidate.connection.remote_address().to_string();
+    let transport = candidate.carrier.transport;
+    status.up(ConnectionState {
+        since: context.clock.now(),
+        dialled: candidate.dialled.is_some(),
+        remote: remote.clone(),
+        transport: Some(transport),
+        ..ConnectionState::default()
+    });
+    tracing::info!(edge = %link.edge().name(), peer = %link.edge().peer(), %remote, tenants,
+        transport = transport.code(), "bridge up: {} <-> {}", context.shared.node, link.edge().peer());
 }
 
 /// Returns the tenants' connections of a dedicated edge. From now on, each lane is held until the connection of its
@@ -425,6 +429,7 @@ async fn carry(
     let (path, to_answer) = Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().pace());
     let path = Arc::new(path);
     let lane_writer = LaneWriter::new(link.edge().pace(), features);
+    // On a dedicated edge, the frames go to the tenants' connections. Otherwise they go on this connection.
     let write = async {
         match &queues {
             Some(queues) => match dedicated::pump(context, link, queues, lane_writer).await {},

@@ -149,6 +149,7 @@ pub(crate) struct ControlQueue {
 /// Creates the queues.
 pub(crate) fn control_queue() -> (ControlHandle, ControlQueue) {
     let (sender, fabric) = mpsc::channel(CONTROL_QUEUE_MAX);
+    // The control task runs one job at a time, so there is a single turn.
     let sessions = Arc::new(SessionJobs { turns: Mutex::new(Some(Turns::new(1))), added: Notify::new() });
     (ControlHandle { fabric: sender, sessions: Arc::clone(&sessions) }, ControlQueue { fabric, sessions })
 }

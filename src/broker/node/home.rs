@@ -125,16 +125,8 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
         if is_stopping && task.jobs.is_empty() && task.commits.is_empty() && began >= task.settles_at {
             return;
         }
-        // A stopping task must wake up at the time when it may exit, even if the home has nothing to do.
-        let settles_at = if is_stopping && began < task.settles_at { Some(task.settles_at) } else { None };
-        let next_turn = [wakes_at, settles_at].into_iter().flatten().min();
-        let timer = async {
-            match next_turn {
-                Some(at) if at <= context.clock.now() => {}
-                Some(at) => tokio::time::sleep_until(context.clock.instant(at)).await,
-                None => std::future::pending().await,
-            }
-        };
+        let next_turn = task.next_turn(wakes_at, is_stopping, began);
+        let timer = sleep_until(&context, next_turn);
         let input = async {
             tokio::select! {
                 biased;
@@ -162,6 +154,15 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
             Input::News(news) => task.on_news(news),
             Input::Nothing => {}
         }
+    }
+}
+
+/// Sleeps until `at`, or for ever if it is `None`. A time in the past needs no timer.
+async fn sleep_until(context: &Context, at: Option<Time>) {
+    match at {
+        Some(at) if at <= context.clock.now() => {}
+        Some(at) => tokio::time::sleep_until(context.clock.instant(at)).await,
+        None => std::future::pending().await,
     }
 }
 
@@ -267,6 +268,14 @@ impl Task {
         [acts_at, takes_at, self.retries.wakes_at()].into_iter().flatten().min()
     }
 
+    /// Returns the time of the next turn. A stopping task must also wake up at the time when it may exit, even if the
+    /// home
+    /// has nothing to do.
+    fn next_turn(&self, wakes_at: Option<Time>, is_stopping: bool, now: Time) -> Option<Time> {
+        let exits_at = if is_stopping && now < self.settles_at { Some(self.settles_at) } else { None };
+        [wakes_at, exits_at].into_iter().flatten().min()
+    }
+
     /// Delays the end of this task until the commit of new work has begun. The work may first wait for its turn, and
     /// then for a commit.
     const fn settle_from(&mut self, now: Time) {
@@ -322,14 +331,18 @@ impl Task {
                     sites.map(|(key, _)| (*key, self.home.totals_of(*key).map(|totals| totals.bytes))).collect();
                 _ = done.send(Some(site_bytes));
             }
-            Request::Refusals(done) => {
-                let of_tenant = |(tenant, reason): (TenantKey, &str)| {
-                    Some(HomeRefusal { tenant: Some(self.id(tenant)?), reason: reason.to_owned() })
-                };
-                let of_tenants = self.home.refusals().chain(self.mismatches()).filter_map(of_tenant);
-                let of_cell = self.foreign_holder().map(|reason| HomeRefusal { tenant: None, reason });
-                _ = done.send(of_tenants.chain(of_cell).collect());
-            }
+            Request::Refusals(done) => _ = done.send(self.list_refusals()),
         }
+    }
+
+    /// Returns the reasons why streams are not served: those of single tenants, and then that of the whole
+    /// cell.
+    fn list_refusals(&self) -> Vec<HomeRefusal> {
+        let of_tenant = |(tenant, reason): (TenantKey, &str)| {
+            Some(HomeRefusal { tenant: Some(self.id(tenant)?), reason: reason.to_owned() })
+        };
+        let of_tenants = self.home.refusals().chain(self.mismatches()).filter_map(of_tenant);
+        let of_cell = self.foreign_holder().map(|reason| HomeRefusal { tenant: None, reason });
+        of_tenants.chain(of_cell).collect()
     }
 }

@@ -72,8 +72,11 @@ async fn list(mut call: Call, mut names: Names) -> Outcome {
     // Fetch the first name before sending the head, so that an early error can still become an HTTP status.
     let Some(first) = names.next().await? else { return call.json(&json!([])) };
     let start = format!("[{}", answer::text(&Name(first)));
+    // The state holds the remaining names, the start of the next part, and the reservation, which must last as long as
+    // the listing. It is `None` after the closing bracket.
     let parts = try_unfold(Some((names, start, call.reserved)), |state| async move {
         let Some((mut names, mut part, reserved)) = state else { return Ok::<_, Failure>(None) };
+        // Parts stay near half of the size from which their memory would be charged.
         while part.len() < HTTP_FREE_BYTES / 2 {
             let Some(name) = names.next().await? else { return Ok(Some((Bytes::from(part + "]\n"), None))) };
             part.extend([",", &answer::text(&Name(name))]);

@@ -85,6 +85,7 @@ async fn change<F: Future<Output = Result<u64, BucketError>>>(
     let began = Instant::now();
     loop {
         let (revision, tag) = match current(call, bucket).await {
+            // A client may be allowed to write a key but not to read it. The home then checks the revision alone.
             Err(refusal) if refusal.code == 403 => {
                 return Ok(attempt(call.conditions.of_unreadable_key().ok_or(refusal)?).await?);
             }
@@ -92,6 +93,7 @@ async fn change<F: Future<Output = Result<u64, BucketError>>>(
         };
         call.conditions.require(tag.as_deref().map_or(ResourceState::Absent, ResourceState::Tagged))?;
         match attempt(revision.map_or(Condition::Absent, Condition::Revision)).await {
+            // Another client has changed the key since it was read, so read it again.
             Err(BucketError::Conflict(_)) if began.elapsed() < call.timeout => {}
             Err(BucketError::Conflict(_)) => {
                 return Err(Failure::new(409, "other clients keep changing the key; repeat the request"));

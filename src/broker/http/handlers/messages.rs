@@ -53,6 +53,7 @@ pub(crate) async fn list_messages(call: Call) -> Outcome {
 async fn get_batch(call: &Call, stream: &str, which: &Value) -> Result<Vec<StoredMessage>, StreamError> {
     let request = Publish::new(call.streams.api_subject(&format!("DIRECT.GET.{stream}")), which.to_string());
     let request = Publish { class: Some(Class::Ctrl), ..request };
+    // One more response carries the status that ends the batch.
     let mut replies = call.streams.request_many(request, HTTP_BATCH_MAX + 1).await?;
     let mut messages = Vec::new();
     loop {

@@ -37,6 +37,7 @@ pub(crate) async fn put_object(mut call: Call) -> Outcome {
     if let Some(size) = size.filter(|size| *size > OBJECT_CHUNK_BYTES as u64) {
         check_size(&bucket, size).await?;
     }
+    // Reserve twice the announced size, for the chunks and their copies in the send buffers, up to the maximum.
     let mut reserved = call.link.memory.reservation(Access::Write);
     let bytes = size.and_then(|size| usize::try_from(size).ok()).unwrap_or(usize::MAX);
     reserve(&mut reserved, bytes.saturating_mul(2).min(UPLOAD_BYTES))?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use glocal_client::Confirmed;
 use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
 use glocal_core::home::BATCH_ID_HEADER;
 use glocal_core::name::SiteName;
@@ -45,6 +46,15 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
     }
 
     let sent = send_all(&call, publishes).await;
+    let responses = await_confirmations(&call, sent).await;
+    respond_to_list(&call, responses).await
+}
+
+/// Waits for the store's response to each message, in order.
+async fn await_confirmations(
+    call: &Call,
+    sent: Vec<Result<Storing, StreamError>>,
+) -> Vec<Result<Confirmed, StreamError>> {
     // A *patient* publish, one without an explicit timeout, has its own deadline, which earlier responses extend.
     let mut wait_max = if call.streams.is_patient() { DAY } else { call.timeout };
     let mut responses = Vec::with_capacity(sent.len());
@@ -57,7 +67,12 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
         }
         responses.push(response);
     }
+    responses
+}
 
+/// Responds with one result for each message. If the rate limit has refused all messages, the whole request fails
+/// instead, so that the client gets `Retry-After`.
+async fn respond_to_list(call: &Call, responses: Vec<Result<Confirmed, StreamError>>) -> Outcome {
     let mut results = Vec::with_capacity(responses.len());
     // An explanation may need a request to the store, so consecutive equal errors share one.
     let mut explained: Option<(StreamError, Failure)> = None;
@@ -71,11 +86,12 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
         };
         let failure = match explained.take().filter(|(last, _)| *last == error) {
             Some((_, failure)) => failure,
-            None => explain(&call, error.clone()).await,
+            None => explain(call, error.clone()).await,
         };
         results.push(PublishResult::Refused(Refusal { error: failure.clone() }));
         explained = Some((error, failure));
     }
+
     let is_above_rate =
         |result: &PublishResult| matches!(result, PublishResult::Refused(refusal) if refusal.error.code == 429);
     match explained {

@@ -62,6 +62,7 @@ pub(crate) async fn next(call: Call) -> Outcome {
             explain_silence(&call, stream, consumer).await
         }
         Err(error) => {
+            // This request fails with the exact error if the stream or the consumer is missing.
             if may_be_missing(&error) {
                 call.streams().consumer_info(stream, consumer).await?;
             }

@@ -112,6 +112,8 @@ impl Caller {
         }
     }
 
+    /// Connects the device to the controller, checks the device's TLS hello, and then forwards both directions. The
+    /// error is the reason for a refusal.
     async fn relay(&self, mut stream: TcpStream, place: &HandshakeSlot) -> Result<(), Outcome> {
         let (target, mut upstream) = match self.connect(&mut stream, place).await {
             Ok(connected) => connected,

@@ -27,6 +27,9 @@ use crate::trust::{PeerChain, Usage, tls};
 
 pub(crate) use self::tunnels::TunnelServer;
 
+/// QUIC error code with which a connection is closed if its certificate is refused.
+const CERTIFICATE_REFUSED: quinn::VarInt = quinn::VarInt::from_u32(1);
+
 /// Accepts bridges until the node stops. Their handshakes have a separate limit, so that many new clients cannot keep
 /// brokers out.
 pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint, server: quinn::ServerConfig) {
@@ -103,7 +106,7 @@ fn refuse_certificate(context: &Context, connection: &quinn::Connection, reason:
         let remote = canonical(connection.remote_address());
         tracing::warn!(%remote, reason = reason.code(), "bridge refused: {}", reason.template());
     }
-    connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes());
+    connection.close(CERTIFICATE_REFUSED, reason.code().as_bytes());
 }
 
 /// Reads the first frame of a broker's connection. The frame decides between a bridge and the connection of a single

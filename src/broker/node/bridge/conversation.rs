@@ -110,11 +110,13 @@ impl Conversation<'_> {
                         context.control.apply(vec![ready]).await;
                         follower.peer_is_ready();
                     }
+                    // The controller sends a ping when it has news for this broker, so the broker should call it now.
                     Control::Ping(_) if self.peer_is_controller() => context.controller.enrolment.wake.notify_one(),
                     other => if let Some(other) = follower.on_frame(other, writer).await? {
                         link_state.take(context, other).await?;
                     },
                 },
+                // The follower's queued frames are sent one at a time, so that the other branches get their turn.
                 () = std::future::ready(()), if follower.has_next() => {
                     if let Some(next) = follower.next() {
                         writer.send(&next).await?;

@@ -170,16 +170,7 @@ impl TenantConnections {
         while let Ok(event) = self.events.try_recv() {
             match event {
                 Event::Attach(attach) => has_changed |= self.on_attach(attach, accepts),
-                Event::Ended(tenant, number) => {
-                    let is_there = self.slots.get(&tenant).is_some_and(|slot| slot.number == number);
-                    if is_there && let Some(slot) = self.slots.remove(&tenant) {
-                        has_changed |= self.carried.down(tenant);
-                        if let Some(next) = slot.next {
-                            // The routes must be updated first, so the successor waits for the next round.
-                            self.waiting.push(next);
-                        }
-                    }
-                }
+                Event::Ended(tenant, number) => has_changed |= self.on_ended(tenant, number),
             }
         }
         has_changed
@@ -192,6 +183,19 @@ impl TenantConnections {
             let _ = attach.answer.send(Ok(Admission { cancel, _token: self.tasks.token() }));
         }
         !self.waiting.is_empty()
+    }
+
+    /// Frees the slot of a connection that has ended. Returns true if the set of carried tenants has changed.
+    fn on_ended(&mut self, tenant: TenantKey, number: u64) -> bool {
+        let is_current = self.slots.get(&tenant).is_some_and(|slot| slot.number == number);
+        if !is_current {
+            return false;
+        }
+        if let Some(next) = self.slots.remove(&tenant).and_then(|slot| slot.next) {
+            // The routes must be updated first, so the successor waits for the next round.
+            self.waiting.push(next);
+        }
+        self.carried.down(tenant)
     }
 
     /// Refuses, defers or admits a new connection. Returns true if the set of carried tenants has changed.

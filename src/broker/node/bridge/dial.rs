@@ -74,24 +74,29 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
             redial.up();
             redial.pause_ms(rand_u64())
         } else {
-            let dial = Dial::new(&context, status, &configured);
-            let began = context.clock.now();
-            let failure = attempt(&dial, &mut redial).await;
-            let lived_ms = context.clock.now().micros_since(began) / 1000;
-            if let Some(failure) = failure {
-                redial.ended(failure == Failure::DuplicateNode, lived_ms);
-            }
-            if dial.timers.pace == Pace::Metered {
-                redial.metered_pause_ms(lived_ms, rand_u64())
-            } else {
-                redial.pause_ms(rand_u64())
-            }
+            attempt_and_choose_pause(&Dial::new(&context, status, &configured), &mut redial).await
         };
         let pause = Duration::from_millis(pause_ms);
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = context.stop.cancelled() => return,
         }
+    }
+}
+
+/// Makes one attempt, and returns the pause before the next one, in milliseconds.
+async fn attempt_and_choose_pause(dial: &Dial<'_>, redial: &mut Redial) -> u64 {
+    let clock = dial.context.clock;
+    let began = clock.now();
+    let failure = attempt(dial, redial).await;
+    let lived_ms = clock.now().micros_since(began) / 1000;
+    if let Some(failure) = failure {
+        redial.ended(failure == Failure::DuplicateNode, lived_ms);
+    }
+    if dial.timers.pace == Pace::Metered {
+        redial.metered_pause_ms(lived_ms, rand_u64())
+    } else {
+        redial.pause_ms(rand_u64())
     }
 }
 
@@ -223,6 +228,7 @@ async fn hold_tunnel(context: &Context, status: &EdgeStatus, candidate: Candidat
     }
 }
 
+/// Waits for `pause`, or longer on a metered edge, and then dials over UDP once.
 async fn try_udp(context: &Context, status: &EdgeStatus, pause: Duration) -> Option<Candidate> {
     tokio::time::sleep(pause).await;
     if status.edge().is_metered() {
@@ -253,6 +259,7 @@ async fn hold(context: &Context, candidate: Candidate) -> Failed {
 /// Returns true if this broker cannot reach a peer whose own dials arrive, for example a peer behind a firewall. The
 /// peer's dials then determine the edge's reported state.
 fn is_superseded(context: &Context, status: &EdgeStatus, ended: &Ended) -> bool {
+    // A peer that keeps dialling tries again within `REDIAL_MS_MAX`. Twice that time allows for the attempt itself.
     let is_recent = |at: Time| context.clock.now() < at.plus_millis(2 * REDIAL_MS_MAX);
     let peer_failed_at = *status.peer_failed_at.lock();
     let peer_dials = status.holder.lock().is_some() || peer_failed_at.is_some_and(is_recent);

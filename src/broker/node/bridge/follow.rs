@@ -137,7 +137,7 @@ impl<'b> Follower<'b> {
         }
     }
 
-    /// The link of the bridge.
+    /// Returns the link of the bridge.
     pub(super) const fn link(&self) -> &'b Link {
         self.link
     }

@@ -143,19 +143,13 @@ impl Path {
             let rtt_micros = micros(stats.path.rtt);
             let earlier = std::mem::replace(&mut remote, self.connection.remote_address());
             let is_capped = self.window.as_ref().is_some_and(Window::is_capped);
+            // A NAT or a mobile network can give the peer a new address.
             let moved_to = if remote == earlier { None } else { Some(remote) };
             update(Measured { rtt_micros, is_capped, moved_to });
             let before = std::mem::replace(&mut counted, stats);
             count_traffic(context, edge, [&before, &stats], remote, now);
             self.follow_config(context, edge, &mut config);
-            if self.may_window_grow
-                && let Some(window) = &self.window
-            {
-                let lost_packets = stats.path.lost_packets;
-                let sample = PathSample { in_flight_bytes: window.used_bytes(), lost_packets, rtt_micros };
-                limit.follow(sample, context.shared.tenants().memory(), now);
-                window.set_limit(&self.connection, limit.bytes());
-            }
+            self.adapt_window(context, &mut limit, &stats, now);
 
             let streams = self.check_probes(&liveness, [&before, &stats], now);
             liveness.note_sent(awaiting_acks(&stats.frame_tx));
@@ -169,6 +163,21 @@ impl Path {
             }
             let is_silent = peer == Pulse::Silent || streams == Pulse::Silent;
             self.is_silent.send_if_modified(|was_silent| std::mem::replace(was_silent, is_silent) != is_silent);
+        }
+    }
+
+    /// Adapts the limit of the send window to the path and to the free memory, if the peer allows the window to grow.
+    fn adapt_window(&self, context: &Context, limit: &mut WindowLimit, stats: &ConnectionStats, now: Time) {
+        if self.may_window_grow
+            && let Some(window) = &self.window
+        {
+            let sample = PathSample {
+                in_flight_bytes: window.used_bytes(),
+                lost_packets: stats.path.lost_packets,
+                rtt_micros: micros(stats.path.rtt),
+            };
+            limit.follow(sample, context.shared.tenants().memory(), now);
+            window.set_limit(&self.connection, limit.bytes());
         }
     }
 

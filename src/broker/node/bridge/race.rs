@@ -55,6 +55,7 @@ where
             let began = Instant::now();
             let result = udp().await;
             udp_failed.cancel();
+            // Only an attempt that has timed out is repeated. One that fails at once would fail again.
             if result.is_ok() || began.elapsed() < head_start || tunnel_failed.is_cancelled() {
                 return result;
             }

@@ -52,36 +52,37 @@ pub(super) async fn run(
     }
 }
 
+/// Reads one data stream, and delivers its messages, until the stream ends or the peer breaks the protocol.
 async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Incoming>, path: Arc<Path>) -> Ended {
     let Reader(reader) = &mut Reader(LaneReader::new(Arc::clone(&incoming)));
     let mut arrivals = Arrivals::default();
     let mut input = Input::default();
     let mut busy_micros = 0;
     loop {
-        let read = input.next(&mut stream);
+        let reading = input.next(&mut stream);
         // While a lane or a flush is behind, there is work to do even without new data.
         let is_behind = reader.is_behind() || arrivals.batch.is_behind();
-        let read = if is_behind { read.now_or_never().unwrap_or(Ok(Some(Bytes::new()))) } else { read.await };
-        let piece = match read {
+        let received = if is_behind { reading.now_or_never().unwrap_or(Ok(Some(Bytes::new()))) } else { reading.await };
+        let piece = match received {
             Ok(Some(piece)) => piece,
             Ok(None) => return Ended::new(Failure::Closed, "a data stream has ended"),
             Err(error) => return Ended::new(Failure::Closed, error),
         };
 
         let now = context.clock.now();
-        let mut read = reader.on_chunk(piece, now, &mut arrivals);
-        if read.is_ok() && !arrivals.commands.is_empty() {
-            read = carry_out(&context, &incoming, &mut arrivals).await;
+        let mut result = reader.on_chunk(piece, now, &mut arrivals);
+        if result.is_ok() && !arrivals.commands.is_empty() {
+            result = carry_out(&context, &incoming, &mut arrivals).await;
         }
-        if read.is_ok() {
-            read = reader.catch_up(now, &mut arrivals);
+        if result.is_ok() {
+            result = reader.catch_up(now, &mut arrivals);
         }
 
         for id in arrivals.probes.drain(..) {
             path.answer(id);
         }
         // Messages that arrived before a fault are still delivered.
-        if let Err(fault) = read.and(carry_out(&context, &incoming, &mut arrivals).await) {
+        if let Err(fault) = result.and(carry_out(&context, &incoming, &mut arrivals).await) {
             return Ended::new(Failure::Fault, format!("{}: {fault}", fault.code()));
         }
         // The next round may find input ready, and would then starve the other streams and bridges on this thread.

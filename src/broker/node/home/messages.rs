@@ -1,5 +1,5 @@
 //! Passes routed messages to the *home*, the state machine that serves streams, and sends its responses and deliveries
-//! back.
+//! back. It also checks the permissions of each message's sender on behalf of the home.
 
 use std::sync::Arc;
 
@@ -124,24 +124,7 @@ impl Task {
 
     /// Dispatches the home's responses and deliveries to their targets.
     pub(super) fn send(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
-        for internal in answers.extract_if(.., |answer| matches!(answer.target, Target::Broker(_) | Target::Log(_))) {
-            match internal.target {
-                Target::Broker(notice) => self.on_notice(tenant, notice),
-                Target::Log(removal) => {
-                    if let Some(id) = self.id(tenant) {
-                        self.context.ops.removals.note(&id, *removal);
-                    }
-                }
-                _ => {}
-            }
-        }
-        // Publishers are notified after the deliveries above, or a publisher's next live message could overtake its
-        // queued one.
-        for answer in answers.extract_if(.., |answer| matches!(answer.target, Target::Publisher(..))) {
-            if let Target::Publisher(to, queued) = answer.target {
-                self.context.shared.tell_publisher(&to, queued);
-            }
-        }
+        self.take_local_answers(tenant, &mut answers);
         self.apply_interests(tenant);
         let Some(served) = self.served.get_mut(&tenant) else {
             return self.send_unserved(tenant, answers.into_iter().filter_map(response));
@@ -177,6 +160,29 @@ impl Task {
         }
         self.announce(tenant);
         self.report(tenant);
+    }
+
+    /// Removes and carries out the answers that need no port: notices, log lines, and results for MQTT publishers.
+    fn take_local_answers(&mut self, tenant: TenantKey, answers: &mut Vec<Answer>) {
+        for internal in answers.extract_if(.., |answer| matches!(answer.target, Target::Broker(_) | Target::Log(_))) {
+            match internal.target {
+                Target::Broker(notice) => self.on_notice(tenant, notice),
+                Target::Log(removal) => {
+                    if let Some(id) = self.id(tenant) {
+                        self.context.ops.removals.note(&id, *removal);
+                    }
+                }
+                _ => {}
+            }
+        }
+
+        // Publishers are notified after the deliveries above, or a publisher's next live message could overtake its
+        // queued one.
+        for answer in answers.extract_if(.., |answer| matches!(answer.target, Target::Publisher(..))) {
+            if let Target::Publisher(to, queued) = answer.target {
+                self.context.shared.tell_publisher(&to, queued);
+            }
+        }
     }
 
     /// Sends responses that need no open tenant: refusals, and the responses of a commit that completed after the
@@ -259,6 +265,7 @@ struct Checks {
 }
 
 impl Checks {
+    /// Returns true if a check has succeeded. Otherwise counts and logs the refusal.
     fn passes(&self, access: Access, name: &str, checked: Result<(), Deny>) -> bool {
         let Err(reason) = checked else { return true };
         if let Some(line) = self.caller.refuse(access, name, reason, self.context.clock.now()) {

@@ -73,17 +73,36 @@ impl Task {
 
     /// Adopts the bundle in force: closes tenants that have left, and opens those that have rows or need an import.
     pub(super) fn follow_bundle(&mut self) {
-        let served: Vec<_> = self.served.keys().copied().collect();
-        let left: Vec<_> = served.into_iter().filter(|tenant| self.was_away(*tenant) || !self.open(*tenant)).collect();
-        for tenant in &left {
+        let mut departed = Vec::new();
+        for tenant in self.served.keys().copied().collect::<Vec<_>>() {
+            // For a tenant that stays, `open` updates the terms.
+            if self.was_away(tenant) || !self.open(tenant) {
+                departed.push(tenant);
+            }
+        }
+        let closings = self.close_tenants(departed);
+
+        self.review_session_stores();
+        self.mark_sites();
+        self.close_ports(closings);
+        self.refusing.retain(|_, port| port.is_waiting());
+        self.review_homes();
+        self.follow_routes();
+        self.begin_store_review();
+    }
+
+    /// Removes tenants from the home. Returns the commands that close their ports.
+    fn close_tenants(&mut self, tenants: Vec<TenantKey>) -> Vec<(TenantKey, Command)> {
+        for tenant in &tenants {
             self.count(*tenant);
             self.ledger.start_again(*tenant);
             self.home.remove(*tenant);
         }
         // Waiting pulls get their last status.
         self.act(self.now());
+
         let mut closings = Vec::new();
-        for tenant in left {
+        for tenant in tenants {
             self.opening.remove(&tenant);
             let Some(mut served) = self.served.remove(&tenant) else { continue };
             if let Some(command) = served.port.set_lost_streams(false) {
@@ -96,18 +115,19 @@ impl Task {
             }
             self.send_unserved(tenant, unsent);
         }
-        self.review_session_stores();
-        self.mark_sites();
-        self.close_ports(closings);
-        self.refusing.retain(|_, port| port.is_waiting());
-        self.review_homes();
-        self.follow_routes();
+        closings
+    }
 
+    /// Starts the jobs that compare the store with the bundle. One finds orphaned streams. The other lists the
+    /// tenants with
+    /// rows, if this broker is a store of any tenant.
+    fn begin_store_review(&mut self) {
         let context = Arc::clone(&self.context);
         self.jobs.spawn(async move {
             context.streams.left.review(context.streams.store(), &context.trust).await;
             JobResult::Nothing
         });
+
         let is_store = self.context.shared.tenants().iter().any(|tenant| self.store_in(&tenant.section()).is_some());
         if is_store {
             let store = Arc::clone(self.context.streams.store());
@@ -124,6 +144,7 @@ impl Task {
         self.served.get(&key).is_some_and(|served| served.returns != tenant.returns() || served.site != site)
     }
 
+    /// Returns the tenant's sites and their brokers, as the home needs them.
     fn sites(&self, tenant: &Tenant) -> Sites {
         let section = tenant.section();
         let own = self.store_in(&section).and_then(|store| store.site.cloned());
@@ -165,6 +186,7 @@ impl Task {
         self.home.set_sites(key, sites);
         self.home.set_draining(key, site.as_ref().is_some_and(|site| tenant.section().pause_of(site).is_some()));
         self.home.set_retained(key, tenant.section().retained());
+        // A change of the MQTT storage takes effect only when the tenant's rows are read again.
         let mqtt = tenant.section().mqtt();
         let has_switched = self.home.set_mqtt(key, mqtt) && self.served.contains_key(&key);
         if has_switched && mqtt.is_some() {

@@ -97,15 +97,15 @@ impl Task {
         }
 
         // This includes tenants that have moved to another home meanwhile, because they are not opening either.
-        let known: Vec<_> = self.marked.iter().copied().filter(|tenant| !self.opening.contains(tenant)).collect();
-        if known.is_empty() {
+        let opened: Vec<_> = self.marked.iter().copied().filter(|tenant| !self.opening.contains(tenant)).collect();
+        if opened.is_empty() {
             return;
         }
         self.marked.retain(|tenant| self.opening.contains(tenant));
         self.unmarkings += 1;
         let control = self.context.control.clone();
         self.jobs.spawn(async move {
-            control.apply(marks(&known, false)).await;
+            control.apply(marks(&opened, false)).await;
             JobResult::Unmarked
         });
     }

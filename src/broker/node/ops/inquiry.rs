@@ -148,6 +148,7 @@ impl<'j> Job<'j> {
             (Report::of(&context.shared, &samples.ready, query, now), samples.complete_at)
         };
         let (mut report, complete_at) = self.run(sample.clone()).await?;
+        // Rates need two samples. If a session has none yet, wait until a second one can be taken.
         if let Some(time) = complete_at {
             tokio::time::sleep_until(self.context.clock.instant(time)).await;
             (report, _) = self.run(sample).await?;
@@ -182,6 +183,7 @@ impl<'j> Job<'j> {
 
     async fn trace(&self, tenant: &Arc<Tenant>, asker: Asker, probe: Probe) -> Result<Step, String> {
         let mut up = BTreeSet::new();
+        // Only the first step of a trace has no targets. It chooses them, so it needs the subscribers and the edges.
         if probe.targets.is_none() {
             self.learn_interest(tenant).await;
             up = self.edges_up().await;

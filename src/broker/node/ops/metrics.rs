@@ -47,8 +47,8 @@ mod sites;
 ///
 /// # Errors
 /// The formatter's error, which a string never causes.
-pub(crate) fn render(context: &Context, streams: Figures, look: Inspection) -> Result<String, fmt::Error> {
-    let Inspection { facts, findings, edges } = look;
+pub(crate) fn render(context: &Context, streams: Figures, inspection: Inspection) -> Result<String, fmt::Error> {
+    let Inspection { facts, findings, edges } = inspection;
     let refusals = facts.remarks.iter().filter(|remark| remark.reason == Reason::StreamsRefused).count();
     let in_grace = grace::InGrace::of(&facts);
     let mut registry = Registry::with_prefix("glocal");
@@ -278,6 +278,7 @@ impl NodeCollector {
     fn storage(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         type Read = fn(&Storage) -> u64;
         let tenants = self.context.shared.tenants();
+        // Returns `read` for each tenant for which `needed` is not zero.
         let each = |needed: Read, read: Read| -> Samples {
             let shown = self.survey.tenants.iter().filter(|(_, storage)| needed(storage) > 0);
             shown
@@ -355,6 +356,7 @@ impl NodeCollector {
         let transports = edges.iter().filter_map(|s| transport(s)).collect();
         gauges(e, "edge_transport", "1 for the transport of an edge that is up", transports)?;
         gauges(e, "tunnels", "Open tunnels", vec![(Vec::new(), context.bridges.tunnels.open() as u64)])?;
+        // Counters include removed edges, so that they never decrease.
         let ever = context.edges.list_ever();
         let sum = |value: fn(&EdgeStatus) -> u64| {
             summed(ever.iter().map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))
@@ -373,14 +375,24 @@ impl NodeCollector {
         });
         counters(e, "edge_failures", "Bridges that ended or failed to start", summed(happened(failures)))?;
         self.tenant_connections(e, &edges)?;
+        self.edge_queues(e, &edges)
+    }
+
+    /// Adds the backlog of each edge's lanes, and the frames that they have dropped.
+    fn edge_queues(&self, e: &mut DescriptorEncoder<'_>, edges: &[Arc<EdgeStatus>]) -> fmt::Result {
+        let context = &self.context;
         let links = context.shared.links();
-        let of_lanes = |status: &EdgeStatus, read: fn(&EdgeLanes) -> usize| {
-            let link = context.shared.link(status.edge().key());
-            link.map_or(0, |link| link.inbox().with(|lanes| read(lanes)) as u64)
+        let each = |read: fn(&EdgeLanes) -> usize| -> Samples {
+            let mut samples = Samples::new();
+            for status in edges {
+                let link = context.shared.link(status.edge().key());
+                let value = link.map_or(0, |link| link.inbox().with(|lanes| read(lanes)) as u64);
+                samples.push((vec![("edge", status.edge().name().to_string())], value));
+            }
+            samples
         };
-        let queued = each(&|s| of_lanes(s, |lanes| lanes.sched().backlog_bytes()));
-        gauges(e, "edge_queued_bytes", "Queued bytes of the edge", queued)?;
-        let resting = each(&|s| of_lanes(s, |lanes| lanes.sched().resting()));
+        gauges(e, "edge_queued_bytes", "Queued bytes of the edge", each(|lanes| lanes.sched().backlog_bytes()))?;
+        let resting = each(|lanes| lanes.sched().resting());
         gauges(e, "edge_capped_tenants", "Tenants with queued messages above a rate cap", resting)?;
         let tenants = context.shared.tenants();
         let lost = links.iter().flat_map(|link| {

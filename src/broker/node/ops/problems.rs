@@ -90,11 +90,11 @@ pub fn of_older(status: &Status) -> Findings {
 
 /// Returns this broker's report for its controller, or `None` while the broker is stopping.
 pub async fn report(context: &Context) -> Option<Report> {
-    let look = look(context, None, StoreWait::Long).await?;
+    let inspection = look(context, None, StoreWait::Long).await?;
     let release = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"), env!("CARGO_PKG_VERSION_PATCH")];
     let release = release.map(|number| number.parse().unwrap_or(0));
-    let backup = look.facts.backup.unwrap_or_default();
-    let found = look.findings.problems;
+    let backup = inspection.facts.backup.unwrap_or_default();
+    let found = inspection.findings.problems;
     let problems = found.iter().map(reported).collect();
     let health = Health { release, backup_age_s: backup.age_s, problems, omitted: 0 }.bounded();
     let names = found.iter().take(health.problems.len()).flat_map(names).collect();

@@ -69,9 +69,9 @@ impl Budget {
     pub(super) fn charge(&mut self, address: IpAddr, bytes: u64, daily_bytes: u64, now: Time) -> Result<(), Exceeded> {
         let day = self.day(daily_bytes, now);
         let used = day.bytes_by_address.get(&address.into()).copied();
-        let is_one_too_many = used.is_none() && day.bytes_by_address.len() >= ADDRESSES_MAX;
+        let has_too_many_addresses = used.is_none() && day.bytes_by_address.len() >= ADDRESSES_MAX;
         let of_address = used.unwrap_or(0) + bytes;
-        if day.bytes + bytes > daily_bytes || is_one_too_many {
+        if day.bytes + bytes > daily_bytes || has_too_many_addresses {
             day.refusal = Some((Exceeded::Day, daily_bytes));
             return Err(Exceeded::Day);
         }

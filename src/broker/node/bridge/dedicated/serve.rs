@@ -167,6 +167,7 @@ async fn converse(
     let mut changes = bridge.context.changes.subscribe();
     let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
     recheck.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // `opened` hands the queue of writes to the writer, once both ends have accepted the connection.
     let mut opened = Some(opened);
     // The peer has already accepted a connection that this side dialled.
     if bridge.point.dialled

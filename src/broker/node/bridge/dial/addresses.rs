@@ -53,6 +53,7 @@ pub(super) struct Dial<'d> {
 
 impl<'d> Dial<'d> {
     pub(super) fn new(context: &'d Context, status: &'d EdgeStatus, configured: &'d EdgeConfig) -> Self {
+        // A site with a single edge is calm automatically, even if the plan does not say so.
         let trust = context.trust();
         let mut stores = trust.bundle().sections().filter_map(|section| section.store_at(&context.shared.node));
         let is_site = stores.any(|store| store.site.is_some());

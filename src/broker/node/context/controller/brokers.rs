@@ -162,25 +162,17 @@ impl TrackedBroker {
 
     fn status(&self, node: &NodeId, now: Time) -> BrokerStatus {
         let since = |time: Time| now.micros_since(time) / 1_000_000;
-        let is_expected = self.called.is_some() || self.planned == BrokerState::Awaited;
         // The default time is the controller's start, so a broker that has not called is late from then on.
         let is_late = since(self.reached.or(self.called).unwrap_or_default()) >= BROKER_SILENT_SECONDS;
         let health = self.health.as_ref().map(|(_, health)| health);
         let problems = self.problems(is_late);
-        let state = match health {
-            _ if is_expected && is_late => BrokerState::Silent,
-            _ if self.is_lost && is_expected => BrokerState::CutOff,
-            Some(_) if problems.is_empty() => BrokerState::Ok,
-            Some(_) => BrokerState::Problems,
-            None if self.sends_reports => BrokerState::Awaited,
-            None if self.called.is_some() => BrokerState::NoReport,
-            None => self.planned,
-        };
+        let state = self.state(is_late, &problems);
+
+        // An outage has its own grace period. Without an outage, an awaited broker has that for its first report.
         let report_left_s = u64::from(self.report_grace_s).saturating_sub(since(self.first_called.unwrap_or_default()));
         let grace_left_s = match state {
-            BrokerState::Silent | BrokerState::CutOff => self.grace_left_s,
             BrokerState::Awaited if self.grace_left_s.is_none() && report_left_s > 0 => Some(report_left_s),
-            BrokerState::Awaited => self.grace_left_s,
+            BrokerState::Silent | BrokerState::CutOff | BrokerState::Awaited => self.grace_left_s,
             _ => None,
         };
         let backup_age = |(at, health): &(Time, Health)| Some(health.backup_age_s?.saturating_add(since(*at)));
@@ -193,6 +185,24 @@ impl TrackedBroker {
             backup_age_s: self.health.as_ref().and_then(backup_age),
             problems,
             omitted: health.map_or(0, |health| health.omitted),
+        }
+    }
+
+    /// Returns the broker's state. An outage takes precedence over the last report, which may be out of date.
+    fn state(&self, is_late: bool, problems: &[Problem]) -> BrokerState {
+        let is_expected = self.called.is_some() || self.planned == BrokerState::Awaited;
+        if is_expected && is_late {
+            BrokerState::Silent
+        } else if is_expected && self.is_lost {
+            BrokerState::CutOff
+        } else if self.health.is_some() {
+            if problems.is_empty() { BrokerState::Ok } else { BrokerState::Problems }
+        } else if self.sends_reports {
+            BrokerState::Awaited
+        } else if self.called.is_some() {
+            BrokerState::NoReport
+        } else {
+            self.planned
         }
     }
 

@@ -15,8 +15,8 @@ const SHOWN_MS: u64 = 2 * DUPLICATE_NODE_MS;
 pub struct Duplicates(Mutex<BTreeMap<NodeId, (Time, String)>>);
 
 impl Duplicates {
-    /// Records that two brokers have the name `node`. `sign` describes the evidence. Logs an error unless the duplicate
-    /// is already being reported.
+    /// Records that two brokers have the name `node`. Logs an error unless the duplicate is already being reported.
+    /// `sign` describes the evidence, and becomes a part of the text.
     pub fn note(&self, node: &NodeId, sign: &str, now: Time) {
         let text = format!(
             "two running brokers have the name {node}: {sign}. Stop one of them. A further machine needs its own name and key, so \

@@ -61,8 +61,8 @@ impl Rate {
 }
 
 /// Returns the seconds until the free space is used up at this growth rate, or `None` if the rate is 0.
-pub(crate) const fn lasts_s(room_bytes: u64, bytes_per_hour: u64) -> Option<u64> {
-    room_bytes.saturating_mul(3600).checked_div(bytes_per_hour)
+pub(crate) const fn lasts_s(free_bytes: u64, bytes_per_hour: u64) -> Option<u64> {
+    free_bytes.saturating_mul(3600).checked_div(bytes_per_hour)
 }
 
 #[cfg(test)]

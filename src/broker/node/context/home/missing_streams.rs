@@ -113,27 +113,37 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
         }
         return glocal_files::remove(&note);
     }
-    // Any file counts as a store: an incomplete store refuses all tenants itself, and reports the reason.
-    let has_segments = config.state_dir.join("streams.values").read_dir().is_ok_and(|mut files| {
-        files.any(|file| file.is_ok_and(|file| file.file_name().to_string_lossy().parse::<u64>().is_ok()))
-    });
-    let has_store = has(STORE_FILE) || has("streams.log") || has_segments || config.stream_store.is_some();
+    let has_store = has_any_store(config);
     let has_orphaned_key = !has_store && has("stream-key");
     if has(FILE) {
         // An empty list is kept while a master key has no store. Otherwise the next start would report the loss again.
         let is_done = !has_orphaned_key && read(&file)?.is_empty();
         return if is_done { glocal_files::remove(&file) } else { Ok(()) };
     }
-    let has_run = config.controller.is_some() || has(NO_STORE_FILE);
-    let is_restored = !has_store && has_run && !has("incarnation");
-    let is_unasked = has(UNASKED_FILE) && !has_store && !has("incarnation");
-    let list = match (is_restored || has_orphaned_key, is_unasked) {
-        (true, _) => file,
-        (false, true) => config.state_dir.join(UNASKED_FILE),
-        (false, false) => return Ok(()),
+    // A broker stores its incarnation at each start, so this is the first start in this directory.
+    let is_blank_start = !has_store && !has("incarnation");
+    let has_run_before = config.controller.is_some() || has(NO_STORE_FILE);
+    let list = if has_orphaned_key || (is_blank_start && has_run_before) {
+        file
+    } else if is_blank_start && has(UNASKED_FILE) {
+        config.state_dir.join(UNASKED_FILE)
+    } else {
+        return Ok(());
     };
     write(&list, &stored_here(config, bundle).collect())?;
     glocal_files::replace(&note, b"", SECRET)
+}
+
+/// Returns true if the broker has a database, or any file of an embedded store. An incomplete store counts, because
+/// it
+/// refuses all tenants itself, and reports the reason.
+fn has_any_store(config: &Config) -> bool {
+    let has = |name| config.state_dir.join(name).exists();
+    // The segments of values have numbers as names.
+    let has_segments = config.state_dir.join("streams.values").read_dir().is_ok_and(|mut files| {
+        files.any(|file| file.is_ok_and(|file| file.file_name().to_string_lossy().parse::<u64>().is_ok()))
+    });
+    has(STORE_FILE) || has("streams.log") || has_segments || config.stream_store.is_some()
 }
 
 /// Returns the tenants that the bundle assigns to this broker's embedded store.

@@ -52,9 +52,9 @@ impl Files {
         for path in paths.into_iter().flatten() {
             let stamp = path.metadata().ok().map(|metadata| Stamp::of(&metadata));
             let bytes = stamp.map_or(0, |stamp| stamp.bytes);
-            let is_thorough = self.looks.is_multiple_of(THOROUGH.max(bytes / THOROUGH_BYTES));
+            let is_full_read_due = self.looks.is_multiple_of(THOROUGH.max(bytes / THOROUGH_BYTES));
             let digest = match before.iter().find(|seen| seen.path == path) {
-                Some(known) if known.stamp == stamp && !is_thorough => known.digest,
+                Some(known) if known.stamp == stamp && !is_full_read_due => known.digest,
                 _ => digest(path).ok(),
             };
             self.seen.push(Seen { path: path.to_owned(), stamp, digest });
@@ -77,7 +77,8 @@ impl Stamp {
     }
 }
 
-/// Returns the digest of a regular file. Other files, such as pipes, can be read only once.
+/// Returns the digest of a regular file. Other files, such as pipes, can be read only once, so they are not read, and
+/// their digest is all zeros.
 fn digest(path: &Path) -> std::io::Result<[u8; 32]> {
     if !path.metadata()?.is_file() {
         return Ok([0; 32]);

@@ -101,9 +101,7 @@ impl Refused {
     pub(crate) fn new(reason: BundleRefusal, error: impl std::fmt::Display) -> Self {
         Self { reason, text: error.to_string() }
     }
-}
 
-impl Refused {
     /// Returns the form for reports. `from` names the source of the bundle.
     pub(crate) fn report(&self, from: String) -> RefusedBundle {
         RefusedBundle { from, reason: self.reason.code().to_owned(), detail: self.text.clone() }

@@ -41,101 +41,138 @@ pub(super) async fn answer(context: &Context, command: Command, stream: BufReade
 }
 
 /// Carries out a command, and returns the JSON of its response. `by` is the requesting user, for the audit log.
-async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) -> Result<String, StoreError> {
+async fn run(context: &Context, command: Command, socket: Socket, by: &str) -> Result<String, StoreError> {
     // The tenant need not be in the bundle: the rows of a removed tenant can still be exported and erased.
     super::permit(context, None).map_err(refused)?;
-    let Command { action, tenant, key, other_store } = command;
+
     let store = context.streams.store();
-    if action == Action::Handover {
-        tracing::info!("an operator has asked for a handover");
-        return Ok(encode(&HandedOver { active: store.run(EncryptedStore::hand_over).await? }));
+    match command.action {
+        Action::Handover => {
+            tracing::info!("an operator has asked for a handover");
+            Ok(encode(&HandedOver { active: store.run(EncryptedStore::hand_over).await? }))
+        }
+        Action::Rotate if command.tenant.is_none() => {
+            let tenants = store.run(EncryptedStore::rotate_master).await?;
+            tracing::info!(tenants, "an operator has rotated the master key of streams");
+            Ok(encode(&TenantCount { tenants }))
+        }
+        Action::Check if command.tenant.is_none() => {
+            let inspection = store.run(move |store| store.check(None, &mut |rows| socket.report(rows))).await?;
+            Ok(encode(&checked(context, &inspection)))
+        }
+        Action::DeleteOrphans => {
+            let tenants = store.run(EncryptedStore::delete_orphans).await?;
+            tracing::info!(tenants, "an operator has given up the rows whose head is missing");
+            audit::log_now(by, format!("deleted the rows of {tenants} tenants whose head is missing"));
+            Ok(encode(&TenantCount { tenants }))
+        }
+        Action::Inventory => Ok(encode(&backup::inventory(context).await?)),
+        Action::Confirm => Ok(encode(&confirm(context, command.tenant.as_deref()).await?)),
+        _ => run_for_tenant(context, command, socket, by).await,
     }
-    if action == Action::Rotate && tenant.is_none() {
-        let tenants = store.run(EncryptedStore::rotate_master).await?;
-        tracing::info!(tenants, "an operator has rotated the master key of streams");
-        return Ok(encode(&TenantCount { tenants }));
-    }
-    if action == Action::Check && tenant.is_none() {
-        let inspection = store.run(move |store| store.check(None, &mut |rows| socket.report(rows))).await?;
-        return Ok(encode(&checked(context, &inspection)));
-    }
-    if action == Action::DeleteOrphans {
-        let tenants = store.run(EncryptedStore::delete_orphans).await?;
-        tracing::info!(tenants, "an operator has given up the rows whose head is missing");
-        audit::log_now(by, format!("deleted the rows of {tenants} tenants whose head is missing"));
-        return Ok(encode(&TenantCount { tenants }));
-    }
-    if action == Action::Inventory {
-        return Ok(encode(&backup::inventory(context).await?));
-    }
-    if action == Action::Confirm {
-        return Ok(encode(&confirm(context, tenant.as_deref()).await?));
-    }
+}
+
+/// Carries out a command that concerns a single tenant.
+async fn run_for_tenant(
+    context: &Context,
+    command: Command,
+    mut socket: Socket,
+    by: &str,
+) -> Result<String, StoreError> {
+    let Command { action, tenant, key, other_store } = command;
     let tenant = TenantId::parse(&tenant.unwrap_or_default()).map_err(refused)?;
     let key = key.map(|text| Keys::parse(&text).ok_or_else(|| refused("the key is malformed"))).transpose()?;
-    let trust = context.trust();
-    let section = trust.bundle().section(tenant.as_str());
-    let served = section.and_then(|section| served_store(section, trust.node(), context.streams.has_database()));
-    let generation = served.map(|store| store.terms.generation);
-    let name = SiteName::store_name(served.and_then(|store| store.site)).to_owned();
-    let has_sites = section.is_some_and(|section| !section.sites().is_empty());
+    let placement = Placement::of(context, &tenant);
+    let generation = placement.generation;
     tracing::info!(%tenant, ?action, "an operator's command for streams begins");
-    let subject = Subject { context, tenant };
+
+    let rows = Subject { context, tenant };
     match action {
         Action::Rotate => {
-            subject.run(EncryptedStore::rotate).await?;
-            while subject.run(EncryptedStore::is_rotating).await? {
+            rows.run(EncryptedStore::rotate).await?;
+            while rows.run(EncryptedStore::is_rotating).await? {
                 tokio::time::sleep(ROTATION_POLL_INTERVAL).await;
             }
+            return Ok(encode(&Done { tenant: rows.tenant.to_string() }));
         }
         Action::Handover | Action::Confirm | Action::DeleteOrphans | Action::Inventory => {
             return Err(refused("this request concerns all tenants"));
         }
-        Action::Erase => {
-            subject.depose(move |store, tenant| store.erase(tenant, generation)).await?;
-            audit::log_now(by, format!("erased all streams of {}", subject.tenant));
-        }
-        Action::Export | Action::Close => {
-            if action == Action::Close {
-                subject.depose(move |store, tenant| store.close(tenant, generation)).await?;
-            }
-            let export = move |store: &EncryptedStore, tenant: &TenantId| {
-                // Rows of another generation belong to an earlier store. If the tenant has no sites, that store was the
-                // home.
-                let store_of =
-                    |stored| if generation == Some(stored) || !has_sites { Some(name.as_str()) } else { None };
-                store.export_of(tenant, store_of, key.as_ref(), &mut socket)
-            };
-            let inspection = subject.run(export).await?;
-            let findings = findings(&inspection);
-            return Ok(encode(&Exported { tenant: subject.tenant.to_string(), damaged: inspection.damaged, findings }));
+        Action::Export => return export(&rows, placement, key, socket).await,
+        Action::Close => {
+            rows.depose(move |store, tenant| store.close(tenant, generation)).await?;
+            return export(&rows, placement, key, socket).await;
         }
         Action::Check => {
             let check = move |store: &EncryptedStore, tenant: &TenantId| {
-                store.check(Some(tenant), &mut |rows| socket.report(rows))
+                store.check(Some(tenant), &mut |count| socket.report(count))
             };
-            return Ok(encode(&checked(context, &subject.run(check).await?)));
+            return Ok(encode(&checked(context, &rows.run(check).await?)));
+        }
+        Action::Erase => {
+            rows.depose(move |store, tenant| store.erase(tenant, generation)).await?;
+            audit::log_now(by, format!("erased all streams of {}", rows.tenant));
         }
         Action::Import | Action::Replace => {
             let elsewhere =
-                format!("this broker is not the home of '{}', nor a site; name it in the plan first", subject.tenant);
+                format!("this broker is not the home of '{}', nor a site; name it in the plan first", rows.tenant);
             let generation = generation.ok_or_else(|| refused(elsewhere))?;
             let replaces = action == Action::Replace;
             let import = move |store: &EncryptedStore, tenant: &TenantId| {
-                let place = ImportTarget { store: &name, generation, takes_other_store: other_store };
+                let place = ImportTarget { store: &placement.store_name, generation, takes_other_store: other_store };
                 store.import(tenant, Import { place, replaces, key: key.as_ref() }, &mut socket)
             };
-            subject.depose(import).await?;
+            rows.depose(import).await?;
             let verb = if replaces { "replaced all" } else { "imported" };
-            audit::log_now(by, format!("{verb} streams of {} from an export", subject.tenant));
+            audit::log_now(by, format!("{verb} streams of {} from an export", rows.tenant));
         }
     }
-    if action != Action::Rotate
-        && let Err(error) = settle(context, Some(&subject.tenant)).await
-    {
+
+    // After an erasure or an import, the tenant's streams no longer count as missing.
+    if let Err(error) = settle(context, Some(&rows.tenant)).await {
         tracing::warn!("the list of missing streams cannot be written: {error}");
     }
-    Ok(encode(&Done { tenant: subject.tenant.to_string() }))
+    Ok(encode(&Done { tenant: rows.tenant.to_string() }))
+}
+
+/// Writes a tenant's export to the socket, and returns the JSON of the response.
+async fn export(
+    rows: &Subject<'_>,
+    placement: Placement,
+    key: Option<Keys>,
+    mut socket: Socket,
+) -> Result<String, StoreError> {
+    let Placement { generation, store_name, has_sites } = placement;
+    let write_export = move |store: &EncryptedStore, tenant: &TenantId| {
+        // Rows of another generation belong to an earlier store. If the tenant has no sites, that store was the home.
+        let store_of = |stored| if generation == Some(stored) || !has_sites { Some(store_name.as_str()) } else { None };
+        store.export_of(tenant, store_of, key.as_ref(), &mut socket)
+    };
+    let inspection = rows.run(write_export).await?;
+    let findings = findings(&inspection);
+    Ok(encode(&Exported { tenant: rows.tenant.to_string(), damaged: inspection.damaged, findings }))
+}
+
+/// Role that the bundle gives this broker for the streams of one tenant.
+struct Placement {
+    /// Generation of the tenant's store here, or `None` if this broker serves no store of the tenant.
+    generation: Option<u32>,
+    /// Name of the site here, or else that of the home.
+    store_name: String,
+    has_sites: bool,
+}
+
+impl Placement {
+    fn of(context: &Context, tenant: &TenantId) -> Self {
+        let trust = context.trust();
+        let section = trust.bundle().section(tenant.as_str());
+        let served = section.and_then(|section| served_store(section, trust.node(), context.streams.has_database()));
+        Self {
+            generation: served.map(|store| store.terms.generation),
+            store_name: SiteName::store_name(served.and_then(|store| store.site)).to_owned(),
+            has_sites: section.is_some_and(|section| !section.sites().is_empty()),
+        }
+    }
 }
 
 async fn confirm(context: &Context, tenant: Option<&str>) -> Result<Confirmed, StoreError> {
@@ -175,7 +212,7 @@ fn findings(inspection: &Inspection) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Tenant of a request.
+/// Access to the stored rows of the tenant that a command names.
 struct Subject<'a> {
     context: &'a Context,
     tenant: TenantId,

@@ -106,8 +106,7 @@ fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> Refusal {
     Refusal::new(RefusalCode::Role, "only the tenant's administrators and superusers may ask this")
 }
 
-/// Encodes a report. Its lists of sessions and agents are halved until it has at most `bytes_max`, or until they have
-/// one row.
+/// Encodes a report. Its lists are halved until it has at most `bytes_max`, or until they have one row.
 fn fitted(mut report: Report, bytes_max: usize) -> Bytes {
     loop {
         let payload = serde_json::to_vec(&report).unwrap_or_default();

@@ -41,13 +41,7 @@ impl Job<'_> {
             report.counts.stored += usize::try_from(found.persistent).unwrap_or(0) + found.peers.len();
             report.counts.holders += found.holder_count;
             report.counts.stores += 1;
-            let sessions = found.peers.iter().chain(&found.clients);
-            report
-                .stored
-                .extend(sessions.map(|session| Stored { node: node.clone(), ..row(tenant.id().as_str(), session) }));
-            let holders = found.holders.iter().map(|one| holder(tenant.id().as_str(), one));
-            report.holders.extend(holders.map(|holder| Holder { node: node.clone(), ..holder }));
-            report.stores.push(store_usage(tenant.id().as_str(), &node, &found));
+            add_rows(report, tenant.id().as_str(), &node, &found);
             report.cut_stored(query);
         }
     }
@@ -83,6 +77,17 @@ impl Job<'_> {
     }
 }
 
+/// Adds the sessions, the holders and the usage of one store to a report.
+fn add_rows(report: &mut Report, tenant: &str, node: &str, store: &SessionsReport) {
+    for session in store.peers.iter().chain(&store.clients) {
+        report.stored.push(Stored { node: node.to_owned(), ..row(tenant, session) });
+    }
+    for usage in &store.holders {
+        report.holders.push(Holder { node: node.to_owned(), ..holder(tenant, usage) });
+    }
+    report.stores.push(store_usage(tenant, node, store));
+}
+
 /// Returns the row of a session, without its broker.
 pub(crate) fn row(tenant: &str, session: &SessionReport) -> Stored {
     let SessionReport { is_connected: connected, absent_seconds: absent_s, backlog, backlog_bytes, dropped, .. } =
@@ -92,6 +97,8 @@ pub(crate) fn row(tenant: &str, session: &SessionReport) -> Stored {
     match &session.receiver {
         Receiver::Client(key) => {
             let (agent, client_id) = split_session_key(key);
+            // A client without a name is identified by its user id, which follows the slash in the first word of the
+            // key.
             let owner = if agent.is_none() { key.split(' ').next() } else { None };
             let uid = owner.and_then(|owner| owner.split_once('/')).map(|(_, uid)| uid.to_owned());
             Stored { agent: agent.map(str::to_owned), uid, client_id: Some(client_id.to_owned()), ..row }

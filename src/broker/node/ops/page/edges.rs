@@ -75,14 +75,14 @@ pub(super) fn sample(context: &Context, before: &OwnEdges, mesh: &Mesh, seconds:
 /// Returns the brokers and edges for the map.
 pub(super) fn map(
     context: &Context,
-    look: &Inspection,
+    inspection: &Inspection,
     own: &OwnEdges,
     reached: &BTreeSet<&str>,
     query: &Query,
 ) -> Value {
     let node = context.shared.node.to_string();
     let mut critical = BTreeSet::new();
-    for problem in look.findings.problems.iter().filter(|problem| problem.level == Level::Critical) {
+    for problem in inspection.findings.problems.iter().filter(|problem| problem.level == Level::Critical) {
         if problem.brokers.is_empty() {
             // A problem that names no broker concerns this one.
             critical.insert(&node);
@@ -93,7 +93,7 @@ pub(super) fn map(
     let broker = |name: String| {
         json!({
             "reachable": reached.contains(name.as_str()),
-            "is_away": look.facts.grace.covers(&name),
+            "is_away": inspection.facts.grace.covers(&name),
             "is_critical": critical.contains(&name),
             "name": name,
         })
@@ -107,7 +107,7 @@ pub(super) fn map(
     };
     json!({
         "brokers": brokers,
-        "edges": look.edges.iter().map(edge).collect::<Vec<_>>(),
+        "edges": inspection.edges.iter().map(edge).collect::<Vec<_>>(),
         "tenants": highlight::choices(context, query),
         "highlight": highlight::of_tenant(context, &query.tenant),
     })
@@ -123,9 +123,7 @@ pub(super) fn table(
 ) -> Result<Value, String> {
     let columns: &[Column<Row<'_>>] = &[
         ("edge", |row| Cell::text(&row.edge.name)),
-        ("urgency", |row| {
-            Cell::count(2 * u64::from(!["up", "unknown"].contains(&row.state)) + u64::from(row.own.is_some()))
-        }),
+        ("urgency", |row| Cell::count(urgency(row))),
         ("ends", |row| Cell::text(row.edge.ends.join(" – "))),
         ("state", |row| Cell::text(row.state)),
         ("transport", |row| Cell::text(row.own.and_then(|own| own.state.transport).map_or("", Transport::code))),
@@ -153,6 +151,18 @@ pub(super) fn table(
         }
     });
     table::select(rows, columns, query, 0)
+}
+
+/// Returns the sort key of an edge. Edges with a problem rank highest. Among equals, this broker's own edges come
+/// first.
+fn urgency(row: &Row<'_>) -> u64 {
+    let has_problem = !matches!(row.state, "up" | "unknown");
+    match (has_problem, row.own.is_some()) {
+        (true, true) => 3,
+        (true, false) => 2,
+        (false, true) => 1,
+        (false, false) => 0,
+    }
 }
 
 /// Returns the state of an edge. It is unknown if both of the edge's brokers are unreachable.

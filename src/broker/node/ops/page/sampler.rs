@@ -103,6 +103,7 @@ impl Samples {
             tenants::sample(tenant, &mut self.traffics, seconds);
             self.tenant_count += 1;
         }
+        // Drop the traffic of tenants that have left the bundle: their ids no longer lead back to their keys.
         self.traffics.retain(|key, _| tenants.by_id(name(&tenants, *key)).is_some_and(|tenant| tenant.key() == *key));
         self.own_edges = edges::sample(context, &self.own_edges, &self.look.facts.mesh, seconds);
         self.draw(&tenants, context.counters.sessions.value(), now);

@@ -72,6 +72,9 @@ fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -
     let all = context.shared.tenants();
     let charts = &samples.charts;
     let facts = &samples.look.facts;
+    // The link state of an unreachable part of the mesh is out of date, so its edges do not count as up.
+    let edges_up =
+        samples.look.edges.iter().filter(|edge| edge.cost.is_some() && reached.contains(edge.ends[0].as_str())).count();
     let mut report = json!({
         "refresh_ms": samples.interval_ms,
         "broker": {
@@ -90,7 +93,7 @@ fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -
             "brokers": head.nodes.len(),
             "reachable": reached.len(),
             "edges": samples.look.edges.len(),
-            "edges_up": samples.look.edges.iter().filter(|edge| edge.cost.is_some() && reached.contains(edge.ends[0].as_str())).count(),
+            "edges_up": edges_up,
             "tenants": samples.tenant_count,
             "sessions": context.counters.sessions.value(),
             "memory_bytes": all.memory().taken(),

@@ -47,6 +47,7 @@ pub(super) fn table(tenants: &Tenants, node: &NodeId, survey: &Survey, query: &Q
         ("state", |row| row.state.map_or(Cell::Unknown, |state| Cell::text(state.code()))),
     ];
     let mut states = BTreeMap::new();
+    // The survey lists the most urgent source or mirror of a stream first.
     for (tenant, copy) in &survey.copies {
         states.entry((*tenant, copy.stream.as_str())).or_insert(copy.state);
     }

@@ -82,14 +82,11 @@ pub(super) fn select<R>(
         key(one).order(&key(other), query.reverse).then_with(|| first(one).order(&first(other), false))
     };
 
+    // The rows are counted as they pass, so that the whole table is never in memory.
     let mut total = 0;
-    let mut found = 0;
-    let matching = rows.filter(|row| {
-        let matches = query.find.is_empty() || columns.iter().any(|(_, cell)| cell(row).contains(&query.find));
-        total += 1;
-        found += u64::from(matches);
-        matches
-    });
+    let mut found = 0_u64;
+    let is_match = |row: &R| query.find.is_empty() || columns.iter().any(|(_, cell)| cell(row).contains(&query.find));
+    let matching = rows.inspect(|_| total += 1).filter(is_match).inspect(|_| found += 1);
     let rows = first_by(matching, query.rows.min(PAGE_ROWS_MAX), order);
     let object = |row: &R| columns.iter().map(|(name, cell)| ((*name).to_owned(), json!(cell(row)))).collect();
     let rows: Vec<Map<_, _>> = rows.iter().map(object).collect();

@@ -60,10 +60,16 @@ fn silent(brokers: &[&BrokerStatus]) -> Option<Problem> {
 
 /// Formats a duration in minutes, from two hours on in hours, and from two days on in days.
 fn span(seconds: u64) -> String {
-    match seconds {
-        ..7_200 => counted(seconds / 60, "minute"),
-        7_200..172_800 => counted(seconds / 3_600, "hour"),
-        _ => counted(seconds / 86_400, "day"),
+    const MINUTE_S: u64 = 60;
+    const HOUR_S: u64 = 60 * MINUTE_S;
+    const DAY_S: u64 = 24 * HOUR_S;
+
+    if seconds < 2 * HOUR_S {
+        counted(seconds / MINUTE_S, "minute")
+    } else if seconds < 2 * DAY_S {
+        counted(seconds / HOUR_S, "hour")
+    } else {
+        counted(seconds / DAY_S, "day")
     }
 }
 
@@ -113,7 +119,7 @@ fn reported(brokers: &[BrokerStatus]) -> impl Iterator<Item = Problem> {
     let mut entries = BTreeMap::<Likeness<'_>, (&health::Problem, Vec<&BrokerStatus>)>::new();
     for status in brokers {
         for problem in &status.problems {
-            let mut likeness = Likeness {
+            let mut key = Likeness {
                 is_critical: problem.critical,
                 is_of_silent: status.state == BrokerState::Silent,
                 reason: problem.reason,
@@ -122,15 +128,16 @@ fn reported(brokers: &[BrokerStatus]) -> impl Iterator<Item = Problem> {
                 position: 0,
             };
             // An entry lists each broker once, so a broker's second problem of this kind needs another entry.
-            let has_broker =
-                |known: &(_, Vec<&BrokerStatus>)| known.1.last().is_some_and(|last| last.broker == status.broker);
-            while entries.get(&likeness).is_some_and(has_broker) {
-                likeness.position += 1;
+            while let Some((_, listed)) = entries.get(&key)
+                && listed.last().is_some_and(|last| last.broker == status.broker)
+            {
+                key.position += 1;
             }
-            entries.entry(likeness).or_insert((problem, Vec::new())).1.push(status);
+            let (_, listed) = entries.entry(key).or_insert((problem, Vec::new()));
+            listed.push(status);
         }
     }
-    entries.into_iter().filter_map(|(likeness, (problem, brokers))| merged(&brokers, problem, likeness.is_of_silent))
+    entries.into_iter().filter_map(|(key, (problem, brokers))| merged(&brokers, problem, key.is_of_silent))
 }
 
 /// Returns the entry of brokers that report equal problems. `problem` is the first broker's.

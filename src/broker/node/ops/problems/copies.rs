@@ -43,10 +43,12 @@ fn lost_home(facts: &Facts, owner: &Owner) -> Option<Problem> {
 fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     let is_stalled = copy.silent_ms.is_some_and(|silent_ms| silent_ms >= STALLED_MS);
     let lost = owner.lost_stores.get(&copy.site);
+    // The loss of the origin's broker has an entry of its own, which covers this problem.
     if lost.is_some_and(|brokers| brokers.iter().any(|broker| facts.tells_of_loss(broker))) {
         return None;
     }
     let is_silent = copy.state.is_healthy() || copy.state == CopyState::Unreachable;
+    // An outage within its grace period raises no alarm.
     if is_silent && owner.away_stores.contains(&copy.site) {
         return None;
     }

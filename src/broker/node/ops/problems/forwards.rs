@@ -93,6 +93,7 @@ impl Forward<'_> {
         Step { command: format!("{command} {seq}"), place, advice: advice.map(|advice| format!("{advice} {seq}")) }
     }
 
+    /// Returns a sentence whose subject is this forward.
     fn says(&self, predicate: &str) -> String {
         format!("Forward {}/{} of {} {predicate}", self.queue.stream, self.queue.consumer, self.owner.tenant)
     }

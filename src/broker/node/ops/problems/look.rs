@@ -79,6 +79,7 @@ pub(crate) async fn keep_looking(context: Context) {
         loop {
             look(&context, None, StoreWait::Long).await;
             let mut due = context.clock.now().plus_millis(PROBLEM_CHECK_MS_MAX);
+            // Each inspection by another caller records a survey, which postpones the next one here.
             while context.clock.now() < due {
                 tokio::time::sleep_until(context.clock.instant(due)).await;
                 due = due.max(context.ops.watch.survey().0.plus_millis(PROBLEM_CHECK_MS_MAX));

@@ -28,21 +28,13 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     found
 }
 
+/// Returns the problem of an edge of this broker that is down. Returns `None` if the loss of its peer is already
+/// reported.
 fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
     let OwnEdge { name, peer, .. } = edge;
     let is_lost = facts.mesh.lost.contains(peer);
     let has_failed = outage.failure.is_some();
-    let is_new = !has_failed && outage.since_ms < PROBLEM_CONNECTING_MS;
-    let level = match facts.standing {
-        _ if is_lost && facts.tells_of_loss(peer) => return None,
-        _ if is_new || (is_lost && facts.grace.covers(peer)) => Level::Note,
-        _ if !is_lost => Level::Warning,
-        ControllerRelation::Alone | ControllerRelation::Follower { reaches_controller: false } => Level::Critical,
-        ControllerRelation::Controller if is_expected(facts, peer) => Level::critical_if(has_failed),
-        // An edge that was never tried may wait for a broker that has not joined.
-        ControllerRelation::Follower { .. } if has_failed => Level::Warning,
-        ControllerRelation::Controller | ControllerRelation::Follower { .. } => Level::Note,
-    };
+    let level = level_of_outage(facts, peer, outage)?;
     let title = if is_lost {
         format!("Edge {name} is down, and {peer} cannot be reached")
     } else {
@@ -53,6 +45,32 @@ fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
     let problem = problem.text(format!("edge {name} to {peer} is down ({state})"));
     let since_s = if has_failed { Some(outage.since_ms / 1000) } else { None };
     Some(problem.since(since_s))
+}
+
+/// Returns the level of an edge's outage, or `None` if the entry of its lost peer already covers it.
+fn level_of_outage(facts: &Facts, peer: &str, outage: &Outage) -> Option<Level> {
+    let is_lost = facts.mesh.lost.contains(peer);
+    if is_lost && facts.tells_of_loss(peer) {
+        return None;
+    }
+
+    let has_failed = outage.failure.is_some();
+    let is_new = !has_failed && outage.since_ms < PROBLEM_CONNECTING_MS;
+    if is_new || (is_lost && facts.grace.covers(peer)) {
+        return Some(Level::Note);
+    }
+    if !is_lost {
+        // Another path still reaches the peer.
+        return Some(Level::Warning);
+    }
+
+    Some(match facts.standing {
+        ControllerRelation::Alone | ControllerRelation::Follower { reaches_controller: false } => Level::Critical,
+        ControllerRelation::Controller if is_expected(facts, peer) => Level::critical_if(has_failed),
+        // An edge that was never tried may wait for a broker that has not joined.
+        ControllerRelation::Follower { .. } if has_failed => Level::Warning,
+        ControllerRelation::Controller | ControllerRelation::Follower { .. } => Level::Note,
+    })
 }
 
 /// Returns false if this controller knows that a broker cannot connect.

@@ -41,11 +41,15 @@ pub(super) async fn keep_sampling(context: &Context) {
         let state_dir = state_dir.clone();
         let write = move || absence_file::write(&state_dir, &durable).map(|()| durable);
         let Ok(written) = tokio::task::spawn_blocking(write).await else { return };
-        let had_failed = std::mem::replace(&mut has_failed, written.is_err());
         match written {
-            Ok(durable) => saved = durable,
-            Err(_) if had_failed => {}
+            Ok(durable) => {
+                saved = durable;
+                has_failed = false;
+            }
+            // Only the first of consecutive failures is logged.
+            Err(_) if has_failed => {}
             Err(error) => {
+                has_failed = true;
                 tracing::warn!("absences are not saved, so a restart would extend their grace periods: {error}");
             }
         }
@@ -69,6 +73,7 @@ pub(super) fn sample(context: &Context, periods: &GracePeriods, edges: &[KnownEd
     grace
 }
 
+/// Returns the brokers that are unreachable, and [`DATABASE`] if the database of this broker's cell has a problem.
 fn absent(context: &Context, own: &str, edges: &[KnownEdge]) -> BTreeSet<String> {
     let reached = reachable(own, edges);
     let mut absent = lost(own, edges);

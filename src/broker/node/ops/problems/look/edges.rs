@@ -45,16 +45,6 @@ fn connected<'e>(own: &'e str, edges: impl Iterator<Item = &'e KnownEdge>) -> BT
 }
 
 fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
-    let outage = |state: ConnectionState| Outage {
-        failure: state.failure,
-        since_ms: view.millis_since(state.since),
-        detail: state.detail,
-    };
-    let failed = status.tenants().into_iter().filter(|(_, state)| !state.up && state.failure.is_some());
-    let failed = failed.filter_map(|(key, state)| {
-        let tenant = view.tenants.by_key(key)?.id();
-        if view.shows(tenant) { Some((tenant.to_string(), outage(state))) } else { None }
-    });
     let config = view.context.config();
     let configured = config.edges.iter().find(|edge| edge.name == *status.edge().name());
     let StatedPath { own, peer } = configured.map(|edge| edge.path).unwrap_or_default();
@@ -77,8 +67,8 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
         is_at_own_rate: own.rate_bits_per_s.is_some_and(|rate| 8 * sent_bytes_per_s >= rate / 3 * 2),
         name: status.edge().name().to_string(),
         peer: status.edge().peer().to_string(),
-        outage: Some(status.state()).filter(|state| !state.up).map(outage),
-        failed: failed.collect(),
+        outage: outage(view, status.state()),
+        failed: failed_connections(view, status),
         filled_by,
         sent_bytes_per_s,
         is_window_capped: status.state().is_window_capped,
@@ -87,6 +77,29 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
             || configured.is_some_and(|edge| edge.has_own_line),
         peer_ignores_line: is_peer_old && own.line.downlink_bits_per_s.or(peer.line.least_bits_per_s()).is_some(),
     }
+}
+
+/// Returns the outage of a bridge or of a tenant's connection, or `None` if it is up.
+fn outage(view: &View<'_>, state: ConnectionState) -> Option<Outage> {
+    if state.up {
+        return None;
+    }
+    Some(Outage { failure: state.failure, since_ms: view.millis_since(state.since), detail: state.detail })
+}
+
+/// Returns the tenants whose connections on a dedicated edge have failed, as far as the view may show them.
+fn failed_connections(view: &View<'_>, status: &EdgeStatus) -> Vec<(String, Outage)> {
+    let mut failed = Vec::new();
+    for (key, state) in status.tenants() {
+        if state.failure.is_some()
+            && let Some(tenant) = view.tenants.by_key(key)
+            && view.shows(tenant.id())
+            && let Some(outage) = outage(view, state)
+        {
+            failed.push((tenant.id().to_string(), outage));
+        }
+    }
+    failed
 }
 
 /// Returns the tenant with most waiting bytes on a full edge, and the milliseconds for which the edge has been full.

@@ -18,8 +18,11 @@ use crate::context::home::recent::Count;
 use crate::context::home::shortages::Shortage;
 use crate::ops::problems::facts::{Remark, Store};
 
-/// Maximum number of a proxy's problems in a broker's status, and of characters in each.
-const PROXY_PROBLEMS_MAX: (usize, usize) = (8, 400);
+/// Maximum number of a proxy's problems in a broker's status.
+const PROXY_PROBLEMS_MAX: usize = 8;
+
+/// Maximum length of the text of such a problem, in characters.
+const PROXY_PROBLEM_CHARS_MAX: usize = 400;
 
 pub(super) fn all(
     view: &View<'_>,
@@ -94,13 +97,13 @@ fn of_proxy(found: proxies::RecordFile) -> Vec<(Reason, String)> {
             format!("the state of the proxy {name} is not known: {file} cannot be read"),
         )];
     };
-    let (problems_max, chars_max) = PROXY_PROBLEMS_MAX;
-    let describe = |trouble: &proxies::ProxyProblem| {
-        let reason = if trouble.is_critical { Reason::ProxyFailing } else { Reason::ProxyFlawed };
-        let text: String = trouble.text.chars().filter(|letter| !letter.is_control()).take(chars_max).collect();
+    let describe = |problem: &proxies::ProxyProblem| {
+        let reason = if problem.is_critical { Reason::ProxyFailing } else { Reason::ProxyFlawed };
+        let text: String =
+            problem.text.chars().filter(|letter| !letter.is_control()).take(PROXY_PROBLEM_CHARS_MAX).collect();
         (reason, format!("the proxy {name}: {text}"))
     };
-    record.problems.iter().take(problems_max).map(describe).collect()
+    record.problems.iter().take(PROXY_PROBLEMS_MAX).map(describe).collect()
 }
 
 /// Returns a text if the bundle has changed a setting that the broker reads only at its start.

@@ -109,6 +109,7 @@ fn metered_route(view: &View<'_>, edge: &Edge, edges: &ByName<'_>) -> Option<Met
     routes.min_by_key(|route| !route.is_displaced)
 }
 
+/// Returns the tenant's routes that begin with the metered `edge`, although an unmetered path to their targets is up.
 fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &ByName<'_>) -> Vec<MeteredRoute> {
     let shared = &view.context.shared;
     let section = tenant.section();
@@ -127,6 +128,7 @@ fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &ByNa
 
     let table = tenant.table();
     let mut found = Vec::new();
+    // Both searches cover the same edges, so their results have the same targets in the same order.
     for ((target, present), usual) in present.into_iter().zip(usual.into_values()) {
         let Some(hop) = shared.brokers().index(target).and_then(|index| table.routes().hop(index)) else { continue };
         // If the tenant does not use a cheaper unmetered path, that path is not available to it.
@@ -151,6 +153,7 @@ fn surcharge(edge: &KnownEdge, planned: StatedCost) -> u32 {
     {
         return parts.rate + parts.loss + parts.flapping + parts.drain;
     }
+    // Every edge costs at least 1. A small unplanned cost is a measured round trip, and not a penalty.
     let unplanned = edge.cost.unwrap_or(0).saturating_sub(1).saturating_sub(planned.metric);
     if unplanned >= planned.rate() + PENALTY_MIN { unplanned } else { planned.rate().min(unplanned) }
 }
