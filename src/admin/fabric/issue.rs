@@ -9,6 +9,7 @@ use crate::inspect::date;
 use crate::key_files::{open_ca, read_roots, revoked_before, start_of_validity};
 use crate::pki::LeafRequest;
 use crate::{bundle, pki};
+use glocal_core::Label;
 use glocal_core::deny::Deny;
 use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 use rustls_pki_types::CertificateDer;
@@ -46,14 +47,7 @@ pub fn issue(
     trust: Trust<'_>,
 ) -> Result<Issued, FileError> {
     let (ca, region) = open_ca(certificate, key)?;
-    if region.as_ref() != Some(&request.region) {
-        let found = pki::common_name(ca.der()).unwrap_or_default();
-        return Err(FileError::at(certificate)(format!(
-            "belongs to '{}', not to region '{}': brokers would refuse its certificates",
-            found.escape_debug(),
-            request.region
-        )));
-    }
+    check_region(&ca, region.as_ref(), request).map_err(FileError::at(certificate))?;
 
     let now = now();
     let envelope = trust.bundle.map(bundle::read).transpose()?;
@@ -62,6 +56,7 @@ pub fn issue(
     let start = start_of_validity(rules.as_ref(), request, now);
     let leaf_key = pki::new_key().map_err(FileError::at(certificate))?;
     let der = pki::issue_from(&ca, request, &leaf_key, start, now, None).map_err(FileError::at(certificate))?;
+    // Verify the leaf as a broker would, before any file is written.
     if let (Some(root), Some(file), Some(envelope)) = (trust.root, trust.bundle, &envelope) {
         let explanation = explain_renewed(&ca.chain_of(der.clone()), &read_roots(root)?, envelope, now);
         if let Some(step) = explanation.steps.iter().find(|step| !step.passed) {
@@ -79,6 +74,30 @@ pub fn issue(
         }
     }
 
+    write_files(out, request, &leaf_key.serialize_pem(), &ca, der)
+}
+
+/// Checks that the CA, whose name contains `region`, is that of the requested region.
+fn check_region(ca: &pki::Ca, region: Option<&Label>, request: &LeafRequest) -> Result<(), String> {
+    if region == Some(&request.region) {
+        return Ok(());
+    }
+    let found = pki::common_name(ca.der()).unwrap_or_default();
+    Err(format!(
+        "belongs to '{}', not to region '{}': brokers would refuse its certificates",
+        found.escape_debug(),
+        request.region
+    ))
+}
+
+/// Writes the key and the chain of a leaf to new files in `out`. Writes nothing if either file exists.
+fn write_files(
+    out: &Path,
+    request: &LeafRequest,
+    key_pem: &str,
+    ca: &pki::Ca,
+    der: CertificateDer<'static>,
+) -> Result<Issued, FileError> {
     let stem = format!("{}@{}", request.agent, request.region);
     let pem_path = out.join(format!("{stem}.pem"));
     let key_path = out.join(format!("{stem}.key"));
@@ -87,8 +106,9 @@ pub fn issue(
             "exists and is not overwritten; move certificate and key away, or choose another --out",
         ));
     }
+
     make_directory(out, SECRET_DIRECTORY).map_err(FileError::at(out))?;
-    glocal_files::create(&key_path, leaf_key.serialize_pem().as_bytes(), SECRET).map_err(FileError::at(&key_path))?;
+    glocal_files::create(&key_path, key_pem.as_bytes(), SECRET).map_err(FileError::at(&key_path))?;
     let chain = pki::all_to_pem(&ca.chain_of(der.clone()));
     glocal_files::create(&pem_path, chain.as_bytes(), PUBLIC).map_err(FileError::at(&pem_path))?;
     Ok(Issued { certificate: pem_path, key: key_path, der })

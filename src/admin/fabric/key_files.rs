@@ -39,9 +39,11 @@ pub(crate) fn revoked_before(bundle: Option<&Bundle>, request: &LeafRequest) -> 
 /// # Errors
 /// [`FileError`] if the file cannot be read or contains no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    /// First byte of a certificate in DER.
+    const SEQUENCE_TAG: u8 = 0x30;
+
     let bytes = files::read_existing(path, PEM_BYTES_MAX).map_err(FileError::at(path))?;
-    // DER begins with the tag of a SEQUENCE.
-    if bytes.first() == Some(&0x30) && pki::parse(&bytes).is_ok() {
+    if bytes.first() == Some(&SEQUENCE_TAG) && pki::parse(&bytes).is_ok() {
         return Ok(vec![CertificateDer::from(bytes)]);
     }
     pki::certificates(&bytes).map_err(FileError::at(path))

@@ -62,9 +62,13 @@ pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
     ))
 }
 
+/// Returns a short digest. It detects accidental edits, and need not resist forgery.
 fn hash(body: &str) -> String {
-    hex(&glocal_pki::sha256(body.as_bytes())[..8])
+    const HASH_BYTES: usize = 8;
+    hex(&glocal_pki::sha256(body.as_bytes())[..HASH_BYTES])
 }
+
+/// Returns the text of `node.toml` after the line with the hash.
 
 fn body(plan: &Plan, node: &NodePlan) -> String {
     let mut text = format!(

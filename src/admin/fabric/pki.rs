@@ -128,7 +128,9 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PkiErro
 /// Encodes a certificate as PEM.
 #[must_use]
 pub fn to_pem(der: &[u8]) -> String {
-    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    /// Number of bytes that fill a line of 64 base64 characters (RFC 7468).
+    const LINE_BYTES: usize = 48;
+    let lines: String = der.chunks(LINE_BYTES).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
@@ -476,6 +478,7 @@ pub(crate) fn leaf_params(request: &LeafRequest, now: UnixTime) -> Result<Certif
     Ok(params)
 }
 
+/// Returns parameters with an empty subject, a random serial number and a validity of `days`.
 fn base(now: UnixTime, days: u32) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

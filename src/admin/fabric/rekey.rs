@@ -66,6 +66,7 @@ pub fn begin(
     for region in &plan.regions {
         let file = ca_file(region);
         let mut retired = retired_cas(directory, region)?;
+        // The file's first certificate is the active one. It goes to the front, because the list is newest first.
         retired.splice(..0, read_certificates(&directory.join(&file))?.into_iter().take(1));
         journal.certificates(retired_cas_file(region), &retired);
         let key = pki::new_key()?;
@@ -128,6 +129,7 @@ fn certify(
     signers.iter().map(|signer| Ok(params()?.signed_by(key, signer.issuer())?.into())).collect()
 }
 
+/// Makes the new root, and the link in which the `old` root certifies it. Both roots are listed as in use.
 fn add_root(
     plan: &Plan,
     directory: &Path,
@@ -149,6 +151,7 @@ fn add_root(
     Ok(Ca::new(der, key)?)
 }
 
+/// Retires all roots but the newest, and makes the new root's certificates the active ones.
 fn retire_root(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(), ApplyError> {
     let mut retired = retired_roots(directory)?;
     retired.extend(read_certificates(&directory.join(ROOTS))?);
@@ -164,6 +167,7 @@ fn retire_root(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(
         certificates.retain(is_by_new_root);
         journal.certificates(file, &certificates);
     }
+    // The last two certificates of a CA's or leaf's file certify the same CA key. Put the new root's first.
     let leaves =
         leaves::pem_files(directory).into_iter().filter(|path| leaves::leaf_in(&directory.join(path)).is_some());
     for file in plan.regions.iter().map(ca_file).chain(leaves) {

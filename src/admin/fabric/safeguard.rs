@@ -131,21 +131,31 @@ impl<'s> Protection<'s> {
 /// counts again once it has a later certificate.
 #[must_use]
 pub fn acting(bundle: &Bundle, section: &Section, leaves: &[LeafName]) -> Vec<NodeId> {
-    let can_act = |place: &&NodeId| {
-        let (region, agent) = (place.region(), place.agent());
-        let issuers: Vec<_> = section.issuers.iter().filter(|issuer| issuer.regions.contains(region)).collect();
-        let is_of_administrator = |leaf: &&LeafName| {
-            leaf.tenant == section.tenant && leaf.region.as_ref() == Some(region) && leaf.agent.as_ref() == Some(agent)
-        };
-        let certificates: Vec<_> = leaves.iter().filter(is_of_administrator).collect();
-        let has_key = if certificates.is_empty() {
-            bundle.revoked_before(&section.tenant, region, agent, false).is_none()
-        } else {
-            certificates.iter().any(|leaf| !issuers.iter().any(|issuer| bundle.revokes(leaf, issuer.key)))
-        };
-        has_key && !issuers.is_empty()
+    section
+        .administrators
+        .agents
+        .iter()
+        .filter(|administrator| can_act(bundle, section, leaves, administrator))
+        .cloned()
+        .collect()
+}
+
+fn can_act(bundle: &Bundle, section: &Section, leaves: &[LeafName], administrator: &NodeId) -> bool {
+    let (region, agent) = (administrator.region(), administrator.agent());
+    let issuers: Vec<_> = section.issuers.iter().filter(|issuer| issuer.regions.contains(region)).collect();
+    if issuers.is_empty() {
+        return false;
+    }
+
+    let is_of_administrator = |leaf: &&LeafName| {
+        leaf.tenant == section.tenant && leaf.region.as_ref() == Some(region) && leaf.agent.as_ref() == Some(agent)
     };
-    section.administrators.agents.iter().filter(can_act).cloned().collect()
+    let certificates: Vec<_> = leaves.iter().filter(is_of_administrator).collect();
+    if certificates.is_empty() {
+        // The administrator can still join, unless its name has been revoked.
+        return bundle.revoked_before(&section.tenant, region, agent, false).is_none();
+    }
+    certificates.iter().any(|leaf| !issuers.iter().any(|issuer| bundle.revokes(leaf, issuer.key)))
 }
 
 /// Returns true if the tenant's rules keep an administrator from sending requests through a broker.

@@ -96,6 +96,7 @@ fn write(file: &Path, envelope: &Envelope, mode: u32) -> Result<(), ApplyError> 
     Ok(glocal_files::replace(file, &bytes, mode).map_err(FileError::at(file))?)
 }
 
+/// Returns the envelope with a newly signed head that has this version and is valid from `now`.
 fn signed_afresh(
     out: &Path,
     envelope: &Envelope,

@@ -163,6 +163,7 @@ impl History {
                  'glocal stream import' on {broker}. To start without streams, run 'glocal stream erase {tenant}' there"
             ));
         }
+        // The broker may still hold the streams of another store.
         let former = match found {
             Some((_, Some(other))) => Some(format!("site '{other}'")),
             Some((_, None)) => Some("the home".to_owned()),
@@ -176,6 +177,7 @@ impl History {
                  {tenant}' starts it without streams"
 ));
         }
+        // The new generation exceeds both the broker's last one and the site's last one.
         let at_broker = match found {
             Some((generation, _)) => generation,
             None => self.forgotten(),

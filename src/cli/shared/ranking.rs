@@ -118,22 +118,22 @@ fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     {
         lines.extend(view::advice_for_nameless(row).into_iter().flatten());
     }
-    if lines.is_empty() {
-        if let Some(row) = agent
-            && let Some(why) = objection(row)
-        {
+    if lines.is_empty() { advice_without_command(survey) } else { lines }
+}
+
+/// Returns the reason why no command is suggested, and other places to look for the cause of a problem.
+fn advice_without_command(survey: &Survey) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(row) = survey.report.agents.first() {
+        if let Some(why) = remedy::objection(row, survey.sort, survey.own.as_ref()) {
             lines.push(format!("nothing is proposed against the first client: {why}"));
         }
-        if survey.sort == Sort::Drops
-            && let Some(row) = agent
-            && row.figures.total.dropped > 0
-        {
+        if survey.sort == Sort::Drops && row.figures.total.dropped > 0 {
             lines.push(format!("{} has lost {} messages in all", view::agent_name(row), row.figures.total.dropped));
         }
-        lines.push("these are the last seconds; the broker's log has refusals (DENY), and sessions that ended with drops (dropped=)".to_owned());
-        lines.push(
-            "queues of edges are not in these lists; 'glocal trace SUBJECT' and 'glocal edges' show them".to_owned(),
-        );
     }
+    lines.push("these are the last seconds; the broker's log has refusals (DENY), and sessions that ended with drops (dropped=)".to_owned());
+    lines
+        .push("queues of edges are not in these lists; 'glocal trace SUBJECT' and 'glocal edges' show them".to_owned());
     lines
 }

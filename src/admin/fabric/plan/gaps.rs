@@ -54,6 +54,7 @@ impl Plan {
         warnings
     }
 
+    /// Returns the gaps of one tenant. `graph` has the edges that carry the tenant, and `edges_at` has all edges.
     fn gaps_of<'p>(
         &'p self,
         tenant: &'p TenantPlan,
@@ -64,14 +65,22 @@ impl Plan {
         let mut in_order = tenant.home_brokers().iter().chain(local.map(|node| &node.id));
         let Some(centre) = in_order.next() else { return Vec::new() };
         let connected = graph.reachable_from(centre);
-        let mut lost: BTreeSet<_> = in_order.filter(|site| !connected.contains(site)).collect();
+        let mut unreachable: BTreeSet<_> = in_order.filter(|site| !connected.contains(site)).collect();
+
         let mut gaps = Vec::new();
-        while let Some(&first) = lost.first() {
+        while let Some(&first) = unreachable.first() {
             let group = graph.reachable_from(first);
+            // Prefer an existing edge that only lacks the tenant to a new edge.
             let mut edges = group.iter().filter_map(|broker| edges_at.get(broker)).flatten();
             let existing = edges.find(|edge| connected.contains(&edge.dial) || connected.contains(&edge.accept));
             let repair = existing.map_or([first, centre], |edge| [&edge.dial, &edge.accept]);
-            let sites = group.into_iter().filter(|broker| lost.remove(broker)).collect();
+
+            let mut sites = Vec::new();
+            for broker in group {
+                if unreachable.remove(&broker) {
+                    sites.push(broker);
+                }
+            }
             gaps.push(Gap { sites, centre, repair });
         }
         gaps

@@ -120,7 +120,8 @@ pub(super) fn read_streams(table: &Reader<'_>, home: Option<&At<'_, Home>>, node
     Some(quotas.at(home))
 }
 
-/// Reports the mistakes of the `named` homes, and removes default homes that do not carry their tenant.
+/// Reports the mistakes of explicit homes, and removes every home that does not carry its tenant. `named` has one entry
+/// for each tenant, which is `None` unless the tenant has a valid `home` setting.
 pub(super) fn check_homes(plan: &mut Plan, named: &[Option<At<'_, Home>>]) {
     let brokers: BTreeSet<_> = plan.tenants.iter().flat_map(TenantPlan::home_brokers).collect();
     let carried: BTreeMap<_, _> =

@@ -33,7 +33,9 @@ impl BadName {
 
 /// Returns the beginning of a text, with escaped control characters.
 fn shown(text: &str) -> String {
-    let beginning: String = text.chars().take(2 * LABEL_BYTES_MAX).collect();
+    /// Long enough for `<region>/<name>`, and short enough for one line of an error.
+    const EXCERPT_CHARS_MAX: usize = 2 * LABEL_BYTES_MAX;
+    let beginning: String = text.chars().take(EXCERPT_CHARS_MAX).collect();
     let rest = if beginning.len() < text.len() { "…" } else { "" };
     format!("{}{rest}", beginning.escape_debug())
 }
@@ -93,8 +95,13 @@ pub(super) trait ReadName<'a> {
 impl<'a> ReadName<'a> for At<'a, String> {
     fn name<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
         let parsed = parse(&self.value);
-        let is_reported = parsed.as_ref().is_err_and(|bad| !self.findings().note_invalid_name(&bad.text));
-        if is_reported { None } else { self.parse(|_| parsed) }
+        if let Err(bad) = &parsed {
+            let is_first_use = self.findings().note_invalid_name(&bad.text);
+            if !is_first_use {
+                return None;
+            }
+        }
+        self.parse(|_| parsed)
     }
 
     fn declaration<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {

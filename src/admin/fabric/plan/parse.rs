@@ -118,15 +118,8 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
         warnings: Vec::new(),
     };
     read_served(root, &mut plan);
-    let served = plan.resigner.as_ref().map(|resigner| sections_of(&plan, resigner));
-    let is_served = |id: &TenantId| served.as_ref().is_none_or(|served| served.contains(id));
-    for tenant in plan.tenants.iter().filter(|tenant| !tenant.administrators.is_empty() && !is_served(&tenant.id)) {
-        let text = format!(
-            "has neither clients nor edges of tenant '{}', which has administrators; name a broker that has",
-            tenant.id
-        );
-        root.at_key("resigner").report_reference(text);
-    }
+
+    check_resigner(root, &plan);
     check_controller(root, &plan);
     check_tenant_names(root, &plan);
     check_homes(&mut plan, &homes);
@@ -134,10 +127,25 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     check_own_cas(root, &plan);
     check_grace_periods(root, &plan);
     check_sealed(root, &plan);
+
     plan.omitted = Omitted::of(root, &plan);
     warn_of_loopback(root, &plan);
     plan.warnings = root.at.findings().take_warnings();
     Some(plan)
+}
+
+/// Reports tenants with administrators whose section the re-signer lacks, because it could not sign their changes.
+fn check_resigner(root: &Reader<'_>, plan: &Plan) {
+    let Some(resigner) = &plan.resigner else { return };
+    let served = sections_of(plan, resigner);
+    for tenant in plan.tenants.iter().filter(|tenant| !tenant.administrators.is_empty() && !served.contains(&tenant.id))
+    {
+        let text = format!(
+            "has neither clients nor edges of tenant '{}', which has administrators; name a broker that has",
+            tenant.id
+        );
+        root.at_key("resigner").report_reference(text);
+    }
 }
 
 /// Reports tenant names that equal another tenant's id or name, because commands could not distinguish them.
@@ -182,7 +190,7 @@ fn known_region(at: &At<'_, Label>, regions: &[Label]) -> Option<Label> {
     None
 }
 
-/// Returns the region if it is declared and the tenant may have agents there.
+/// Returns the region if it is declared. Reports a region in which the tenant may have no agents.
 fn region_of(at: &At<'_, Label>, regions: &[Label], owner: Option<&TenantPlan>) -> Option<Label> {
     let region = known_region(at, regions)?;
     if let Some(owner) = owner.filter(|owner| !owner.regions.contains(&region)) {
@@ -230,19 +238,8 @@ fn read_tenants<'a>(
         for region in &named {
             known_region(region, regions);
         }
-        let administrators = parsed(table.strings("administrators"), |text| text.name(node_name));
-        for at in administrators.iter().filter(|at| !named.iter().any(|region| region.value == *at.value.region())) {
-            at.report_reference(format!("region '{}' is not among the regions of this tenant", at.value.region()));
-        }
-        if let Some(first) = administrators.first() {
-            if root.value("resigner").is_some_and(|at| at.value.text() == Some(OFF)) {
-                first.report("needs a resigner, the broker that signs their changes");
-            }
-            // The operator's section can also revoke brokers, so administrators must not change it.
-            if id.as_ref().is_some_and(|id| Some(&id.value) == operator) {
-                first.report("the operator's own tenant has no administrators; change the plan instead");
-            }
-        }
+        let is_operator = id.as_ref().is_some_and(|id| Some(&id.value) == operator);
+        let administrators = read_administrators(root, table, &named, is_operator);
         let home = read_home(table, nodes);
         let (sites, brokers) = read_sites(table, nodes);
         let mqtt = read_mqtt(table, Some(mqtt));
@@ -269,6 +266,29 @@ fn read_tenants<'a>(
         };
         if is_new(&id?, &mut seen, "tenant") { Some((plan, (home, brokers))) } else { None }
     })
+}
+
+/// Reads a tenant's `administrators`, each of which must be in one of the tenant's `regions`.
+fn read_administrators<'a>(
+    root: &Reader<'_>,
+    table: &Reader<'a>,
+    regions: &[At<'_, Label>],
+    is_operator: bool,
+) -> Vec<At<'a, NodeId>> {
+    let administrators = parsed(table.strings("administrators"), |text| text.name(node_name));
+    for at in administrators.iter().filter(|at| !regions.iter().any(|region| region.value == *at.value.region())) {
+        at.report_reference(format!("region '{}' is not among the regions of this tenant", at.value.region()));
+    }
+    if let Some(first) = administrators.first() {
+        if root.value("resigner").is_some_and(|at| at.value.text() == Some(OFF)) {
+            first.report("needs a resigner, the broker that signs their changes");
+        }
+        // The operator's section can also revoke brokers, so administrators must not change it.
+        if is_operator {
+            first.report("the operator's own tenant has no administrators; change the plan instead");
+        }
+    }
+    administrators
 }
 
 fn read_terms(table: &Reader<'_>) -> EdgeTerms {

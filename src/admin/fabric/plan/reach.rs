@@ -14,6 +14,8 @@ use crate::plan::values::loopback;
 pub(super) fn warn_of_loopback(root: &Reader<'_>, plan: &Plan) {
     let tables = root.tables("node");
     let nodes: BTreeMap<_, _> = plan.nodes.iter().zip(&tables).map(|(node, table)| (&node.id, (node, table))).collect();
+
+    // First, the brokers that have a public host but listen only on loopback.
     let mut warned = BTreeSet::new();
     for (node, table) in nodes.values().filter(|(node, _)| node.listen.is_loopback()) {
         let Some(host) = public_hosts(node).next() else { continue };
@@ -21,11 +23,14 @@ pub(super) fn warn_of_loopback(root: &Reader<'_>, plan: &Plan) {
             table.at_key("listen").warn(format!(
                 "{} is a loopback address, so other machines cannot reach '{}' at {host}, and edges to it dial their own \
                  machine; remove the key to listen on all addresses",
-                node.listen, node.id
-            ));
+node.listen, node.id
+));
             warned.insert(&node.id);
         }
     }
+
+    // Then the edges that dial a loopback address. A default address is reported at the accepting broker, unless that
+    // broker already has a warning.
     for (edge, table) in plan.edges.iter().zip(root.tables("edge")) {
         let (Some((dial, _)), Some((accept, of_accept))) = (nodes.get(&edge.dial), nodes.get(&edge.accept)) else {
             continue;

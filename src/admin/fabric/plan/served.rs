@@ -61,6 +61,7 @@ pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
         node.tenants = Some(listed.into_iter().collect());
         lists.push((node.id.clone(), patterns));
     }
+    // Check the entries in a second pass, because `Plan::serves` needs the lists that the first pass has stored.
     for (id, patterns) in lists {
         let Some(node) = plan.node(&id) else { continue };
         for pattern in patterns {

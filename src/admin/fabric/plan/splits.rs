@@ -69,6 +69,8 @@ fn cut_vertices<'p>(edges: &[[&'p NodeId; 2]], is_site: impl Fn(&NodeId) -> bool
                 continue;
             };
             let other_sites = all_sites - child.sites - usize::from(is_site(parent.broker));
+            // No edge leads from the child's subtree to a visit before the parent, so the subtree depends on the
+            // parent.
             if child.low >= index && child.sites > 0 && other_sites > 0 {
                 found.insert(parent.broker);
             }

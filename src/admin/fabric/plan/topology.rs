@@ -44,8 +44,6 @@ pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> 
 /// Sets each `ops_listen` that is still empty. The port follows `broker_port`, so that it differs between brokers on
 /// one machine, and does not depend on their order in the plan. Ports that the plan already uses are skipped.
 fn choose_ops_ports(nodes: &mut [NodePlan]) {
-    /// Lowest port that needs no root privileges.
-    const UNPRIVILEGED: u16 = 1024;
     let tcp_ports = |node: &NodePlan| {
         let ops = node.ops_listen.parse().ok().map(|address: SocketAddr| address.port());
         let tcp = node.ports.iter().filter(|(listener, _)| listener.transport() == Transport::Tcp);
@@ -56,16 +54,28 @@ fn choose_ops_ports(nodes: &mut [NodePlan]) {
     let mut chosen = BTreeMap::new();
     for node in nodes.iter_mut().filter(|node| node.ops_listen.is_empty()) {
         let broker_port = node.ports.number(Listener::Native);
-        let port = chosen.entry((node.listen, broker_port)).or_insert_with(|| {
-            if broker_port == 0 {
-                return 0;
-            }
-            let first = broker_port.checked_add(OPS_PORT_DEFAULT - PORT_DEFAULT);
-            let first = first.filter(|port| *port >= UNPRIVILEGED).unwrap_or(OPS_PORT_DEFAULT);
-            (first..=u16::MAX).find(|port| taken.insert(*port)).unwrap_or(0)
-        });
+        let port =
+            chosen.entry((node.listen, broker_port)).or_insert_with(|| reserve_ops_port(broker_port, &mut taken));
         node.ops_listen = format!("127.0.0.1:{port}");
     }
+}
+
+/// Returns a free port for `ops_listen`, and adds it to `taken`. Lets the system choose if it also chooses
+/// `broker_port`, or if no port is free.
+fn reserve_ops_port(broker_port: u16, taken: &mut BTreeSet<u16>) -> u16 {
+    /// Port number with which the system chooses a free port.
+    const ANY_PORT: u16 = 0;
+    /// Lowest port that needs no root privileges.
+    const UNPRIVILEGED: u16 = 1024;
+
+    if broker_port == ANY_PORT {
+        return ANY_PORT;
+    }
+    let preferred = broker_port.checked_add(OPS_PORT_DEFAULT - PORT_DEFAULT);
+    let first = preferred.filter(|port| *port >= UNPRIVILEGED).unwrap_or(OPS_PORT_DEFAULT);
+    let Some(port) = (first..=u16::MAX).find(|port| !taken.contains(port)) else { return ANY_PORT };
+    taken.insert(port);
+    port
 }
 
 /// Returns a loopback address if all hosts are loopback, otherwise all addresses of both families.
@@ -118,14 +128,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         id.as_ref()?.report_reference(format!("unknown region '{}'; {}", node.id.region(), listed(regions.iter())));
     }
     node.hosts = match &hosts {
-        Some(list) => {
-            for host in list.iter().filter(|host| ServerName::try_from(host.value.as_str()).is_err()) {
-                host.report(format!("'{}' is neither a host name nor an IP address", host.value.escape_debug()));
-            }
-            let mut seen = BTreeSet::new();
-            let plain = distinct(list, "host").into_iter().map(|host| without_final_dot(&host).to_owned());
-            plain.filter(|host| seen.insert(host.clone())).collect()
-        }
+        Some(list) => checked_hosts(list),
         None if listen.is_loopback() => vec!["localhost".to_owned(), listen.to_string()],
         None => Vec::new(),
     };
@@ -134,6 +137,22 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
     }
     check_addresses(table, &node);
     Some((id?, node))
+}
+
+/// Returns the distinct hosts without their final dots. Reports invalid and duplicate hosts.
+fn checked_hosts(list: &[At<'_, String>]) -> Vec<String> {
+    for host in list.iter().filter(|host| ServerName::try_from(host.value.as_str()).is_err()) {
+        host.report(format!("'{}' is neither a host name nor an IP address", host.value.escape_debug()));
+    }
+    let mut hosts = Vec::new();
+    for host in distinct(list, "host") {
+        // Two hosts that differ only in the final dot are merged without an error.
+        let plain = without_final_dot(&host).to_owned();
+        if !hosts.contains(&plain) {
+            hosts.push(plain);
+        }
+    }
+    hosts
 }
 
 /// Ports in use, per broker and per machine. Brokers with the same loopback address or host are on one machine.
@@ -157,6 +176,7 @@ struct PortOwner {
 }
 
 impl TakenPorts {
+    /// Records the fixed ports of a broker, and reports those that are already in use on its machine.
     fn check(&mut self, node: &NodePlan, table: &Reader<'_>) {
         let has_listen = table.value("listen").is_some();
         for (listener, port) in node.ports.fixed() {

@@ -104,12 +104,12 @@ pub(super) fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> V
         };
         if matched.is_empty() {
             let list = listed(tenants.iter().map(|tenant| &tenant.id));
-            let text = match (text.find('*'), text.len()) {
-                (None, _) => format!("unknown tenant '{}'; {list}", text.escape_debug()),
-                (Some(at), length) if at + 1 < length => {
+            let text = match text.find('*') {
+                None => format!("unknown tenant '{}'; {list}", text.escape_debug()),
+                Some(at) if at + 1 < text.len() => {
                     format!("'{}' has '*' elsewhere than at its end", text.escape_debug())
                 }
-                _ => format!("no tenant matches '{}'; {list}", text.escape_debug()),
+                Some(_) => format!("no tenant matches '{}'; {list}", text.escape_debug()),
             };
             pattern.report_reference(text);
         }

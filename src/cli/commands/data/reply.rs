@@ -131,10 +131,10 @@ fn seal_if_asked(
     Ok(envelope)
 }
 
-async fn answer(args: &Args, request: &Received, max: usize) -> anyhow::Result<Vec<u8>> {
+async fn answer(args: &Args, request: &Received, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
     match (&args.payload, &args.command) {
         (Some(payload), _) => Ok(payload.clone().into_bytes()),
-        (None, Some(command)) => run_command(command, request, &sender(args, request), max).await,
+        (None, Some(command)) => run_command(command, request, &sender(args, request), bytes_max).await,
         (None, None) => Ok(request.payload().to_vec()),
     }
 }
@@ -148,6 +148,7 @@ fn sender(args: &Args, request: &Received) -> String {
     verified.or_else(|| request.sender()).unwrap_or_default().to_owned()
 }
 
+/// Runs `command` with the request's payload as its input, and returns its output of at most `max` bytes.
 async fn run_command(command: &str, request: &Received, sender: &str, max: usize) -> anyhow::Result<Vec<u8>> {
     let mut child = tokio::process::Command::new("sh")
         .args(["-c", command])
@@ -173,6 +174,7 @@ async fn run_command(command: &str, request: &Received, sender: &str, max: usize
         }
         std::io::Result::Ok(output)
     };
+    // Write and read concurrently, because the command may block on its output before it has read all input.
     let ((), output) = tokio::join!(feed, collect);
     let output = output.with_context(|| format!("cannot read from '{command}'"))?;
     anyhow::ensure!(output.len() <= max, "'{command}' printed more than {max} bytes; no answer was sent");

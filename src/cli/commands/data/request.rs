@@ -197,19 +197,21 @@ async fn measure(client: &Client, args: &Args, sealing: Option<&Sealing>, count:
         times.push(start.elapsed());
     }
     times.sort_unstable();
-    let quantile_us = |share: f64| -> u128 {
-        let last = times.len().saturating_sub(1);
-        // The index is at most `last`, which an f64 represents exactly.
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
-        let index = (last as f64 * share).round() as usize;
-        times.get(index.min(last)).map_or(0, Duration::as_micros)
-    };
-    let min = quantile_us(0.0);
-    let p50 = quantile_us(0.5);
-    let p99 = quantile_us(0.99);
-    let max = quantile_us(1.0);
+    let min = quantile_us(&times, 0.0);
+    let p50 = quantile_us(&times, 0.5);
+    let p99 = quantile_us(&times, 0.99);
+    let max = quantile_us(&times, 1.0);
     let json = serde_json::json!({"requests": count, "min_us": min, "p50_us": p50, "p99_us": p99, "max_us": max});
     output::print(args.json, &json, |out| {
         out.line(&format!("{count} requests: min {min} µs, p50 {p50} µs, p99 {p99} µs, max {max} µs"))
     })
+}
+
+/// Returns a quantile of sorted times, in microseconds. `share` is between 0 and 1.
+fn quantile_us(times: &[Duration], share: f64) -> u128 {
+    let last = times.len().saturating_sub(1);
+    // The index is at most `last`, which an f64 represents exactly.
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
+    let index = (last as f64 * share).round() as usize;
+    times.get(index.min(last)).map_or(0, Duration::as_micros)
 }

@@ -139,6 +139,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
+/// Publishes all messages, waits until the broker has confirmed them, and prints the totals.
 async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyhow::Result<ExitCode> {
     let sealing = args.to.sealing(client.options()).await?;
     let mut source = Messages::open(args, client.whoami().max_payload as usize).await?;
@@ -174,6 +175,8 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
             }
         }
         sent += 1;
+        // Progress, refusals and output are handled in batches, unless messages are large or slow, or an event is
+        // waiting.
         if publish.payload.len() >= SHOWN_BYTES_MIN {
             progress.set_position(sent);
         }
@@ -247,7 +250,9 @@ fn report(client: &Client, args: &Args, mut out: Out, totals: Totals) -> anyhow:
             "seconds": elapsed.as_secs_f64(),
         }))?;
     } else if stderr_is_terminal() && unreached.failed == 0 {
-        let rate = sent as f64 / elapsed.as_secs_f64().max(1e-6);
+        /// Lower limit of the divisor, which prevents a division by zero.
+        const ELAPSED_S_MIN: f64 = 1e-6;
+        let rate = sent as f64 / elapsed.as_secs_f64().max(ELAPSED_S_MIN);
         let what = if sent == 1 { "message" } else { "messages" };
         note(&format!("published {sent} {what} in {:.3} s ({rate:.0}/s)", elapsed.as_secs_f64()));
     }

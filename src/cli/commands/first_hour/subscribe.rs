@@ -90,18 +90,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     let sealer = args.open.opener(client.options())?;
-    let (sender, mut messages) = mpsc::channel(COMMAND_MERGE_MAX);
-    topic::warn_of(&args.filters, "--topic");
-    for filter in &args.filters {
-        let subscription = client.subscribe(filter, args.queue.as_deref()).await;
-        tokio::spawn(forward(subscription.hint(WHOAMI)?, None, sender.clone()));
-    }
-    for topics in &args.topic {
-        for (subscription, filter) in subscribe_topics(client, topics, args.queue.as_deref()).await.hint(WHOAMI)? {
-            tokio::spawn(forward(subscription, Some(filter), sender.clone()));
-        }
-    }
-    drop(sender);
+    let mut messages = subscribe_all(client, args).await?;
     report_ready(args.ready_file.as_deref())?;
     tokio::spawn(narrate(client.clone()));
 
@@ -128,6 +117,22 @@ async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
         Some(count) if seen < count => anyhow::bail!("{what} after {seen} of {count} messages"),
         _ => Ok(ExitCode::SUCCESS),
     }
+}
+
+/// Subscribes to all filters and topics, and merges their messages into one channel.
+async fn subscribe_all(client: &Client, args: &Args) -> anyhow::Result<mpsc::Receiver<Arrival>> {
+    let (sender, messages) = mpsc::channel(COMMAND_MERGE_MAX);
+    topic::warn_of(&args.filters, "--topic");
+    for filter in &args.filters {
+        let subscription = client.subscribe(filter, args.queue.as_deref()).await;
+        tokio::spawn(forward(subscription.hint(WHOAMI)?, None, sender.clone()));
+    }
+    for topics in &args.topic {
+        for (subscription, filter) in subscribe_topics(client, topics, args.queue.as_deref()).await.hint(WHOAMI)? {
+            tokio::spawn(forward(subscription, Some(filter), sender.clone()));
+        }
+    }
+    Ok(messages)
 }
 
 /// Subscribes to the subject filters that correspond to one MQTT filter. As for a device, it is enough that the rules
@@ -172,6 +177,7 @@ async fn forward(mut subscription: Subscription, topics: Option<RawFilter>, send
     }
 }
 
+/// Prints messages until `seen` reaches `count`. The caller owns `seen`, so that it can read it after a cancellation.
 async fn print_until(
     messages: &mut mpsc::Receiver<Arrival>,
     sealer: Option<&Sealer>,

@@ -170,6 +170,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let proxy = actor.as_ref().ok().and_then(proxy_of);
     let roots = || known.iter().map(|folder| folder.options().root_certificates().ok());
     let roots_before: Vec<_> = roots().collect();
+    // Errors are kept for later, because the proxy, the warnings and the totals also matter after a partial run.
     let mut work = || {
         let keyless = block_on(renew_all(&known, args.force, proxy.as_ref(), &mut report))?;
         if new.is_empty() && keyless.is_empty() {

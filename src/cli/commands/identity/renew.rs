@@ -146,6 +146,7 @@ fn folder_here(store: &Store, names: &[String]) -> Option<PathBuf> {
     if is_complete && !is_of_context { Some(here) } else { None }
 }
 
+/// Keeps each certificate renewed. Dropping `tasks` cancels them, so each round starts with the current contexts.
 async fn watch(args: &Args) -> anyhow::Result<ExitCode> {
     loop {
         let mut tasks = tokio::task::JoinSet::new();

@@ -156,14 +156,14 @@ async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
     let part = &response.part;
     let mut text = render_part(&response);
     let mut value = json!({
-    "version": response.version,
-    "base": hex(&response.digest),
-    "owner_only_replies": part.owner_only_replies,
-    "unlisted": if AgentRule::are_closed(&part.rules) { "deny" } else { "allow" },
-    "confine_sites": part.rules.iter().any(AgentRule::is_confining),
-    "rules": rules_document(&part.rules),
-    "grants": grants_document(&part.grants),
-    "revocations": response.revocations().count() as u64 + response.left_out(),
+        "version": response.version,
+        "base": hex(&response.digest),
+        "owner_only_replies": part.owner_only_replies,
+        "unlisted": if AgentRule::are_closed(&part.rules) { "deny" } else { "allow" },
+        "confine_sites": part.rules.iter().any(AgentRule::is_confining),
+        "rules": rules_document(&part.rules),
+        "grants": grants_document(&part.grants),
+        "revocations": response.revocations().count() as u64 + response.left_out(),
     });
     if with_streams {
         let home = Home::new(connect(options.clone()).await?, common.timeout, common.json);
@@ -171,22 +171,28 @@ async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
         home.client.close().await;
         let held = cautions::explain_lock_out(&options, common.timeout, held).await?;
         let tables = streams::render(&held);
-        let mut parsed: toml::Table = tables.parse()?;
-        // In JSON, `deliveries` is a number, or absent.
-        let consumers = parsed.get_mut("consumer").and_then(toml::Value::as_array_mut);
-        for consumer in consumers.into_iter().flatten().filter_map(toml::Value::as_table_mut) {
-            consumer.retain(|key, value| key != "deliveries" || value.is_integer());
-        }
-        for (key, table) in [("streams", "stream"), ("buckets", "bucket"), ("consumers", "consumer")] {
-            let entries = match parsed.get(table) {
-                Some(entries) => json!(entries),
-                None => json!([]),
-            };
-            if let Some(members) = value.as_object_mut() {
-                members.insert(key.to_owned(), entries);
-            }
-        }
+        add_tables(&mut value, &tables)?;
         text.push_str(&tables);
     }
     output::print(common.json, &value, |out| out.raw(text.as_bytes()))
+}
+
+/// Adds the streams, buckets and consumers of the TOML text `tables` to a JSON object.
+fn add_tables(document: &mut serde_json::Value, tables: &str) -> anyhow::Result<()> {
+    let mut parsed: toml::Table = tables.parse()?;
+    // In JSON, `deliveries` is a number, or absent.
+    let consumers = parsed.get_mut("consumer").and_then(toml::Value::as_array_mut);
+    for consumer in consumers.into_iter().flatten().filter_map(toml::Value::as_table_mut) {
+        consumer.retain(|key, value| key != "deliveries" || value.is_integer());
+    }
+    for (key, table) in [("streams", "stream"), ("buckets", "bucket"), ("consumers", "consumer")] {
+        let entries = match parsed.get(table) {
+            Some(entries) => json!(entries),
+            None => json!([]),
+        };
+        if let Some(members) = document.as_object_mut() {
+            members.insert(key.to_owned(), entries);
+        }
+    }
+    Ok(())
 }

@@ -86,9 +86,11 @@ fn day(text: &str) -> Result<Day, String> {
     Day::parse(text).ok_or_else(|| "a day of the calendar is needed, such as 2026-11-30".to_owned())
 }
 
+/// Parses a month, and returns one of its days.
 fn month(text: &str) -> Result<Day, String> {
     if text == "last" {
-        return Ok(Day(Day::of(now()).month().0.0 - 1));
+        let (first_of_this_month, _) = Day::of(now()).month();
+        return Ok(Day(first_of_this_month.0 - 1));
     }
     Day::parse(&format!("{text}-01")).ok_or_else(|| "a month is needed, such as 2026-11, or 'last'".to_owned())
 }
@@ -145,27 +147,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(if report.gaps.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Gets the report from this machine's broker, from the controller's API, or from the controller's files.
 fn fetch(args: &Args) -> anyhow::Result<Report> {
-    let ((from, to), (by, part)) = (args.days()?, args.by());
+    let (from, to) = args.days()?;
+    let (by, part) = args.by();
     if args.here {
-        let installation = args.actor.installation()?;
-        let broker = installation
-            .configured_node()?
-            .with_context(|| format!("there is no broker in '{}'", installation.dir.display()))
-            .hint(sudo_or("name its directory with --dir"))?;
-        let (only, today) = (args.tenant.clone(), Day::of(now()));
-        let question = Question {
-            from,
-            to,
-            today,
-            by,
-            only,
-            removals: BTreeMap::new(),
-            expected: BTreeSet::from([broker.clone()]),
-            planned: None,
-        };
-        let state_dir = installation.state_dir()?;
-        return report(&state_dir, &broker, question).with_context(|| state_dir.display().to_string());
+        return read_local(args, from, to, by);
     }
     match args.actor.actor()? {
         Actor::Administrator(options) => {
@@ -200,6 +187,27 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
             })
         }),
     }
+}
+
+/// Builds the report from the usage records of this machine's broker alone.
+fn read_local(args: &Args, from: Day, to: Day, by: By) -> anyhow::Result<Report> {
+    let installation = args.actor.installation()?;
+    let broker = installation
+        .configured_node()?
+        .with_context(|| format!("there is no broker in '{}'", installation.dir.display()))
+        .hint(sudo_or("name its directory with --dir"))?;
+    let question = Question {
+        from,
+        to,
+        today: Day::of(now()),
+        by,
+        only: args.tenant.clone(),
+        removals: BTreeMap::new(),
+        expected: BTreeSet::from([broker.clone()]),
+        planned: None,
+    };
+    let state_dir = installation.state_dir()?;
+    report(&state_dir, &broker, question).with_context(|| state_dir.display().to_string())
 }
 
 /// Returns a predicate that is true for a broker that the controller on this socket cannot reach. If the controller is

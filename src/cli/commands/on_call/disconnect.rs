@@ -101,9 +101,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn end(way: &InquiryRoute, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
+async fn end(route: &InquiryRoute, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
     let question = Question::Disconnect { session: session.number, run: session.run.clone() };
-    match way {
+    match route {
         InquiryRoute::Session(inquirer) => {
             // The broker must be named, because the context's broker may have another session with the same number.
             let Some(node) = &session.node else {
@@ -123,11 +123,12 @@ async fn end(way: &InquiryRoute, tenant: Option<&str>, session: &Session) -> any
                     "'glocal sessions' lists its sessions, and the brokers that are out of reach",
                 ));
             }
-            let ended = desk.ask(Some(node), question).await;
+
+            let closed = desk.ask(Some(node), question).await;
             if tenant.is_none() && inquirer.client.whoami().role == "SUPERUSER" {
-                return ended.hint("for a session of another tenant, pass --tenant");
+                return closed.hint("for a session of another tenant, pass --tenant");
             }
-            ended
+            closed
         }
         InquiryRoute::Socket(socket) => {
             // A session at another broker is refused, because this broker may have one with the same number.

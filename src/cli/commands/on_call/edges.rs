@@ -128,7 +128,7 @@ fn traffic_line(edge: &Edge) -> Option<String> {
 fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, ignored_by, .. }: &Line) -> String {
     let edges = if edges.is_empty() { "no edge, because all have own_line".to_owned() } else { names(edges, NAMED) };
     let mut parts = vec![format!("{direction}: {} for {edges}", BitRate(*rate_bits_per_s))];
-    parts.extend(used_bits_per_s.map(|bits| format!("{} used", BitRate::measured(bits / 8))));
+    parts.extend(used_bits_per_s.map(|bits| format!("{} used", measured_rate(bits))));
     if !ignored_by.is_empty() {
         parts.push(format!("ignored by {}", names(ignored_by, NAMED)));
     }
@@ -137,10 +137,15 @@ fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, ignor
 
 fn line_rows(line: &Line) -> impl Iterator<Item = Vec<String>> {
     line.shares.iter().map(|share| {
-        let [guaranteed, achieved] = [share.guaranteed_bits_per_s, share.achieved_bits_per_s]
-            .map(|bits| BitRate::measured(bits / 8).to_string());
+        let guaranteed = measured_rate(share.guaranteed_bits_per_s).to_string();
+        let achieved = measured_rate(share.achieved_bits_per_s).to_string();
         vec![line.direction.clone(), share.tenant.clone(), share.weight.to_string(), guaranteed, achieved]
     })
+}
+
+/// Converts a rate in bits per second for [`BitRate::measured`], which takes bytes.
+fn measured_rate(bits_per_s: u64) -> BitRate {
+    BitRate::measured(bits_per_s / u64::from(u8::BITS))
 }
 
 fn disabled_line(Disabled { name, peer }: &Disabled) -> String {

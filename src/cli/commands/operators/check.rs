@@ -93,11 +93,10 @@ impl Report {
     fn of(loaded: &Loaded, found: Findings) -> Self {
         let Loaded { config, notes } = loaded;
         let notes = notes.iter().chain(&found.notes);
-        let problems =
-            |is_warning| notes.clone().filter(move |note| note.warning == is_warning).map(|note| note.what.clone());
+        let (warnings, plain_notes): (Vec<&Note>, Vec<&Note>) = notes.partition(|note| note.warning);
         Self {
-            warnings: problems(true).collect(),
-            notes: problems(false).collect(),
+            warnings: warnings.into_iter().map(|note| note.what.clone()).collect(),
+            notes: plain_notes.into_iter().map(|note| note.what.clone()).collect(),
             node: if found.errors.is_empty() { Some((config.node.to_string(), config.role.as_str())) } else { None },
             errors: found.errors,
             is_runnable: false,

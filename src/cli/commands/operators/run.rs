@@ -104,20 +104,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
             let context = node.context().clone();
             tokio::spawn(async move { manager.serve(&context, watchdog()).await });
         }
-        loop {
-            tokio::select! {
-                request = signals.next() => match request {
-                    Request::Leave => break,
-                    // Log rotation also sends SIGHUP, so a reload must not close any bridge.
-                    Request::Reload => {
-                        let context = node.context();
-                        // The reload logs all refusals itself.
-                        let _ = context.reloader.reload(context).await;
-                    }
-                },
-                () = node.broken() => anyhow::bail!("the broker has failed; see its log"),
-            }
-        }
+        serve_until_stopped(&node, &mut signals).await?;
 
         let shutdown_time =
             Duration::from_millis(node.context().config().lame_duck_ms + node.context().config().drain_ms);
@@ -138,6 +125,24 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     })?;
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Reloads the broker on each SIGHUP, until a signal requests a stop. Fails if the broker has failed.
+async fn serve_until_stopped(node: &Node, signals: &mut Signals) -> anyhow::Result<()> {
+    loop {
+        tokio::select! {
+                    request = signals.next() => match request {
+                        Request::Leave => return Ok(()),
+        // Log rotation also sends SIGHUP, so a reload must not close any bridge.
+                        Request::Reload => {
+                            let context = node.context();
+        // The reload logs all refusals itself.
+                            let _ = context.reloader.reload(context).await;
+                        }
+                    },
+                    () = node.broken() => anyhow::bail!("the broker has failed; see its log"),
+                }
+    }
 }
 
 /// Renews the files that expired while the broker was stopped, and returns the current configuration. Returns `None` if

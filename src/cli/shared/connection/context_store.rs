@@ -198,9 +198,12 @@ fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
 
 /// Returns the options with the defaults of the command line.
 pub(crate) fn new_options(servers: Vec<Address>, root: PathBuf) -> ConnectOptions {
+    /// Timeout for connecting to a broker.
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
     let mut options = ConnectOptions::new(servers, PemSource::File(root));
     options.client_name = concat!("glocal-cli/", env!("CARGO_PKG_VERSION")).to_owned();
-    options.timeouts.connect = Duration::from_secs(10);
+    options.timeouts.connect = CONNECT_TIMEOUT;
     options
 }
 

@@ -89,7 +89,10 @@ pub(crate) async fn keep_renewed(options: ConnectOptions) {
 /// Returns true while a client trusts both the old and the new root of a rekey. The client must drop the old root soon
 /// after the rekey has finished.
 fn has_several_roots(options: &ConnectOptions) -> bool {
+    /// Length of a chain outside a rekey: the leaf and its CA.
+    const USUAL_CHAIN_LENGTH: usize = 2;
+
     let roots = options.root_certificates().unwrap_or_default();
-    let has_cross_signed_ca = Chain::of(options).is_ok_and(|chain| chain.certificates().len() > 2);
+    let has_cross_signed_ca = Chain::of(options).is_ok_and(|chain| chain.certificates().len() > USUAL_CHAIN_LENGTH);
     roots.len() > 1 && has_cross_signed_ca
 }

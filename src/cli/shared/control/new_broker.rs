@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use glocal_controller::edit::Draft;
 use glocal_controller::edit::NewBroker;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::TOKEN_SECONDS_MAX;
@@ -80,32 +81,7 @@ pub(crate) fn create_for_broker(
         NewBroker { enroll_proxy_port: args.enroll_proxy_port, ..args.ports.broker(id.clone(), args.hosts.clone()) };
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
     let before = control.directory.applied()?;
-    let changed = control.edit(|draft| {
-        let plan = draft.before();
-        let is_loopback_only = plan.controller().is_some_and(|controller| controller.listen.is_loopback());
-        if is_loopback_only && let Some(host) = args.hosts.iter().find(|host| loopback(host).is_none()) {
-            let error = anyhow::anyhow!("the controller listens on loopback, so a broker at {host} could not reach it");
-            return Err(error).hint("docs/start/join.md says how to open the fabric to other machines");
-        }
-        if args.hosts.is_empty() && broker.port.is_none() && plan.node(id).is_none() {
-            check_default_port(plan)?;
-        }
-        let mut tenants = tenant_ids(plan, &args.tenants)?;
-        if tenants.is_empty() && plan.node(id).is_none() {
-            let [only] = plan.tenants.as_slice() else {
-                return Err(usage(
-                    "--tenants is missing",
-                    "name the tenants of this broker; 'glocal fabric tenants' lists all",
-                ));
-            };
-            tenants.push(only.id.clone());
-        }
-        draft.add_broker(&broker, &tenants, args.via.as_ref())?;
-        if args.metered {
-            draft.meter_edges(id)?;
-        }
-        args.as_site.add(control, draft, id, &tenants)
-    })?;
+    let changed = control.edit(|draft| add_to_draft(control, draft, &broker, args))?;
     let no_token = || format!("{id} is in the plan, but no token was made");
     let spread = control.spread(&changed).with_context(no_token)?;
     if spread.needs_attention() {
@@ -136,6 +112,38 @@ pub(crate) fn create_for_broker(
         Ok(issuer.create_token(purpose, uses, args.ttl.as_secs(), Extras::default(), None)?)
     });
     created.with_context(no_token)
+}
+
+/// Adds a broker to the draft of a plan, with its tenants, its edge and its sites.
+fn add_to_draft(control: &Control, draft: &mut Draft, broker: &NewBroker, args: &BrokerArgs) -> anyhow::Result<()> {
+    let id = &broker.id;
+    let plan = draft.before();
+    let is_loopback_only = plan.controller().is_some_and(|controller| controller.listen.is_loopback());
+    if is_loopback_only && let Some(host) = args.hosts.iter().find(|host| loopback(host).is_none()) {
+        let error = anyhow::anyhow!("the controller listens on loopback, so a broker at {host} could not reach it");
+        return Err(error).hint("docs/start/join.md says how to open the fabric to other machines");
+    }
+    let is_new = plan.node(id).is_none();
+    if is_new && args.hosts.is_empty() && broker.port.is_none() {
+        check_default_port(plan)?;
+    }
+
+    let mut tenants = tenant_ids(plan, &args.tenants)?;
+    if is_new && tenants.is_empty() {
+        let [only] = plan.tenants.as_slice() else {
+            return Err(usage(
+                "--tenants is missing",
+                "name the tenants of this broker; 'glocal fabric tenants' lists all",
+            ));
+        };
+        tenants.push(only.id.clone());
+    }
+
+    draft.add_broker(broker, &tenants, args.via.as_ref())?;
+    if args.metered {
+        draft.meter_edges(id)?;
+    }
+    args.as_site.add(control, draft, id, &tenants)
 }
 
 /// Refuses a second broker on the default loopback ports. The plan's validation would also refuse it, but with one

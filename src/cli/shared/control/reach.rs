@@ -12,6 +12,8 @@ use super::controller::{TIMEOUT, WaitArgs};
 use crate::shared::terminal::failure::with_hint;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Bundle version for a query that does not ask which brokers have a change.
+const ANY_VERSION: u64 = 0;
 
 /// Connection to a controller that reports which brokers have a change.
 pub(crate) struct Reporter {
@@ -29,7 +31,7 @@ impl Reporter {
     pub(crate) async fn open(options: &ConnectOptions, wait: WaitArgs) -> anyhow::Result<Option<Self>> {
         let opened = async {
             let controller = Controller::of(options)?;
-            let Reach { regions, revoked, .. } = ask(&controller, 0).await?;
+            let Reach { regions, revoked, .. } = ask(&controller, ANY_VERSION).await?;
             Ok::<_, EnrollError>(Self { controller, wait, regions, revoked })
         };
         match opened.await {
@@ -60,7 +62,7 @@ impl Reporter {
 /// Returns the tenant's administrators that are not revoked. The list is empty if no controller responds.
 pub(crate) async fn administrators(options: &ConnectOptions) -> Vec<NodeId> {
     let Ok(controller) = Controller::of(options) else { return Vec::new() };
-    let names = ask(&controller, 0).await.map(|reach| reach.administrators).unwrap_or_default();
+    let names = ask(&controller, ANY_VERSION).await.map(|reach| reach.administrators).unwrap_or_default();
     names.iter().filter_map(|name| NodeId::parse(name).ok()).collect()
 }
 

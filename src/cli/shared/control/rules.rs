@@ -11,22 +11,28 @@ pub(crate) const SCHEDULES_STAY: &str = "schedules of revoked clients stay, and 
 
 /// Returns the grants as JSON.
 pub(crate) fn grants_document(grants: &[Grant]) -> Vec<Value> {
-    let grant = |g: &Grant| {
+    let to_json = |grant: &Grant| {
         json!({
-            "name": g.name.as_str(), "to": g.tenant.as_str(), "access": g.access.as_str(), "filter": g.filter.as_str(),
-            "expires": g.expires.map(date),
+            "name": grant.name.as_str(),
+            "to": grant.tenant.as_str(),
+            "access": grant.access.as_str(),
+            "filter": grant.filter.as_str(),
+            "expires": grant.expires.map(date),
         })
     };
-    grants.iter().map(grant).collect()
+    grants.iter().map(to_json).collect()
 }
 
-/// Returns the rules as JSON.
+/// Returns the rules as JSON, except those that only encode the setting `confine_sites`.
 pub(crate) fn rules_document(rules: &[AgentRule]) -> Vec<Value> {
-    let rule = |r: &AgentRule| {
+    let to_json = |rule: &AgentRule| {
         json!({
-            "agent": r.agent_text(), "region": r.region.as_ref().map(Label::as_str),
-            "effect": r.effect(), "access": r.access(), "filter": r.filter.as_str(),
+            "agent": rule.agent_text(),
+            "region": rule.region.as_ref().map(Label::as_str),
+            "effect": rule.effect(),
+            "access": rule.access(),
+            "filter": rule.filter.as_str(),
         })
     };
-    rules.iter().filter(|rule| !rule.is_confining()).map(rule).collect()
+    rules.iter().filter(|rule| !rule.is_confining()).map(to_json).collect()
 }

@@ -23,6 +23,7 @@ pub(crate) async fn check_request(
     (held, next): (&TenantPart, &TenantPart),
     consent: &Consent,
 ) -> anyhow::Result<()> {
+    // The sections exist only for this comparison, so the fields outside the tenant's part are placeholders.
     let before = Section::new(tenant.clone(), [0; 32]).with_part(held.clone(), 0);
     let after = before.with_part(next.clone(), 0);
     let added: Vec<_> = before.lacking(&next.revocations).collect();
@@ -41,6 +42,7 @@ fn revoked_sender(options: &ConnectOptions, revocations: &[&Revocation]) -> Opti
     let leaf = chain.name();
     let covers = |revocation: &&Revocation| match revocation {
         Revocation::Serial { serial, .. } => *serial == leaf.serial,
+        // This kind of revocation does not depend on the issuer's key, so any key id will do.
         Revocation::IssuedBefore { .. } => revocation.covers(leaf, KeyId([0; 32])),
     };
     if !revocations.iter().any(covers) {

@@ -294,6 +294,7 @@ pub(crate) fn taken_port(address: IpAddr, ports: Ports) -> Option<(Listener, u16
     })
 }
 
+/// Runs a program, and fails unless its exit status is success.
 pub(crate) fn succeed(command: &mut Command) -> anyhow::Result<()> {
     let program = command.get_program().display().to_string();
     let status = command.status().with_context(|| format!("cannot run {program}"))?;

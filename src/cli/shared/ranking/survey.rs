@@ -92,12 +92,12 @@ impl Surveyor {
 }
 
 async fn open<'d>(
-    desks: &'d mut BTreeMap<String, TenantInquiries>,
+    by_tenant: &'d mut BTreeMap<String, TenantInquiries>,
     inquirer: &Inquirer,
     tenant: &str,
 ) -> anyhow::Result<&'d mut TenantInquiries> {
     use std::collections::btree_map::Entry;
-    Ok(match desks.entry(tenant.to_owned()) {
+    Ok(match by_tenant.entry(tenant.to_owned()) {
         Entry::Occupied(known) => known.into_mut(),
         Entry::Vacant(new) => new.insert(inquirer.desk(Some(tenant)).await?),
     })
@@ -105,17 +105,17 @@ async fn open<'d>(
 
 /// Requests the reports of all brokers of a tenant. `entry` is the session's broker, which lists the others unless
 /// `known` already does.
-async fn ask_brokers(desk: &mut TenantInquiries, entry: &str, known: Option<Reach>, query: Query) -> Answers {
+async fn ask_brokers(inquiries: &mut TenantInquiries, entry: &str, known: Option<Reach>, query: Query) -> Answers {
     let reach = match known {
         Some(reach) => Ok(reach),
-        None => desk.ask(None, Question::Brokers).await,
+        None => inquiries.ask(None, Question::Brokers).await,
     };
     let Reach { brokers, cuts, .. } = match reach {
         Ok(reach) => reach,
-        Err(error) => return vec![(entry.to_owned(), Err(format!("about '{}': {error}", desk.tenant)))],
+        Err(error) => return vec![(entry.to_owned(), Err(format!("about '{}': {error}", inquiries.tenant)))],
     };
     let questions = brokers.iter().map(|node| (node.clone(), Question::Usage(query))).collect();
-    let mut responses: Answers = brokers.into_iter().zip(desk.ask_all(questions).await).collect();
+    let mut responses: Answers = brokers.into_iter().zip(inquiries.ask_all(questions).await).collect();
     for outage in cuts {
         responses.extend(outage.behind.into_iter().map(|node| (node, Err(outage.text.clone()))));
     }

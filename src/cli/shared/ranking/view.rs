@@ -45,6 +45,7 @@ impl List {
             Self::Sessions => vec!["SESSION", "CLIENT"],
         };
         header.extend([title(Sort::Messages), "REFUSED/S"]);
+        // The first sort order, by messages, already has its column.
         header.extend(Sort::ALL.into_iter().skip(1).map(title));
         if self == Self::Sessions {
             header.extend(["PROTOCOL", "FILTERS"]);

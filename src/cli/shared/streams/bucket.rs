@@ -99,9 +99,9 @@ impl Buckets<'_> {
                 if mirror.is_some()
                     && mirror.as_ref().map(Source::to_string) != old.origin.as_ref().map(Source::to_string) =>
             {
-                let is = old.origin.map_or_else(|| "no mirror".to_owned(), |origin| format!("a mirror of {origin}"));
+                let state = old.origin.map_or_else(|| "no mirror".to_owned(), |origin| format!("a mirror of {origin}"));
                 return Err(with_hint(
-                    anyhow!("{about} exists, and is {is}"),
+                    anyhow!("{about} exists, and is {state}"),
                     "delete it first, or choose another name",
                 ));
             }
@@ -125,15 +125,20 @@ impl Buckets<'_> {
             copies::warn_of_origins(self.home, &info.stream).await;
         }
         if info.lacks_origin_settings && config.ttl.is_none() {
-            let history = info.config.history.map(|limit| format!("keeps up to {limit} revisions of a key, and "));
-            let warning = format!(
-                "the origin has not told its settings, so the mirror {}has no time to live. It repeats the origin's deletions, but \
-                 nothing expires in a cut; --update changes the settings",
-                history.unwrap_or_default()
-            );
-            output::complain("warning", &warning);
+            Self::warn_of_unknown_origin_settings(&info);
         }
         Ok(code)
+    }
+
+    /// Warns that a mirror has default settings, because its origin has not reported any.
+    fn warn_of_unknown_origin_settings(info: &BucketInfo) {
+        let history = info.config.history.map(|limit| format!("keeps up to {limit} revisions of a key, and "));
+        let warning = format!(
+            "the origin has not told its settings, so the mirror {}has no time to live. It repeats the origin's deletions, but \
+             nothing expires in a cut; --update changes the settings",
+            history.unwrap_or_default()
+        );
+        output::complain("warning", &warning);
     }
 
     /// Refuses `--at-sites` before any change, if the bucket cannot have the mark, or if the mark would change an

@@ -22,6 +22,8 @@ pub(crate) fn describe(finding: &Finding) -> String {
     let sequence = finding.sequence.unwrap_or(0);
     let missing = finding.missing;
     let state = if missing > 0 { "missing" } else { "damaged" };
+    // A finding with `missing` rows and without a sequence is about a whole stream. The arms that return early concern
+    // no single tenant, so their lines have no prefix.
     let line = match (kind.as_str(), stream.as_deref()) {
         ("head", _) if missing > 0 => {
             return "the head of a tenant is missing, so nobody can read its rows; restore the database, or delete these rows \

@@ -14,6 +14,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 use super::failure::with_hint;
 
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+const UTF32_LITTLE_ENDIAN_MARK: &[u8] = b"\xff\xfe\0\0";
+const UTF32_BIG_ENDIAN_MARK: &[u8] = b"\0\0\xfe\xff";
 /// Bytes of a line that are not its payload: a byte order mark and CRLF, in UTF-16.
 const FRAMING_BYTES: usize = 6;
 const OTHER_ENCODING: &str = "convert the input to UTF-8, for example with iconv, or add --raw to keep its bytes";
@@ -87,7 +89,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     /// Returns the payload of the line that begins with `bytes`.
     async fn text(&mut self, mut bytes: Vec<u8>) -> anyhow::Result<Vec<u8>> {
         if self.number == 1 {
-            if bytes.starts_with(b"\xff\xfe\0\0") || bytes.starts_with(b"\0\0\xfe\xff") {
+            if bytes.starts_with(UTF32_LITTLE_ENDIAN_MARK) || bytes.starts_with(UTF32_BIG_ENDIAN_MARK) {
                 return Err(self.other_encoding("is in UTF-32"));
             }
             self.utf16 = ByteOrder::of_mark(&bytes);
@@ -151,13 +153,14 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
 fn begins_as_utf16(input: &[u8]) -> bool {
     let (units, _) = input.as_chunks::<2>();
     let first_end = units.iter().find(|unit| unit.contains(&b'\n'));
-    let has_mark = ByteOrder::of_mark(input).is_some() || input.starts_with(b"\0\0\xfe\xff");
+    let has_mark = ByteOrder::of_mark(input).is_some() || input.starts_with(UTF32_BIG_ENDIAN_MARK);
     !has_mark && first_end.is_some_and(|unit| unit.contains(&0))
 }
 
 /// Returns true if a line is mostly Latin letters in UTF-16.
 fn is_latin_in_utf16(line: &[u8]) -> bool {
     let (units, _) = line.as_chunks::<2>();
+    // White space, printable ASCII and printable Latin-1 count as letters.
     let is_letter = |unit: u16| matches!(unit, 0x09..=0x0d | 0x20..=0x7e | 0xa0..=0xff);
     let letters = |order: ByteOrder| units.iter().filter(|unit| is_letter(order.unit(**unit))).count();
     [ByteOrder::Little, ByteOrder::Big].into_iter().any(|order| letters(order) * 2 > units.len())

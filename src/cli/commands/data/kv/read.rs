@@ -199,8 +199,8 @@ fn members(entry: &Entry) -> Value {
         "revision": entry.revision,
         "time": show_time(entry.time),
         "change": word(entry.change),
-    "value": text,
-    "value_base64": base64,
+        "value": text,
+        "value_base64": base64,
     }))
 }
 

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use glocal_client::StreamInfo;
 use glocal_client::{ConsumerConfig, ConsumerInfo, ErrorKind, StreamConfig, StreamError};
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
 use glocal_tenant::names::name;
@@ -234,26 +235,32 @@ async fn ensure_stream(
         None => ("created", home.streams.create_stream(&config).await),
     };
     let info = response.map_err(|error| advised(home, &about, &config, error))?;
-    if info.state.consumer_count > 0 && old.as_ref().is_some_and(|old| old.config.subjects != config.subjects) {
-        complain(
-            "warning",
-            "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
-        );
-    }
-    if let Some(old) = &old {
-        warn_of_ended(old, &info);
-    }
-    warn_of_ignored(&about, &info.config.metadata);
-    if grows_unseen(&info.config) && old.as_ref().is_none_or(|old| !grows_unseen(&old.config)) {
-        let risk = "collects without a limit, and at the tenant's quota all its streams and buckets refuse messages";
-        complain("warning", &format!("{about} {risk}; set --max-bytes, with --update"));
-    }
+    warn_of_effects(&about, old.as_ref(), &config, &info);
     let line = format!("{action} {} {}", home.placed(&about), inputs(&info.config));
     let change = match old {
         Some(old) => Change::Updated(Box::new(old.config)),
         None => Change::Created,
     };
     Ok((Part { stream, info: info.json().clone(), line, change }, info.config))
+}
+
+/// Warns of surprising effects of creating or updating a stream with `config`. `old` is the stream before an
+/// update, and `info` is the store's response.
+fn warn_of_effects(about: &str, old: Option<&StreamInfo>, config: &StreamConfig, info: &StreamInfo) {
+    if let Some(old) = old {
+        if info.state.consumer_count > 0 && old.config.subjects != config.subjects {
+            complain(
+                "warning",
+                "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
+            );
+        }
+        warn_of_ended(old, info);
+    }
+    warn_of_ignored(about, &info.config.metadata);
+    if grows_unseen(&info.config) && old.is_none_or(|old| !grows_unseen(&old.config)) {
+        let risk = "collects without a limit, and at the tenant's quota all its streams and buckets refuse messages";
+        complain("warning", &format!("{about} {risk}; set --max-bytes, with --update"));
+    }
 }
 
 /// Describes the inputs of a stream: its subjects, sources, mirror origin and sites.

@@ -46,6 +46,7 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
     let consumer = args.choice.find(home).await?;
     let Consumer { stream, name, title, .. } = &consumer;
     let mut found = Vec::new();
+    // Dead messages that have stayed in their own stream come first, then those in the dead-letter stream.
     let in_place = home.list(title, &format!("CONSUMER.DEAD.{stream}.{name}"), "messages").await?;
     let mut omitted = in_place.len().saturating_sub(args.count) as u64;
     for dead in in_place.iter().take(args.count) {
@@ -59,16 +60,18 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
         found.push(entry.json());
     }
     if let Some((letters, subject)) = letters_of(home, &consumer).await? {
-        let (mut from, mut read) = (1, 0);
-        while let Some(letter) = Entry::next(home, &letters, subject, &mut from).await? {
+        let mut next_seq = 1;
+        let mut scanned = 0;
+        while let Some(letter) = Entry::next(home, &letters, subject, &mut next_seq).await? {
             if let Some(original) = original(letter, &consumer) {
                 if found.len() >= args.count {
-                    omitted += count_of(home, &letters, subject).await?.saturating_sub(read).max(1);
+                    // At least this letter is omitted, even if the stream has shrunk since it was read.
+                    omitted += count_of(home, &letters, subject).await?.saturating_sub(scanned).max(1);
                     break;
                 }
                 found.push(original);
             }
-            read += 1;
+            scanned += 1;
         }
     }
     if omitted > 0 {

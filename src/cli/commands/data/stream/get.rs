@@ -71,25 +71,33 @@ impl Args {
 /// Runs the command.
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let sealer = args.open.opener(home.client.options())?;
-    let mut out = Out::new();
-    let only = match args.sequence {
-        Some(seq) => Some(json!({ "seq": seq })),
-        None if args.last => Some(json!({ "last_by_subj": args.subject })),
-        None => None,
+    let selector = match args.sequence {
+        Some(seq) => json!({ "seq": seq }),
+        None if args.last => json!({ "last_by_subj": args.subject }),
+        None => return print_range(home, &args, sealer.as_ref()).await,
     };
-    if let Some(which) = only {
-        let entry = Entry::read(home, &args.stream, which).await;
-        if entry.is_err() && args.last {
-            warn_of_no_match(home, &args.stream, &args.subject).await;
-        }
-        let mut entry = entry?;
-        if let Some(sealer) = &sealer {
-            entry.open(sealer).map_err(|error| refused(&format!("message {}", entry.seq), &error))?;
-        }
-        let raw_end = if args.raw { Some("") } else { None };
-        entry.print(&mut out, home.json, raw_end)?;
-        return out.finish();
+    print_one(home, &args, sealer.as_ref(), selector).await
+}
+
+/// Prints the message that `selector` selects. Fails if it is missing or cannot be opened.
+async fn print_one(home: &Home, args: &Args, sealer: Option<&Sealer>, selector: Value) -> anyhow::Result<ExitCode> {
+    let mut out = Out::new();
+    let entry = Entry::read(home, &args.stream, selector).await;
+    if entry.is_err() && args.last {
+        warn_of_no_match(home, &args.stream, &args.subject).await;
     }
+    let mut entry = entry?;
+    if let Some(sealer) = sealer {
+        entry.open(sealer).map_err(|error| refused(&format!("message {}", entry.seq), &error))?;
+    }
+    let raw_end = if args.raw { Some("") } else { None };
+    entry.print(&mut out, home.json, raw_end)?;
+    out.finish()
+}
+
+/// Prints the matching messages from `--from` onwards. Skips those that cannot be opened, and then fails at the end.
+async fn print_range(home: &Home, args: &Args, sealer: Option<&Sealer>) -> anyhow::Result<ExitCode> {
+    let mut out = Out::new();
 
     let separator = if args.count == Some(1) { "" } else { "\n" };
     let raw_end = if args.raw { Some(separator) } else { None };
@@ -100,13 +108,13 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             warn_of_no_match(home, &args.stream, &args.subject).await;
         }
         if entry.is_none() && args.follow {
-            entry = Some(await_next(home, &args, &mut from).await?);
+            entry = Some(await_next(home, args, &mut from).await?);
         }
         let Some(entry) = entry else { break };
-        let Some(entry) = entry.accept(sealer.as_ref()) else { continue };
+        let Some(entry) = entry.accept(sealer) else { continue };
         entry.print(&mut out, home.json, raw_end)?;
     }
-    none_refused(sealer.as_ref())?;
+    none_refused(sealer)?;
     out.finish()
 }
 
@@ -124,6 +132,7 @@ async fn await_next(home: &Home, args: &Args, from: &mut u64) -> anyhow::Result<
         }
         tokio::time::sleep(pause).await;
         pause = PAUSES.after(pause);
+        // Only an idle stream is asked for its state, so that a busy one causes no additional requests.
         let info = if pause == PAUSES.longest { home.info_if_told(&args.stream).await } else { None };
         last_seq = info.map(|info| info.state.last_seq);
         if let Some(seq) = last_seq

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
+use glocal_client::Confirmed;
 use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
@@ -95,26 +96,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         while let Some(Sent { line, subject, storing }) = sent.recv().await {
             let about = if args.lines { format!("line {line}") } else { subject.clone() };
             match storing.confirmed().await {
-                Ok(stored) => {
-                    let stream = stored.stream;
-                    let place = match &stored.site {
-                        Some(site) => format!("{stream} at site {site}"),
-                        None => stream.clone(),
-                    };
-                    let seq = stored.seq;
-                    let duplicate = stored.duplicate;
-                    let text = match (duplicate, subject == args.subject) {
-                        (true, _) => format!("{about} was already stored in {place} as message {seq}"),
-                        (_, true) => format!("{about} is stored in {place} as message {seq}"),
-                        (_, false) => format!("{} is scheduled under {subject}", args.subject),
-                    };
-                    let value = without_nulls(json!({
-                        "line": line, "subject": subject, "stream": stream, "seq": seq, "duplicate": duplicate, "site": stored.site,
-                    }));
-                    // Output errors are ignored. Otherwise a closed pipe would end the command successfully while input
-                    // remains.
-                    let _ = home.say(&value, &text);
-                }
+                Ok(stored) => print_confirmation(home, &args, line, &subject, &about, stored),
                 Err(error) if first_error.is_none() => {
                     failed.notify_one();
                     first_error = Some(advised(home, &args, &about, &subject, error).await);
@@ -134,6 +116,29 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     confirmed?;
     read?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints that the message of an input line is stored under `subject`. `about` names the message for the user.
+fn print_confirmation(home: &Home, args: &Args, line: u64, subject: &str, about: &str, stored: Confirmed) {
+    let stream = stored.stream;
+    let place = match &stored.site {
+        Some(site) => format!("{stream} at site {site}"),
+        None => stream.clone(),
+    };
+    let seq = stored.seq;
+    let duplicate = stored.duplicate;
+    let text = if duplicate {
+        format!("{about} was already stored in {place} as message {seq}")
+    } else if subject == args.subject {
+        format!("{about} is stored in {place} as message {seq}")
+    } else {
+        format!("{} is scheduled under {subject}", args.subject)
+    };
+    let value = without_nulls(json!({
+        "line": line, "subject": subject, "stream": stream, "seq": seq, "duplicate": duplicate, "site": stored.site,
+    }));
+    // Output errors are ignored. Otherwise a closed pipe would end the command successfully while input remains.
+    let _ = home.say(&value, &text);
 }
 
 /// For a scheduled message, returns the site on the command's broker if that site stores the subject. A schedule
@@ -171,6 +176,7 @@ async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<Sent>) -> anyhow:
         let error = anyhow!("no grant lets you schedule messages in the streams of {owner}");
         return Err(with_hint(error, "store the message when it is due"));
     }
+    // Without --schedule, each schedule gets a random subject below this prefix.
     let schedules = match (&when, &args.schedule) {
         (Some(_), None) => Some(schedules_of(&stream_of(home, &args.subject).await?)),
         _ => None,
@@ -217,6 +223,7 @@ async fn stream_of(home: &Home, subject: &str) -> anyhow::Result<String> {
     })
 }
 
+/// Explains why a message was not stored. Further requests find the cause if no store has responded.
 async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: StreamError) -> anyhow::Error {
     if let StreamError::Request(error) = &error
         && let Some(advised) = advised_under_grant(home, about, subject, error)

@@ -80,7 +80,32 @@ pub(super) struct Info {
 pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<ExitCode> {
     let info = home.repeat(&stream, || home.streams.stream_info(&stream)).await?;
     let consumers = home.repeat(&stream, || home.streams.list_consumers(&stream)).await?;
-    let StreamInfo { config, state, .. } = &info;
+    let facts = fact_rows(home, &info, &consumers);
+    let data = SiteData::of(home, &info).await;
+    let response = info.json();
+    let all = without_nulls(json!({
+        "site": home.site(),
+        "sources": data.added_to(&info, "sources"),
+        "mirror": response.get("mirror"),
+        "sites": data.added_to(&info, "sites"),
+        "quarantine": response.pointer("/state/glocal_quarantine"),
+        "config": response.get("config"),
+        "created": response.get("created"),
+        "state": response.get("state"),
+        "consumers": consumers.iter().map(ConsumerInfo::json).collect::<Vec<_>>(),
+    }));
+    output::print(home.json, &all, |out| {
+        out.table(&["", ""], &facts)?;
+        at_sites::print(out, &info, &data)?;
+        copies::print(out, info.copies(), &data)?;
+        let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
+        further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())
+    })
+}
+
+/// Returns the settings and the state of a stream as rows of name and value. Facts that do not apply are omitted.
+fn fact_rows(home: &Home, info: &StreamInfo, consumers: &[ConsumerInfo]) -> Vec<Vec<String>> {
+    let StreamInfo { config, state, .. } = info;
     let position = |seq: u64, time: Option<SystemTime>| match time {
         Some(time) if state.messages > 0 => Some(format!("{seq} at {}", show_time(time))),
         _ => None,
@@ -100,33 +125,13 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         ("max-bytes", config.max_bytes.map(show_size)),
         ("max-age", config.max_age.map(show_period)),
         ("quarantine", quarantine_bytes(config).map(|bytes| format!("up to {} for each site", show_size(bytes)))),
-        ("set-aside", quarantined(&info)),
+        ("set-aside", quarantined(info)),
         ("senders", config.metadata.get(SENDER_KEY).filter(|value| *value == "true").map(|_| "stored".to_owned())),
-        ("ordered", names_of(&consumers, |config| config.max_ack_pending_per_subject.is_some())),
-        ("sync-acks", names_of(&consumers, |config| has_sync(config, "acks"))),
-        ("sync-none", names_of(&consumers, |config| has_sync(config, "none"))),
+        ("ordered", names_of(consumers, |config| config.max_ack_pending_per_subject.is_some())),
+        ("sync-acks", names_of(consumers, |config| has_sync(config, "acks"))),
+        ("sync-none", names_of(consumers, |config| has_sync(config, "none"))),
     ];
-    let facts: Vec<_> = facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect();
-    let data = SiteData::of(home, &info).await;
-    let response = info.json();
-    let all = without_nulls(json!({
-        "site": home.site(),
-        "sources": data.added_to(&info, "sources"),
-    "mirror": response.get("mirror"),
-    "sites": data.added_to(&info, "sites"),
-    "quarantine": response.pointer("/state/glocal_quarantine"),
-    "config": response.get("config"),
-    "created": response.get("created"),
-    "state": response.get("state"),
-        "consumers": consumers.iter().map(ConsumerInfo::json).collect::<Vec<_>>(),
-    }));
-    output::print(home.json, &all, |out| {
-        out.table(&["", ""], &facts)?;
-        at_sites::print(out, &info, &data)?;
-        copies::print(out, info.copies(), &data)?;
-        let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
-        further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())
-    })
+    facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect()
 }
 
 /// Returns the number of quarantined messages of each site in one line, or `None` if there are none.
@@ -150,6 +155,7 @@ fn has_sync(config: &ConsumerConfig, value: &str) -> bool {
 
 fn consumer_row(info: &ConsumerInfo) -> Vec<String> {
     let config = &info.config;
+    // The first entry of `backoff` is skipped, because `ack_wait` is shown as the first lease.
     let later = config.backoff.iter().skip(1).copied();
     let leases: Vec<_> = [config.ack_wait.unwrap_or_default()].into_iter().chain(later).map(show_period).collect();
     vec![

@@ -46,13 +46,14 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
     let root = applicant.root_pem();
     check_installation(&installation, &node, applicant)?;
     installation.create()?;
-    let turn = installation.as_owner(|| Ok(JoinLock::take(std::fs::File::create(installation.dir.join(LOCK))?)?))?;
+    let lock = installation.as_owner(|| Ok(JoinLock::take(std::fs::File::create(installation.dir.join(LOCK))?)?))?;
     // Another join may have run meanwhile.
     if has_joined(&installation, id) {
-        drop(turn);
+        drop(lock);
         return start(&installation, args, false, &[]);
     }
     check_installation(&installation, &node, applicant)?;
+    // Enrol with a key that survives a retry of the command.
     let is_first = !installation.config().exists();
     let new_key = installation.dir.join(format!("joining-{id}.key"));
     let key = installation.as_owner(|| key_in(&new_key))?;
@@ -63,6 +64,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
     })?;
     let chain = &enrolled.chain;
 
+    // Write the credentials and the configuration, and last the file that marks the join as complete.
     let paths = Paths {
         root: ROOT.into(),
         bundle: "fetched.glocal".into(),
@@ -95,7 +97,9 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         Ok(std::fs::remove_file(&new_key)?)
     })?;
 
-    drop(turn);
+    drop(lock);
+
+    // The broker has joined. The remaining checks only decide on warnings, and on whether it can start.
 
     let mut warnings = block_on(async {
         let (renewal_warning, edge_warnings) = tokio::join!(checks::renewal(&enrolled), checks::edges(&files, proxy));
@@ -108,19 +112,26 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
     while now() < chain.name().not_before {
         std::thread::sleep(VALIDITY_POLL_INTERVAL);
     }
-    let taken = taken_port(files.settings.listen, files.settings.ports);
-    let starts_first_time = is_first && !args.no_start;
-    if starts_first_time && let Some((listener, number)) = taken {
+    if is_first
+        && !args.no_start
+        && let Err(error) = check_ports(&installation, &node, &files)
+    {
         warn(&warnings);
-        let key = listener.key();
-        let config = installation.config();
-        let hint = format!(
-            "stop that program, or change {key} in {} and in the controller's plan; then run the same command again",
-            config.display()
-        );
-        return Err(with_hint(anyhow::anyhow!("{node} has joined, but another program uses its port {number}"), hint));
+        return Err(error);
     }
     start(&installation, args, true, &warnings)
+}
+
+/// Fails if another program uses a port of the new broker.
+fn check_ports(installation: &Installation, node: &NodeId, files: &NodeFiles) -> anyhow::Result<()> {
+    let Some((listener, number)) = taken_port(files.settings.listen, files.settings.ports) else { return Ok(()) };
+    let key = listener.key();
+    let config = installation.config();
+    let hint = format!(
+        "stop that program, or change {key} in {} and in the controller's plan; then run the same command again",
+        config.display()
+    );
+    Err(with_hint(anyhow::anyhow!("{node} has joined, but another program uses its port {number}"), hint))
 }
 
 /// Returns a warning if the configuration from an earlier join differs from the plan.

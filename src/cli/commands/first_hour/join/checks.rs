@@ -44,19 +44,20 @@ pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
 /// Dials a client's brokers through its proxy. A broker that is reachable only directly is in the local network, and is
 /// added to the proxy's exceptions. Returns a warning for each broker that is unreachable both through the proxy and
 /// directly.
-pub(super) async fn brokers(way: &mut BrokerAccess, controller: Option<HostPort>) -> Vec<String> {
-    let Some(mut proxy) = way.proxy.take() else { return Vec::new() };
-    let addresses = way.brokers.servers.iter().filter_map(|address| HostPort::parse(address).ok());
-    let unknown = addresses.filter(|address| Some(address) != controller.as_ref());
+pub(super) async fn brokers(access: &mut BrokerAccess, controller: Option<HostPort>) -> Vec<String> {
+    let Some(mut proxy) = access.proxy.take() else { return Vec::new() };
+    let addresses = access.brokers.servers.iter().filter_map(|address| HostPort::parse(address).ok());
+    // The join has already reached the controller's address.
+    let unchecked = addresses.filter(|address| Some(address) != controller.as_ref());
     let given = &proxy.clone();
-    let checks = unknown.filter(|address| given.serves(address.host(), address.port())).map(|address| async move {
+    let checks = unchecked.filter(|address| given.serves(address.host(), address.port())).map(|address| async move {
         let error = dial::connect(address.host(), address.port(), Some(given)).await.err()?;
-        let is_inside = dial::connect(address.host(), address.port(), None).await.is_ok();
-        Some((address, error, is_inside))
+        let is_local = dial::connect(address.host(), address.port(), None).await.is_ok();
+        Some((address, error, is_local))
     });
     let mut warnings = Vec::new();
-    for (address, error, is_inside) in join_all(checks).await.into_iter().flatten() {
-        if is_inside {
+    for (address, error, is_local) in join_all(checks).await.into_iter().flatten() {
+        if is_local {
             complain("note", &format!("the broker at {address} answers only without the proxy, so no_proxy names it"));
             proxy = proxy.except(&address.to_string());
         } else {
@@ -65,16 +66,16 @@ pub(super) async fn brokers(way: &mut BrokerAccess, controller: Option<HostPort>
             warnings.push(format!("the broker at {address} is out of reach: {error}{advice}"));
         }
     }
-    way.proxy = Some(proxy);
+    access.proxy = Some(proxy);
     warnings
 }
 
 /// Returns a warning if a client's only broker is its controller, and no session can be opened through the proxy. A
 /// site's enrolment proxy accepts a connection to that address, so only a full handshake reveals the problem.
-pub(super) async fn session(way: &BrokerAccess, root: &str, enrolled: &Enrolled, key: &str) -> Option<String> {
+pub(super) async fn session(access: &BrokerAccess, root: &str, enrolled: &Enrolled, key: &str) -> Option<String> {
     let controller = enrolled.chain.controller()?;
-    let proxy = way.proxy.as_ref().filter(|proxy| proxy.serves(controller.host(), controller.port()))?;
-    if way.brokers.servers != [controller.to_string()] {
+    let proxy = access.proxy.as_ref().filter(|proxy| proxy.serves(controller.host(), controller.port()))?;
+    if access.brokers.servers != [controller.to_string()] {
         return None;
     }
     let address = Address::new(Scheme::Tls, controller.host(), controller.port());
@@ -103,6 +104,7 @@ async fn edge(
     tunnel: Option<HostPort>,
     proxy: Option<&Proxy>,
 ) -> Option<String> {
+    // Each closure returns the reason why its transport fails, so `?` returns early as soon as one transport works.
     let over_udp = async || match &udp {
         Some(address) => udp_obstacle(listen, address).await,
         None => Some("it has no address for UDP".to_owned()),

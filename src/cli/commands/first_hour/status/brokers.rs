@@ -16,9 +16,9 @@ pub(super) fn backup_line(backup: &LastBackup) -> String {
 
 /// Returns a line for each problem that a broker reports. The main list of problems quotes only one broker for each
 /// group of similar problems.
-pub(super) fn lines(of: &BrokerStatus) -> impl Iterator<Item = String> {
-    let verb = if of.state == BrokerState::Silent { "has last reported" } else { "reports" };
-    of.problems.iter().map(move |problem| format!("{} {verb}: {}", of.broker, problem.text))
+pub(super) fn lines(status: &BrokerStatus) -> impl Iterator<Item = String> {
+    let verb = if status.state == BrokerState::Silent { "has last reported" } else { "reports" };
+    status.problems.iter().map(move |problem| format!("{} {verb}: {}", status.broker, problem.text))
 }
 
 /// Returns a line about the unreachable brokers that are within their grace periods, sorted by the remaining time.
@@ -32,15 +32,16 @@ pub(super) fn away_line(brokers: &[BrokerStatus]) -> Option<String> {
     Some(format!("away within the grace period: {names}"))
 }
 
-pub(super) fn row(of: &BrokerStatus) -> Vec<String> {
-    let if_reported = |text: String| if of.release.is_some() { text } else { "-".to_owned() };
+/// Returns the cells under [`HEADER`]. A broker without a known release has not reported yet.
+pub(super) fn row(status: &BrokerStatus) -> Vec<String> {
+    let if_reported = |text: String| if status.release.is_some() { text } else { "-".to_owned() };
     vec![
-        of.broker.clone(),
-        of.state_text().to_owned(),
-        if_reported(of.release_text().unwrap_or_default()),
-        of.last_call_s.map_or_else(|| "-".to_owned(), ago),
-        if_reported(of.backup_age_s.map_or_else(|| "none".to_owned(), ago)),
-        if_reported(of.problem_count().to_string()),
+        status.broker.clone(),
+        status.state_text().to_owned(),
+        if_reported(status.release_text().unwrap_or_default()),
+        status.last_call_s.map_or_else(|| "-".to_owned(), ago),
+        if_reported(status.backup_age_s.map_or_else(|| "none".to_owned(), ago)),
+        if_reported(status.problem_count().to_string()),
     ]
 }
 

@@ -49,9 +49,11 @@ fn sessions(outlook: &Outlook, now: UnixTime) -> String {
     }
 }
 
+/// Formats a forecast or an age. All times above one year get the same text.
 pub(super) fn span(seconds: u64) -> String {
     const YEAR_S: u64 = 365 * 86_400;
-    if seconds > YEAR_S { "over a year".to_owned() } else { show_duration(seconds * 1_000_000_000) }
+    const NANOS_PER_SECOND: u64 = 1_000_000_000;
+    if seconds > YEAR_S { "over a year".to_owned() } else { show_duration(seconds * NANOS_PER_SECOND) }
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ pub(super) async fn explain_lock_out<T>(
     // Only the controller's own port still responds to an administrator that is locked out.
     let Ok(session) = AdminSession::open(options.clone(), timeout).await else { return Err(error) };
     let held = if session.is_at_controller() { session.ask(None).await.ok() } else { None };
+    // Only the section's rules matter here, so its other fields are zero.
     let section = held.map(|held| Section::new(session.tenant.clone(), [0; 32]).with_part(held.part, 0));
     session.close().await;
     let Some((identity, _)) = section.and_then(|section| lock_out(options, &section)) else { return Err(error) };
@@ -81,7 +82,7 @@ fn print_rules(own: &NodeId) {
 }
 
 /// Warns of the clients that lose all permissions in a *closed* tenant, one that denies unlisted clients.
-pub(super) async fn warn_of_closing(desk: &AdminSession, before: &Section, after: &Section) {
+pub(super) async fn warn_of_closing(session: &AdminSession, before: &Section, after: &Section) {
     if !AgentRule::are_closed(&after.rules) {
         return;
     }
@@ -92,7 +93,7 @@ pub(super) async fn warn_of_closing(desk: &AdminSession, before: &Section, after
             "'unlisted' closes this tenant's own topics; those that other tenants open to it stay open to each of its clients",
         );
     }
-    let Some(clients) = desk.clients().await else {
+    let Some(clients) = session.clients().await else {
         return complain("note", "the clients were not checked; those without an allow rule lose all rights");
     };
     let has_rule = |section: &Section, client: &ClientInfo| {

@@ -25,7 +25,7 @@ use crate::shared::terminal::output::{complain, escape};
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the permissions of confined sites under new rules, and warns of the access that a stolen site would have.
-pub(super) async fn tell(desk: &AdminSession, options: &ConnectOptions, before: &Section, after: &Section) {
+pub(super) async fn tell(session: &AdminSession, options: &ConnectOptions, before: &Section, after: &Section) {
     if before.confines_sites() && !after.confines_sites() {
         complain(
             "warning",
@@ -35,7 +35,7 @@ pub(super) async fn tell(desk: &AdminSession, options: &ConnectOptions, before: 
     if !after.confines_sites() || before.rules == after.rules {
         return;
     }
-    let reach = desk.reach().await;
+    let reach = session.reach().await;
     if reach.is_none() {
         complain("note", "the regions of sites and administrators were not checked; only the controller knows them");
     }
@@ -128,12 +128,16 @@ async fn tell_of_copies(client: &Client, sites: &[String]) {
 /// Returns the stores from which a stream replicates. Returns none for a stream that the home has defined for all
 /// sites.
 fn origins(stream: &Value) -> impl Iterator<Item = &str> {
-    let is_defined = stream
+    let is_defined_by_home = stream
         .pointer("/config/metadata")
         .and_then(|metadata| metadata.get(AT_SITES_KEY))
         .is_some_and(|mark| mark == "true");
-    let sources = stream.get("sources").and_then(Value::as_array).into_iter().flatten();
-    sources.chain(stream.get("mirror")).filter(move |_| !is_defined).filter_map(|copy| copy.get("site")?.as_str())
+    let mut inputs: Vec<&Value> = Vec::new();
+    if !is_defined_by_home {
+        inputs.extend(stream.get("sources").and_then(Value::as_array).into_iter().flatten());
+        inputs.extend(stream.get("mirror"));
+    }
+    inputs.into_iter().filter_map(|input| input.get("site")?.as_str())
 }
 
 fn warn_of<'n>(effect: &str, names: impl Iterator<Item = &'n String>) {

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Refuses a file that disconnects brokers from the tenant, unless the user accepts that, or the file also revokes
 /// certificates.
 pub(super) async fn check(
-    desk: &AdminSession,
+    session: &AdminSession,
     options: &ConnectOptions,
     (before, after): (&Section, &Section),
     consent: &Consent,
@@ -29,7 +29,7 @@ pub(super) async fn check(
     if !after.confines_sites() || before.rules == after.rules {
         return Ok(());
     }
-    let effects = match desk.confinement_effects().await {
+    let effects = match session.confinement_effects().await {
         Some(effects) => Some(effects),
         None => ask_broker(options).await.ok(),
     };
@@ -43,7 +43,7 @@ pub(super) async fn check(
     let cut_off: Vec<_> = effects.cut_off.iter().map(|paths| escape(paths.as_bytes())).collect();
     let revokes = before.lacking(&after.revocations).next().is_some();
     if !effects.is_in_force && !revokes {
-        let hazards = cut_off.iter().map(|paths| Hazard::CutsOff(desk.tenant.clone(), paths.clone()));
+        let hazards = cut_off.iter().map(|paths| Hazard::CutsOff(session.tenant.clone(), paths.clone()));
         consent.check(hazards.collect()).map_err(|hazards| refused(&hazards))?;
     }
     for paths in &cut_off {

@@ -48,6 +48,7 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
             }
         }
     }
+    // The home has not checked the set, so the steps are checked on a local copy of its settings.
     let mut rehearsal = rehearsal(held, known_sites(home, all).await)?;
     let as_one_set = check_locally(&mut rehearsal, steps);
     if let Some(outcome) = &as_one_set {
@@ -108,6 +109,7 @@ async fn make_singly(home: &Home, steps: &[Step], order: &[usize], made: &mut Ve
     Ok(())
 }
 
+/// Sends all steps as one set. The home applies them if `makes` is true, and otherwise only checks them.
 async fn send_set(home: &Home, steps: &[Step], makes: bool) -> Result<Value, StreamError> {
     let (request, body) = encode(steps);
     home.streams.change_set(request, body, makes).await

@@ -24,24 +24,8 @@ use crate::shared::terminal::output::complain;
 /// checks that the home supports the file's settings.
 pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<HomeState> {
     let usage = home.ask("usage", "USAGE", Value::Null).await?;
-    let marks = declared.into_iter().flat_map(|declared| {
-        let of_buckets = declared.buckets.iter().map(|entry| entry.settings.at_sites);
-        declared.streams.iter().map(|entry| entry.settings.at_sites).chain(of_buckets)
-    });
-    if marks.flatten().any(|is_marked| is_marked) {
-        at_sites::check_store(home, &usage)?;
-    }
-    let disables_schedules =
-        declared.iter().flat_map(|file| &file.streams).any(|entry| entry.settings.takes_schedules == Some(false));
-    if disables_schedules && usage.get("schedules_key") != Some(&Value::Bool(true)) {
-        let error = anyhow::anyhow!("the home has a release that would ignore 'schedules = false'");
-        return Err(with_hint(
-            error,
-            "nothing was changed; remove the setting, or ask the operator to upgrade the home to 0.9.0",
-        ));
-    }
-    if declared.iter().flat_map(|file| &file.streams).any(|entry| entry.settings.quarantine_bytes > Some(0)) {
-        home::check_quarantine_support(home, &usage)?;
+    if let Some(declared) = declared {
+        check_support(home, declared, &usage)?;
     }
     let mut held = HomeState { usage, ..HomeState::default() };
 
@@ -64,6 +48,29 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
         held.buckets.extend(buckets.into_iter().map(|info| (info.stream.clone(), info)));
     }
     Ok(held)
+}
+
+/// Fails if the file has a setting that the home does not support, according to the home's `usage` report.
+fn check_support(home: &Home, declared: &Declared, usage: &Value) -> anyhow::Result<()> {
+    let has_stream_at_sites = declared.streams.iter().any(|entry| entry.settings.at_sites == Some(true));
+    let has_bucket_at_sites = declared.buckets.iter().any(|entry| entry.settings.at_sites == Some(true));
+    if has_stream_at_sites || has_bucket_at_sites {
+        at_sites::check_store(home, usage)?;
+    }
+
+    let disables_schedules = declared.streams.iter().any(|entry| entry.settings.takes_schedules == Some(false));
+    if disables_schedules && usage.get("schedules_key") != Some(&Value::Bool(true)) {
+        let error = anyhow::anyhow!("the home has a release that would ignore 'schedules = false'");
+        return Err(with_hint(
+            error,
+            "nothing was changed; remove the setting, or ask the operator to upgrade the home to 0.9.0",
+        ));
+    }
+
+    if declared.streams.iter().any(|entry| entry.settings.quarantine_bytes > Some(0)) {
+        home::check_quarantine_support(home, usage)?;
+    }
+    Ok(())
 }
 
 /// Returns the TOML tables for everything at the home that a tenant file can declare.

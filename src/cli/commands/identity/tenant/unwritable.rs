@@ -43,8 +43,8 @@ pub(super) async fn warn(
         return;
     }
     let lines = match (rules, streams) {
-        (Some((desk, rules)), Some(streams)) => Some(Places::read(desk, options).await.warnings(rules, &streams)),
-        (Some((desk, rules)), None) => in_time(for_rules(options, desk, rules)).await,
+        (Some((session, rules)), Some(streams)) => Some(Places::read(session, options).await.warnings(rules, &streams)),
+        (Some((session, rules)), None) => in_time(for_rules(options, session, rules)).await,
         (None, Some(streams)) => in_time(for_streams(options, &streams)).await,
         (None, None) => None,
     };
@@ -61,8 +61,8 @@ async fn in_time(lines: impl Future<Output = Option<Vec<String>>>) -> Option<Vec
     tokio::time::timeout(TIMEOUT, Box::pin(lines)).await.ok().flatten()
 }
 
-async fn for_rules(options: &ConnectOptions, desk: &AdminSession, rules: &[AgentRule]) -> Option<Vec<String>> {
-    let places = Places::read(desk, options).await;
+async fn for_rules(options: &ConnectOptions, session: &AdminSession, rules: &[AgentRule]) -> Option<Vec<String>> {
+    let places = Places::read(session, options).await;
     if places.site_regions.is_empty() {
         return None;
     }
@@ -74,18 +74,18 @@ async fn for_rules(options: &ConnectOptions, desk: &AdminSession, rules: &[Agent
 }
 
 async fn for_streams(options: &ConnectOptions, streams: &[StreamConfig]) -> Option<Vec<String>> {
-    let desk = AdminSession::open(options.clone(), TIMEOUT).await.ok()?;
-    let lines = match desk.ask(None).await {
-        Ok(held) => Some(Places::read(&desk, options).await.warnings(&held.part.rules, streams)),
+    let session = AdminSession::open(options.clone(), TIMEOUT).await.ok()?;
+    let lines = match session.ask(None).await {
+        Ok(held) => Some(Places::read(&session, options).await.warnings(&held.part.rules, streams)),
         Err(_) => None,
     };
-    desk.close().await;
+    session.close().await;
     lines
 }
 
 impl Places {
-    async fn read(desk: &AdminSession, options: &ConnectOptions) -> Self {
-        let reach = desk.reach().await.unwrap_or_default();
+    async fn read(session: &AdminSession, options: &ConnectOptions) -> Self {
+        let reach = session.reach().await.unwrap_or_default();
         let listed = reach.administrators.iter().filter_map(|name| NodeId::parse(name).ok());
         let administrators = listed.chain(own_name(options)).collect();
         Self { site_regions: reach.sites.into_values().collect(), administrators }

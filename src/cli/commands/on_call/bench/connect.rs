@@ -51,13 +51,13 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.cpu.check()?;
-    let place = args.link.place()?;
+    let endpoint = args.link.place()?;
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut progress = Progress::start(args.report.progress);
     let cpu = args.cpu.read();
     let start = Instant::now();
     let connections = u64::from(args.connections);
-    let mut dialled = runtime.block_on(dial_all(&place, connections, args.concurrency, &mut progress.callback()))?;
+    let mut dialled = runtime.block_on(dial_all(&endpoint, connections, args.concurrency, &mut progress.callback()))?;
     let took = start.elapsed().as_secs_f64();
     // Refused connections cost CPU time, too.
     let cpu = [cpu.per_million(connections)];
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
 fn print_results(args: &Args, dialled: &Outcomes, took: f64, cpu: &[Vec<(String, f64)>]) -> anyhow::Result<ExitCode> {
     let made = dialled.latency.count();
-    let rate = made as f64 / took.max(1e-6);
+    let rate = report::rate_per_s(made, took);
     let json = json!({
         "mode": "connect", "protocol": args.link.protocol, "concurrency": args.concurrency,
         "connections": made, "failed": dialled.failed, "seconds": took, "connections_per_s": rate,

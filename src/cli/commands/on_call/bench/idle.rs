@@ -57,11 +57,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if let Some(pid) = args.pid {
         check_process(pid)?;
     }
-    let place = args.link.place()?;
+    let endpoint = args.link.place()?;
     let runtime = runtime("load", LOAD_THREADS)?;
     let mut progress = Progress::start(args.report.progress);
     let figures = runtime
-        .block_on(Idle::measure(&place, args.sessions, args.hold, args.pid, &mut progress.callback()))
+        .block_on(Idle::measure(&endpoint, args.sessions, args.hold, args.pid, &mut progress.callback()))
         .map_err(advised)
         .hint(HINT)?;
     progress.end();
@@ -70,10 +70,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 }
 
 fn print_results(args: &Args, figures: &Idle) -> anyhow::Result<ExitCode> {
+    const MICROS_PER_SECOND: f64 = 1e6;
+
     let sessions = figures.opened.max(1) as f64;
     let growth = figures.resident.map(|(before, after)| after as f64 - before as f64);
     let per_session = growth.map(|growth| growth / sessions);
-    let cpu = figures.cpu_s.map(|seconds| seconds / args.hold.as_secs_f64() / sessions * 1e6);
+    let cpu = figures.cpu_s.map(|seconds| seconds / args.hold.as_secs_f64() / sessions * MICROS_PER_SECOND);
     let json = json!({
         "mode": "idle", "protocol": args.link.protocol, "sessions": figures.opened, "lost": figures.lost,
         "opened_in_s": figures.opened_in_s, "held_s": args.hold.as_secs_f64(),

@@ -71,11 +71,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if args.duration.is_some_and(|duration| duration.is_zero()) {
         return Err(usage("--duration 0 measures nothing", "choose at least one second"));
     }
-    let place = args.link.place()?;
+    let endpoint = args.link.place()?;
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut links = Vec::new();
     for _ in 0..args.publishers {
-        let link = runtime.block_on(place.connect(ConnectionPurpose::once(args.class)))?;
+        let link = runtime.block_on(endpoint.connect(ConnectionPurpose::once(args.class)))?;
         fits(&link, args.size, "--size")?;
         links.push(link);
     }
@@ -111,8 +111,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     print_results(args, &counts, took, &late)
 }
 
+/// Prints the totals. `took` is in seconds, and `late` has the delay of each message after its scheduled time.
 fn print_results(args: &Args, counts: &Counts, took: f64, late: &Latency) -> anyhow::Result<ExitCode> {
-    let rate = counts.published as f64 / took.max(1e-6);
+    let rate = report::rate_per_s(counts.published, took);
     let bytes = rate * args.size as f64;
     let json = json!({
         "mode": "pub", "protocol": args.link.protocol, "class": args.class.as_str(), "size_bytes": args.size,

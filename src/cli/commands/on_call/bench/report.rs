@@ -62,6 +62,12 @@ pub(crate) fn print(args: ReportArgs, json: &Value, lines: &[String]) -> anyhow:
     output::print(args.json, json, |out| out.lines(lines))
 }
 
+/// Returns a number of events per second. A run counts as at least a microsecond, so the rate is always finite.
+pub(crate) fn rate_per_s(count: u64, seconds: f64) -> f64 {
+    const SECONDS_MIN: f64 = 1e-6;
+    count as f64 / seconds.max(SECONDS_MIN)
+}
+
 /// Returns a separate runtime for one part of the load, so that the parts do not delay each other.
 pub(crate) fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread()

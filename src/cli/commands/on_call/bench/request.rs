@@ -123,6 +123,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     print_results(args, &mut requester.results(), took, &cpu, &ticks_late, &tool_late)
 }
 
+/// Prints the totals. `ticks_late` has the delays with which scheduled requests were sent, and `tool_late` has the
+/// delays that the tool measured in itself.
 fn print_results(
     args: &Args,
     results: &mut Outcomes,
@@ -139,6 +141,7 @@ fn print_results(
         return Err(error.context("no request was answered"));
     }
     let latency = &results.latency;
+    let answered_per_s = report::rate_per_s(latency.count(), took);
     // An open-loop result is unreliable if the tool itself was too late, for lack of CPU time.
     let starved = args.rate.is_some() && (starved(tool_late, latency) || starved(ticks_late, latency));
     let in_flight = if args.rate.is_none() { Some(args.in_flight) } else { None };
@@ -146,7 +149,7 @@ fn print_results(
         "mode": "request", "protocol": args.link.protocol, "class": args.class.as_str(),
         "size_bytes": args.size, "rate_per_s": args.rate, "in_flight": in_flight,
         "requests": requests, "answered": latency.count(), "failed": failed, "seconds": took,
-        "answered_per_s": latency.count() as f64 / took.max(1e-6), "latency": latency.json(),
+        "answered_per_s": answered_per_s, "latency": latency.json(),
         "ticks_late_p99_us": micros(ticks_late.quantile_ns(0.99)),
         "tool_late_p99_us": micros(tool_late.quantile_ns(0.99)), "tool_starved": starved,
         "cpu_s_per_million": cpu_json(cpu),
@@ -155,7 +158,7 @@ fn print_results(
         format!(
             "{requests} requests of {} B in {took:.3} s: {}, {failed} failed",
             args.size,
-            per_second(latency.count() as f64 / took.max(1e-6), "replies")
+            per_second(answered_per_s, "replies")
         ),
         format!("  {}", latency.line()),
     ];

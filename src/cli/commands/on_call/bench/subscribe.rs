@@ -58,11 +58,11 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    let place = args.link.place()?;
+    let endpoint = args.link.place()?;
     let runtime = runtime("load", LOAD_THREADS)?;
     let mut progress = Progress::start(args.report.progress);
     let (received, counts) = runtime.block_on(async {
-        let link = place.connect(ConnectionPurpose::once(Class::Live)).await?;
+        let link = endpoint.connect(ConnectionPurpose::once(Class::Live)).await?;
         let mut feed = link.subscribe(&args.filter).await?;
         report_ready(args.ready_file.as_deref())?;
         let mut received = Received::default();

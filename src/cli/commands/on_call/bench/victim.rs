@@ -115,6 +115,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut floods = flood_runtime.block_on(connect_floods(args, &floods, ends.run))?;
     warn_of_own_floods(&ends.publisher, &floods);
 
+    // `Victim::phase` takes one reading at the start of the measured time, and one at its end.
     let mut measure = |name, floods: &[Flood]| {
         let mut readings = Vec::new();
         let phase = victim.phase(name, &mut progress.callback(), &mut || {
@@ -209,6 +210,7 @@ impl Ends {
         Ok(Self { run, publishing, listening, publisher, subscriber, subject, arrivals })
     }
 
+    /// Returns the sum of both connections' counters. Only the publisher's messages count as published.
     fn counts(&self) -> Counts {
         self.publisher.counts().plus(Counts { published: 0, ..self.subscriber.counts() })
     }

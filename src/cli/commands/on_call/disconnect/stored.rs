@@ -167,14 +167,15 @@ impl Outcome {
         let mut outcome = Self::default();
         for brokers in stores {
             let mut silent = Vec::new();
-            let confirmed = outcome.stores.len();
+            let confirmed_before = outcome.stores.len();
             for node in brokers {
                 match answers.remove(&node).unwrap_or_else(|| Err(out_of_reach(reach, &node))) {
                     Ok(ended) => outcome.stores.push(Confirmed { node, ended }),
                     Err(reason) => silent.push(Silent { node, reason }),
                 }
             }
-            if outcome.stores.len() == confirmed {
+            let is_confirmed = outcome.stores.len() > confirmed_before;
+            if !is_confirmed {
                 outcome.silent.append(&mut silent);
             }
         }

@@ -19,6 +19,8 @@ const KEYS: &str = "Tab list   ←→ order, and hidden columns   ↑↓ row   q
 const WARNINGS_SHOWN: usize = 3;
 /// Number of lines that one text below the list may take.
 const WRAPPED_LINES: usize = 4;
+/// Height of the area above the table: the tabs, and a blank line.
+const HEAD_LINES: u16 = 2;
 
 /// Action that a key press requests.
 pub(super) enum Outcome {
@@ -78,8 +80,8 @@ impl Screen {
         self.rows().iter().position(|row| self.list.cells(row).first() == self.chosen.as_ref()).unwrap_or(0)
     }
 
-    fn choose(&mut self, place: usize) {
-        if let Some(row) = self.rows().get(place) {
+    fn choose(&mut self, index: usize) {
+        if let Some(row) = self.rows().get(index) {
             self.chosen = self.list.cells(row).into_iter().next();
         }
     }
@@ -93,7 +95,7 @@ impl Screen {
         below.push(Line::from(KEYS).dim());
         let height = u16::try_from(below.len()).unwrap_or(u16::MAX);
         let [head, table, foot] =
-            Layout::vertical([Constraint::Length(2), Constraint::Fill(1), Constraint::Length(height)])
+            Layout::vertical([Constraint::Length(HEAD_LINES), Constraint::Fill(1), Constraint::Length(height)])
                 .areas(frame.area());
         frame.render_widget(self.head(), head);
         self.draw_table(frame, table);
@@ -206,9 +208,9 @@ fn wrapped(text: &str, width: u16) -> Vec<Line<'static>> {
 
 /// Returns the item after or before `item`, wrapping around at the ends.
 fn neighbour<T: Copy + PartialEq>(items: &[T], item: T, is_forward: bool) -> T {
-    let place = items.iter().position(|other| *other == item).unwrap_or(0);
+    let index = items.iter().position(|other| *other == item).unwrap_or(0);
     let step = if is_forward { 1 } else { items.len() - 1 };
-    items.get((place + step) % items.len()).copied().unwrap_or(item)
+    items.get((index + step) % items.len()).copied().unwrap_or(item)
 }
 
 #[cfg(test)]

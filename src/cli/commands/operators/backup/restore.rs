@@ -68,6 +68,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         let (contents, list) = backup.verify().map_err(for_user)?;
         let document = report::document(backup.path(), &list, contents.database.as_deref());
         warn_of_flaws(&list);
+        // A backup that this machine's broker wrote to a pipe counts as complete only after this verification.
         if let Ok(installation) = args.installation.installation_to_restore() {
             confirm(&installation.dir, &list, &Terminal);
         }
@@ -130,21 +131,42 @@ struct Outcome<'a> {
 
 impl Outcome<'_> {
     fn print(&self, path: &Path, is_json: bool) -> anyhow::Result<ExitCode> {
-        let Self { installation, contents, layout, list, ended_tokens, units } = *self;
+        let Self { installation, contents, layout, list, ended_tokens, .. } = *self;
         let review = Review::of(&installation.dir, layout, &installation.flag()).map_err(for_user)?;
-        let Review { problems, root_keys, unshared_tenants: unshared } = review;
-        let mut warnings = [problems, units.warnings.clone()].concat();
+        let warnings = self.warnings(&review);
+        let mut document = report::document(path, list, contents.database.as_deref());
+        let more = [
+            ("dir", json!(installation.dir.display().to_string())),
+            ("config", json!(layout.config_file.display().to_string())),
+            ("ended_tokens", json!(ended_tokens)),
+            ("unshared_tenants", json!(review.unshared_tenants)),
+            ("proxies", json!(proxy_commands(&installation.dir))),
+            ("warnings", json!(warnings)),
+        ];
+        document.extend(more.map(|(key, value)| (key.to_owned(), value)));
+        output::print(is_json, &document.into(), |out| out.lines(self.lines()))?;
+        warn_of_flaws(list);
+        for warning in warnings {
+            complain("warning", &warning);
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Returns the problems that the operator must deal with after the restore.
+    fn warnings(&self, review: &Review) -> Vec<String> {
+        let Self { contents, list, units, .. } = *self;
+        let mut warnings = [review.problems.clone(), units.warnings.clone()].concat();
         if list.created > now().0.saturating_add(BACKUP_AHEAD_SECONDS_MAX) {
             warnings.push("the backup's date is in the future; check this machine's clock".to_owned());
         }
-        for path in &root_keys {
+        for path in &review.root_keys {
             warnings.push(format!("this backup has a root's key, now in {}; take both offline", quoted(path)));
         }
-        if !unshared.is_empty() {
+        if !review.unshared_tenants.is_empty() {
             warnings.push(format!(
                 "no other broker serves {}, so revocations and changes of rules after {} are lost there; if there were \
                  any, repeat them after the start",
-                some(unshared.iter()),
+                some(review.unshared_tenants.iter()),
                 UnixTime(list.created)
             ));
         }
@@ -157,22 +179,7 @@ impl Outcome<'_> {
             let tenants = some(list.lacking.iter());
             warnings.push(format!("the streams of {tenants} are missing; run 'glocal stream import' after the start"));
         }
-        let mut document = report::document(path, list, contents.database.as_deref());
-        let more = [
-            ("dir", json!(installation.dir.display().to_string())),
-            ("config", json!(layout.config_file.display().to_string())),
-            ("ended_tokens", json!(ended_tokens)),
-            ("unshared_tenants", json!(unshared)),
-            ("proxies", json!(proxy_commands(&installation.dir))),
-            ("warnings", json!(warnings)),
-        ];
-        document.extend(more.map(|(key, value)| (key.to_owned(), value)));
-        output::print(is_json, &document.into(), |out| out.lines(self.lines()))?;
-        warn_of_flaws(list);
-        for warning in warnings {
-            complain("warning", &warning);
-        }
-        Ok(ExitCode::SUCCESS)
+        warnings
     }
 
     fn lines(&self) -> Vec<String> {

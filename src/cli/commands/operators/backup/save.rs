@@ -133,9 +133,11 @@ fn inventory(broker: &Broker) -> anyhow::Result<Inventory> {
 
 /// Creates the missing key file. Fails if the directory already has backups, because the file name is then probably a
 /// mistake.
-fn create_key(args: &Args, shelf: Option<&BackupDirectory>) -> anyhow::Result<Keys> {
+fn create_key(args: &Args, directory: Option<&BackupDirectory>) -> anyhow::Result<Keys> {
     let file = args.key.key_file.as_deref().context("a backup needs a key")?;
-    if !shelf.map(BackupDirectory::backups).transpose()?.unwrap_or_default().is_empty() {
+    if let Some(directory) = directory
+        && !directory.backups()?.is_empty()
+    {
         return Err(anyhow!("the key file {} is missing, but '{}' has backups", file.display(), args.to.display()))
             .hint("pass the key file of those backups; or, to start with a new key, use another directory");
     }

@@ -49,6 +49,7 @@ pub(super) struct Args {
     common: Common,
 }
 
+/// Runs the command. All checks come before the first change of the plan or of the configuration.
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.common.change.wait.refuse()?;
     let config = Config::load(&args.config, &[], [])?.config;
@@ -70,6 +71,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         let text = format!("'{}' configures {}, but the re-signer is {resigner}", args.config.display(), config.node);
         return Err(usage(text, "pass the re-signer's configuration; nothing was changed"));
     }
+    // Prepare the new plan and the new configuration, and check that the broker would accept the latter.
     let (text, own_cas) = with_own_cas(&text, &args.plan)?;
     let mut draft = Draft::new(&text, plan)?;
     draft.make_controller(&config.node, args.enroll_port, &bundle);
@@ -79,6 +81,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let new_config = controller_config(&old_config, &fabric, &node, args.enroll_port, !is_as_written)?;
     glocal_config::compile(&new_config, &args.config, &[], [])?;
 
+    // Apply the plan, and only then replace the configuration. If the second step fails, the command can be repeated.
     let control = args.common.change.control_at(installation.clone())?;
     let changed = installation.as_owner(|| {
         directory.add_own_cas(&own_cas)?;

@@ -129,19 +129,12 @@ pub(super) fn run(
             format!("Revoke {}, and end {}?", counted(listed.len(), "client"), counted(ended.len(), "token"));
         anyhow::ensure!(agrees(&question)?, "nothing was revoked");
     }
+    // Delete the tokens before the revocation, so that no client can join after it.
     for token in &ended {
         tokens::end(&actor, &token.id)?;
     }
     if group.by.is_none() {
-        // A token with a shorter prefix can still enrol clients into this group.
-        for TokenInfo { id, purpose, .. } in others {
-            if purpose.name.strip_suffix('*').is_some_and(|start| group.prefix.starts_with(start)) {
-                complain(
-                    "warning",
-                    &format!("token {id} for {} is still open; 'glocal token delete {id}' ends it", purpose.name),
-                );
-            }
-        }
+        warn_of_wider_tokens(&group, &others);
     }
 
     // Query again, because a token may have enrolled another client before it was deleted.
@@ -175,6 +168,18 @@ pub(super) fn run(
         reach::require(wait, version, open)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Warns of the open tokens with a shorter prefix than the group's, which can still enrol clients into the group.
+fn warn_of_wider_tokens(group: &Group, tokens: &[&TokenInfo]) {
+    for TokenInfo { id, purpose, .. } in tokens {
+        if purpose.name.strip_suffix('*').is_some_and(|start| group.prefix.starts_with(start)) {
+            complain(
+                "warning",
+                &format!("token {id} for {} is still open; 'glocal token delete {id}' ends it", purpose.name),
+            );
+        }
+    }
 }
 
 /// Fails if the group may have further clients.

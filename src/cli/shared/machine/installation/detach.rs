@@ -28,7 +28,7 @@ pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow:
     let path = installation.dir.join(LOG);
     let log_name = quoted(&path);
     let stop = format!("glocal stop{}", installation.flag());
-    let open = || Ok(OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(&path)?);
+    let open = || Ok(OpenOptions::new().create(true).read(true).append(true).mode(glocal_files::SECRET).open(&path)?);
     let mut log = installation.as_owner(open).with_context(|| format!("cannot write {log_name}"))?;
     let earlier_bytes = log.metadata()?.len();
 
@@ -36,6 +36,7 @@ pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow:
     broker.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log.try_clone()?);
     let mut child = broker.spawn().context("cannot start the broker")?;
     let pipe = child.stdout.take().context("the broker has no standard output")?;
+    // A thread reads the pipe, so that the wait for a line can time out.
     let (sender, receiver) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         BufReader::new(pipe).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
@@ -55,6 +56,7 @@ pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow:
             installation.flag()
         ));
     }
+    // The pipe has closed without a line, so the broker has exited. Its log has the reason.
     if line.is_err() {
         let status = child.wait()?;
         let mut text = text_from(&mut log, earlier_bytes)?;

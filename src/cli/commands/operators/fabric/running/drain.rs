@@ -152,9 +152,9 @@ impl<'d> Drain<'d> {
         Err(with_hint(anyhow!("messages may be left at a site"), hint))
     }
 
-    fn can_pause(&self, one: &LeavingSite<'_>) -> bool {
-        let report = reports::read(&self.control.directory, &one.broker.id);
-        one.broker.is_controller() || report.is_some_and(|report| report.extensions.contains(&PAUSED_SITES))
+    fn can_pause(&self, site: &LeavingSite<'_>) -> bool {
+        let report = reports::read(&self.control.directory, &site.broker.id);
+        site.broker.is_controller() || report.is_some_and(|report| report.extensions.contains(&PAUSED_SITES))
     }
 
     fn pause(&self) -> Pause {

@@ -66,7 +66,7 @@ impl LastUsage {
     }
 
     /// Returns true if a broker's records include all counts up to the revocation of its clients.
-    fn is_whole(&self, shelf: &RecordDirectory) -> bool {
-        self.version.is_some_and(|version| shelf.settled() >= version)
+    fn is_whole(&self, records: &RecordDirectory) -> bool {
+        self.version.is_some_and(|version| records.settled() >= version)
     }
 }

@@ -40,6 +40,7 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
         confirm(&lost)?;
     }
 
+    // Revoke the clients, and drain the sites once the region's brokers enforce the revocation.
     let turn = control.turn()?;
     let changed = turn.revoke(revocations(control, old, region)?, control.change()).map_err(advised)?;
     drop(turn);
@@ -65,6 +66,13 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
     let changed = turn.apply(change).map_err(advised)?;
     drop(turn);
     last_usage.close();
+    print_remaining_steps(old, region);
+    let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
+    control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)
+}
+
+/// Prints the effects that the removal cannot have by itself: on the brokers' disks, and on clients of own CAs.
+fn print_remaining_steps(old: &Plan, region: &Label) {
     for node in old.nodes.iter().filter(|node| node.id.region() == region) {
         complain("note", &format!("stop {}, and erase its disk", node.id));
     }
@@ -73,8 +81,6 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
             format!("clients of the own CA of {} are not revoked, and return if it gets the region again", tenant.id);
         complain("warning", &text);
     }
-    let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
-    control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)
 }
 
 /// Returns the revocations of the region's clients in all tenants.
@@ -89,6 +95,7 @@ fn revocations(control: &Control, plan: &Plan, region: &Label) -> anyhow::Result
                 let holders = clients.iter().filter_map(|client| Holder::agent(&client.name).ok());
                 holders.filter(|one| one.place().region() == region).map(|one| issuer.revocation_of(&one)).collect()
             } else {
+                // One second is added, so that certificates from the current second are covered, too.
                 let before = UnixTime(now().0 + 1);
                 let whole = [Revocation::IssuedBefore { region: region.clone(), agent: None, before }];
                 let mut all = control.directory.missed_by(&tenant.id, &whole, now());
