@@ -183,7 +183,8 @@ pub(crate) async fn serve_attached(inner: Arc<Inner>, established: Established) 
     }
 }
 
-async fn write_all(inner: Arc<Inner>, mut writer: Writer, kept_bytes: usize) -> io::Result<()> {
+/// Writes the contents of the send buffer to the connection until the buffer is closed.
+async fn write_all(inner: Arc<Inner>, mut writer: Writer, retained_bytes_max: usize) -> io::Result<()> {
     let mut chunk = BytesMut::new();
     loop {
         match inner.outbox.take(&mut chunk) {
@@ -196,7 +197,7 @@ async fn write_all(inner: Arc<Inner>, mut writer: Writer, kept_bytes: usize) -> 
                 writer.flush().await?;
                 chunk.clear();
                 // Release the buffer after a large message, so that the client does not hold that memory forever.
-                if chunk.capacity() > kept_bytes {
+                if chunk.capacity() > retained_bytes_max {
                     chunk = BytesMut::new();
                 }
             }
@@ -204,19 +205,21 @@ async fn write_all(inner: Arc<Inner>, mut writer: Writer, kept_bytes: usize) -> 
     }
 }
 
+/// Reads and processes frames until the connection ends, and returns the reason. Increments `activity` after each read.
+/// A buffer that has grown beyond `retained_bytes_max` is released as soon as it is empty.
 async fn read_all(
     inner: &Inner,
     mut reader: Reader,
     mut buffer: BytesMut,
     limits: FrameLimits,
     activity: &AtomicU64,
-    kept_bytes: usize,
+    retained_bytes_max: usize,
 ) -> String {
     let mut is_large = false;
     let mut incomplete_since = None;
     loop {
         let received_bytes = buffer.len();
-        is_large |= buffer.capacity() > kept_bytes;
+        is_large |= buffer.capacity() > retained_bytes_max;
         let missing = match take_frames(inner, &mut buffer, &limits).await {
             Ok(missing) => missing,
             Err(reason) => return reason,
@@ -274,6 +277,7 @@ fn violation(what: impl fmt::Display) -> String {
     format!("the broker broke the protocol: {what}")
 }
 
+/// Processes a control frame. An error is the reason for closing the connection.
 fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
     match frame {
         Control::Subscribed(body) => inner.subscribed(body.sid),
@@ -301,6 +305,7 @@ fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
     Ok(())
 }
 
+/// Passes a delivery to each subscription or request that it names.
 async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
     let subs = frame.ext.fields().subs;
     let (DataKind::Deliver, Some(subs), Some(delivery)) = (frame.kind, subs, Delivery::from_frame(frame)) else {
@@ -315,8 +320,9 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
             continue;
         }
         // Replies never block the reader, and a reply to a finished request is discarded.
+        let may_wait = false;
         if let Some(queue) = inner.request_of(frame.name)
-            && let Offer::Dropped { .. } = queue.offer(delivery.clone(), false)
+            && let Offer::Dropped { .. } = queue.offer(delivery.clone(), may_wait)
         {
             count(&inner.counters.dropped);
         }
@@ -324,6 +330,7 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
     Ok(())
 }
 
+/// Queues a delivery for a subscription, and ends the subscription at its message limit.
 async fn deliver(inner: &Inner, entry: &Entry, delivery: Delivery) {
     count(&entry.received);
     // The client enforces the subscription's message limit too, because deliveries may be in flight before the broker
@@ -335,13 +342,14 @@ async fn deliver(inner: &Inner, entry: &Entry, delivery: Delivery) {
             return;
         }
     }
-    let mut offer = entry.queue.offer(delivery, true);
+    let mut may_wait = true;
+    let mut offer = entry.queue.offer(delivery, may_wait);
     if matches!(offer, Offer::Full(_)) {
         // While the reader waits, no other subscription gets a message. The wait therefore has a limit.
         let deadline = Instant::now() + Duration::from_millis(CLIENT_DELIVER_WAIT_MS);
         while let Offer::Full(waiting) = offer {
-            let in_time = timeout_at(deadline, entry.queue.space()).await.is_ok();
-            offer = entry.queue.offer(waiting, in_time);
+            may_wait = timeout_at(deadline, entry.queue.space()).await.is_ok();
+            offer = entry.queue.offer(waiting, may_wait);
         }
     }
     if let Offer::Dropped { first } = offer {

@@ -154,6 +154,7 @@ impl ConnectError {
     }
 }
 
+/// Formats errors on one line, each with its chain of sources.
 struct Joined<'a>(&'a [ConnectError]);
 
 impl fmt::Display for Joined<'_> {

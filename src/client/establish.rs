@@ -77,6 +77,7 @@ async fn attempt<'a, T, F: Future<Output = Result<T, ConnectError>>>(
     })
 }
 
+/// Opens a session over one route to a broker.
 async fn attempt_at(
     options: &ConnectOptions,
     address: &Address,

@@ -29,7 +29,8 @@ impl Inner {
     pub(crate) fn on_unreached(&self, notice: control::Unreached) {
         let (number, messages) = (notice.seq, notice.messages);
         let unreached = Unreached::new(notice);
-        if number == 0 {
+        let is_summary = number == 0;
+        if is_summary {
             return self.report_unreached(&unreached, messages);
         }
         let mut state = lock(&self.state);
@@ -44,6 +45,7 @@ impl Inner {
         } else if let Some(pending) = state.pending.get_mut(&number)
             && !pending.is_request
         {
+            // One publish can get several notices. They are combined until its acknowledgement arrives.
             pending.unreached = Some(match pending.unreached.take() {
                 Some(earlier) => Box::new(earlier.and(unreached)),
                 None => Box::new(unreached),
@@ -58,6 +60,7 @@ impl Inner {
         totals.brokers = totals.brokers.max(unreached.brokers);
         let count = if unreached.is_failure() { &mut totals.failed } else { &mut totals.partial };
         *count = count.saturating_add(messages);
+        // Keep the report of a failure in preference to that of a partial delivery.
         if unreached.is_failure() || totals.failed == 0 {
             totals.last = Some(unreached.clone());
         }

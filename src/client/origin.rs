@@ -46,6 +46,7 @@ impl Origin {
         Self::among(|| headers.iter(), own)
     }
 
+    /// Like [`Self::of`], for headers as pairs of name and value. `headers` may be called twice.
     pub(crate) fn among<'a, I>(headers: impl Fn() -> I, own: Stamp<'a>) -> Self
     where
         I: Iterator<Item = (&'a str, &'a str)>,

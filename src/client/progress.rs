@@ -96,6 +96,8 @@ impl Deadline {
         }
     }
 
+    /// Extends a sliding deadline by the progress so far. `first_later` is the number of the first operation that began
+    /// after the wait.
     fn slide(&mut self, inner: &Inner, first_later: u64) {
         let Some(extension) = self.extension else { return };
         let progress = lock(&inner.state).progress;
@@ -148,6 +150,7 @@ fn ask_for_report(inner: &Inner) {
     }
     state.progress.asked_at = Some(Instant::now());
     drop(state);
+    // No caller waits for the token 0. Only the report before the pong matters.
     let ping = Control::from(Ping { token: 0 });
     // Without a connection there is no progress to report.
     let _ = inner.outbox.push_now(|buffer| ping.encode_into(buffer));

@@ -112,13 +112,16 @@ impl Client {
         }
         let number = inner.number();
         let is_reliable = outgoing.is_reliable(inner);
-        let (waiter, mut outcome) = oneshot::channel();
+        let (waiter, outcome) = oneshot::channel();
         outgoing.number = Some(number);
         outgoing.waiter = Some(waiter);
         // The guard removes the pending entry even if this future is dropped.
-        let _forget = Forget { inner, number, is_reliable };
+        let _guard = Forget { inner, number, is_reliable };
         send(inner, outgoing).await?;
 
+        // Outside the reliable classes, only a broker that reports outages acknowledges, and only a publish without a
+        // reply
+        // subject.
         let expects_ack = is_reliable || (reply.is_empty() && self.whoami().features & FEATURE_UNREACHED != 0);
         if expects_ack {
             let (targets, unreached) = within(inner, inner.options.timeouts.answer, outcome)
@@ -129,8 +132,18 @@ impl Client {
             return Ok((published, unreached));
         }
 
-        // The broker sends no acknowledgement here. Any refusal or notice precedes the pong, so a flush reveals the
-        // outcome.
+        self.outcome_after_flush(number, outcome).await
+    }
+
+    /// Returns the outcome of a publish that the broker does not acknowledge. Any refusal or notice precedes the
+    /// pong, so
+    /// a flush reveals the outcome.
+    async fn outcome_after_flush(
+        &self,
+        number: u64,
+        mut outcome: oneshot::Receiver<Answer>,
+    ) -> Result<(Published, Option<Unreached>), PublishError> {
+        let inner = self.inner();
         let flushed = self.flush().await;
         if flushed.is_ok() {
             inner.resolve(number, Ok(0));
@@ -199,6 +212,29 @@ impl<'a> Outgoing<'a> {
         let headers = self.headers.as_bytes();
         head.encode_into(buffer, &[], name, reply, headers, self.payload)
     }
+
+    /// Records the publish as pending if it is reliable or has a waiter, and charges a large reliable one to the
+    /// window.
+    #[inline]
+    fn record_pending(&mut self, inner: &Inner, is_reliable: bool) {
+        let waiter = self.waiter.take();
+        let Some(number) = self.number else { return };
+        if !is_reliable && waiter.is_none() {
+            return;
+        }
+
+        let bytes = self.payload.len();
+        let mut state = lock(&inner.state);
+        let paced = if is_reliable && bytes >= PACED_BYTES_MIN {
+            let sent_at = Instant::now();
+            state.window.send(bytes);
+            Some((bytes, sent_at))
+        } else {
+            None
+        };
+        let is_request = self.is_request;
+        state.pending.insert(number, Pending { waiter, is_reliable, is_request, unreached: None, paced });
+    }
 }
 
 /// Encodes a publish into the send buffer.
@@ -221,23 +257,8 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
     }
     let pushed = inner.outbox.push(expiry(inner, timeout), |buffer| {
         outgoing.encode(buffer)?;
-        let waiter = outgoing.waiter.take();
         // Record the publish while the buffer is locked, so that its acknowledgement cannot arrive first.
-        if let Some(number) = outgoing.number
-            && (is_reliable || waiter.is_some())
-        {
-            let is_request = outgoing.is_request;
-            let bytes = outgoing.payload.len();
-            let mut state = lock(&inner.state);
-            let paced = if is_reliable && bytes >= PACED_BYTES_MIN {
-                let sent_at = Instant::now();
-                state.window.send(bytes);
-                Some((bytes, sent_at))
-            } else {
-                None
-            };
-            state.pending.insert(number, Pending { waiter, is_reliable, is_request, unreached: None, paced });
-        }
+        outgoing.record_pending(inner, is_reliable);
         if let Some(permit) = permit.take() {
             // The acknowledgement releases the permit.
             permit.forget();

@@ -66,7 +66,8 @@ impl Client {
         replies_max: usize,
         timeout: Duration,
     ) -> Result<Replies, RequestError> {
-        self.open_request(publish, replies_max, Deadline::fixed(timeout), false).await
+        let is_for_home = false;
+        self.open_request(publish, replies_max, Deadline::fixed(timeout), is_for_home).await
     }
 
     /// Sends a request. If `is_for_home` is true, the request fails with "no responders" when the tenant's home is
@@ -90,17 +91,12 @@ impl Client {
             overflow: Overflow::DropNewest,
             ..inner.options.buffering.clone()
         }));
-        {
-            let mut state = lock(&inner.state);
-            if state.requests.len() >= CLIENT_REQUESTS_MAX {
-                return Err(RequestError::TooMany);
-            }
-            // The connection has changed since `mux`, so no subscription would receive the reply.
-            if state.mux.as_ref() != Some(&prefix) {
-                return Err(RequestError::Disconnected);
-            }
-            state.requests.insert(number, OpenRequest { queue: Arc::clone(&queue), is_for_home, unreached: None });
-        }
+        register_request(
+            inner,
+            &prefix,
+            number,
+            OpenRequest { queue: Arc::clone(&queue), is_for_home, unreached: None },
+        )?;
         // The receiver exists before the request is sent, so that its drop removes the entry after any failure.
         let is_reliable = Outgoing { class: publish.class, ..Outgoing::new(&publish.subject, &[]) }.is_reliable(inner);
         let mut replies = Replies {
@@ -179,6 +175,20 @@ impl fmt::Debug for Replies {
     }
 }
 
+/// Adds a request to the open requests. `prefix` is that of its reply subject.
+fn register_request(inner: &Inner, prefix: &Arc<str>, number: u64, request: OpenRequest) -> Result<(), RequestError> {
+    let mut state = lock(&inner.state);
+    if state.requests.len() >= CLIENT_REQUESTS_MAX {
+        return Err(RequestError::TooMany);
+    }
+    // The connection has changed since the prefix was read, so no subscription would receive the reply.
+    if state.mux.as_ref() != Some(prefix) {
+        return Err(RequestError::Disconnected);
+    }
+    state.requests.insert(number, request);
+    Ok(())
+}
+
 /// Subscribes to the replies at the first request of a connection, and returns the prefix of their subjects.
 async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
     let _one_at_a_time = inner.mux_gate.lock().await;
@@ -193,7 +203,8 @@ async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
     // Several sessions of one agent may have the same inbox prefix.
     let prefix: Arc<str> = format!("{}{}.", session.inbox, token()).into();
     let subscribe = Subscribe { filter: format!("{prefix}*"), queue: None, buffering: None };
-    let subscribed = subscribe_entry(inner, subscribe, true).await;
+    let is_for_replies = true;
+    let subscribed = subscribe_entry(inner, subscribe, is_for_replies).await;
     let mut state = lock(&inner.state);
     // After a reconnect the prefix is invalid, because it belongs to the previous session.
     if state.epoch != epoch {

@@ -226,6 +226,7 @@ impl Sealer {
         Ok(Sealed { envelope, id, recipients: recipients.to_vec() })
     }
 
+    /// Signs and encrypts a payload. Returns the new message id and the envelope. `request_id` is set for a reply.
     fn envelope(
         &self,
         subject: &Subject,
@@ -282,12 +283,12 @@ impl Sealer {
         &self,
         subject: Option<&str>,
         envelope: &[u8],
-        origin: agents::Arrival,
+        arrival: agents::Arrival,
     ) -> Result<Opened, OpenError> {
         let opened = self.unseal(envelope, |contents| match contents.answers {
             // Refuse a reply here. Otherwise a broker could replay it to the requester as an ordinary message.
             Some(_) => Err(OpenError::Reply),
-            None => self.senders.identify(&self.own.tenant, &contents.chain, contents.time, origin),
+            None => self.senders.identify(&self.own.tenant, &contents.chain, contents.time, arrival),
         })?;
         if let Some(subject) = subject
             && Subject::parse(&self.own.tenant, subject).as_ref() != Some(&opened.subject)

@@ -239,6 +239,7 @@ pub(crate) struct State {
     pub(crate) pending: HashMap<u64, Pending>,
     pub(crate) requests: HashMap<u64, OpenRequest>,
     pub(crate) unreached: UnreachedTotals,
+    /// Outage that caused the last request without responders, until the application takes it.
     pub(crate) cut_of_last_request: Option<Unreached>,
     pub(crate) pings: HashMap<u64, oneshot::Sender<()>>,
     /// Prefix of the reply subjects of this connection, without the request's number.
@@ -252,6 +253,7 @@ pub(crate) struct Inner {
     pub(crate) options: ConnectOptions,
     pub(crate) outbox: Outbox,
     pub(crate) state: Mutex<State>,
+    /// One permit for each `ctrl` or `bulk` publish that may be unacknowledged.
     pub(crate) in_flight: Semaphore,
     /// Wakes the publishers that wait for the window.
     pub(crate) window_freed: Notify,
@@ -436,8 +438,9 @@ impl Inner {
     /// Handles a pong: the response to a flush, or a report of a delay.
     pub(crate) fn on_pong(&self, token: u64) {
         let mut state = lock(&self.state);
-        let is_own_delay = token == PONG_IN_TRANSIT || (token == PONG_SENDING && !state.pending.is_empty());
-        if is_own_delay {
+        // A delay of the tenant's publishes counts as progress only while this client has a pending publish.
+        let is_progress = token == PONG_IN_TRANSIT || (token == PONG_SENDING && !state.pending.is_empty());
+        if is_progress {
             state.progress.note_transit();
         } else if let Some(waiter) = state.pings.remove(&token) {
             let _ = waiter.send(());
@@ -464,9 +467,11 @@ impl Inner {
         }
     }
 
+    /// Fails the publish, request or subscription that the broker has refused, and emits an event.
     pub(crate) fn denied(&self, body: control::Denied) {
         count(&self.counters.denied);
         let denied = Denied {
+            // On the wire, 0 means read access.
             access: if body.access == 0 { Access::Read } else { Access::Write },
             subject: body.subject,
             code: body.code,

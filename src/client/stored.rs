@@ -96,6 +96,7 @@ impl Streams {
 
     /// Returns the sequence and the time of a message, without its contents.
     pub(crate) async fn locate(&self, stream: &str, which: Value) -> Result<(u64, SystemTime), StreamError> {
+        // An offset beyond the end yields a part without contents.
         let part = self.part(stream, which, usize::MAX).await?;
         Ok((part.seq, parse_time(&part.time)?))
     }

@@ -135,6 +135,7 @@ pub struct Pull {
     timeout: Duration,
     remaining: usize,
     is_served: bool,
+    /// See [`Self::is_unanswered`].
     is_unanswered: bool,
 }
 
@@ -240,7 +241,8 @@ impl Streams {
     /// [`RequestError`] if the request cannot be sent.
     #[doc(hidden)]
     pub async fn request_many(&self, publish: Publish, replies_max: usize) -> Result<Replies, RequestError> {
-        self.client.open_request(publish, replies_max, self.deadline(), false).await
+        let is_for_home = false;
+        self.client.open_request(publish, replies_max, self.deadline(), is_for_home).await
     }
 
     /// Returns the subject of a request to this store, such as `$JS.plant.API.INFO` for `INFO`.
@@ -333,17 +335,22 @@ impl Streams {
     /// [`StreamError::Request`].
     pub async fn send(&self, mut publish: Publish) -> Result<Storing, StreamError> {
         publish.class.get_or_insert(Class::Bulk);
-        match (self.site_name(), is_of_bucket(&publish.subject)) {
-            (None, _) | (Some(SiteName::HOME), true) => {}
-            (Some(_), true) => publish.subject = self.api_subject(&publish.subject),
-            (Some(site), false) => {
+        let is_for_bucket = is_of_bucket(&publish.subject);
+        match self.site_name() {
+            None => {}
+            Some(SiteName::HOME) if is_for_bucket => {}
+            // A change to a site's bucket is routed by the site's API prefix, so it works from any broker.
+            Some(_) if is_for_bucket => publish.subject = self.api_subject(&publish.subject),
+            // The header makes every other store refuse the message.
+            Some(site) => {
                 publish.headers.add(EXPECTED_SITE_HEADER, site).map_err(|error| bad_request(error.to_string()))?;
             }
         }
         if self.is_patient {
             self.client.pace(&publish).await;
         }
-        Ok(Storing(self.client.open_request(publish, 1, self.deadline(), true).await?))
+        let is_for_home = true;
+        Ok(Storing(self.client.open_request(publish, 1, self.deadline(), is_for_home).await?))
     }
 
     /// Asks a consumer for up to `batch` messages. The pull waits up to `wait` for the first message, and then ends as
@@ -358,7 +365,8 @@ impl Streams {
         let bytes = self.client.inner().options.buffering.bytes_max / 2;
         let body = json!({ "batch": batch, "max_bytes": bytes, "no_wait": true, "expires": nanos(wait) });
         let publish = control(self.api_subject(&format!("CONSUMER.MSG.NEXT.{stream}.{consumer}")), body.to_string());
-        let replies = self.client.open_request(publish, batch, self.deadline().delayed(wait), false).await?;
+        let is_for_home = false;
+        let replies = self.client.open_request(publish, batch, self.deadline().delayed(wait), is_for_home).await?;
         Ok(Pull { replies, timeout: self.timeout, remaining: batch, is_served: false, is_unanswered: false })
     }
 
@@ -386,6 +394,7 @@ impl Streams {
         let _ = publish.headers.add("Glocal-Tell", "stale");
         match self.request(publish).await?.status() {
             None => Ok(()),
+            // 409 (conflict) is the report that the header requests.
             Some((409, _)) => Err(StreamError::Stale),
             Some((code, text)) => Err(StreamError::Status { code, text: text.to_owned() }),
         }
@@ -482,6 +491,7 @@ impl Pull {
         self.is_unanswered = message.headers().value("Glocal-Unanswered").is_some();
         let (code, text) = message.status().ok_or(StreamError::Malformed)?;
         match (code, StatusLine::of(code, text)) {
+            // No message is available (404), or the pull has expired (408).
             (404 | 408, _) => Ok(None),
             // Before the first message this status is an error: the next message would never fit a pull.
             (_, Some(StatusLine::MaxBytes | StatusLine::BatchCompleted)) if self.is_served => Ok(None),
@@ -537,6 +547,7 @@ impl<'a> Lease<'a> {
         // A reader parses each delivery several times, and `str::split` is slow for short tokens.
         let mut tokens = Tokens::of(rest);
         let store = if is_long { tokens.next()? } else { SiteName::HOME };
+        // Skip the account of the long form before the stream, and the consumer's name after it.
         let stream = tokens.nth(usize::from(is_long))?;
         let mut numbers = tokens.skip(1).map(str::parse::<u64>);
         let mut next = || numbers.next()?.ok();

@@ -51,7 +51,8 @@ impl Client {
     /// # Errors
     /// [`SubscribeError`].
     pub async fn subscribe_with(&self, subscribe: Subscribe) -> Result<Subscription, SubscribeError> {
-        let entry = subscribe_entry(self.inner(), subscribe, false).await?;
+        let is_for_replies = false;
+        let entry = subscribe_entry(self.inner(), subscribe, is_for_replies).await?;
         Ok(Subscription { entry, client: self.clone() })
     }
 }

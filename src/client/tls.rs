@@ -197,6 +197,26 @@ impl BrokerVerifier {
         }
         Ok(node)
     }
+
+    /// Records the full reason of a refusal for the caller of the dial. Returns the error from which rustls chooses its
+    /// alert.
+    fn record_refusal(&self, refusal: ServerError, leaf: &CertificateDer<'_>) -> CertificateError {
+        // A middlebox may present its own CA certificate, which fails the usage check before its issuer is checked.
+        let may_be_foreign = [ServerError::Untrusted, ServerError::Usage].contains(&refusal);
+        let foreign = if may_be_foreign { Foreign::of(leaf) } else { None };
+        let alert = match (&foreign, &refusal) {
+            (Some(foreign), _) => CertificateError::from(foreign.clone()),
+            (None, ServerError::Certificate(Deny::CertUntrusted)) => CertificateError::UnknownIssuer,
+            (None, ServerError::Certificate(Deny::CertExpired)) => CertificateError::Expired,
+            (None, ServerError::Certificate(Deny::CertNotYetValid)) => CertificateError::NotValidYet,
+            (None, ServerError::Certificate(Deny::CertUsage)) => CertificateError::InvalidPurpose,
+            (None, _) => CertificateError::ApplicationVerificationFailure,
+        };
+
+        let for_other_hosts = if matches!(refusal, ServerError::Host(_)) { Some(leaf.to_vec()) } else { None };
+        *lock(&self.outcome) = Outcome { refusal: Some(refusal), node: None, for_other_hosts, foreign };
+        alert
+    }
 }
 
 impl ServerCertVerifier for BrokerVerifier {
@@ -215,28 +235,7 @@ impl ServerCertVerifier for BrokerVerifier {
                 *lock(&self.outcome) = Outcome { node: Some(node), ..Outcome::default() };
                 Ok(ServerCertVerified::assertion())
             }
-            Err(refusal) => {
-                // A middlebox may present its own CA certificate, which fails the usage check before its issuer is
-                // checked.
-                let may_be_foreign = [ServerError::Untrusted, ServerError::Usage].contains(&refusal);
-                let foreign = if may_be_foreign { Foreign::of(end_entity) } else { None };
-                // rustls gets only the reason for its alert. The full reason is kept for the caller of the dial.
-                let alert = match &refusal {
-                    ServerError::Certificate(Deny::CertUntrusted) => CertificateError::UnknownIssuer,
-                    ServerError::Certificate(Deny::CertExpired) => CertificateError::Expired,
-                    ServerError::Certificate(Deny::CertNotYetValid) => CertificateError::NotValidYet,
-                    ServerError::Certificate(Deny::CertUsage) => CertificateError::InvalidPurpose,
-                    _ => CertificateError::ApplicationVerificationFailure,
-                };
-                let alert = match &foreign {
-                    Some(foreign) => CertificateError::from(foreign.clone()),
-                    None => alert,
-                };
-                let for_other_hosts =
-                    if matches!(refusal, ServerError::Host(_)) { Some(end_entity.to_vec()) } else { None };
-                *lock(&self.outcome) = Outcome { refusal: Some(refusal), node: None, for_other_hosts, foreign };
-                Err(rustls::Error::InvalidCertificate(alert))
-            }
+            Err(refusal) => Err(rustls::Error::InvalidCertificate(self.record_refusal(refusal, end_entity))),
         }
     }
 

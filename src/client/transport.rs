@@ -223,7 +223,7 @@ fn quic_refusal(address: &Address, tls: &TlsConfig, error: &ConnectionError) -> 
             let source = io::Error::from(io::ErrorKind::TimedOut);
             return ConnectError::Unreachable { address: address.clone(), source };
         }
-        _ => 0,
+        _ => return ConnectError::Handshake { address: address.clone(), reason: error.to_string() },
     };
     match code.checked_sub(QUIC_CRYPTO_ERROR).and_then(|alert| u8::try_from(alert).ok()) {
         Some(alert) => alert_refusal(address, AlertDescription::from(alert)),

@@ -16,6 +16,9 @@ const BULK_WINDOW_BYTES_MIN: usize = 384 * 1024;
 /// Round-trip time of an acknowledgement above which the window shrinks.
 const PROMPT: Duration = Duration::from_secs(2);
 
+/// The window grows only while its growth is at most this multiple of the bytes in flight.
+const GROWN_PER_USED_MAX: usize = 4;
+
 /// Congestion window of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
@@ -39,9 +42,8 @@ impl Window {
     }
 
     pub(crate) fn acknowledge(&mut self, bytes: usize, round_trip: Duration) {
-        // Grow only if at least a quarter of the grown window is in use. A mostly idle window reveals nothing about the
-        // path.
-        let is_used = 4 * self.used_bytes >= self.grown_bytes;
+        // A mostly idle window reveals nothing about the path, so it does not grow.
+        let is_used = GROWN_PER_USED_MAX * self.used_bytes >= self.grown_bytes;
         self.used_bytes = self.used_bytes.saturating_sub(bytes);
         self.is_stalled = false;
         if round_trip > PROMPT {

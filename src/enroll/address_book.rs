@@ -56,18 +56,18 @@ impl AddressBook {
         let agent = NodeId::parse(name)
             .map_err(|_| EnrollError::Recipient(format!("'{}' is not <region>/<name>", name.escape_debug())))?;
         let now = crate::now();
-        if let Some(known) = self.known().get(&agent)
-            && known.is_fresh(now)
+        if let Some(entry) = self.known().get(&agent)
+            && entry.is_fresh(now)
         {
-            return Ok(known.recipients.clone());
+            return Ok(entry.recipients.clone());
         }
         let recipients = self.ask(&agent).await?;
-        let mut known = self.known();
-        if known.len() >= ADDRESS_BOOK_NAMES_MAX {
-            known.retain(|_, known| known.is_fresh(now));
+        let mut cache = self.known();
+        if cache.len() >= ADDRESS_BOOK_NAMES_MAX {
+            cache.retain(|_, entry| entry.is_fresh(now));
         }
-        if known.len() < ADDRESS_BOOK_NAMES_MAX {
-            known.insert(agent, Known { asked: now, recipients: recipients.clone() });
+        if cache.len() < ADDRESS_BOOK_NAMES_MAX {
+            cache.insert(agent, Known { asked: now, recipients: recipients.clone() });
         }
         Ok(recipients)
     }
@@ -87,15 +87,16 @@ impl AddressBook {
     }
 }
 
-fn recipients(answer: &api::Certificates, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Recipient>, EnrollError> {
+/// Converts the controller's response to recipients, and checks that each certificate names the requested client.
+fn recipients(response: &api::Certificates, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Recipient>, EnrollError> {
     let bad_response = |text: &str| EnrollError::BadAnswer(text.to_owned());
-    if !(1..=AGENT_KEYS_MAX).contains(&answer.certificates.len()) {
+    if !(1..=AGENT_KEYS_MAX).contains(&response.certificates.len()) {
         return Err(bad_response("it has no certificate, or too many"));
     }
 
     let expected_identity = format!("{tenant}/{agent}");
     let mut recipients = Vec::new();
-    for pem in &answer.certificates {
+    for pem in &response.certificates {
         let leaf = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| bad_response("it is not PEM"))?;
         let recipient = Recipient::from_der(&leaf).map_err(|error| EnrollError::Recipient(error.to_string()))?;
         if recipient.agent().to_string() != expected_identity {

@@ -109,12 +109,14 @@ impl Authorities {
         self.certificates.iter().filter(|certificate| !is_of_root(certificate) && !is_self_signed(certificate))
     }
 
+    /// Returns the verified successors of the roots `own` that are not yet among them.
     fn new_roots(&self, own: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
         let mut new = self.succession(own);
         new.retain(|root| is_self_signed(root) && own.iter().all(|known| key_of(known) != key_of(root)));
         new
     }
 
+    /// Returns true if `root` has signed a successor, and the controller no longer lists it.
     fn has_retired(&self, root: &CertificateDer<'_>) -> bool {
         let is_listed = self.roots().iter().any(|listed| key_of(listed) == key_of(root));
         !is_listed && self.succession(std::slice::from_ref(root)).iter().any(is_self_signed)

@@ -9,8 +9,8 @@ use rustls_pki_types::CertificateDer;
 
 use crate::{EnrollError, est};
 
-/// The renewal time is delayed by a random jitter of up to `lifetime / JITTER_PART`, so that devices that joined
-/// together do not renew together.
+/// The renewal time is delayed by a random jitter of up to the lifetime divided by this number, so that devices that
+/// joined together do not renew together.
 const JITTER_PART: i64 = 30;
 
 /// A leaf with the CAs above it.
@@ -112,12 +112,16 @@ impl Chain {
     }
 }
 
+/// Returns the time at which a third of the leaf's lifetime remains, delayed by the jitter.
 fn renewal_time(leaf: &LeafName) -> UnixTime {
+    const BYTE_VALUES: i64 = 256;
+    const REMAINING_DIVISOR: i64 = 3;
+
     let lifetime = leaf.not_after.0.saturating_sub(leaf.not_before.0);
     // Derive the jitter from the random serial number, so that every process computes the same time.
-    let share = i64::from(leaf.serial.last().copied().unwrap_or(0));
-    let jitter = lifetime / JITTER_PART * share / 256;
-    UnixTime(leaf.not_after.0 - lifetime / 3 + jitter)
+    let random_byte = i64::from(leaf.serial.last().copied().unwrap_or(0));
+    let jitter = lifetime / JITTER_PART * random_byte / BYTE_VALUES;
+    UnixTime(leaf.not_after.0 - lifetime / REMAINING_DIVISOR + jitter)
 }
 
 pub(crate) fn to_pem(der: &[u8]) -> String {

@@ -98,6 +98,7 @@ pub(crate) fn request(key: &rcgen::KeyPair) -> Result<String, rcgen::Error> {
 /// Encodes certificates as signed data without a signer (RFC 5652 section 5.2).
 #[must_use]
 pub fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
+    // The DER encoding of the INTEGER 1.
     let version = [0x02, 1, 1].to_vec();
     let no_content = der(SEQUENCE, &der(OBJECT_IDENTIFIER, &DATA));
     let certificates: Vec<u8> = certificates.iter().flat_map(|certificate| certificate.iter().copied()).collect();

@@ -23,6 +23,7 @@ const EXPIRED_PAUSE_SECONDS_MAX: i64 = 15;
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Pauses of a client whose certificate is still valid.
 const USUAL_PAUSES_S: Backoff<i64> = Backoff { first: 1, longest: RENEWAL_PAUSE_SECONDS_MAX };
 /// Pauses of a client that cannot connect until its certificate is renewed.
 const URGENT_PAUSES_S: Backoff<i64> = Backoff { first: 1, longest: EXPIRED_PAUSE_SECONDS_MAX };
@@ -72,19 +73,20 @@ pub async fn keep_renewed(options: ConnectOptions) {
 /// receiver. The future completes when that channel closes.
 pub async fn renew_when_refused(options: ConnectOptions, mut events: Receiver<Event>) {
     let mut pause_s = 1;
-    let mut is_refused = false;
+    let mut needs_retry = false;
     loop {
         let event = tokio::select! {
-            event = events.recv() => Some(event),
-            () = sleep_until(in_seconds(pause_s)), if is_refused => None,
-        };
+                    event = events.recv() => Some(event),
+        () = sleep_until(in_seconds(pause_s)), if needs_retry => None,
+                };
         match event {
             Some(Err(RecvError::Closed)) => return,
-            Some(Ok(Event::Connected { .. })) => is_refused = false,
+            Some(Ok(Event::Connected { .. })) => needs_retry = false,
+            // `None` means that the pause before a retry is over.
             Some(Ok(Event::Refused { .. })) | None => {
                 let failure = follow_rekey(&options).await.err();
-                is_refused = failure.as_ref().is_some_and(EnrollError::is_transient);
-                pause_s = if is_refused { URGENT_PAUSES_S.after(pause_s) } else { 1 };
+                needs_retry = failure.as_ref().is_some_and(EnrollError::is_transient);
+                pause_s = if needs_retry { URGENT_PAUSES_S.after(pause_s) } else { 1 };
                 if let Some(error @ EnrollError::Refused(_)) = failure {
                     tracing::warn!("the certificate was not renewed: {error}");
                 }
@@ -135,6 +137,17 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
         _ => {}
     }
 
+    renew_due_chain(options, path, &chain, &waiting).await
+}
+
+/// Requests a successor of `chain`, and installs it at `path`. A successor that is not valid yet goes to `waiting`
+/// instead, if that is possible.
+async fn renew_due_chain(
+    options: &ConnectOptions,
+    path: &Path,
+    chain: &Chain,
+    waiting: &Waiting,
+) -> Result<Renewal, EnrollError> {
     check_writable(path)?;
     let new = match request_certificate(&Controller::of(options)?, options).await {
         Err(error @ EnrollError::Untrusted { .. }) => {
@@ -143,11 +156,11 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
         result => result?,
     };
     let now = crate::now();
-    let checked = check_start(&chain, &new, now);
-    if now < new.name().not_before && (checked.is_err() || can_wait_for(&chain, &new)) {
+    let checked = check_start(chain, &new, now);
+    if now < new.name().not_before && (checked.is_err() || can_wait_for(chain, &new)) {
         // If the successor cannot be stored, for example in a read-only directory, waiting is impossible. The code
         // below then either fails or installs it now.
-        let kept = waiting.keep(&chain, &new, now);
+        let kept = waiting.keep(chain, &new, now);
         if checked.is_ok()
             && let Ok(next) = kept
         {
@@ -156,7 +169,7 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
     }
     checked?;
     let new = install(path, new)?;
-    Ok(Renewal::Renewed(after_new_issuer(options, &chain, new).await))
+    Ok(Renewal::Renewed(after_new_issuer(options, chain, new).await))
 }
 
 /// Returns true if brokers will accept `old` until `new` becomes valid, even if this machine's clock is the wrong one.
@@ -254,6 +267,7 @@ async fn follow_rekey(options: &ConnectOptions) -> Result<Option<Chain>, EnrollE
     follow(options, &Authorities::fetch(&Controller::of(options)?, options).await?).await
 }
 
+/// Like [`follow_rekey`], with CA certificates that were already fetched.
 async fn follow(options: &ConnectOptions, authorities: &Authorities) -> Result<Option<Chain>, EnrollError> {
     // Defer an error in storing the roots, and renew anyway. Brokers still serve a client that has only the previous
     // root.

@@ -1,5 +1,5 @@
-//! Retries a command's calls to a controller that is unreachable or not ready. The callback `tell` receives each new
-//! reason for a retry.
+//! Retries a command's calls to a controller that is unreachable or not ready. The callback `on_retry` receives each
+//! new reason for a retry.
 
 use std::time::{Duration, Instant};
 
@@ -17,23 +17,23 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Retries a call while the controller is unreachable or not ready.
 pub fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
-    tell: fn(&str),
+    on_retry: fn(&str),
 ) -> impl Future<Output = Result<T, EnrollError>> {
-    repeat(call, TIMEOUT, tell)
+    repeat(call, TIMEOUT, on_retry)
 }
 
 /// Retries a call while the controller responds that it is not ready. Fails at once if the controller is unreachable.
 pub fn when_ready<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
-    tell: fn(&str),
+    on_retry: fn(&str),
 ) -> impl Future<Output = Result<T, EnrollError>> {
-    repeat(call, Duration::ZERO, tell)
+    repeat(call, Duration::ZERO, on_retry)
 }
 
 async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
-    out_of_reach: Duration,
-    tell: fn(&str),
+    unreachable_timeout: Duration,
+    on_retry: fn(&str),
 ) -> Result<T, EnrollError> {
     let began = Instant::now();
     let mut last_reason = String::new();
@@ -42,7 +42,7 @@ async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        let timeout = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_TIMEOUT } else { out_of_reach };
+        let timeout = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_TIMEOUT } else { unreachable_timeout };
         let is_permanent = !error.is_transient() || error.obstacle().is_some_and(DialError::is_lasting);
         if is_permanent || began.elapsed() > timeout {
             return Err(error);
@@ -50,7 +50,7 @@ async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
 
         if last_reason != error.to_string() {
             last_reason = error.to_string();
-            tell(&format!("{last_reason}; trying for {} s", timeout.as_secs()));
+            on_retry(&format!("{last_reason}; trying for {} s", timeout.as_secs()));
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -120,6 +120,7 @@ impl FromStr for Token {
         let mut found = Err(TokenError::NoToken);
         // Ignore the case of the prefix, because phones capitalise the first letter of a message.
         for (start, _) in pasted.text.to_ascii_lowercase().match_indices(PREFIX) {
+            // A valid token takes precedence over errors, and a specific error over `NoToken`.
             match (&found, token_at(&pasted, start + PREFIX.len())) {
                 (Ok(first), Ok(next)) if *first != next => return Err(TokenError::Several),
                 (Ok(_), _) | (_, Err(TokenError::NoToken)) => {}
@@ -132,7 +133,10 @@ impl FromStr for Token {
 
 /// Parses the token whose version is at `start`.
 fn token_at(pasted: &Pasted, start: usize) -> Result<Token, TokenError> {
-    let mut parts = pasted.text.get(start..).unwrap_or_default().splitn(5, ',');
+    // The version, the address, the region, the pin, and the secret with the rest of the text.
+    const PARTS: usize = 5;
+
+    let mut parts = pasted.text.get(start..).unwrap_or_default().splitn(PARTS, ',');
     let version = parts.next().unwrap_or_default();
     if version != VERSION {
         let is_later = version.parse::<u32>().is_ok_and(|version| version > 1) && parts.next().is_some();

@@ -134,7 +134,8 @@ impl World {
         let filter = format!("{}*", client.inbox);
         let sub = subscription(filter.clone(), Some(view.tenant));
         let sub = Subscription { local_only: true, ..sub };
-        let sid = client.subscribe(&filter, &sub, false);
+        let is_refused = false;
+        let sid = client.subscribe(&filter, &sub, is_refused);
         view.subs.insert(sid, sub);
         Ok(())
     }
@@ -174,7 +175,8 @@ impl World {
     /// Subscribes a client to the filter `text`. `sub` is the same subscription for the oracle.
     pub(crate) fn subscribe_to(&mut self, number: u32, text: &str, sub: Subscription) {
         let Some(client) = self.clients.get_mut(&number) else { return };
-        let sid = client.subscribe(text, &sub, false);
+        let is_refused = false;
+        let sid = client.subscribe(text, &sub, is_refused);
         if let Some(view) = self.oracle.clients.get_mut(&number) {
             view.subs.insert(sid, sub);
         }
@@ -189,6 +191,7 @@ impl World {
         self.end(number, sid, max);
     }
 
+    /// Unsubscribes at once, or after `max` deliveries.
     fn end(&mut self, number: u32, sid: u32, max: Option<u64>) {
         let Some(view) = self.oracle.clients.get_mut(&number) else { return };
         let Some((client, sub)) = self.clients.get_mut(&number).zip(view.subs.get_mut(&sid)) else { return };
@@ -231,6 +234,7 @@ impl World {
         let own = view.tenant;
         let superuser = view.superuser;
         let mut tenant = if superuser { self.random.below(self.plan.tenants.len()) } else { own };
+        // Some messages are published under a grant, to the tenant that has given it.
         if !superuser && !request && self.random.chance(20) {
             tenant = self.plan.grantor(own);
             raw = format!("c.{raw}");
@@ -246,6 +250,7 @@ impl World {
         } else {
             String::new()
         };
+        // Most payloads are small. Of twenty, three are medium and one is large.
         let payload_bytes = match self.random.below(20) {
             0 => self.random.between(4_000, 60_000),
             1..4 => self.random.between(200, 4_000),
@@ -253,7 +258,8 @@ impl World {
         };
         let numbered = self.random.chance(50);
         let publish = Publish { name: &name, class, reply: &reply, payload_bytes, numbered };
-        self.publish(number, &publish, tenant, &raw, false);
+        let is_refused = false;
+        self.publish(number, &publish, tenant, &raw, is_refused);
     }
 
     /// Sends a publish or a subscription that policy must refuse.
@@ -266,6 +272,8 @@ impl World {
         let other = (own + 1 + self.random.below(self.plan.tenants.len() - 1)) % self.plan.tenants.len();
         let (own_id, id) = (&self.plan.tenants[own], &self.plan.tenants[other]);
         let raw = "a";
+        let is_refused = true;
+        // Each attempt names another tenant, hides such a name after a comma, or uses a reserved subject or filter.
         if self.random.chance(50) {
             let name = match self.random.below(3) {
                 0 => format!("T.{id}.live.{raw}"),
@@ -273,7 +281,7 @@ impl World {
                 _ => format!("T.{own_id}.ctrl.advisory.x"),
             };
             let publish = Publish { name: &name, class: Class::Live, reply: "", payload_bytes: 30, numbered: true };
-            self.publish(number, &publish, other, raw, true);
+            self.publish(number, &publish, other, raw, is_refused);
         } else {
             let text = match self.random.below(3) {
                 0 => format!("T.{id}.>"),
@@ -281,7 +289,7 @@ impl World {
                 _ => format!("T.{own_id}.live.a,T.{id}.live.a"),
             };
             if let Some(client) = self.clients.get_mut(&number) {
-                client.subscribe(&text, &subscription(String::new(), None), true);
+                client.subscribe(&text, &subscription(String::new(), None), is_refused);
             }
         }
     }
@@ -342,16 +350,17 @@ impl World {
             return;
         }
         let planned = self.plan.edges[edge].clone();
-        let runs = |node: &usize| self.brokers[*node].is_some() && !self.active_faults.is_frozen(*node, self.now);
-        let alive = planned.ends.iter().all(runs) && !(0..2).any(|side| self.active_faults.is_dark(edge, side));
-        if !alive {
+        let is_running = |node: &usize| self.brokers[*node].is_some() && !self.active_faults.is_frozen(*node, self.now);
+        let can_connect =
+            planned.ends.iter().all(is_running) && !(0..2).any(|side| self.active_faults.is_dark(edge, side));
+        if !can_connect {
             return;
         }
         self.remove_bridge(edge);
         let number = self.next_bridge;
         self.next_bridge += 1;
-        let mut up = || self.now.plus_millis(self.random.between(1, 40) as u64);
-        let bridge = Bridge::new(number, &self.plan, &planned, [up(), up()]);
+        let mut handshake_end = || self.now.plus_millis(self.random.between(1, 40) as u64);
+        let bridge = Bridge::new(number, &self.plan, &planned, [handshake_end(), handshake_end()]);
         self.bridges[edge] = Some(bridge);
     }
 

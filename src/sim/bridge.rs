@@ -131,8 +131,8 @@ impl Bridge {
         pair(&mut self.ends, side)
     }
 
-    /// Transmits writes of one end to the other. They arrive after `delay_micros`, in order within each stream. Fails
-    /// if a message must not cross this edge.
+    /// Transmits writes of one end to the other, and returns their size in bytes. They arrive after `delay_micros`, in
+    /// order within each stream. Fails if a message must not cross this edge.
     pub(crate) fn carry(
         &mut self,
         side: usize,

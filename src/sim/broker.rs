@@ -76,10 +76,7 @@ impl Broker {
         for link in shared.links().iter() {
             link.inbox().with(|lanes| lanes.agree(&tenants, Time::default()));
         }
-        let todo = VecDeque::new();
-        let held = Vec::new();
-        let follow = Time::default();
-        Some(Self { shared, driver, tenants, todo, held, follow, edges })
+        Some(Self { shared, driver, tenants, todo: VecDeque::new(), held: Vec::new(), follow: Time::default(), edges })
     }
 
     /// Processes the output of a bridge's reader.
@@ -140,8 +137,8 @@ pub(crate) fn incoming(shared: &Arc<Shared>, link: &Link) -> Option<Arc<Incoming
 
 /// Decodes a frame of a bridge's control stream.
 pub(crate) fn decode_control(frame: &[u8]) -> Option<Control> {
-    // The kind byte follows the frame's 4-byte length.
-    let (kind, body) = frame.get(4).zip(frame.get(CONTROL_HEAD_BYTES..))?;
+    // The kind byte follows the frame's length.
+    let (kind, body) = frame.get(size_of::<u32>()).zip(frame.get(CONTROL_HEAD_BYTES..))?;
     Control::decode(*kind, body, CONTROL_BYTES_MAX).ok()?
 }
 

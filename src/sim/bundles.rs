@@ -42,6 +42,18 @@ mod steady;
 const LONGEST_WAY_MS: usize = 120;
 /// Number of random events for each seed.
 const STEPS: usize = 400;
+/// Length of a step without events, in milliseconds.
+const IDLE_STEP_MS: u64 = 100;
+/// Idle steps in which the last bundle reaches all brokers.
+const STEPS_AFTER_LAST_BUNDLE: usize = 400;
+/// Idle steps in which all ends agree after their configurations have changed.
+const STEPS_AFTER_RECONFIGURATION: usize = 150;
+/// Idle steps between the installations of two brokers' own files.
+const STEPS_BETWEEN_FILES: usize = 5;
+/// Idle steps after the last of these installations.
+const STEPS_AFTER_FILES: usize = 100;
+/// Time beyond a round trip for which a sender may still use an outdated allowed set, in milliseconds.
+const NOTIFICATION_MARGIN_MS: u64 = 200;
 
 /// Statistics of one seed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -118,21 +130,27 @@ pub fn run(seed: u64) -> Result<Statistics, Violation> {
         world.pump()?;
     }
     // One more version repairs all effects of false frames and of second heads with the same version.
-    world.sign(false);
+    let is_twin = false;
+    world.sign(is_twin);
     let first = world.random.below(world.nodes.len());
     world.hand(first, first);
-    world.rest(400)?;
-    world.check(false)?;
+    world.rest(STEPS_AFTER_LAST_BUNDLE)?;
+    let mut all_have_own_file = false;
+    world.check(all_have_own_file)?;
+
     world.allow_all();
-    world.rest(150)?;
-    world.check(false)?;
+    world.rest(STEPS_AFTER_RECONFIGURATION)?;
+    world.check(all_have_own_file)?;
+
     // Every broker now gets its own file.
-    for node in 0..world.nodes.len() {
-        world.hand((first + node) % world.nodes.len(), (first + node) % world.nodes.len());
-        world.rest(5)?;
+    for offset in 0..world.nodes.len() {
+        let node = (first + offset) % world.nodes.len();
+        world.hand(node, node);
+        world.rest(STEPS_BETWEEN_FILES)?;
     }
-    world.rest(100)?;
-    world.check(true)?;
+    all_have_own_file = true;
+    world.rest(STEPS_AFTER_FILES)?;
+    world.check(all_have_own_file)?;
     Ok(world.statistics)
 }
 
@@ -217,13 +235,14 @@ impl World {
     /// Lets time pass without new actions.
     fn rest(&mut self, steps: usize) -> Result<(), Violation> {
         for _ in 0..steps {
-            self.now = self.now.plus_millis(100);
+            self.now = self.now.plus_millis(IDLE_STEP_MS);
             self.pump()?;
         }
         Ok(())
     }
 
-    /// Offers a verified head to a broker, as a node does. Returns true if the broker accepted it.
+    /// Offers a verified head to a broker, as a node does. `complete` is true for the broker's own file, which has all
+    /// its sections. Returns true if the broker accepted the head.
     fn offer(&mut self, node: usize, signed: SignedHead, pieces: Vec<EncodedSection>, complete: bool) -> bool {
         let holding = &self.holdings[node];
         let standing = holding.standing(&signed.head, &signed.digest);
@@ -231,21 +250,19 @@ impl World {
         if standing != HeadRelation::Newer && !has_more {
             return false;
         }
-        match holding.renewed(signed, pieces, complete, self.date()) {
-            Ok(next) => self.hold(node, next, complete),
-            Err(_) => false,
-        }
+        let Ok(next) = holding.renewed(signed, pieces, complete, self.date()) else { return false };
+        self.hold(node, next, complete);
+        true
     }
 
-    /// Makes `next` the broker's bundle, and updates its ends of all edges. Always returns true.
-    fn hold(&mut self, node: usize, next: HeldBundle, complete: bool) -> bool {
+    /// Makes `next` the broker's bundle, and updates its ends of all edges.
+    fn hold(&mut self, node: usize, next: HeldBundle, complete: bool) {
         self.watch(node, &next, complete);
         self.holdings[node] = next;
         self.revisions[node] += 1;
         for edge in 0..self.edges.len() {
             self.look(edge, node);
         }
-        true
     }
 
     /// Returns the tenants that a broker's bundle and configuration allow on an edge.
@@ -497,16 +514,7 @@ impl World {
         let edge = &mut self.edges[number];
         let node = edge.node(side);
         if is_head {
-            let verified = Envelope::decode(&bytes)
-                .ok()
-                .filter(|envelope| digest(&envelope.head) == asked && signature(&envelope.head) == envelope.signature);
-            let signed = verified.and_then(|envelope| {
-                let head = decode_head(&envelope.head).ok()?;
-                let bytes = Bytes::from(envelope.head);
-                let signature = Bytes::from(envelope.signature);
-                let certificate = Bytes::from(envelope.bundle_key_cert);
-                Some(SignedHead { head, digest: asked, bytes, signature, certificate })
-            });
+            let signed = verify_head(&bytes, asked);
             if !signed.is_some_and(|signed| self.offer(node, signed, Vec::new(), false)) {
                 self.edges[number].bridge[side].gossip.reject(asked, self.now);
             }
@@ -543,7 +551,7 @@ impl World {
             }
             // A refusal is valid only if the allowed set shrank before the sender could have been notified.
             let narrowed = end.narrowed.get(&tenant).copied();
-            let known_by = narrowed.map(|at| at.plus_millis(2 * LONGEST_WAY_MS as u64 + 200));
+            let known_by = narrowed.map(|at| at.plus_millis(2 * LONGEST_WAY_MS as u64 + NOTIFICATION_MARGIN_MS));
             ensure!(
                 known_by.is_some_and(|at| sent <= at),
                 "edge {number} refuses {tenant:?}, sent at {sent:?}, narrowed at {narrowed:?}"
@@ -584,6 +592,21 @@ impl End {
             self.control.push_back((earliest.max(at), frame));
         }
     }
+}
+
+/// Decodes a received head. Returns `None` unless it has the requested digest and the fabric's signature.
+fn verify_head(bytes: &Bytes, requested: [u8; 32]) -> Option<SignedHead> {
+    let envelope = Envelope::decode(bytes).ok()?;
+    if digest(&envelope.head) != requested || signature(&envelope.head) != envelope.signature {
+        return None;
+    }
+    Some(SignedHead {
+        head: decode_head(&envelope.head).ok()?,
+        digest: requested,
+        bytes: Bytes::from(envelope.head),
+        signature: Bytes::from(envelope.signature),
+        certificate: Bytes::from(envelope.bundle_key_cert),
+    })
 }
 
 fn name(number: usize) -> Label {

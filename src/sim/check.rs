@@ -1,13 +1,15 @@
 //! Checks the invariants that hold once the simulation is idle: every routing table is correct, all queues are empty,
-//! and all messages are accounted for.
+//! and all messages are accounted for. The module also runs the simulation until it is idle.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::delivery::loss_report::Sent;
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::interest::Interest;
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::name::TenantId;
 use glocal_core::name::{Class, ClassSet, QueueGroup, RawFilter, RawName};
 use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::tenant::Tenant;
@@ -71,13 +73,18 @@ impl World {
                 self.now = self.now.max(next);
             }
         }
+        Err(self.not_at_rest())
+    }
+
+    /// Returns the violation for a simulation that does not come to rest, with the parts that are still busy.
+    fn not_at_rest(&self) -> Violation {
         let what = self.first_busy_part().unwrap_or_else(|| "brokers want what others have not told".to_owned());
-        let kept = |(node, broker): (usize, &Option<Broker>)| {
+        let describe_kept = |(node, broker): (usize, &Option<Broker>)| {
             let text = broker.as_ref().filter(|b| !b.shared.reliable.is_idle())?.shared.reliable.to_string();
             Some(format!("; node {node} keeps messages: {text}"))
         };
-        let kept: String = self.brokers.iter().enumerate().filter_map(kept).collect();
-        Err(Violation(format!("the world does not come to rest: {what}{kept}")))
+        let kept: String = self.brokers.iter().enumerate().filter_map(describe_kept).collect();
+        Violation(format!("the world does not come to rest: {what}{kept}"))
     }
 
     fn is_idle(&self) -> bool {
@@ -144,40 +151,64 @@ impl World {
     /// Checks that, in `live` and `tele`, the origin broker has the correct count of arrived copies, and counts each
     /// lost copy once.
     fn check_loss_reports(&self) -> Result<(), Violation> {
-        let live = || self.brokers.iter().enumerate().filter_map(|(node, broker)| Some((node, broker.as_ref()?)));
-        for ((node, broker), tenant) in live().flat_map(|from| self.plan.tenants.iter().map(move |id| (from, id))) {
-            let Some(held) = broker.tenants.by_id(tenant.as_str()) else { continue };
-            for class in glocal_core::delivery::loss_report::CLASSES {
-                let mut lost = 0;
-                let others = || live().filter(|(far, _)| *far != node);
-                for (held, (far, other)) in held.handles().flat_map(|held| others().map(move |other| (held, other))) {
-                    let index = |node| BrokerIndex(u32::try_from(node).unwrap_or(u32::MAX));
-                    let of = |sent: &mut std::collections::BTreeMap<_, glocal_core::delivery::loss_report::Sent>| {
-                        sent.get(&index(far)).map(glocal_core::delivery::loss_report::Sent::account)
-                    };
-                    let Some((copies, arrived, missing)) = held.loss_reports().sent(class, of).flatten() else {
-                        continue;
-                    };
-                    lost += missing;
-                    let place = format!("node {node}, {tenant}, {}, to node {far}", class.as_str());
-                    ensure!(copies <= arrived + missing, "{place}: {copies} copies, {arrived} arrived, {missing} lost");
-                    // The counts are exact only if the target broker has never restarted.
-                    let exact = self.incarnations.get(far) == Some(&1);
-                    let there = other
-                        .tenants
-                        .by_key(held.key())
-                        .map(|tenant| tenant.loss_reports().received(class, index(node), broker.shared.incarnation()));
-                    ensure!(!exact || there == Some(arrived), "{place}: {arrived} arrived, {there:?} say they");
+        for (node, broker) in self.running_brokers() {
+            for tenant in &self.plan.tenants {
+                let Some(held) = broker.tenants.by_id(tenant.as_str()) else { continue };
+                for class in glocal_core::delivery::loss_report::CLASSES {
+                    let mut lost = 0;
+                    for handle in held.handles() {
+                        lost += self.check_sent_copies(node, broker, handle, tenant, class)?;
+                    }
+                    let counted = held.counters().class(class).lost.value();
                     ensure!(
-                        !exact || copies == arrived + missing,
-                        "{place}: {copies} copies, {arrived} arrived, {missing} lost"
+                        lost == counted,
+                        "node {node}, {tenant}, {}: {lost} lost, {counted} counted",
+                        class.as_str()
                     );
                 }
-                let counted = held.counters().class(class).lost.value();
-                ensure!(lost == counted, "node {node}, {tenant}, {}: {lost} lost, {counted} counted", class.as_str());
             }
         }
         Ok(())
+    }
+
+    /// Returns the brokers that have not crashed, with their indexes.
+    fn running_brokers(&self) -> impl Iterator<Item = (usize, &Broker)> {
+        self.brokers.iter().enumerate().filter_map(|(node, broker)| Some((node, broker.as_ref()?)))
+    }
+
+    /// Checks the copies that `broker` has sent to each other broker for one handle of a tenant. Returns the number
+    /// of
+    /// lost copies.
+    fn check_sent_copies(
+        &self,
+        node: usize,
+        broker: &Broker,
+        handle: &Tenant,
+        tenant: &TenantId,
+        class: Class,
+    ) -> Result<u64, Violation> {
+        let index = |node: usize| BrokerIndex(u32::try_from(node).unwrap_or(u32::MAX));
+        let mut lost = 0;
+        for (far, target) in self.running_brokers().filter(|(far, _)| *far != node) {
+            let account = handle.loss_reports().sent(class, |sent| sent.get(&index(far)).map(Sent::account));
+            let Some((copies, arrived, missing)) = account.flatten() else { continue };
+            lost += missing;
+            let place = format!("node {node}, {tenant}, {}, to node {far}", class.as_str());
+            ensure!(copies <= arrived + missing, "{place}: {copies} copies, {arrived} arrived, {missing} lost");
+
+            // The counts are exact only if the target broker has never restarted.
+            let is_exact = self.incarnations.get(far) == Some(&1);
+            let there = target
+                .tenants
+                .by_key(handle.key())
+                .map(|tenant| tenant.loss_reports().received(class, index(node), broker.shared.incarnation()));
+            ensure!(!is_exact || there == Some(arrived), "{place}: {arrived} arrived, {there:?} say they");
+            ensure!(
+                !is_exact || copies == arrived + missing,
+                "{place}: {copies} copies, {arrived} arrived, {missing} lost"
+            );
+        }
+        Ok(lost)
     }
 
     /// Checks a broker's list of the other brokers that have observers of all tenants.
@@ -231,6 +262,7 @@ impl World {
             if !follows {
                 continue;
             }
+            // A broker's inboxes are known only with its other subscriptions, or to a broker that follows inboxes.
             if !announced.is_empty() || control.interest().is_following_inboxes(held.key()) {
                 announced.extend(inboxes);
             }

@@ -17,8 +17,16 @@ use crate::oracle::{Delivered, MessageId, Subscription, Violation, ensure};
 
 /// First bytes of every valid payload.
 const MARK: &[u8; 4] = b"MSG!";
-/// Size of the shortest payload: the mark and the message's id.
+/// Size of the shortest payload: the mark, and the message's id, which consists of publisher, class and count.
 pub(crate) const PAYLOAD_BYTES_MIN: usize = 4 + 4 + 1 + 4;
+/// Largest payload that a client accepts, in bytes.
+const PAYLOAD_BYTES_MAX: u32 = 1 << 20;
+/// Largest control frame that a client accepts, in bytes.
+const CONTROL_FRAME_BYTES_MAX: usize = 1 << 16;
+/// Access code in the refusal of a subscription.
+const READ_ACCESS: u8 = 0;
+/// Access code in the refusal of a publish.
+const WRITE_ACCESS: u8 = 1;
 
 /// One client.
 #[derive(Debug)]
@@ -48,7 +56,8 @@ pub(crate) struct Client {
     /// Notices about publishes that did not reach a broker, by sequence number. `None` if the client did not request
     /// them.
     pub(crate) unreached: Option<BTreeMap<u64, Vec<Unreached>>>,
-    /// Expected refusals: `(0, subscription id)` for a subscription, or `(1, sequence number)` for a publish.
+    /// Expected refusals: [`READ_ACCESS`] with the id of a subscription, or [`WRITE_ACCESS`] with the sequence number
+    /// of a publish.
     pub(crate) refusals: BTreeSet<(u8, u64)>,
     /// Publishes that were refused as `congested`. `None` if the client sends too little to cause congestion.
     pub(crate) congested: Option<BTreeSet<u64>>,
@@ -142,14 +151,14 @@ impl Client {
         debug_assert!(encoded.is_ok(), "the simulator writes valid frames: {encoded:?}");
     }
 
-    /// Subscribes. Returns the subscription's number.
+    /// Subscribes, and returns the subscription's number. With `refused`, the client expects a refusal.
     pub(crate) fn subscribe(&mut self, text: &str, sub: &Subscription, refused: bool) -> u32 {
         let sid = self.next_sid;
         self.next_sid += 1;
         let body = Subscribe { sid, filter: text.to_owned(), queue: sub.queue.clone(), local_only: sub.local_only };
         self.write(&body.into());
         if refused {
-            self.refusals.insert((0, u64::from(sid)));
+            self.refusals.insert((READ_ACCESS, u64::from(sid)));
         } else {
             self.unconfirmed.insert(sid);
         }
@@ -161,7 +170,7 @@ impl Client {
         self.write(&Unsubscribe { sid, max }.into());
     }
 
-    /// Publishes. Returns the message's id and the frame's number.
+    /// Publishes, and returns the message's id and the frame's number. With `refused`, the client expects a refusal.
     pub(crate) fn publish(&mut self, publish: &Publish<'_>, refused: bool) -> (MessageId, u64) {
         let mut count = 0;
         if let Some(published) = self.counts.get_mut(publish.class.index()) {
@@ -187,7 +196,7 @@ impl Client {
         self.unread.push_back((self.total, id));
         debug_assert!(encoded.is_ok(), "the simulator writes valid frames: {encoded:?}");
         if refused {
-            self.refusals.insert((1, seq));
+            self.refusals.insert((WRITE_ACCESS, seq));
         } else if numbered && (publish.class.is_reliable() || (self.unreached.is_some() && reply.is_empty())) {
             self.acks.insert(seq);
         }
@@ -224,10 +233,10 @@ impl Client {
         }
         let mut out = Vec::new();
         loop {
-            let used = match next_frame(&self.received, &FrameLimits::open(1 << 20)) {
+            let used = match next_frame(&self.received, &FrameLimits::open(PAYLOAD_BYTES_MAX)) {
                 Ok(Next::Need(_)) => return Ok((out, drops)),
                 Ok(Next::Control { kind, body, frame_bytes }) => {
-                    let control = Control::decode(kind, body, 1 << 16).ok().flatten();
+                    let control = Control::decode(kind, body, CONTROL_FRAME_BYTES_MAX).ok().flatten();
                     out.push(Got::Control(control.ok_or_else(|| self.garbled("control"))?));
                     frame_bytes
                 }

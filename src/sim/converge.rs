@@ -57,6 +57,24 @@ struct Node {
 /// Link-state messages in transit over an edge, towards one of its ends.
 type Queue = VecDeque<(u64, LinkMessage)>;
 
+/// Scheduled work. Events of the same time are processed in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    /// Messages arrive at one end of an edge.
+    Arrival { edge: usize, side: usize },
+    /// A broker has noticed a change of one of its edges.
+    Wake { node: usize },
+}
+
+/// Moment at which brokers compute their routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Routing {
+    /// After each batch of messages, as a node does.
+    AfterEachBatch,
+    /// Once, when the mesh is idle.
+    AtEnd,
+}
+
 /// All brokers, and messages in transit.
 #[derive(Debug)]
 pub struct Mesh {
@@ -66,9 +84,8 @@ pub struct Mesh {
     sets: Vec<BTreeSet<usize>>,
     nodes: Vec<Option<Node>>,
     queues: Vec<[Queue; 2]>,
-    /// Pending events as (time, edge, side). An edge of `usize::MAX` wakes the broker whose index is in the third
-    /// field.
-    due: BinaryHeap<Reverse<(u64, usize, usize)>>,
+    /// Pending events with their times, earliest first.
+    due: BinaryHeap<Reverse<(u64, Event)>>,
     now: u64,
     cost: Cost,
 }
@@ -126,7 +143,8 @@ impl Mesh {
     /// Fails if brokers do not learn the correct state.
     pub fn bring_up(&mut self) -> Result<Cost, Violation> {
         // Routes are computed once, at the end: this step measures only the exchange of link state.
-        self.change(0..self.edges.len(), true, false)
+        let up = true;
+        self.change(0..self.edges.len(), up, Routing::AtEnd)
     }
 
     /// Takes one edge down or brings it up again. Both ends notice it at once.
@@ -134,17 +152,21 @@ impl Mesh {
     /// # Errors
     /// Fails if brokers do not learn the correct state.
     pub fn switch(&mut self, edge: usize, up: bool) -> Result<Cost, Violation> {
-        self.change([edge], up, true)
+        self.change([edge], up, Routing::AfterEachBatch)
     }
 
-    /// Brings edges up or down, runs the brokers until they are idle, and checks the result. Without `routing`, brokers
-    /// compute their routes only once, at the end.
-    fn change(&mut self, edges: impl IntoIterator<Item = usize>, up: bool, routing: bool) -> Result<Cost, Violation> {
+    /// Brings edges up or down, runs the brokers until they are idle, and checks the result.
+    fn change(
+        &mut self,
+        edges: impl IntoIterator<Item = usize>,
+        up: bool,
+        routing: Routing,
+    ) -> Result<Cost, Violation> {
         for edge in edges {
             self.set(edge, up);
         }
         self.run_until_idle(routing)?;
-        if !routing {
+        if routing == Routing::AtEnd {
             for node in self.nodes.iter_mut().flatten() {
                 drop(node.control.commit());
             }
@@ -161,7 +183,8 @@ impl Mesh {
         self.nodes[node] = None;
         self.now += SILENT_MS_MIN;
         let edges: Vec<usize> = (0..self.edges.len()).filter(|edge| self.edges[*edge].contains(&node)).collect();
-        let cost = self.change(edges, false, true)?;
+        let up = false;
+        let cost = self.change(edges, up, Routing::AfterEachBatch)?;
         Ok(Cost { millis: cost.millis + SILENT_MS_MIN, ..cost })
     }
 
@@ -182,24 +205,25 @@ impl Mesh {
             } else {
                 broker.control.edge_down(key);
             }
-            self.due.push(Reverse((self.now, usize::MAX, node)));
+            self.due.push(Reverse((self.now, Event::Wake { node })));
         }
     }
 
-    /// Runs the brokers until all are idle. With `routing`, each broker also recomputes its routes after every batch.
-    fn run_until_idle(&mut self, routing: bool) -> Result<(), Violation> {
+    /// Runs the brokers until all are idle.
+    fn run_until_idle(&mut self, routing: Routing) -> Result<(), Violation> {
         let begun = self.now;
         while let Some(Reverse((time, ..))) = self.due.peek().copied() {
             self.now = self.now.max(time);
             let mut touched = BTreeSet::new();
-            while let Some(Reverse((time, edge, at))) = self.due.peek().copied()
+            while let Some(Reverse((time, event))) = self.due.peek().copied()
                 && time <= self.now
             {
                 self.due.pop();
-                if edge == usize::MAX {
-                    touched.insert(at);
-                } else {
-                    touched.extend(self.arrive(edge, at)?);
+                match event {
+                    Event::Arrival { edge, side } => touched.extend(self.arrive(edge, side)?),
+                    Event::Wake { node } => {
+                        touched.insert(node);
+                    }
                 }
             }
             for node in touched {
@@ -225,9 +249,9 @@ impl Mesh {
     }
 
     /// Publishes a broker's routes and sends new link state to its neighbours.
-    fn send(&mut self, node: usize, routing: bool) {
+    fn send(&mut self, node: usize, routing: Routing) {
         let Some(broker) = &mut self.nodes[node] else { return };
-        if routing {
+        if routing == Routing::AfterEachBatch {
             drop(broker.control.commit());
             self.cost.commits += 1;
         }
@@ -243,7 +267,7 @@ impl Mesh {
                     let is_state = matches!(message, LinkMessage::Record(LinkRecord::State { .. }));
                     self.cost.records += u64::from(is_state);
                     queue.push_back((arrival, message));
-                    self.due.push(Reverse((arrival, *edge, side)));
+                    self.due.push(Reverse((arrival, Event::Arrival { edge: *edge, side })));
                 }
             }
         }

@@ -82,12 +82,13 @@ impl World {
         let tenant = self.random.below(self.plan.root());
         let from = self.random.below(nodes);
         let to = self.random.below(nodes);
-        let way = self.way(tenant, from, to)?;
-        let (edge, near) = *self.random.pick(&way)?;
+        let route = self.way(tenant, from, to)?;
+        let (edge, near) = *self.random.pick(&route)?;
         // At least the far end must receive nothing, so that the messages are blocked.
         let far = usize::from(self.plan.edges.get(edge)?.ends.first() == Some(&near));
         let silence = [self.random.chance(50) || far == 0, self.random.chance(50) || far == 1];
         let fault = match self.random.below(4) {
+            // The publisher's own broker must survive.
             _ if near == from => Fault::Silence(edge, silence),
             0 => Fault::Death(near),
             1 => Fault::Standstill(near),
@@ -95,17 +96,19 @@ impl World {
             _ => Fault::Cut(edge),
         };
         let fault = if self.random.chance(30) { Fault::Cut(edge) } else { fault };
-        let left = self.plan.edges.iter().enumerate().filter(|(number, planned)| {
+        let remaining = self.plan.edges.iter().enumerate().filter(|(number, planned)| {
             let gone = match fault {
                 Fault::Cut(edge) | Fault::Silence(edge, _) => *number == edge,
                 Fault::Death(node) | Fault::Standstill(node) => planned.ends.contains(&node),
             };
             !gone && planned.effective().contains(&tenant)
         });
-        let ways = graph::ways(nodes, from, left.map(|(_, planned)| (planned.ends, planned.cost())));
+        let costs = graph::ways(nodes, from, remaining.map(|(_, planned)| (planned.ends, planned.cost())));
         // The case is usable only if the target is still reachable after the fault.
-        ways.get(to).copied().flatten()?;
-        let one_way: u64 = way.iter().filter_map(|(edge, _)| self.plan.edges.get(*edge)).map(|e| e.delay_micros).sum();
+        costs.get(to).copied().flatten()?;
+
+        let one_way: u64 =
+            route.iter().filter_map(|(edge, _)| self.plan.edges.get(*edge)).map(|e| e.delay_micros).sum();
         Some(Case { tenant, from, to, fault, round_trip_micros: 2 * one_way })
     }
 
@@ -124,18 +127,22 @@ impl World {
         Some(way)
     }
 
-    /// Connects a publisher and a subscriber, and checks that a message arrives.
+    /// Connects a publisher and a subscriber, and checks that a message arrives. Returns their numbers, or `None` if
+    /// the message was not sent, or was lost for lack of capacity.
     fn introduce(&mut self, case: Case) -> Result<Option<(u32, u32)>, Violation> {
-        let first = self.next_client;
-        self.connect_to(case.from, case.tenant, false);
-        self.connect_to(case.to, case.tenant, false);
-        self.subscribe_to(first + 1, NAME, subscription(NAME.to_owned(), Some(case.tenant)));
+        let publisher = self.next_client;
+        let subscriber = publisher + 1;
+        let is_superuser = false;
+        self.connect_to(case.from, case.tenant, is_superuser);
+        self.connect_to(case.to, case.tenant, is_superuser);
+        self.subscribe_to(subscriber, NAME, subscription(NAME.to_owned(), Some(case.tenant)));
         self.drain()?;
-        let Some(id) = self.talk(first, case.tenant) else { return Ok(None) };
+
+        let Some(id) = self.talk(publisher, case.tenant) else { return Ok(None) };
         self.drain()?;
         let has_arrived = self.oracle.messages.get(&id).is_some_and(|message| !message.got.is_empty());
         ensure!(has_arrived || !self.plan.is_roomy(), "failover: nothing came before the fault: {case:?}");
-        if has_arrived { Ok(Some((first, first + 1))) } else { Ok(None) }
+        if has_arrived { Ok(Some((publisher, subscriber))) } else { Ok(None) }
     }
 
     /// Publishes one test message.

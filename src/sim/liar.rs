@@ -17,6 +17,19 @@ use crate::world::World;
 
 /// Payload of every forged message, by which its delivery is detected.
 const LIE: &[u8] = b"LIE!LIE!LIE!LIE!";
+/// Handle of the sender that a forged lane announces.
+const SENDER_HANDLE: u32 = 9;
+/// First of the broker handles that a forged lane never announces.
+const UNANNOUNCED_HANDLE_MIN: u32 = 1_000_000;
+
+/// Target brokers of a forged message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ForgedTargets {
+    /// The victim. The lane also has a presence record.
+    Victim,
+    /// Brokers that were never announced.
+    Unannounced,
+}
 
 impl World {
     /// Sends one forged lane or random bytes from a peer with an active bridge. Fails if this has an effect.
@@ -35,10 +48,11 @@ impl World {
         let forbidden: Vec<usize> = tenants.into_iter().filter(|t| !planned.effective().contains(t)).collect();
         let allowed: Vec<usize> = planned.effective().into_iter().collect();
         let bytes = match (self.random.below(4), self.random.pick(&forbidden), self.random.pick(&allowed)) {
-            (0, Some(tenant), _) => self.forged(*tenant, victim, peer, true),
-            // The victim itself as the origin, or targets that do not exist.
-            (1, _, Some(tenant)) => self.forged(*tenant, victim, victim, true),
-            (2, _, Some(tenant)) => self.forged(*tenant, victim, peer, false),
+            // A tenant that the edge does not carry.
+            (0, Some(tenant), _) => self.forged(*tenant, victim, peer, ForgedTargets::Victim),
+            // The victim itself as the origin.
+            (1, _, Some(tenant)) => self.forged(*tenant, victim, victim, ForgedTargets::Victim),
+            (2, _, Some(tenant)) => self.forged(*tenant, victim, peer, ForgedTargets::Unannounced),
             _ => {
                 let noise: Vec<u8> = (0..self.random.between(1, 200)).map(|_| self.random.byte()).collect();
                 Some(BytesMut::from(&noise[..]))
@@ -62,9 +76,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns a lane of `tenant` with a presence record and a message of `origin` for `victim`. Without `targets`,
-    /// there is no record, and the targets are brokers that were never announced.
-    fn forged(&mut self, tenant: usize, victim: usize, origin: usize, targets: bool) -> Option<BytesMut> {
+    /// Returns a lane of `tenant` for `victim`, with a message of `origin`.
+    fn forged(&mut self, tenant: usize, victim: usize, origin: usize, targets: ForgedTargets) -> Option<BytesMut> {
         let id = self.plan.tenants.get(tenant)?.to_string();
         let class = Class::Ctrl;
         let mut data = BytesMut::new();
@@ -72,22 +85,28 @@ impl World {
             let broker = AnnounceBroker { handle, node: node.to_string(), incarnation: 1 };
             Control::from(broker).encode_into(&mut data).ok()?;
         }
-        let sender =
-            AnnounceSender { handle: 9, session: 1, tenant: id.clone(), region: None, agent: None, uid: "-".into() };
+        let sender = AnnounceSender {
+            handle: SENDER_HANDLE,
+            session: 1,
+            tenant: id.clone(),
+            region: None,
+            agent: None,
+            uid: "-".into(),
+        };
         Control::from(sender).encode_into(&mut data).ok()?;
         let origin = u32::try_from(origin).ok()?;
-        if targets {
+        if targets == ForgedTargets::Victim {
             let presence = Presence { origin, incarnation: 1_000_000, seq: 1_000_000, present: true };
             Control::from(presence).encode_into(&mut data).ok()?;
         }
         let mut ext = ExtBuilder::new();
-        ext.origin(origin).incarnation(1).sender(9);
+        ext.origin(origin).incarnation(1).sender(SENDER_HANDLE);
         let mut list = ext.targets();
-        if targets {
+        if targets == ForgedTargets::Victim {
             list.target(u32::try_from(victim).ok()?);
         } else {
             for offset in 0..self.random.between(1, 1_000) {
-                list.target(1_000_000 + u32::try_from(offset).unwrap_or(0));
+                list.target(UNANNOUNCED_HANDLE_MIN + u32::try_from(offset).unwrap_or(0));
             }
         }
         drop(list);

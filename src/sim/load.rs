@@ -139,14 +139,14 @@ impl World {
 
     /// Makes the subscriptions that match no message.
     fn subscribe_others(&mut self) -> Result<(), Violation> {
-        const OF_EACH: u64 = SESSION_SUBSCRIPTIONS_MAX as u64;
+        const PER_SESSION: u64 = SESSION_SUBSCRIPTIONS_MAX as u64;
         let tenant = self.tenant();
         let target = self.target();
         let now = self.net.now;
         let site = &mut self.net.sites[target];
         let mut handle = None;
         for number in 0..self.shape.subscriptions {
-            let sid = u32::try_from(number % OF_EACH).unwrap_or(0);
+            let sid = u32::try_from(number % PER_SESSION).unwrap_or(0);
             if sid == 0 {
                 handle = site.session(tenant);
             }

@@ -34,6 +34,17 @@ const PUBLISHING_DEFAULT: usize = 100;
 const RING: usize = 20;
 /// Number of edges per broker in a random graph.
 const DEGREE: usize = 4;
+/// Minimum interval between two updates of the progress line.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Change of a large fabric whose cost is measured.
+#[derive(Clone, Copy)]
+enum Change {
+    AllEdgesUp,
+    EdgeDown,
+    EdgeUp,
+    BrokerCrash,
+}
 
 #[derive(Debug)]
 struct Options {
@@ -181,14 +192,20 @@ fn scale(
     let edge = random.below(mesh.edges());
     let node = random.below(nodes);
     let degree = mesh.degree(node) as u64;
-    let events = [("all edges up", 2 * count * count), ("an edge fails", 2 * count), ("it comes back", 2 * count)];
-    for (at, (event, bound)) in events.into_iter().chain([("a broker dies", degree * 2 * count)]).enumerate() {
+    // Each change has a limit on the link-state records that it may cause.
+    let changes = [
+        (Change::AllEdgesUp, "all edges up", 2 * count * count),
+        (Change::EdgeDown, "an edge fails", 2 * count),
+        (Change::EdgeUp, "it comes back", 2 * count),
+        (Change::BrokerCrash, "a broker dies", degree * 2 * count),
+    ];
+    for (change, event, bound) in changes {
         let begun = Instant::now();
-        let cost = match at {
-            0 => mesh.bring_up()?,
-            1 => mesh.switch(edge, false)?,
-            2 => mesh.switch(edge, true)?,
-            _ => mesh.kill(node)?,
+        let cost = match change {
+            Change::AllEdgesUp => mesh.bring_up()?,
+            Change::EdgeDown => mesh.switch(edge, false)?,
+            Change::EdgeUp => mesh.switch(edge, true)?,
+            Change::BrokerCrash => mesh.kill(node)?,
         };
         let converge::Cost { millis, records, commits } = cost;
         let cpu = begun.elapsed().as_secs_f64();
@@ -220,7 +237,7 @@ fn tour(options: &Options) -> ExitCode {
     let mut failovers = Vec::new();
     let mut done = 0u64;
     let mut broken = 0u64;
-    let mut last = 0;
+    let mut last_trace = 0;
     for seed in (options.seed..=u64::MAX).take(usize::try_from(options.seeds).unwrap_or(usize::MAX)) {
         done += 1;
         let result = run(seed, options.steps, total).and_then(|report| bundles::run(seed).map(|_| report));
@@ -228,7 +245,7 @@ fn tour(options: &Options) -> ExitCode {
             Ok(report) => {
                 total = report.stats;
                 failovers.extend(report.failover);
-                last = report.trace;
+                last_trace = report.trace;
             }
             Err(violation) => {
                 broken += 1;
@@ -238,7 +255,7 @@ fn tour(options: &Options) -> ExitCode {
                 }
             }
         }
-        if terminal && shown.elapsed() > Duration::from_millis(200) {
+        if terminal && shown.elapsed() > PROGRESS_INTERVAL {
             shown = Instant::now();
             eprint!("\r{done} of {} seeds, {broken} broken ", options.seeds);
         }
@@ -247,7 +264,7 @@ fn tour(options: &Options) -> ExitCode {
         eprint!("\r\x1b[K");
     }
     failovers.sort_unstable();
-    verdict(options, &total, &failovers, (done, broken), last, begun.elapsed());
+    verdict(options, &total, &failovers, (done, broken), last_trace, begun.elapsed());
     if broken == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

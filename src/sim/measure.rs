@@ -37,6 +37,7 @@ const ADDED_BYTES: u64 = 256;
 /// File that begins with the CPU time of this process, in nanoseconds.
 const SCHEDSTAT: &str = "/proc/self/schedstat";
 
+/// Gauge of this process, with the time at which it was created.
 struct Process(Instant);
 
 impl Gauge for Process {

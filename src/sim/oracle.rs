@@ -212,18 +212,18 @@ impl Oracle {
             ensure!(message.got.insert((client, *sid)), "client {client} got {id:?} twice for subscription {sid}");
             sub.delivered += 1;
             // A queue group member that gets a redelivery may already have received later messages.
-            let again = *redelivered && sub.queue.is_some();
-            ensure!(again || !redelivered, "message {id:?} says to be redelivered, for subscription {sid}");
+            let is_redelivery = *redelivered && sub.queue.is_some();
+            ensure!(is_redelivery || !redelivered, "message {id:?} says to be redelivered, for subscription {sid}");
             // The response to a call uses different lanes from the other messages of its publisher.
-            if !again && !is_answer(&message.name) {
+            if !is_redelivery && !is_answer(&message.name) {
                 let last = self.last.insert((client, *sid, id.0, of, id.1), id.2);
                 ensure!(last.is_none_or(|last| last < id.2), "order: client {client} got {id:?} after {last:?}");
             }
             if let (Some(group), false) = (sub.queue.clone(), sub.observer) {
                 let served = message.groups.entry(group.clone()).or_insert(0);
                 *served += 1;
-                let twice = again && class.is_reliable();
-                ensure!(twice || *served <= 1, "message {id:?} went to {served} members of group '{group}'");
+                let may_be_duplicate = is_redelivery && class.is_reliable();
+                ensure!(may_be_duplicate || *served <= 1, "message {id:?} went to {served} members of group '{group}'");
             }
         }
         Ok(())
@@ -273,7 +273,7 @@ impl Oracle {
     /// Checks that every message reached exactly the expected subscriptions, after a phase without changes and faults.
     /// Up to `left_out` copies of reliable classes for observers may be missing, because their queues were full.
     pub(crate) fn check_exact(&self, plan: &Plan, left_out: u64) -> Result<(), Violation> {
-        let mut spared = BTreeSet::new();
+        let mut excused: BTreeSet<(MessageId, usize)> = BTreeSet::new();
         for (id, message) in self.messages.iter().filter(|(_, m)| !m.foreign) {
             let (plain, groups) = self.expected(plan, message, id.0);
             let mut got = message.got.clone();
@@ -287,21 +287,19 @@ impl Oracle {
                 };
                 got.remove(&member);
             }
-            let mut missing: Vec<_> = plain.difference(&got).collect();
             // Excuse the missing copies for observers on other brokers, up to the number that was dropped.
-            missing.retain(|(client, sid)| {
-                let view = self.clients.get(client);
-                let far = view.filter(|view| message.class.is_reliable() && view.node != message.node);
-                let Some(view) = far.filter(|view| view.subs.get(sid).is_some_and(|sub| sub.observer)) else {
-                    return true;
-                };
-                let copy = (*id, view.node);
-                let is_spared = spared.contains(&copy) || (spared.len() as u64) < left_out;
-                if is_spared {
-                    spared.insert(copy);
+            let mut missing = Vec::new();
+            for subscription in plain.difference(&got) {
+                if message.class.is_reliable()
+                    && let Some(node) = self.observer_node(*subscription)
+                    && node != message.node
+                    && (excused.contains(&(*id, node)) || (excused.len() as u64) < left_out)
+                {
+                    excused.insert((*id, node));
+                } else {
+                    missing.push(subscription);
                 }
-                !is_spared
-            });
+            }
             let surplus: Vec<_> = got.difference(&plain).collect();
             ensure!(
                 missing.is_empty() && surplus.is_empty(),
@@ -311,6 +309,12 @@ impl Oracle {
             );
         }
         Ok(())
+    }
+
+    /// Returns the broker of a client's subscription, if that subscription is an observer.
+    fn observer_node(&self, (client, sid): (u32, u32)) -> Option<usize> {
+        let view = self.clients.get(&client)?;
+        if view.subs.get(&sid)?.observer { Some(view.node) } else { None }
     }
 
     /// Checks that no `ctrl` or `bulk` message was lost between brokers that did not restart, after any faults. A
@@ -330,12 +334,12 @@ impl Oracle {
                 if !same_incarnation || (*number == id.0 && !view.echo) {
                     continue;
                 }
-                let must = |sub: &Subscription| {
+                let must_receive = |sub: &Subscription| {
                     let always_there = sub.settled && !sub.ended && !sub.max_asked;
                     let plain = sub.queue.is_none() && !sub.observer;
                     always_there && plain && sub.wants(message.tenant, message.class, &message.name)
                 };
-                for (sid, _) in view.subs.iter().filter(|(_, sub)| must(sub)) {
+                for (sid, _) in view.subs.iter().filter(|(_, sub)| must_receive(sub)) {
                     checked += 1;
                     let got = message.got.contains(&(*number, *sid));
                     ensure!(got, "message {id:?} '{}' was lost on its way to client {number}", message.name);

@@ -87,18 +87,19 @@ impl Plan {
         let node_count = random.between(2, 7);
         let tenants = tenant_ids(random.between(2, 4));
         let ends = graph::draw(random, node_count);
-        let far = random.chance(20);
-        let narrowed = random.chance(50);
+        let has_delays = random.chance(20);
+        let has_narrow_configurations = random.chance(50);
         let edges = ends
             .into_iter()
             .enumerate()
             .map(|(number, ends)| {
                 let mut metric = || if random.chance(30) { u32::try_from(random.below(50)).unwrap_or(0) } else { 0 };
                 let metrics = [metric(), metric()];
-                let delay_micros = if far { random.below(DELAY_MICROS) as u64 } else { 0 };
+                let delay_micros = if has_delays { random.below(DELAY_MICROS) as u64 } else { 0 };
                 let mut subset = |percent| (0..tenants.len()).filter(|_| random.chance(percent)).collect::<Tenants>();
                 let bundle = subset(75);
-                let configured = if narrowed { [subset(90), subset(90)] } else { [subset(100), subset(100)] };
+                let configured =
+                    if has_narrow_configurations { [subset(90), subset(90)] } else { [subset(100), subset(100)] };
                 PlannedEdge {
                     name: format!("e{number}"),
                     ends,
@@ -111,7 +112,7 @@ impl Plan {
             })
             .collect();
         let nodes = node_ids(node_count);
-        let tight = random.chance(25);
+        let has_small_lanes = random.chance(25);
         let mut plan = Self {
             nodes,
             edges,
@@ -120,7 +121,7 @@ impl Plan {
             sites: Vec::new(),
             confines_sites: false,
             payload_bytes_max: 256 * 1024,
-            lane_bytes_max: if tight { random.between(2_000, 30_000) } else { EDGE_LANE_BYTES_MAX },
+            lane_bytes_max: if has_small_lanes { random.between(2_000, 30_000) } else { EDGE_LANE_BYTES_MAX },
             superusers: random.chance(40),
             faults: random.chance(60),
             liars: random.chance(40),

@@ -15,6 +15,8 @@ pub const STEPS_DEFAULT: usize = 250;
 const STORMS: usize = 2;
 /// Number of messages in the phase without changes.
 const CALM_MESSAGES: usize = 40;
+/// Pause that is long enough for idle lanes to be reset and reply routes to expire, in milliseconds.
+const EXPIRY_PAUSE_MS: u64 = 61_000;
 
 /// Result of one seed.
 #[derive(Clone, Copy, Debug)]
@@ -64,14 +66,15 @@ fn live(world: &mut World, seed: u64, steps: usize) -> Result<Report, Violation>
     for edge in 0..world.bridges.len() {
         world.dial(edge);
     }
-    for storm in 1..=STORMS {
+    let hurry = false;
+    for phase in 1..=STORMS {
         world.draw_pace();
         world.draw_rates(seed);
         for _ in 0..steps {
             world.act()?;
-            world.pump(false)?;
+            world.pump(hurry)?;
         }
-        if storm == STORMS {
+        if phase == STORMS {
             world.end_calls()?;
         }
         world.rest()?;
@@ -80,9 +83,8 @@ fn live(world: &mut World, seed: u64, steps: usize) -> Result<Report, Violation>
         world.oracle.rest();
         world.calls.rest();
         calm(world)?;
-        // Long enough for idle lanes to be reset and reply routes to expire.
         if world.random.chance(50) {
-            world.sleep(world.now.plus_millis(61_000));
+            world.sleep(world.now.plus_millis(EXPIRY_PAUSE_MS));
         }
     }
     let mut failover = None;
@@ -121,7 +123,8 @@ fn calm(world: &mut World) -> Result<(), Violation> {
                 world.call(number);
             }
         }
-        world.pump(false)?;
+        let hurry = false;
+        world.pump(hurry)?;
     }
     world.drain()?;
     world.check()?;
@@ -129,6 +132,15 @@ fn calm(world: &mut World) -> Result<(), Violation> {
         world.oracle.check_exact(&world.plan, left_out(world) - before)?;
         world.calls.check_answered()?;
     }
+    check_no_responders(world)?;
+
+    world.oracle.rest();
+    world.calls.rest();
+    Ok(())
+}
+
+/// Checks that exactly the requests without a responder were reported as such.
+fn check_no_responders(world: &World) -> Result<(), Violation> {
     for client in world.clients.values() {
         for (seq, id) in &client.requests {
             let Some(message) = world.oracle.messages.get(id) else { continue };
@@ -141,7 +153,5 @@ fn calm(world: &mut World) -> Result<(), Violation> {
             );
         }
     }
-    world.oracle.rest();
-    world.calls.rest();
     Ok(())
 }

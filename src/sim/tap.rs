@@ -18,6 +18,20 @@ const SOURCE_EXTENSIONS: [u8; 3] = [2, 3, 5];
 const SLICE_HEADER_BYTES: usize = 12;
 /// Maximum length of a slice without its header, in bytes.
 const SLICE_BYTES_MAX: usize = 16 * 1024;
+
+/// Flag of a slice that opens a lane.
+const OPEN: u8 = 1;
+/// Flag of a slice that resets a lane.
+const RESET: u8 = 2;
+/// Flags of a slice that opens a lane for messages under a grant.
+const OPEN_GRANTED: u8 = OPEN | 8;
+
+/// Kind of the frame with a relayed message.
+const RELAY: u8 = 0x42;
+/// Flag of a data frame whose head is followed by a sequence number.
+const HAS_SEQ: u8 = 1;
+/// Flag of a data frame that has a time to live after its sequence number.
+const HAS_TTL: u8 = 2;
 /// Error in the bytes on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireFault {
@@ -103,10 +117,8 @@ impl Tap {
     fn slice(&mut self, stream: usize, lane: u32, flags: u8, data: &[u8]) -> Result<(), WireFault> {
         let data = match flags {
             0 => data,
-            // Flag 1 opens a lane. With flag 8 as well, the lane carries messages under a grant.
-            1 | 9 => self.open(stream, lane, data)?,
-            // Flag 2 resets a lane.
-            2 => {
+            OPEN | OPEN_GRANTED => self.open(stream, lane, data)?,
+            RESET => {
                 let gone = self.lanes.remove(&lane).ok_or(WireFault::Broken("reset of no lane"))?;
                 return if gone.partial.is_empty() { Ok(()) } else { Err(WireFault::Broken("reset inside a frame")) };
             }
@@ -116,12 +128,12 @@ impl Tap {
         *self.bytes.entry(state.tenant).or_default() += data.len() as u64;
         state.partial.extend_from_slice(data);
         let mut rest = state.partial.as_slice();
+        // A frame begins with the length of its rest, and its kind.
         while let Some((&[a, b, c, d, kind], _)) = rest.split_first_chunk::<5>() {
-            let len = u32::from_le_bytes([a, b, c, d]) as usize + 4;
+            let len = u32::from_le_bytes([a, b, c, d]) as usize + size_of::<u32>();
             let Some((frame, after)) = rest.split_at_checked(len) else { break };
             match kind {
-                // A relayed message.
-                0x42 => {
+                RELAY => {
                     *self.messages.entry((state.tenant, state.class)).or_default() += 1;
                     if identity(frame).is_some_and(|identity| !self.seen.insert((lane, identity))) {
                         self.repeated_bytes += len;
@@ -170,12 +182,11 @@ impl Tap {
 /// are readable in a sealed frame, too.
 fn identity(frame: &[u8]) -> Option<Vec<u8>> {
     let (&[_, _, _, _, _, flags, .., e0, e1], rest) = frame.split_first_chunk::<16>()?;
-    // Flag 1 means that a sequence number follows, and flag 2 that a time to live follows it.
-    if flags & 1 == 0 {
+    if flags & HAS_SEQ == 0 {
         return None;
     }
     let (seq, rest) = rest.split_first_chunk::<8>()?;
-    let ttl_bytes = if flags & 2 == 0 { 0 } else { 4 };
+    let ttl_bytes = if flags & HAS_TTL == 0 { 0 } else { size_of::<u32>() };
     let mut extensions = rest.get(ttl_bytes..ttl_bytes + usize::from(u16::from_le_bytes([e0, e1])))?;
     let mut identity = seq.to_vec();
     while let Some((&[kind, l0, l1], rest)) = extensions.split_first_chunk::<3>() {

@@ -291,6 +291,7 @@ impl World {
         Ok(())
     }
 
+    /// Checks and counts a delivery. A client that is not a superuser responds to every request.
     fn receive_message(&mut self, number: u32, got: &Delivered) -> Result<(), Violation> {
         let Some(id) = got.id else { return Err(Violation(format!("client {number} got a payload that nobody sent"))) };
         if self.receive_answer(number, id, got)? {
@@ -347,7 +348,7 @@ impl World {
         let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
         let mut done = Vec::new();
         let mut up = Vec::new();
-        let mut commands = Vec::new();
+        let mut logged = Vec::new();
         if broker.follow <= self.now {
             broker.follow = self.now.plus_millis(FOLLOW_MS);
             broker.driver.follow(self.now);
@@ -365,23 +366,8 @@ impl World {
                 Todo::Reader(command) => {
                     // Only the log of events needs this text. A failed seed is run again with a log.
                     let text = if self.story.is_some() { format!("{command:?}") } else { String::new() };
-                    commands.push(text.clone());
-                    match broker.driver.apply(command) {
-                        Outcome::RecordRefused(error) => {
-                            return Err(Violation(format!("node {node} refused an honest record: {error}: {text}")));
-                        }
-                        // A signature of an earlier incarnation, whose key was removed, is no violation.
-                        Outcome::LinkRefused(LinkError::NoKey) => {}
-                        Outcome::LinkRefused(error) => {
-                            return Err(Violation(format!("node {node} refused honest link state: {error}: {text}")));
-                        }
-                        Outcome::Done
-                        | Outcome::Lists(_)
-                        | Outcome::Awaits(_)
-                        | Outcome::AwaitsInboxes(..)
-                        | Outcome::AwaitsInterest(..)
-                        | Outcome::Closing(_) => {}
-                    }
+                    logged.push(text.clone());
+                    apply_reader_command(broker, node, command, &text)?;
                 }
                 Todo::Up(edge, side, bridge, command) => {
                     if let Outcome::Lists(lists) = broker.driver.apply(command) {
@@ -399,14 +385,18 @@ impl World {
         broker.driver.commit(self.now);
         let driver = &broker.driver;
         done.extend(broker.held.extract_if(.., |(_, outcome)| driver.is_ready(*outcome)).map(|(number, _)| number));
-        commands.into_iter().for_each(|text| self.log_event(|| format!("node {node} is told {text}")));
+        for text in logged {
+            self.log_event(|| format!("node {node} is told {text}"));
+        }
         self.trace.number(done.len() as u64);
         for number in done {
             if let Some(client) = self.clients.get_mut(&number) {
                 client.waiting -= 1;
             }
         }
-        up.into_iter().for_each(|(edge, side, bridge, lists)| self.opened(node, edge, side, bridge, lists));
+        for (edge, side, bridge, lists) in up {
+            self.opened(node, edge, side, bridge, lists);
+        }
         Ok(())
     }
 
@@ -438,6 +428,7 @@ impl World {
         self.log_event(|| format!("bridge {number} of edge {edge} is up at node {node}, which sends {lists} lists"));
     }
 
+    /// Advances both ends of a bridge, and removes the bridge when both have closed.
     fn move_bridge(&mut self, edge: usize, hurry: bool) -> Result<(), Violation> {
         for side in 0..2 {
             let node = self.plan.edges[edge].ends[side];
@@ -491,6 +482,7 @@ impl World {
                 broker.todo.push_back(Todo::Up(edge, side, number, command));
             }
             Stage::Losing(time) if time <= now => {
+                // Report the loss only once. The end closes when the control plane has processed the command.
                 end.stage = Stage::Losing(Time(u64::MAX));
                 broker.todo.push_back(Todo::Down(edge, side, number, Command::EdgeDown { edge: key }));
             }
@@ -504,6 +496,7 @@ impl World {
         Ok(())
     }
 
+    /// Sends as much from the lanes of one end as its link and its lines allow.
     fn write(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let mut most = if hurry { 1 << 20 } else { self.random.between(1, 30_000) };
         let mut delay = self.delay(edge);
@@ -605,6 +598,28 @@ impl World {
             }
         }
         Ok(None)
+    }
+}
+
+/// Applies the command of a bridge's reader, which `text` describes. Fails if the broker refuses it, because the peer
+/// is
+/// honest.
+fn apply_reader_command(broker: &mut Broker, node: usize, command: Command, text: &str) -> Result<(), Violation> {
+    match broker.driver.apply(command) {
+        Outcome::RecordRefused(error) => {
+            Err(Violation(format!("node {node} refused an honest record: {error}: {text}")))
+        }
+        // A signature of an earlier incarnation, whose key was removed, is no violation.
+        Outcome::LinkRefused(LinkError::NoKey) => Ok(()),
+        Outcome::LinkRefused(error) => {
+            Err(Violation(format!("node {node} refused honest link state: {error}: {text}")))
+        }
+        Outcome::Done
+        | Outcome::Lists(_)
+        | Outcome::Awaits(_)
+        | Outcome::AwaitsInboxes(..)
+        | Outcome::AwaitsInterest(..)
+        | Outcome::Closing(_) => Ok(()),
     }
 }
 

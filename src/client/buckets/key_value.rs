@@ -325,6 +325,7 @@ impl KeyValue {
     /// # Errors
     /// As [`Self::get`].
     pub async fn history(&self, key: &str) -> Result<Vec<Entry>, BucketError> {
+        // Refuse wildcards, which the selection would accept.
         self.subject(key)?;
         let mut reader = Reader::of_list(&self.bucket, self.selection(key, WatchFrom::Revision(1))?);
         let mut entries = Vec::new();
@@ -350,6 +351,7 @@ impl KeyValue {
         Ok(message.map(|message| Entry::new(message, &self.prefix)))
     }
 
+    /// Publishes a change under a condition, and returns its revision.
     async fn store(&self, key: &str, publish: Publish, condition: Condition) -> Result<u64, BucketError> {
         match condition {
             Condition::Always => self.publish(key, publish, None).await,
@@ -366,6 +368,7 @@ impl KeyValue {
         }
     }
 
+    /// Publishes a change. With `expected`, the key's latest revision must be that number, where 0 means no revision.
     async fn publish(&self, key: &str, mut publish: Publish, expected: Option<u64>) -> Result<u64, BucketError> {
         if let Some(revision) = expected {
             publish = with_header(publish, "Nats-Expected-Last-Subject-Sequence", &revision.to_string());
@@ -464,6 +467,7 @@ impl fmt::Debug for Entry {
     }
 }
 
+/// The syntax of a key, as stated in errors.
 const WORDS: &str = "a key has words of ASCII letters, digits, '-', '_', '/' and '=', with one dot between two words";
 
 fn is_word(token: &str) -> bool {

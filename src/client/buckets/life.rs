@@ -69,9 +69,12 @@ impl BucketState {
         let Point { revision, time } = self.latest;
         // Ignore resume points that the reader has seen before. They can have a later time if the home's clock has
         // jumped back.
-        let undoes = |point: &Point| point.revision <= revision && point.time > time && !self.resumed.contains(point);
-        let is_same = self.created == later.created && self.restarts == later.restarts;
-        is_same && revision <= later.latest.revision && !later.resumed.iter().any(undoes)
+        let has_rolled_back = later
+            .resumed
+            .iter()
+            .any(|point| point.revision <= revision && point.time > time && !self.resumed.contains(point));
+        let is_same_bucket = self.created == later.created && self.restarts == later.restarts;
+        is_same_bucket && revision <= later.latest.revision && !has_rolled_back
     }
 }
 

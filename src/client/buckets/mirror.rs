@@ -41,16 +41,20 @@ impl Streams {
     ) -> Result<BucketInfo, BucketError> {
         let bucket = Bucket::new(self, kind, name)?;
         let original = bucket.at(origin)?;
-        let model = match bucket.info().await {
+        // An existing mirror supplies its own defaults, so that a repeated call changes nothing.
+        let inherited = match bucket.info().await {
             Ok(existing) => Some(existing.config),
             Err(BucketError::NoBucket(_)) => original.settings_for_mirror().await?,
             Err(error) => return Err(error),
         };
-        let lacks_origin_settings = model.is_none();
+        let lacks_origin_settings = inherited.is_none();
         let history_max = if kind == BucketKind::KeyValue { Some(BUCKET_HISTORY_MAX) } else { None };
-        let model = model.unwrap_or_else(|| BucketConfig { history: history_max, ..BucketConfig::default() });
-        let config =
-            BucketConfig { history: config.history.or(model.history), ttl: config.ttl.or(model.ttl), ..config.clone() };
+        let defaults = inherited.unwrap_or_else(|| BucketConfig { history: history_max, ..BucketConfig::default() });
+        let config = BucketConfig {
+            history: config.history.or(defaults.history),
+            ttl: config.ttl.or(defaults.ttl),
+            ..config.clone()
+        };
         let mut stream = origin.clone();
         stream.name = original.stream;
         let settings = config.over(kind, kind.mirror_settings(name, &stream))?;

@@ -223,6 +223,7 @@ impl ObjectStore {
         self.origin().await?.delete_here(name, holds).await
     }
 
+    /// Implements [`Self::delete_if`] on a bucket that is not a mirror.
     async fn delete_here(
         &self,
         name: &str,
@@ -292,6 +293,7 @@ impl ObjectStore {
     async fn description(&self, name: &str) -> Result<Option<StoredMessage>, BucketError> {
         let found = self.bucket.latest(&self.description_subject(name)?).await?;
         match info::latin_1(name) {
+            // nats.js encodes names in Latin-1, so try that subject too.
             Some(bytes) if found.is_none() => {
                 self.bucket.latest(&format!("$O.{}.M.{}", self.bucket.subject_name(), URL_SAFE.encode(bytes))).await
             }

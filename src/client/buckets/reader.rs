@@ -157,17 +157,17 @@ impl Reader {
         let client = self.bucket.streams.client.clone();
         let mut deadline = Deadline::sliding(self.bucket.streams.timeout + Duration::from_millis(BUCKET_OUTAGE_MS_MAX))
             .only_in_transit();
-        let mut cause = StreamError::from(RequestError::Timeout);
+        let mut last_error = StreamError::from(RequestError::Timeout);
         loop {
             let step = deadline.wait(client.inner(), std::pin::pin!(self.step())).await;
-            let Ok(step) = step else { return Err(cause.into()) };
+            let Ok(step) = step else { return Err(last_error.into()) };
             match step? {
                 Step::Message(message) => return Ok(Some(message)),
                 Step::CaughtUp => {
                     self.close().await;
                     return Ok(None);
                 }
-                Step::Interrupted(error) => cause = error,
+                Step::Interrupted(error) => last_error = error,
                 Step::Resumed => {}
             }
         }
@@ -239,6 +239,7 @@ impl Reader {
         }
     }
 
+    /// Creates a consumer at the reader's position. Fails if the bucket was replaced since the previous consumer.
     async fn open_consumer(&mut self) -> Result<(), BucketError> {
         self.opens_at = Instant::now() + Duration::from_millis(BUCKET_RETRY_MS);
         if self.completeness == Completeness::Required {
@@ -290,9 +291,9 @@ impl Consumer {
         };
         let Some(pulled) = open.pull.next().await? else {
             batch.note(open.count, open.sent_at.elapsed());
-            let is_served = open.count > 0;
+            let was_empty = open.count == 0;
             self.pull = None;
-            return if is_served { Ok(Advance::Nothing) } else { self.compare(bucket).await };
+            return if was_empty { self.compare(bucket).await } else { Ok(Advance::Nothing) };
         };
         open.count += 1;
 

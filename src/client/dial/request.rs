@@ -24,6 +24,7 @@ pub(super) struct ConnectRequest {
     pub(super) password: Option<String>,
 }
 
+/// Builds the request for a tunnel to `target`, which is `host` with its port.
 pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<ConnectRequest, DialError> {
     // Validate the host, because a line break in it would inject a header field.
     if check_host(host).is_err() {
@@ -76,8 +77,8 @@ struct Answer {
     head_bytes: usize,
     /// The incomplete line.
     line: Vec<u8>,
-    /// Status of the current head, or 0 before its first line.
-    status: u16,
+    /// Status of the current header section, or `None` before its first line.
+    status: Option<u16>,
     /// True if the last field contains authentication challenges, which a folded line would continue.
     is_in_challenges: bool,
     schemes: Vec<&'static str>,
@@ -98,7 +99,7 @@ impl Answer {
             // feed.
             let is_http = self.line.iter().zip(b"HTTP/").all(|(byte, expected)| byte.eq_ignore_ascii_case(expected));
             let is_blank = matches!(self.line.first(), Some(b'\r' | b'\n'));
-            if self.status == 0 && !is_http && !is_blank {
+            if self.status.is_none() && !is_http && !is_blank {
                 return Err("its answer does not begin with 'HTTP/'".to_owned());
             }
             if part.ends_with(b"\n") && self.end_line()? {
@@ -112,12 +113,13 @@ impl Answer {
     /// (RFC 9110, section 15.2).
     fn end_line(&mut self) -> Result<bool, String> {
         let line = std::mem::take(&mut self.line);
-        match (self.status, matches!(line.as_slice(), b"\n" | b"\r\n")) {
-            (0, true) => {}
-            (0, false) => self.status = status_of(&line).ok_or("its answer has no status")?,
-            (100..200, true) => *self = Self { head_bytes: self.head_bytes, ..Self::default() },
-            (_, true) => return Ok(true),
-            (_, false) => self.note_schemes(&line),
+        let is_blank = matches!(line.as_slice(), b"\n" | b"\r\n");
+        match self.status {
+            None if is_blank => {}
+            None => self.status = Some(status_of(&line).ok_or("its answer has no status")?),
+            Some(100..200) if is_blank => *self = Self { head_bytes: self.head_bytes, ..Self::default() },
+            Some(_) if is_blank => return Ok(true),
+            Some(_) => self.note_schemes(&line),
         }
         Ok(false)
     }
@@ -144,8 +146,11 @@ impl Answer {
         }
     }
 
+    /// Converts a complete response into the result of the request.
     fn verdict(self, head: &ConnectRequest, proxy: String, target: String) -> Result<(), DialError> {
         let Self { status, schemes, .. } = self;
+        // A complete response always has a status.
+        let status = status.unwrap_or_default();
         Err(match status {
             200..300 => return Ok(()),
             407 if !schemes.is_empty() && !schemes.contains(&"Basic") => {
@@ -153,6 +158,7 @@ impl Answer {
             }
             401 | 407 if head.password.is_some() => DialError::PasswordRefused { proxy, status },
             407 => DialError::PasswordRequired { proxy, status },
+            // Some proxies request a password with 401. Without a challenge, this status says nothing about a password.
             401 if !schemes.is_empty() => DialError::PasswordRequired { proxy, status },
             403 => DialError::Forbidden { proxy, target },
             _ => DialError::ProxyStatus { proxy, target, status },

@@ -119,19 +119,21 @@ pub(super) struct Senders {
 }
 
 impl Senders {
+    /// Accepts the senders whose certificates lead to `root`.
     pub(super) fn under(root: &PemSource) -> Result<Self, SealError> {
         let roots = tls::roots(root)?;
-        let mut of_stored = None;
+        let mut with_retired = None;
         if let PemSource::File(path) = root {
             let retired_file = crate::retired_roots_file(path);
             if retired_file.exists() {
                 let retired = tls::roots(&PemSource::File(retired_file))?;
-                of_stored = Some(roots.and(&retired));
+                with_retired = Some(roots.and(&retired));
             }
         }
-        Ok(Self { authorities: Some(roots), of_stored, pinned: Vec::new() })
+        Ok(Self { authorities: Some(roots), of_stored: with_retired, pinned: Vec::new() })
     }
 
+    /// Accepts the senders that the files pin, and those that the CAs in files without a leaf certify.
     pub(super) fn read(files: &[PemSource]) -> Result<Self, SealError> {
         let mut authorities = Vec::new();
         let mut pinned = Vec::new();
@@ -158,7 +160,7 @@ impl Senders {
         own: &TenantId,
         chain: &[CertificateDer<'_>],
         time: UnixTime,
-        origin: Arrival,
+        arrival: Arrival,
     ) -> Result<Agent, OpenError> {
         let claimed = Agent::of(chain.first().ok_or(OpenError::Damaged)?).map_err(OpenError::Sender)?;
         // Return the identity from the pinned file, because the identity in the envelope is unverified.
@@ -166,7 +168,7 @@ impl Senders {
             return Ok(pinned.clone());
         }
         let authorities = match &self.of_stored {
-            Some(with_retired) if origin == Arrival::Stored => Some(with_retired),
+            Some(with_retired) if arrival == Arrival::Stored => Some(with_retired),
             _ => self.authorities.as_ref(),
         };
         let authorities = authorities.ok_or(OpenError::Sender("its key is not an accepted one"))?;

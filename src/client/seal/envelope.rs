@@ -74,6 +74,7 @@ pub(super) fn seal(
     sealed().ok_or(SealError::Cryptography)
 }
 
+/// Encodes the head: the magic, the number of recipients, and the envelope's key wrapped for each of them.
 pub(super) fn head(recipients: &[WrappingKey], secret: &Secret) -> Option<Vec<u8>> {
     let mut head = MAGIC.to_vec();
     head.put_u8(u8::try_from(recipients.len()).ok()?);
@@ -84,6 +85,7 @@ pub(super) fn head(recipients: &[WrappingKey], secret: &Secret) -> Option<Vec<u8
     Some(head)
 }
 
+/// Appends the encrypted plaintext to the head, which is authenticated as associated data.
 pub(super) fn encrypt(mut head: Vec<u8>, secret: &Secret, mut plain: Vec<u8>) -> Option<Vec<u8>> {
     cipher(secret)?.seal_in_place_append_tag(nonce(), Aad::from(&head), &mut plain).ok()?;
     head.extend(plain);
@@ -194,6 +196,7 @@ fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
+/// Appends bytes after their length as a 16-bit number. Returns `None` if they are too long.
 fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) -> Option<()> {
     out.put_u16_le(u16::try_from(bytes.len()).ok()?);
     out.extend_from_slice(bytes);

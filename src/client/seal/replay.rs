@@ -99,6 +99,7 @@ impl Replays {
     }
 }
 
+/// Decrements a count, and removes its entry at zero.
 fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
     match counts.get_mut(key) {
         Some(count) if *count > 1 => *count -= 1,

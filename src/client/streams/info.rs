@@ -132,13 +132,14 @@ impl StreamInfo {
     }
 }
 
-macro_rules! answers {
-    ($($answer:ident),*) => {$(
-        impl $answer {
+/// Implements parsing and access to the original JSON for response types with a field `json`.
+macro_rules! responses {
+    ($($response:ident),*) => {$(
+        impl $response {
             pub(super) fn read(json: Value) -> Result<Self, StreamError> {
-                let mut answer = Self::deserialize(&json).map_err(|_| StreamError::Malformed)?;
-                answer.json = json;
-                Ok(answer)
+                let mut response = Self::deserialize(&json).map_err(|_| StreamError::Malformed)?;
+                response.json = json;
+                Ok(response)
             }
 
             /// Returns the JSON response that a method of [`crate::Streams`] received, including the keys that have no
@@ -151,7 +152,7 @@ macro_rules! answers {
     )*};
 }
 
-answers!(StreamInfo, ConsumerInfo, Purged, Paused);
+responses!(StreamInfo, ConsumerInfo, Purged, Paused);
 
 #[cfg(test)]
 mod tests {

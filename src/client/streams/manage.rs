@@ -234,6 +234,7 @@ impl Streams {
         ConsumerInfo::read(self.ask("CONSUMER.CREATE", &[stream, name], body).await?)
     }
 
+    /// Sends an API request whose subject ends with the names of a stream and possibly a consumer.
     async fn ask(&self, action: &str, names: &[&str], body: Value) -> Result<Value, StreamError> {
         self.api(&request(action, names)?, body).await
     }
@@ -252,8 +253,8 @@ fn request(action: &str, names: &[&str]) -> Result<String, StreamError> {
     }
 }
 
-fn redriven(answer: &Value) -> Result<u64, StreamError> {
-    answer.get("redriven").and_then(Value::as_u64).ok_or(StreamError::Malformed)
+fn redriven(response: &Value) -> Result<u64, StreamError> {
+    response.get("redriven").and_then(Value::as_u64).ok_or(StreamError::Malformed)
 }
 
 /// Returns the error for an invalid request that the client refuses to send.

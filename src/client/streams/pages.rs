@@ -45,6 +45,7 @@ impl Pages {
         }
 
         let length = page.len();
+        // An overlap is useful only if its items can be recognised by name.
         let overlap = if names.iter().all(Option::is_some) { OVERLAP.min(length / 2) } else { 0 };
         let first_new = last_known.map_or(0, |known| known + 1);
         for (item, name) in page.into_iter().zip(names).skip(first_new) {

@@ -23,6 +23,9 @@ use tokio::sync::Notify;
 /// wait for no subscriber.
 const UNREAD: Duration = Duration::from_secs(10);
 
+/// Largest random deviation of the pause after a write, in percent.
+const PAUSE_JITTER_PERCENT: u64 = 25;
+
 /// Creates the congestion controllers of bridges whose path never changes.
 #[derive(Debug, Default)]
 pub struct Controllers;
@@ -262,7 +265,7 @@ impl Window {
         }
         let micros = packet_micros * bytes as u64 / self.0.packet_data_bytes.load(Ordering::Relaxed).max(1);
         // Vary the pause by ±25%. Without jitter, the bridges of one line would keep colliding in its buffer.
-        let percent = 75 + rand_u64() % 50;
+        let percent = 100 - PAUSE_JITTER_PERCENT + rand_u64() % (2 * PAUSE_JITTER_PERCENT);
         let jittered = micros * percent / 100;
         tokio::time::sleep(Duration::from_micros(jittered)).await;
     }

@@ -195,6 +195,7 @@ impl Wake for Progress {
     }
 }
 
+/// Future that polls one step of a handshake, and records in [`Progress`] whether it waits for the peer.
 struct Step<'p, F> {
     place: &'p HandshakeSlot,
     step: Pin<&'p mut F>,
@@ -204,9 +205,9 @@ impl<F: Future> Future for Step<'_, F> {
     type Output = Result<F::Output, Unfinished>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let place = self.place;
-        let peer = &place.peer;
-        let _span = place.span.enter();
+        let slot = self.place;
+        let peer = &slot.peer;
+        let _span = slot.span.enter();
         peer.task.register(cx.waker());
         if peer.displaced.load(Ordering::Acquire) {
             return Poll::Ready(Err(Unfinished::Displaced));
@@ -216,7 +217,7 @@ impl<F: Future> Future for Step<'_, F> {
         let polled = self.step.as_mut().poll(&mut Context::from_waker(&waker));
         if polled.is_pending() {
             // If the step was woken meanwhile, it stays busy.
-            peer.wait(POLLED, place.handshakes.clock.now());
+            peer.wait(POLLED, slot.handshakes.clock.now());
         } else {
             peer.waits_since.store(BUSY, Ordering::Relaxed);
         }

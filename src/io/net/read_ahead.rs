@@ -66,7 +66,7 @@ impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::Tcp
     fn rest(&mut self) {
         let (stream, tls) = self.get_mut();
         if stream.mode == Mode::Small {
-            // Trigger a dummy read, because rustls shrinks an empty buffer before it reads. `Silent` always fails.
+            // Trigger a dummy read, because rustls shrinks an empty buffer before it reads. `NoData` always fails.
             let _ = tls.read_tls(&mut Silent);
         }
     }
@@ -150,6 +150,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
         }
     }
 
+    /// Fills `buf` from the buffer or from the socket, as the mode requires.
     fn poll_next(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.ahead.is_empty() {
             if self.mode == Mode::Large && buf.remaining() < AHEAD_BYTES {
@@ -226,6 +227,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
         let is_between_records = this.ahead.is_empty() || this.is_incomplete;
         let before = buf.filled().len();
         let polled = if this.mode == Mode::Small && this.returned_bytes >= PAUSE_BYTES && is_between_records {
+            // Yield once; see `PAUSE_BYTES`.
             cx.waker().wake_by_ref();
             Poll::Pending
         } else {

@@ -57,6 +57,8 @@ struct Batch {
 }
 
 impl Batching {
+    /// Appends a write to the `held` batch if possible. Otherwise sends that batch, and then holds back or sends the
+    /// write.
     fn send_in(&self, held: &mut Option<Batch>, transmit: &Transmit<'_>) -> io::Result<()> {
         if let Some(batch) = held {
             if batch.takes(transmit) {

@@ -81,9 +81,10 @@ fn log_small_buffer(granted: usize) {
 }
 
 fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
-    let is_for_all = address.ip() == Ipv6Addr::UNSPECIFIED;
+    let is_unspecified = address.ip() == Ipv6Addr::UNSPECIFIED;
     match bind_one(address, kind) {
-        Err(error) if is_for_all && error.kind() != io::ErrorKind::AddrInUse => {
+        // Fall back to IPv4 on a machine without IPv6.
+        Err(error) if is_unspecified && error.kind() != io::ErrorKind::AddrInUse => {
             bind_one(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port()), kind)
         }
         bound => bound,

@@ -35,8 +35,8 @@ impl FineTimer {
     pub async fn sleep_until(&mut self, until: Time) {
         #[cfg(target_os = "linux")]
         if let Some(timer) = &mut self.timer {
-            let rest = Duration::from_micros(until.micros_since(self.clock.now()));
-            match linux::rest(timer, rest).await {
+            let duration = Duration::from_micros(until.micros_since(self.clock.now()));
+            match linux::sleep(timer, duration).await {
                 Ok(()) => return,
                 Err(error) => {
                     tracing::warn!(%error, "timerfd failed: this edge uses coarse timers");
@@ -64,10 +64,10 @@ mod linux {
         Receiver::from_file_unchecked(rustix::time::timerfd_create(TimerfdClockId::Monotonic, flags)?.into())
     }
 
-    /// Waits for `rest`. Setting the timer clears the result of an earlier wait that was cancelled.
-    pub(crate) async fn rest(timer: &mut Receiver, rest: Duration) -> io::Result<()> {
+    /// Waits for `duration`. Setting the timer clears the result of an earlier wait that was cancelled.
+    pub(crate) async fn sleep(timer: &mut Receiver, duration: Duration) -> io::Result<()> {
         // A time of zero would disarm the timer.
-        let it_value = Timespec::try_from(rest.max(Duration::from_nanos(1))).map_err(io::Error::other)?;
+        let it_value = Timespec::try_from(duration.max(Duration::from_nanos(1))).map_err(io::Error::other)?;
         let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value };
         rustix::time::timerfd_settime(&*timer, TimerfdTimerFlags::empty(), &once)?;
         // The timer returns eight bytes. With a longer buffer, the runtime sees a short read and clears the readiness.

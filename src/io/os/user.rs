@@ -11,8 +11,8 @@ pub fn of_this_process() -> String {
     // `/proc/self/status` describes the main thread. The calling thread may have switched to the user who owns a
     // directory.
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let first = status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok());
-    let uid = first.unwrap_or_else(|| rustix::process::getuid().as_raw());
+    let real_uid = status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok());
+    let uid = real_uid.unwrap_or_else(|| rustix::process::getuid().as_raw());
     let sudo = std::env::var("SUDO_USER").ok().zip(std::env::var("SUDO_UID").ok().and_then(|id| id.parse().ok()));
     describe(uid, sudo, login_of("self"))
 }

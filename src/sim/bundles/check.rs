@@ -6,14 +6,13 @@ use crate::oracle::{Violation, ensure};
 
 impl World {
     /// Checks that all brokers have the newest head, that both ends of an edge have the same sections, and that they
-    /// carry exactly the tenants they allow. With `whole`, every broker was given its own file and must not lack a
-    /// section.
-    pub(super) fn check(&self, whole: bool) -> Result<(), Violation> {
+    /// carry exactly the tenants they allow. With `all_have_own_file`, no broker may lack a section.
+    pub(super) fn check(&self, all_have_own_file: bool) -> Result<(), Violation> {
         for (node, holding) in self.holdings.iter().enumerate() {
             let version = holding.signed().head.version;
             ensure!(holding.signed().digest == self.newest.digest, "broker {node} stays at version {version}");
             let awaited: Vec<_> = holding.awaited().collect();
-            ensure!(!whole || awaited.is_empty(), "broker {node} awaits {awaited:?}");
+            ensure!(!all_have_own_file || awaited.is_empty(), "broker {node} awaits {awaited:?}");
         }
         let newest = self.listed();
         for edge in &self.edges {
@@ -28,7 +27,7 @@ impl World {
                     let [a, b] =
                         [0, 1].map(|side| bundle_at(side).is_some_and(|held| held.piece(&piece.digest).is_some()));
                     ensure!(a == b, "{}: one end lacks the section of {tenant}", edge.name);
-                    ensure!(a || !whole, "{}: both ends lack the section of {tenant}", edge.name);
+                    ensure!(a || !all_have_own_file, "{}: both ends lack the section of {tenant}", edge.name);
                 }
                 let allows =
                     |side| bundle_at(side).is_some_and(|held| held.bundle().edge_allows(&edge.name, tenant.as_str()));

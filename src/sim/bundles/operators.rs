@@ -8,21 +8,21 @@ use glocal_core::name::Label;
 use super::World;
 
 impl World {
-    /// Installs the newest bundle on broker `node`, from the file for broker `of`. The file has the sections of that
+    /// Installs the newest bundle on broker `node`, from the file for broker `owner`. The file has the sections of that
     /// broker's edges.
-    pub(super) fn hand(&mut self, node: usize, of: usize) {
-        let mine: BTreeSet<Label> =
-            self.edges.iter().filter(|edge| edge.ends.contains(&of)).map(|edge| edge.name.clone()).collect();
-        let fits = |piece: &EncodedSection| piece.section.edges.iter().any(|edge| mine.contains(edge));
-        let pieces = self.listed().into_iter().filter(fits).collect();
-        self.offer(node, self.newest.clone(), pieces, node == of);
+    pub(super) fn hand(&mut self, node: usize, owner: usize) {
+        let edges: BTreeSet<Label> =
+            self.edges.iter().filter(|edge| edge.ends.contains(&owner)).map(|edge| edge.name.clone()).collect();
+        let is_in_file = |piece: &EncodedSection| piece.section.edges.iter().any(|edge| edges.contains(edge));
+        let pieces = self.listed().into_iter().filter(is_in_file).collect();
+        self.offer(node, self.newest.clone(), pieces, node == owner);
     }
 
     /// Installs a file on a random broker: its own, or by mistake that of another broker.
     pub(super) fn hand_over(&mut self) {
         let node = self.random.below(self.nodes.len());
-        let of = if self.random.chance(75) { node } else { self.random.below(self.nodes.len()) };
-        self.hand(node, of);
+        let owner = if self.random.chance(75) { node } else { self.random.below(self.nodes.len()) };
+        self.hand(node, owner);
     }
 
     /// Changes the configuration of one end.

@@ -19,7 +19,7 @@ use crate::oracle::{Violation, ensure};
 pub(super) struct Outdated {
     /// Unix time in seconds at which the section became outdated, by broker and tenant.
     since: BTreeMap<(usize, usize), i64>,
-    /// First violation that `watch` found. `check_steady` reports it.
+    /// First violation that `check_next_bundle` found. `check_steady` reports it.
     broken: Option<Violation>,
 }
 

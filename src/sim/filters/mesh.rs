@@ -65,6 +65,15 @@ pub struct Figures {
     pub added: Traffic,
 }
 
+/// Result of [`Mesh::pull`].
+struct Pull {
+    traffic: Traffic,
+    /// Time until the publishers' broker knew all filters, in simulated milliseconds.
+    in_sync_millis: u64,
+    /// Number of pulled filters.
+    filters: u64,
+}
+
 /// Brokers, bridges and a clock.
 #[derive(Debug)]
 pub(crate) struct Mesh {
@@ -108,18 +117,19 @@ impl Mesh {
         self.sites.len() - QUIET
     }
 
-    /// Subscribes every tenant to `of_each` filters at each of its brokers. Nothing is sent to other brokers yet. Fails
-    /// if a subscription is refused.
-    pub(crate) fn subscribe(&mut self, of_each: u64) -> Result<u64, Violation> {
+    /// Subscribes every tenant to `filters_per_broker` filters at each of its brokers, and returns the total. Nothing
+    /// is
+    /// sent to other brokers yet. Fails if a subscription is refused.
+    pub(crate) fn subscribe(&mut self, filters_per_broker: u64) -> Result<u64, Violation> {
         let mut filters = 0;
         for tenant in 0..self.tenants {
             for node in self.origins(tenant) {
                 let site = &mut self.sites[node];
                 let Some(handle) = site.session(tenant) else { continue };
-                for (sid, number) in (0u32..).zip(0..of_each) {
+                for (sid, number) in (0u32..).zip(0..filters_per_broker) {
                     site.subscribe(&handle, sid, filters + number, self.now)?;
                 }
-                filters += of_each;
+                filters += filters_per_broker;
                 self.sessions.push((tenant, node, handle));
             }
         }
@@ -198,12 +208,12 @@ impl Mesh {
     }
 
     /// Measures the traffic of an event until the mesh is idle.
-    fn traffic_of(&mut self, happens: impl FnOnce(&mut Self) -> Result<(), Violation>) -> Result<Traffic, Violation> {
+    fn traffic_of(&mut self, event: impl FnOnce(&mut Self) -> Result<(), Violation>) -> Result<Traffic, Violation> {
         let puller = self.puller();
         let begun = self.now;
         let before = self.wires.wrote();
         let arrived = self.wires.sent_to(puller);
-        happens(self)?;
+        event(self)?;
         let millis = millis(begun, self.run_until_idle()?);
         let grown: Vec<u64> = self.wires.wrote().iter().zip(&before).map(|(now, before)| now - before).collect();
         let hops = grown.iter().filter(|bytes| **bytes > 0).count() as u64;
@@ -249,10 +259,10 @@ impl Mesh {
         Ok(())
     }
 
-    /// Connects publishers of the first `tenants` tenants to a broker without subscribers. Returns the traffic, the
-    /// time until this broker knew all filters, and their number. Fails if this broker does not learn all filters, or
-    /// another broker learns any.
-    fn pull(&mut self, tenants: usize, of_each: u64) -> Result<(Traffic, u64, u64), Violation> {
+    /// Connects publishers of the first `tenants` tenants to a broker without subscribers. Fails if this broker does
+    /// not
+    /// learn all filters, or another broker learns any.
+    fn pull(&mut self, tenants: usize, filters_per_broker: u64) -> Result<Pull, Violation> {
         let begun = self.now;
         let mut synced = None;
         let traffic = self.traffic_of(|mesh| {
@@ -267,7 +277,7 @@ impl Mesh {
             Ok(())
         })?;
         let mut pulled = 0;
-        let expected = of_each * self.origins(0).count() as u64;
+        let expected = filters_per_broker * self.origins(0).count() as u64;
         for number in 0..tenants {
             let site = self.sites.last().and_then(|site| Some((site, site.tenant(number)?)));
             let Some((site, tenant)) = site else { continue };
@@ -276,7 +286,7 @@ impl Mesh {
             pulled += held;
         }
         self.check_presence_only()?;
-        Ok((traffic, synced.unwrap_or(0), pulled))
+        Ok(Pull { traffic, in_sync_millis: synced.unwrap_or(0), filters: pulled })
     }
 
     /// Returns true if the broker with publishers is in sync for the first `tenants` tenants.
@@ -304,15 +314,16 @@ pub fn figures(
     ensure!(brokers > QUIET, "a mesh has at least {} brokers", QUIET + 1);
     let mut mesh = Mesh::new(brokers, tenants, seed)?;
     let pairs = (tenants * mesh.origins(0).count()) as u64;
-    let of_each = (filters / pairs).max(1);
+    let filters_per_broker = (filters / pairs).max(1);
     let empty = gauge.resident_bytes();
-    let filters = mesh.subscribe(of_each)?;
+    let filters = mesh.subscribe(filters_per_broker)?;
     let full = gauge.resident_bytes();
     let presence = mesh.learn_presence()?;
     let announced = gauge.resident_bytes();
-    let (pull, in_sync_millis, pulled) = mesh.pull(publishing.min(tenants), of_each)?;
+    let Pull { traffic: pull, in_sync_millis, filters: pulled } =
+        mesh.pull(publishing.min(tenants), filters_per_broker)?;
     let puller_bytes_each = each(announced, gauge.resident_bytes(), pulled);
-    let sid = u32::try_from(of_each).unwrap_or(u32::MAX);
+    let sid = u32::try_from(filters_per_broker).unwrap_or(u32::MAX);
     let added = mesh.traffic_of(|mesh| mesh.add_one(filters, sid))?;
     mesh.check_presence_only()?;
     Ok(Figures {

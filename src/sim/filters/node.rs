@@ -93,18 +93,18 @@ impl Subscribers {
         self.site.commit(Time::default());
     }
 
-    /// Measures the matching time for names of random tenants, or with `first` of the first tenant, in nanoseconds.
-    /// Fails if a name matches a wrong number of filters.
+    /// Measures the matching time for names of random tenants, or with `only_first` of the first tenant. Returns the
+    /// median and the 99th percentile in nanoseconds. Fails if a name matches a wrong number of filters.
     pub(crate) fn matches(
         &self,
         gauge: &impl Gauge,
         random: &mut Random,
         hits: Hits,
-        first: bool,
+        only_first: bool,
     ) -> Result<[u64; 2], Violation> {
         let mut names = Vec::with_capacity(MATCHES);
         for _ in 0..MATCHES {
-            let joined = if first { 0 } else { random.below(self.tenants.len()) };
+            let joined = if only_first { 0 } else { random.below(self.tenants.len()) };
             let (tenant, filters, _) = &self.tenants[joined];
             let number = *tenant as u64 * *filters + random.below(usize::try_from(*filters).unwrap_or(0)) as u64;
             names.push((self.site.tenant(*tenant), hits.name(number)));
@@ -134,20 +134,20 @@ fn place(handles: &[Arc<SessionHandle>], number: u64) -> Option<(&Arc<SessionHan
 /// Fails if the broker does not hold exactly the filters that it must, or matches a wrong number of them.
 pub fn load(gauge: &impl Gauge, tenants: usize, filters: u64) -> Result<Load, Violation> {
     // Rounded to whole units, so that a name matches the expected number of filters.
-    let of_each = (filters / tenants as u64 / KINDS).max(1) * KINDS;
-    let filters = of_each * tenants as u64;
+    let per_tenant = (filters / tenants as u64 / KINDS).max(1) * KINDS;
+    let filters = per_tenant * tenants as u64;
     let mut subscribers = Subscribers::new(tenants)?;
     for tenant in 0..tenants {
-        subscribers.join(tenant, of_each);
+        subscribers.join(tenant, per_tenant);
     }
     let empty = gauge.resident_bytes();
     let begun = gauge.cpu_nanos();
-    subscribers.subscribe(0, of_each / 2)?;
+    subscribers.subscribe(0, per_tenant / 2)?;
     let half = gauge.cpu_nanos();
-    subscribers.subscribe(of_each / 2, of_each)?;
+    subscribers.subscribe(per_tenant / 2, per_tenant)?;
     let full = gauge.resident_bytes();
     let ended = gauge.cpu_nanos();
-    subscribers.site.check_held(tenants, usize::try_from(of_each).unwrap_or(0))?;
+    subscribers.site.check_held(tenants, usize::try_from(per_tenant).unwrap_or(0))?;
     let mut load = Load {
         filters,
         per_second: per_second(filters, ended - begun),
@@ -157,8 +157,9 @@ pub fn load(gauge: &impl Gauge, tenants: usize, filters: u64) -> Result<Load, Vi
     };
     let mut random = Random::new(filters);
     for ((hits, figure), own) in Hits::ALL.into_iter().zip(&mut load.matches).zip(&mut load.own_matches) {
-        *figure = subscribers.matches(gauge, &mut random, hits, false)?;
-        *own = subscribers.matches(gauge, &mut random, hits, true)?;
+        for (result, only_first) in [(figure, false), (own, true)] {
+            *result = subscribers.matches(gauge, &mut random, hits, only_first)?;
+        }
     }
     let begun = gauge.cpu_nanos();
     subscribers.unsubscribe();
@@ -166,7 +167,7 @@ pub fn load(gauge: &impl Gauge, tenants: usize, filters: u64) -> Result<Load, Vi
     load.left_each = each(empty, gauge.resident_bytes(), filters);
     subscribers.site.check_held(tenants, 0)?;
     ensure!(subscribers.site.driver.control().subscriptions() == 0, "subscriptions are left");
-    subscribers.subscribe(0, of_each)?;
+    subscribers.subscribe(0, per_tenant)?;
     load.again_percent = gauge.resident_bytes().saturating_sub(empty) * 100 / full.saturating_sub(empty).max(1);
     Ok(load)
 }
@@ -223,7 +224,8 @@ pub fn beside(gauge: &impl Gauge, tenants: usize, own: u64, large: u64) -> Resul
     let mut medians: [Vec<u64>; 3] = Default::default();
     for _ in 0..ROUNDS {
         for ((subscribers, _), medians) in measured.iter().zip(&mut medians) {
-            let [median, _] = subscribers.matches(gauge, &mut random, Hits::Several, true)?;
+            let only_first = true;
+            let [median, _] = subscribers.matches(gauge, &mut random, Hits::Several, only_first)?;
             medians.push(median);
         }
     }

@@ -148,48 +148,8 @@ impl Wires {
             let end = &mut self.bridges[edge].0[side];
             let site = &mut sites[end.node];
             hear(end, site, edge, now)?;
-            for (reader, coming) in end.readers.iter_mut().zip(&mut end.coming) {
-                let mut arrivals = Arrivals::default();
-                let mut round = now;
-                while has_arrived(coming, now) || reader.is_behind() || arrivals.batch.is_behind() {
-                    let mut read = Ok(());
-                    meter(Kind::Lane, &mut || {
-                        let chunks = std::iter::from_fn(|| arrived(coming, now)).take(ROUND_PIECES);
-                        read = { chunks }.try_for_each(|bytes| reader.on_chunk(bytes, round, &mut arrivals));
-                        arrivals.batch.work.units()
-                    });
-                    if read.is_ok() && reader.is_behind() {
-                        meter(Kind::Lane, &mut || {
-                            read = reader.catch_up(round, &mut arrivals);
-                            arrivals.batch.work.units()
-                        });
-                    }
-                    ensure!(read.is_ok(), "broker {} cannot read a lane: {read:?}", end.node);
-                    let units = arrivals.batch.work.units();
-                    meter(Kind::Flush, &mut || {
-                        arrivals.flush(&site.shared, round);
-                        units
-                    });
-                    for command in arrivals.commands.drain(..) {
-                        let is_due =
-                            site.counts(if matches!(command, Command::RoutedControl(_)) { COMMANDS / 2 } else { 1 });
-                        let mut command = Some(command);
-                        let mut outcome = Outcome::Done;
-                        meter(Kind::Command, &mut || {
-                            outcome = command.take().map_or(Outcome::Done, |command| site.driver.apply(command));
-                            0
-                        });
-                        let refused = matches!(outcome, Outcome::RecordRefused(_) | Outcome::LinkRefused(_));
-                        ensure!(!refused, "broker {} refuses what its neighbour says: {outcome:?}", end.node);
-                        if is_due {
-                            meter(Kind::Commit, &mut || {
-                                site.commit(round);
-                                0
-                            });
-                        }
-                    }
-                    round = round.plus_micros(1);
-                }
+            for (reader, stream) in end.readers.iter_mut().zip(&mut end.coming) {
+                read_stream(reader, stream, site, end.node, now, meter)?;
             }
             touched.push(end.node);
         }
@@ -197,6 +157,75 @@ impl Wires {
         touched.dedup();
         Ok(touched)
     }
+}
+
+/// Reads the arrived bytes of one stream at broker `node` in rounds, as a node does.
+fn read_stream(
+    reader: &mut LaneReader,
+    stream: &mut VecDeque<(Time, Bytes)>,
+    site: &mut Site,
+    node: usize,
+    now: Time,
+    meter: &mut Meter<'_>,
+) -> Result<(), Violation> {
+    let mut arrivals = Arrivals::default();
+    let mut round = now;
+    while has_arrived(stream, now) || reader.is_behind() || arrivals.batch.is_behind() {
+        let mut read = Ok(());
+        meter(Kind::Lane, &mut || {
+            let mut chunks = std::iter::from_fn(|| arrived(stream, now)).take(ROUND_PIECES);
+            read = chunks.try_for_each(|bytes| reader.on_chunk(bytes, round, &mut arrivals));
+            arrivals.batch.work.units()
+        });
+        if read.is_ok() && reader.is_behind() {
+            meter(Kind::Lane, &mut || {
+                read = reader.catch_up(round, &mut arrivals);
+                arrivals.batch.work.units()
+            });
+        }
+        ensure!(read.is_ok(), "broker {node} cannot read a lane: {read:?}");
+
+        let units = arrivals.batch.work.units();
+        meter(Kind::Flush, &mut || {
+            arrivals.flush(&site.shared, round);
+            units
+        });
+        for command in arrivals.commands.drain(..) {
+            apply_command(command, site, node, round, meter)?;
+        }
+        round = round.plus_micros(1);
+    }
+    Ok(())
+}
+
+/// Applies a reader's command at broker `node`, and commits if that is due. Fails if the broker refuses the command.
+fn apply_command(
+    command: Command,
+    site: &mut Site,
+    node: usize,
+    now: Time,
+    meter: &mut Meter<'_>,
+) -> Result<(), Violation> {
+    let cost = if matches!(command, Command::RoutedControl(_)) { COMMANDS / 2 } else { 1 };
+    let is_commit_due = site.counts(cost);
+
+    // The meter takes an `FnMut`, which cannot consume the command directly.
+    let mut command = Some(command);
+    let mut outcome = Outcome::Done;
+    meter(Kind::Command, &mut || {
+        outcome = command.take().map_or(Outcome::Done, |command| site.driver.apply(command));
+        0
+    });
+    let is_refused = matches!(outcome, Outcome::RecordRefused(_) | Outcome::LinkRefused(_));
+    ensure!(!is_refused, "broker {node} refuses what its neighbour says: {outcome:?}");
+
+    if is_commit_due {
+        meter(Kind::Commit, &mut || {
+            site.commit(now);
+            0
+        });
+    }
+    Ok(())
 }
 
 fn end(site: &Site, node: usize, edge: usize) -> Option<End> {

@@ -121,6 +121,7 @@ fn garbled(what: impl std::fmt::Display) -> Violation {
     Violation(format!("a client was sent garbage: {what}"))
 }
 
+/// The broker's end of a client session.
 #[derive(Debug)]
 pub(super) enum Peer {
     Native(Box<NativeSession>),

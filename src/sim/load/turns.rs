@@ -36,6 +36,7 @@ struct Session {
     reads: bool,
 }
 
+/// State of the measurement of one input.
 struct Run<'r, 'm> {
     net: Net,
     sessions: BTreeMap<Who, Session>,
@@ -55,6 +56,7 @@ pub fn run(input: &Input, meter: &mut Meter<'_>) -> Result<(), Violation> {
 }
 
 impl Run<'_, '_> {
+    /// Runs one step. A session is opened at its first step.
     fn step(&mut self, step: &Step) -> Result<(), Violation> {
         let who = step.who;
         if !self.sessions.contains_key(&who) {
@@ -79,11 +81,11 @@ impl Run<'_, '_> {
 
     /// Passes bytes to a session until it has consumed them all, as a node does.
     fn feed(&mut self, who: Who, mut rest: &[u8]) -> Result<(), Violation> {
-        let mut given = SESSION_BYTES;
+        let mut offered_bytes = SESSION_BYTES;
         let mut waits = 0;
         while waits < WAITS && self.turns < TURNS {
             self.turns += 1;
-            let bytes = rest.get(..given).unwrap_or(rest);
+            let bytes = rest.get(..offered_bytes).unwrap_or(rest);
             let (Some(session), Some(site)) = (self.sessions.get_mut(&who), self.net.sites.get(who.broker)) else {
                 return Ok(());
             };
@@ -117,12 +119,13 @@ impl Run<'_, '_> {
                 waits += 1;
                 self.net.now = self.net.now.max(until.unwrap_or_default());
             } else if !more && used == 0 && !had_commands {
-                if given >= rest.len() {
+                // The offered bytes end within an operation, so offer more of them.
+                if offered_bytes >= rest.len() {
                     return Ok(());
                 }
-                given = needs.max(2 * given);
+                offered_bytes = needs.max(2 * offered_bytes);
             } else if !more {
-                given = SESSION_BYTES;
+                offered_bytes = SESSION_BYTES;
             }
         }
         Ok(())

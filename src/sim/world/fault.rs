@@ -140,7 +140,7 @@ impl World {
 
     /// Closes a bridge at one end, which considers its peer dead.
     pub(crate) fn give_up(&mut self, edge: usize, side: usize) {
-        let hears = !self.active_faults.is_dark(edge, 1 - side);
+        let is_peer_notified = !self.active_faults.is_dark(edge, 1 - side);
         let soon = self.now.plus_millis(self.random.between(1, 50) as u64);
         let now = self.now;
         let Some(bridge) = self.bridges[edge].as_mut() else { return };
@@ -149,7 +149,7 @@ impl World {
         let number = bridge.number;
         let (end, other) = bridge.pair(side);
         end.lose(now);
-        if hears {
+        if is_peer_notified {
             other.lose(soon);
         }
         self.log_event(|| format!("bridge {number} of edge {edge} is given up by its end {side}"));

@@ -73,11 +73,11 @@ impl<'s> Exporter<'s> {
     /// exported, so that no consumer skips a message after an import.
     async fn describe(&self, files: &Files, info: &StreamInfo) -> Result<Description> {
         let name = &info.config.name;
-        let answer =
+        let response =
             self.store.ask(name, &format!("STREAM.INFO.{name}"), json!({ "glocal_foreign_seq": true })).await?;
         let config = part(info, "config");
         let mut left_behind = Vec::from_iter(lost_origins(&config).map(str::to_owned));
-        if answer.pointer("/state/glocal_quarantine").is_some() {
+        if response.pointer("/state/glocal_quarantine").is_some() {
             left_behind
                 .push("the messages in its quarantine; 'glocal stream dead --quarantine' prints them".to_owned());
         }
@@ -87,7 +87,7 @@ impl<'s> Exporter<'s> {
             state: part(info, "state"),
             consumers: consumers::export(&self.store, files, name, &mut left_behind).await?,
             count: None,
-            foreign_seq: answer.pointer("/state/glocal_foreign_seq").and_then(Value::as_u64),
+            foreign_seq: response.pointer("/state/glocal_foreign_seq").and_then(Value::as_u64),
             chunks: None,
             left_behind,
         };

@@ -30,7 +30,7 @@ pub(super) struct Chunks {
     confirmed: u64,
     /// Sequence of the last confirmed chunk.
     last_seq: u64,
-    /// True after a failure: the chunks that the stream has after the confirmed ones may not match `answers`.
+    /// True after a failure: the chunks that the stream has after the confirmed ones may not match `pending_acks`.
     is_in_doubt: bool,
     /// True if `is_in_doubt` was ever set during this upload.
     was_in_doubt: bool,
@@ -110,11 +110,11 @@ impl Chunks {
         self.store.discard_chunks(&self.id).await;
     }
 
-    /// Sends all chunks, and waits until at most `left` are unconfirmed.
-    async fn settle(&mut self, left: usize) -> Result<(), BucketError> {
+    /// Sends all chunks, and waits until at most `unconfirmed_max` are unconfirmed. Retries during an outage.
+    async fn settle(&mut self, unconfirmed_max: usize) -> Result<(), BucketError> {
         let mut budget = RetryBudget::of(&self.store.bucket.streams);
         let mut confirmed = self.confirmed;
-        while let Err(error) = self.advance(left).await {
+        while let Err(error) = self.advance(unconfirmed_max).await {
             if self.confirmed > confirmed {
                 // The upload has made progress, so this is a new outage with a fresh retry budget.
                 confirmed = self.confirmed;
@@ -130,7 +130,8 @@ impl Chunks {
         Ok(())
     }
 
-    async fn advance(&mut self, left: usize) -> Result<(), BucketError> {
+    /// Makes one attempt of [`Self::settle`].
+    async fn advance(&mut self, unconfirmed_max: usize) -> Result<(), BucketError> {
         if self.is_in_doubt {
             self.delete_unconfirmed().await?;
             self.is_in_doubt = false;
@@ -142,7 +143,7 @@ impl Chunks {
         }
         while !self.unconfirmed.is_empty() {
             // Process acknowledgements that have already arrived, so that a refusal stops a slow upload early.
-            let must_wait = self.unconfirmed.len() > left;
+            let must_wait = self.unconfirmed.len() > unconfirmed_max;
             let ack = if must_wait { Some(self.next_answer().await) } else { self.next_answer().now_or_never() };
             let Some(seq) = ack.transpose()? else { break };
             if seq <= self.last_seq {
@@ -171,12 +172,14 @@ impl Chunks {
         Ok(ack?.seq)
     }
 
+    /// Waits until no chunk is in flight, and ignores the results.
     async fn await_answers(&mut self) {
         while !self.answers.is_empty() {
             let _ = self.next_answer().await;
         }
     }
 
+    /// Deletes every chunk of this upload that the stream has after the last confirmed one.
     async fn delete_unconfirmed(&mut self) -> Result<(), BucketError> {
         self.await_answers().await;
         let bucket = &self.store.bucket;

@@ -117,6 +117,7 @@ impl ObjectInfo {
         let link = stored.options.and_then(|options| options.link);
         let link = link.map(|link| ObjectLink { name: link.name.filter(|name| !name.is_empty()), ..link });
         let id = stored.nuid.unwrap_or_default();
+        // Only a link may lack an id, because it has no chunks.
         if !(is_id(&id) || id.is_empty() && link.is_some()) {
             return Err(damaged("its description has no usable id of its chunks"));
         }

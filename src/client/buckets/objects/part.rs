@@ -18,6 +18,9 @@ use crate::buckets::reader::{Reader, Selection, WatchFrom};
 use crate::error::StreamError;
 use crate::limits::BUCKET_BATCH_MAX;
 
+/// Sequence of the first message of a stream.
+const FIRST_SEQ: u64 = 1;
+
 /// Reader of a part of one object; see [`super::Download::into_part`].
 #[derive(Debug)]
 pub struct Part {
@@ -76,17 +79,18 @@ impl Part {
 
     /// Returns a reader that begins at the chunk with the first wanted byte.
     async fn seek(&mut self) -> Result<Reader, BucketError> {
-        let seq = if self.wanted.start == 0 { 1 } else { self.find_first_chunk().await? };
+        let seq = if self.wanted.start == 0 { FIRST_SEQ } else { self.find_first_chunk().await? };
         // A pull should not fetch much more than the part.
         let chunk_bytes = self.info.size / self.info.chunks.max(1);
         let chunks = (self.wanted.end - self.wanted.start).div_ceil(chunk_bytes.max(1));
         let batch = usize::try_from(chunks).unwrap_or(usize::MAX).min(OBJECT_CHUNKS_IN_FLIGHT_MAX);
-        Ok(self.reader_from(seq, false, batch))
+        Ok(Reader::new(&self.store.bucket, self.selection_from(seq, batch)))
     }
 
     /// Moves the position to the chunk with the first wanted byte, and returns its sequence.
     async fn find_first_chunk(&mut self) -> Result<u64, BucketError> {
-        let mut sizes = self.reader_from(1, true, BUCKET_BATCH_MAX);
+        let headers = Selection { headers_only: true, ..self.selection_from(FIRST_SEQ, BUCKET_BATCH_MAX) };
+        let mut sizes = Reader::new(&self.store.bucket, headers);
         while let Some(message) = sizes.next_stored().await? {
             let size = message.headers.value("Nats-Msg-Size").and_then(|size| size.parse::<u64>().ok());
             let end = self.position.saturating_add(size.ok_or(StreamError::Malformed)?);
@@ -99,9 +103,10 @@ impl Part {
         Err(self.ended().await)
     }
 
-    fn reader_from(&self, seq: u64, headers_only: bool, batch: usize) -> Reader {
+    /// Selects the object's chunks from the sequence `seq` on, with their payloads.
+    fn selection_from(&self, seq: u64, batch: usize) -> Selection {
         let filter = self.store.chunk_subject(&self.info.id);
-        Reader::new(&self.store.bucket, Selection { filter, from: WatchFrom::Revision(seq), headers_only, batch })
+        Selection { filter, from: WatchFrom::Revision(seq), headers_only: false, batch }
     }
 
     async fn check_chunks(&self) -> Result<(), BucketError> {

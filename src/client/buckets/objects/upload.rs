@@ -129,6 +129,7 @@ impl Upload {
         self.chunks.discard().await;
     }
 
+    /// Marks the upload as broken until the write succeeds. Fails if an earlier write has not succeeded.
     fn begin(&mut self) -> Result<(), BucketError> {
         if std::mem::replace(&mut self.is_broken, true) {
             return Err(not_stored(BucketError::Invalid("an earlier write has not succeeded".to_owned())));
@@ -186,12 +187,13 @@ impl Upload {
         }
     }
 
-    /// Reads the current description, and replaces it. `unanswered` holds an earlier attempt whose outcome is unknown.
+    /// Reads the current description, and replaces it. `unacknowledged` holds an earlier attempt whose outcome is
+    /// unknown.
     async fn attempt(
         &self,
         info: &ObjectInfo,
         holds: &impl Fn(Option<&ObjectInfo>) -> bool,
-        unanswered: &mut Option<Attempt>,
+        unacknowledged: &mut Option<Attempt>,
     ) -> Result<Option<String>, BucketError> {
         let name = &info.meta.name;
         let current = self.store.description(name).await?;
@@ -199,7 +201,7 @@ impl Upload {
         let is_expected = holds(old.as_ref());
         let attempt =
             Attempt { revision: current.as_ref().map_or(0, |message| message.seq), old_id: old.map(|old| old.id) };
-        if let Some(earlier) = unanswered {
+        if let Some(earlier) = unacknowledged {
             // If the current description has this upload's id, the earlier attempt was stored.
             if attempt.old_id.as_ref() == Some(&info.id) {
                 return Ok(earlier.old_id.take());
@@ -218,7 +220,7 @@ impl Upload {
             Ok(_) => Ok(attempt.old_id),
             Err(error) => {
                 if error.may_be_stored() {
-                    *unanswered = Some(attempt);
+                    *unacknowledged = Some(attempt);
                 }
                 Err(error)
             }

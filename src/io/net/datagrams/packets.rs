@@ -27,6 +27,7 @@ pub(super) fn separate(datagram: &mut [u8]) -> usize {
         let Some((first, next)) = datagram.split_at_mut_checked(end) else { break };
         let id = long_header_id(first).unwrap_or_default();
         match next.split_first() {
+            // A following packet belongs to the same connection if it has the same destination connection id.
             Some((form, rest)) if form & LONG_HEADER == 0 && rest.starts_with(id) => return end,
             Some((form, _)) if form & LONG_HEADER != 0 && long_header_id(next) == Some(id) => {
                 if form & TYPE_BITS == HANDSHAKE {

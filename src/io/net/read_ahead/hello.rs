@@ -60,6 +60,7 @@ fn asked(record: &[u8]) -> Option<usize> {
     let _extensions_bytes = rest.try_get_u16().ok()?;
     let extensions = std::iter::from_fn(|| Some((rest.try_get_u16().ok()?, take_list(&mut rest, 2)?)));
     let sizes = extensions.filter_map(|extension| match extension {
+        // The codes 1 to 4 stand for 2^9 to 2^12 bytes.
         (MAX_FRAGMENT_LENGTH, &[code @ 1..=4]) => Some(256 << code),
         (RECORD_SIZE, &[high, low]) => Some(usize::from(u16::from_be_bytes([high, low]))),
         _ => None,

@@ -16,17 +16,25 @@ use tokio::net::TcpStream;
 /// Limit on a tunnel's unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). It is small because the broker can no longer
 /// prioritise these bytes.
 const TUNNEL_UNSENT_BYTES: u32 = 16 * 1024;
-/// Congestion control algorithms for links without and with losses, each with the effect on tunnels if the kernel
-/// refuses it.
-const FOR_CLEAN_LINKS: (&str, &str) = ("cubic", "may add delay");
-const FOR_LOSSY_LINKS: (&str, &str) = ("bbr", "are slow on a link that loses packets");
+/// Algorithm for links without losses.
+const FOR_CLEAN_LINKS: Algorithm = Algorithm { name: "cubic", effect: "may add delay" };
+/// Algorithm for links with losses.
+const FOR_LOSSY_LINKS: Algorithm = Algorithm { name: "bbr", effect: "are slow on a link that loses packets" };
+
+/// A congestion control algorithm of TCP.
+struct Algorithm {
+    /// Name in the kernel.
+    name: &'static str,
+    /// Effect on tunnels if the kernel refuses the algorithm.
+    effect: &'static str,
+}
 
 /// Returns a line of advice for each congestion control algorithm that the kernel currently refuses to this process.
 pub fn congestion_advice() -> Vec<String> {
     let Ok(socket) = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None) else {
         return Vec::new();
     };
-    let advice = |(name, effect): (&str, &str)| {
+    let advice = |Algorithm { name, effect }: Algorithm| {
         let error = set_congestion_control(&socket, name).err()?;
         let step = if error.kind() == io::ErrorKind::PermissionDenied {
             format!("add {name} to the sysctl net.ipv4.tcp_allowed_congestion_control")
@@ -68,7 +76,7 @@ impl Outer {
     /// Sets the algorithm that suits the link. If the kernel lacks it or reserves it for root, the connection keeps its
     /// current algorithm.
     fn choose_congestion_control(&self) {
-        let (name, _) = if self.was_lossy { FOR_LOSSY_LINKS } else { FOR_CLEAN_LINKS };
+        let Algorithm { name, .. } = if self.was_lossy { FOR_LOSSY_LINKS } else { FOR_CLEAN_LINKS };
         if let Err(error) = set_congestion_control(&socket2::SockRef::from(&self.stream), name) {
             tracing::debug!("a tunnel cannot use {name}: {error}");
         }

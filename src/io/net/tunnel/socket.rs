@@ -113,6 +113,7 @@ impl Socket {
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
             let packet = match frames.take() {
                 Ok(Some(packet)) => packet,
+                // Deliver the packets before an invalid frame first. The next call returns the error.
                 Err(error) if count == 0 => return Err(error.into()),
                 Ok(None) | Err(_) => break,
             };

@@ -23,19 +23,28 @@ const FRAME_BYTES: usize = 64 * 1024;
 /// Maximum number of parts in one write.
 const WRITE_PARTS: usize = 64;
 
+/// Size of the part of a frame's header before the extended length, in bytes (RFC 6455 section 5.2).
+const BASE_HEADER_BYTES: usize = 2;
+/// Size of the mask at the end of a client's frame header, in bytes.
+const MASK_BYTES: usize = 4;
+/// Value of the 7-bit length that announces an extended length of 16 bits.
+const LENGTH_IS_U16: u8 = 126;
+/// Value of the 7-bit length that announces an extended length of 64 bits.
+const LENGTH_IS_U64: u8 = 127;
+
 /// Frame that is being read.
 #[derive(Debug)]
 struct Incoming {
     opcode: OpCode,
     /// Mask, rotated to the next payload byte.
-    mask: [u8; 4],
+    mask: [u8; MASK_BYTES],
     /// Number of payload bytes that have not been read yet.
     left: u64,
 }
 
 impl Incoming {
     fn unmask(&mut self, bytes: &mut [u8]) {
-        let mut chunks = bytes.chunks_exact_mut(4);
+        let mut chunks = bytes.chunks_exact_mut(MASK_BYTES);
         for chunk in &mut chunks {
             for (byte, mask) in chunk.iter_mut().zip(self.mask) {
                 *byte ^= mask;
@@ -113,7 +122,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         io::Error::new(io::ErrorKind::InvalidData, violation)
     }
 
-    /// Reads until `head` has this number of bytes. Returns false at the end of the stream.
+    /// Reads until `partial_input` has this number of bytes. Returns false at the end of the stream.
     fn poll_head(&mut self, cx: &mut TaskContext<'_>, bytes: usize) -> Poll<io::Result<bool>> {
         while self.head.len() < bytes {
             let mut part = [0; CONTROL_BYTES];
@@ -130,8 +139,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
 
     /// Reads the header of the next frame. Returns false at the end of the stream.
     fn poll_header(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<bool>> {
-        if self.head.len() < 2 {
-            if !ready!(self.poll_head(cx, 2))? {
+        if self.head.len() < BASE_HEADER_BYTES {
+            if !ready!(self.poll_head(cx, BASE_HEADER_BYTES))? {
                 return Poll::Ready(Ok(false));
             }
             if let [first, second] = self.head[..] {
@@ -139,14 +148,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
             }
         }
 
-        // A header has two bytes, an extended length, and a mask of four bytes (RFC 6455 section 5.2).
-        let length = self.head.get(1).map_or(0, |byte| byte & 0x7f);
-        let more = match length {
-            126 => 2,
-            127 => 8,
+        let length = self.head.get(1).map_or(0, |byte| byte & super::rules::LENGTH_BITS);
+        let extended_bytes = match length {
+            LENGTH_IS_U16 => size_of::<u16>(),
+            LENGTH_IS_U64 => size_of::<u64>(),
             _ => 0,
         };
-        if !ready!(self.poll_head(cx, 2 + more + 4))? {
+        if !ready!(self.poll_head(cx, BASE_HEADER_BYTES + extended_bytes + MASK_BYTES))? {
             return Poll::Ready(Ok(false));
         }
         let parsed = FrameHeader::parse(&mut Cursor::new(std::mem::take(&mut self.head))).ok().flatten();
@@ -236,7 +244,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Frames<S> {
                 OpCode::Control(control) => ready!(this.poll_control(cx, control, left))?,
                 OpCode::Data(_) if left == 0 => {
                     this.incoming = None;
-                    this.messages.take(&[], true).map_err(|violation| this.fail(violation))?;
+                    let ends_frame = true;
+                    this.messages.take(&[], ends_frame).map_err(|violation| this.fail(violation))?;
                 }
                 OpCode::Data(_) => {
                     let mut part = ReadBuf::new(out.initialize_unfilled_to(left.min(out.remaining())));

@@ -14,7 +14,20 @@ const OPCODE_BITS: u8 = 0x0f;
 /// Flag in the second byte that marks a masked payload.
 const MASK_BIT: u8 = 0x80;
 /// Bits of the second byte that hold the payload length.
-const LENGTH_BITS: u8 = 0x7f;
+pub(super) const LENGTH_BITS: u8 = 0x7f;
+
+// Opcodes (section 5.2).
+const CONTINUATION: u8 = 0;
+const TEXT: u8 = 1;
+const BINARY: u8 = 2;
+const CLOSE: u8 = 8;
+const PING: u8 = 9;
+const PONG: u8 = 10;
+
+// Statuses of a close after a violation (section 7.4.1).
+const PROTOCOL_ERROR: u16 = 1002;
+const UNSUPPORTED_DATA: u16 = 1003;
+const INVALID_PAYLOAD: u16 = 1007;
 
 /// Reason for failing a connection (section 7.1.7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,10 +43,10 @@ pub(super) enum Violation {
 impl Violation {
     /// Returns the payload of the close frame: status and reason.
     pub(super) fn close_payload(self) -> Vec<u8> {
-        let status: u16 = match self {
-            Self::Protocol(_) => 1002,
-            Self::NotBinary => 1003,
-            Self::Text => 1007,
+        let status = match self {
+            Self::Protocol(_) => PROTOCOL_ERROR,
+            Self::NotBinary => UNSUPPORTED_DATA,
+            Self::Text => INVALID_PAYLOAD,
         };
         [&status.to_be_bytes(), self.to_string().as_bytes()].concat()
     }
@@ -61,22 +74,20 @@ impl Messages {
         if second & MASK_BIT == 0 {
             return refuse("a frame without a mask");
         }
-        // The opcodes are 0 (continuation), 1 (text), 2 (binary), and 8 to 10 (the control frames close, ping and
-        // pong).
         match first & OPCODE_BITS {
-            0 if !self.is_fragmented => return refuse("a continuation frame without a start"),
-            1 | 2 if self.is_fragmented => return refuse("a new message inside a fragmented one"),
-            1 if self.refuses_text => return Err(Violation::NotBinary),
-            0 => self.is_fragmented = !is_final,
-            opcode @ (1 | 2) => {
+            CONTINUATION if !self.is_fragmented => return refuse("a continuation frame without a start"),
+            TEXT | BINARY if self.is_fragmented => return refuse("a new message inside a fragmented one"),
+            TEXT if self.refuses_text => return Err(Violation::NotBinary),
+            CONTINUATION => self.is_fragmented = !is_final,
+            opcode @ (TEXT | BINARY) => {
                 self.is_fragmented = !is_final;
-                self.is_text = opcode == 1;
+                self.is_text = opcode == TEXT;
             }
-            8..=10 if !is_final => return refuse("a fragmented control frame"),
-            8..=10 if usize::from(second & LENGTH_BITS) > CONTROL_BYTES => {
+            CLOSE | PING | PONG if !is_final => return refuse("a fragmented control frame"),
+            CLOSE | PING | PONG if usize::from(second & LENGTH_BITS) > CONTROL_BYTES => {
                 return refuse("a control frame that is too long");
             }
-            8..=10 => {}
+            CLOSE | PING | PONG => {}
             _ => return refuse("a reserved opcode"),
         }
         Ok(())

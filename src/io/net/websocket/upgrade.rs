@@ -16,6 +16,12 @@ const WEBSOCKET_HEADERS_MAX: usize = 128;
 /// Time for a refused client to read the response. Closing with unread input would reset the connection.
 const LINGER: Duration = Duration::from_millis(250);
 
+/// Free space for each read of the request, in bytes.
+const READ_BYTES: usize = 1024;
+
+/// Number of earlier bytes that are searched again for the end of the headers, which may span two reads.
+const OVERLAP_BYTES: usize = "\r\n\r\n".len();
+
 /// Protocol that a port serves.
 #[derive(Clone, Copy, Debug)]
 pub struct Service {
@@ -100,13 +106,13 @@ pub async fn accept(
     let mut bytes = Vec::new();
     let verdict = loop {
         let known = bytes.len();
-        bytes.reserve(1024);
+        bytes.reserve(READ_BYTES);
         if (&mut *stream).take((WEBSOCKET_REQUEST_BYTES_MAX - known) as u64).read_buf(&mut bytes).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         // Parse only the first piece and a piece that completes the headers, so that many small pieces cannot cause
         // quadratic work.
-        let should_parse = known == 0 || has_end(bytes.get(known.saturating_sub(4)..).unwrap_or_default());
+        let should_parse = known == 0 || has_end(bytes.get(known.saturating_sub(OVERLAP_BYTES)..).unwrap_or_default());
         if should_parse && let Some(verdict) = judge(&bytes, service, &admits).transpose() {
             break verdict;
         }
@@ -143,7 +149,7 @@ fn judge(bytes: &[u8], service: Service, admits: impl Fn(Caller<'_>) -> bool) ->
         let named = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
         named.map(|header| header.value).collect()
     };
-    let lists = |name, token: &[u8]| {
+    let has_token = |name, token: &[u8]| {
         let mut tokens = values(name).into_iter().flat_map(|value| value.split(|byte| b", \t".contains(byte)));
         tokens.any(|listed| listed.eq_ignore_ascii_case(token))
     };
@@ -152,7 +158,7 @@ fn judge(bytes: &[u8], service: Service, admits: impl Fn(Caller<'_>) -> bool) ->
     }
     let hosts = values("host");
     let (Some(1), &[host]) = (request.version, hosts.as_slice()) else { return Err(Refusal::Malformed) };
-    if !lists("upgrade", b"websocket") || !lists("connection", b"upgrade") {
+    if !has_token("upgrade", b"websocket") || !has_token("connection", b"upgrade") {
         return Err(Refusal::NoUpgrade(service.name));
     }
     match values("sec-websocket-version")[..] {
@@ -170,7 +176,7 @@ fn judge(bytes: &[u8], service: Service, admits: impl Fn(Caller<'_>) -> bool) ->
     if length < bytes.len() {
         return Err(Refusal::Early);
     }
-    let chosen = service.subprotocols.iter().find(|name| lists("sec-websocket-protocol", name.as_bytes()));
+    let chosen = service.subprotocols.iter().find(|name| has_token("sec-websocket-protocol", name.as_bytes()));
     let chosen = chosen.map(|name| format!("\r\nSec-WebSocket-Protocol: {name}")).unwrap_or_default();
     let fields = format!("Connection: Upgrade\r\nUpgrade: websocket{chosen}");
     Ok(Some(format!("HTTP/1.1 101 Switching Protocols\r\n{fields}\r\nSec-WebSocket-Accept: {accept}\r\n\r\n")))

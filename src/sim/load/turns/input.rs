@@ -25,6 +25,12 @@ use crate::random::Random;
 const STEP_BYTES: usize = 4 * 1024 * 1024;
 /// Value of `#`.
 const LONG: &str = "0123456789abcdef0123456789abcdef";
+/// Bits that the option `flip` inverts in one byte.
+const FLIPPED_BITS: u8 = 0x15;
+/// Maximum number of steps that mutations create.
+const STEPS_MAX: usize = 6;
+/// Maximum number of repetitions that mutations create.
+const TIMES_MAX: usize = 1 << 16;
 
 /// One session of the tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,7 +194,7 @@ impl Op {
             self.write_nats(at, out);
         }
         if let Some(byte) = self.number::<usize>("flip").and_then(|flip| out.get_mut(start + flip)) {
-            *byte ^= 0x15;
+            *byte ^= FLIPPED_BITS;
         }
     }
 
@@ -234,6 +240,7 @@ impl Op {
             Verb::Ping => "PING".to_owned(),
             Verb::Pong => "PONG".to_owned(),
             Verb::Hello => {
+                // A hello has no options of its own, so `class` and `local` serve as switches.
                 let is_loud = !self.option("class").is_empty();
                 let echo = self.option("local").is_empty();
                 format!(
@@ -308,8 +315,8 @@ impl Op {
 impl Step {
     fn random(random: &mut Random, verbs: &[Verb]) -> Self {
         let who = Who { is_native: random.chance(40), broker: random.below(2), number: random.below(3) };
-        let most = if random.chance(10) { 17 } else { 13 };
-        let times = 1 << random.below(most);
+        let exponent_limit = if random.chance(10) { 17 } else { 13 };
+        let times = 1 << random.below(exponent_limit);
         let verb = random.pick(verbs).copied();
         let mut ops = vec![Op::random(random, verb)];
         if random.chance(25) {
@@ -338,15 +345,16 @@ impl Input {
             let at = random.below(new.steps.len());
             let kind = random.below(9);
             let other = new.steps.get(random.below(new.steps.len())).cloned();
+            // The kinds 7 and 8 change the list of steps, and the others change one step.
             match kind {
-                7 if new.steps.len() < 6 => new.steps.push(Step::random(random, &[])),
+                7 if new.steps.len() < STEPS_MAX => new.steps.push(Step::random(random, &[])),
                 7 | 8 if new.steps.len() > 1 => drop(new.steps.remove(at)),
                 _ => {}
             }
             let Some(step) = new.steps.get_mut(at) else { continue };
             let op = random.below(step.ops.len());
             match (kind, step.ops.get_mut(op)) {
-                (0, _) => step.times = (step.times * 2).min(1 << 16),
+                (0, _) => step.times = (step.times * 2).min(TIMES_MAX),
                 (1, _) => step.times = step.times.div_ceil(2),
                 (2, _) => step.who = Step::random(random, &[]).who,
                 (3, Some(op)) => op.name = Op::random(random, None).name,

@@ -49,6 +49,16 @@ const INBOX_TOKENS: usize = 10;
 const COPY_TOKEN: u64 = u64::MAX;
 /// Time without work after which a step is complete, in milliseconds.
 const REST_MS: u64 = 100;
+/// Time that the verb `wait` lets pass, in milliseconds.
+const WAIT_MS: u64 = 60_000;
+/// Minimum time between two rounds, in microseconds.
+const ROUND_MICROS_MIN: u64 = 100;
+/// Wall-clock time at which a measurement starts, in nanoseconds since 1970.
+const START_UNIX_NS: u64 = 1_800_000_000_000_000_000;
+/// Text by which an error response is recognised.
+const ERROR_MARK: &[u8] = b"\"error\":{\"";
+/// Number of positions at the start of a response that are searched for [`ERROR_MARK`].
+const ERROR_SEARCH_BYTES: usize = 100;
 const QUOTA: Quota = Quota {
     bytes: STREAM_BYTES_DEFAULT,
     streams: STREAMS_DEFAULT,
@@ -59,6 +69,7 @@ const QUOTA: Quota = Quota {
     compresses: true,
 };
 
+/// State of the measurement of one input.
 struct Run<'r, 'm> {
     site: Site,
     tenant: Arc<Tenant>,
@@ -164,7 +175,7 @@ impl<'r, 'm> Run<'r, 'm> {
                     self.subscribe(&Repetition { step, at }.filter());
                 }
             }
-            Verb::Wait => self.now = self.now.plus_millis(60_000),
+            Verb::Wait => self.now = self.now.plus_millis(WAIT_MS),
             Verb::Restart => once(self.meter, Kind::Reopen, || self.home.reopen(tenant)),
             _ => {}
         }
@@ -208,7 +219,7 @@ impl<'r, 'm> Run<'r, 'm> {
     }
 
     const fn clock(&self) -> Now {
-        Now { time: self.now, unix_ns: 1_800_000_000_000_000_000 + self.now.0 * 1000 }
+        Now { time: self.now, unix_ns: START_UNIX_NS + self.now.0 * 1000 }
     }
 
     /// Gives a turn to the home, its port and its publisher. Returns false if none has work soon.
@@ -220,7 +231,7 @@ impl<'r, 'm> Run<'r, 'm> {
             return false;
         }
         self.rounds += 1;
-        self.now = time.max(self.now.plus_micros(100));
+        self.now = time.max(self.now.plus_micros(ROUND_MICROS_MIN));
 
         let now = self.clock();
         let mut actions = Vec::new();
@@ -265,6 +276,7 @@ impl<'r, 'm> Run<'r, 'm> {
         }
     }
 
+    /// Reads the rows in `ranges`, up to the size of one read. The unread ranges are returned in `rest`.
     fn read(&self, ranges: &[KeyRange]) -> Rows {
         let mut left = STREAM_READ_BYTES;
         let mut rows = Rows::default();
@@ -306,7 +318,9 @@ impl<'r, 'm> Run<'r, 'm> {
             self.copy(answer);
         }
         self.delivered.extend(answers.iter().map(|answer| answer.reply.clone()).filter(|reply| !reply.is_empty()));
-        let is_refusal = |answer: &&Answer| answer.payload.windows(10).take(100).any(|text| text == b"\"error\":{\"");
+        let is_refusal = |answer: &&Answer| {
+            answer.payload.windows(ERROR_MARK.len()).take(ERROR_SEARCH_BYTES).any(|text| text == ERROR_MARK)
+        };
         self.refusals += answers.iter().filter(is_refusal).count();
 
         let Self { site, tenant, port, advisor, effects, now, .. } = self;

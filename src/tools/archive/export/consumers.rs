@@ -75,11 +75,13 @@ async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str
     let Some(mut page) = page_from(store, stream, name, 0).await? else { return Ok(None) };
     // A later page may reflect a later state. Messages after the first page's position are delivered in any case.
     let mut place = Place { next_seq: page.next_new, position: page.position.take(), unfinished: 0 };
-    let looked = place.position.get("looked").and_then(Value::as_u64).unwrap_or(0);
+    let last_scanned = place.position.get("looked").and_then(Value::as_u64).unwrap_or(0);
     let mut lines = String::new();
     loop {
         for mut open in page.unfinished {
-            let Some(seq) = open.get("seq").and_then(Value::as_u64).filter(|seq| *seq <= looked) else { continue };
+            let Some(seq) = open.get("seq").and_then(Value::as_u64).filter(|seq| *seq <= last_scanned) else {
+                continue;
+            };
             if !open.contains_key("dead") {
                 place.next_seq = place.next_seq.min(seq);
             }
@@ -87,7 +89,7 @@ async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str
             lines += &format!("{}\n", Value::Object(open));
             place.unfinished += 1;
         }
-        let Some(seq) = page.next_seq.filter(|seq| *seq <= looked) else { break };
+        let Some(seq) = page.next_seq.filter(|seq| *seq <= last_scanned) else { break };
         let Some(next) = page_from(store, stream, name, seq).await? else { return Ok(None) };
         page = next;
     }
@@ -100,6 +102,7 @@ async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str
     Ok(Some(place))
 }
 
+/// Requests the page that begins at `seq`. Returns `None` if the store refuses the request or does not support it.
 async fn page_from(store: &Store<'_>, stream: &str, name: &str, seq: u64) -> Result<Option<Page>> {
     let request = format!("CONSUMER.INFO.{stream}.{name}");
     match store.ask(&format!("consumer {name}"), &request, json!({ "glocal_place_from": seq })).await {
@@ -115,9 +118,11 @@ fn is_refusal(error: &glocal_client::StreamError) -> bool {
         || matches!(error.kind(), Some(ErrorKind::NotPermitted | ErrorKind::ConsumerNotFound))
 }
 
-/// Lists the first five names, and counts the others.
+/// Lists the first few names, and counts the others.
 fn some(names: &[&str]) -> String {
-    match names.split_at_checked(5) {
+    const LISTED_NAMES_MAX: usize = 5;
+
+    match names.split_at_checked(LISTED_NAMES_MAX) {
         Some((named, rest)) if !rest.is_empty() => format!("{} and {} more", named.join(", "), rest.len()),
         _ => names.join(", "),
     }

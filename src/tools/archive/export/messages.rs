@@ -55,16 +55,13 @@ pub(super) async fn export(
         }
         let before = info.state.first_seq.saturating_sub(1);
         let mut window = 1;
-        let mut timely = BatchSize::new(1, usize::MAX, WINDOW_DURATION);
+        let mut batch_size = BatchSize::new(1, usize::MAX, WINDOW_DURATION);
         while last_seq < end {
             let asked_at = Instant::now();
             let messages;
             (messages, last_seq) = read_after(store, name, last_seq, window, end).await?;
-            // A sparse stream gets small windows.
-            let largest = messages.iter().map(|message| message.payload.len() as u64).max().unwrap_or(0);
-            window = (2 * messages.len() as u64).min(WINDOW_BYTES / largest.max(1)).clamp(1, WINDOW);
-            timely.note(messages.len(), asked_at.elapsed());
-            window = window.min(timely.messages() as u64);
+            batch_size.note(messages.len(), asked_at.elapsed());
+            window = next_window(&messages).min(batch_size.messages() as u64);
             for message in messages {
                 let line = Line::new(&message, find(&message)?);
                 let written = serde_json::to_writer(&mut file, &line).map_err(io::Error::from);
@@ -76,6 +73,13 @@ pub(super) async fn export(
     }
     file.flush().and_then(|()| file.get_ref().sync_all()).map_err(ArchiveError::writing(&path))?;
     Ok(count)
+}
+
+/// Returns the number of sequences to request after a window that has returned `messages`. The window at most doubles
+/// their number, so a sparse stream gets small windows.
+fn next_window(messages: &[StoredMessage]) -> u64 {
+    let largest = messages.iter().map(|message| message.payload.len() as u64).max().unwrap_or(0);
+    (2 * messages.len() as u64).min(WINDOW_BYTES / largest.max(1)).clamp(1, WINDOW)
 }
 
 /// Opens the message file for appending, and truncates it after its last complete message. Returns the file, the number

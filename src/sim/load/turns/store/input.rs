@@ -13,6 +13,10 @@ use crate::random::Random;
 
 /// Beginning of the text form.
 pub const PREFIX: &str = "store ";
+/// Maximum number of steps that mutations create.
+const STEPS_MAX: usize = 8;
+/// Maximum number of repetitions that mutations create.
+const TIMES_MAX: usize = 1 << 16;
 
 /// Operation of a step. "Kinds" lists the values of the option `kind`, starting at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,9 +160,9 @@ impl Input {
             let at = random.below(steps.len());
             let length = steps.len();
             match (random.below(7), steps.get_mut(at)) {
-                (0, Some(step)) => step.times = (step.times * 2).min(1 << 16),
+                (0, Some(step)) => step.times = (step.times * 2).min(TIMES_MAX),
                 (1, Some(step)) => step.times = step.times.div_ceil(2),
-                (2, _) if length < 8 => steps.insert(at + 1, Step::random(random, &[])),
+                (2, _) if length < STEPS_MAX => steps.insert(at + 1, Step::random(random, &[])),
                 (3, _) if length > 1 => drop(steps.remove(at)),
                 (_, Some(step)) => step.change_option(random),
                 (_, None) => {}
