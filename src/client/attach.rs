@@ -34,6 +34,7 @@ impl Client {
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
+        // The address is a placeholder, which is never dialled.
         let address = Address::new(Scheme::Tls, "localhost", 0);
         let (reader, writer) = tokio::io::split(stream);
         let mut link = Dialled { reader: Box::new(reader), writer: Box::new(writer), quic: None };

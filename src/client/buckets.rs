@@ -80,6 +80,7 @@ impl Streams {
     ) -> Result<BucketInfo, BucketError> {
         let bucket = Bucket::new(self, kind, name)?;
         let stream = bucket.api("STREAM.INFO", Value::Null).await?;
+        // A stream that only has the bucket's name must not be changed.
         bucket.describe(&stream)?;
         let settings = config.over(kind, stream.get("config").cloned().unwrap_or_default())?;
         bucket.describe(&bucket.api("STREAM.UPDATE", settings).await?)
@@ -108,6 +109,7 @@ impl Streams {
     /// [`BucketError::NoBucket`], also if a stream has the name of the bucket's stream but is not a bucket.
     pub async fn delete_bucket(&self, kind: BucketKind, name: &str) -> Result<(), BucketError> {
         let bucket = Bucket::new(self, kind, name)?;
+        // A stream that only has the bucket's name must not be deleted.
         bucket.info().await?;
         bucket.api("STREAM.DELETE", Value::Null).await.map(drop)
     }

@@ -131,6 +131,7 @@ impl Reloader {
         result
     }
 
+    /// Makes the current bundle visible to readers, and notifies the tasks that watch for changes.
     fn publish(&self, held: &UpdateState, context: &Context) {
         self.tenant_changes.lock().follow(held.holding.bundle());
         self.holding.replace(Arc::new(held.holding.clone()));
@@ -139,6 +140,7 @@ impl Reloader {
 }
 
 impl UpdateState {
+    /// Checks a head's signer and version, and applies the bundle. Returns true if anything has changed.
     async fn offer(
         &mut self,
         context: &Context,
@@ -150,14 +152,14 @@ impl UpdateState {
         // the re-signer.
         check_signer(&signed, &context.trust().signers(), unix_now())
             .map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
-        let standing = self.holding.standing(&signed.head, &signed.digest);
-        if standing != HeadRelation::Foreign {
+        let relation = self.holding.standing(&signed.head, &signed.digest);
+        if relation != HeadRelation::Foreign {
             self.newest_seen = self.newest_seen.max((signed.head.epoch, signed.head.version));
         }
         // An older file may contain a section that the current head lists, too. An older head from a neighbour contains
         // no sections.
-        let may_have_sections = standing == HeadRelation::Older && (complete || !pieces.is_empty());
-        if !may_have_sections && let Some(reason) = BundleRefusal::of_standing(standing) {
+        let may_have_sections = relation == HeadRelation::Older && (complete || !pieces.is_empty());
+        if !may_have_sections && let Some(reason) = BundleRefusal::of_standing(relation) {
             return Err(Refused::new(reason, self.compare_with(&signed, reason)));
         }
         let next = self.holding.renewed(signed, pieces, complete, unix_now());

@@ -101,6 +101,7 @@ where
     run_to_end(session, slot, began, SESSION_RESERVED_BYTES + transport_bytes)
 }
 
+/// Admits the session with a reservation of `bytes` of memory, serves it, and closes it.
 async fn run_to_end<S, M>(mut session: Box<Session<S, M>>, slot: Box<HandshakeSlot>, began: Time, bytes: usize)
 where
     S: Transport,
@@ -230,7 +231,8 @@ where
         Ok(presence)
     }
 
-    /// Tells a client why it gets no session. Before that, `learn` shows the client's first bytes to the machine.
+    /// Tells a client why it gets no session. Before that, `learn` passes the client's first bytes to the machine,
+    /// which may need them to encode the refusal.
     async fn refuse(&mut self, slot: &HandshakeSlot, reason: Deny, learn: fn(&mut M, &[u8])) {
         self.context.counters.connections_refused.add(1);
         let end = End::Ours(reason);
@@ -309,8 +311,7 @@ where
     async fn on_event(&mut self, event: Event, began: Time, now: Time) -> Result<(), End<M::End>> {
         match event {
             Event::Read { full } => {
-                self.last_input = now;
-                self.pings = 0;
+                self.reset_silence(now);
                 self.take_turn(full, now).await
             }
             Event::More => self.take_turn(false, now).await,
@@ -334,6 +335,13 @@ where
             }
             Event::Retry | Event::Blocked => Ok(()),
         }
+    }
+
+    /// Restarts the measurement of the client's silence.
+    #[inline]
+    fn reset_silence(&mut self, now: Time) {
+        self.last_input = now;
+        self.pings = 0;
     }
 
     /// Does the work for the session's *pulls*, its requests for messages from consumers of streams.
@@ -418,8 +426,7 @@ where
             self.retry_at = self.effects.waits.then_some(until);
             if self.retry_at.is_some() {
                 // The client may be silent because the broker does not read.
-                self.last_input = now;
-                self.pings = 0;
+                self.reset_silence(now);
                 break;
             }
             if self.effects.more {
@@ -449,8 +456,7 @@ where
             ReadGrant::Later => {
                 self.retry_at = Some(now.plus_millis(RELIABLE_TICK_MS));
                 // The client may be silent because the broker does not read.
-                self.last_input = now;
-                self.pings = 0;
+                self.reset_silence(now);
             }
             ReadGrant::Never => {
                 let tenant = self.context.shared.tenant(self.machine.principal().tenant().as_str());

@@ -126,6 +126,7 @@ pub(crate) fn roots(config: &Config, now: UnixTime) -> Result<Roots, StartError>
     trust::load_roots_with(&config.fabric_root, &successors, now).map_err(credential("fabric_root", "fabric_root"))
 }
 
+/// Returns the first trust epoch, which also knows the successors of the configured roots.
 fn first_trust(
     config: &Config,
     roots: Roots,

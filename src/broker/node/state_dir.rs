@@ -34,6 +34,12 @@ impl StateError {
 /// Name of the database of streams in the state directory.
 pub(crate) const STORE_FILE: &str = "streams.redb";
 
+/// Name of the file with the last incarnation.
+const INCARNATION_FILE: &str = "incarnation";
+
+/// Name of the file with the epoch and the version that were last reserved for signing.
+const SIGNED_VERSION_FILE: &str = "signed-version";
+
 /// Maximum size of a file with numbers in bytes: a line with the version, and two numbers of twenty digits.
 const NUMBERS_BYTES: u64 = 64;
 
@@ -73,8 +79,8 @@ pub fn next_incarnation(dir: &Path) -> Result<u64, StateError> {
 }
 
 fn stored_incarnation(dir: &Path) -> Result<Option<u64>, StateError> {
-    let wrong = "not a number; remove the file to reset it";
-    load(dir.join("incarnation"), wrong, |text| if text.is_empty() { Some(0) } else { text.parse().ok() })
+    let parse = |text: &str| if text.is_empty() { Some(0) } else { text.parse().ok() };
+    load(dir.join(INCARNATION_FILE), "not a number; remove the file to reset it", parse)
 }
 
 /// Reads the files that a start reads, and changes nothing.
@@ -88,11 +94,12 @@ pub(crate) fn check(dir: &Path) -> Result<(), StateError> {
 /// # Errors
 /// A [`StateError`] with the file. The node must then keep its current incarnation.
 pub fn store_incarnation(dir: &Path, incarnation: u64) -> Result<(), StateError> {
-    store(dir, "incarnation", &format!("{incarnation}\n"))
+    store(dir, INCARNATION_FILE, &format!("{incarnation}\n"))
 }
 
-/// Reads a file with numbers. Returns `None` if it does not exist. `wrong` describes contents that `parse` refuses.
-fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, StateError> {
+/// Reads a file with numbers. Returns `None` if it does not exist. `invalid_text` is the error message for contents
+/// that `parse` refuses.
+fn load<T>(path: PathBuf, invalid_text: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, StateError> {
     let read = match File::open(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened.and_then(|mut file| glocal_files::read_start(&mut file, NUMBERS_BYTES)),
@@ -102,7 +109,8 @@ fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Res
         Ok(numbers) => numbers,
         Err(newer) => return Err(StateError { path, what: format!("{newer}; {UPGRADE_HINT}"), source: None }),
     };
-    let parsed = read.and_then(|_| parse(numbers.trim()).ok_or_else(|| Error::new(ErrorKind::InvalidData, wrong)));
+    let parsed =
+        read.and_then(|_| parse(numbers.trim()).ok_or_else(|| Error::new(ErrorKind::InvalidData, invalid_text)));
     parsed.map(Some).map_err(|source| StateError { path, what: "cannot be read".to_owned(), source: Some(source) })
 }
 
@@ -130,7 +138,7 @@ pub fn version_set_aside(dir: &Path) -> Result<(u64, u64), StateError> {
         let (epoch, version) = text.split_once(' ')?;
         Some((epoch.parse().ok()?, version.parse().ok()?))
     };
-    let stored = load(dir.join("signed-version"), "not an epoch and a version of a bundle", parse)?;
+    let stored = load(dir.join(SIGNED_VERSION_FILE), "not an epoch and a version of a bundle", parse)?;
     Ok(stored.unwrap_or((0, 0)))
 }
 
@@ -139,7 +147,7 @@ pub fn version_set_aside(dir: &Path) -> Result<(u64, u64), StateError> {
 /// # Errors
 /// A [`StateError`] with the file. The node must then sign nothing.
 pub fn set_version_aside(dir: &Path, epoch: u64, version: u64) -> Result<(), StateError> {
-    store(dir, "signed-version", &format!("{epoch} {version}\n"))
+    store(dir, SIGNED_VERSION_FILE, &format!("{epoch} {version}\n"))
 }
 
 /// Takes the lock. Waits a moment if it is taken, because a broker that was just killed may still hold it.

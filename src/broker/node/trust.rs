@@ -345,8 +345,8 @@ impl Trust {
         let controller = identity.controller();
         // A controller renews the certificate early in the last third, so the operator is needed only if this has
         // failed.
-        let part = if controller.is_some() { 4 } else { 3 };
-        let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / part);
+        let warning_divisor = if controller.is_some() { 4 } else { 3 };
+        let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / warning_divisor);
         if !is_ageing {
             return None;
         }
@@ -487,10 +487,12 @@ impl Trust {
 
     /// Applies the local options to the role that the bundle gives a tenant.
     fn narrowed(&self, tenant: &TenantId, role: Role) -> Role {
-        let narrowed = self.options.superusers.as_ref().is_some_and(|here| !here.contains(tenant));
-        self.local_role(if role == Role::Superuser && narrowed { Role::Tenant } else { role })
+        let is_excluded_here = self.options.superusers.as_ref().is_some_and(|here| !here.contains(tenant));
+        self.local_role(if role == Role::Superuser && is_excluded_here { Role::Tenant } else { role })
     }
 
+    /// Turns a tenant's role into [`Role::Unchecked`] if security is disabled and the fabric has at most one ordinary
+    /// tenant.
     fn local_role(&self, role: Role) -> Role {
         let is_unchecked = self.options.unchecked && self.bundle.ordinary_tenants() <= 1;
         if role == Role::Tenant && is_unchecked { Role::Unchecked } else { role }

@@ -27,7 +27,7 @@ use crate::limits::TURN_PLACES_SPARE;
 /// that a single message takes with cold caches, because an additional poll would also wake a second thread.
 const TURNS_UNCONTESTED_NANOS_MAX: u64 = 300_000;
 
-/// The connection has no work.
+/// State of a connection that has no work.
 const IDLE: u8 = 0;
 /// The connection waits for a run slot.
 const QUEUED: u8 = 1;
@@ -121,8 +121,7 @@ impl Turns {
                 admitted.push(connection);
             } else {
                 // The connection has ended while it waited.
-                order.finish(connection.payer(), Usage { payer: connection.payer(), weight: 1, nanos: 0 }, None);
-                order.release();
+                release_unused_slot(&mut order, connection.payer());
             }
         }
         drop(order);
@@ -133,6 +132,12 @@ impl Turns {
             }
         }
     }
+}
+
+/// Frees the run slot of a connection that has ended before its turn. Nothing is charged.
+fn release_unused_slot(order: &mut Order<Arc<Connection>>, payer: Payer) {
+    order.finish(payer, Usage { payer, weight: 1, nanos: 0 }, None);
+    order.release();
 }
 
 /// Charges the tenant for the connection of the current task from now on.
@@ -277,10 +282,7 @@ impl<F> Drop for InTurns<F> {
     fn drop(&mut self) {
         if self.connection.state.swap(GONE, Ordering::AcqRel) == ADMITTED {
             let payer = self.connection.payer();
-            self.connection.turns.change(|order| {
-                order.finish(payer, Usage { payer, weight: 1, nanos: 0 }, None);
-                order.release();
-            });
+            self.connection.turns.change(|order| release_unused_slot(order, payer));
         }
     }
 }

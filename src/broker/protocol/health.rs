@@ -131,6 +131,7 @@ impl Health {
     }
 }
 
+/// Returns a text as one printable line of at most [`HEALTH_TEXT_BYTES_MAX`] bytes.
 fn shortened(text: &str) -> String {
     let mut text = printable(text.as_bytes());
     if text.len() > HEALTH_TEXT_BYTES_MAX {

@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of proxies whose records a broker reads.
 const PROXY_RECORDS_MAX: usize = 32;
+
+/// Maximum number of directory entries of one proxy: its record, its lock file, and possibly restored files.
+const ENTRIES_PER_PROXY: usize = 3;
 /// Largest record of a proxy, in bytes.
 const PROXY_RECORD_BYTES_MAX: u64 = 64 * 1024;
 
@@ -106,8 +109,8 @@ pub fn below(directory: &Path) -> Vec<RecordFile> {
         let name = file.file_name()?.to_str()?.strip_suffix(".json").filter(|name| is_name(name))?.to_owned();
         Some(RecordFile { name, record: read(&file), file })
     };
-    // Each proxy has up to three entries: its record, its lock file, and possibly restored files.
-    let mut all: Vec<_> = entries.take(3 * PROXY_RECORDS_MAX).filter_map(|entry| find(entry.path())).collect();
+    let mut all: Vec<_> =
+        entries.take(ENTRIES_PER_PROXY * PROXY_RECORDS_MAX).filter_map(|entry| find(entry.path())).collect();
     all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     all
 }

@@ -8,7 +8,7 @@ use glocal_engine::inquiry::Question;
 use super::remote::{Query, Remote};
 use super::{Refusal, RefusalCode, streams};
 
-/// Stands for all tenants in the line of an inquiry.
+/// Placeholder for all tenants in the line of an inquiry.
 const ALL_TENANTS: &str = "*";
 
 /// Request of an operator. [`fmt::Display`] writes its line without the line end, and [`FromStr`] reads it.
@@ -28,7 +28,7 @@ pub enum Request {
     Remote(Remote),
     /// `page`, which opens the dashboard. The response is an [`super::Invitation`].
     Page,
-    /// `reload`. The response is a [`crate::bundle::Report`].
+    /// `reload`. The response is a [`crate::bundle::ReloadReport`].
     Reload,
     /// `ask <tenant or *> <JSON>`. Each variant of [`Question`] documents its response.
     Ask(Option<String>, Question),

@@ -49,6 +49,7 @@ pub(crate) fn key_in(space: u64, address: &Address) -> Option<Key> {
 
 /// Returns the keys of a space whose addresses are in a range. The result is empty if there are none.
 pub(crate) fn keys_in(space: u64, range: &Range<Address>) -> KeyRange {
+    // An address outside the space maps to the nearer end of its keys.
     let nearest = |address: &Address| {
         key_in(space, address).unwrap_or(if space_of(address) < space {
             KeyRange::ALL.start

@@ -24,6 +24,7 @@ use glocal_core::name::{SiteName, TenantId};
 use crate::edit::{Edit, Kinds};
 use crate::{Keys, StoreError, keys};
 
+/// Latest version of the format.
 const VERSION: u64 = 4;
 const SESSIONS_MAGIC: [u8; 16] = *b"glocal-streams-4";
 const SOURCES_MAGIC: [u8; 16] = *b"glocal-streams-3";
@@ -40,7 +41,9 @@ pub(crate) struct Archive<'a, F> {
     file: F,
     key: &'a Keys,
     magic: [u8; 16],
+    /// Random id of this export.
     id: [u8; 16],
+    /// Number of records that were written or read.
     records: u64,
 }
 
@@ -69,6 +72,7 @@ impl ImportTarget<'_> {
     }
 }
 
+/// Returns the magic of the lowest version that can hold these kinds of rows.
 const fn magic_for(kinds: Kinds) -> [u8; 16] {
     match kinds {
         Kinds::Streams => MAGIC,
@@ -85,6 +89,7 @@ impl<F> Archive<'_, F> {
 }
 
 impl<'a, F: Write> Archive<'a, F> {
+    /// Writes the header and the first record of an export.
     pub(crate) fn create(
         file: F,
         key: &'a Keys,
@@ -102,7 +107,9 @@ impl<'a, F: Write> Archive<'a, F> {
         Ok(archive)
     }
 
+    /// Appends an edit. Fails if it has rows that the export's version cannot hold.
     pub(crate) fn write(&mut self, edit: &Edit) -> Result<(), StoreError> {
+        // Magics differ only in their last digit, so they compare like their versions.
         if magic_for(edit.kinds()) > self.magic {
             return Err(refused(
                 "met the tenant's first source, mirror or MQTT session, which changes its version; repeat it",
@@ -113,6 +120,7 @@ impl<'a, F: Write> Archive<'a, F> {
         self.write_record(&plain)
     }
 
+    /// Writes the empty record that marks a complete export.
     pub(crate) fn finish(mut self) -> Result<(), StoreError> {
         self.write_record(&[])?;
         self.file.flush().map_err(interrupted)
@@ -131,9 +139,9 @@ impl<'a, F: Read> Archive<'a, F> {
         mut file: F,
         key: &'a Keys,
         tenant: &TenantId,
-        place: ImportTarget<'_>,
+        target: ImportTarget<'_>,
     ) -> Result<Self, StoreError> {
-        let ImportTarget { store, generation, takes_other_store } = place;
+        let ImportTarget { store, generation, takes_other_store } = target;
         let magic = read_array(&mut file)?;
         format::check_magic(&magic, MAGIC_PREFIX, VERSION)
             .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
@@ -142,10 +150,10 @@ impl<'a, F: Read> Archive<'a, F> {
         }
 
         let mut archive = Self { id: read_array(&mut file)?, file, key, magic, records: 0 };
-        let mut first = archive.read_record()?;
-        let exported = first.try_get_u32().map_err(|_| damaged())?;
-        let first = first.escape_ascii().to_string();
-        let (owner, source) = first.split_once(' ').unwrap_or((&first, SiteName::HOME));
+        let mut first_record = archive.read_record()?;
+        let exported = first_record.try_get_u32().map_err(|_| damaged())?;
+        let names = first_record.escape_ascii().to_string();
+        let (owner, source) = names.split_once(' ').unwrap_or((&names, SiteName::HOME));
         if owner != tenant.as_str() {
             return Err(refused(&format!("belongs to '{owner}', not to '{tenant}'")));
         }

@@ -15,8 +15,8 @@ use crate::page::{HEADER_BYTES, Header, Page};
 pub(crate) fn find_damage(file: &impl StorageBackend) -> Result<Option<Header>, BackendError> {
     let file_bytes = file.len()?;
     let header = read_header(file)?;
-    let mut unread = Vec::from_iter(header.own_tables());
-    while let Some(link) = unread.pop() {
+    let mut pending = Vec::from_iter(header.own_tables());
+    while let Some(link) = pending.pop() {
         let Some(extent) = header.extent(link).filter(|extent| extent.end <= file_bytes) else {
             return Ok(Some(header));
         };
@@ -27,7 +27,7 @@ pub(crate) fn find_damage(file: &impl StorageBackend) -> Result<Option<Header>, 
         if page.checksum() != Some(link.checksum) {
             return Ok(Some(header));
         }
-        unread.extend(page.links());
+        pending.extend(page.links());
     }
     Ok(None)
 }

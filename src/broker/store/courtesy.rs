@@ -25,8 +25,8 @@ pub(crate) struct Courtesy {
 
 impl Courtesy {
     /// Sets whether the next checkpoints should yield.
-    pub(crate) fn set_shared(&self, is_shared: bool) {
-        self.is_shared.store(is_shared, Ordering::Relaxed);
+    pub(crate) fn set_shared(&self, should_yield: bool) {
+        self.is_shared.store(should_yield, Ordering::Relaxed);
     }
 
     /// Gives a new checkpoint its allowance.
@@ -67,8 +67,8 @@ impl Courtesy {
         }
         yield_now();
         let ended = *resumed_at.insert(clock());
-        let given_us = u64::try_from((ended - began).as_micros()).unwrap_or(u64::MAX);
-        self.limit(self.allowance_us().saturating_sub(given_us));
+        let yielded_us = u64::try_from((ended - began).as_micros()).unwrap_or(u64::MAX);
+        self.limit(self.allowance_us().saturating_sub(yielded_us));
     }
 }
 

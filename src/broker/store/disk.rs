@@ -159,13 +159,13 @@ impl Reserve {
 /// The last error of `write`.
 pub fn with_reserve<T, E>(state_dir: &Path, mut write: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let reserve = Disk::new(state_dir).reserve;
-    let is_short =
-        || rustix::fs::statvfs(state_dir).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < AMPLE_BYTES);
+    let is_disk_nearly_full = || available_bytes(state_dir) < AMPLE_BYTES;
     let mut piece_bytes = PIECE_BYTES;
     loop {
         let result = write();
         // The limit on `piece_bytes` stops the retries even if the store refills the reserve meanwhile.
-        let may_retry = result.is_err() && piece_bytes <= STORE_RESERVE_BYTES && reserve.bytes() > 0 && is_short();
+        let may_retry =
+            result.is_err() && piece_bytes <= STORE_RESERVE_BYTES && reserve.bytes() > 0 && is_disk_nearly_full();
         if !may_retry || reserve.release(piece_bytes).is_err() {
             return result;
         }
@@ -307,6 +307,7 @@ impl StorageBackend for Backend {
     }
 }
 
+/// Returns the options for the store's files: reading and writing, with access only for the owner.
 pub(crate) fn options() -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true).mode(0o600);

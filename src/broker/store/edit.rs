@@ -10,6 +10,12 @@ use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Row};
 use twox_hash::XxHash3_128;
 
+/// Size of an encoded length or count.
+const LENGTH_BYTES: usize = size_of::<u32>();
+
+/// Size of an encoded space number.
+const SPACE_BYTES: usize = size_of::<u64>();
+
 /// Changes of rows. Ranges are deleted before rows are written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Edit {
@@ -54,8 +60,8 @@ impl Edit {
     }
 
     pub(crate) fn encoded_bytes(&self) -> usize {
-        let rows: usize = self.written.iter().map(|row| Key::BYTES + 4 + row.value.len()).sum();
-        4 + 2 * Key::BYTES * self.deleted.len() + rows
+        let rows: usize = self.written.iter().map(|row| Key::BYTES + LENGTH_BYTES + row.value.len()).sum();
+        LENGTH_BYTES + 2 * Key::BYTES * self.deleted.len() + rows
     }
 
     /// Appends the encoded edit to `out`. The caller must refuse an edit of more than 4 GiB.
@@ -91,7 +97,7 @@ pub(crate) fn kinds(edits: &[(u64, Edit)]) -> Kinds {
 }
 
 pub(crate) fn encoded_bytes(edits: &[(u64, Edit)]) -> usize {
-    edits.iter().map(|(_, edit)| 8 + 4 + edit.encoded_bytes()).sum()
+    edits.iter().map(|(_, edit)| SPACE_BYTES + LENGTH_BYTES + edit.encoded_bytes()).sum()
 }
 
 pub(crate) fn encode(edits: &[(u64, Edit)], out: &mut Vec<u8>) {

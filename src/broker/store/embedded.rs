@@ -169,6 +169,7 @@ pub(crate) struct Embedded {
     incomplete: Mutex<Vec<(u64, u64)>>,
     /// Segments for which the database had no count at the last opening. They are never deleted.
     unknown: Mutex<Vec<u64>>,
+    /// True once the files were opened. From then on, missing files are an error.
     had_files: AtomicBool,
     presence: Mutex<Presence>,
     is_full: AtomicBool,
@@ -249,6 +250,7 @@ impl Embedded {
         }
     }
 
+    /// Returns true if the files are damaged, cannot be opened, or belong to a later release.
     pub(crate) fn has_failed(&self) -> bool {
         use StoreError::{Corrupted, Database, NewerVersion};
         matches!(*self.failure.lock(), Some(Corrupted(_) | Database { .. } | NewerVersion(_)))
@@ -257,8 +259,8 @@ impl Embedded {
     /// Returns the segments that were missing or truncated when the store was opened, and still are.
     pub(crate) fn incomplete_segments(&self) -> Vec<u64> {
         let incomplete = self.incomplete.lock().clone();
-        let is_back = |number, live| self.disk.segment(number).metadata().is_ok_and(|file| file.len() >= live);
-        incomplete.into_iter().filter(|(number, live)| !is_back(*number, *live)).map(|(number, _)| number).collect()
+        let is_complete = |number, live| self.disk.segment(number).metadata().is_ok_and(|file| file.len() >= live);
+        incomplete.into_iter().filter(|(number, live)| !is_complete(*number, *live)).map(|(number, _)| number).collect()
     }
 
     /// Returns the segments that were not in the database when the store was opened, and that still exist.

@@ -348,6 +348,7 @@ fn admit(tenant: &TenantId, head: Option<TenantHead>, generation: u32) -> Result
     }))
 }
 
+/// Returns `head` with the tenant's data keys, encrypted under the master key.
 fn with_keys(head: TenantHead, tenant: &TenantId, keys: &Keys, master: &Keys) -> Result<TenantHead, StoreError> {
     Ok(TenantHead { keys: master.seal_keys(tenant.as_str().as_bytes(), keys)?, is_rotating: keys.has_old(), ..head })
 }
@@ -359,6 +360,7 @@ fn associated_data(tenant: &TenantId, key: Key) -> Vec<u8> {
 
 fn seal_rows(keys: &Keys, tenant: &TenantId, rows: &[Row]) -> Result<Vec<Row>, StoreError> {
     let mut sealer = keys.sealer(rows.iter().map(|row| row.value.len()))?;
+    // One buffer serves all rows: only its leading key is replaced.
     let mut associated = associated_data(tenant, KeyRange::ALL.start);
     let mut sealed = Vec::with_capacity(rows.len());
     for row in rows {

@@ -47,6 +47,7 @@ impl TenantHead {
         Self { space, generation, is_closed, is_rotating, keys: Bytes::copy_from_slice(keys) }
     }
 
+    /// Returns the checksum of this head under the name `tenant`. It is part of the file format.
     pub(crate) fn checksum(&self, tenant: &str) -> u64 {
         let flags = [u8::from(self.is_closed), u8::from(self.is_rotating)];
         let parts =
@@ -86,6 +87,7 @@ impl Entry {
     }
 }
 
+/// Looks up a tenant's head, and verifies its checksum.
 fn find(
     heads: &impl ReadableTable<&'static str, StoredHead<'static>>,
     checksums: &impl ReadableTable<&'static str, u64>,

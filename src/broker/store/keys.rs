@@ -92,6 +92,7 @@ impl Keys {
     /// Parses the text of a key file: one key in each line, as 64 hexadecimal digits.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
+        // Some editors begin a file with a byte order mark.
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         if text.len() > KEY_FILE_BYTES_MAX || text.split_whitespace().any(|line| line.len() != 2 * KEY_BYTES) {
             return None;
@@ -106,6 +107,7 @@ impl Keys {
 
     /// Returns the text for [`Self::parse`].
     pub fn text(&self) -> Zeroizing<String> {
+        // Two digits for each byte and the line ends must fit. A growing buffer would leave copies of the keys.
         let mut text = Zeroizing::new(String::with_capacity(3 * self.secrets.len()));
         for secret in self.secrets.chunks(KEY_BYTES) {
             let _ = writeln!(text, "{}", Hex(secret));

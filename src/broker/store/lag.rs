@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
+/// State of the background checkpoint, which the writer sets and other threads watch.
 #[derive(Debug, Default)]
 pub(crate) struct Lag {
     /// True while a frozen memtable waits for its checkpoint to finish.

@@ -20,6 +20,7 @@ const PER_MILLE: u64 = 1000;
 /// Live bytes and their checksum, by the number of the segment.
 pub(crate) const SEGMENTS: TableDefinition<u64, (u64, u64)> = TableDefinition::new("segments");
 
+/// Sizes and live bytes of all segments.
 #[derive(Debug)]
 pub(crate) struct Ledger {
     segments: BTreeMap<u64, Segment>,
@@ -31,6 +32,7 @@ pub(crate) struct Ledger {
     is_miscounted: bool,
 }
 
+/// Byte counts of one segment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Segment {
     /// Length of the file.
@@ -147,8 +149,9 @@ impl Ledger {
         self.next = self.next.max(growth.keys().last().map_or(0, |last| last.saturating_add(1)));
         let changed = std::mem::take(&mut self.changed).into_iter().chain(growth.keys().copied());
         // Only damage makes a count negative.
-        let live = |number| self.segment(number)?.live.checked_add_signed(growth.get(&number).copied().unwrap_or(0));
-        let live = changed.map(|number| (number, live(number))).collect();
+        let new_count =
+            |number| self.segment(number)?.live.checked_add_signed(growth.get(&number).copied().unwrap_or(0));
+        let live = changed.map(|number| (number, new_count(number))).collect();
         Counts { live, next_segment: self.next, is_miscounted: self.is_miscounted }
     }
 
@@ -157,7 +160,10 @@ impl Ledger {
         for (number, live) in &counts.live {
             match (self.segments.get_mut(number), live) {
                 (Some(segment), Some(live)) => segment.live = *live,
-                _ => _ = self.segments.remove(number),
+                // The count is deleted or damaged, so the ledger no longer knows the segment.
+                _ => {
+                    self.segments.remove(number);
+                }
             }
         }
         for segment in self.segments.values_mut() {
@@ -219,9 +225,10 @@ impl Ledger {
         if !is_full && dead <= limits.dead_bytes.max(used / 2) {
             return None;
         }
-        let is_worth =
+        let is_worth_compacting =
             |segment: Segment| segment.dead() >= limits.compaction_step_bytes.max(segment.bytes / DEAD_SHARE_DIVISOR);
-        let candidates = self.segments().filter(|(number, segment)| is_worth(*segment) && may_take(*number, *segment));
+        let candidates =
+            self.segments().filter(|(number, segment)| is_worth_compacting(*segment) && may_take(*number, *segment));
         let (number, _) = candidates.min_by_key(|(_, segment)| segment.used() * PER_MILLE / segment.bytes.max(1))?;
         Some(number)
     }

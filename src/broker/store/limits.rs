@@ -94,11 +94,11 @@ impl Limits {
         compaction_step_bytes: 1024 * 1024,
     };
 
-    /// Returns the limits for a disk with `room_bytes` of free space. Deleted values stay on the disk until a
+    /// Returns the limits for a disk with `free_bytes` of free space. Deleted values stay on the disk until a
     /// checkpoint has counted them, and their segment is empty or compacted. On a small disk, this must happen before
     /// the free space runs out. So a segment may take a sixteenth of the free space, and dead bytes may take half.
-    pub(crate) fn within(self, room_bytes: u64) -> Self {
-        let part = |divisor: u64| (room_bytes / divisor).max(self.compaction_step_bytes);
+    pub(crate) fn within(self, free_bytes: u64) -> Self {
+        let part = |divisor: u64| (free_bytes / divisor).max(self.compaction_step_bytes);
         Self { segment_bytes: self.segment_bytes.min(part(16)), dead_bytes: self.dead_bytes.min(part(2)), ..self }
     }
 
@@ -106,8 +106,20 @@ impl Limits {
     /// PostgreSQL than in redb, and most jobs of a queue finish before a large memtable is full. The memory must hold
     /// both memtables, the buffers of their commits, and the statement of a checkpoint.
     pub(crate) const fn of_cell(memory_bytes: usize) -> Self {
-        let memtable_bytes = memory_bytes as u64 / 8;
-        Self { memtable_bytes, memtable_rows: memtable_bytes / 128, log_bytes: memory_bytes / 4, ..Self::DEFAULT }
+        /// The memory holds this many memtables.
+        const MEMTABLE_DIVISOR: u64 = 8;
+        /// The memory holds this many logs.
+        const LOG_DIVISOR: usize = 4;
+        /// Bytes of the memtable for each row that it may have.
+        const ROW_BYTES: u64 = 128;
+
+        let memtable_bytes = memory_bytes as u64 / MEMTABLE_DIVISOR;
+        Self {
+            memtable_bytes,
+            memtable_rows: memtable_bytes / ROW_BYTES,
+            log_bytes: memory_bytes / LOG_DIVISOR,
+            ..Self::DEFAULT
+        }
     }
 }
 

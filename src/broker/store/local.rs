@@ -171,9 +171,9 @@ impl Local {
     }
 
     /// Sets whether small tenants share the store with a flood, without I/O. Checkpoints then yield the processor.
-    pub fn set_shared(&self, is_shared: bool) {
+    pub fn set_shared(&self, should_yield: bool) {
         if let Some(files) = self.encrypted.tables.embedded() {
-            files.courtesy().set_shared(is_shared);
+            files.courtesy().set_shared(should_yield);
         }
     }
 
@@ -283,6 +283,7 @@ impl Local {
         outcome.await.map_err(|error| CommitError::Unknown(Arc::new(StoreError::thread(error))))?
     }
 
+    /// Returns the queues of commits. The first call starts the threads.
     fn queues(&self) -> Result<&[SyncSender<Commit>; 2], StoreError> {
         match self.threads.get_or_init(|| self.start_threads()) {
             Ok(threads) => Ok(&threads.queues),

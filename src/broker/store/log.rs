@@ -31,6 +31,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// Size of a record's checksum, id, number and length.
 const HEADER_BYTES: usize = CHECKSUM_BYTES + size_of::<u64>() + size_of::<u32>() + size_of::<u32>();
 
+/// The open log, positioned for its next record.
 #[derive(Debug)]
 pub(crate) struct Log {
     file: DataFile,
@@ -84,20 +85,19 @@ impl Log {
         file.evict();
 
         let edits = replay(&content.into(), ids).ok_or_else(|| unusable(&path, "is damaged", file_bytes))?;
-        Ok((
-            Self {
-                file,
-                path,
-                file_bytes,
-                id: 0,
-                records: 0,
-                tail: 0,
-                start: 0,
-                end: file_bytes as u64,
-                buffer: Vec::new(),
-            },
-            edits,
-        ))
+        let log = Self {
+            file,
+            path,
+            file_bytes,
+            id: 0,
+            records: 0,
+            tail: 0,
+            start: 0,
+            // The ring counts as full until `restart`.
+            end: file_bytes as u64,
+            buffer: Vec::new(),
+        };
+        Ok((log, edits))
     }
 
     /// Returns the stamp of the log. A log that is missing or too short has none, and [`Self::open`] refuses it.
@@ -232,6 +232,7 @@ pub(crate) fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
 struct Generation {
     id: Option<u64>,
     bodies: BTreeMap<u32, Bytes>,
+    /// True if a record with a wanted id is invalid.
     has_torn: bool,
 }
 

@@ -23,6 +23,7 @@ use crate::limits::STORE_RETRY_MS;
 use crate::postgres::cell_keys;
 use crate::{Keys, StoreError, disk};
 
+/// The file with the master key, and its last usable content.
 #[derive(Debug)]
 pub(crate) struct Master {
     path: PathBuf,
@@ -154,6 +155,7 @@ impl Master {
         Ok(Some(keys))
     }
 
+    /// Reads the key file of an embedded store. Returns `None` if it is missing, and no tenant needs it.
     fn of_files(&self, snapshot: &crate::embedded::snapshot::Snapshot<'_>) -> Result<Option<Keys>, StoreError> {
         let is_needed = snapshot.any_head(TenantHead::has_rows)?;
         let Some(keys) = Keys::read(&self.path)? else {

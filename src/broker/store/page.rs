@@ -15,6 +15,7 @@ const FLAGS_AT: usize = 9;
 const REGION_HEADER_PAGES_AT: usize = 16;
 const REGION_DATA_PAGES_AT: usize = 20;
 
+// Bits of the byte at `FLAGS_AT`.
 const SECOND_SLOT_IS_PRIMARY: u8 = 1;
 const NEEDS_RECOVERY: u8 = 2;
 const HAD_TWO_PHASES: u8 = 4;
@@ -124,6 +125,7 @@ impl Header {
         let order = link.number >> ORDER_SHIFT;
         let region = (link.number >> REGION_SHIFT) & REGION_MASK;
         let index = link.number & (INDEX_MASK >> order);
+        // The first page of the file has the header. Each region then has its own header pages, and its data pages.
         let first_page = 1 + region * (header_pages + data_pages) + header_pages + (index << order);
         let start = first_page.checked_mul(PAGE_BYTES)?;
         Some(start..start.checked_add(PAGE_BYTES << order)?)
@@ -139,6 +141,8 @@ impl Header {
         if self.0[FLAGS_AT] & SECOND_SLOT_IS_PRIMARY == 0 { SLOTS_AT } else { SLOTS_AT + SLOT_BYTES }
     }
 
+    /// Returns the root at `root_at` of the primary slot. Returns `None` unless the slot is valid, its commit had two
+    /// phases, and the flag at `flag_at` says that the root exists.
     fn root(&self, flag_at: usize, root_at: usize) -> Option<PageRef> {
         let slot: [u8; SLOT_BYTES] = bytes_at(&self.0, self.slot_at())?;
         let checksum = u128::from_le_bytes(bytes_at(&slot, SLOT_CHECKSUM_AT)?);

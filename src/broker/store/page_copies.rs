@@ -29,6 +29,10 @@ use crate::{disk, edit};
 
 const RECORD_HEADER_BYTES: usize = size_of::<u64>() + size_of::<u32>();
 
+/// Offset under which a rebuild of redb's internal tables is counted as a repair. No page has this offset.
+const REBUILD_OFFSET: u64 = u64::MAX;
+
+/// The file of copies, and the repairs that it has made possible.
 #[derive(Debug)]
 pub(crate) struct PageCopies {
     path: PathBuf,
@@ -92,9 +96,9 @@ impl PageCopies {
         }
     }
 
-    /// Records that redb has rebuilt its internal tables. This counts as one repair, at an offset that no page has.
+    /// Records that redb has rebuilt its internal tables. This counts as one repair.
     pub(crate) fn note_rebuild(&self) {
-        self.repairs.lock().insert(u64::MAX);
+        self.repairs.lock().insert(REBUILD_OFFSET);
     }
 
     pub(crate) fn repairs(&self) -> usize {
@@ -108,6 +112,7 @@ impl PageCopies {
 
     /// Begins to copy the pages of a checkpoint. Only one update may run at once.
     pub(crate) fn update(&self, must_rewrite: bool) -> io::Result<Update<'_>> {
+        // The file is rewritten if it has too many outdated records, or is from an earlier run.
         let is_lean = |copies_file: &CopiesFile| {
             copies_file.live_bytes.is_some_and(|live| copies_file.bytes <= 2 * live + DEAD_COPIES_BYTES_MAX)
         };

@@ -263,6 +263,23 @@ impl Postgres {
             return Err(damaged_log());
         }
 
+        let catalog = self.load_catalog(token)?;
+        let last_space = self.last_stored_space(token)?;
+        Ok(View {
+            token,
+            catalog,
+            last_space: last_space.into_iter().chain(memtable.spaces()).max().unwrap_or(0),
+            memtable: Memtables::of(memtable),
+            moving: self.prepare_moves(&policy),
+            logged,
+            master_id: owner.master_id.into(),
+            readers: Arc::default(),
+            kinds: owner.kinds,
+        })
+    }
+
+    /// Reads the heads and the garbage list, page by page.
+    fn load_catalog(&self, token: FencingToken) -> Result<Catalog, StoreError> {
         let mut catalog = Catalog::default();
         let mut next = Some(Vec::new());
         while let Some(start) = next {
@@ -276,20 +293,14 @@ impl Postgres {
                 _ => None,
             };
         }
+        Ok(catalog)
+    }
+
+    /// Returns the highest space that has a row in the table.
+    fn last_stored_space(&self, token: FencingToken) -> Result<Option<u64>, StoreError> {
         let all = Bounds { start: catalog::END.into(), end: u64::MAX.to_be_bytes().into(), is_backward: true };
         let last = self.read_page(token, &[all], 1)?;
-        let last_space = last.rows.first().and_then(|(_, key, _)| key.first_chunk().copied()).map(u64::from_be_bytes);
-        Ok(View {
-            token,
-            catalog,
-            last_space: last_space.into_iter().chain(memtable.spaces()).max().unwrap_or(0),
-            memtable: Memtables::of(memtable),
-            moving: self.prepare_moves(&policy),
-            logged,
-            master_id: owner.master_id.into(),
-            readers: Arc::default(),
-            kinds: owner.kinds,
-        })
+        Ok(last.rows.first().and_then(|(_, key, _)| key.first_chunk().copied()).map(u64::from_be_bytes))
     }
 
     fn replay(&self, token: FencingToken) -> Result<(Memtable, Logged), StoreError> {
@@ -337,6 +348,7 @@ impl Postgres {
                 <= MEMTABLE_OVERFILL * self.limits.log_bytes as u64
     }
 
+    /// Commits `edits` as one row of the log. The commit also confirms a background checkpoint that has finished.
     fn log(&self, view: View, edits: Edits) -> Result<(), StoreError> {
         let View { token, moving, .. } = view;
         let entry = encode_entry(token.number, &edits);
@@ -347,9 +359,11 @@ impl Postgres {
             }
             _ => self.submit(token, COMMIT, &[(&entry, Type::BYTEA)], Length::Short)?,
         };
+        // Dropping this clone lets `apply` below change the memtable without copying it.
         drop(view.memtable);
 
         let mut state = self.state.lock();
+        // A commit writes two rows: its entry in the log, and the owner row.
         self.note_written(&mut state, Group::Log, entry.len() + 2 * TUPLE_BYTES);
         // Only the writer opens the store, so the view is either unchanged or gone.
         let Some(view) = &mut state.view else { return Ok(()) };
@@ -454,6 +468,7 @@ impl Postgres {
         }
     }
 
+    /// Converts a failure. If this broker has lost its lease, that is reported instead.
     fn error(&self, failure: Failure) -> StoreError {
         self.fencing_token().err().unwrap_or_else(|| failure.into())
     }

@@ -21,6 +21,7 @@ use crate::edit::{Edit, Edits};
 use crate::limits::{MARGIN_LEAVES_MAX, MARGIN_LEAVES_MIN, QUARANTINED_PAGES_MAX};
 use crate::tree::{Leaf, Tree};
 
+/// The damaged pages and the spaces whose changes are held.
 #[derive(Debug, Default)]
 pub(crate) struct Quarantine {
     /// Address ranges of the damaged pages, as a map from the end of each range to its start.
@@ -94,7 +95,7 @@ impl Quarantine {
     pub(crate) fn hold(&mut self, edits: &mut Edits, zones: &Zones, held_bytes_max: usize) -> Edits {
         let lost = zones.0.iter().filter(|(_, zone)| zone.stored.is_none());
         self.lost = lost.map(|(end, zone)| (*end, zone.start)).collect();
-        let mut all = Vec::new();
+        let mut all_held = Vec::new();
         for (space, edit) in edits {
             let mut held = Edit::default();
             if self.whole.contains(space) {
@@ -106,12 +107,12 @@ impl Quarantine {
                 held.written.extend(edit.written.extract_if(.., |row| self.contains(*space, row.key)));
             }
             if !held.is_empty() {
-                all.push((*space, held));
+                all_held.push((*space, held));
             }
         }
-        let exhausted = all.iter().filter(|(_, held)| held.encoded_bytes() >= held_bytes_max);
+        let exhausted = all_held.iter().filter(|(_, held)| held.encoded_bytes() >= held_bytes_max);
         self.exhausted = exhausted.map(|(space, _)| *space).collect();
-        all
+        all_held
     }
 
     /// Returns the number of leaves on each side of a damaged page. Each widening multiplies it by four.

@@ -22,8 +22,10 @@ use crate::memtables::Memtables;
 /// Reserved space of these rows. It is never assigned to a tenant.
 pub(crate) const SPACE: u64 = u64::MAX;
 
+// Values of the `stream` field of the keys.
 const HEADS: u32 = 0;
 const MARKS: u32 = 1;
+// Bits of a head's flags.
 const IS_CLOSED: u8 = 1;
 const IS_ROTATING: u8 = 2;
 

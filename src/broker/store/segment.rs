@@ -146,15 +146,16 @@ impl Appender {
         Ok(())
     }
 
+    /// Writes and syncs one batch. Returns the encoded pointer of each row.
     fn write(&mut self, rows: &[(u64, &mut Row)]) -> io::Result<Vec<Bytes>> {
-        let short = |number: u64| u32::try_from(number).map_err(|_| io::Error::from(ErrorKind::FileTooLarge));
+        let to_u32 = |number: u64| u32::try_from(number).map_err(|_| io::Error::from(ErrorKind::FileTooLarge));
         let mut headers = Vec::with_capacity(rows.len() * ENTRY_HEADER_BYTES);
         let mut pointers = Vec::with_capacity(rows.len());
         let mut end = self.end;
         for (space, row) in rows {
             let address = address(*space, row.key);
-            let offset = short(end + ENTRY_HEADER_BYTES as u64)?;
-            let pointer = Pointer { segment: self.number, offset, length: short(row.value.len() as u64)? };
+            let offset = to_u32(end + ENTRY_HEADER_BYTES as u64)?;
+            let pointer = Pointer { segment: self.number, offset, length: to_u32(row.value.len() as u64)? };
             headers.put_u8(ENTRY_TAG);
             headers.put_slice(&address);
             headers.put_u32(pointer.length);
@@ -162,7 +163,7 @@ impl Appender {
             end += pointer.entry_bytes();
         }
         let padded = end.next_multiple_of(BLOCK_BYTES as u64);
-        let (padding, _) = [0; BLOCK_BYTES].split_at(short(padded - end)? as usize);
+        let (padding, _) = [0; BLOCK_BYTES].split_at(to_u32(padded - end)? as usize);
 
         let entries = headers.chunks(ENTRY_HEADER_BYTES).zip(rows).flat_map(|(header, (_, row))| [header, &row.value]);
         let parts: Vec<_> = entries.chain([padding]).map(IoSlice::new).collect();
@@ -324,7 +325,9 @@ pub(crate) fn list(disk: &Disk) -> Result<Option<BTreeMap<u64, u64>>, StoreError
         let file = file.map_err(failed)?;
         let Some(number) = file.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         match file.metadata() {
-            Ok(metadata) => _ = lengths.insert(number, metadata.len()),
+            Ok(metadata) => {
+                lengths.insert(number, metadata.len());
+            }
             // An empty segment can be deleted at any time.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),

@@ -27,6 +27,9 @@ pub(crate) const STAMP_BYTES: usize = MAGIC.len() + 4 * size_of::<u64>();
 /// Fields of the [`Lineage`], and their checksum.
 const LINEAGE: TableDefinition<(), (u64, u64, u64, u64, u64)> = TableDefinition::new("lineage");
 
+/// Value of [`Lineage::run`] while the store is being opened. A log of any run is then accepted.
+const ANY_RUN: u64 = 0;
+
 /// Mark of the checkpoint after which a file was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
@@ -63,7 +66,7 @@ impl Stamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lineage {
     store: u64,
-    /// Run in the log's stamp, or 0 while the store is being opened.
+    /// Run in the log's stamp, or [`ANY_RUN`] while the store is being opened.
     run: u64,
     count: u64,
     /// Count in the last stamp of the log that was synced.
@@ -139,7 +142,7 @@ impl Recorded {
         self.check_segment(stamp)?;
         match self {
             Self::Sound(lineage) if stamp.count < lineage.log_count => Err(Mismatch::Older),
-            Self::Sound(lineage) if lineage.run != 0 && stamp.run != lineage.run => Err(Mismatch::Forked),
+            Self::Sound(lineage) if lineage.run != ANY_RUN && stamp.run != lineage.run => Err(Mismatch::Forked),
             _ => Ok(()),
         }
     }
@@ -158,12 +161,13 @@ pub(crate) struct Stamper {
 }
 
 impl Stamper {
-    /// `newest` is the newest stamp in any file, and `random` has two new ids.
+    /// Begins a run. `newest` is the newest stamp in any file. `store` and `run` are new random ids; `store` is used
+    /// only if no file has one.
     pub(crate) fn new(recorded: Recorded, newest: Option<Stamp>, [store, run]: [u64; 2]) -> Self {
         let lineage = match (recorded, newest) {
-            (Recorded::Sound(lineage), _) => Lineage { run: 0, ..lineage },
-            (_, Some(Stamp { store, count, .. })) => Lineage { store, run: 0, count, log_count: 0 },
-            (_, None) => Lineage { store, run: 0, count: 0, log_count: 0 },
+            (Recorded::Sound(lineage), _) => Lineage { run: ANY_RUN, ..lineage },
+            (_, Some(Stamp { store, count, .. })) => Lineage { store, run: ANY_RUN, count, log_count: 0 },
+            (_, None) => Lineage { store, run: ANY_RUN, count: 0, log_count: 0 },
         };
         Self { lineage, run, last: None, grown_segments: BTreeSet::new() }
     }

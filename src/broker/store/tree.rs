@@ -54,9 +54,9 @@ impl Tree {
         wanted: Range<Address>,
         is_backward: bool,
     ) -> impl Iterator<Item = Result<Leaf, BackendError>> {
-        let mut unread = self.roots();
+        let mut stack = self.roots();
         std::iter::from_fn(move || {
-            while let Some(node) = unread.pop() {
+            while let Some(node) = stack.pop() {
                 let bytes = match self.load(node.link) {
                     Ok(Some((bytes, _))) => bytes,
                     Ok(None) => return Some(Ok(Leaf { node, bytes: None })),
@@ -71,7 +71,7 @@ impl Tree {
                 if !is_backward {
                     children.reverse();
                 }
-                unread.extend(children);
+                stack.extend(children);
             }
             None
         })
@@ -87,8 +87,8 @@ impl Tree {
     pub(crate) fn copy_shared_pages(&self, is_thorough: bool) -> Result<(), BackendError> {
         let mut update = self.file.copies().update(is_thorough)?;
         update.add(0, &self.header.0, Content { checksum: 0, has_links: true })?;
-        let mut unread = self.roots();
-        while let Some(node) = unread.pop() {
+        let mut stack = self.roots();
+        while let Some(node) = stack.pop() {
             let Some(extent) = self.header.extent(node.link) else { continue };
             let kept = update.keep(extent.start, node.link.checksum);
             if kept.is_some_and(|content| !content.has_links) {
@@ -106,7 +106,7 @@ impl Tree {
                     Content { checksum: node.link.checksum, has_links: !children.is_empty() },
                 )?;
             }
-            unread.extend(children.into_iter().filter(Node::is_shared));
+            stack.extend(children.into_iter().filter(Node::is_shared));
         }
         Ok(update.finish()?)
     }
@@ -128,17 +128,22 @@ impl Node {
         Page { bytes, shape: self.link.shape }
     }
 
+    /// Returns the children of this node. The children of a branch of rows divide its addresses at its separators.
     fn children(&self, page: Page<'_>) -> Vec<Self> {
+        let links = page.links();
+        if page.shape.table != Table::Rows {
+            return links.into_iter().map(|link| Self { link, addresses: address::ALL }).collect();
+        }
+
+        let mut children = Vec::with_capacity(links.len());
         let mut start = self.addresses.start;
-        let child = |(position, link)| {
-            if page.shape.table != Table::Rows {
-                return Self { link, addresses: address::ALL };
-            }
+        for (position, link) in links.into_iter().enumerate() {
             let last = page.separator(position).and_then(|key| key.try_into().ok());
             let end = last.map_or(self.addresses.end, address::after);
-            Self { link, addresses: std::mem::replace(&mut start, end)..end }
-        };
-        page.links().into_iter().enumerate().map(child).collect()
+            children.push(Self { link, addresses: start..end });
+            start = end;
+        }
+        children
     }
 
     fn leads_to(&self, wanted: &Range<Address>) -> bool {
@@ -174,6 +179,7 @@ pub(crate) const ROWS: TableDefinition<&Address, &[u8]> = TableDefinition::new("
 /// Returns the spaces that have rows on undamaged pages.
 pub(crate) fn spaces(tree: &Tree) -> Result<Vec<u64>, redb::Error> {
     let mut spaces = Vec::new();
+    // Space 0 never has rows.
     let mut next = Some(1);
     while let Some(from) = next {
         let first_space = |leaf: Leaf| leaf.rows().map(|(address, _)| space_of(&address)).find(|space| *space >= from);

@@ -58,7 +58,9 @@ struct Expected {
     form: u8,
 }
 
+/// The page has no recorded checksum.
 const UNKNOWN: u8 = 0;
+/// redb has written the page, and the checksum covers all its bytes.
 const WRITTEN: u8 = 1;
 const FIRST_SHAPE: u8 = 2;
 

@@ -63,7 +63,7 @@ fn bridge(context: &Context, status: &EdgeStatus) -> Bridge {
     }
 }
 
-/// Returns the ids of the tenants for which `of` returns true.
-fn names(tenants: &[Arc<Tenant>], of: impl Fn(&Tenant) -> bool) -> Vec<String> {
-    tenants.iter().filter(|tenant| of(tenant)).map(|tenant| tenant.id().to_string()).collect()
+/// Returns the ids of the tenants for which `is_included` returns true.
+fn names(tenants: &[Arc<Tenant>], is_included: impl Fn(&Tenant) -> bool) -> Vec<String> {
+    tenants.iter().filter(|tenant| is_included(tenant)).map(|tenant| tenant.id().to_string()).collect()
 }

@@ -31,12 +31,14 @@ const LOG_DRAIN_MS_MAX: u64 = 5_000;
 /// Queue of log lines. It is never dropped, because its guard would wait for a reader that is gone, and report this on
 /// standard output.
 static QUEUE: OnceLock<(NonBlocking, WorkerGuard)> = OnceLock::new();
+/// The last lines of the log, for [`last_lines`].
 static RECENT: Mutex<LogTail> = Mutex::new(LogTail::EMPTY);
 /// Number of writes, including failed ones.
 static WRITES: AtomicU64 = AtomicU64::new(0);
 /// Number of failed writes.
 static FAILED: AtomicU64 = AtomicU64::new(0);
-/// Number of times that the writer has reached the mark of [`finish`].
+/// Number of marks that the writer has reached. A *mark* is an empty line, which [`finish`] queues behind all other
+/// lines to learn when they have been written.
 static MARKS: AtomicU64 = AtomicU64::new(0);
 /// Interval at which a stopping broker checks the writer's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -32,9 +32,11 @@ use crate::context::reloader::{Reloader, Resigner, UpdateState};
 const TENANT_CHANGES_SETTLE_MS: u64 = 5_000;
 
 impl Administration {
+    /// Starts a responder for each tenant that this node serves and that has none yet.
     fn start_responders(&self, context: &Context) {
         let bundle = Arc::clone(context.trust().bundle());
         let mut served = self.served.lock();
+        // The list of tenants is computed only once for each bundle.
         if served.bundle.as_ptr() != Arc::as_ptr(&bundle) {
             let tenants = bundle.sections().map(|section| &section.tenant);
             let tenants = tenants.filter(|tenant| serves(&bundle, context, tenant)).cloned().collect();
@@ -151,6 +153,7 @@ fn changed(
 ) -> Result<EncodedSection, String> {
     let section = bundle.changed(administrator, change, further, unix_now());
     let section = section.map_err(|refusal| refusal.to_string())?;
+    // The largest version gives the longest possible encoding.
     let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.rules_part() };
     let rules_bytes = encode_answer(&Ok(answer)).map_err(|error| error.to_string())?.len() as u64;
     let revocation_bytes = section.administrators.revocation_bytes();

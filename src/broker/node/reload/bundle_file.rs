@@ -23,22 +23,27 @@ impl Reloader {
         let path = config.bundle.display().to_string();
         let now = unix_now();
         let mut outcome = Outcome::default();
-        let judged = match read_bundle_file(&config.bundle, trust.configured_roots(), config.bundle_min_version, now) {
+        let refusal = match read_bundle_file(&config.bundle, trust.configured_roots(), config.bundle_min_version, now) {
             Ok(file) => {
                 let complete = file.is_for(&config.node);
                 match self.offer(context, file.signed.clone(), file.pieces.clone(), complete, &path).await {
                     Ok(has_changed) => outcome.has_changed = has_changed,
                     Err(refused) => outcome.refused = Some(refused),
                 }
+                // `offer` has already recorded its own refusal.
                 if outcome.refused.is_none() { self.judge(&file) } else { None }
             }
-            Err(error) => match read_superseded(&config, trust.configured_roots(), &error.source, &self.holding(), now)
-            {
-                Some(file) => self.judge(&file),
-                None => Some(unreadable(&error)),
-            },
+            Err(error) => {
+                // A file that the current bundle supersedes is treated as outdated, not as unreadable.
+                let superseded =
+                    read_superseded(&config, trust.configured_roots(), &error.source, &self.holding(), now);
+                match superseded {
+                    Some(file) => self.judge(&file),
+                    None => Some(unreadable(&error)),
+                }
+            }
         };
-        if let Some(refused) = judged {
+        if let Some(refused) = refusal {
             self.refusals.record(&refused, &path, context.clock.now());
             outcome.refused = Some(refused);
         }

@@ -58,14 +58,7 @@ impl Reloader {
         report.bundle = context.shared.bundle();
         let remarks = start::remarks(&context.config());
         report.warnings = remarks.iter().filter(|note| note.warning).map(|note| note.what.to_string()).collect();
-        for line in &report.changed {
-            tracing::info!("reloaded: {line}");
-        }
-        if !report.restart.is_empty() {
-            let keys = report.restart.join(", ");
-            tracing::warn!(%keys, "not reloaded: these keys need a restart, so no change to the configuration was \
-             applied");
-        }
+        log_report(&report);
         report
     }
 
@@ -75,6 +68,7 @@ impl Reloader {
         loaded.ok().map(|loaded| loaded.config)
     }
 
+    /// Adds a refusal to the report, and logs it unless it is already known. `what` names the refused file.
     fn refuse(&self, report: &mut ReloadReport, what: &str, text: String) {
         if !self.pending.is_known(&text) {
             tracing::error!("{what} refused, the present one stays in force: {text}");
@@ -82,6 +76,7 @@ impl Reloader {
         report.refused.push(text);
     }
 
+    /// Applies the configuration file, unless it has errors or a changed setting needs a restart.
     async fn reload_config(&self, context: &Context, report: &mut ReloadReport) {
         let mut held = self.held.lock().await;
         let overrides = self.overrides.as_slice();
@@ -146,6 +141,18 @@ impl Reloader {
             let list = if refused.reason.may_pass() { &mut report.refused } else { &mut report.outdated };
             list.push(refused.report(context.config().bundle.display().to_string()).to_string());
         }
+    }
+}
+
+/// Logs the changes of a reload, and the settings that need a restart.
+fn log_report(report: &ReloadReport) {
+    for line in &report.changed {
+        tracing::info!("reloaded: {line}");
+    }
+    if !report.restart.is_empty() {
+        let keys = report.restart.join(", ");
+        tracing::warn!(%keys, "not reloaded: these keys need a restart, so no change to the configuration was \
+             applied");
     }
 }
 

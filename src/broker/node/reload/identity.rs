@@ -64,9 +64,9 @@ pub(super) fn put_in_force(context: &Context, trust: Trust) {
     }
     // Brokers of release 0.6.0 ignore a second certificate for a link key, and lose their routes for some seconds when
     // the first one expires. A second certificate is therefore used only in a fabric that has had a rekey.
-    let is_understood = trust.bundle().head().epoch > 1;
-    let is_still_known = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
-    if is_understood && is_still_known && rank(new) > rank(old) {
+    let peers_accept_second_certificate = trust.bundle().head().epoch > 1;
+    let is_old_still_admitted = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
+    if peers_accept_second_certificate && is_old_still_admitted && rank(new) > rank(old) {
         context.bridges.later_incarnation.certify();
     } else {
         context.bridges.later_incarnation.leave(context.shared.incarnation());

@@ -31,12 +31,12 @@ impl Reloader {
                 let epoch = signed.head.epoch;
                 let version = signed.head.version;
                 let expires = signed.head.expires;
-                let half = signed.head.half_life();
+                let next_renewal = signed.head.half_life();
                 let result = held.offer(context, *signed, Vec::new(), false).await;
                 match self.record(&held, result, context, "the re-signer") {
                     Ok(_) => {
                         resigner.signed.add(1);
-                        resigner.note_next(half);
+                        resigner.note_next(next_renewal);
                         tracing::info!(epoch, version, %expires, "the bundle was renewed as {epoch}.{version}");
                     }
                     Err(refused) => resigner.note_failure(Failed::Fault(Fault::NotTaken, refused.to_string()), now),
@@ -66,6 +66,7 @@ impl UpdateState {
         }
     }
 
+    /// Returns the facts about this signer from which the next version is chosen.
     pub(super) fn signer_state(&self, context: &Context, signer: &BundleSigner) -> Result<SignerState, Failed> {
         let set_aside = state_dir::version_set_aside(&self.raw.state_dir);
         Ok(SignerState {
@@ -102,11 +103,11 @@ impl UpdateState {
         state_dir::set_version_aside(&self.raw.state_dir, next.epoch, next.version)
             .map_err(|error| Failed::Fault(Fault::State, error.to_string()))?;
         let unsigned = signer.sign(&next).map_err(|error| unverified(&error))?;
-        let made = self.verify(unsigned, roots, now).map_err(|error| unverified(&error))?;
-        if made.head != next {
+        let new_head = self.verify(unsigned, roots, now).map_err(|error| unverified(&error))?;
+        if new_head.head != next {
             return Err(unverified(&"the signed bundle differs from its draft"));
         }
-        Ok(made)
+        Ok(new_head)
     }
 
     fn verify(

@@ -13,7 +13,7 @@ use crate::context::reloader::Reloader;
 
 /// Interval between the checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Step back of the wall clock that counts as a correction, in seconds.
+/// Minimum backward jump of the wall clock that counts as a correction, in seconds.
 const CORRECTION_SECONDS: i64 = 2;
 
 /// Logs a warning if the bundle has aged beyond the state `before`. Returns its current state.
@@ -53,10 +53,10 @@ fn warn_of_certificate(context: &Context, warned: &mut Option<String>) {
 /// Reloads when the configuration, the bundle or the node's certificate has changed, and retries refused updates. Runs
 /// until the node stops.
 pub(crate) async fn watch(context: Context) {
-    let mut aged = BundleState::Fresh;
-    let mut warned = None;
+    let mut bundle_state = BundleState::Fresh;
+    let mut certificate_warning = None;
     let mut notices = Notices::default();
-    let mut compared = Arc::downgrade(&context.reloader.holding());
+    let mut previous_bundle = Arc::downgrade(&context.reloader.holding());
     let mut checked_at = unix_now();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -76,8 +76,8 @@ pub(crate) async fn watch(context: Context) {
         notices.look(&context);
         reloader.resign(&context).await;
         reloader.administer(&context).await;
-        aged = warn_of_age(&context, aged);
-        warn_of_certificate(&context, &mut warned);
+        bundle_state = warn_of_age(&context, bundle_state);
+        warn_of_certificate(&context, &mut certificate_warning);
         if reloader.have_files_changed(&context).await {
             tracing::info!("a file has changed: reloading");
             reloader.reload(&context).await;
@@ -86,11 +86,11 @@ pub(crate) async fn watch(context: Context) {
             reloader.read_again(&context).await;
         }
         // A newer bundle from another source may include the contents of the refused file, which clears the refusal.
-        let in_force = Arc::downgrade(&reloader.holding());
-        if !in_force.ptr_eq(&compared) && reloader.refusals.has_file() {
+        let current_bundle = Arc::downgrade(&reloader.holding());
+        if !current_bundle.ptr_eq(&previous_bundle) && reloader.refusals.has_file() {
             reloader.read_bundle_file(&context).await;
         }
-        compared = in_force;
+        previous_bundle = current_bundle;
     }
 }
 

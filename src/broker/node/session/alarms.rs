@@ -19,6 +19,7 @@ use tokio_util::sync::ReusableBoxFuture;
 
 use super::pump::Event;
 
+/// Timer and change notifications of one session.
 pub(super) struct Alarms {
     clock: Clock,
     /// Time for which the timer is set, or `None` after it has fired.

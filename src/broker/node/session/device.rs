@@ -57,6 +57,7 @@ async fn run_to_end<S: Transport>(mut device: Device<S>, slot: Box<HandshakeSlot
     tokio::join!(close, remainder.run());
 }
 
+/// Session of an MQTT client while it is connected.
 struct Device<S> {
     session: Box<Session<S, MqttSession>>,
     began: Time,
@@ -68,10 +69,16 @@ struct Device<S> {
     writes: usize,
 }
 
-/// Events of one round: that of the stream or the timer, and true if the machine has work.
-type Wakeup = (Option<io::Result<Event>>, bool);
+/// Reasons why the task has woken up.
+struct Wakeup {
+    /// Event of the stream or of the alarms.
+    event: Option<io::Result<Event>>,
+    /// True if the machine has work of its own.
+    has_work: bool,
+}
 
 impl<S: Transport> Device<S> {
+    /// Runs the event loop, and returns the reason why the connection must end.
     async fn serve(&mut self, presence: &Presence) -> End<MqttEnd> {
         let clock = self.session.context.clock;
         self.session.check_at = self.session.next_check(self.began);
@@ -81,12 +88,12 @@ impl<S: Transport> Device<S> {
             // often.
             alarms.wake_by(self.due());
             let next = poll_fn(|cx| match alarms.poll(cx) {
-                Poll::Ready(event) => Poll::Ready((Some(Ok(event)), false)),
+                Poll::Ready(event) => Poll::Ready(Wakeup { event: Some(Ok(event)), has_work: false }),
                 Poll::Pending => self.poll_round(cx),
             });
-            let round = next.await;
+            let wakeup = next.await;
             let now = clock.now();
-            let outcome = self.on_round(round, now).await;
+            let outcome = self.on_round(wakeup, now).await;
             self.advise(presence, now);
             if let Err(end) = outcome {
                 return end;
@@ -130,9 +137,10 @@ impl<S: Transport> Device<S> {
         let event = pump.poll_next(cx, None, buffer, activity, context.clock);
         let has_work = machine.poll_work(cx, !pump.is_blocked()).is_ready();
         match event {
-            Poll::Ready(event) => Poll::Ready((Some(event), has_work)),
+            Poll::Ready(event) => Poll::Ready(Wakeup { event: Some(event), has_work }),
+            // A backlog that has begun or ended also wakes the loop, which must update `backlog_since`.
             Poll::Pending if has_work || pump.has_packet_backlog() != self.backlog_since.is_some() => {
-                Poll::Ready((None, has_work))
+                Poll::Ready(Wakeup { event: None, has_work })
             }
             Poll::Pending => {
                 (self.session.work_units, self.writes) = (0, 0);
@@ -141,7 +149,8 @@ impl<S: Transport> Device<S> {
         }
     }
 
-    async fn on_round(&mut self, (event, has_work): Wakeup, now: Time) -> Result<(), End<MqttEnd>> {
+    /// Handles the event, lets the machine work, retries input that waits, and tracks the backlog of responses.
+    async fn on_round(&mut self, Wakeup { event, has_work }: Wakeup, now: Time) -> Result<(), End<MqttEnd>> {
         let is_timer = matches!(event, Some(Ok(Event::Timer)));
         match event {
             Some(Ok(Event::Timer)) => self.check_timers(now)?,
@@ -272,7 +281,7 @@ impl<S: Transport> Device<S> {
     }
 }
 
-/// Returns `None` if the bundle no longer admits the client.
+/// Returns the kind of disconnection, or `None` if the bundle no longer admits the client.
 const fn disconnect_kind(end: &End<MqttEnd>) -> Option<DisconnectKind> {
     match end {
         End::Ours(Deny::ShuttingDown) => Some(DisconnectKind::Shutdown),

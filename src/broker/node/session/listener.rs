@@ -46,10 +46,16 @@ const MQTT_CONNECT: u8 = 0x10;
 /// Time that a QUIC client has to read the last frames of its session.
 const LAST_FRAMES_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// QUIC application error code of a session that has ended.
+const CLOSE_NORMAL: u32 = 0;
+
+/// QUIC application error code of a client whose certificate is refused.
+const CLOSE_REFUSED: u32 = 1;
+
 /// Origin of TCP connections.
 enum ConnectionSource {
     Port(TcpListener),
-    /// The ports that choose by ALPN.
+    /// Connections that the shared ports pass on after they have read the ALPN.
     Arrivals,
 }
 
@@ -137,7 +143,7 @@ async fn tls_handshake(
         let mut first = [0];
         stream.peek(&mut first).await?;
         slot.on_data();
-        // An MQTT client shows no reason to its user.
+        // An MQTT client without TLS shows its user no reason for the failure, so the broker logs one.
         if first == [MQTT_CONNECT] && context.logs_unknown_peer() {
             tracing::warn!(remote = %slot.remote(), "connection refused: an MQTT client needs TLS and a certificate");
         }
@@ -154,11 +160,14 @@ async fn tls_handshake(
 
     let (_, tls) = stream.get_ref();
     let chain = PeerChain::new(tls.peer_certificates().unwrap_or_default());
-    // Many HTTP clients name no protocol.
-    let settled = tls.alpn_protocol().or(alpn.filter(|alpn| *alpn == ALPN_HTTP));
-    // A NATS session of `glocal proxy` has the role of a native one. Only the ports of native sessions offer its ALPN.
-    let settled = if settled == Some(ALPN_NATS) { Some(ALPN_NATIVE) } else { settled };
-    if let Err(reason) = require_alpn(settled, alpn) {
+    let protocol = match tls.alpn_protocol() {
+        // A NATS session of `glocal proxy` has the role of a native one. Only the ports of native sessions offer its ALPN.
+        Some(negotiated) if negotiated == ALPN_NATS => Some(ALPN_NATIVE),
+        // Many HTTP clients name no protocol.
+        None if alpn == Some(ALPN_HTTP) => alpn,
+        negotiated => negotiated,
+    };
+    if let Err(reason) = require_alpn(protocol, alpn) {
         refused(context, slot, reason);
         return None;
     }
@@ -217,7 +226,7 @@ async fn session_quic(context: Context, incoming: quinn::Incoming, slot: Box<Han
     let machine = native(&context, principal, &slot);
     session::run(context, stream, machine, chain, slot, began, QUIC_SESSION_RESERVED_BYTES).await;
     let _ = tokio::time::timeout(LAST_FRAMES_TIMEOUT, connection.closed()).await;
-    connection.close(quinn::VarInt::from_u32(0), b"");
+    connection.close(quinn::VarInt::from_u32(CLOSE_NORMAL), b"");
 }
 
 /// Identified client over QUIC.
@@ -246,7 +255,7 @@ async fn quic_handshake(
     let principal = match identify(context, slot, &chain) {
         Ok(principal) => principal,
         Err(reason) => {
-            connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes());
+            connection.close(quinn::VarInt::from_u32(CLOSE_REFUSED), reason.code().as_bytes());
             return None;
         }
     };

@@ -33,6 +33,8 @@ impl Presence {
     pub(super) fn new(context: &Context, principal: &Principal, bytes: usize) -> Result<Self, Deny> {
         let tenant = context.shared.tenant(principal.tenant().as_str()).ok_or(Deny::UnknownTenant)?;
         let name = (tenant.key(), principal.name_hash());
+        // A refusal is *within the client's share* if the client has hit no limit of its own, and has no other
+        // connection.
         let refused = |reason, is_own_limit: bool| {
             let is_within_share = !is_own_limit && !context.clients.connections.has(name);
             tenant.counters().deny(Access::Read, reason);
@@ -53,6 +55,7 @@ impl Presence {
             return Err(refused(Deny::Memory, false));
         }
         if !tenant.enter(context.places(), context.counters.sessions.value(), &context.shared.tenants()) {
+            // A `sessions_max` of 0 means that the tenant has no limit of its own.
             let is_at_sessions_max = (1..=tenant.session_count()).contains(&tenant.section().sessions_max);
             return Err(refused(Deny::Limit, is_at_sessions_max));
         }

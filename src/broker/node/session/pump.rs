@@ -128,12 +128,13 @@ pub(super) struct Pump<S> {
 struct DequeuedBytes {
     /// The last write, and the earlier parts of its first frame.
     held: usize,
-    /// Upper bound for the taken bytes of a frame whose rest is in the lanes.
+    /// Upper limit for the dequeued bytes of a frame whose rest is still in the lanes.
     begun: usize,
 }
 
 impl DequeuedBytes {
-    /// Notes a write of `bytes`. Before it, the lanes had `unfinished` bytes of a frame that was begun.
+    /// Records a write of `bytes`. Before this write, the lanes held the last `unfinished` bytes of a partly dequeued
+    /// frame.
     const fn add(&mut self, unfinished: usize, bytes: usize) {
         self.held = bytes + if unfinished > 0 { self.begun } else { 0 };
         self.begun = if unfinished > bytes { self.held } else { bytes - unfinished };
@@ -205,7 +206,8 @@ impl<S: Transport> Pump<S> {
         self.out.iter().map(Bytes::len).sum()
     }
 
-    /// Charges the memory of these bytes while the stream is blocked, with earlier bytes that TLS may still hold.
+    /// Charges the tenant for pending output while the stream is blocked, including encrypted bytes that TLS may still
+    /// hold.
     fn charge_output(&mut self) {
         let encrypted = self.unflushed.min(self.write_bytes);
         let held = self.taken.held + self.out.len() * QUEUED_FRAME_OVERHEAD_BYTES + encrypted;
@@ -242,12 +244,24 @@ impl<S: Transport> Pump<S> {
     /// Returns the number of bytes that the MQTT machine may write next, and lets the stream take as many. It is 0
     /// while the stream is blocked.
     pub(super) fn capacity_bytes(&mut self) -> usize {
-        let most = if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES };
-        if most != self.write_bytes {
-            self.write_bytes = most;
-            self.stream.limit_output(most);
+        let write_bytes = self.write_bytes_max();
+        self.set_write_bytes(write_bytes);
+        if self.blocked { 0 } else { write_bytes }
+    }
+
+    /// Returns the size of a full write with the current buffers.
+    #[inline]
+    const fn write_bytes_max(&self) -> usize {
+        if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES }
+    }
+
+    /// Tells the stream the size of one write, if that size has changed.
+    #[inline]
+    fn set_write_bytes(&mut self, bytes: usize) {
+        if bytes != self.write_bytes {
+            self.write_bytes = bytes;
+            self.stream.limit_output(bytes);
         }
-        if self.blocked { 0 } else { most }
     }
 
     /// Returns true if reading must stop, because too many packets of [`Self::write_packets`] wait for the stream.
@@ -362,29 +376,8 @@ impl<S: Transport> Pump<S> {
                 writes += 1;
 
                 let Some(handle) = handle else { return self.poll_flush(cx) };
-                let full_bytes = if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES };
-                let parts = &mut self.parts;
-                let drops = &mut self.drops;
-                let filled = handle.inbox().poll_drain(cx, |lanes| {
-                    // Data that cannot be written yet occupies memory, so take less if capacity is low.
-                    let most = full_bytes.min(lanes.room() / WRITE_CAPACITY_DIVISOR);
-                    let unfinished = lanes.unfinished_bytes();
-                    let bytes = lanes.fill_parts(most, WRITE_PARTS, clock.now(), parts, drops);
-                    (bytes > 0).then_some((most, unfinished, bytes))
-                });
-                match filled {
-                    Poll::Ready(Some((most, unfinished, bytes))) => {
-                        self.out.extend(self.parts.drain(..));
-                        self.taken.add(unfinished, bytes);
-                        if most != self.write_bytes {
-                            self.write_bytes = most;
-                            self.stream.limit_output(most);
-                        }
-                        if bytes == full_bytes {
-                            self.enlarge(true, buffer);
-                        }
-                    }
-                    Poll::Ready(None) | Poll::Pending => return self.poll_flush(cx),
+                if !self.refill(cx, handle, buffer, clock) {
+                    return self.poll_flush(cx);
                 }
             }
 
@@ -407,6 +400,36 @@ impl<S: Transport> Pump<S> {
                 }
             }
         }
+    }
+
+    /// Moves the frames for one write from the lanes to `out`. Returns false if the lanes have none.
+    #[inline]
+    fn refill(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        handle: &SessionHandle,
+        buffer: &mut ReadBuffer,
+        clock: Clock,
+    ) -> bool {
+        let full_bytes = self.write_bytes_max();
+        let parts = &mut self.parts;
+        let drops = &mut self.drops;
+        let filled = handle.inbox().poll_drain(cx, |lanes| {
+            // Data that cannot be written yet occupies memory, so take less if capacity is low.
+            let write_bytes = full_bytes.min(lanes.room() / WRITE_CAPACITY_DIVISOR);
+            let unfinished = lanes.unfinished_bytes();
+            let bytes = lanes.fill_parts(write_bytes, WRITE_PARTS, clock.now(), parts, drops);
+            (bytes > 0).then_some((write_bytes, unfinished, bytes))
+        });
+        let Poll::Ready(Some((write_bytes, unfinished, bytes))) = filled else { return false };
+
+        self.out.extend(self.parts.drain(..));
+        self.taken.add(unfinished, bytes);
+        self.set_write_bytes(write_bytes);
+        if bytes == full_bytes {
+            self.enlarge(true, buffer);
+        }
+        true
     }
 
     fn poll_write_parts(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<usize>> {

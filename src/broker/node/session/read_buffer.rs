@@ -22,8 +22,11 @@ const RECORD_BYTES: usize = 16 * 1024;
 /// Size of the buffer with which a read begins. Most reads find nothing or one small message, and the allocator caches
 /// this size.
 const FIRST_BYTES: usize = 512;
-/// Number of unused bytes that a small buffer at rest may keep. Fewer are not worth a copy.
+/// Number of unused bytes that a small, idle buffer may keep. Fewer are not worth a copy.
 const SLACK_BYTES: usize = 2 * 1024;
+
+/// Largest allocation that a small buffer has without a reservation: two batches of one record, and one more record.
+const SMALL_BUFFER_BYTES_MAX: usize = 3 * RECORD_BYTES;
 /// Additional memory for large batches, including the data that the stream reads ahead.
 pub(super) const LARGE_READ_BYTES: usize = 2 * LARGE_BATCH_BYTES + AHEAD_BYTES;
 
@@ -144,11 +147,14 @@ impl ReadBuffer {
         let before = self.bytes.len();
         loop {
             let read = self.bytes.len() - before;
-            let complete = self.needs > self.batch && before < self.needs && self.bytes.len() >= self.needs;
+            let has_completed_operation =
+                self.needs > self.batch && before < self.needs && self.bytes.len() >= self.needs;
             // Small buffers must not grow beyond the memory that is set aside for them.
             let is_full =
                 self.batch == RECORD_BYTES && self.allocated <= self.unreserved_max() && self.bytes.len() >= self.batch;
-            if read >= self.batch || (read > 0 && (is_full || complete || self.memory_needed().is_some())) {
+            if read >= self.batch
+                || (read > 0 && (is_full || has_completed_operation || self.memory_needed().is_some()))
+            {
                 return Poll::Ready(Filled { read, full: true, error: None });
             }
             self.ensure_capacity();
@@ -198,12 +204,12 @@ impl ReadBuffer {
 
     /// Reduces the memory while no data is read, because a client may never complete its operation.
     pub(super) fn rest(&mut self) {
-        let rest = self.bytes.len();
-        let is_small = rest <= RECORD_BYTES || self.allocated <= 3 * RECORD_BYTES;
-        if rest == 0 {
+        let pending_bytes = self.bytes.len();
+        let is_small = pending_bytes <= RECORD_BYTES || self.allocated <= SMALL_BUFFER_BYTES_MAX;
+        if pending_bytes == 0 {
             self.release();
-        } else if is_small && self.allocated > rest + SLACK_BYTES {
-            self.move_to(rest);
+        } else if is_small && self.allocated > pending_bytes + SLACK_BYTES {
+            self.move_to(pending_bytes);
         }
     }
 

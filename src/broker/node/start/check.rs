@@ -42,7 +42,7 @@ pub fn check_files(config: &Config) -> Findings {
     };
 
     let mut notes = Vec::new();
-    let mut known = config.clone();
+    let mut completed = config.clone();
     // Without a bundle, the broker may be a home or a site, so problems of its store count as errors.
     let mut is_store = true;
     if let Some(roots) = roots
@@ -52,8 +52,8 @@ pub fn check_files(config: &Config) -> Findings {
         is_store = is_store_in(config, bundle);
         notes.extend(cell_remark(config, bundle));
         let _ = kept(&mut errors, signer(config, &roots, bundle.head()));
-        known = with_known_edges(known, bundle);
-        notes.extend(remarks(&known));
+        completed = with_known_edges(completed, bundle);
+        notes.extend(remarks(&completed));
         let _ = kept(&mut errors, check_shared(config, bundle));
         if let Some(identity) = identity
             && let Some(trust) = kept(&mut errors, first_trust(config, roots, bundle, identity, now))
@@ -63,7 +63,7 @@ pub fn check_files(config: &Config) -> Findings {
             notes.push(Note { warning: true, what });
         }
     }
-    let _ = kept(&mut errors, check_tenant_leaves(&known, now));
+    let _ = kept(&mut errors, check_tenant_leaves(&completed, now));
 
     // `state_dir` and `ready_file` are checked after this line, because their missing directories are not missing input
     // files.
@@ -79,16 +79,23 @@ pub fn check_files(config: &Config) -> Findings {
     if let Some(database) = home::database(config) {
         errors.extend(check_cell(config, &database));
     } else if has_state_dir {
-        for (key, checked) in [("stream_key_file", check_stream_key(config)), ("state_dir", check_store(config))] {
-            let Err(text) = checked else { continue };
-            let what = Problem::new(Location::file(&config.file), key, text);
+        for what in local_store_problems(config) {
             if is_store { errors.push(what) } else { notes.push(Note { warning: true, what }) }
         }
     }
-    if let Some(note) = key_remark(config) {
-        notes.push(note);
-    }
+    notes.extend(key_remark(config));
     Findings { errors, lacks_files, notes }
+}
+
+/// Returns the problems of the master key and of the database in the state directory.
+fn local_store_problems(config: &Config) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (key, checked) in [("stream_key_file", check_stream_key(config)), ("state_dir", check_store(config))] {
+        if let Err(text) = checked {
+            problems.push(Problem::new(Location::file(&config.file), key, text));
+        }
+    }
+    problems
 }
 
 /// Returns the missing files that `known` does not mention. They were never read, because they depend on other missing
@@ -104,6 +111,7 @@ fn further_missing(config: &Config, known: &[StartError]) -> Vec<Problem> {
     further
 }
 
+/// Returns true if the bundle makes this broker a home or a site of any tenant.
 fn is_store_in(config: &Config, bundle: &Bundle) -> bool {
     bundle.sections().any(|section| section.store_at(&config.node).is_some())
 }

@@ -8,6 +8,9 @@ use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};
 use glocal_core::mesh::stated_path::{StatedEnd, StatedPath};
 use glocal_core::name::{Label, NodeId};
 
+/// Line number of an item that is not in the configuration file.
+const NO_LINE: usize = 0;
+
 /// Completes the edges of the configuration from the bundle. Moves edges that the bundle does not contain for this node
 /// to [`Config::unknown_edges`], until the bundle contains them or the configuration removes them.
 ///
@@ -36,6 +39,13 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
     let omitted = bundle.edges_of(&own).filter(|edge| config.edges.iter().all(|listed| listed.name != edge.name));
     config.disabled_edges = omitted.map(|edge| edge_of_bundle(edge.name.clone(), peer(edge))).collect();
 
+    apply_plan(&mut config, bundle);
+    config
+}
+
+/// Adds the plan's rates, lines and metrics to the configuration and its edges.
+fn apply_plan(config: &mut Config, bundle: &Bundle) {
+    let own = config.node.clone();
     let traffic = bundle.edge_traffic();
     let lines = bundle.lines();
     let counts = edge_counts(bundle);
@@ -57,7 +67,6 @@ pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
             peer: end(&edge.peer, peer_traffic.rate_bits_per_s),
         };
     }
-    config
 }
 
 /// Returns the number of edges of each broker that has any.
@@ -102,30 +111,29 @@ fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
         lane_bytes_max: EDGE_LANE_BYTES_MAX,
         queue_bytes_max: EDGE_BYTES_DEFAULT,
         certificates: Vec::new(),
-        line: 0,
+        line: NO_LINE,
     }
 }
 
 /// Returns remarks about the edges of a completed configuration.
 pub(crate) fn remarks(config: &Config) -> Vec<Note> {
-    let note = |warning, line, key: &str, message| {
-        let what = Problem::new(Location::line(&config.file, line), key, message);
-        Note { warning, what }
-    };
-    let unknown = config.unknown_edges.iter().map(|edge| {
+    let mut notes = Vec::new();
+    for edge in &config.unknown_edges {
         let message =
             format!("'{}' with peer {} is not an edge of this broker in the bundle: ignored", edge.name, edge.peer);
-        note(true, edge.line, "edges", message)
-    });
-    let mut notes: Vec<Note> = unknown.collect();
+        notes.push(Note { warning: true, what: problem_at(config, edge.line, "edges", message) });
+    }
+
     if !config.disabled_edges.is_empty() {
         let message = format!(
             "the list disables the edges that it omits: {}. Add an [[edges]] table for each, or remove the list and set \
              rates in the plan",
             names(&config.disabled_edges)
         );
-        notes.push(note(true, config.edges.first().map_or(0, |edge| edge.line), "edges", message));
+        let line = config.edges.first().map_or(NO_LINE, |edge| edge.line);
+        notes.push(Note { warning: true, what: problem_at(config, line, "edges", message) });
     }
+
     for edge in &config.edges {
         for tenant in &edge.unknown_tenants {
             let message = format!(
@@ -133,41 +141,50 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
                  to the edge in the plan",
                 edge.name
             );
-            notes.push(note(true, edge.line, "edges.tenants", message));
+            notes.push(Note { warning: true, what: problem_at(config, edge.line, "edges.tenants", message) });
         }
     }
+
     for edge in config.edges.iter().filter(|edge| edge.ignores_weights()) {
         let message = format!(
             "'{}' is dedicated and has no rate, so the network decides the tenants' shares. Weights need a rate on the \
              edge, or an uplink_rate",
             edge.name
         );
-        notes.push(note(false, edge.line, "edges", message));
+        notes.push(Note { warning: false, what: problem_at(config, edge.line, "edges", message) });
     }
+
     if config.uses_edges_of_bundle && !config.edges.is_empty() {
-        let names = names(&config.edges);
-        let dialled = match &config.uplink {
-            Some(address) => format!("this broker accepts them and dials {address}"),
-            None if config.edges.iter().any(EdgeConfig::has_address) => {
-                "this broker accepts them and dials the addresses from its controller".to_owned()
-            }
-            None => "this broker accepts them and dials none".to_owned(),
-        };
-        notes.push(note(
-            false,
-            0,
-            "edges",
-            format!("none in the file, so those of the bundle are used: {names}; {dialled}"),
-        ));
-        if config.uplink.is_some() && config.edges.len() > 1 {
-            let message = format!(
-                "the bundle has several edges of this broker, and does not say which one leads to the global: {names}. \
-                 This address is tried for each; set the addresses of [[edges]] in a TOML file instead"
-            );
-            notes.push(note(true, 0, "global_controller_host", message));
-        }
+        notes.extend(default_edge_remarks(config));
     }
     notes
+}
+
+/// Returns the remarks for a configuration without `[[edges]]`, which uses the edges of the bundle.
+fn default_edge_remarks(config: &Config) -> Vec<Note> {
+    let names = names(&config.edges);
+    let dialled = match &config.uplink {
+        Some(address) => format!("this broker accepts them and dials {address}"),
+        None if config.edges.iter().any(EdgeConfig::has_address) => {
+            "this broker accepts them and dials the addresses from its controller".to_owned()
+        }
+        None => "this broker accepts them and dials none".to_owned(),
+    };
+    let message = format!("none in the file, so those of the bundle are used: {names}; {dialled}");
+    let mut notes = vec![Note { warning: false, what: problem_at(config, NO_LINE, "edges", message) }];
+
+    if config.uplink.is_some() && config.edges.len() > 1 {
+        let message = format!(
+            "the bundle has several edges of this broker, and does not say which one leads to the global: {names}. \
+                 This address is tried for each; set the addresses of [[edges]] in a TOML file instead"
+        );
+        notes.push(Note { warning: true, what: problem_at(config, NO_LINE, "global_controller_host", message) });
+    }
+    notes
+}
+
+fn problem_at(config: &Config, line: usize, key: &str, message: String) -> Problem {
+    Problem::new(Location::line(&config.file, line), key, message)
 }
 
 fn names(edges: &[EdgeConfig]) -> String {

@@ -117,6 +117,7 @@ impl StartError {
     pub(super) fn problem(&self, config: &Config) -> Problem {
         let (key, detail) = self.parts();
         let texts: Vec<_> = detail.into_iter().chain(self.causes().map(ToString::to_string)).collect();
+        // Line 0 stands for the whole file.
         let line = if let Self::TenantLeaf { line, .. } = self { *line } else { 0 };
         let problem = Problem::new(Location::line(&config.file, line), key, texts.join(": "));
         match self {

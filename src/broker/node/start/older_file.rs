@@ -48,6 +48,7 @@ pub(crate) fn read_superseded(
     if !is_only_old(error) {
         return None;
     }
+    // The minimum version is ignored, because the file is only compared.
     let read = |at| read_bundle_file(&config.bundle, roots, 0, at);
     let file = match read(now) {
         // Verify an expired file as of the last second in which it was valid.

@@ -60,14 +60,7 @@ pub(crate) fn newest_with_findings(
     now: UnixTime,
 ) -> Result<(HeldBundle, Findings), BundleLoadError> {
     let signers = signers(config, roots, now);
-    let read = |path: &Path| -> Result<BundleFile, BundleLoadError> {
-        let mut file = read_bundle_file(path, roots, config.bundle_min_version, now)?;
-        check_signer(&file.signed, &signers, now)
-            .map_err(|source| BundleLoadError { file: path.display().to_string(), source })?;
-        // Each group of older sections has a signature of its own.
-        file.earlier.retain(|earlier| check_signer(&earlier.signed, &signers, now).is_ok());
-        Ok(file)
-    };
+    let read = |path: &Path| read_trusted(path, config, roots, &signers, now);
     let failed = |file: &Path| {
         let file = file.display().to_string();
         move |error| BundleLoadError { file, source: BundleFileError::Contents(error) }
@@ -83,6 +76,7 @@ pub(crate) fn newest_with_findings(
             hold(file, now)
         }
         (Ok(file), Some(held)) => join(held, file, config, now, &mut findings),
+        // The stored bundle may have replaced a file that is too old, or that a retired root has certified.
         (Err(error), Some(held))
             if is_only_old(&error.source) || matches!(error.source, BundleFileError::UnlistedRoot) =>
         {
@@ -98,6 +92,22 @@ pub(crate) fn newest_with_findings(
     let holding = joined.map_err(failed(&config.bundle))?;
     findings.tenant_changes.follow(holding.bundle());
     Ok((holding, findings))
+}
+
+/// Reads a bundle file whose key one of `signers` has certified.
+fn read_trusted(
+    path: &Path,
+    config: &Config,
+    roots: &Roots,
+    signers: &Roots,
+    now: UnixTime,
+) -> Result<BundleFile, BundleLoadError> {
+    let mut file = read_bundle_file(path, roots, config.bundle_min_version, now)?;
+    check_signer(&file.signed, signers, now)
+        .map_err(|source| BundleLoadError { file: path.display().to_string(), source })?;
+    // Each group of older sections has a signature of its own.
+    file.earlier.retain(|earlier| check_signer(&earlier.signed, signers, now).is_ok());
+    Ok(file)
 }
 
 impl Findings {
@@ -118,6 +128,7 @@ impl Findings {
     }
 }
 
+/// Returns the bundle of a file, with its older sections that await their successors.
 fn hold(file: BundleFile, now: UnixTime) -> Result<HeldBundle, BundleError> {
     HeldBundle::new(file.signed, file.pieces)?.restored(file.earlier, now)
 }
@@ -131,6 +142,7 @@ fn join(
     findings: &mut Findings,
 ) -> Result<HeldBundle, BundleError> {
     match held.standing(&file.signed.head, &file.signed.digest) {
+        // The stored bundle belongs to another fabric, so the file replaces it entirely.
         HeadRelation::Foreign => {
             findings.accepted = Some(file.signed.digest);
             findings.tenant_changes = TenantChanges::default();

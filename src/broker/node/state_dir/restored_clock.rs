@@ -36,6 +36,7 @@ impl RestoredClock {
         Self::of(&record, whole_seconds.parse().ok()?, now)
     }
 
+    /// Parses the file's line. Returns `None` if it is invalid, or if the clock was corrected since.
     fn of(record: &str, uptime_s: u64, now: UnixTime) -> Option<Self> {
         let (restored, uptime_then) = record.trim().split_once(' ')?;
         let restored = UnixTime(restored.parse().ok()?);

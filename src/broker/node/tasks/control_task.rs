@@ -45,8 +45,8 @@ pub(crate) async fn run(
     let mut control = ControlTask { driver, clock, unwritten, worked: Vec::new(), answers: Vec::new() };
     let mut follow = tokio::time::interval(Duration::from_millis(FOLLOW_MS));
     follow.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut sweep = tokio::time::interval(Duration::from_millis(SWEEP_MS));
-    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(Duration::from_millis(SWEEP_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let settle = tokio::time::sleep(Duration::from_millis(SETTLE_MS));
     tokio::pin!(settle);
     // A node without edges does not have to wait.
@@ -55,10 +55,10 @@ pub(crate) async fn run(
         control.driver.apply(Command::EndStartup);
         control.driver.commit(clock.now());
     }
-    let mut next = None;
+    let mut next_request = None;
     let mut is_sweeping = false;
     loop {
-        let waiting = control.driver.is_waiting();
+        let has_records_to_retry = control.driver.is_waiting();
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
@@ -66,15 +66,17 @@ pub(crate) async fn run(
                 settled = true;
                 control.driver.apply(Command::EndStartup);
             }
-            _ = sweep.tick() => control.driver.tick(clock.now(), glocal_os::clock::unix_ms()),
+            _ = ticks.tick() => control.driver.tick(clock.now(), glocal_os::clock::unix_ms()),
             _ = follow.tick() => control.driver.follow(clock.now()),
-            is_open = queue.wait(&mut next) => if !is_open {
+            is_open = queue.wait(&mut next_request) => if !is_open {
                 return;
             },
+        // Unfinished cleanup continues in the next round, without waiting for an event.
             () = std::future::ready(()), if is_sweeping || control.driver.control().has_void() => {}
-            () = tokio::time::sleep(Duration::from_millis(PUMP_MS)), if waiting => {}
+            () = tokio::time::sleep(Duration::from_millis(PUMP_MS)), if has_records_to_retry => {}
         }
-        control.round(&mut queue, next.take());
+
+        control.round(&mut queue, next_request.take());
         is_sweeping = control.driver.sweep(clock.now());
         // A flood of requests must not delay other tasks.
         tokio::task::yield_now().await;
@@ -113,6 +115,7 @@ impl ControlTask {
     fn serve(&mut self, queue: &ControlQueue, request: Request) {
         match request {
             Request::Apply(mut job) => {
+                // These jobs have no time limit.
                 self.work(queue, &mut job, Time(u64::MAX));
                 self.answers.push(job);
             }
@@ -211,6 +214,7 @@ fn edges(driver: &Driver) -> Vec<KnownEdge> {
     edges.collect()
 }
 
+/// Returns each reachable broker with its incarnation.
 fn reached(driver: &Driver) -> impl Iterator<Item = (NodeId, u64)> {
     let topology = driver.control().topology();
     let describe = |broker| Some((topology.brokers().name(broker)?.clone(), topology.incarnation_of(broker)));

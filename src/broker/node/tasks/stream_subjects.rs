@@ -33,6 +33,7 @@ const END: &str = "# end\n";
 /// Ratio of the pause after a write to the duration of that write, so that a large file cannot keep the disk busy.
 const PAUSE_FACTOR: u32 = 10;
 
+/// Subjects of each tenant's streams.
 type Tenants = BTreeMap<TenantId, Subjects>;
 
 /// Changes that the control task has made, and that are not written yet.

@@ -14,6 +14,7 @@ use rustls_pki_types::CertificateDer;
 
 use crate::limits::CHAIN_CACHE_MAX;
 
+/// Hash of a whole chain, and the usage for which it was verified.
 type ChainKey = ([u8; 32], Usage);
 
 /// Cache of verified chains.
@@ -34,6 +35,7 @@ struct Generations {
 }
 
 impl ChainCache {
+    /// Verifies a chain against `roots`, or returns the cached result.
     pub(super) fn verify(
         &self,
         roots: &Roots,

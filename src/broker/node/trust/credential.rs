@@ -154,8 +154,14 @@ fn roots_with(pem: &[u8], successors: &[CertificateDer<'_>], now: UnixTime) -> R
         reason => Flaw::BadCertificate(reason),
     })?;
     let roots = roots.with_successors(successors);
-    roots.dates().map(|(from, until)| check_dates(from, until, now)).reduce(Result::or).transpose()?;
+    check_any_valid(&roots, now)?;
     Ok(roots)
+}
+
+/// Checks that at least one of the roots is valid at `now`.
+pub(super) fn check_any_valid(roots: &Roots, now: UnixTime) -> Result<(), Flaw> {
+    roots.dates().map(|(from, until)| check_dates(from, until, now)).reduce(Result::or).transpose()?;
+    Ok(())
 }
 
 /// PEM text, with its name for use in errors. `Debug` hides the text, which may contain a private key.
@@ -213,7 +219,7 @@ impl NodeIdentity {
     pub fn from_pem(certificate: NamedPem<'_>, key: NamedPem<'_>, now: UnixTime) -> Result<Self, CredentialError> {
         let NamedPem { name: file, pem } = certificate;
         let NamedPem { name: key_file, pem: key_pem } = key;
-        let (chain, leaf, node) = own_leaf(pem, now).map_err(|flaw| flaw.of(file))?;
+        let BrokerChain { chain, leaf, node } = own_leaf(pem, now).map_err(|flaw| flaw.of(file))?;
         let private = private_key(key_pem).map_err(|flaw| flaw.of(key_file))?;
         let secrets = hmac::Key::new(hmac::HMAC_SHA256, private.secret_der());
         let unwrapping = UnwrappingKey::new(&private).map(Arc::new);
@@ -291,8 +297,15 @@ pub(super) fn own_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw
     Ok(chain)
 }
 
-/// Returns the chain of a broker, leaf first, with the names in the leaf.
-fn own_leaf(pem: &[u8], now: UnixTime) -> Result<(Vec<CertificateDer<'static>>, LeafName, NodeId), Flaw> {
+/// Certificate chain of a broker, leaf first, with the names in the leaf.
+struct BrokerChain {
+    chain: Vec<CertificateDer<'static>>,
+    leaf: LeafName,
+    node: NodeId,
+}
+
+/// Parses a broker's chain, and checks the form and the dates of its leaf.
+fn own_leaf(pem: &[u8], now: UnixTime) -> Result<BrokerChain, Flaw> {
     let chain = own_chain(pem)?;
     if chain.len() > CHAIN_CERTIFICATES_MAX {
         return Err(Flaw::TooMany);
@@ -304,7 +317,7 @@ fn own_leaf(pem: &[u8], now: UnixTime) -> Result<(Vec<CertificateDer<'static>>, 
     let leaf = leaf_name(der).map_err(Flaw::BadCertificate)?;
     let node = leaf.node.clone().ok_or(Flaw::NotANode)?;
     check_dates(leaf.not_before, leaf.not_after, now)?;
-    Ok((chain, leaf, node))
+    Ok(BrokerChain { chain, leaf, node })
 }
 
 pub(super) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Flaw> {

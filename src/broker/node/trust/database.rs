@@ -136,7 +136,7 @@ fn trusted_by(text: &[u8], now: UnixTime) -> Result<Trusted, Flaw> {
     listed.dedup();
     // Without a usable CA, the strict parser is run only to get a precise error.
     let Ok(roots) = Roots::new(&listed) else { return roots_from_pem(text, now).map(Trusted::Authorities) };
-    roots.dates().map(|(from, until)| check_dates(from, until, now)).reduce(Result::or).transpose()?;
+    super::credential::check_any_valid(&roots, now)?;
     Ok(Trusted::Authorities(roots))
 }
 

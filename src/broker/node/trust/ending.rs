@@ -195,9 +195,13 @@ impl Clients {
     fn remember_refused(&mut self, name: String, certificate: Credential, date: UnixTime, now: Time) {
         let ends = certificate.leaf.not_after;
         match self.0.get_mut(&name).filter(|seen| now < seen.remembered_until) {
+            // A leftover copy of a replaced certificate is still in use, so the entry must stay to suppress the alarm.
             Some(seen) if seen.is_replaced && seen.ends() >= ends => seen.remembered_until = Seen::until(now),
+            // The client has already presented a newer certificate.
             Some(seen) if seen.ends() > ends => {}
-            _ => _ = self.remember(name, certificate, date, now),
+            _ => {
+                self.remember(name, certificate, date, now);
+            }
         }
     }
 
@@ -226,6 +230,7 @@ impl Clients {
 }
 
 impl Seen {
+    /// Returns the time until which an entry from `now` is kept.
     const fn until(now: Time) -> Time {
         now.plus_millis(ENDING_MEMORY_SECONDS * 1_000)
     }

@@ -116,14 +116,15 @@ pub fn read_bundle(
     now: UnixTime,
 ) -> Result<BundleFile, BundleFileError> {
     let Envelope { bundle_key_cert, head, signature, sections, node, earlier } = Envelope::decode(file)?;
-    let unsigned =
+    let unverified =
         UnverifiedHead { certificate: bundle_key_cert.into(), head: head.into(), signature: signature.into() };
-    let signed = verify_head(unsigned, roots, minimum_version, now)?;
+    let signed = verify_head(unverified, roots, minimum_version, now)?;
     let pieces = listed_pieces(&signed.head, sections)?;
     let earlier = earlier.into_iter().map(|sections| read_earlier(sections, roots, now)).collect::<Result<_, _>>()?;
     Ok(BundleFile { signed, pieces, node, earlier })
 }
 
+/// Decodes the sections of a file. Fails if `head` does not list one of them.
 fn listed_pieces(head: &Head, sections: Vec<Vec<u8>>) -> Result<Vec<EncodedSection>, BundleFileError> {
     let mut pieces = Vec::new();
     for (index, bytes) in sections.into_iter().enumerate() {
@@ -137,12 +138,12 @@ fn listed_pieces(head: &Head, sections: Vec<Vec<u8>>) -> Result<Vec<EncodedSecti
 /// lists their ids.
 fn read_earlier(earlier: EarlierSections, roots: &Roots, now: UnixTime) -> Result<SupersededSections, BundleFileError> {
     let EarlierSections { until, bundle_key_cert, head, signature, sections } = earlier;
-    let unsigned =
+    let unverified =
         UnverifiedHead { certificate: bundle_key_cert.into(), head: head.into(), signature: signature.into() };
-    let head = unsigned.verify(roots, now)?;
+    let head = unverified.verify(roots, now)?;
     let pieces = listed_pieces(&head, sections)?;
     let pieces = pieces.into_iter().map(|piece| (piece.section.tenant.clone(), piece)).collect();
-    Ok(SupersededSections { signed: Arc::new(unsigned.signed(head)), until: UnixTime(until), ended: false, pieces })
+    Ok(SupersededSections { signed: Arc::new(unverified.signed(head)), until: UnixTime(until), ended: false, pieces })
 }
 
 impl BundleFile {
@@ -180,19 +181,19 @@ impl UnverifiedHead {
 /// # Errors
 /// The first error.
 pub fn verify_head(
-    unsigned: UnverifiedHead,
+    unverified: UnverifiedHead,
     roots: &Roots,
     minimum_version: u64,
     now: UnixTime,
 ) -> Result<SignedHead, BundleFileError> {
-    let head = unsigned.verify(roots, now)?;
+    let head = unverified.verify(roots, now)?;
     if head.version < minimum_version {
         return Err(BundleFileError::BelowMinimum { version: head.version, minimum: minimum_version });
     }
     if now >= head.expires {
         return Err(BundleFileError::Expired(head.expires));
     }
-    Ok(unsigned.signed(head))
+    Ok(unverified.signed(head))
 }
 
 /// Decodes a section of `head`. Returns `None` without decoding if the head does not list its digest.

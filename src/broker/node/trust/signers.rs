@@ -44,17 +44,24 @@ pub(crate) fn first_signers(
     }
     // Without a valid certificate, the start fails anyway.
     let Some(own) = own_roots(configured, certificate, now) else { return configured.clone() };
-    let head_of =
-        |path: &Path, roots: &Roots| head_signed_under(roots, &glocal_files::read(path, BUNDLE_BYTES_MAX).ok()?, now);
-    let listed_in = |path: &Path, roots: &Roots| head_of(path, roots).map(|head| head.roots).unwrap_or_default();
-    let heads: Vec<_> = [stored, file].into_iter().filter_map(|path| head_of(path, &own)).collect();
+    let heads: Vec<_> = [stored, file].into_iter().filter_map(|path| read_head(path, &own, now)).collect();
+
     // A file from before a rekey must not bring back a retired root.
     let epoch = heads.iter().map(|head| head.epoch).max();
     let listed: Vec<_> =
         heads.into_iter().filter(|head| Some(head.epoch) == epoch).flat_map(|head| head.roots).collect();
+    if let Some(signers) = configured.listed_in(&listed) {
+        return signers;
+    }
+
     // During a change of roots, the broker's certificate may be newer than its bundles.
-    let of_stored = || configured.listed_in(&listed_in(stored, configured));
-    configured.listed_in(&listed).or_else(of_stored).unwrap_or(own)
+    let stored_roots = read_head(stored, configured, now).map(|head| head.roots).unwrap_or_default();
+    configured.listed_in(&stored_roots).unwrap_or(own)
+}
+
+/// Works as [`head_signed_under`] on the file at `path`.
+fn read_head(path: &Path, roots: &Roots, now: UnixTime) -> Option<Head> {
+    head_signed_under(roots, &glocal_files::read(path, BUNDLE_BYTES_MAX).ok()?, now)
 }
 
 /// Returns the head of a bundle file if one of `roots` has certified its key, even if the head or the key has expired.

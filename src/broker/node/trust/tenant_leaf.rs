@@ -91,6 +91,7 @@ impl Trust {
     /// The reason for a refusal.
     pub fn identify_dialler(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Principal, Deny> {
         self.identify_node(chain, Usage::Client, now).or_else(|reason| match reason {
+            // A certificate for a tenant fails in this way. If it is not one either, the first reason is reported.
             Deny::IssuerBinding => self.identify_tenant_leaf(chain, Usage::Client, now).map_err(|_| reason),
             reason => Err(reason),
         })
@@ -113,7 +114,7 @@ impl ServerCertificates {
         Arc::new(Self { trust: trust.clone(), named: RwLock::default() })
     }
 
-    /// Presents this certificate for the server name `name` from now on.
+    /// Presents this certificate for the server name `name` from now on. Does nothing if [`TENANTS_MAX`] names are set.
     pub fn insert(&self, name: String, certificate: TenantCertificate) {
         let mut named = self.named.write();
         if named.len() < TENANTS_MAX {

@@ -84,8 +84,8 @@ pub enum TlsError {
 ///
 /// # Errors
 /// [`Deny::Protocol`].
-pub fn require_alpn(settled: Option<&[u8]>, expected: Option<&[u8]>) -> Result<(), Deny> {
-    if settled == expected { Ok(()) } else { Err(Deny::Protocol) }
+pub fn require_alpn(negotiated: Option<&[u8]>, expected: Option<&[u8]>) -> Result<(), Deny> {
+    if negotiated == expected { Ok(()) } else { Err(Deny::Protocol) }
 }
 
 /// Configures native sessions over TLS/TCP, and those of a proxy.
@@ -147,6 +147,7 @@ pub fn enrolment_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::Server
 /// Configures native sessions over QUIC. The client opens one bidirectional stream. The windows are minimal at first.
 pub(crate) fn native_quic_server_config(trust: &Live<Trust>) -> Result<quinn::ServerConfig, TlsError> {
     let tls = native_server_config(trust)?;
+    // The session gives up a silent client one interval after its last probe. QUIC waits one interval longer.
     let idle_ms = SESSION_PING_MS * u64::from(SESSION_PINGS_MAX + 2);
     let mut transport = transport(idle_ms)?;
     transport
@@ -155,7 +156,7 @@ pub(crate) fn native_quic_server_config(trust: &Live<Trust>) -> Result<quinn::Se
         .stream_receive_window(VarInt::from_u32(NATIVE_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(NATIVE_WINDOW_BYTES_MIN))
         .send_window(NATIVE_SEND_WINDOW_BYTES_MIN.into());
-    quic_server_config(tls, transport, true)
+    quic_server_config(tls, transport, Migration::Allowed)
 }
 
 /// Configures bridges that other brokers dial.
@@ -164,7 +165,8 @@ pub(crate) fn bridge_server_config(
     certificates: Arc<ServerCertificates>,
 ) -> Result<quinn::ServerConfig, TlsError> {
     let tls = server_config(certificates, trust, Expected::Dialler, ALPN_BRIDGE)?;
-    quic_server_config(tls, bridge_transport()?, false)
+    // Migration is enabled for each connection separately.
+    quic_server_config(tls, bridge_transport()?, Migration::Refused)
 }
 
 /// Returns the configuration of [`bridge_server_config`] for one connection, which follows its peer to a new address.
@@ -342,15 +344,22 @@ fn verifying_server(
     config
 }
 
+/// Permission of a peer to move its connection to a new address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Migration {
+    Allowed,
+    Refused,
+}
+
 fn quic_server_config(
     tls: rustls::ServerConfig,
     transport: TransportConfig,
-    migration: bool,
+    migration: Migration,
 ) -> Result<quinn::ServerConfig, TlsError> {
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
     config
         .transport_config(Arc::new(transport))
-        .migration(migration)
+        .migration(migration == Migration::Allowed)
         .max_incoming(HANDSHAKES_MAX)
         .incoming_buffer_size(INCOMING_BYTES_MAX)
         .incoming_buffer_size_total(INCOMING_TOTAL_BYTES_MAX);

@@ -77,8 +77,8 @@ impl Trust {
         };
         // A CA may have expired before the leaf.
         let verified = verify(chain, nearest).or_else(|_| verify(chain, claimed.not_before)).ok()?;
-        let valid = verified.leaf.not_before;
-        let role = self.bundle.admit_client(&verified.leaf, verified.issuer, Connection::Existing, valid).ok()?;
+        let valid_at = verified.leaf.not_before;
+        let role = self.bundle.admit_client(&verified.leaf, verified.issuer, Connection::Existing, valid_at).ok()?;
         Some(self.principal(&verified, role))
     }
 }

@@ -76,6 +76,7 @@ impl PeerVerifier {
         };
         let uid = glocal_pki::fingerprint(leaf).uid();
         trust.refusals().record_with(reason, port, &uid, || self.remark(&trust, reason, &chain, now));
+        // The refusal of a client outside its validity is deferred until it has proved possession of its key.
         if self.is_for_clients() && trust.await_proof(&chain, reason, now) {
             return Ok(());
         }
@@ -125,6 +126,7 @@ impl PeerVerifier {
     }
 }
 
+/// Checks that a dialled broker is `expected`. With `tenant`, it may also present its certificate for that tenant.
 fn identify_broker(
     trust: &Trust,
     expected: &NodeId,

@@ -56,6 +56,7 @@ struct State {
     refusals: BTreeMap<TenantKey, u64>,
     /// Each tenant's [`since_of`] at the last sample. Zeros are omitted.
     since: BTreeMap<TenantKey, i64>,
+    /// True if the last write has failed.
     has_failed: bool,
 }
 
@@ -68,6 +69,7 @@ enum Sampled {
     NewRevocation,
 }
 
+/// Returns a random id for a record.
 fn random_id() -> u32 {
     u32::try_from(rand_u64() >> 32).unwrap_or(0)
 }
@@ -95,8 +97,13 @@ impl Meter {
                 record.heading.follows_loss = true;
             }
         }
-        let since = context.shared.tenants().iter().map(|tenant| (tenant.key(), since_of(tenant))).collect::<Vec<_>>();
-        let since = since.into_iter().filter(|(_, since)| *since != 0).collect();
+        let mut since = BTreeMap::new();
+        for tenant in context.shared.tenants().iter() {
+            let revoked_at = since_of(tenant);
+            if revoked_at != 0 {
+                since.insert(tenant.key(), revoked_at);
+            }
+        }
         let mut state = State {
             shelf,
             record,
@@ -182,6 +189,24 @@ fn since_of(tenant: &Tenant) -> i64 {
     tenant.section().revocations.iter().filter_map(of_region).max().unwrap_or(0)
 }
 
+/// Takes the numbers of bytes that were sent since the last sample, by tenant and name of the edge.
+fn take_edge_bytes(context: &Context) -> BTreeMap<TenantKey, BTreeMap<String, u64>> {
+    let mut edges = BTreeMap::<TenantKey, BTreeMap<String, u64>>::new();
+    for link in context.shared.links().iter() {
+        for (tenant, bytes) in link.inbox().with(|lanes| lanes.take_sent()) {
+            *edges.entry(tenant.own()).or_default().entry(link.edge().name().to_string()).or_default() += bytes;
+        }
+    }
+    edges
+}
+
+/// Returns the name and the size of the tenant's store at this broker, unless it is empty.
+fn stored_bytes(context: &Context, survey: &Survey, tenant: &Tenant) -> Option<(String, u64)> {
+    let bytes = survey.storage(tenant.key()).map(|storage| storage.bytes).filter(|bytes| *bytes > 0)?;
+    let section = tenant.section();
+    Some((SiteName::store_name(section.store_at(&context.shared.node)?.site).to_owned(), bytes))
+}
+
 impl State {
     /// Moves all tenants' counts into the record, and saves it. Finishes the record if `today` is another day, or
     /// `None`.
@@ -189,39 +214,20 @@ impl State {
         if self.record.heading.ending != RecordEnd::Open {
             return Sampled::Unsaved;
         }
-        let mut has_new_revocation = false;
-        let mut edges = BTreeMap::<TenantKey, BTreeMap<String, u64>>::new();
-        for link in context.shared.links().iter() {
-            for (tenant, bytes) in link.inbox().with(|lanes| lanes.take_sent()) {
-                *edges.entry(tenant.own()).or_default().entry(link.edge().name().to_string()).or_default() += bytes;
-            }
-        }
+        let mut edges = take_edge_bytes(context);
         if survey.is_some() {
             self.latest = Record::default();
         }
+
+        let mut has_new_revocation = false;
         for tenant in context.shared.tenants().iter_ever() {
-            let key = tenant.key();
-            let bytes =
-                survey.and_then(|survey| survey.storage(key)).map(|storage| storage.bytes).filter(|bytes| *bytes > 0);
-            let store = |bytes| {
-                let section = tenant.section();
-                Some((SiteName::store_name(section.store_at(&context.shared.node)?.site).to_owned(), bytes))
-            };
             self.count_refusals(tenant);
             let row = Row {
                 counts: tenant.usage().take(),
-                stored: bytes.and_then(store),
-                edges: edges.remove(&key).unwrap_or_default(),
+                stored: survey.and_then(|survey| stored_bytes(context, survey, tenant)),
+                edges: edges.remove(&tenant.key()).unwrap_or_default(),
             };
-            // The counts may predate a change of the bundle, so they are recorded under the previous value of `since`.
-            let present = since_of(tenant);
-            let since = if present == 0 { self.since.remove(&key) } else { self.since.insert(key, present) };
-            has_new_revocation |= present > since.unwrap_or(0);
-            if row != Row::default() {
-                let size = Row { stored: row.stored.clone(), ..Row::default() };
-                self.latest.add(tenant.id().as_str(), present, size);
-                self.record.add(tenant.id().as_str(), since.unwrap_or(0), row);
-            }
+            has_new_revocation |= self.add_row(tenant, row);
         }
         if today != Some(self.record.heading.day) {
             self.end_record(today);
@@ -234,6 +240,22 @@ impl State {
         }
     }
 
+    /// Adds a tenant's counts to the record. Returns true if one of its regions was revoked since the last sample.
+    fn add_row(&mut self, tenant: &Tenant, row: Row) -> bool {
+        let key = tenant.key();
+        let current = since_of(tenant);
+        let previous =
+            if current == 0 { self.since.remove(&key) } else { self.since.insert(key, current) }.unwrap_or(0);
+        if row != Row::default() {
+            let size = Row { stored: row.stored.clone(), ..Row::default() };
+            self.latest.add(tenant.id().as_str(), current, size);
+            // The counts may predate a change of the bundle, so they are recorded under the previous revocation time.
+            self.record.add(tenant.id().as_str(), previous, row);
+        }
+        current > previous
+    }
+
+    /// Adds the writes that were refused since the last sample to the tenant's usage.
     fn count_refusals(&mut self, tenant: &Tenant) {
         let counters = tenant.counters();
         let reasons = counters.denials_by_reason().map(|(reason, _): (Deny, _)| reason);
@@ -269,6 +291,7 @@ impl State {
         self.has_failed = result.is_err();
     }
 
+    /// Saves the finished records, and then appends the changes to the current file or rewrites that file.
     fn write(&mut self) -> io::Result<()> {
         let changes = self.record.take_changes();
         // The file of the current record is replaced only after its predecessor has been saved.

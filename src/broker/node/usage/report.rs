@@ -96,8 +96,11 @@ impl Report {
 
 fn row(sum: Sum, by: By) -> ReportRow {
     // A row of an edge has only the bytes on that edge.
-    let counts = sum.counts.into_iter().filter(|_| by != By::Edge);
-    let values = counts.chain([sum.edge_bytes, sum.peak_stored_bytes, sum.stored_byte_days]);
+    let mut values = Vec::new();
+    if by != By::Edge {
+        values.extend(sum.counts);
+    }
+    values.extend([sum.edge_bytes, sum.peak_stored_bytes, sum.stored_byte_days]);
     let figures = Report::columns(by).into_iter().map(str::to_owned).zip(values).collect();
     ReportRow { tenant: sum.tenant, removed: sum.is_removed, part: sum.part, figures }
 }
@@ -106,6 +109,7 @@ fn row(sum: Sum, by: By) -> ReportRow {
 struct Source {
     broker: NodeId,
     shelf: RecordDirectory,
+    /// Days and names of the records in the directory, oldest first.
     names: Vec<(Day, String)>,
     /// Day and text of this broker's current record.
     current: Option<(Day, String)>,
@@ -116,6 +120,14 @@ struct Source {
 impl Source {
     fn days(&self) -> impl Iterator<Item = Day> {
         self.names.iter().chain(&self.current).map(|(day, _)| *day)
+    }
+
+    /// Returns the texts of the records of one day.
+    fn texts_of(&self, day: Day) -> impl Iterator<Item = String> {
+        let first = self.names.partition_point(|(other, _)| *other < day);
+        let of_day = self.names.iter().skip(first).take_while(move |(other, _)| *other == day);
+        let current = self.current.iter().filter(move |(other, _)| *other == day).map(|(_, text)| text.clone());
+        of_day.map(|(_, name)| self.text(name)).chain(current)
     }
 
     /// Returns the text of a record, or an empty one if it cannot be read.
@@ -141,6 +153,7 @@ impl Source {
     }
 }
 
+/// Returns the records of the broker `own`, and those of all other brokers that have copies or are `expected`.
 fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::Result<Vec<Source>> {
     let shelf = RecordDirectory::own(state_dir);
     // The broker saves a finished record before it starts the next one. Reading `current` first therefore never misses
@@ -166,28 +179,29 @@ fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::R
 pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<Report> {
     let Question { from, to, today, by, only, removals, expected, planned } = question;
     let sources = sources(state_dir, own, &expected)?;
-    let is_narrow = only.is_some();
+    let is_for_one_tenant = only.is_some();
     let mut summary = Summary::new(by, only, removals);
     summary.set_today(today);
-    let mut shown = BTreeSet::new();
+    let mut contributors = BTreeSet::new();
     for day in from.through(to) {
-        for source @ Source { broker, names, current, .. } in &sources {
-            let first = names.partition_point(|(other, _)| *other < day);
-            let of_day = names.iter().skip(first).take_while(|(other, _)| *other == day);
-            let texts = of_day.map(|(_, name)| source.text(name));
-            for text in texts.chain(current.clone().filter(|(other, _)| *other == day).map(|(_, text)| text)) {
-                if summary.add(&broker.to_string(), day, &text) {
-                    shown.insert(broker);
+        for source in &sources {
+            for text in source.texts_of(day) {
+                if summary.add(&source.broker.to_string(), day, &text) {
+                    contributors.insert(&source.broker);
                 }
             }
         }
     }
 
     // A report for one tenant must not reveal the brokers of other tenants.
-    let is_known = |source: &&Source| !is_narrow || expected.contains(&source.broker) || shown.contains(&source.broker);
-    let began = sources.iter().filter(is_known).flat_map(Source::days).min().unwrap_or(today);
+    let is_visible = |source: &&Source| {
+        !is_for_one_tenant || expected.contains(&source.broker) || contributors.contains(&source.broker)
+    };
+    let began = sources.iter().filter(is_visible).flat_map(Source::days).min().unwrap_or(today);
+
+    // Each broker should have records from its first day to its last one, which is today if it is expected to run.
     let mut gaps = Vec::new();
-    for source in sources.iter().filter(is_known) {
+    for source in sources.iter().filter(is_visible) {
         let (first, latest) = (source.days().min(), source.days().max());
         let last = if expected.contains(&source.broker) { latest.max(Some(today)) } else { latest };
         let Some(last) = last else { continue };

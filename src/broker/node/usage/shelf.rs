@@ -22,11 +22,17 @@ const USAGE_KEPT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Name of the directory in `state_dir`.
 pub const DIRECTORY: &str = "usage";
+/// File with the broker's current record.
 const CURRENT: &str = "current";
+/// File with the latest stored sizes.
 const SIZES: &str = "sizes";
+/// Subdirectory with the controller's copies.
 const BROKERS: &str = "brokers";
+/// Suffix of an unfinished copy.
 const OPEN: &str = ".open";
+/// File with the version of [`RecordDirectory::set_settled`].
 const SETTLED: &str = "settled";
+/// Prefix of the file that marks an unfinished copy as complete.
 const CLOSED: &str = "closed-";
 
 /// Directory with the records of one broker.
@@ -127,10 +133,12 @@ impl RecordDirectory {
     pub fn put(&self, mut record: Record) -> io::Result<()> {
         let name = record.heading.name();
         let open_name = format!("{name}{OPEN}");
-        let known = [self.read(&name)?, self.read(&open_name)?];
-        let had_open = known[1].is_some();
-        for known in known.into_iter().flatten().flatten() {
-            record = known.merged(record);
+        let finished = self.read(&name)?;
+        let open = self.read(&open_name)?;
+        let had_open = open.is_some();
+        // Versions that are missing or cannot be parsed are skipped.
+        for stored in [finished, open].into_iter().flatten().flatten() {
+            record = stored.merged(record);
         }
         let is_open = record.heading.ending == RecordEnd::Open;
         self.write(&self.0.join(if is_open { &open_name } else { &name }), &record.text())?;
@@ -203,6 +211,7 @@ impl RecordDirectory {
     }
 }
 
+/// Returns the names of a directory's entries. A missing directory has none.
 fn names_in(directory: &Path) -> io::Result<BTreeSet<String>> {
     match directory.read_dir() {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {

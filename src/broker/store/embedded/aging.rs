@@ -10,24 +10,26 @@ use super::{Embedded, Files};
 use crate::StoreError;
 use crate::limits::{MEMTABLE_MS_MAX, QUIET_FREED_BYTES_MAX, QUIET_MEMTABLE_MS_MAX};
 
+/// Result of checking the age of a memtable.
+enum Age {
+    /// The memtable is empty or young, or was reviewed recently.
+    Young,
+    /// The memtable needs a checkpoint only if that frees much space.
+    Old,
+    /// The memtable needs a checkpoint in any case.
+    Overdue,
+}
+
 impl Embedded {
     /// Freezes the memtable if it is too old at this time.
     pub(crate) fn freeze_if_old(&self, now: Instant) {
-        let is_older = |time: Instant, ms| now.saturating_duration_since(time) >= Duration::from_millis(ms);
-        // `review` returns `None` if no review is due, and otherwise whether the checkpoint is overdue.
-        let review = |files: &mut Files| {
-            let logged = &mut files.logged;
-            let since = logged.since?;
-            if !is_older(logged.reviewed_at.unwrap_or(since), MEMTABLE_MS_MAX) {
-                return None;
-            }
-            logged.reviewed_at = Some(now);
-            // Only a checkpoint shows which entries of segments are dead.
-            Some(is_older(since, QUIET_MEMTABLE_MS_MAX) || logged.segment_bytes > 0)
+        let needs_checkpoint = match self.with_files(|files| review_age(files, now)) {
+            Ok(Age::Overdue) => true,
+            // After a read error, a checkpoint runs too, because it handles unreadable rows.
+            Ok(Age::Old) => self.frees_much().unwrap_or(true),
+            Ok(Age::Young) | Err(_) => false,
         };
-        let Ok(Some(is_overdue)) = self.with_files(review) else { return };
-        // After a read error, a checkpoint runs too, because it handles unreadable rows.
-        if is_overdue || self.frees_much().unwrap_or(true) {
+        if needs_checkpoint {
             self.hasten_checkpoint();
         }
     }
@@ -45,4 +47,18 @@ impl Embedded {
         }
         Ok(false)
     }
+}
+
+/// Checks the age of the active memtable, and records the time of the review if it is not young.
+fn review_age(files: &mut Files, now: Instant) -> Age {
+    let is_older = |time: Instant, ms| now.saturating_duration_since(time) >= Duration::from_millis(ms);
+    let logged = &mut files.logged;
+    let Some(since) = logged.since else { return Age::Young };
+    if !is_older(logged.reviewed_at.unwrap_or(since), MEMTABLE_MS_MAX) {
+        return Age::Young;
+    }
+
+    logged.reviewed_at = Some(now);
+    // Only a checkpoint shows which entries of segments are dead.
+    if is_older(since, QUIET_MEMTABLE_MS_MAX) || logged.segment_bytes > 0 { Age::Overdue } else { Age::Old }
 }

@@ -28,6 +28,9 @@ use crate::quarantine::{Zones, lost_near};
 use crate::version::{FORMAT, Layout};
 use crate::{StoreError, keys, recent_heads, segment};
 
+/// Number of full segments that the commits of one memtable may write before it is frozen.
+const MEMTABLE_SEGMENTS_MAX: u64 = 2;
+
 /// State of the checkpoint that runs concurrently with the commits.
 #[derive(Debug)]
 pub(super) enum Checkpoint {
@@ -59,7 +62,7 @@ impl Embedded {
     pub(super) fn freeze_if_due(&self, files: &mut Files) {
         let is_full = self.view.lock().memtable.is_full(&self.limits);
         // Only a checkpoint shows which entries of segments are dead.
-        let has_many_values = files.logged.segment_bytes >= 2 * self.fitted_limits().segment_bytes;
+        let has_many_values = files.logged.segment_bytes >= MEMTABLE_SEGMENTS_MAX * self.fitted_limits().segment_bytes;
         let is_due = is_full || has_many_values || files.log.is_half_full() || files.logged.is_urgent;
         if is_due && matches!(files.checkpoint, Checkpoint::Idle) {
             let id = files.log.turn();
@@ -91,7 +94,8 @@ impl Embedded {
         let (Some(database), Ok(Some(frozen))) = (&*database, due) else { return };
         let result = self.write_checkpoint(database, frozen, &Changes::default());
         let _ = self.with_files(|files| {
-            let due = match result {
+            let previous = match result {
+                // A commit has failed meanwhile, and its error must stay.
                 Ok(()) if matches!(files.checkpoint, Checkpoint::Failed(_)) => None,
                 Ok(()) => Some(std::mem::replace(&mut files.checkpoint, Checkpoint::Idle)),
                 // The commits of this checkpoint are in the log, so no outcome is unknown.
@@ -100,8 +104,8 @@ impl Embedded {
                 }
             };
             self.freeze_if_due(files);
-            // The memtable is freed outside the lock.
-            due
+            // The previous state is returned, so that its memtable is freed outside the lock.
+            previous
         });
     }
 

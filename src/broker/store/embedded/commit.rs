@@ -113,6 +113,7 @@ impl Embedded {
         Ok(())
     }
 
+    /// Waits for the running checkpoint. Then logs the commit if the log has capacity, or stores it as a checkpoint.
     fn commit_after_checkpoint(&self, changes: &mut Changes) -> Result<(), StoreError> {
         // All commits now wait for the running checkpoint.
         self.courtesy().limit(0);

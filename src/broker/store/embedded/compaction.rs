@@ -19,10 +19,12 @@ use crate::limits::COMPACTION_READS_MAX;
 use crate::segment::{self, Appender, Entry, Pointer};
 use crate::{StoreError, disk};
 
+/// State of the reclamation between its steps.
 #[derive(Debug, Default)]
 pub(super) struct Compactor {
     unreferenced: Option<Unreferenced>,
     pass: Option<Pass>,
+    /// Segment that receives the live entries.
     survivors: Option<Appender>,
     /// Segments that were read to their end. Another pass would find nothing more.
     passed: BTreeSet<u64>,
@@ -67,13 +69,16 @@ impl Embedded {
         if compactor.unreferenced.is_some() {
             return;
         }
-        let is_worth = |number: u64, segment: Segment| {
-            !is_open(compactor, files, number) || segment.bytes >= self.limits.compaction_step_bytes
-        };
-        let is_empty = |number: u64, segment: Segment| segment.used() == 0 && !files.is_pinned(number);
-        let empty =
-            files.ledger.segments().filter(|&(number, segment)| is_empty(number, segment) && is_worth(number, segment));
-        let numbers: Vec<_> = empty.map(|(number, _)| number).collect();
+        let mut numbers = Vec::new();
+        for (number, segment) in files.ledger.segments() {
+            let is_empty = segment.used() == 0 && !files.is_pinned(number);
+            // A small segment that is still being appended to is not worth replacing.
+            let is_worth_deleting =
+                !is_open(compactor, files, number) || segment.bytes >= self.limits.compaction_step_bytes;
+            if is_empty && is_worth_deleting {
+                numbers.push(number);
+            }
+        }
         if numbers.is_empty() {
             return;
         }
@@ -85,6 +90,7 @@ impl Embedded {
 
     /// Chooses the next segment to compact, unless a pass is still in progress.
     fn choose(&self, compactor: &mut Compactor, files: &mut Files) {
+        // A pass is abandoned if its segment has become empty meanwhile.
         compactor.pass.take_if(|pass| files.ledger.segment(pass.segment).is_none_or(|segment| segment.used() == 0));
         if compactor.pass.is_some() {
             return;
@@ -156,7 +162,9 @@ impl Embedded {
         }
         match next {
             Some(offset) => compactor.pass = Some(Pass { offset, ..pass }),
-            None => _ = compactor.passed.insert(pass.segment),
+            None => {
+                compactor.passed.insert(pass.segment);
+            }
         }
         Ok(())
     }
@@ -220,6 +228,7 @@ impl Embedded {
     }
 }
 
+/// Returns true if commits, checkpoints or the compaction append to this segment.
 fn is_open(compactor: &Compactor, files: &Files, number: u64) -> bool {
     files.appender.iter().chain(&files.spill).chain(&compactor.survivors).any(|appender| appender.number == number)
 }

@@ -30,6 +30,7 @@ use crate::verified::Verified;
 use crate::version::Layout;
 use crate::{StoreError, bookkeeping, segment, version};
 
+/// Remedy for a store whose files cannot be used.
 const UNUSABLE_HINT: &str = "stop the broker, move streams.redb, streams.log and streams.values away, start the broker, and \
      restore each tenant with 'glocal stream import'";
 
@@ -120,22 +121,18 @@ impl Embedded {
             self.upgrade(database, &pages, version)?;
         }
 
-        let Some(lengths) = segment::list(&self.disk)? else {
-            let path = self.disk.values();
-            return Err(StoreError::Corrupted(format!(
-                "{} is missing; put it back, or {UNUSABLE_HINT}",
-                path.display()
-            )));
-        };
+        let lengths = self.segment_lengths()?;
         let read = self.attempt(|| {
             let transaction = database.begin_read()?;
             Ok((Recorded::read(&transaction)?, Stored::read(&transaction)?))
         });
         let (recorded, stored) = read.map_err(with_hint)?;
+        // All files must belong to this database before the log is replayed.
         let found = self.check_stamps(recorded, &lengths)?;
         let (log, replayed) = Log::open(&self.disk, self.limits.log_bytes, stored.ids)?;
         let changes = [stored.held, replayed].concat();
         let strays = found.strays(stored.next_segment, &changes);
+        // After a clean stop, no crash explains an unknown segment, so the database must be older than the segment.
         if was_closed
             && recorded == Recorded::Absent
             && let Some(stray) = strays.first()
@@ -149,9 +146,7 @@ impl Embedded {
             tracing::warn!("streams.redb does not know the segment {stray}; its file in streams.values is kept");
             ledger.forget(stray);
         }
-        let incomplete = ledger.segments().filter(|(_, segment)| segment.live > segment.bytes);
-        *self.incomplete.lock() = incomplete.map(|(number, segment)| (number, segment.live)).collect();
-        *self.unknown.lock() = lengths.keys().copied().filter(|number| ledger.segment(*number).is_none()).collect();
+        self.note_irregular_segments(&ledger, &lengths);
 
         *self.files.lock() = Some(Files {
             pages,
@@ -169,6 +164,21 @@ impl Embedded {
         });
         self.view.lock().memtable = Memtables::of(Memtable::of(changes));
         Ok(())
+    }
+
+    /// Returns the length of each segment by its number. Fails if their directory is missing.
+    fn segment_lengths(&self) -> Result<BTreeMap<u64, u64>, StoreError> {
+        segment::list(&self.disk)?.ok_or_else(|| {
+            let path = self.disk.values();
+            StoreError::Corrupted(format!("{} is missing; put it back, or {UNUSABLE_HINT}", path.display()))
+        })
+    }
+
+    /// Records the segments that are missing or truncated, and those that the ledger does not know.
+    fn note_irregular_segments(&self, ledger: &Ledger, lengths: &BTreeMap<u64, u64>) {
+        let incomplete = ledger.segments().filter(|(_, segment)| segment.live > segment.bytes);
+        *self.incomplete.lock() = incomplete.map(|(number, segment)| (number, segment.live)).collect();
+        *self.unknown.lock() = lengths.keys().copied().filter(|number| ledger.segment(*number).is_none()).collect();
     }
 
     /// Makes the replayed changes durable, and compacts the database if it has much free space.
@@ -278,6 +288,7 @@ impl Embedded {
         attached
     }
 
+    /// Replaces a destroyed header with its copy. The header is the page at offset 0.
     fn restore_header(&self, file: &Backend) -> Result<(), redb::Error> {
         if bookkeeping::read_header(file)?.is_destroyed()
             && let Some(copy) = self.copies.find(0).and_then(|bytes| bytes.try_into().ok()).map(Header)

@@ -7,6 +7,7 @@ use std::ops::{Deref, DerefMut};
 
 use parking_lot::{Mutex, MutexGuard};
 
+// The ranks, in locking order. Each is named after the field of `Embedded` that it belongs to.
 pub(super) const COMPACTOR: u8 = 0;
 pub(super) const SEPARATING: u8 = 1;
 pub(super) const DATABASE: u8 = 2;
@@ -20,9 +21,11 @@ thread_local! {
     static HELD: Cell<u8> = const { Cell::new(0) };
 }
 
+/// Mutex that may be locked only while the thread holds no lock of the same or a higher rank.
 #[derive(Debug, Default)]
 pub(super) struct Ranked<T, const RANK: u8>(Mutex<T>);
 
+/// Guard of a [`Ranked`] mutex.
 pub(super) struct Guard<'l, T, const RANK: u8>(MutexGuard<'l, T>);
 
 impl<T, const RANK: u8> Ranked<T, RANK> {

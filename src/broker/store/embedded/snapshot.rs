@@ -24,6 +24,7 @@ use crate::segment::{Pointer, Values};
 use crate::tree::{Leaf, Tree};
 use crate::tree::{ROWS, spaces};
 
+/// The tables of one checkpoint, opened for reading.
 #[derive(Debug)]
 pub(crate) struct Tables {
     heads: Heads,
@@ -131,6 +132,7 @@ impl Snapshot<'_> {
         Ok(if rest.is_empty() { rows.iter().map(size).sum() } else { bytes_max })
     }
 
+    /// Reads rows from the tables and the memtable, until their total `size` reaches `bytes_max`.
     fn merge(
         &self,
         space: u64,
@@ -219,6 +221,14 @@ struct Merged {
     lost: Option<KeyRange>,
 }
 
+/// Point at which a read has stopped within a range.
+struct Stop {
+    /// Unread part of the range.
+    rest: KeyRange,
+    /// The lost keys, if a damaged page has stopped the read.
+    lost: Option<KeyRange>,
+}
+
 /// Progress of one read.
 struct Reader<'a> {
     space: u64,
@@ -238,7 +248,7 @@ impl Reader<'_> {
         let mut ranges = ranges.iter().copied().filter(|range| range.start < range.end);
         while let Some(range) = ranges.next() {
             let stored = if self.memtable.hides_all(self.space, range) { None } else { Some(stored(range)?) };
-            if let Some((rest, lost)) = self.read_range(range, stored.into_iter().flatten())? {
+            if let Some(Stop { rest, lost }) = self.read_range(range, stored.into_iter().flatten())? {
                 let rest = std::iter::once(rest).chain(ranges).collect();
                 return Ok(Merged { rows: Rows { rows: self.rows, rest }, lost });
             }
@@ -246,27 +256,29 @@ impl Reader<'_> {
         Ok(Merged { rows: Rows { rows: self.rows, rest: Vec::new() }, lost: None })
     }
 
-    /// Takes the rows of a range from the tables and the memtable, in its direction. Returns the rest of the range if
-    /// the read has reached its size, or a damaged page. In the second case, it also returns the lost keys.
+    /// Takes the rows of a range from the tables and the memtable, in its direction. Returns `None` at the end of the
+    /// range, and a [`Stop`] if the read has reached its size or a damaged page.
     fn read_range(
         &mut self,
         mut rest: KeyRange,
         mut stored: impl Iterator<Item = Result<Stored, redb::Error>>,
-    ) -> Result<Option<(KeyRange, Option<KeyRange>)>, redb::Error> {
+    ) -> Result<Option<Stop>, redb::Error> {
         let memtable = self.memtable;
         let mut recent = memtable.rows(self.space, rest).peekable();
         let mut next_stored = self.next_visible(&mut stored)?;
         loop {
-            let is_first = |key: Key| match &next_stored {
+            let precedes_stored = |key: Key| match &next_stored {
                 Some(Stored::Row(row)) => (key < row.key) != rest.is_backward,
                 Some(Stored::Lost(lost)) => key < lost.start,
                 None => true,
             };
-            let row = match recent.next_if(|(key, _)| is_first(*key)) {
+            let row = match recent.next_if(|(key, _)| precedes_stored(*key)) {
                 Some((key, value)) => Row { key, value: value.clone() },
                 None => match next_stored.take() {
                     Some(Stored::Row(row)) => row,
-                    Some(Stored::Lost(lost)) => return Ok(Some((KeyRange { start: lost.start, ..rest }, Some(lost)))),
+                    Some(Stored::Lost(lost)) => {
+                        return Ok(Some(Stop { rest: KeyRange { start: lost.start, ..rest }, lost: Some(lost) }));
+                    }
                     None => return Ok(None),
                 },
             };
@@ -276,7 +288,10 @@ impl Reader<'_> {
             }
             // The size is checked before a row is added, so a read returns a rest only if more rows exist.
             if self.bytes >= self.bytes_max && !self.rows.is_empty() {
-                return Ok(Some((if rest.is_backward { rest } else { KeyRange { start: row.key, ..rest } }, None)));
+                if !rest.is_backward {
+                    rest.start = row.key;
+                }
+                return Ok(Some(Stop { rest, lost: None }));
             }
             pass(&mut rest, row.key);
             self.bytes += (self.size)(&row);

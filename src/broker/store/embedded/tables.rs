@@ -30,6 +30,7 @@ const HELD: TableDefinition<(), (u64, &[u8])> = TableDefinition::new("held");
 
 /// State that the last checkpoint has stored in addition to the rows.
 pub(super) struct Stored {
+    /// Two copies of the id of the log's generation.
     pub(super) ids: [u64; 2],
     pub(super) next_segment: u64,
     pub(super) sizes: Sizes,
@@ -71,7 +72,9 @@ impl Stored {
 
     /// Creates the tables for a database that has had no log and no segments.
     pub(super) fn create(transaction: &WriteTransaction, id: u64) -> Result<(), redb::Error> {
-        transaction.open_table(LAST)?.insert((), (id, id, 1))?;
+        const FIRST_SEGMENT: u64 = 1;
+
+        transaction.open_table(LAST)?.insert((), (id, id, FIRST_SEGMENT))?;
         transaction.open_table(HELD)?;
         transaction.open_table(SEGMENTS)?;
         Ok(())

@@ -84,6 +84,7 @@ impl Embedded {
         Ok(Some(batch))
     }
 
+    /// Takes the appender out of `place`, or creates a segment for a new one, and pins its segment.
     fn borrow(
         &self,
         files: &mut Files,

@@ -43,12 +43,12 @@ impl EncryptedStore {
     /// # Errors
     /// The database does not open.
     pub fn standings(&self) -> Result<Vec<(TenantId, TenantState)>, StoreError> {
-        let standing = |entry: Entry| {
+        let state_of = |entry: Entry| {
             let has_rows = entry.may_have_rows();
             let head = entry.sound().unwrap_or_default();
             TenantState { generation: head.generation, is_closed: head.is_closed, has_rows }
         };
-        Ok(self.snapshot()?.entries()?.into_iter().map(|(tenant, entry)| (tenant, standing(entry))).collect())
+        Ok(self.snapshot()?.entries()?.into_iter().map(|(tenant, entry)| (tenant, state_of(entry))).collect())
     }
 
     /// Imports an export from a backup, in its original generation. Does nothing if an earlier, interrupted restore has
@@ -59,14 +59,14 @@ impl EncryptedStore {
     pub fn restore_rows(
         &self,
         tenant: &TenantId,
-        standing: TenantState,
+        state: TenantState,
         key: &Keys,
         input: &mut dyn Read,
     ) -> Result<(), StoreError> {
         if self.snapshot()?.head(tenant)?.is_some_and(|head| head.has_rows()) {
             return Ok(());
         }
-        let place = ImportTarget::of_backup(standing.generation);
+        let place = ImportTarget::of_backup(state.generation);
         self.import(tenant, Import { place, replaces: true, key: Some(key) }, input)
     }
 
@@ -75,8 +75,8 @@ impl EncryptedStore {
     ///
     /// # Errors
     /// The master key or the database is not usable.
-    pub fn restore_standing(&self, tenant: &TenantId, standing: TenantState) -> Result<(), StoreError> {
-        let TenantState { generation, is_closed, has_rows } = standing;
+    pub fn restore_standing(&self, tenant: &TenantId, state: TenantState) -> Result<(), StoreError> {
+        let TenantState { generation, is_closed, has_rows } = state;
         if !has_rows {
             self.erase(tenant, Some(generation))?;
         }

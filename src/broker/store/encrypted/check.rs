@@ -13,6 +13,9 @@ use crate::backend::Snapshot;
 use crate::heads::{Entry, TenantHead};
 use crate::{Keys, StoreError};
 
+/// Number of bytes that one step of a check or an export reads.
+pub(super) const SCAN_STEP_BYTES: usize = 16 * STORE_STEP_BYTES;
+
 /// Result of a check or an export.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Inspection {
@@ -101,13 +104,13 @@ impl EncryptedStore {
                     .to_owned(),
             );
         }
-        let like =
+        let and_more =
             |others: &[u64]| if others.is_empty() { String::new() } else { format!(", like {} more", others.len()) };
         if let [first, others @ ..] = files.incomplete_segments().as_slice() {
             lines.push(format!(
                 "the segment {first} in streams.values is missing or cut off{}; put the files back that belong to \
                  streams.redb; 'glocal stream check' names the messages",
-                like(others)
+                and_more(others)
             ));
         }
         if let [first, others @ ..] = files.unknown_segments().as_slice() {
@@ -115,7 +118,7 @@ impl EncryptedStore {
                 "streams.redb does not know the segment {first} in streams.values{}, so it may be older than the other files; \
                  if messages are missing, restore the whole store or import a backup; otherwise move the segment away, and \
                  put it back if 'glocal stream check' then finds damage",
-                like(others)
+and_more(others)
             ));
         }
         lines
@@ -158,27 +161,37 @@ impl EncryptedStore {
         checker: &mut Checker,
         inspection: &mut Inspection,
     ) -> Result<(), StoreError> {
-        let settle = |snapshot: Snapshot<'_>, discrepancy: &Discrepancy| {
-            let Some(head) = snapshot.head(tenant)?.filter(|head| head.space == space) else { return Ok(Vec::new()) };
-            Space { tenant, head: &head, keys: &self.master.open(tenant, &head)? }
-                .settle(&snapshot.without_cache(), discrepancy)
-        };
-        let confirm = |discrepancy: &Discrepancy| {
-            if settle(self.snapshot()?, discrepancy)?.is_empty() {
-                return Ok(Vec::new());
-            }
-            // The gaps are confirmed under the writer's lock, because in a cell only the writer has a consistent view.
-            let _writer = self.writer()?;
-            settle(self.tables.snapshot()?, discrepancy)
-        };
         for discrepancy in checker.discrepancies() {
-            match confirm(&discrepancy) {
+            match self.confirmed_gaps(tenant, space, &discrepancy) {
                 Ok(gaps) => gaps.into_iter().for_each(|gap| inspection.note(tenant.as_str(), checker.name(gap))),
                 Err(StoreError::Corrupted(_)) => inspection.note_part(tenant.as_str(), "page"),
                 Err(error) => return Err(error),
             }
         }
         Ok(())
+    }
+
+    /// Returns the missing rows behind a discrepancy. Any gaps are confirmed under the writer's lock, because in a
+    /// cell only the writer has a consistent view.
+    fn confirmed_gaps(&self, tenant: &TenantId, space: u64, discrepancy: &Discrepancy) -> Result<Vec<Gap>, StoreError> {
+        if self.gaps_in(self.snapshot()?, tenant, space, discrepancy)?.is_empty() {
+            return Ok(Vec::new());
+        }
+        let _writer = self.writer()?;
+        self.gaps_in(self.tables.snapshot()?, tenant, space, discrepancy)
+    }
+
+    /// Returns the rows that `snapshot` lacks. There are none if the tenant has another space by now.
+    fn gaps_in(
+        &self,
+        snapshot: Snapshot<'_>,
+        tenant: &TenantId,
+        space: u64,
+        discrepancy: &Discrepancy,
+    ) -> Result<Vec<Gap>, StoreError> {
+        let Some(head) = snapshot.head(tenant)?.filter(|head| head.space == space) else { return Ok(Vec::new()) };
+        let keys = self.master.open(tenant, &head)?;
+        Space { tenant, head: &head, keys: &keys }.settle(&snapshot.without_cache(), discrepancy)
     }
 }
 
@@ -191,7 +204,7 @@ fn check_step(
     inspection: &mut Inspection,
 ) -> Result<Option<KeyRange>, StoreError> {
     let name = space.tenant.as_str();
-    let (Rows { rows, rest }, lost) = space.step(snapshot, &[range], 16 * STORE_STEP_BYTES)?;
+    let (Rows { rows, rest }, lost) = space.step(snapshot, &[range], SCAN_STEP_BYTES)?;
     if let Some(lost) = lost {
         inspection.note(name, checker.lose(lost));
     }

@@ -20,6 +20,15 @@ use crate::{Keys, StoreError};
 /// Changes of one tenant, and the head whose keys have encrypted them.
 type Sealed = (TenantHead, Edit);
 
+/// Work that a commit does before it takes the writer's lock. The default value means that nothing was prepared.
+#[derive(Default)]
+struct Prepared<'s> {
+    /// Encrypted changes, in the order of the commit's changes.
+    sealed: Vec<Sealed>,
+    /// Large values that are already in a segment.
+    batch: Option<UnlinkedValues<'s>>,
+}
+
 /// Tenants that get their first rows in one commit.
 #[derive(Debug, Default)]
 struct NewTenants {
@@ -33,10 +42,10 @@ impl EncryptedStore {
         let has_messages =
             || changes.iter().flat_map(|change| &change.written).any(|row| row.key.kind == Kind::Message);
         let is_refused = || self.tables.is_at_reserve() && has_messages();
-        let prepared = if is_refused() { Ok(Default::default()) } else { self.prepare(changes) };
-
+        let prepared = if is_refused() { Ok(Prepared::default()) } else { self.prepare(changes) };
         let mut writer = self.writer()?;
-        let (mut sealed, batch) = prepared.inspect_err(|_| self.tables.measure())?;
+        let Prepared { mut sealed, batch } = prepared.inspect_err(|_| self.tables.measure())?;
+        // The disk may have filled up while the commit waited for the lock.
         if is_refused() {
             return Err(CommitError::Full);
         }
@@ -51,12 +60,14 @@ impl EncryptedStore {
 
     /// Encrypts the changes of all tenants, and stores their large values. Returns an empty result if a tenant has no
     /// usable head yet.
-    fn prepare(&self, changes: &[TenantChanges]) -> Result<(Vec<Sealed>, Option<UnlinkedValues<'_>>), StoreError> {
-        let Some(heads) = self.heads_of(changes) else { return Ok(Default::default()) };
+    fn prepare(&self, changes: &[TenantChanges]) -> Result<Prepared<'_>, StoreError> {
+        let Some(heads) = self.heads_of(changes) else { return Ok(Prepared::default()) };
         let edits = heads.iter().zip(changes).map(|(head, change)| Ok((head.space, self.seal_changes(head, change)?)));
-        let Ok(mut edits) = edits.collect::<Result<_, StoreError>>() else { return Ok(Default::default()) };
+        // After a failure, the commit encrypts again under the lock, and handles the error there.
+        let Ok(mut edits) = edits.collect::<Result<_, StoreError>>() else { return Ok(Prepared::default()) };
         let batch = self.tables.embedded().map(|files| files.separate(&mut edits)).transpose()?.flatten();
-        Ok((heads.into_iter().zip(edits.into_iter().map(|(_, edit)| edit)).collect(), batch))
+        let sealed = heads.into_iter().zip(edits.into_iter().map(|(_, edit)| edit)).collect();
+        Ok(Prepared { sealed, batch })
     }
 
     fn heads_of(&self, changes: &[TenantChanges]) -> Option<Vec<TenantHead>> {
@@ -64,6 +75,7 @@ impl EncryptedStore {
         changes.iter().map(|change| snapshot.head(&change.tenant).ok()?.filter(TenantHead::has_rows)).collect()
     }
 
+    /// Writes the changes of all tenants, or none if this broker may no longer write one of them.
     fn seal_and_write(
         &self,
         writer: &mut Writer,

@@ -13,6 +13,7 @@ use crate::StoreError;
 use crate::edit::Edit;
 use crate::heads::{Entry, TenantHead};
 
+/// Background work that an operator's command has left.
 #[derive(Debug)]
 pub(super) enum MaintenanceJob {
     /// Encrypt the rows of a tenant with its newest key, and then delete its old keys.
@@ -142,6 +143,7 @@ impl EncryptedStore {
         }
     }
 
+    /// Runs one step of the first job that does not fail. Returns true if there was such a job.
     fn run_maintenance_job(&self) -> bool {
         let Ok(mut writer) = self.writer() else { return false };
         self.tables.measure();

@@ -59,6 +59,7 @@ impl EncryptedStore {
             named.extend(&writer.imports);
             named.extend(snapshot.garbage()?);
             for space in snapshot.spaces_except(&named)? {
+                // A size limit of one byte reads only the first row.
                 match snapshot.stored_rows(space, &[KeyRange::ALL], 1) {
                     Ok(first) if !first.rows.is_empty() => orphans.push(space),
                     Ok(_) => {}

@@ -82,7 +82,7 @@ impl EncryptedStore {
         let Space { tenant, head, keys } = *space;
         let (Rows { rows, rest }, lost) = space.step(&self.tables.snapshot()?, &[range], STORE_STEP_BYTES)?;
         let mut plain = Vec::new();
-        let mut unread = u64::from(lost.is_some());
+        let mut unreadable_rows = u64::from(lost.is_some());
         let mut seen = Vec::new();
         for row in &rows {
             let is_old = !row.value.starts_with(&keys.label());
@@ -90,7 +90,7 @@ impl EncryptedStore {
             let value = if is_needed { open_row(keys, tenant, row).ok().map(|row| row.value) } else { None };
             match &value {
                 Some(value) if is_old => plain.push(Row { key: row.key, value: value.clone() }),
-                None if is_old => unread += 1,
+                None if is_old => unreadable_rows += 1,
                 _ => {}
             }
             seen.push((row.key, value));
@@ -101,7 +101,8 @@ impl EncryptedStore {
             self.tables.write(&[], vec![(head.space, edit)])?;
         }
 
-        rotation.unread += unread;
+        // The progress changes only after the write, so that a failed step can be retried.
+        rotation.unread += unreadable_rows;
         for (key, value) in seen {
             rotation.row_counter.note(key, value.as_ref());
         }

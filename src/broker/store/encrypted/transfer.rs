@@ -38,6 +38,7 @@ pub struct Import<'a> {
 pub(super) struct Backlog {
     edits: Vec<Edit>,
     bytes: usize,
+    /// True if changes were discarded, so that the export must fail.
     has_gap: bool,
 }
 
@@ -70,7 +71,7 @@ impl Reading {
     fn step(&mut self, snapshot: &Snapshot<'_>, space: &Space<'_>) -> Result<Vec<Row>, StoreError> {
         let Some(range) = self.rest else { return Ok(Vec::new()) };
         // The export must outpace the publishers, so a step is larger than the commits that it waits for.
-        let (Rows { mut rows, rest }, lost) = space.step(snapshot, &[range], 16 * STORE_STEP_BYTES)?;
+        let (Rows { mut rows, rest }, lost) = space.step(snapshot, &[range], super::check::SCAN_STEP_BYTES)?;
         self.rest = rest.first().copied();
         if let Some(lost) = lost {
             if !self.salvage.can_spare(lost) {
@@ -164,6 +165,7 @@ impl EncryptedStore {
         result
     }
 
+    /// Writes the rows of a space to the archive, and after each step the changes that were committed meanwhile.
     fn copy_out(
         &self,
         tenant: &TenantId,
@@ -186,17 +188,7 @@ impl EncryptedStore {
             let backlog = backlog.ok_or_else(|| overtaken("was slower than the publishers, or the store failed"))?;
             outline.apply(&[], &rows);
             reading.salvage.apply(&[], &rows);
-            let mut step = Edit::default();
-            let mut bytes = 0;
-            for row in rows {
-                if bytes >= STORE_STEP_BYTES {
-                    archive.write(&std::mem::take(&mut step))?;
-                    bytes = 0;
-                }
-                bytes += size_of::<Row>() + row.value.len();
-                step.written.push(row);
-            }
-            archive.write(&step)?;
+            write_in_steps(&mut archive, rows)?;
             for edit in backlog.edits {
                 outline.apply(&edit.deleted, &edit.written);
                 reading.salvage.apply(&edit.deleted, &edit.written);
@@ -273,6 +265,7 @@ impl EncryptedStore {
         Err(StoreError::Command(format!("this broker {obstacle} streams of '{tenant}'; add --replace to replace them")))
     }
 
+    /// Fills a space with the rows of an archive. Returns the new data keys with which they are encrypted.
     fn copy_in(&self, tenant: &TenantId, space: u64, mut archive: Archive<&mut dyn Read>) -> Result<Keys, StoreError> {
         let keys = Keys::random()?;
         let mut outline = Outline::default();
@@ -305,6 +298,21 @@ impl EncryptedStore {
         check_outline(tenant, &outline)?;
         Ok(keys)
     }
+}
+
+/// Writes rows as records of about [`STORE_STEP_BYTES`] each.
+fn write_in_steps(archive: &mut Archive<&mut dyn Write>, rows: Vec<Row>) -> Result<(), StoreError> {
+    let mut step = Edit::default();
+    let mut bytes = 0;
+    for row in rows {
+        if bytes >= STORE_STEP_BYTES {
+            archive.write(&std::mem::take(&mut step))?;
+            bytes = 0;
+        }
+        bytes += size_of::<Row>() + row.value.len();
+        step.written.push(row);
+    }
+    archive.write(&step)
 }
 
 /// Refuses an export that lacks a row which a home needs to open the tenant. Earlier releases wrote such exports.

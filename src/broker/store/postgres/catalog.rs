@@ -15,7 +15,9 @@ use crate::address::address;
 use crate::edit::Edits;
 use crate::heads::{Entry, TenantHead};
 
+/// Prefix of the keys of garbage spaces.
 const GARBAGE: &[u8] = b"\0\0\0\0\0\0\0\0g";
+/// Prefix of the keys of heads.
 const HEAD: &[u8] = b"\0\0\0\0\0\0\0\0h";
 /// First key after the catalog.
 pub(super) const END: [u8; 8] = 1_u64.to_be_bytes();
@@ -23,7 +25,9 @@ pub(super) const END: [u8; 8] = 1_u64.to_be_bytes();
 /// Changes of the table of rows. Ranges are deleted before rows are written.
 #[derive(Debug, Default)]
 pub(super) struct RowChanges {
+    /// First keys of the deleted ranges.
     pub(super) starts: Vec<Vec<u8>>,
+    /// Exclusive ends of the deleted ranges, in the order of `starts`.
     pub(super) ends: Vec<Vec<u8>>,
     pub(super) written: BTreeMap<Vec<u8>, Bytes>,
 }

@@ -25,6 +25,9 @@ use crate::limits::{LOG_ROWS_MAX, TUPLE_BYTES};
 
 const CHECKPOINT: Call = Call::to("glocal_checkpoint");
 const MOVE: Call = Call::to("glocal_move");
+
+/// Interval at which a checkpoint checks whether the readers of a replaced head have finished.
+const READERS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const FUNCTIONS: &str = include_str!("moving.sql");
 const HAS_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_catalog.pg_proc \
      WHERE proname = 'glocal_move' AND pronamespace = $1::pg_catalog.regnamespace)";
@@ -92,13 +95,17 @@ impl Postgres {
     /// Causes a checkpoint if the log has an old commit.
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
         let view = self.snapshot()?.view;
+        let is_old = self.is_old(&view);
         match view.moving {
-            Move::Idle | Move::Done(_) if self.is_old(&view) => self.log(view, Vec::new()),
-            Move::Failed | Move::Unavailable if view.moving == Move::Failed || self.is_old(&view) => {
+            // An empty commit confirms a finished move, and freezes the old memtable for the next one.
+            Move::Idle | Move::Done(_) if is_old => self.log(view, Vec::new()),
+            Move::Unavailable if !is_old => Ok(()),
+            // No move will store the memtable, so the checkpoint runs in the foreground.
+            Move::Failed | Move::Unavailable => {
                 let _moving = self.moving.lock();
                 self.checkpoint(view, Changes::default())
             }
-            _ => Ok(()),
+            Move::Idle | Move::Done(_) | Move::Due(_) => Ok(()),
         }
     }
 
@@ -156,7 +163,7 @@ impl Postgres {
         // Wait for the readers that have the old head. Later commits may use a new key or sweep the old space, which
         // those readers would mistake for damage.
         while old_readers.as_ref().is_some_and(|readers| Arc::strong_count(readers) > 1) {
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(READERS_POLL_INTERVAL);
         }
         Ok(())
     }

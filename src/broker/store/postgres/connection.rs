@@ -159,6 +159,7 @@ impl Connection {
     }
 }
 
+/// Connects and logs in, and checks with a first statement that the server accepts writes.
 async fn connect(
     login: &Login,
     (host, port): &(String, u16),
@@ -207,6 +208,7 @@ fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 ) -> Client {
     tokio::spawn(async move {
         while let Some(Ok(message)) = poll_fn(|cx| socket.poll_message(cx)).await {
+            // PostgreSQL reports a cancelled wait for the standby only as a warning from this routine.
             if matches!(message, AsyncMessage::Notice(notice) if notice.routine() == Some("SyncRepWaitForLSN")) {
                 has_skipped_standby.store(true, Ordering::Relaxed);
             }

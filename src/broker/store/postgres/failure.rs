@@ -33,10 +33,12 @@ pub(super) struct Failure {
 }
 
 impl Failure {
+    /// Returns a failure that happened before the statement was sent.
     pub(super) const fn unsent(text: String) -> Self {
         Self { text, code: None, answer: None, login_code: None, is_in_doubt: false }
     }
 
+    /// Returns a failure after which the statement's outcome is unknown.
     pub(super) fn in_doubt(text: &str) -> Self {
         Self { text: text.to_owned(), code: None, answer: None, login_code: None, is_in_doubt: true }
     }
@@ -94,6 +96,7 @@ fn explain(error: &DbError) -> String {
         }
         SqlState::LOCK_NOT_AVAILABLE => "; a commit may be waiting for the disk, or for a synchronous standby",
         SqlState::QUERY_CANCELED => "; behind a pooler or proxy, the role needs statement_timeout = 0",
+        // The routine `exec_stmt_raise` means that one of the cell's functions has raised this error on purpose.
         SqlState::T_R_SERIALIZATION_FAILURE if error.routine() != Some("exec_stmt_raise") => {
             "; behind a pooler or proxy, the role needs default_transaction_isolation = 'read committed'"
         }

@@ -67,11 +67,11 @@ impl GuestUrl {
 /// Checks all parameters, and decodes those that accept an arbitrary value.
 fn read_parameters(parameters: &[&str], wording: &'static SettingNames) -> Result<Config, UrlError> {
     // As in libpq, the last of several values counts.
-    let mut free = BTreeMap::new();
+    let mut values = BTreeMap::new();
     for parameter in parameters {
         match parameter.split_once('=') {
             Some((name @ ("host" | "port" | "user" | "dbname" | "options" | "application_name"), value)) => {
-                free.insert(name, value);
+                values.insert(name, value);
             }
             Some(
                 ("sslmode", "disable" | "allow" | "prefer") | ("sslrootcert", "system") | ("gssencmode", "disable"),
@@ -80,7 +80,7 @@ fn read_parameters(parameters: &[&str], wording: &'static SettingNames) -> Resul
         }
     }
     let mut pairs = Vec::new();
-    for (name, value) in free {
+    for (name, value) in values {
         if name == "host" {
             // The driver would treat a list of hosts as a single name.
             let hosts = value.replace("%2C", ",").replace("%2c", ",");

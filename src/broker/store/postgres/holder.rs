@@ -156,12 +156,14 @@ impl Postgres {
         None
     }
 
+    /// Runs a statement of the lease, without retries.
     fn ask(&self, pool: &Pool, call: Call, values: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
         let waits = |age| age < Duration::from_millis(SILENCE_MS_MAX) && !self.state.lock().is_stopped;
         let result = pool.call(call, values, &RetryPolicy { retries: Duration::ZERO, waits: &waits });
         result.inspect_err(|failure| self.count(failure))
     }
 
+    /// Reads the owner row. A broker that lacks the cell's master key must not take over.
     fn look(&self, pool: &Pool) -> Result<(), StoreError> {
         let row = OwnerRow::parse(&self.ask(pool, READ_OWNER, &[])?)?;
         let obstacle = cell_keys(&self.key_file, &row.master_id).err();

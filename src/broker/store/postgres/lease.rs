@@ -19,6 +19,7 @@ use crate::limits::{LEASE_MS, POLL_INTERVAL_MS, RENEW_MS, TAKEOVER_MS};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) term: u64,
+    /// Counter that each write of the active broker increments.
     pub(crate) beat: u64,
     /// True if the last active broker has released the lease.
     pub(crate) is_free: bool,
@@ -131,8 +132,8 @@ impl Lease {
         }
     }
 
-    /// Handles the result of [`Step::Look`]. `is_able` is false if this broker could not serve the store.
-    pub(crate) fn on_seen(&mut self, owner: Owner, is_able: bool, now: Time) {
+    /// Handles the result of [`Step::Look`]. `can_serve` is false if this broker could not serve the store.
+    pub(crate) fn on_seen(&mut self, owner: Owner, can_serve: bool, now: Time) {
         let LeaseState::Watching(last) = self.state else { return };
         self.highest_term = self.highest_term.max(owner.term);
         let since = match last {
@@ -142,13 +143,13 @@ impl Lease {
         // A row that another broker has released, or that a spare holds, can be taken without waiting.
         let is_offered = if owner.is_free { self.left_term != Some(owner.term) } else { owner.is_spare };
         let due_at = if is_offered && !self.is_spare { now } else { since.plus_millis(TAKEOVER_MS) };
-        let may_take = is_able && !self.is_retired;
+        let may_take = can_serve && !self.is_retired;
         if may_take && due_at <= now {
             self.state = LeaseState::Taking(owner, since);
         } else {
             self.state = LeaseState::Watching(Some((owner, since)));
-            let next_look = now.plus_millis(POLL_INTERVAL_MS);
-            self.rests_until = if may_take { next_look.min(due_at) } else { next_look };
+            let next_poll = now.plus_millis(POLL_INTERVAL_MS);
+            self.rests_until = if may_take { next_poll.min(due_at) } else { next_poll };
         }
     }
 
@@ -204,6 +205,7 @@ impl Lease {
     pub(crate) const fn leave(&mut self) {
         if let Some(FencingToken { term, .. }) = self.fencing_token() {
             self.state = LeaseState::Leaving(term);
+            // The release ends the term, so the free row has the next one.
             self.left_term = Some(term + 1);
         }
     }

@@ -38,6 +38,7 @@ impl RetryPolicy<'_> {
     }
 }
 
+/// Idle connections to one database.
 #[derive(Debug)]
 pub(crate) struct Pool {
     database: Database,

@@ -99,6 +99,7 @@ impl Snapshot<'_> {
         };
         while !gaps.is_empty() {
             let requested: Vec<_> = gaps.iter().take(PAGE_RANGES_MAX).map(bounds).collect();
+            // A size limit of one byte returns only the first row in any of the gaps.
             let page = self.store.read_page(self.view.token, &requested, 1)?;
             let Some((part, key, _)) = page.rows.first() else {
                 gaps.drain(..requested.len());

@@ -44,17 +44,17 @@ impl Schema {
 
 /// Chooses the schema with this broker's tables. `last` is the schema that the broker has used so far, and is
 /// preferred.
-pub(super) fn choose<'p>(places: &'p [Schema], last: Option<&str>) -> Result<&'p Schema, StoreError> {
-    let mut usable: Vec<_> = places.iter().filter(|place| place.is_visible || place.is_owned).collect();
-    if let Some(place) = places.iter().find(|place| Some(place.schema.as_str()) == last) {
-        usable = vec![place];
-    }
-    let reason = match (usable.as_slice(), places.first()) {
-        ([place], _) if !place.is_unlogged => return Ok(place),
-        ([place], _) => format!(
+pub(super) fn choose<'s>(schemas: &'s [Schema], last: Option<&str>) -> Result<&'s Schema, StoreError> {
+    let usable: Vec<_> = match schemas.iter().find(|found| Some(found.schema.as_str()) == last) {
+        Some(current) => vec![current],
+        None => schemas.iter().filter(|found| found.is_visible || found.is_owned).collect(),
+    };
+    let reason = match (usable.as_slice(), schemas.first()) {
+        ([only], _) if !only.is_unlogged => return Ok(only),
+        ([only], _) => format!(
             "a table of the cell in the schema {} is unlogged, so a crash or a promotion would empty it; run ALTER TABLE … \
              SET LOGGED",
-            place.schema
+            only.schema
         ),
         ([], None) => NO_TABLES.to_owned(),
         ([], Some(other)) => format!(
@@ -63,7 +63,7 @@ pub(super) fn choose<'p>(places: &'p [Schema], last: Option<&str>) -> Result<&'p
             other.schema
         ),
         (several, _) => {
-            let names: Vec<_> = several.iter().map(|place| place.schema.as_str()).collect();
+            let names: Vec<_> = several.iter().map(|found| found.schema.as_str()).collect();
             format!(
                 "the schemas {} each have the tables of a cell, so two brokers could be active; export what you need, and \
                  drop all but one set of tables",

@@ -108,8 +108,8 @@ impl Database {
         let pool = Pool::new(self.clone());
         let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| age.as_millis() < STATEMENT_MS_MAX.into() };
         let mut setup = inspect_server(&pool, &policy)?;
-        let places = pool.places(&policy)?;
-        if places.is_empty() {
+        let schemas = pool.places(&policy)?;
+        if schemas.is_empty() {
             // A trial run comes first, so that a missing permission does not leave a new key file behind.
             pool.script(&format!("BEGIN; {SCHEMA} ROLLBACK"), &policy)?;
             setup.has_created_key = Keys::read(key_file)?.is_none();
@@ -119,7 +119,7 @@ impl Database {
             let keys = Keys::read(key_file)?.ok_or_else(|| StoreError::key(key_file, "has disappeared"))?;
             pool.script(&format!("{SCHEMA} {}", first_owner(&keys)), &policy)?;
             setup.has_created_tables = true;
-        } else if let Schema { is_visible: false, schema, .. } = schema::choose(&places, None)? {
+        } else if let Schema { is_visible: false, schema, .. } = schema::choose(&schemas, None)? {
             // Brokers of 0.5.0 would not find the tables, and its `init` would create a second set.
             return Err(StoreError::Postgres(format!(
                 "the tables of a cell exist in the schema {schema}, which the role's search_path lacks; nothing was \
@@ -132,6 +132,7 @@ impl Database {
     }
 }
 
+/// Refuses a server that is too old or unsafe. Returns its version, and warnings about its settings.
 fn inspect_server(pool: &Pool, policy: &RetryPolicy<'_>) -> Result<Setup, StoreError> {
     let sql = "SELECT current_setting('server_version_num')::integer, current_setting('server_version'), \
                current_setting('synchronous_commit'), current_setting('fsync'), current_setting('synchronous_standby_names'), \
@@ -178,6 +179,7 @@ fn inspect_server(pool: &Pool, policy: &RetryPolicy<'_>) -> Result<Setup, StoreE
     Ok(Setup { server_version, warnings, ..Setup::default() })
 }
 
+/// Returns the statement that inserts the owner row of a new cell, which no broker holds.
 fn first_owner(keys: &Keys) -> String {
     let id = hex(&keys.label());
     format!("INSERT INTO glocal_owner VALUES (0, {VERSION}, decode('{id}', 'hex'), NULL, false, 0, 0, 0, 0)")

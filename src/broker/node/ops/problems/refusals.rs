@@ -23,6 +23,16 @@ pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
     store.owned(&store.survey.refusals).filter_map(|(owner, refusal)| describe(facts, owner, refusal))
 }
 
+/// Explanation of a refusal.
+struct Diagnosis {
+    reason: Reason,
+    /// Sentence that says which resource is exhausted.
+    shortage: String,
+    remedy: &'static str,
+    step: Step,
+}
+
+/// Returns the problem of a refusal, or `None` if another check reports it.
 fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Problem> {
     let RefusalReport { is_within_share, is_lasting, clients, stream, .. } = refusal;
     // Shortages and the store's own work, such as replication into a full work queue, are reported elsewhere.
@@ -30,7 +40,7 @@ fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Pro
     if is_reported {
         return None;
     }
-    let (reason, lack, remedy, step) =
+    let Diagnosis { reason, shortage, remedy, step } =
         if *is_within_share { of_store(facts, owner, refusal) } else { of_client(owner, refusal) };
     let verb = if *is_lasting { "refuses" } else { "has lately refused" };
     let work = match stream {
@@ -40,13 +50,13 @@ fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Pro
     let title = format!("{} {verb} {work}{}", owner.store(), naming(clients));
     let level = Level::critical_if(*is_within_share && *is_lasting);
     let is_over = *is_within_share && !is_lasting;
-    let cause = if is_over { format!("{lack} If that repeats: {remedy}") } else { format!("{lack} {remedy}") };
+    let cause = if is_over { format!("{shortage} If that repeats: {remedy}") } else { format!("{shortage} {remedy}") };
     let problem = Problem::new(level, reason, title, cause, step);
     Some(Problem { stream: stream.clone(), ..problem.tenant(&owner.tenant).clients(clients).last(refusal.idle_ms) })
 }
 
-/// Returns the reason, cause, remedy and command for a refusal of clients that are within their shares.
-fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
+/// Explains a refusal of clients that are within their shares, which means that the store itself is full.
+fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Diagnosis {
     let holders = || facts.ask(&format!("sessions --sort backlog --tenant {}", owner.tenant));
     let (reason, resource, remedy, step) = match refusal.room {
         StoreResource::Quota | StoreResource::Backlog => {
@@ -68,14 +78,14 @@ fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, S
             (Reason::NoCapacity, "Its memory for streams", remedy, owner.command("stream usage", None))
         }
     };
-    (reason, format!("{resource} {} full.", if refusal.is_lasting { "is" } else { "was" }), remedy, step)
+    let shortage = format!("{resource} {} full.", if refusal.is_lasting { "is" } else { "was" });
+    Diagnosis { reason, shortage, remedy, step }
 }
 
-/// Returns the reason, cause, remedy and command for a refusal of clients that exceed their shares, or a limit that
-/// their owner has set.
-fn of_client(owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
+/// Explains a refusal of clients that exceed their shares, or a limit that their owner has set.
+fn of_client(owner: &Owner, refusal: &RefusalReport) -> Diagnosis {
     let stream = refusal.stream.as_deref();
-    let (lack, remedy) = match refusal.room {
+    let (shortage, remedy) = match refusal.room {
         StoreResource::Stream => return of_stream(owner, stream),
         StoreResource::Backlog => (
             "Their backlog for the home is far larger than that of other writers. The site reserves its remaining \
@@ -92,15 +102,17 @@ fn of_client(owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'stati
         }
     };
     let step = owner.command(if stream.is_some() { "stream info" } else { "stream usage" }, stream);
-    (Reason::ClientLimit, lack.to_owned(), remedy, step)
+    Diagnosis { reason: Reason::ClientLimit, shortage: shortage.to_owned(), remedy, step }
 }
 
-fn of_stream(owner: &Owner, stream: Option<&str>) -> (Reason, String, &'static str, Step) {
+/// Explains a refusal by a stream that has reached its own limit. The prefix of its name identifies a bucket.
+fn of_stream(owner: &Owner, stream: Option<&str>) -> Diagnosis {
     const MARKERS: &str = "Delete keys, remove the markers of deleted ones, or raise its max_bytes.";
     let (thing, remedy, step) = match stream.and_then(|stream| stream.split_once('_')) {
         Some(("KV", bucket)) => ("bucket", MARKERS, owner.command("kv compact", Some(bucket))),
         Some(("OBJ", bucket)) => ("bucket", MARKERS, owner.command("object compact", Some(bucket))),
         _ => ("stream", "Let workers catch up, purge it, or raise the limit.", owner.command("stream info", stream)),
     };
-    (Reason::StreamFull, format!("The {thing} has reached one of its own limits."), remedy, step)
+    let shortage = format!("The {thing} has reached one of its own limits.");
+    Diagnosis { reason: Reason::StreamFull, shortage, remedy, step }
 }

@@ -40,11 +40,14 @@ fn penalised(facts: &Facts, edge: &KnownEdge) -> Option<Problem> {
     Some(Problem::new(Level::Warning, Reason::EdgePenalised, title, cause, facts.ask("edges")))
 }
 
+/// Returns the problem of a tenant that cannot reach some brokers because of one edge.
 fn missing_path(facts: &Facts, path: &MissingPath) -> Problem {
     let MissingPath { tenant, brokers, edge, cause, is_excluded_here, .. } = path;
     let outage = facts.mesh.own_edges.iter().find(|own| own.name == *edge).and_then(|own| own.outage.as_ref());
     let level = match outage {
+        // This broker's own configuration excludes the tenant, so waiting does not help.
         _ if *is_excluded_here => Level::Critical,
+        // An edge of this broker has failed, and gets a grace period to recover.
         Some(outage) if outage.failure.is_some() => Level::critical_if(outage.since_ms >= facts.grace.fabric_ms),
         // Without a controller, no other broker's report arrives here.
         None if facts.standing == ControllerRelation::Alone && !facts.is_starting() => {
@@ -94,6 +97,7 @@ fn unfinished_drain(facts: &Facts, drain: &Drain) -> Option<Problem> {
     Some(Problem::new(Level::Warning, Reason::DrainUnfinished, title.to_owned(), cause, facts.ask("routes")))
 }
 
+/// Returns the problem of brokers whose repeated short outages add up to more than the grace period.
 fn unsteady_brokers(facts: &Facts) -> Option<Problem> {
     let brokers: ClientNames = facts.grace.unsteady.iter().cloned().collect();
     if brokers.is_empty() {

@@ -72,6 +72,7 @@ fn of_store(facts: &Facts) -> Vec<Problem> {
     found
 }
 
+/// Returns a problem if the disk is full, or is forecast to be full within [`SOON_S`].
 fn disk(facts: &Facts) -> Option<Problem> {
     if facts.store.is_disk_full {
         let title = "The disk of the store is full";
@@ -112,6 +113,7 @@ fn quotas(facts: &Facts) -> Vec<Problem> {
     found
 }
 
+/// Returns a problem if the quota is full or nearly full.
 fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
     let used = Use { used: storage.bytes + storage.queued_bytes, max: storage.quota.bytes };
     let (level, reason, state, effect) = if storage.is_out_of_capacity {
@@ -147,6 +149,7 @@ fn ending_quota(facts: &Facts, outlook: &SiteOutlook) -> Option<Problem> {
     Some(problem.text(format!("site {site} of {tenant} reaches its quota within a day")).tenant(tenant))
 }
 
+/// Formats a duration in whole hours, rounded up.
 fn hours(seconds: u64) -> String {
     counted(seconds.div_ceil(3600).max(1), "hour")
 }
@@ -166,6 +169,7 @@ fn at_count(owner: &Owner, &Storage { streams, consumers, quota, .. }: &Storage)
     Some(Problem::new(Level::Warning, Reason::CountFull, title, cause, step).tenant(&owner.tenant))
 }
 
+/// Returns a problem if a consumer is stuck or gives up messages.
 fn of_queue(owner: &Owner, Queue { stream, consumer, is_of_copy, backlog }: &Queue) -> Option<Problem> {
     // The consumer of a source or mirror is reported by the replicating store, which knows why it waits.
     if *is_of_copy {

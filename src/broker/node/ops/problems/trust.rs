@@ -115,6 +115,7 @@ fn awaited(facts: &Facts, section: &AwaitedSection) -> Problem {
     problem.text(format!("the new rules of {tenant} have not arrived")).tenant(tenant)
 }
 
+/// Returns the problem of a bundle that lacks changes which the tenant's administrators have made.
 fn undone(facts: &Facts, tenant: &str) -> Problem {
     let text = format!(
         "not in force: changes by administrators of {tenant}; give this bundle to the re-signer, which adds them again"

@@ -20,13 +20,13 @@ use crate::context::edges::status::{ConnectionState, EdgeStatus};
 pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<'_>>) -> Edges {
     let known = context.control.inspect().await.edges;
     let tenants = permitted(context, permit);
-    let one = permit.tenant();
+    let only = permit.tenant();
     let mut edges: Vec<_> =
-        context.edges.list().iter().map(|status| edge(context, status, &tenants, one, &known)).collect();
+        context.edges.list().iter().map(|status| edge(context, status, &tenants, only, &known)).collect();
     edges.sort_by(|a, b| a.bridge.name.cmp(&b.bridge.name));
     let windows = tenants.iter().flat_map(|tenant| windows(context, tenant)).collect();
-    let unreachable = super::paths::unreachable(context, &tenants, one.is_some(), &known);
-    let lines = super::lines(context, one.map(|tenant| tenant.key()));
+    let unreachable = super::paths::unreachable(context, &tenants, only.is_some(), &known);
+    let lines = super::lines(context, only.map(|tenant| tenant.key()));
     Edges { node: context.shared.node.to_string(), unreachable, edges, disabled: disabled(context), windows, lines }
 }
 
@@ -36,25 +36,17 @@ fn disabled(context: &Context) -> Vec<Disabled> {
     edges.map(|edge| Disabled { name: edge.name.to_string(), peer: edge.peer.to_string() }).collect()
 }
 
+/// Returns the report of one edge. With `only`, it reveals nothing about other tenants.
 fn edge(
     context: &Context,
     status: &EdgeStatus,
     tenants: &[Arc<Tenant>],
-    one: Option<&Arc<Tenant>>,
+    only: Option<&Arc<Tenant>>,
     known: &[KnownEdge],
 ) -> Edge {
     let edge = status.edge();
-    let effective = edge.effective();
     let config = context.config();
-    let trust = context.trust();
     let configured = config.edges.iter().find(|entry| entry.name == *edge.name());
-    let by_configuration = |tenant: &Tenant| configured.is_none_or(|entry| entry.tenants.matches(tenant.id()));
-    let by_bundle = |tenant: &Tenant| trust.bundle().edge_allows(edge.name(), tenant.id().as_str());
-    let crosses = |tenant: &Tenant| effective.contains(tenant.key());
-    let lacks_peer =
-        |tenant: &Tenant| edge.is_up() && by_bundle(tenant) && by_configuration(tenant) && !crosses(tenant);
-    let globs = configured.into_iter().flat_map(|entry| entry.tenants.globs());
-    let globs = globs.filter(|glob| one.is_none_or(|tenant| glob.matches(tenant.id())));
     let link = context.shared.link(edge.key());
     let lanes = link.as_ref().map_or_else(Vec::new, |link| lanes(link, tenants));
     let known = known.iter().find(|known| known.name == edge.name().as_str());
@@ -65,13 +57,8 @@ fn edge(
         metric: edge.stated_cost().metric,
         rate_bits_per_s: configured.and_then(|entry| entry.rate_bits_per_second),
         tenant_rate_bits_per_s: configured.and_then(|entry| entry.tenant_rate_bits_per_second),
-        shares: shares(context, edge, one.map(|tenant| tenant.key())),
-        tenants: Allowed {
-            configured: globs.map(ToString::to_string).collect(),
-            bundle: names(tenants, by_bundle),
-            not_by_peer: names(tenants, lacks_peer),
-            effective: names(tenants, crosses),
-        },
+        shares: shares(context, edge, only.map(|tenant| tenant.key())),
+        tenants: allowed_tenants(context, status, tenants, only),
         queued_bytes: lanes.iter().map(|lane| lane.bytes).sum(),
         lanes,
         drops: link.map_or_else(Vec::new, |link| losses(&link, tenants)),
@@ -80,6 +67,34 @@ fn edge(
     }
 }
 
+/// Returns the tenants that the configuration, the bundle and the peer allow on an edge.
+fn allowed_tenants(
+    context: &Context,
+    status: &EdgeStatus,
+    tenants: &[Arc<Tenant>],
+    only: Option<&Arc<Tenant>>,
+) -> Allowed {
+    let edge = status.edge();
+    let effective = edge.effective();
+    let config = context.config();
+    let trust = context.trust();
+    let configured = config.edges.iter().find(|entry| entry.name == *edge.name());
+    let is_in_bundle = |tenant: &Tenant| trust.bundle().edge_allows(edge.name(), tenant.id().as_str());
+    let globs = configured.into_iter().flat_map(|entry| entry.tenants.globs());
+    let visible_globs = globs.filter(|glob| only.is_none_or(|tenant| glob.matches(tenant.id())));
+    Allowed {
+        configured: visible_globs.map(ToString::to_string).collect(),
+        bundle: names(tenants, is_in_bundle),
+        // If the bundle and this broker allow a tenant that a live edge does not carry, the peer has excluded it.
+        not_by_peer: names(tenants, |tenant| {
+            let is_configured = configured.is_none_or(|entry| entry.tenants.matches(tenant.id()));
+            edge.is_up() && is_in_bundle(tenant) && is_configured && !effective.contains(tenant.key())
+        }),
+        effective: names(tenants, |tenant| effective.contains(tenant.key())),
+    }
+}
+
+/// Returns the state of each tenant's own connection on a dedicated edge, sorted by tenant.
 fn connections(context: &Context, status: &EdgeStatus, tenants: &[Arc<Tenant>]) -> Vec<Connection> {
     let states = status.tenants();
     let now = context.clock.now();
@@ -103,6 +118,7 @@ fn connections(context: &Context, status: &EdgeStatus, tenants: &[Arc<Tenant>]) 
     found.into_iter().map(connection).collect()
 }
 
+/// Returns the lanes of `link` that have a backlog.
 fn lanes(link: &Link, tenants: &[Arc<Tenant>]) -> Vec<Lane> {
     let mut found = Vec::new();
     link.inbox().with(|lanes| {
@@ -125,6 +141,7 @@ fn lanes(link: &Link, tenants: &[Arc<Tenant>]) -> Vec<Lane> {
     found
 }
 
+/// Returns the number of frames that `link` has dropped, by tenant, class and reason.
 fn losses(link: &Link, tenants: &[Arc<Tenant>]) -> Vec<Loss> {
     let lost: Vec<_> = link.inbox().with(|lanes| lanes.lost().collect());
     let loss = |(key, class, reason, frames): (TenantKey, Class, &str, u64)| {
@@ -136,6 +153,7 @@ fn losses(link: &Link, tenants: &[Arc<Tenant>]) -> Vec<Loss> {
     losses
 }
 
+/// Returns the tenant's send windows, including those for granted messages.
 fn windows(context: &Context, tenant: &Tenant) -> Vec<Window> {
     let shared = &context.shared;
     let table = tenant.table();

@@ -49,6 +49,8 @@ fn line(context: &Context, direction: Direction, load: &LineLoad, only: Option<T
     }
 }
 
+/// Returns the guaranteed and achieved rates of the `carried` tenants, sorted by tenant. Idle tenants are listed only
+/// if there are few tenants, or if `only` selects one.
 fn shares(
     context: &Context,
     load: &LineLoad,

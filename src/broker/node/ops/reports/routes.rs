@@ -14,21 +14,23 @@ use crate::context::Context;
 /// Returns the report, limited to the tenants that `permit` covers.
 pub(in crate::ops) async fn routes(context: &Context, permit: &Permit<Administer<'_>>) -> Routes {
     let edges = context.control.inspect().await.edges;
-    let brokers = context.shared.brokers();
-    let of_tenant = |tenant: &Arc<Tenant>| {
-        let table = tenant.table();
-        let route = |(name, index): (&NodeId, _)| {
-            let hop = table.routes().hop(index);
-            Route {
-                broker: name.to_string(),
-                edge: hop.map(|hop| hop.edge.name().to_string()),
-                cost: hop.map(|hop| hop.cost),
-                incarnation: table.routes().incarnation(index),
-            }
-        };
-        let others = brokers.iter().filter(|(_, index)| *index != context.shared.own);
-        TenantRoutes { tenant: tenant.id().to_string(), in_sync: table.in_sync(), brokers: others.map(route).collect() }
-    };
-    let tenants = permitted(context, permit).iter().map(of_tenant).collect();
+    let tenants = permitted(context, permit).iter().map(|tenant| tenant_routes(context, tenant)).collect();
     Routes { node: context.shared.node.to_string(), edges, tenants }
+}
+
+/// Returns the tenant's route to each other broker.
+fn tenant_routes(context: &Context, tenant: &Arc<Tenant>) -> TenantRoutes {
+    let brokers = context.shared.brokers();
+    let table = tenant.table();
+    let route = |(name, index): (&NodeId, _)| {
+        let hop = table.routes().hop(index);
+        Route {
+            broker: name.to_string(),
+            edge: hop.map(|hop| hop.edge.name().to_string()),
+            cost: hop.map(|hop| hop.cost),
+            incarnation: table.routes().incarnation(index),
+        }
+    };
+    let others = brokers.iter().filter(|(_, index)| *index != context.shared.own);
+    TenantRoutes { tenant: tenant.id().to_string(), in_sync: table.in_sync(), brokers: others.map(route).collect() }
 }

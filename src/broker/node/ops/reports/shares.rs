@@ -29,6 +29,7 @@ pub(in crate::ops) fn shares(context: &Context, edge: &Edge, only: Option<Tenant
             tenant: tenant.id().to_string(),
             weight: tenant.section().weight,
             bytes_per_s: load.bytes_per_s,
+            // Two decimals are enough for display.
             messages_per_s: (load.messages_per_s * 100.0).round() / 100.0,
             delay_ms: load.delay_ms,
             retransmitted_bytes: load.retransmitted_bytes,

@@ -95,6 +95,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
     })
 }
 
+/// Returns `<tenant>/<site>` for each site whose peer session is drained.
 fn drained_sites(store: &Store) -> Vec<String> {
     let peers =
         store.owned(&store.survey.mqtt).flat_map(|(owner, report)| report.peers.iter().map(move |peer| (owner, peer)));
@@ -105,6 +106,7 @@ fn drained_sites(store: &Store) -> Vec<String> {
     drained.collect()
 }
 
+/// Returns the sources and mirrors that are neither current nor quiet.
 fn waiting_copies(store: &Store) -> Vec<WaitingCopy> {
     let describe = |(owner, copy): (&Owner, &CopyReport)| WaitingCopy {
         tenant: owner.tenant.clone(),

@@ -47,6 +47,7 @@ pub fn prefix(level: Level) -> &'static str {
     }
 }
 
+/// Formats an event for the journal: each of its lines gets the event's priority.
 fn entry_of(event: &str) -> String {
     let (level, text) = parse(event).unwrap_or((Level::INFO, event));
     text.lines().flat_map(|line| [prefix(level), line, "\n"]).collect()

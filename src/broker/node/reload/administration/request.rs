@@ -163,6 +163,7 @@ async fn submit(
 ) -> Result<(), String> {
     let administration = &context.reloader.resigner().ok_or("this broker does not sign rules")?.administration;
     let now = context.clock.now();
+    // The bucket gains one token per second, and a change costs `TENANT_CHANGE_SECONDS` tokens.
     let full = || TokenBucket::new(1, TENANT_CHANGES_BURST * TENANT_CHANGE_SECONDS, now);
     let taken = administration
         .rates

@@ -30,6 +30,7 @@ use crate::context::Context;
 use crate::effects::{Caller, carry_out};
 use crate::turns;
 
+/// Internal session that receives the requests of one tenant's administrators.
 struct Responder {
     context: Context,
     tenant: TenantId,
@@ -39,6 +40,7 @@ struct Responder {
     input: BytesMut,
 }
 
+/// Request of an administrator, as the session has delivered it.
 struct Request {
     class: Option<Class>,
     reply: Bytes,
@@ -71,6 +73,7 @@ pub(super) async fn serve(context: Context, tenant: TenantId) {
 }
 
 impl Responder {
+    /// Opens the session, and subscribes to the tenant's requests.
     async fn open(context: Context, tenant: TenantId) -> Self {
         let principal = Arc::new(Principal::internal(tenant.clone()));
         let machine = NativeSession::new(Arc::clone(&context.shared), principal, 0, None);

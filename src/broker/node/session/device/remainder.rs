@@ -38,7 +38,7 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    /// Takes over an entry that `presence::list` makes with `bytes`.
+    /// Takes ownership of the entry that `presence::list` creates with a reservation of `bytes`.
     pub(super) fn new(context: &Context, tenant: TenantKey, handle: &Arc<SessionHandle>, bytes: usize) -> Self {
         Self { handle: Arc::clone(handle), bytes, _listing: Listing::new(context, tenant, handle.id()) }
     }
@@ -155,6 +155,7 @@ impl Remainder {
         self.reservation = Reservation::Parked { _ticket: ticket };
     }
 
+    /// Lets the machine do one step without a connection, such as publishing the will.
     async fn work(&mut self, now: Time) {
         // No connection is left that an error could end, or that could take a packet.
         let _ = self.machine.work(0, now, &mut self.effects);

@@ -42,6 +42,7 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
     Ok(())
 }
 
+/// Performs the TLS handshake with one client, and serves its requests until the session ends.
 async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, slot: Box<HandshakeSlot>) {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, Some(ALPN_HTTP)).await;
@@ -51,7 +52,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, s
     stream.limit_output(HTTP_PIPE_BYTES / 2);
 
     let owner = Owner::Client(principal.owner_hash());
-    let (refusing, client, clock) = (Arc::clone(&tenant), principal.clone(), context.clock);
+    let (refusing_tenant, client, clock) = (Arc::clone(&tenant), principal.clone(), context.clock);
     let admission = Arc::new(Admission::default());
     let machine = native(&context, principal, &slot).for_http(Arc::clone(&admission));
     let config = context.config.clone();
@@ -61,8 +62,8 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, s
         memory: Arc::clone(tenant.memory()),
         owner,
         count_refusal: Arc::new(move |access| {
-            refusing.counters().deny(access, Deny::Memory);
-            refusing.note_refused(&client, Deny::Memory, false, clock.now());
+            refusing_tenant.counters().deny(access, Deny::Memory);
+            refusing_tenant.note_refused(&client, Deny::Memory, false, clock.now());
         }),
         admission,
         payload_bytes_max: context.shared.max_payload_bytes as usize,
@@ -74,15 +75,16 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, s
         leaving: context.lame_duck.clone(),
     };
 
-    let (near, far) = tokio::io::duplex(HTTP_PIPE_BYTES);
+    let (http_end, session_end) = tokio::io::duplex(HTTP_PIPE_BYTES);
     let (serving, served) = oneshot::channel();
     let requests = async {
-        Box::pin(glocal_http::serve(stream, near, host)).await;
+        Box::pin(glocal_http::serve(stream, http_end, host)).await;
+        // Dropping the sender tells the pipe that the last response is written.
         drop(serving);
         std::future::pending::<()>().await;
     };
     let now = context.clock.now();
-    let pipe = Pipe { stream: far, served, has_stalled };
+    let pipe = Pipe { stream: session_end, served, has_stalled };
     let session = session::run(context, pipe, machine, chain, slot, now, HTTP_RESERVED_BYTES);
     // The future `requests` never completes, so this returns when the session ends.
     _ = glocal_http::side_by_side(pin!(requests), pin!(session)).await;

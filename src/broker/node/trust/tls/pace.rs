@@ -43,8 +43,8 @@ pub(crate) enum PacketTransport {
 }
 
 /// Applies the timers to the configuration of a dial, and marks its connection id so that the peer applies them, too.
-pub(crate) fn ask(config: &mut quinn::ClientConfig, way: PacketTransport, timers: Timers) -> Result<(), TlsError> {
-    let mut transport = match way {
+pub(crate) fn ask(config: &mut quinn::ClientConfig, packets: PacketTransport, timers: Timers) -> Result<(), TlsError> {
+    let mut transport = match packets {
         PacketTransport::Udp => bridge_transport()?,
         PacketTransport::Tunnel => tunnel_transport()?,
     };
@@ -65,8 +65,8 @@ pub(crate) fn ask(config: &mut quinn::ClientConfig, way: PacketTransport, timers
     }
     config.transport_config(Arc::new(transport));
     if let Some(mark) = mark {
-        let end = if timers.has_rare_acks { RARE_ACKS_MARK } else { &[] };
-        let marked = move || ConnectionId::new(&[mark, &rand_u64().to_le_bytes(), end].concat());
+        let suffix = if timers.has_rare_acks { RARE_ACKS_MARK } else { &[] };
+        let marked = move || ConnectionId::new(&[mark, &rand_u64().to_le_bytes(), suffix].concat());
         config.initial_dst_cid_provider(Arc::new(marked));
     }
     Ok(())
