@@ -120,8 +120,7 @@ impl Client {
         send(inner, outgoing).await?;
 
         // Outside the reliable classes, only a broker that reports outages acknowledges, and only a publish without a
-        // reply
-        // subject.
+        // reply subject.
         let expects_ack = is_reliable || (reply.is_empty() && self.whoami().features & FEATURE_UNREACHED != 0);
         if expects_ack {
             let (targets, unreached) = within(inner, inner.options.timeouts.answer, outcome)
@@ -136,8 +135,7 @@ impl Client {
     }
 
     /// Returns the outcome of a publish that the broker does not acknowledge. Any refusal or notice precedes the
-    /// pong, so
-    /// a flush reveals the outcome.
+    /// pong, so a flush reveals the outcome.
     async fn outcome_after_flush(
         &self,
         number: u64,

@@ -177,8 +177,7 @@ impl World {
     }
 
     /// Checks the copies that `broker` has sent to each other broker for one handle of a tenant. Returns the number
-    /// of
-    /// lost copies.
+    /// of lost copies.
     fn check_sent_copies(
         &self,
         node: usize,

@@ -602,8 +602,7 @@ impl World {
 }
 
 /// Applies the command of a bridge's reader, which `text` describes. Fails if the broker refuses it, because the peer
-/// is
-/// honest.
+/// is honest.
 fn apply_reader_command(broker: &mut Broker, node: usize, command: Command, text: &str) -> Result<(), Violation> {
     match broker.driver.apply(command) {
         Outcome::RecordRefused(error) => {

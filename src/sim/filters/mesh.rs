@@ -118,8 +118,7 @@ impl Mesh {
     }
 
     /// Subscribes every tenant to `filters_per_broker` filters at each of its brokers, and returns the total. Nothing
-    /// is
-    /// sent to other brokers yet. Fails if a subscription is refused.
+    /// is sent to other brokers yet. Fails if a subscription is refused.
     pub(crate) fn subscribe(&mut self, filters_per_broker: u64) -> Result<u64, Violation> {
         let mut filters = 0;
         for tenant in 0..self.tenants {
@@ -260,8 +259,7 @@ impl Mesh {
     }
 
     /// Connects publishers of the first `tenants` tenants to a broker without subscribers. Fails if this broker does
-    /// not
-    /// learn all filters, or another broker learns any.
+    /// not learn all filters, or another broker learns any.
     fn pull(&mut self, tenants: usize, filters_per_broker: u64) -> Result<Pull, Violation> {
         let begun = self.now;
         let mut synced = None;
