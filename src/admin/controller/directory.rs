@@ -372,16 +372,13 @@ impl DirectoryLock<'_> {
             directory.write(removed::FILE, &text)?;
         }
         if is_repair {
-            // The plan may repeat brokers that were added, and have joined, after the backup.
-            reports::mark_unknown(directory, &plan)?;
-            let is_repeated =
-                |node: &&NodePlan| node.join && old.as_ref().is_some_and(|old| old.node(&node.id).is_none());
-            plan.nodes.iter().filter(is_repeated).try_for_each(|node| directory.mark_unheard(&node.id))?;
+            self.mark_possibly_joined(old.as_ref(), &plan)?;
         }
         if is_new_text {
             directory.write(PLAN, &text)?;
         }
         directory.write(APPLIED_PLAN, &text)?;
+        // Issue the certificates, and sign the bundle.
         let mut events = Vec::new();
         let mut applied =
             glocal_fabric::apply_at(&plan, &directory.fabric, options, now(), &mut |event| events.push(event))?;
@@ -393,21 +390,37 @@ impl DirectoryLock<'_> {
             applied.warnings.extend(configured::warnings(old, &plan, has_own_file));
         }
         applied.warnings.extend(traffic::warning(directory, &plan));
+        self.finish_change(old.as_ref(), &plan)?;
+        record.finish()?;
+        Ok(Changed { plan, applied, events, revokes })
+    }
+
+    /// Marks the brokers of a repair's plan that may have been added, and may have joined, after the backup.
+    fn mark_possibly_joined(&self, old: Option<&Plan>, plan: &Plan) -> Result<(), FileError> {
+        reports::mark_unknown(self.directory, plan)?;
+        let is_added_again = |node: &&NodePlan| node.join && old.is_some_and(|old| old.node(&node.id).is_none());
+        plan.nodes.iter().filter(is_added_again).try_for_each(|node| self.directory.mark_unheard(&node.id))
+    }
+
+    /// Updates the directory's other files after a new bundle was signed, and removes the marker [`UNFINISHED`].
+    fn finish_change(&self, old: Option<&Plan>, plan: &Plan) -> Result<(), FileError> {
+        let directory = self.directory;
+        // The new bundle includes the revocations of the amendment.
         let amended = directory.path(AMENDED);
         if amended.exists() {
             glocal_files::remove(&amended).map_err(FileError::at(&amended))?;
         }
+
         // A broker that this change adds cannot have joined yet.
-        directory.note_restore(old.as_ref().unwrap_or(&plan))?;
-        directory.renew_stamp(old.as_ref().unwrap_or(&plan))?;
-        self.write_own_addresses(&plan)?;
-        for gone in old.iter().flat_map(|old| &old.nodes).filter(|node| plan.node(&node.id).is_none()) {
-            reports::forget(directory, &gone.id);
+        directory.note_restore(old.unwrap_or(plan))?;
+        directory.renew_stamp(old.unwrap_or(plan))?;
+        self.write_own_addresses(plan)?;
+        for removed in old.iter().flat_map(|old| &old.nodes).filter(|node| plan.node(&node.id).is_none()) {
+            reports::forget(directory, &removed.id);
         }
+
         let marker = directory.path(UNFINISHED);
-        glocal_files::remove(&marker).map_err(FileError::at(&marker))?;
-        record.finish()?;
-        Ok(Changed { plan, applied, events, revokes })
+        glocal_files::remove(&marker).map_err(FileError::at(&marker))
     }
 
     /// Checks a change against the directory, and returns the inputs of its apply. It writes nothing.
@@ -418,6 +431,7 @@ impl DirectoryLock<'_> {
         // An interrupted change was checked at its start, and must not stop the renewal that completes it.
         consent.is_complete |= new_text.is_none() && directory.is_unfinished();
         consent.is_urgent |= new_text.is_none() || is_repair;
+        // Version 0 is below every bundle, and so means that the operator has named no newer one.
         let above = above.unwrap_or(Above::Version(0));
         let old = if directory.exists() { Some(directory.applied()?) } else { None };
         let (plan, text) = match new_text {
@@ -443,6 +457,7 @@ impl DirectoryLock<'_> {
         }
         let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
         consent.is_urgent |= revokes;
+        // Collect all revocations that the new bundle must have.
         let items = directory.describe(&text, &revocations, &rotate);
         // The extra second also covers certificates that are issued in the current second.
         removed.add(gone, UnixTime(now().0 + 1));

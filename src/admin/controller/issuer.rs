@@ -138,6 +138,7 @@ impl Issuer<'_> {
             return glocal_core::access::identity::leaf_name(leaf).map_err(Refusal::of_certificate);
         }
         let facts = glocal_core::access::identity::certificate_facts(leaf).map_err(Refusal::of_certificate)?;
+        // An expired certificate may be renewed, so it is verified for a time at which it was valid.
         let while_valid = self.now.max(facts.not_before).min(facts.not_after);
         let roots = read_roots(&self.directory.path("root/root.pem"))?;
         let verified = glocal_pki::verify(&roots, &[leaf.clone(), ca.der().clone()], Usage::Client, while_valid);
@@ -195,6 +196,7 @@ impl Issuer<'_> {
         })
     }
 
+    /// Signs a leaf, and refuses it unless the bundle would admit it.
     fn sign(
         &self,
         ca: &Ca,

@@ -95,6 +95,7 @@ pub fn opaque_id() -> Result<TenantId, PkiError> {
 
 /// Returns random letters of base32.
 fn letters<const N: usize>() -> Result<String, PkiError> {
+    // The alphabet of RFC 4648 has 26 letters, followed by the digits 2 to 7.
     let letter = |byte: u8| match byte % 32 {
         low @ 0..26 => char::from(b'a' + low),
         high => char::from(b'2' + (high - 26)),

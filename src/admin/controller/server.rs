@@ -97,6 +97,7 @@ pub(crate) struct Controller {
     listings: Arc<Semaphore>,
 }
 
+/// The last plan that was read.
 #[derive(Debug)]
 struct KnownPlan {
     /// Inode and modification time of the plan's file. Every apply replaces the file.
@@ -231,27 +232,28 @@ async fn serve(controller: Arc<Controller>, listener: TcpListener, tls: TlsAccep
     tokio::spawn(single_port::serve(context.clone(), listener));
     while let Some((stream, remote)) = context.ports.arrivals.enrolments.next(&context.stop).await {
         match handshakes.enter(remote, ENROLL_CONNECTIONS_MAX).await {
-            Some(place) => drop(tokio::spawn(connection(Arc::clone(&controller), stream, tls.clone(), place))),
+            Some(slot) => drop(tokio::spawn(connection(Arc::clone(&controller), stream, tls.clone(), slot))),
             None => context.controller.enrolment.refused.add(1),
         }
     }
 }
 
-async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcceptor, place: Box<HandshakeSlot>) {
+/// Makes the TLS handshake of one connection, and serves its requests.
+async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcceptor, slot: Box<HandshakeSlot>) {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let handshake = async {
         stream.set_nodelay(true)?;
         stream.peek(&mut [0]).await?;
-        place.on_data();
+        slot.on_data();
         let accepted = tls.accept(stream).await;
-        accepted.inspect_err(|error| controller.context.trust().refusals().log_incompatible(error, place.remote()))
+        accepted.inspect_err(|error| controller.context.trust().refusals().log_incompatible(error, slot.remote()))
     };
-    let Ok(Ok(stream)) = place.step(timeout, handshake).await else {
+    let Ok(Ok(stream)) = slot.step(timeout, handshake).await else {
         return controller.context.controller.enrolment.refused.add(1);
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let peer = Arc::new(Caller {
-        remote: place.remote(),
+        remote: slot.remote(),
         chain,
         known: CancellationToken::new(),
         replaced: CancellationToken::new(),
@@ -277,10 +279,12 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
     builder.max_buf_size(ENROLL_HEAD_BYTES_MAX);
     let mut http = pin!(builder.serve_connection(TokioIo::new(stream), service));
 
-    match place.step(timeout, peer.known.run_until_cancelled(http.as_mut())).await {
+    match slot.step(timeout, peer.known.run_until_cancelled(http.as_mut())).await {
+        // The connection has closed normally.
         Ok(Some(Ok(()))) => {}
+        // The peer is authenticated, and no longer needs its slot.
         Ok(None) => {
-            drop(place);
+            drop(slot);
             // A peer that has disconnected or is too slow needs no response. A replaced request is polled once more, so
             // that it can send the reason for closing.
             let idle = async { while tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.kept.notified()).await.is_ok() {} };
@@ -293,6 +297,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
     }
 }
 
+/// Passes a request to its handler. Counts and logs a refusal.
 async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request<Incoming>) -> Response {
     if let Err(error) = check_plain_head(&request) {
         controller.context.controller.enrolment.refused.add(1);

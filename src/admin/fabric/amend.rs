@@ -59,6 +59,7 @@ impl Amendment {
         for entry in &base.head().sections {
             let Some((listed, is_newest)) = by_lineage.section_for(entry) else { continue };
             let new = added.of_agents.get(&listed.tenant);
+            // A section whose listed version is unknown stays missing, unless it must get a revocation.
             if !is_newest && new.is_none() {
                 continue;
             }
@@ -118,6 +119,7 @@ impl Amendment {
         self.head.issued = now;
         self.head.expires = UnixTime(now.0.saturating_add(validity));
         self.head.version = self.head.version.saturating_add(1);
+        // Versions of that form are reserved for the operator's bundles.
         self.head.version += u64::from(is_operator_version(self.head.version));
         let head = encode_head(&self.head).map_err(BundleFileError::Codec)?;
         let signature = key.sign(&head).map_err(PkiError::Certificate)?;

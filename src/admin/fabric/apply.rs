@@ -238,6 +238,7 @@ struct Item {
     write: Option<Write>,
 }
 
+/// Contents and permissions of a file to write.
 struct Write {
     bytes: Vec<u8>,
     mode: u32,

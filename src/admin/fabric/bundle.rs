@@ -81,38 +81,7 @@ impl Contents {
         salt: &[u8],
         (homes, stores): (&Homes, &Stores),
     ) -> Result<Self, BundleFileError> {
-        let mut head = Head::empty(plan.fabric.clone(), UnixTime(0), UnixTime(1));
-        head.epoch = keys.epoch;
-        head.roots.clone_from(&keys.roots);
-        head.max_payload_bytes = plan.max_payload_bytes;
-        head.resigner.clone_from(&plan.resigner);
-        head.superusers = plan.superusers.clone();
-        head.superusers.sort_unstable();
-        head.nodes = plan
-            .nodes
-            .iter()
-            .map(|node| NodeEntry {
-                node: node.id.clone(),
-                tenant: plan.operator.clone(),
-                issuers: keys.keys_of(node.id.region()).collect(),
-                clients: ClientAddresses {
-                    nats: node.client_address(Listener::Nats),
-                    nats_ws: node.client_address(Listener::NatsWs),
-                },
-            })
-            .collect();
-        head.nodes.sort_by(|x, y| x.node.cmp(&y.node));
-        head.edges = plan
-            .edges
-            .iter()
-            .map(|edge| {
-                let a = edge.dial.clone().min(edge.accept.clone());
-                let b = edge.dial.clone().max(edge.accept.clone());
-                EdgeEntry { name: edge.name.clone(), a, b }
-            })
-            .collect();
-        head.edges.sort_by(|x, y| x.name.cmp(&y.name));
-        head.revocations = revocations(plan, &plan.operator, keys);
+        let head = planned_head(plan, keys);
         let carried = carried(plan);
         let grace_periods = plan.grace_periods_by_tenant();
         let section = |tenant: &TenantPlan| {
@@ -138,10 +107,15 @@ impl Contents {
         Ok(contents)
     }
 
+    /// Replaces the sections, and lists their digests in the head.
     fn list(&mut self, sections: Vec<Section>) -> Result<(), BundleFileError> {
         self.sections = sections.iter().map(encode_section).collect::<Result<_, _>>()?;
         self.head.list(self.sections.iter().map(|bytes| glocal_pki::sha256(bytes)).zip(&sections));
         Ok(())
+    }
+
+    fn decoded_sections(&self) -> Result<Vec<Section>, BundleCodecError> {
+        self.sections.iter().map(|bytes| decode_section(bytes)).collect()
     }
 
     /// Records in each section the tenants that reuse the name of a removed tenant, each with the time of that removal.
@@ -149,7 +123,7 @@ impl Contents {
         if successors.is_empty() {
             return Ok(());
         }
-        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        let mut sections = self.decoded_sections()?;
         for section in &mut sections {
             section.set_successors(successors);
         }
@@ -164,7 +138,7 @@ impl Contents {
         is_gone: impl Fn(&TenantId) -> bool,
     ) -> Result<KeptParts, BundleFileError> {
         let mut result = KeptParts::default();
-        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        let mut sections = self.decoded_sections()?;
         for planned in sections.iter_mut().filter(|section| !section.administrators.agents.is_empty()) {
             let Some(held) = changed.newest(planned, false) else {
                 if let Some(former) = changed.newest(planned, true) {
@@ -195,7 +169,7 @@ impl Contents {
     /// Adds revocations. Revocations for tenants without a section are ignored.
     pub(crate) fn revoke(&mut self, added: &Revocations) -> Result<(), BundleFileError> {
         merge(&mut self.head.revocations, &added.of_brokers);
-        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        let mut sections = self.decoded_sections()?;
         for section in &mut sections {
             if let Some(added) = added.of_agents.get(&section.tenant) {
                 merge(&mut section.revocations, added);
@@ -206,7 +180,7 @@ impl Contents {
 
     /// Pauses sites, each given with its tenant.
     pub(crate) fn pause(&mut self, sites: &[(TenantId, SiteName)], end: UnixTime) -> Result<(), BundleFileError> {
-        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        let mut sections = self.decoded_sections()?;
         for section in &mut sections {
             let of_tenant = sites.iter().filter(|(tenant, _)| *tenant == section.tenant);
             let paused: Vec<_> = of_tenant.map(|(_, site)| site).collect();
@@ -229,7 +203,7 @@ impl Contents {
 
     /// Gives the sealed tenants their keys.
     pub(crate) fn seal(&mut self, sealings: &BTreeMap<TenantId, Sealing>) -> Result<(), BundleFileError> {
-        let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
+        let mut sections = self.decoded_sections()?;
         for section in &mut sections {
             if let Some(sealing) = sealings.get(&section.tenant) {
                 section.set_sealing(sealing);
@@ -265,6 +239,46 @@ impl Contents {
         Bundle::assemble(self.head, decode_sections(&envelope)?)?;
         Ok(envelope)
     }
+}
+
+/// Builds the head for a plan, still without sections. Its version and dates are set when it is signed.
+fn planned_head(plan: &Plan, keys: &Issuers) -> Head {
+    let mut head = Head::empty(plan.fabric.clone(), UnixTime(0), UnixTime(1));
+    head.epoch = keys.epoch;
+    head.roots.clone_from(&keys.roots);
+    head.max_payload_bytes = plan.max_payload_bytes;
+    head.resigner.clone_from(&plan.resigner);
+    head.superusers = plan.superusers.clone();
+    head.superusers.sort_unstable();
+
+    head.nodes = plan
+        .nodes
+        .iter()
+        .map(|node| NodeEntry {
+            node: node.id.clone(),
+            tenant: plan.operator.clone(),
+            issuers: keys.keys_of(node.id.region()).collect(),
+            clients: ClientAddresses {
+                nats: node.client_address(Listener::Nats),
+                nats_ws: node.client_address(Listener::NatsWs),
+            },
+        })
+        .collect();
+    head.nodes.sort_by(|x, y| x.node.cmp(&y.node));
+
+    head.edges = plan
+        .edges
+        .iter()
+        .map(|edge| {
+            let a = edge.dial.clone().min(edge.accept.clone());
+            let b = edge.dial.clone().max(edge.accept.clone());
+            EdgeEntry { name: edge.name.clone(), a, b }
+        })
+        .collect();
+    head.edges.sort_by(|x, y| x.name.cmp(&y.name));
+
+    head.revocations = revocations(plan, &plan.operator, keys);
+    head
 }
 
 /// Revocations from sources other than the plan.
@@ -394,6 +408,7 @@ fn carried(plan: &Plan) -> BTreeMap<&TenantId, Vec<&Label>> {
     carried
 }
 
+/// Builds a tenant's section, without its sites, grace periods and generations. `edges` carry the tenant.
 fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: &Issuers, salt: &[u8]) -> Section {
     let id = &tenant.id;
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, salt), id.as_str().as_bytes());
@@ -408,8 +423,10 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section.administrators.agents.clone_from(&tenant.administrators);
     if tenant.has_region_cas() {
         let regions: BTreeSet<_> = tenant.regions.iter().collect();
-        let cas = || keys.regions.iter().filter(|(region, _)| regions.contains(region));
-        let cas = || cas().flat_map(|(region, cas)| cas.iter().map(move |(key, der)| (region, *key, der)));
+        let cas = || {
+            let of_regions = keys.regions.iter().filter(|(region, _)| regions.contains(region));
+            of_regions.flat_map(|(region, cas)| cas.iter().map(move |(key, der)| (region, *key, der)))
+        };
         section.issuers = cas().map(|(region, key, _)| IssuerEntry { key, regions: vec![region.clone()] }).collect();
         if plan.has_devices(tenant) {
             section.set_region_cas(cas().map(|(region, _, der)| (region, der.as_ref())));

@@ -81,6 +81,7 @@ fn overlap(section: &Section, regions: &[Label], rule: &AgentRule) -> Option<Str
         is_of_other_site && Allowance::of(other, place).is_some_and(|theirs| theirs.intersects(allowance))
     };
     let subjects = allowance.to_string();
+    // `{agent}` as the first token lets a client write every subject.
     let is_unbounded = subjects == "*.>";
     let mut allowing = section.rules.iter().filter(|other| !other.deny && !other.is_for_replies());
     if is_unbounded || allowing.any(is_reached) { Some(format!("'{subjects}' in {region}")) } else { None }

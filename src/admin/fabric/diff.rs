@@ -109,7 +109,7 @@ fn tenants(
 
 /// Appends the differences between two versions of a tenant's section.
 pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
-    // The nonce is secret, so it is not shown. The function `extensions` compares the sites and the extensions.
+    // The nonce is secret, so it is not shown. The sites and the extensions have their own function.
     let Section {
         tenant,
         nonce: _,
@@ -161,10 +161,10 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
     };
     changed(lines, &format!("{tenant}: confine_sites"), &confined(before), &confined(after));
     set(lines, &format!("{tenant}: rule"), &listed_rules(&before.rules), &listed_rules(rules));
-    let came = revoked.iter().filter(|revocation| !before.revocations.contains(revocation)).count();
-    let went = before.revocations.iter().filter(|revocation| !revoked.contains(revocation)).count();
-    if came + went > 0 {
-        lines.push(format!("~ {tenant}: revocations: {came} came, {went} went"));
+    let added = revoked.iter().filter(|revocation| !before.revocations.contains(revocation)).count();
+    let removed = before.revocations.iter().filter(|revocation| !revoked.contains(revocation)).count();
+    if added + removed > 0 {
+        lines.push(format!("~ {tenant}: revocations: {added} came, {removed} went"));
         revocations(lines, &format!("{tenant}: revocation"), &before.revocations, revoked);
     }
 }
@@ -175,6 +175,7 @@ fn listed_rules(rules: &[AgentRule]) -> Vec<&AgentRule> {
     rules.iter().filter(|rule| !(rule.is_confining() || is_closed && rule.is_closing())).collect()
 }
 
+/// Appends the differences between the sites and the extensions of two sections. `tenant` begins each line.
 fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &Section) {
     let cas = |section: &Section| -> Vec<String> {
         let text = |ca: Certificate| {
@@ -247,6 +248,7 @@ fn revocations(lines: &mut Vec<String>, what: &str, before: &[Revocation], after
     set(lines, what, &texts(before), &texts(after));
 }
 
+/// Returns the traffic settings of a section's edges and lines, in words.
 fn traffic(section: &Section) -> BTreeMap<String, String> {
     let ends = section.edge_traffic().into_iter();
     let ends = ends.map(|((edge, broker), traffic)| (format!("{broker} on edge {edge}"), traffic.to_string()));

@@ -83,6 +83,7 @@ pub(crate) fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
 pub(crate) fn state_lines_up_to(file: &[u8], known: u64) -> Result<Vec<(usize, String)>, String> {
     let text = String::from_utf8_lossy(file);
     let rest = format::after_version_line(&text, known).map_err(too_new)?;
-    let first = if rest.len() < text.len() { 2 } else { 1 };
-    Ok((first..).zip(rest.lines().map(str::to_owned)).collect())
+    let has_version_line = rest.len() < text.len();
+    let first_number = if has_version_line { 2 } else { 1 };
+    Ok((first_number..).zip(rest.lines().map(str::to_owned)).collect())
 }

@@ -42,6 +42,7 @@ fn warning(owner: &str, key: &str, former: &str, new: &str, effect: &str) -> Str
     )
 }
 
+/// Returns the address that the first release would have chosen for an edge.
 fn former_address(plan: &Plan, edge: &EdgePlan) -> Option<String> {
     let accept = plan.nodes.iter().find(|node| node.id == edge.accept)?;
     let host = if plan.omitted.listen.contains(&accept.id) {

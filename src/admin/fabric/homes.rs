@@ -16,6 +16,8 @@ use crate::stores::{Stores, parse_home};
 
 /// Version of a file that names a cell.
 const WITH_CELLS: u64 = 2;
+/// Generation of a tenant's first home.
+const FIRST_GENERATION: u32 = 1;
 
 /// Last home of each tenant.
 #[derive(Clone, Default)]
@@ -80,7 +82,7 @@ impl Homes {
         for tenant in &plan.tenants {
             let id = &tenant.id;
             if let Some(StreamTerms { home, .. }) = &tenant.streams {
-                let first = || Last { home: home.clone(), generation: 1 };
+                let first = || Last { home: home.clone(), generation: FIRST_GENERATION };
                 let Last { home: last, generation } = self.0.entry(id.clone()).or_insert_with(first);
                 if !last.has_store_of(home) {
                     notes.push(format!(
@@ -89,6 +91,7 @@ impl Homes {
                         place(last),
                         place(home)
                     ));
+                    // The new generation must also exceed that of any earlier store on the new broker.
                     let (former, site) = stores.of(id).last_at(home).unwrap_or_default();
                     if let Some(site) = site {
                         notes.push(format!(
@@ -114,6 +117,6 @@ impl Homes {
     }
 
     pub(crate) fn generation(&self, tenant: &TenantId) -> u32 {
-        self.0.get(tenant).map_or(1, |last| last.generation)
+        self.0.get(tenant).map_or(FIRST_GENERATION, |last| last.generation)
     }
 }

@@ -20,6 +20,10 @@ const OBJECT_BYTES: usize = 700;
 const LIST_BYTES: usize = 160;
 /// Estimated memory of each further member or element, in bytes.
 const ITEM_BYTES: usize = 100;
+/// Maximum length of a parser's error message, in characters. The message may quote a long value.
+const ERROR_CHARS_MAX: usize = 300;
+/// Number of hexadecimal digits in a `\u` escape.
+const ESCAPE_DIGITS: usize = 4;
 
 /// Parses JSON, unless the parsed values would take more than `memory_bytes_max`.
 pub(crate) fn parse<T: DeserializeOwned>(text: &[u8], memory_bytes_max: usize) -> std::result::Result<T, String> {
@@ -27,7 +31,7 @@ pub(crate) fn parse<T: DeserializeOwned>(text: &[u8], memory_bytes_max: usize) -
     if text.len().saturating_mul(OBJECT_BYTES) > memory_bytes_max && exceeds(text, memory_bytes_max) {
         return Err("it has more contents than an export writes".to_owned());
     }
-    serde_json::from_slice(text).map_err(|error| error.to_string().chars().take(300).collect())
+    serde_json::from_slice(text).map_err(|error| error.to_string().chars().take(ERROR_CHARS_MAX).collect())
 }
 
 /// Returns true if the estimated memory of the parsed text exceeds the limit.
@@ -41,9 +45,10 @@ fn exceeds(text: &[u8], memory_bytes_max: usize) -> bool {
                 0
             }
             (b'\\', true) => {
-                // An export escapes only single-byte characters. Other `\u` escapes can decode to three bytes.
+                // An escape counts as one byte, because an export escapes only single-byte characters. In other files,
+                // a `\u` escape can decode to three bytes.
                 if bytes.next() == Some(&b'u') {
-                    bytes.nth(3);
+                    bytes.nth(ESCAPE_DIGITS - 1);
                 }
                 1
             }
@@ -83,6 +88,7 @@ pub(crate) fn write(folder: &Folder, name: &str, value: &impl Serialize) -> Resu
     folder.finish(&draft, name)
 }
 
+/// Formats a time according to RFC 3339.
 pub(crate) fn time_text(time: SystemTime) -> String {
     OffsetDateTime::from(time).format(&Rfc3339).unwrap_or_default()
 }

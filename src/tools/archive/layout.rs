@@ -21,6 +21,7 @@ const VERSION: u64 = 2;
 pub(crate) const NAMELESS_BUCKET: &str = "KV_";
 const NEW_DIRECTORY: &str = "choose a new or empty directory";
 
+/// An open export directory, with its table of contents.
 pub(crate) struct Layout {
     root: Folder,
     pub(crate) contents: Contents,
@@ -48,7 +49,7 @@ pub(crate) struct Values {
     names: Names,
 }
 
-/// Directory with the facts of each object.
+/// Directory with the metadata file ([`Facts`]) of each object.
 pub(crate) struct AllFacts(Values);
 
 impl Layout {
@@ -87,6 +88,7 @@ impl Layout {
         Ok(Self { root, contents })
     }
 
+    /// Opens an existing export. Refuses one whose format is newer than [`VERSION`].
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let file = directory.join(CONTENTS);
         let hint =
@@ -108,6 +110,7 @@ impl Layout {
         Ok(Self { root, contents })
     }
 
+    /// Returns true if this export has the defect that [`NAMELESS_BUCKET`] describes.
     pub(crate) fn has_nameless_bucket(&self) -> bool {
         self.contents.format == format::FIRST && self.contents.streams.iter().any(|name| name == NAMELESS_BUCKET)
     }
@@ -157,15 +160,16 @@ impl Files {
         [".json", List::Messages.suffix()].map(|suffix| names.of(bucket) + suffix)
     }
 
+    /// Reads the stream's description. Returns `None` if the file is missing.
     pub(crate) fn description(&self) -> Result<Option<Description>> {
         let Some(description) = json::read::<Description>(&self.folder, &self.name(".json"))? else { return Ok(None) };
         // An import clones these values several times, so their size is limited.
         let is_large = |value: &Value| value.to_string().len() > EXPORT_CONFIG_BYTES_MAX;
-        let of_consumers = description
+        let consumer_values = description
             .consumers
             .iter()
-            .flat_map(|one| one.place.iter().map(|place| &place.position).chain([&one.config]));
-        if of_consumers.chain([&description.config, &description.state]).any(is_large) {
+            .flat_map(|consumer| consumer.place.iter().map(|place| &place.position).chain([&consumer.config]));
+        if consumer_values.chain([&description.config, &description.state]).any(is_large) {
             let flaw = format!("it has settings of more than {EXPORT_CONFIG_BYTES_MAX} bytes");
             return Err(ArchiveError::damaged(&self.path(".json"), flaw));
         }

@@ -93,11 +93,15 @@ impl Line {
             Some(encoded) => decode("headers_base64", encoded)?,
             None => block_of(&headers).ok_or("a header has a line break, or a colon in its name")?,
         };
-        let time = OffsetDateTime::parse(&time, &Rfc3339).ok();
-        let ns = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos()).ok());
-        let ns = ns.ok_or("the time is not one like 2026-11-30T12:00:00Z")?;
+        let ns = parse_unix_ns(&time).ok_or("the time is not one like 2026-11-30T12:00:00Z")?;
         Ok((Message { seq, ns, subject: subject.into(), headers: headers.into(), payload: payload.into() }, payload_in))
     }
+}
+
+/// Parses an RFC 3339 time into nanoseconds since 1970.
+fn parse_unix_ns(text: &str) -> Option<u64> {
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    u64::try_from(time.unix_timestamp_nanos()).ok()
 }
 
 /// Encodes headers as a NATS header block. Returns `None` if a header has a line break, or a colon in its name.
@@ -157,6 +161,7 @@ impl Lines {
 
     /// Parses the next line that is not empty.
     pub(crate) fn next_item<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
+        // Skipped empty lines count towards the limit, so that the work of one call is limited too.
         let end = self.read_bytes + EXPORT_LINE_BYTES_MAX;
         let mut line = Vec::new();
         loop {
@@ -169,6 +174,7 @@ impl Lines {
             }
             match line[..] {
                 [] => return Ok(None),
+                // These are the byte order marks of UTF-16.
                 [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => return Err(self.damaged("the file is UTF-16; save it as UTF-8")),
                 _ => {}
             }

@@ -7,6 +7,10 @@ use glocal_core::text::hex;
 
 /// Length above which a file name is truncated, in bytes. File systems allow 255, and suffixes need some of them.
 const NAME_BYTES: usize = 160;
+/// Length of the hash in a truncated name, in bytes before hexadecimal encoding.
+const HASH_BYTES: usize = 16;
+/// Length of the prefix that a truncated name keeps, in bytes. It leaves space for `~` and the hash.
+const TRUNCATED_BYTES: usize = 120;
 
 /// Kind of a stream, by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,9 +71,9 @@ impl Names {
             }
         }
         if text.len() > NAME_BYTES {
-            // A hash of the full name keeps truncated names distinct. Its 32 digits and the `~` fit into the 40 bytes.
-            text.truncate(NAME_BYTES - 40);
-            text = format!("{text}~{}", hex(glocal_pki::sha256(name.as_bytes()).get(..16).unwrap_or_default()));
+            // A hash of the full name keeps truncated names distinct.
+            text.truncate(TRUNCATED_BYTES);
+            text = format!("{text}~{}", hex(glocal_pki::sha256(name.as_bytes()).get(..HASH_BYTES).unwrap_or_default()));
         }
         text
     }

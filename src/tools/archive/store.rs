@@ -36,7 +36,8 @@ pub struct Store<'s> {
 }
 
 impl Store<'_> {
-    /// Sends a request, and retries it for as long as the host chooses to wait out an outage.
+    /// Sends a request, and retries it for as long as the host chooses to wait out an outage. An error names `about`,
+    /// the stream or object of the request.
     pub(crate) async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, StreamError>>,

@@ -5,7 +5,7 @@
 //! part    length u8 · name · (length u32 · bytes) … · END or ABANDONED
 //! ```
 //!
-//! The framing needs no protection: every part is authenticated, and the list names them all.
+//! The framing needs no protection: every part is authenticated, and the backup's last part lists all the others.
 
 use std::io::{self, ErrorKind, Read, Write};
 

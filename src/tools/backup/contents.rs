@@ -85,6 +85,7 @@ impl Contents {
         self.paths.iter().find(|(known, _)| known == key).map(|(_, place)| place)
     }
 
+    /// Encrypts and writes the part under a new random id. Fails if it exceeds [`BACKUP_FILES_BYTES_MAX`].
     pub(crate) fn write(&self, out: &mut dyn Write, key: &Keys) -> Result<()> {
         let manifest = serde_json::to_vec(self).map_err(BackupError::other)?;
         let mut plain = u32::try_from(manifest.len()).map_err(BackupError::other)?.to_be_bytes().to_vec();
@@ -101,6 +102,7 @@ impl Contents {
         Ok(out.write_all(&sealed)?)
     }
 
+    /// Reads, decrypts and decodes the part.
     pub(crate) fn read(input: &mut dyn Read, key: &Keys) -> Result<Self> {
         let bytes = glocal_files::read_start(input, BACKUP_FILES_BYTES_MAX + START_BYTES as u64)?;
         let damaged = || BackupError::PartDamaged(FILES);
@@ -114,6 +116,7 @@ impl Contents {
         Ok(Self { id, ..contents })
     }
 
+    /// Decodes the decrypted value. Returns `None` if it is malformed, or if a path could leave its directory.
     fn decode(mut plain: Bytes) -> Option<Self> {
         let length = plain.try_get_u32().ok()? as usize;
         let mut take = |length: usize| if length <= plain.len() { Some(plain.split_to(length)) } else { None };

@@ -23,17 +23,18 @@ pub fn check_disk(directory: &Path, state: &Path) -> Result<()> {
     let remembered = as_owner(state, || Ok(std::fs::read_to_string(state.join(LAST_DISK)).ok()))?;
     let remembered = remembered.map(|text| PathBuf::from(text.trim_end_matches('\n')));
     let mounted = mount_points("/proc/self/mounts");
+    // The list of mounts may be unreadable, so a directory at which the device changes also counts as mounted.
     let is_missing = |point: &&PathBuf| {
         directory.starts_with(point) && !mounted.contains(point) && device_root(point).as_ref() != Some(point)
     };
     // Without the list of mounts, a bind mount would look missing.
     let listed = if mounted.is_empty() { Vec::new() } else { mount_points("/etc/fstab") };
-    let (point, other_way) = match (listed.iter().find(is_missing), remembered.iter().find(is_missing)) {
+    let (point, remedy) = match (listed.iter().find(is_missing), remembered.iter().find(is_missing)) {
         (Some(point), _) => (point, "take it out of /etc/fstab".to_owned()),
         (None, Some(point)) => (point, format!("delete {}", quoted_path(&state.join(LAST_DISK)))),
         (None, None) => return Ok(()),
     };
-    Err(BackupError::NotMounted { point: point.clone(), other_way })
+    Err(BackupError::NotMounted { point: point.clone(), other_way: remedy })
 }
 
 /// Records the mount point of a finished backup.
@@ -60,8 +61,12 @@ fn real(path: &Path) -> PathBuf {
 /// Returns the second column of a table in the form of fstab(5), without the root.
 fn mount_points(table: &str) -> Vec<PathBuf> {
     let text = std::fs::read_to_string(table).unwrap_or_default();
-    let rows = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let points = rows.filter_map(|line| line.split_whitespace().nth(1)).filter(|point| point.starts_with('/'));
-    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
-    points.filter(|point| point.parent().is_some()).collect()
+    text.lines()
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .filter_map(|line| line.split_whitespace().nth(1))
+        .filter(|point| point.starts_with('/'))
+        // The table writes a space as an octal escape.
+        .map(|point| PathBuf::from(point.replace("\\040", " ")))
+        .filter(|point| point.parent().is_some())
+        .collect()
 }

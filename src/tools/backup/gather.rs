@@ -26,6 +26,8 @@ use crate::{RESTORED, proxies, root_key};
 
 /// Maximum total size of the usage records in a backup, in bytes. The newest records have priority.
 const USAGE_BACKUP_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Bit of a file's mode that lets every user read it.
+const WORLD_READABLE: u32 = 0o004;
 
 /// Setting that names the file with the store's master key.
 pub(crate) const MASTER_KEY: &str = "stream_key_file";
@@ -51,25 +53,7 @@ pub(crate) fn gather(
         (None, None) => Vec::new(),
     };
 
-    let mut paths = Vec::new();
-    for (key, path) in &inventory.paths {
-        let place = match key.as_str() {
-            "ready_file" => continue,
-            "state_dir" => Location::State(PathBuf::new()),
-            "fabric_dir" => Location::State(FABRIC.into()),
-            // A restored store gets a new master key.
-            MASTER_KEY if inventory.database.is_none() => found.place(&resolved(path)),
-            _ => found.add(&resolved(path)).map_err(|source| BackupError::SaveNamed {
-                key: key.clone(),
-                path: path.clone(),
-                source,
-            })?,
-        };
-        paths.push((key.clone(), place));
-    }
-    if inventory.database.is_some() && path_of(inventory, MASTER_KEY).is_none() {
-        found.add(&found.state.join(MASTER_KEY_FILE)).map_err(BackupError::SaveMasterKey)?;
-    }
+    let paths = found.add_configured(inventory)?;
     found.walk(&found.state.clone(), None)?;
     if let Some(fabric) = found.fabric.clone() {
         found.walk(&fabric, Some(BACKUP_DEPTH_MAX))?;
@@ -156,6 +140,30 @@ impl<'h> GatheredFiles<'h> {
             (None, None, Some(rest)) => Location::Config(rest.to_owned()),
             (None, None, None) => Location::Elsewhere(path.to_owned()),
         }
+    }
+
+    /// Adds the files that the broker's settings name, and a cell's master key. Returns each setting with its location.
+    fn add_configured(&mut self, inventory: &Inventory) -> Result<Vec<(String, Location)>> {
+        let mut paths = Vec::new();
+        for (key, path) in &inventory.paths {
+            let location = match key.as_str() {
+                "ready_file" => continue,
+                "state_dir" => Location::State(PathBuf::new()),
+                "fabric_dir" => Location::State(FABRIC.into()),
+                // A restored store gets a new master key.
+                MASTER_KEY if inventory.database.is_none() => self.place(&resolved(path)),
+                _ => self.add(&resolved(path)).map_err(|source| BackupError::SaveNamed {
+                    key: key.clone(),
+                    path: path.clone(),
+                    source,
+                })?,
+            };
+            paths.push((key.clone(), location));
+        }
+        if inventory.database.is_some() && path_of(inventory, MASTER_KEY).is_none() {
+            self.add(&self.state.join(MASTER_KEY_FILE)).map_err(BackupError::SaveMasterKey)?;
+        }
+        Ok(paths)
     }
 
     fn add(&mut self, path: &Path) -> std::io::Result<Location> {
@@ -301,7 +309,7 @@ fn is_transient(path: &Path, is_in_state: bool) -> bool {
 /// Reads a file. Returns true if it is world-readable, and its contents.
 fn read(path: &Path) -> std::io::Result<(bool, Bytes)> {
     let mut file = std::fs::File::open(path)?;
-    let is_public = file.metadata()?.permissions().mode() & 0o004 != 0;
+    let is_public = file.metadata()?.permissions().mode() & WORLD_READABLE != 0;
     let bytes = glocal_files::read_start(&mut file, BACKUP_FILES_BYTES_MAX)?;
     Ok((is_public, bytes.into()))
 }

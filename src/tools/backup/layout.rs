@@ -17,6 +17,8 @@ use crate::gather::{MASTER_KEY, MASTER_KEY_FILE};
 
 /// Subdirectory for the configuration's files, if the configuration is in `state_dir`. Both may have a `bundle.glocal`.
 const CONFIG_FILES: &str = "config";
+/// Number of hash bytes in the prefix that keeps file names distinct.
+const NAME_HASH_BYTES: usize = 4;
 
 /// Destinations of a backup's files.
 pub struct Layout<'c> {
@@ -47,27 +49,44 @@ impl<'c> Layout<'c> {
             }
             Location::Elsewhere(path) => beside.join(unique_name(path)),
         };
-        let files = contents.files.iter().map(|file| (path_of(&file.place), file));
-        let files = files.filter(|(path, file)| file.place != Location::Elsewhere(path.clone())).collect();
+        // A file that stays in place is not written.
+        let files = contents
+            .files
+            .iter()
+            .map(|file| (path_of(&file.place), file))
+            .filter(|(path, file)| file.place != Location::Elsewhere(path.clone()))
+            .collect();
 
+        // Rewrite only the settings that would not lead to the restored paths.
         let named = glocal_config::named(&contents.config, &config_file, &[], []).map_err(BackupError::other)?;
-        let named: BTreeMap<_, _> = named.paths.into_iter().collect();
-        let wanted = contents.paths.iter().map(|(key, place)| (key.clone(), path_of(place)));
-        let moved: BTreeMap<_, _> = wanted.filter(|(key, path)| named.get(key) != Some(path)).collect();
-        let mut config = contents.config.clone();
-        for (key, path) in &moved {
-            // A relative path lets the directory be moved.
-            let relative = path.strip_prefix(config_directory).unwrap_or(path);
-            let value = if relative.as_os_str().is_empty() { ".".to_owned() } else { relative.display().to_string() };
-            let set = if glocal_settings::has_pairs(&config_file) { set_in_pairs } else { set_in_toml };
-            config = set(&config, key, &value).ok_or_else(|| BackupError::Unsettable(key.clone()))?;
-        }
+        let configured: BTreeMap<_, _> = named.paths.into_iter().collect();
+        let restored = contents.paths.iter().map(|(key, place)| (key.clone(), path_of(place)));
+        let moved: BTreeMap<_, _> = restored.filter(|(key, path)| configured.get(key) != Some(path)).collect();
+        let config = set_paths(&contents.config, &config_file, config_directory, &moved)?;
         let master_key = match contents.place_of(MASTER_KEY) {
             Some(place) => path_of(place),
             None => state.join(MASTER_KEY_FILE),
         };
         Ok(Self { files, config_file, config, moved, master_key })
     }
+}
+
+/// Returns the configuration `text` with each setting of `paths` set to its path.
+fn set_paths(
+    text: &str,
+    config_file: &Path,
+    config_directory: &Path,
+    paths: &BTreeMap<String, PathBuf>,
+) -> Result<String> {
+    let set = if glocal_settings::has_pairs(config_file) { set_in_pairs } else { set_in_toml };
+    let mut config = text.to_owned();
+    for (key, path) in paths {
+        // A relative path lets the directory be moved.
+        let relative = path.strip_prefix(config_directory).unwrap_or(path);
+        let value = if relative.as_os_str().is_empty() { ".".to_owned() } else { relative.display().to_string() };
+        config = set(&config, key, &value).ok_or_else(|| BackupError::Unsettable(key.clone()))?;
+    }
+    Ok(config)
 }
 
 /// Returns true if a file exists with this content.
@@ -79,7 +98,11 @@ pub(crate) fn has_bytes(path: &Path, bytes: &[u8]) -> bool {
 /// Returns a file's name with a hash of its path as a prefix, because files in two directories may have the same name.
 fn unique_name(path: &Path) -> String {
     let hash = glocal_pki::sha256(path.as_os_str().as_encoded_bytes());
-    format!("{}-{}", hex(hash.get(..4).unwrap_or_default()), path.file_name().unwrap_or_default().display())
+    format!(
+        "{}-{}",
+        hex(hash.get(..NAME_HASH_BYTES).unwrap_or_default()),
+        path.file_name().unwrap_or_default().display()
+    )
 }
 
 /// For a setting `NAME_file`, returns the setting `NAME`, if that exists. A configuration may have only one of the two.

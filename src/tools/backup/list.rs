@@ -94,6 +94,7 @@ impl List {
         self.parts.iter().filter_map(|part| part.name.strip_suffix(EXPORT_SUFFIX)).collect()
     }
 
+    /// Encodes the list, and appends the line that authenticates it. Fails above [`BACKUP_LIST_BYTES_MAX`].
     pub(crate) fn encode(&self, key: &Keys) -> Result<String> {
         let text = format!("{MAGIC}{}", serde_json::to_string(self).map_err(BackupError::other)?);
         let seal = key.seal(text.as_bytes(), &[]).map_err(BackupError::other)?;
@@ -104,6 +105,7 @@ impl List {
         Ok(encoded)
     }
 
+    /// Reads a list, and authenticates it with `key`.
     pub(crate) fn read(mut input: impl Read, key: &Keys) -> Result<Self> {
         let bytes = glocal_files::read_start(&mut input, BACKUP_LIST_BYTES_MAX);
         let bytes = bytes.map_err(|error| BackupError::PartUnreadable(LIST.to_owned(), error))?;
@@ -113,6 +115,7 @@ impl List {
         let (text, seal) = lines.ok_or_else(damaged)?;
         let list = text.strip_prefix(MAGIC).and_then(|json| serde_json::from_str::<Self>(json).ok());
         let (list, seal) = list.zip(parse_hex(seal)).ok_or_else(damaged)?;
+        // The list is not encrypted, so the error for a wrong key can name the broker and the fabric.
         if !key.knows(&seal) {
             return Err(BackupError::OtherKey { broker: list.broker, fabric: list.fabric });
         }

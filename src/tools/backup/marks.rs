@@ -19,6 +19,7 @@ pub(crate) fn last_order(state: &Path) -> Option<i64> {
     read(state, LAST_ORDER)?.parse().ok()
 }
 
+/// Records the [`List::order`] of a backup, so that the next backup gets a higher one.
 pub(crate) fn note_order(state: &Path, list: &List, host: &dyn Host) {
     write(state, LAST_ORDER, &list.order.unwrap_or(list.created).to_string(), host);
 }
@@ -28,14 +29,14 @@ pub(crate) fn note_whole(state: &Path, list: &List, host: &dyn Host) {
     write(state, LAST_BACKUP_FILE, &list.created.to_string(), host);
 }
 
+/// Records the id of a backup that was written to a pipe, for [`confirm`].
 pub(crate) fn note_unconfirmed(state: &Path, list: &List, host: &dyn Host) {
     write(state, UNCONFIRMED, list.id(), host);
 }
 
 /// Records a verified backup as complete, if it is the last backup that this broker wrote to a pipe.
 pub fn confirm(state: &Path, list: &List, host: &dyn Host) {
-    let is_last = || last_order(state) == list.order;
-    if list.is_whole() && read(state, UNCONFIRMED).as_deref() == Some(list.id()) && is_last() {
+    if list.is_whole() && read(state, UNCONFIRMED).as_deref() == Some(list.id()) && last_order(state) == list.order {
         note_whole(state, list, host);
     }
 }

@@ -40,10 +40,7 @@ fn save(state: &Path, name: &str, old: Record) -> Option<Saved> {
 
     let records = state.join(DIRECTORY);
     let devices = records.join(old.devices);
-    let folders = devices.read_dir().ok()?.flatten().map(|entry| PathBuf::from(entry.file_name()));
-    let of_folders = folders.flat_map(|folder| [KEY, CERTIFICATE, ROOT, MARK].map(|file| folder.join(file)));
-    let present = of_folders.chain([BROKER_FILE.into()]).filter(|file| devices.join(file).is_file());
-    files.extend(present.map(|file| (devices.join(&file), new.devices.join(file))));
+    files.extend(device_files(&devices)?.into_iter().map(|file| (devices.join(&file), new.devices.join(file))));
 
     let below = |place: PathBuf| Path::new(DIRECTORY).join(place);
     Some(Saved {
@@ -53,16 +50,28 @@ fn save(state: &Path, name: &str, old: Record) -> Option<Saved> {
     })
 }
 
+/// Returns the files in a proxy's directory of devices, relative to it. Returns `None` if it cannot be listed.
+fn device_files(devices: &Path) -> Option<Vec<PathBuf>> {
+    let folders = devices.read_dir().ok()?.flatten().map(|entry| PathBuf::from(entry.file_name()));
+    let candidates = folders.flat_map(|folder| [KEY, CERTIFICATE, ROOT, MARK].map(|file| folder.join(file)));
+    Some(candidates.chain([BROKER_FILE.into()]).filter(|file| devices.join(file).is_file()).collect())
+}
+
 /// Returns the commands that start the restored proxies of a broker.
 #[must_use]
 pub fn proxy_commands(state: &Path) -> Vec<String> {
-    let command = |record: Record| {
-        let mut files = vec![("--logins", record.logins), ("--devices", record.devices)];
-        files.extend(record.tls.into_iter().flat_map(|(chain, key)| [("--tls-cert", chain), ("--tls-key", key)]));
-        let options = record.options.iter().map(shell_word);
-        let files =
-            files.into_iter().map(|(flag, file)| format!("{flag} {}", quoted_path(&state.join(DIRECTORY).join(file))));
-        format!("glocal proxy --dir {} {}", quoted_path(state), Vec::from_iter(options.chain(files)).join(" "))
-    };
-    proxies::below(state).into_iter().filter_map(|found| found.record).map(command).collect()
+    proxies::below(state)
+        .into_iter()
+        .filter_map(|found| found.record)
+        .map(|record| start_command(state, record))
+        .collect()
+}
+
+fn start_command(state: &Path, record: Record) -> String {
+    let mut files = vec![("--logins", record.logins), ("--devices", record.devices)];
+    files.extend(record.tls.into_iter().flat_map(|(chain, key)| [("--tls-cert", chain), ("--tls-key", key)]));
+    let options = record.options.iter().map(shell_word);
+    let file_options =
+        files.into_iter().map(|(flag, file)| format!("{flag} {}", quoted_path(&state.join(DIRECTORY).join(file))));
+    format!("glocal proxy --dir {} {}", quoted_path(state), Vec::from_iter(options.chain(file_options)).join(" "))
 }

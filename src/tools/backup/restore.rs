@@ -130,6 +130,7 @@ impl<'a> Backup<'a> {
         }
     }
 
+    /// Imports the export of each tenant into `store`, and returns the backup's list.
     fn import(&self, source: &mut Source<'_>, dir: &Path, store: &OfflineStore) -> Result<List> {
         let key = self.key;
         let list = source.read_exports(|stored, input| {
@@ -147,6 +148,7 @@ impl<'a> Backup<'a> {
         self.path != Path::new(PIPE) && (self.path.is_dir() || self.path.is_file())
     }
 
+    /// Opens the backup. `verb` names the step in the progress display.
     fn open(&self, verb: &'static str) -> Result<Source<'a>> {
         Source::open(&self.path, self.key, verb, self.host).map_err(|error| self.refused(error))
     }

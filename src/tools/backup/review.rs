@@ -44,6 +44,7 @@ impl Review {
     }
 }
 
+/// Returns the reasons why the restored broker may not start: errors in its configuration, and an expired bundle.
 fn problems(directory: &Directory, config_file: &Path, flag: &str) -> Vec<String> {
     let config = match Config::load(config_file, &[], []) {
         Ok(loaded) => loaded.config,
@@ -62,9 +63,11 @@ fn problems(directory: &Directory, config_file: &Path, flag: &str) -> Vec<String
     problems
 }
 
+/// Returns the tenants of the plan that no running broker other than the controller serves.
 fn unshared_tenants(directory: &Directory) -> Vec<String> {
     let Ok(plan) = directory.applied() else { return Vec::new() };
     let others = plan.nodes.iter().filter(|node| !node.is_controller());
+    // A broker that joins with a token counts only after it has reported to the controller.
     let running = others.filter(|node| !node.join || reports::read(directory, &node.id).is_some());
     let shared: BTreeSet<_> = running.flat_map(|node| tenants_of(&plan, &node.id)).collect();
     plan.tenants.iter().filter(|tenant| !shared.contains(&tenant.id)).map(|tenant| tenant.id.to_string()).collect()

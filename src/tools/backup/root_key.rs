@@ -31,6 +31,7 @@ pub(crate) fn is_in(path: &Path, bytes: &[u8], roots: &[CertificateDer<'_>]) -> 
     };
     let mut keys = text.split(BEGIN).skip(1).filter(|block| block.contains(KEY_LABEL));
     keys.any(|block| {
+        // The key may be indented, as in a YAML file.
         let lines: String = block.lines().flat_map(|line| [line.trim(), "\n"]).collect();
         block.contains("ENCRYPTED")
             || PrivateKeyDer::from_pem_slice(format!("{BEGIN}{lines}").as_bytes()).is_ok_and(fits)

@@ -27,6 +27,8 @@ use crate::{as_owner, disk, marks};
 const ATTEMPTS: u32 = 3;
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Interval at which a backup checks whether the name for the current second is free.
+const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One backup.
 pub struct Job<'a> {
@@ -67,7 +69,7 @@ impl Job<'_> {
         // The time in a backup's name has only whole seconds, so the command waits until the name is free.
         let mut created = now();
         while shelf.path_at(created).exists() {
-            std::thread::sleep(Duration::from_millis(100));
+            std::thread::sleep(NAME_POLL_INTERVAL);
             created = now();
         }
         let (draft, path) = (shelf.draft(), shelf.path_at(created));
@@ -147,6 +149,7 @@ impl Job<'_> {
         Ok(list)
     }
 
+    /// Exports one tenant, and records the result in `list`. A failure of the broker does not abort the backup.
     fn add_tenant(&self, tenant: &str, sink: &mut Sink, list: &mut List, progress: &dyn Progress) -> Result<()> {
         let id = TenantId::parse(tenant).map_err(BackupError::other)?;
         match self.export(sink, &id, progress) {
@@ -168,6 +171,7 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Writes the export of a tenant, and retries if the broker declines.
     fn export(&self, sink: &mut Sink, tenant: &TenantId, progress: &dyn Progress) -> Result<(Part, Exported)> {
         let name = format!("{tenant}{EXPORT_SUFFIX}");
         progress.describe(format!("saving {name}"));

@@ -163,6 +163,7 @@ impl Template {
         format!("glocal-{}@{name}.service", self.command)
     }
 
+    /// Reads the instances on this machine. Each has a file `<name>.conf` with its options.
     fn instances(self) -> Result<Instances> {
         let instance = |(file, options): (PathBuf, String)| {
             let name = file.to_str()?.strip_suffix(".conf")?;
@@ -243,6 +244,7 @@ fn warn_of_outside_files(host: &dyn Host) {
     }
 }
 
+/// Creates a file with exactly this `mode`, unless the path exists.
 fn write_missing(file: &Path, text: &str, mode: u32) -> Result<()> {
     if file.symlink_metadata().is_ok() {
         return Ok(());

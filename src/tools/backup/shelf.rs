@@ -107,8 +107,13 @@ impl BackupDirectory {
                     continue;
                 }
             };
-            let is_whole = older.is_whole() && List::of_directory(&path, key).is_ok();
-            if (&older.broker, &older.fabric) != (&list.broker, &list.fabric) || kept.admits(is_whole, keep) {
+            let is_complete = older.is_whole() && List::of_directory(&path, key).is_ok();
+            // Brokers with similar names, or from another fabric, can have the same prefix.
+            if (&older.broker, &older.fabric) != (&list.broker, &list.fabric) {
+                continue;
+            }
+            let is_kept = kept.admits(is_complete, keep);
+            if is_kept {
                 continue;
             }
             // The backup is renamed first, so that an interrupted deletion leaves no partial backup under a valid name.
@@ -152,6 +157,7 @@ fn time_in_name(time: UnixTime) -> String {
 /// Returns the time in the name of a backup.
 fn date_of(path: &Path) -> Option<i64> {
     let (_, time) = path.file_name()?.to_str()?.rsplit_once('-')?;
+    // The time has the form `YYYYMMDDThhmmssZ`.
     let part = |from: usize, length: usize| time.get(from..from + length);
     let [year, month, day] = [part(0, 4)?, part(4, 2)?, part(6, 2)?];
     let [hour, minute, second] = [part(9, 2)?, part(11, 2)?, part(13, 2)?];

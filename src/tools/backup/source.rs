@@ -28,6 +28,7 @@ pub struct Source<'k> {
     reader: Reader<'k>,
 }
 
+/// Position in the sequence of a backup's parts.
 struct Reader<'k> {
     key: &'k Keys,
     medium: Medium,
@@ -38,6 +39,7 @@ struct Reader<'k> {
     verb: &'static str,
 }
 
+/// Form in which a backup is stored.
 enum Medium {
     Directory(PathBuf, List),
     Stream(BufReader<Box<dyn Read + Send>>),
@@ -66,6 +68,7 @@ pub(crate) fn choose(path: &Path, key: &Keys, host: &dyn Host) -> Result<PathBuf
     }
     let mut ranked = last_made_first(backups.into_iter().map(|(_, path)| path).collect(), key).into_iter();
     let last = ranked.next().ok_or_else(|| BackupError::NoBackup(path.to_owned()))?;
+    // A name contains the date, so a greater name with a lower rank is suspicious.
     for other in ranked.filter(|other| other.path > last.path) {
         let doubt = if other.list.is_ok() { "was made earlier, with a wrong clock" } else { "cannot be read" };
         host.warn(&format!("'{}' has a later date, but {doubt}", other.path.display()));
@@ -139,6 +142,7 @@ impl Reader<'_> {
             progress.describe(format!("{verb} {name}"));
             let mut meter = Meter::new(input, &**progress);
             let result = visit(name, &mut meter)?;
+            // The comparison with the list needs the part's full size, even if `visit` stopped early.
             io::copy(&mut meter, &mut io::sink())?;
             parts.push(meter.into_part(name));
             Ok(Step::Part(result))
@@ -162,6 +166,7 @@ impl Reader<'_> {
     }
 }
 
+/// Checks the first line of a backup that is one byte stream.
 fn open_stream(input: Box<dyn Read + Send>) -> Result<Medium> {
     let mut input = BufReader::new(input);
     let start = glocal_files::read_start(&mut input, MAGIC.len() as u64)?;

@@ -86,6 +86,7 @@ fn occupied(dir: &Path, contents: &Contents, layout: &Layout<'_>, obstacle: &Pat
     }
 }
 
+/// Returns the contents of the file `restoring` for this backup.
 fn marker(contents: &Contents) -> String {
     format!("{}\n", contents.id)
 }
@@ -154,21 +155,13 @@ impl<'a> Target<'a> {
     pub(crate) fn finish(self, list: &List) -> Result<usize> {
         let Self { dir, contents, layout, .. } = self;
         let (inside, outside): (Vec<_>, Vec<_>) = layout.files.iter().partition(|(path, _)| path.starts_with(dir));
-        let ended = as_owner(dir, || {
+        let revoked_tokens = as_owner(dir, || {
             for (path, file) in inside {
                 write_unsynced(path, &file.bytes, file.public).at(BackupError::Write, path)?;
             }
             // A sync for each file would take minutes at a controller with many clients.
             rustix::fs::syncfs(File::open(dir)?).at(BackupError::Write, dir)?;
-            if !list.lacking.is_empty() {
-                let lacking = list.lacking.iter().filter_map(|tenant| TenantId::parse(tenant).ok());
-                missing_streams::note_lacking(dir, lacking).at(BackupError::Write, dir)?;
-            }
-            if list.is_whole() {
-                glocal_files::replace(&dir.join(LAST_BACKUP_FILE), format!("{}\n", list.created).as_bytes(), SECRET)?;
-            }
-            let order = list.order.unwrap_or(now().0.min(list.created));
-            glocal_files::replace(&dir.join(LAST_ORDER), format!("{order}\n").as_bytes(), SECRET)?;
+            record_backup(dir, list)?;
             // Unused tokens expire at the earlier of now and the backup's time, so they are invalid even if either
             // clock is wrong.
             let end = now().min(UnixTime(contents.created));
@@ -180,8 +173,23 @@ impl<'a> Target<'a> {
         }
         write_for_broker(dir, &layout.config_file, layout.config.as_bytes(), contents.config_public)?;
         as_owner(dir, || Ok(glocal_files::rename(&dir.join(RESTORING), &dir.join(RESTORED))?))?;
-        Ok(ended)
+        Ok(revoked_tokens)
     }
+}
+
+/// Records the tenants that the restored backup lacks, and its time and order, as if the broker had just made
+/// it.
+fn record_backup(dir: &Path, list: &List) -> Result<()> {
+    if !list.lacking.is_empty() {
+        let lacking = list.lacking.iter().filter_map(|tenant| TenantId::parse(tenant).ok());
+        missing_streams::note_lacking(dir, lacking).at(BackupError::Write, dir)?;
+    }
+    if list.is_whole() {
+        glocal_files::replace(&dir.join(LAST_BACKUP_FILE), format!("{}\n", list.created).as_bytes(), SECRET)?;
+    }
+    let order = list.order.unwrap_or(now().0.min(list.created));
+    glocal_files::replace(&dir.join(LAST_ORDER), format!("{order}\n").as_bytes(), SECRET)?;
+    Ok(())
 }
 
 fn names_in(directory: &Path) -> std::io::Result<BTreeSet<PathBuf>> {

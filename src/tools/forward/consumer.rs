@@ -94,6 +94,7 @@ impl Consumer {
         !self.is_filtered() || self.stream.config.retention == Retention::Limits || has_limits
     }
 
+    /// Returns the state from which [`crate::losses`] counts deleted messages.
     pub(crate) fn survey(&self) -> Survey {
         let Self { info, stream } = self;
         Survey {
@@ -118,8 +119,8 @@ impl Consumer {
         // A purge advances the consumer past the deleted messages. Only the number of deliveries reveals the skip.
         let may_be_purged = delivered.stream_seq < state.first_seq;
         match delivered.consumer_seq.checked_sub(delivery) {
-            Some(later) if may_be_purged && (later == 0 || !self.is_filtered()) => {
-                position.min(counted.saturating_add(later))
+            Some(deliveries_since) if may_be_purged && (deliveries_since == 0 || !self.is_filtered()) => {
+                position.min(counted.saturating_add(deliveries_since))
             }
             _ => position,
         }
@@ -293,9 +294,9 @@ impl ConsumerSpec {
         }
         // Rules may forbid this list. The forward must work anyway, so the check is then left out.
         let others = streams.list_consumers(&self.stream).await.unwrap_or_default();
-        let is_twin =
+        let is_equivalent =
             |other: &&ConsumerInfo| other.name != self.name && self.difference(&other.config, stream, to).is_none();
-        let Some(twin) = others.iter().find(is_twin) else { return Ok(()) };
+        let Some(twin) = others.iter().find(is_equivalent) else { return Ok(()) };
         let cause =
             format!("the consumer {} of {} already forwards these messages to this receiver", twin.name, self.title());
         let hint = format!("continue from its position with --consumer {}; another name sends all again", twin.name);
@@ -312,11 +313,11 @@ impl ConsumerSpec {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
         // Without a dead-letter subject, giving up on a message would count as its acknowledgement. If no stream stores
         // this subject, the dead letter stays in its own stream.
-        let letters = match base.dead_letter_subject() {
+        let dead_letter_subject = match base.dead_letter_subject() {
             Some(subject) => subject.to_owned(),
             None => format!("{}-dead", self.stream),
         };
-        let base = if needs_letters(stream, to) { base.dead_letter(letters) } else { base };
+        let base = if needs_letters(stream, to) { base.dead_letter(dead_letter_subject) } else { base };
         let root = match to.and_then(|to| to.all_roots().last()) {
             Some(root) => hex(&root.0),
             None => "none".to_owned(),
@@ -356,18 +357,19 @@ impl ConsumerSpec {
         let mut found: Vec<_> = old.filters().collect();
         wanted.sort_unstable();
         found.sort_unstable();
-        let is_taken_as_it_is = to.is_none() && is_declared(old);
-        if old.description.is_empty() && !is_taken_as_it_is {
+        // A declared consumer has no description of a forward, and keeps its own filters unless the user gives some.
+        let accepts_declared = to.is_none() && is_declared(old);
+        if old.description.is_empty() && !accepts_declared {
             Some("is not that of a forward".to_owned())
-        } else if old.description != self.purpose && !is_taken_as_it_is {
+        } else if old.description != self.purpose && !accepts_declared {
             Some(format!("its purpose is '{}'", old.description))
         } else if let Some(schema) = self.other_schema(old) {
             Some(format!("fills the table in the schema {schema}"))
         } else if to.is_some_and(|to| !to.all_roots().any(|root| old.metadata.get(ROOT_KEY) == Some(&hex(&root.0)))) {
             Some("forwards to a fabric with another root".to_owned())
-        } else if found != wanted && !(is_taken_as_it_is && self.filters.is_empty()) {
+        } else if found != wanted && !(accepts_declared && self.filters.is_empty()) {
             Some(format!("reads {}", if found.is_empty() { "all subjects".to_owned() } else { found.join(" ") }))
-        } else if is_taken_as_it_is && old.max_deliver.is_some() {
+        } else if accepts_declared && old.max_deliver.is_some() {
             Some("gives messages up; it needs unlimited deliveries".to_owned())
         } else if !is_safe(old, stream, to) {
             Some("its settings could lose messages".to_owned())

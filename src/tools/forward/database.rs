@@ -69,6 +69,13 @@ struct Insert {
     outcome: JoinHandle<Result<Inserted, Failure>>,
 }
 
+/// Reaction to a database operation that takes long.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnSilence {
+    Warn,
+    KeepWaiting,
+}
+
 impl<'f> Writer<'f> {
     /// Creates the writer. Checks the TLS and password files first, so that a wrong path fails the command at once.
     pub(crate) fn new(database: &Database, queue: &'f Queue, log: &'f Log<'f>) -> Result<Self, Problem> {
@@ -147,12 +154,12 @@ impl<'f> Writer<'f> {
     async fn open(&self) -> Result<Table, Failure> {
         let session = Arc::clone(&self.session);
         // Attempts at several unresponsive hosts take long. Do not warn about that if a failure is already reported.
-        let tells_silence = !self.notice.is_waiting();
+        let on_silence = if self.notice.is_waiting() { OnSilence::KeepWaiting } else { OnSilence::Warn };
         if let Some(schema) = self.schema() {
-            return self.answer(spawn_blocking(move || Table::reopen(session, schema)), tells_silence).await;
+            return self.answer(spawn_blocking(move || Table::reopen(session, schema)), on_silence).await;
         }
         let history = self.history.borrow().clone();
-        let table = self.answer(spawn_blocking(move || Table::open(session, &history)), tells_silence).await?;
+        let table = self.answer(spawn_blocking(move || Table::open(session, &history)), on_silence).await?;
         self.schema.replace(Some(table.schema.clone()));
         self.is_new.set(table.is_new);
         self.first_outcome.notify_one();
@@ -179,7 +186,7 @@ impl<'f> Writer<'f> {
                 self.await_messages().await;
                 continue;
             };
-            match self.answer(outcome, true).await {
+            match self.answer(outcome, OnSilence::Warn).await {
                 Ok(inserted) => {
                     pauses.reset();
                     rows_max = (2 * rows_max).min(BATCH_ROWS_MAX);
@@ -187,6 +194,7 @@ impl<'f> Writer<'f> {
                     self.acknowledge(rows, inserted).await;
                 }
                 Err(failure) if failure.scope == Scope::Database => return failure,
+                // Halve the batch until the refused row is alone.
                 Err(_) if rows > 1 => rows_max = rows / 2,
                 Err(failure) => {
                     cost = began.elapsed().clamp(RETRY_COST_MIN, 2 * cost);
@@ -216,14 +224,14 @@ impl<'f> Writer<'f> {
         Some(Insert { rows: batch.len(), outcome: spawn_blocking(move || table.insert(&batch)) })
     }
 
-    /// Waits for a database operation. With `tells_silence`, warns the user if it takes longer than [`SILENCE`].
-    async fn answer<T>(&self, mut work: JoinHandle<Result<T, Failure>>, tells_silence: bool) -> Result<T, Failure> {
+    /// Waits for a database operation. It counts as silent if it takes longer than [`SILENCE`].
+    async fn answer<T>(&self, mut work: JoinHandle<Result<T, Failure>>, on_silence: OnSilence) -> Result<T, Failure> {
         loop {
             match timeout(SILENCE, &mut work).await {
                 Ok(result) => {
                     return result.map_err(|error| Failure::of_database(Cause::Unreachable, Problem::of(&error)))?;
                 }
-                Err(_) if !tells_silence => {}
+                Err(_) if on_silence == OnSilence::KeepWaiting => {}
                 Err(_) => self.waits(&Failure::of_database(
                     Cause::Unreachable,
                     Problem::new(
@@ -246,6 +254,7 @@ impl<'f> Writer<'f> {
                 entry.lease.give_up("a trigger or a rule of the table has discarded its row", self.log).await;
                 continue;
             }
+            // The database reports only the number of new rows, so the remaining messages count as duplicates.
             self.log.forwarded(added == 0);
             added = added.saturating_sub(1);
             entry.lease.finish().await;
@@ -287,7 +296,7 @@ impl<'f> Writer<'f> {
         self.notice.waits(&format!("{} cannot be written", self.title()), &failure.problem);
     }
 
-    /// Clears the reported failure, unless a refused row is still undecided.
+    /// Clears the reported failure, unless a refused row still waits for its retry.
     fn end_wait(&self) {
         if self.queue.undecided.borrow().is_empty() {
             self.log.set_note(None);

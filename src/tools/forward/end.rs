@@ -164,6 +164,7 @@ fn certificate_of(options: &ConnectOptions) -> Option<Vec<u8>> {
     options.identity.as_ref()?.chain().ok()?.into_iter().next()
 }
 
+/// Loads the options of a context, and adapts them to one side of a forward.
 fn load(host: &dyn Host, context: &str, side: Side) -> Result<ConnectOptions, Problem> {
     let mut options = host.options(context)?;
     options.client_name = concat!("glocal-forward/", env!("CARGO_PKG_VERSION")).to_owned();
@@ -185,15 +186,12 @@ fn place_of(options: &ConnectOptions, into: Option<&TenantId>) -> Result<FabricT
     let chain = identity.chain().map_err(|error| Problem::of(&error))?;
     let leaf = chain.first().and_then(|leaf| leaf_name(leaf).ok());
     let leaf = leaf.ok_or_else(|| Problem::plain("its certificate names no tenant"))?;
-    let pem = match &options.root {
-        PemSource::File(path) => {
-            std::fs::read(path).map_err(|error| Problem::plain(format!("cannot read {}: {error}", options.root)))?
-        }
-        PemSource::Text(text) => text.clone().into_bytes(),
-    };
-    let retired = match &options.root {
-        PemSource::File(path) => std::fs::read(glocal_client::retired_roots_file(path)).unwrap_or_default(),
-        PemSource::Text(_) => Vec::new(),
+    let (pem, retired) = match &options.root {
+        PemSource::File(path) => (
+            std::fs::read(path).map_err(|error| Problem::plain(format!("cannot read {}: {error}", options.root)))?,
+            std::fs::read(glocal_client::retired_roots_file(path)).unwrap_or_default(),
+        ),
+        PemSource::Text(text) => (text.clone().into_bytes(), Vec::new()),
     };
     let keys =
         |pem| CertificateDer::pem_slice_iter(pem).flatten().filter_map(|root| glocal_pki::key_of(&root)).collect();

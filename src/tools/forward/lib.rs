@@ -106,6 +106,7 @@ impl Forward {
         let log = Log::new(host);
         let queue = Queue::default();
         let from = End::source(&self.from, &log)?;
+        // One arm initialises each of these, so that it outlives the future that borrows it.
         let (to, writer);
         let (destination, mut sending): (_, Pin<Box<dyn Future<Output = Infallible> + '_>>) = match &self.receiver {
             Receiver::Tenant { context, into, prefix } => {
@@ -124,9 +125,9 @@ impl Forward {
         };
         from.keep_renewed()?;
         let route = self.route();
-        let wanted = self.wanted(&route, destination, log.warn_of_topics(&self.filters));
-        let notes = Notes::new(&from, &wanted, &log);
-        let mut source = Source::new(&from, destination, &route, wanted, &queue, &notes, &log);
+        let spec = self.wanted(&route, destination, log.warn_of_topics(&self.filters));
+        let notes = Notes::new(&from, &spec, &log);
+        let mut source = Source::new(&from, destination, &route, spec, &queue, &notes, &log);
 
         let is_finished = tokio::select! {
             result = source.run(self.until_empty) => result.map(|()| true),
@@ -155,6 +156,7 @@ impl Forward {
         Route { stream: self.stream.clone(), filters: [&self.filters[..], &self.topics[..]].concat(), prefix }
     }
 
+    /// Describes the consumer of this forward. `mistaken` is the first filter that has MQTT syntax.
     fn wanted(&self, route: &Route, destination: Destination<'_>, mistaken: Option<String>) -> ConsumerSpec {
         let parts = match &self.receiver {
             Receiver::Tenant { context, into, .. } => [context.as_deref(), into.as_ref().map(TenantId::as_str)],

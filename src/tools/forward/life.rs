@@ -6,6 +6,7 @@ use glocal_core::jetstream::duration_ns;
 use glocal_core::mqtt::{EXPIRY_HEADER, expiry};
 
 const TTL_HEADER: &str = "Nats-TTL";
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Lifetime limits of one message, in seconds since it was stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,8 +16,9 @@ pub(crate) struct Lifetime {
 }
 
 impl Lifetime {
+    /// Reads the limits from a message's headers. A time to live of zero means no limit.
     pub(crate) fn of(headers: &Headers) -> Self {
-        let seconds = |text: &str| text.parse().ok().or_else(|| Some(duration_ns(text)? / 1_000_000_000));
+        let seconds = |text: &str| text.parse().ok().or_else(|| Some(duration_ns(text)? / NANOS_PER_SECOND));
         let [expiry, ttl] = [EXPIRY_HEADER, TTL_HEADER].map(|name| headers.value(name).and_then(seconds));
         Self { expiry, ttl: ttl.filter(|seconds| *seconds > 0) }
     }

@@ -97,6 +97,7 @@ impl<'h> Log<'h> {
         }
     }
 
+    /// Creates a reporter for the waits of one side. It prints `relief` when a wait ends.
     pub(crate) fn notice(&self, side: Side, relief: String) -> Notice<'_> {
         Notice { log: self, side, relief, told: RefCell::new(None), paid_at: Cell::new(Instant::now()) }
     }

@@ -58,6 +58,7 @@ impl Losses {
         }
     }
 
+    /// Records the delivery of message `seq`, whose delivery number is `delivery`, and accounts for skipped sequences.
     pub(crate) fn note_delivery(&mut self, seq: u64, delivery: u64) {
         self.abandoned.remove(&seq);
         // If delivery numbers were skipped, a second forward has received the messages in between.
@@ -80,6 +81,7 @@ impl Losses {
         !self.passed.is_empty()
     }
 
+    /// Counts the skipped sequences before the stream's first sequence as maybe missed.
     pub(crate) fn note_first_seq(&mut self, first_seq: u64) {
         let deleted = self.passed.drain(..).map(|gap| gap.end.min(first_seq).saturating_sub(gap.start));
         self.lost.maybe_missed += deleted.sum::<u64>();
@@ -88,6 +90,7 @@ impl Losses {
     /// Counts the sequences that the survey shows to be deleted, and that can no longer be delivered.
     pub(crate) fn note_survey(&mut self, survey: &Survey) {
         self.note_first_seq(survey.first_seq);
+        // Abandoned messages that the stream has deleted will never be redelivered.
         let kept = self.abandoned.split_off(&survey.first_seq);
         let deleted = std::mem::replace(&mut self.abandoned, kept).len() as u64;
         if survey.delivery == self.delivery {
@@ -98,6 +101,7 @@ impl Losses {
         }
         self.delivery = survey.delivery;
 
+        // Advance past the deleted start of the stream, or to its end if the consumer has nothing left.
         let position = self.position.max(survey.position);
         let before_first = survey.first_seq.saturating_sub(1).max(position);
         self.position = if survey.has_pending { before_first } else { before_first.max(survey.last_seq) };

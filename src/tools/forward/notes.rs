@@ -1,4 +1,5 @@
-//! Reports to the stream's store why the forward waits, so that `glocal status` can show the cause.
+//! Reports to the stream's store why the forward waits, so that `glocal status` can show the cause. Such a report is a
+//! *note*: a pull request with a special header.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -71,8 +72,8 @@ impl<'f> Notes<'f> {
         }
         let Some(client) = self.from.connected() else { return };
         let Ok(streams) = streams_at(&client, self.site.as_deref()) else { return };
-        // A note must not mark the consumer of a worker. It would also count as a dropped message while the store is
-        // unreachable.
+        // Ask for the consumer first, because a note would mark a worker's consumer as that of a forward. A note to an
+        // unreachable store would also count as a dropped message.
         let info = streams.consumer_info(&self.stream, &self.consumer).await;
         if info.is_ok_and(|info| is_tracked(&info)) {
             self.send(&client).await;

@@ -139,6 +139,7 @@ impl Queue {
             // One window is in flight while the next one is pulled.
             let free = (2 * window).saturating_sub(self.entries.borrow().len());
             let is_fresh = self.age().is_none_or(|age| age < PULL_AGE);
+            // Wait until more than half a window is free, so that pulls are not tiny.
             if free > window / 2 && self.bytes.get() < 2 * COPY_WINDOW_BYTES_MAX && is_fresh {
                 return Some(free);
             }
@@ -148,14 +149,10 @@ impl Queue {
 
     /// Waits for at most one lease until the queued messages are acknowledged.
     pub(crate) async fn await_acknowledgements(&self) {
-        let drained = async {
-            while !self.is_empty() {
-                self.freed.notified().await;
-            }
-        };
-        let _ = tokio::time::timeout(LEASE, drained).await;
+        let _ = tokio::time::timeout(LEASE, self.wait_until_empty()).await;
     }
 
+    /// Appends a message. After a gap, it is dropped instead, so that it cannot overtake the redeliveries.
     pub(crate) fn push(&self, lease: Lease, publish: Option<Publish>) {
         if self.has_gap.get() {
             return self.abandoned.borrow_mut().push(lease.pulled.seq);
@@ -182,10 +179,14 @@ impl Queue {
 
     /// Waits until no message is left, and forgets any gap.
     pub(crate) async fn emptied(&self) {
+        self.wait_until_empty().await;
+        self.has_gap.set(false);
+    }
+
+    async fn wait_until_empty(&self) {
         while !self.is_empty() {
             self.freed.notified().await;
         }
-        self.has_gap.set(false);
     }
 
     pub(crate) fn len(&self) -> usize {

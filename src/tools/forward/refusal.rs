@@ -1,5 +1,7 @@
-//! Classifies the errors with which the receiver of `glocal forward` refuses a message. A fault of the message itself
-//! makes a dead letter at once. A refusal that may concern only its subject leaves it undecided. Every other error
+//! Classifies the errors with which the receiver of `glocal forward` refuses a message.
+//!
+//! A message that is itself at fault becomes a dead letter at once. If the refusal may concern only its subject, the
+//! message is retried until [`crate::undecided`] knows whether the receiver stores other subjects. Every other error
 //! counts as temporary.
 
 use glocal_client::{Client, Denied, ErrorKind, PublishError, RequestError, StreamError};
@@ -22,30 +24,39 @@ const NO_STREAM: &str =
 
 /// Returns the reason for a dead letter, if the message itself has caused the error.
 pub(crate) fn fault(error: &StreamError) -> Option<String> {
-    let is_fault = match error {
+    if !is_fault_of_message(error) {
+        return None;
+    }
+
+    let limit = exceeded_limit(error)
+        .map(|key| format!(", because with the forward's headers it exceeds its {key}"))
+        .unwrap_or_default();
+    Some(shortened(&format!("the receiver cannot take it{limit}: {error}")))
+}
+
+fn is_fault_of_message(error: &StreamError) -> bool {
+    match error {
         StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. } | PublishError::Malformed(_))) => true,
         StreamError::Request(RequestError::Denied(denied)) => FAULTS.iter().any(|fault| fault.code() == denied.code),
         _ => error.kind() == Some(ErrorKind::MessageTooLarge),
-    };
-    let limit = match error {
+    }
+}
+
+/// Returns the receiver's setting that the message exceeds, if the error is about its size.
+fn exceeded_limit(error: &StreamError) -> Option<&'static str> {
+    match error {
         StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. })) => Some("max_payload"),
         StreamError::Request(RequestError::Denied(denied)) if denied.code == Deny::PayloadTooLarge.code() => {
             Some("max_payload")
         }
         _ if error.kind() == Some(ErrorKind::MessageTooLarge) => Some("max_payload, or its stream's max_msg_size"),
         _ => None,
-    };
-    if !is_fault {
-        return None;
     }
-    let limit =
-        limit.map(|key| format!(", because with the forward's headers it exceeds its {key}")).unwrap_or_default();
-    Some(shortened(&format!("the receiver cannot take it{limit}: {error}")))
 }
 
 /// Returns the cause of a wait, with a hint. With [`Cause::Refused`], the receiver may still store other subjects.
 pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &StreamError) -> (Cause, Problem) {
-    let (cause, hint) = match error {
+    let (text, hint) = match error {
         StreamError::Request(RequestError::NoResponders(_)) => match client.take_cut_of_last_request() {
             Some(cut) => {
                 let hint = "the receiver's operator finds the cause with 'glocal edges'";
@@ -60,9 +71,10 @@ pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &Str
         }
         _ => (error.to_string(), after_refusal(error).to_owned()),
     };
-    (kind_of(error), Problem::new(cause, hint))
+    (kind_of(error), Problem::new(text, hint))
 }
 
+/// Distinguishes a refusal that may concern one subject from an outage, and from a receiver that stores nothing.
 fn kind_of(error: &StreamError) -> Cause {
     let temporary = [
         ErrorKind::StreamFull,

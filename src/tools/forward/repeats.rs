@@ -1,5 +1,5 @@
-//! Keeps the order of messages when `glocal forward` resumes after an interruption: redeliveries (*repeats*) must be
-//! forwarded before new messages.
+//! Keeps the order of messages when `glocal forward` resumes after an interruption: redeliveries must be forwarded
+//! before new messages.
 //!
 //! A kill, a lost connection or a crash of the store can leave messages that are *leased* (delivered and
 //! unacknowledged), but that no process holds. The store would deliver newer messages first. The source therefore waits
@@ -21,6 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of consecutive pulls without a redelivery after which the source gives up. The remaining messages have
 /// expired, or another running forward has them.
 const VAIN_PULLS: u32 = 5;
+/// Number of consecutive redeliveries for which a pull grows by one message.
+const STREAK_PER_MESSAGE: u64 = 4;
 
 /// Messages that must be redelivered before any new message may be forwarded.
 #[derive(Debug, Default)]
@@ -85,7 +87,7 @@ impl Repeats {
 
     /// Returns the size of the next pull, or `None` if no redeliveries are outstanding.
     pub(crate) fn batch(&self) -> Option<usize> {
-        let batch = (self.streak / 4).max(1).min(self.owed);
+        let batch = (self.streak / STREAK_PER_MESSAGE).max(1).min(self.owed);
         usize::try_from(batch).ok().filter(|batch| *batch > 0)
     }
 

@@ -21,6 +21,10 @@ const MARKS_HEADER: &str = "Glocal-Forwarded";
 const RESERVED: [&str; 2] = ["Nats-", "Glocal-"];
 /// Reserved headers that only describe the payload. Publishers of MQTT set them.
 const DESCRIPTIVE: [&str; 3] = ["Glocal-Mqtt-Content-Type", "Glocal-Mqtt-Payload-Format", "Glocal-Mqtt-Correlation"];
+/// Length of the hash in a message id, in bytes.
+const ID_BYTES: usize = 16;
+/// Length of the hash in a mark, in bytes.
+const MARK_BYTES: usize = 8;
 
 const SPECIAL: &str = "names that begin with '$', inboxes and advisories never cross";
 const SCHEDULE: &str = "it is a schedule, and only the messages that it makes cross";
@@ -100,7 +104,7 @@ impl Route {
 
         // The time makes the id differ if the stream is deleted and created again. The hash hides how many messages the
         // stream has for others.
-        let id = digest::<16>(format!("{} {} {seq} {stored_ns} {renamed}", from.tenant, self.stream).as_bytes());
+        let id = digest::<ID_BYTES>(format!("{} {} {seq} {stored_ns} {renamed}", from.tenant, self.stream).as_bytes());
         let added_headers = [("Nats-Msg-Id", id.as_str()), (MARKS_HEADER, marks.as_str())];
         let subject = if to.is_granted { format!("T.{}.bulk.{renamed}", to.tenant) } else { renamed };
         let mut publish = Publish::new(subject, payload);
@@ -137,7 +141,7 @@ impl FabricTenant {
     }
 
     fn mark(&self, root: &KeyId, subject: &str) -> String {
-        digest::<8>(&[&root.0[..], self.tenant.as_str().as_bytes(), b" ", subject.as_bytes()].concat())
+        digest::<MARK_BYTES>(&[&root.0[..], self.tenant.as_str().as_bytes(), b" ", subject.as_bytes()].concat())
     }
 
     fn all_marks<'p>(&'p self, subject: &'p str) -> impl Iterator<Item = String> + 'p {

@@ -33,6 +33,8 @@ const SMALL_PULL: usize = 2;
 const SURVEY: Duration = Duration::from_secs(10);
 
 const EXPIRED: &str = "its expiry or its time to live is over";
+/// Number of leading tokens of an acknowledgement's subject that an error shows. They name the stream and the consumer.
+const ACK_TOKENS_SHOWN: usize = 4;
 
 /// The receiving side of a forward.
 #[derive(Clone, Copy)]
@@ -175,15 +177,7 @@ impl<'f> Source<'f> {
         let info = &consumer.info;
         self.log.set_lacks_letters(info.config.dead_letter_subject().is_none());
         if self.announced.replace(info.created) != Some(info.created) {
-            self.notice.ends();
-            let backlog = info.num_pending + info.num_ack_pending;
-            self.log.started(&self.wanted.title(), &info.name, &self.to.title(), table.as_deref(), backlog);
-            let max_payload = u64::from(client.whoami().max_payload);
-            self.log.note_size_limit(Side::Source, consumer.limit("max_msg_size").unwrap_or(u64::MAX).min(max_payload));
-            self.losses = Losses::new(consumer.is_filtered());
-            if let Destination::Table(writer) = self.to {
-                writer.warn_of_earlier_rows(&consumer);
-            }
+            self.announce(client, &consumer, table.as_deref());
         }
         self.losses.resume(&consumer.survey());
         let surveyed = self.count_losses(&consumer);
@@ -193,8 +187,10 @@ impl<'f> Source<'f> {
             return Err(StallReason::Held(Problem::new(cause, "'glocal stream pause --resume' ends the pause")));
         }
         // A table has no order to keep.
-        let repeats = if to.is_some() { Repeats::await_leases(&streams, info).await? } else { Repeats::default() };
-        let repeats = if std::mem::take(&mut self.skips_repeats) { Repeats::default() } else { repeats };
+        let mut repeats = if to.is_some() { Repeats::await_leases(&streams, info).await? } else { Repeats::default() };
+        if std::mem::take(&mut self.skips_repeats) {
+            repeats = Repeats::default();
+        }
         Ok(Run {
             client: client.clone(),
             streams,
@@ -205,6 +201,20 @@ impl<'f> Source<'f> {
             shows_losses: consumer.shows_losses(),
             surveyed,
         })
+    }
+
+    /// Reports a consumer that this process uses for the first time, and restarts the count of losses for it.
+    fn announce(&mut self, client: &Client, consumer: &Consumer, table: Option<&str>) {
+        let info = &consumer.info;
+        self.notice.ends();
+        let backlog = info.num_pending + info.num_ack_pending;
+        self.log.started(&self.wanted.title(), &info.name, &self.to.title(), table, backlog);
+        let max_payload = u64::from(client.whoami().max_payload);
+        self.log.note_size_limit(Side::Source, consumer.limit("max_msg_size").unwrap_or(u64::MAX).min(max_payload));
+        self.losses = Losses::new(consumer.is_filtered());
+        if let Destination::Table(writer) = self.to {
+            writer.warn_of_earlier_rows(consumer);
+        }
     }
 
     /// Waits until the table has been opened once, and returns its name.
@@ -259,18 +269,19 @@ impl<'f> Source<'f> {
     async fn attempt(&mut self, client: &Client, until_empty: bool) -> Result<StopReason, StallReason> {
         let mut run = self.begin(client).await?;
         loop {
-            let room = tokio::select! {
-                room = self.queue.room() => room,
-                () = client.closed() => return Err(StreamError::from(RequestError::Disconnected).into()),
+            let capacity = tokio::select! {
+            capacity = self.queue.room() => capacity,
+            () = client.closed() => return Err(StreamError::from(RequestError::Disconnected).into()),
             };
-            let Some(room) = room else { return Ok(StopReason::Gap) };
+            let Some(capacity) = capacity else { return Ok(StopReason::Gap) };
             let wait = if until_empty { LAST_WAIT } else { PULL_WAIT };
-            let Some(count) = self.pull(&mut run, room, wait).await? else { return Ok(StopReason::Gap) };
+            let Some(count) = self.pull(&mut run, capacity, wait).await? else { return Ok(StopReason::Gap) };
             run.check_acknowledgements()?;
             if self.losses.has_passed_some() && run.shows_losses {
                 self.losses.note_first_seq(run.streams.stream_info(&self.wanted.stream).await?.state.first_seq);
             }
             self.tell_losses(run.shows_losses);
+            // The pull has succeeded, so withdraw any report that the stream cannot be read.
             self.notice.ends();
             if self.notes.set_unreadable(false) {
                 self.notes.send(client).await;
@@ -297,12 +308,11 @@ impl<'f> Source<'f> {
     }
 
     /// Makes one pull, and returns the number of its messages. Returns `None` if the consumer has changed.
-    async fn pull(&mut self, run: &mut Run, room: usize, wait: Duration) -> Result<Option<usize>, StreamError> {
-        let batch = room.min(run.batch).max(SMALL_PULL);
-        let batch = match run.repeats.batch() {
-            Some(owed) => owed.min(batch),
-            None => batch,
-        };
+    async fn pull(&mut self, run: &mut Run, capacity: usize, wait: Duration) -> Result<Option<usize>, StreamError> {
+        let mut batch = capacity.min(run.batch).max(SMALL_PULL);
+        if let Some(redeliveries) = run.repeats.batch() {
+            batch = batch.min(redeliveries);
+        }
         let streams = run.streams.with_timeout(PULL_TIMEOUT);
         let mut pull = streams.pull(&self.wanted.stream, &self.wanted.name, batch, wait).await?;
         let mut count = 0;
@@ -319,6 +329,7 @@ impl<'f> Source<'f> {
         if pull.is_unanswered() {
             return Err(RequestError::Timeout.into());
         }
+        // Halve the next pull after a slow transfer, and otherwise let it double.
         if first_at.is_some_and(|time| time.elapsed() > SLOW_PULL) {
             run.batch = count / 2;
         } else {
@@ -447,7 +458,7 @@ fn cause(host: &dyn Host, client: &Client, error: StreamError) -> Problem {
         // Each acknowledgement has a unique subject. Truncate it, so that the same cause is reported only once.
         StreamError::Request(RequestError::Denied(denied)) => {
             let request = if denied.subject.starts_with(ACK_PREFIX) {
-                denied.subject.split('.').take(4).collect::<Vec<_>>().join(".") + "…"
+                denied.subject.split('.').take(ACK_TOKENS_SHOWN).collect::<Vec<_>>().join(".") + "…"
             } else {
                 denied.subject.clone()
             };

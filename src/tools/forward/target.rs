@@ -30,6 +30,8 @@ const SLOW_LINK: usize = 16 * 1024;
 /// Delay of a confirmation, beyond two round trips, at which the target stops sending. A store that has lost messages
 /// in a crash must not get later ones after its restart.
 const LATE: Duration = Duration::from_millis(200);
+/// Interval at which the queue is checked for old messages while the receiver is not connected.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The side of a forward that publishes.
 pub(crate) struct Target<'f> {
@@ -53,6 +55,7 @@ struct Flight {
     answered_at: Instant,
 }
 
+/// One publish whose response is outstanding.
 struct Sent {
     /// An error if the message could not be sent.
     storing: Result<Storing, StreamError>,
@@ -72,6 +75,7 @@ impl<'f> Target<'f> {
         Self { end, queue, log, notice, pauses: Pauses::default(), bypass: Bypass::new(queue, log), takes_ttl: None }
     }
 
+    /// Publishes the queued messages. After each failure, pauses and starts again with a window of one message.
     pub(crate) async fn run(mut self) -> Infallible {
         loop {
             let client = self.connect().await;
@@ -95,7 +99,7 @@ impl<'f> Target<'f> {
         let abandon = async {
             loop {
                 self.queue.abandon_after(HOLD);
-                sleep(Duration::from_secs(1)).await;
+                sleep(OUTAGE_CHECK_INTERVAL).await;
                 if began.elapsed() >= LEASE {
                     self.log.set_note(Some(Cause::Unreachable.into()));
                 }
@@ -118,6 +122,7 @@ impl<'f> Target<'f> {
             if !self.bypass.must_rewind() {
                 flight.fill(client, self.queue, self.takes_ttl).await;
             }
+            // With a message in flight, the timer is its timeout. Without one, it withdraws a reported wait.
             let awaited = flight.awaited();
             let overdue = async {
                 match awaited {
@@ -191,6 +196,7 @@ impl<'f> Target<'f> {
     /// because a retry after the duplicate window would store them twice.
     async fn collect(&mut self, flight: Flight) {
         let deadline = Instant::now() + flight.patience();
+        // The failed message stays at the front of the queue, and so does each further one that fails.
         let mut index = 1;
         for mut sent in flight.sent {
             let answer = timeout_at(deadline, sent.answer()).await.unwrap_or(Err(RequestError::Timeout.into()));

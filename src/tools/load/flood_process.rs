@@ -59,9 +59,9 @@ impl FloodProcess {
         Ok(Reading { at: Instant::now(), published: total("published")?, delivered: total("delivered")? })
     }
 
-    fn ask(&mut self, what: &str) -> Result<()> {
+    fn ask(&mut self, command: &str) -> Result<()> {
         let requests = self.requests.as_mut().context("the flood has ended")?;
-        writeln!(requests, "{what}").and_then(|()| requests.flush()).context("the flood has ended")
+        writeln!(requests, "{command}").and_then(|()| requests.flush()).context("the flood has ended")
     }
 
     fn line(&mut self) -> Result<String> {
@@ -80,10 +80,13 @@ impl Drop for FloodProcess {
     }
 }
 
+/// Lower limit for the time between two readings, in seconds. It prevents a division by zero.
+const INTERVAL_SECONDS_MIN: f64 = 1e-6;
+
 impl Reading {
     /// Returns the rates between this reading and a later one. `size` is the payload size.
     pub fn until(&self, later: &Self, size: usize) -> Value {
-        let seconds = later.at.saturating_duration_since(self.at).as_secs_f64().max(1e-6);
+        let seconds = later.at.saturating_duration_since(self.at).as_secs_f64().max(INTERVAL_SECONDS_MIN);
         let bytes_per_s = |before: u64, after: u64| after.saturating_sub(before) as f64 * size as f64 / seconds;
         json!({
             "size_bytes": size, "seconds": seconds,

@@ -137,9 +137,8 @@ impl Flows {
     pub fn add(&mut self, payload: &[u8], now: u64) {
         self.messages += 1;
         self.bytes += payload.len() as u64;
-        let head = Head::read(payload);
-        let known = head.filter(|h| self.counts.len() < BENCH_FLOWS_MAX || self.counts.contains_key(&h.flow));
-        let Some(head) = known else {
+        let has_capacity = |head: &Head| self.counts.len() < BENCH_FLOWS_MAX || self.counts.contains_key(&head.flow);
+        let Some(head) = Head::read(payload).filter(has_capacity) else {
             self.unnumbered += 1;
             return;
         };

@@ -27,6 +27,10 @@ use crate::latency::Latency;
 const BENCH_BUFFER_MESSAGES: usize = 1_000_000;
 /// Number of bytes that a subscription buffers.
 const BENCH_BUFFER_BYTES: usize = 256 * 1024 * 1024;
+/// Time between two reports of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// Byte with which benchmarks fill their payloads.
+const FILLER: u8 = b'.';
 
 /// Broker, and the identity to connect with.
 #[derive(Clone, Debug)]
@@ -59,12 +63,12 @@ impl ConnectionPurpose {
 
 impl Endpoint {
     /// Returns the options of the client library.
-    fn options(&self, wants: ConnectionPurpose) -> ConnectOptions {
+    fn options(&self, purpose: ConnectionPurpose) -> ConnectOptions {
         let mut options = self.options.clone();
         options.client_name = concat!("glocal-bench/", env!("CARGO_PKG_VERSION")).to_owned();
-        options.default_class = wants.class;
-        options.reconnect.enabled = wants.reconnect;
-        options.in_flight_max = wants.window;
+        options.default_class = purpose.class;
+        options.reconnect.enabled = purpose.reconnect;
+        options.in_flight_max = purpose.window;
         // Messages that this side drops would look like losses of the mesh, so the buffers are large.
         options.buffering.messages_max = BENCH_BUFFER_MESSAGES;
         options.buffering.bytes_max = BENCH_BUFFER_BYTES;
@@ -72,10 +76,10 @@ impl Endpoint {
     }
 
     /// Connects.
-    pub async fn connect(&self, wants: ConnectionPurpose) -> anyhow::Result<Link> {
-        let options = self.options(wants);
+    pub async fn connect(&self, purpose: ConnectionPurpose) -> anyhow::Result<Link> {
+        let options = self.options(purpose);
         Ok(if self.is_nats {
-            Link::Nats(NatsLink::connect(options, wants).await?)
+            Link::Nats(NatsLink::connect(options, purpose).await?)
         } else {
             Link::Native(Client::connect(options).await?)
         })
@@ -316,7 +320,7 @@ impl Feed {
     }
 }
 
-/// Runs a future. Every 100 ms, reports the counter `done`, which the future increments.
+/// Runs a future, and periodically reports the counter `done`, which the future increments.
 pub async fn watching<T>(
     progress: Progress<'_>,
     text: &str,
@@ -324,7 +328,7 @@ pub async fn watching<T>(
     future: impl Future<Output = T>,
 ) -> T {
     tokio::pin!(future);
-    let mut tick = tokio::time::interval(Duration::from_millis(100));
+    let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
         tokio::select! {
             output = &mut future => return output,

@@ -24,6 +24,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FIRST: Duration = Duration::from_secs(20);
 /// Flow of messages that are not counted; those of the phases begin at 1.
 const WARM_UP: u16 = 0;
+/// Rate of the messages that probe whether the subscriber is reachable, per second.
+const PROBE_RATE: f64 = 20.0;
+/// Number of probes between two checks for an arrival. The wait for the second one paces the checks.
+const PROBES_PER_CHECK: u64 = 2;
 
 /// Size, rate and phases of the messages.
 #[derive(Clone, Copy, Debug)]
@@ -105,7 +109,7 @@ impl<'a> Victim<'a> {
             if Instant::now() > deadline {
                 return Ok(false);
             }
-            self.publish_all(WARM_UP, Schedule::new(Instant::now(), 20.0), 2, &mut |_| {})?;
+            self.publish_all(WARM_UP, Schedule::new(Instant::now(), PROBE_RATE), PROBES_PER_CHECK, &mut |_| {})?;
         }
         Ok(true)
     }
@@ -120,7 +124,7 @@ impl<'a> Victim<'a> {
     ) -> Result<Latency> {
         let mut late = Latency::default();
         let mut reported_at = Instant::now();
-        let mut payload = vec![0x2e; self.trickle.size];
+        let mut payload = vec![b'.'; self.trickle.size];
         for number in 0..count {
             let due = schedule.due(number);
             if due > reported_at + POLL_INTERVAL {
@@ -137,8 +141,14 @@ impl<'a> Victim<'a> {
         Ok(late)
     }
 
-    /// Warms up, publishes at the rate, and waits for late messages. Calls `at` when counting begins and when it ends.
-    pub fn phase(&mut self, name: &str, progress: Progress<'_>, at: &mut dyn FnMut() -> Result<()>) -> Result<Phase> {
+    /// Warms up, publishes at the rate, and waits for late messages. Calls `on_boundary` when counting begins and when
+    /// it ends.
+    pub fn phase(
+        &mut self,
+        name: &str,
+        progress: Progress<'_>,
+        on_boundary: &mut dyn FnMut() -> Result<()>,
+    ) -> Result<Phase> {
         let Trickle { rate, duration, warm_up, grace, .. } = self.trickle;
         progress("warming up", 0, 1);
         let schedule = Schedule::new(Instant::now(), rate);
@@ -146,12 +156,12 @@ impl<'a> Victim<'a> {
         self.flow += 1;
         *self.arrivals.flows() = Flows::of(self.flow);
         self.watch.take();
-        at()?;
+        on_boundary()?;
         let schedule = Schedule::new(Instant::now(), rate);
         let published = schedule.within(duration);
         let ticks_late =
             self.publish_all(self.flow, schedule, published, &mut |done| progress(name, done, published))?;
-        at()?;
+        on_boundary()?;
         let tool_late = self.watch.take();
         let deadline = Instant::now() + grace;
         loop {

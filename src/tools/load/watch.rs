@@ -56,8 +56,8 @@ impl Drop for Watch {
     }
 }
 
-/// Returns true if `late`, the delay of the load generator itself, exceeds both `USUAL_NS` and a quarter of the
-/// `measured` latency. Compares the 99th percentiles.
+/// Returns true if `late`, the delay of the load generator itself, exceeds both the timer's own delay and a quarter of
+/// the `measured` latency. Compares the 99th percentiles.
 pub fn starved(late: &Latency, measured: &Latency) -> bool {
     let late = late.quantile_ns(0.99);
     late > USUAL_NS && late > measured.quantile_ns(0.99) / 4

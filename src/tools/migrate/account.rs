@@ -22,7 +22,10 @@ const MIGRATION_NAMES_BYTES_MAX: usize = 16 * 1024 * 1024;
 const MIGRATION_CONSUMERS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Lower limit for the size of one read, in bytes. [`Account::read_less`] reduces the size down to this limit.
 const MIGRATION_READ_BYTES_MIN: u64 = 64 * 1024;
+/// Divisor by which the size of a read shrinks after a lost connection.
+const READ_SHRINK_DIVISOR: u64 = 4;
 
+/// The part of any API response that reports an error.
 #[derive(Deserialize)]
 struct Refusal {
     error: Option<Error>,
@@ -37,6 +40,7 @@ struct Error {
     description: String,
 }
 
+/// One page of a list of streams or consumers.
 #[derive(Deserialize)]
 struct Page<T> {
     #[serde(alias = "streams", alias = "consumers")]
@@ -66,7 +70,7 @@ impl Account {
     /// Reduces the size of later reads. A server closes a connection whose backlog exceeds its `max_pending`, and does
     /// not announce that limit.
     pub(crate) fn read_less(&mut self) {
-        self.read_bytes = (self.read_bytes / 4).max(MIGRATION_READ_BYTES_MIN);
+        self.read_bytes = (self.read_bytes / READ_SHRINK_DIVISOR).max(MIGRATION_READ_BYTES_MIN);
     }
 
     /// Returns the maximum message size that the operator has stated, in bytes.
@@ -79,6 +83,7 @@ impl Account {
         self.link = None;
     }
 
+    /// Returns the connection, and opens it if there is none.
     pub(crate) async fn link(&mut self) -> Result<&mut ServerConnection, MigrateError> {
         let link = match self.link.take() {
             Some(link) => link,

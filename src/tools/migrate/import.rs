@@ -31,6 +31,7 @@ struct BeginResponse {
     migration: Marks,
 }
 
+/// State of the migration, which the store keeps with the stream.
 #[derive(Default, Deserialize)]
 struct Marks {
     opened_at: Option<u64>,

@@ -54,6 +54,7 @@ impl Stream {
         text(&self.config, "retention") == "interest"
     }
 
+    /// Returns true if a setting is present, and is neither false nor zero.
     pub(crate) fn has(&self, setting: &str) -> bool {
         self.config.get(setting).is_some_and(|value| *value != false && *value != 0)
     }

@@ -5,6 +5,8 @@
 //! still has, up to the last copied one. It may also have messages that the server has deleted since. Both sides are
 //! equal if and only if their message counts are equal. Only a copy with too many messages is read again, to find the
 //! deleted ones.
+//!
+//! In this module, `here` is the state of the copy, and `there` is the state of the server's stream.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -27,6 +29,8 @@ use crate::writers::{count_published, stores_events};
 const QUIET: Duration = Duration::from_secs(1);
 /// Number of passes after which a stream that still changes counts as being in use.
 const LAST_PASSES: usize = 4;
+/// A copy may exceed the server's number of messages by `1 / SURPLUS_DIVISOR` before a pass searches for deletions.
+const SURPLUS_DIVISOR: u64 = 4;
 /// Streams in which nats-server keeps the sessions and messages of its MQTT clients, in a form that only it reads.
 const MQTT_STREAMS: [&str; 5] = ["$MQTT_msgs", "$MQTT_out", "$MQTT_qos2in", "$MQTT_rmsgs", "$MQTT_sess"];
 
@@ -158,9 +162,9 @@ impl Migration {
             if self.followed.get(&name) == Some(&stream) {
                 continue;
             }
-            // A search for deletions reads the whole stream, so it runs only once the copy has 25 % more messages.
+            // A search for deletions reads the whole stream, so it runs only once the surplus is large.
             if let Some(here) = self.copy(&stream).await?
-                && here.messages > stream.state.messages.saturating_add(stream.state.messages / 4)
+                && here.messages > stream.state.messages.saturating_add(stream.state.messages / SURPLUS_DIVISOR)
             {
                 self.delete_surplus(&stream, here, stream.state.messages).await?;
             }
@@ -175,41 +179,46 @@ impl Migration {
     /// [`MigrateError`]. No stream is opened before all have their messages and consumers.
     pub async fn finish(&mut self) -> Result<Vec<StreamResult>, MigrateError> {
         self.catch_up().await?;
-        let mut equal = Vec::new();
-        let mut moved = Vec::new();
-        let mut used = Vec::new();
+        // Make each closed copy equal to its stream on the server.
+        let mut verified = Vec::new();
+        let mut results = Vec::new();
+        let mut in_use = Vec::new();
         for name in self.selected().await? {
             let stream = self.account.stream(&name).await?;
             let copied = self.target.begin(&stream).await?;
             if let Some(opened_at) = copied.migration.opened_at {
                 let left_behind = count_published(&mut self.account, &stream, opened_at).await?;
-                moved.push(StreamResult { was_open: true, left_behind, ..StreamResult::of(name, &copied.state) });
-            } else if let Some(one) = self.make_equal(&stream).await? {
-                equal.push(one);
+                results.push(StreamResult { was_open: true, left_behind, ..StreamResult::of(name, &copied.state) });
+            } else if let Some(copy) = self.make_equal(&stream).await? {
+                verified.push(copy);
             } else {
-                used.push(name);
+                in_use.push(name);
             }
-        }
-        if !equal.is_empty() {
-            tokio::time::sleep(QUIET).await;
-        }
-        for one in &equal {
-            if self.is_used(one).await? {
-                used.push(one.stream.name().to_owned());
-            }
-        }
-        if !used.is_empty() {
-            return Err(MigrateError::InUse(used));
         }
 
-        for one in &equal {
-            moved.push(self.place_consumers(one).await?);
+        // Give clients that still run the time to show themselves.
+        if !verified.is_empty() {
+            tokio::time::sleep(QUIET).await;
         }
-        for one in &equal {
-            self.target.open(&one.stream).await?;
+        for copy in &verified {
+            if self.is_used(copy).await? {
+                in_use.push(copy.stream.name().to_owned());
+            }
         }
-        moved.sort_by(|one, other| one.stream.cmp(&other.stream));
-        Ok(moved)
+        if !in_use.is_empty() {
+            return Err(MigrateError::InUse(in_use));
+        }
+
+        // Open the streams only when all of them have their consumers.
+        for copy in &verified {
+            results.push(self.place_consumers(copy).await?);
+        }
+        for copy in &verified {
+            self.target.open(&copy.stream).await?;
+        }
+
+        results.sort_by(|one, other| one.stream.cmp(&other.stream));
+        Ok(results)
     }
 
     /// Returns the names of the tenant's closed streams.

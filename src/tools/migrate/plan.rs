@@ -74,6 +74,7 @@ pub struct Need {
     pub limit: u64,
 }
 
+/// Amounts of the resources that a tenant's quota limits.
 #[derive(Deserialize)]
 struct Amounts {
     bytes: u64,
@@ -81,6 +82,7 @@ struct Amounts {
     consumers: u64,
 }
 
+/// Response of the store to `USAGE`.
 #[derive(Deserialize)]
 struct Usage {
     #[serde(flatten)]
@@ -172,6 +174,7 @@ impl Migration {
 }
 
 impl StreamPlan {
+    /// Adds the store's findings about `config`. `owner` is the prefix of each line, and is empty for the stream.
     fn add(&mut self, owner: &str, config: &Map<String, Value>, findings: Findings) {
         self.refused.extend(findings.refused.iter().map(|reason| format!("{owner}{reason}")));
         let with_value = |key: &String| format!("{owner}{key} = {}", config.get(key).unwrap_or(&Value::Null));

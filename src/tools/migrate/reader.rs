@@ -24,6 +24,7 @@ pub(crate) enum MessageParts {
     Headers,
 }
 
+/// State of the chosen read method.
 #[derive(Debug)]
 enum Method {
     Nothing,
@@ -31,6 +32,7 @@ enum Method {
     Gets(Gets),
 }
 
+/// Reader of a range of sequences in one stream.
 #[derive(Debug)]
 pub(crate) struct Reader<'s> {
     stream: &'s Stream,
@@ -55,7 +57,8 @@ impl<'s> Reader<'s> {
                 ReadMethod::Gets(kind) => Method::Gets(Gets::new(kind)),
                 ReadMethod::Consumer => match Pulls::open(account, stream, *unread.start(), wanted).await {
                     Ok(pulls) => Method::Pulls(pulls),
-                    // A limit or a permission forbids the consumer.
+                    // A limit or a permission forbids the consumer, so try the next method. During an outage, that is
+                    // safe only if no leaf node's link is involved.
                     Err(error @ MigrateError::Api { .. }) if !error.is_outage() => continue,
                     Err(MigrateError::Api { .. }) if stream.link_bytes_max.is_none() => continue,
                     Err(MigrateError::Refused(_)) => continue,
@@ -82,6 +85,7 @@ impl<'s> Reader<'s> {
         if !is_ordered || messages.first().is_some_and(|first| first.seq < *self.unread.start()) {
             return Err(MigrateError::Interrupted("has sent messages out of order"));
         }
+        // An empty response means that the rest of the range is deleted.
         let last = *self.unread.end();
         let through = match messages.last() {
             Some(message) => message.seq.min(last),

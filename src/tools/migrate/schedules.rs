@@ -29,7 +29,7 @@ pub(crate) struct Schedules {
     cancelled: Vec<u64>,
     /// Sequence of the last message that was added.
     seen: u64,
-    /// Highest sequence before `seen` whose message is deleted, or 0.
+    /// Highest sequence before the last added one whose message is deleted, or 0.
     deleted: u64,
     last_seq: u64,
     max_age_ns: Option<u64>,
@@ -44,6 +44,7 @@ struct Schedule {
     alive_at: u64,
     /// Time of a schedule that runs once.
     at_ns: Option<u64>,
+    /// True if a limit or a time to live can delete the schedule on the server.
     can_end_early: bool,
 }
 
@@ -109,6 +110,7 @@ impl Schedules {
 
     /// Returns the counts. Call this after the stream's last message has been added.
     pub(crate) fn counts(&self, now_ns: u64) -> Counts {
+        // Sequences after the last added message are deleted, too.
         let deleted = if self.seen < self.last_seq { self.last_seq } else { self.deleted };
         let mut counts = Counts { cancelled: self.cancelled.len() as u64, ..Counts::default() };
         for schedule in self.waiting.values() {

@@ -60,12 +60,13 @@ impl Server {
             "tls" => true,
             _ => return Err(SetupError::Address),
         };
-        let (login, place) = match rest.rsplit_once('@') {
+        let (login, address) = match rest.rsplit_once('@') {
+            // A second scheme means that the text is a list of servers.
             Some((login, _)) if login.contains("://") => return Err(SetupError::Address),
-            Some((login, place)) => (login_of(login)?, place),
+            Some((login, address)) => (login_of(login)?, address),
             None => (Login::None, rest),
         };
-        let (host, port) = split_port(place.trim_end_matches('/')).ok_or(SetupError::Address)?;
+        let (host, port) = split_port(address.trim_end_matches('/')).ok_or(SetupError::Address)?;
         let tls = Tls { is_required, ..Tls::default() };
         Ok(Self {
             host: host.to_owned(),
@@ -88,10 +89,11 @@ fn login_of(text: &str) -> Result<Login, SetupError> {
     })
 }
 
-fn split_port(place: &str) -> Option<(&str, u16)> {
-    let (host, port) = match place.strip_prefix('[') {
+/// Splits `HOST[:PORT]`. An IPv6 address is written in brackets.
+fn split_port(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = match address.strip_prefix('[') {
         Some(rest) => rest.split_once(']')?,
-        None => place.split_at(place.find(':').unwrap_or(place.len())),
+        None => address.split_at(address.find(':').unwrap_or(address.len())),
     };
     let port = if port.is_empty() { PORT_DEFAULT } else { port.strip_prefix(':')?.parse().ok()? };
     let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c));

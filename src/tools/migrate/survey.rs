@@ -89,12 +89,13 @@ impl Migration {
     }
 }
 
+/// Returns the notes about the stream itself, including those with a count of zero.
 fn stream_notes(stream: &Stream, consumers: &[Consumer], schedules: Option<&Schedules>, now_ns: u64) -> Vec<Note> {
-    let with = |purpose| consumers.iter().filter(|consumer| consumer.purpose() == purpose).count() as u64;
+    let count_with = |purpose| consumers.iter().filter(|consumer| consumer.purpose() == purpose).count() as u64;
     let schedules = schedules.map(|schedules| schedules.counts(now_ns)).unwrap_or_default();
     let counts = [
-        (NoteKind::CopyConsumers, with(Purpose::Copy)),
-        (NoteKind::Readers, with(Purpose::Reader)),
+        (NoteKind::CopyConsumers, count_with(Purpose::Copy)),
+        (NoteKind::Readers, count_with(Purpose::Reader)),
         (NoteKind::ForgottenIds, forgotten_seconds(stream, now_ns).unwrap_or(0)),
         (NoteKind::CancelledSchedules, schedules.cancelled),
         (NoteKind::LimitedSchedules, schedules.limited),

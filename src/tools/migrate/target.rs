@@ -29,12 +29,14 @@ pub(crate) struct Copied {
     pub(crate) migration: Marks,
 }
 
+/// State of the migration, which the store keeps with the stream.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Marks {
     /// Last sequence when the stream was opened to clients, or `None` while it is closed.
     pub(crate) opened_at: Option<u64>,
 }
 
+/// Response to `CHECK`: the settings that the store would refuse or change.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Findings {
     pub(crate) refused: Vec<String>,
@@ -50,6 +52,7 @@ struct Placed {
     num_pending: u64,
 }
 
+/// The store that receives the migrated streams.
 #[derive(Debug)]
 pub(crate) struct Target {
     streams: Streams,
@@ -67,6 +70,7 @@ impl Target {
         Self { streams, anywhere, payload_bytes_max: client.whoami().max_payload as usize }
     }
 
+    /// Sends an API request, and parses its response. An error names `about`.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         about: &str,
@@ -87,6 +91,7 @@ impl Target {
         self.ask(&format!("stream {name}"), &format!("MIGRATE.{action}.{name}"), body).await
     }
 
+    /// Asks the store what it would refuse or change in a stream, or in one of its consumers.
     pub(crate) async fn check(&self, stream: &Stream, consumer: Option<&Consumer>) -> Result<Findings, MigrateError> {
         let consumer = consumer.map(Consumer::named_config);
         self.migrate(
@@ -111,6 +116,7 @@ impl Target {
         Ok(placed.num_pending)
     }
 
+    /// Opens a closed stream to clients.
     pub(crate) async fn open(&self, stream: &Stream) -> Result<Value, MigrateError> {
         self.migrate("OPEN", stream, json!({ "last_seq": stream.state.last_seq, "last_time": stream.state.last_ts }))
             .await
@@ -141,6 +147,7 @@ pub(crate) struct Sender<'t> {
 }
 
 impl Sender<'_> {
+    /// Sends messages in batches. They are stored only once [`Self::flush`] has returned.
     pub(crate) async fn store(&mut self, messages: Vec<Message>) -> Result<(), MigrateError> {
         let mut batch = MigrationBatch::default();
         let mut bytes = 0;

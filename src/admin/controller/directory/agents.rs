@@ -73,6 +73,7 @@ pub(crate) fn latest(directory: &Directory, tenant: &TenantId, agent: &NodeId) -
     if let Some(latest) = Latest::read(&path) {
         return Ok(Some(latest));
     }
+    // A file of release 0.6.0 lacks the first line, so the summary is derived from its leaf.
     let Some(leaf) = read(&path)?.into_iter().next() else { return Ok(None) };
     let name = leaf.name();
     let first = leaf.key().and_then(|key| tokens::first_leaf(directory, key));

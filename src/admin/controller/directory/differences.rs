@@ -42,7 +42,7 @@ impl Directory {
     /// Returns an item for each new revocation.
     pub(super) fn describe_revocations(&self, revocations: &Revocations) -> Vec<String> {
         let mut items: Vec<_> =
-            revocations.of_brokers.iter().map(|one| format!("revoked among brokers: {one}")).collect();
+            revocations.of_brokers.iter().map(|revocation| format!("revoked among brokers: {revocation}")).collect();
         let bundle = if revocations.of_agents.is_empty() { None } else { self.bundle().ok() };
         for (tenant, listed) in &revocations.of_agents {
             // Each CRL also lists all earlier revocations, so skip those that the bundle already has.

@@ -47,8 +47,11 @@ struct Entry {
 /// The record of a change that is not complete yet.
 #[must_use]
 pub(super) enum PendingRecord {
+    /// The change has no effect to record.
     Empty,
+    /// The `.begun` file of a local command.
     File(PathBuf),
+    /// Lines that this process logs itself once the change is complete.
     Lines { by: String, items: Vec<String> },
 }
 

@@ -56,6 +56,7 @@ impl Directory {
         Ok(!newest.nodes.iter().flat_map(|node| &node.issuers).any(|issuer| old.contains(issuer)))
     }
 
+    /// Returns how far the holder of `key` has switched to the new CAs.
     pub(crate) fn followed(&self, rekey: &Rekey, key: KeyId) -> RekeyProgress {
         match std::fs::read(self.follower_path(rekey, key)) {
             Ok(text) if text == WITH_ROOT => RekeyProgress::CertificateAndRoot,
@@ -64,6 +65,7 @@ impl Directory {
         }
     }
 
+    /// Stores the progress of a holder, unless it has already got further.
     pub(crate) fn note_followed(&self, rekey: &Rekey, key: KeyId, followed: RekeyProgress) -> Result<(), FileError> {
         if self.followed(rekey, key) >= followed {
             return Ok(());

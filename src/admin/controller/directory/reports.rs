@@ -187,6 +187,7 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
         let keeps_part = section(tenant).is_some_and(|section| section.administrators.revision > 0);
         new.has_fleet_rules(&tenant.id) || (had_fleets(tenant) && keeps_part && !tenant.administrators.is_empty())
     };
+    // Each entry has an extension type, its test for the old plan and for the new plan, and its description.
     let kinds: [(u16, HasExtension<'_>, HasExtension<'_>, _); 5] = [
         (OWN_CAS, &TenantPlan::has_own_ca, &TenantPlan::has_own_ca, "a tenant with its own CA"),
         (SEALED, &TenantPlan::is_sealed, &TenantPlan::is_sealed, "a sealed tenant"),
@@ -196,16 +197,27 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
     ];
     for node in new.nodes.iter().filter(|node| !node.is_controller()) {
         let report = read(directory, &node.id);
-        for (kind, had_it, has_it, what) in kinds {
-            let is_new = || !extended(new, &node.id, has_it).is_subset(&extended(old, &node.id, had_it));
+        for (kind, had_extension, has_extension, description) in kinds {
+            let is_new = || !extended(new, &node.id, has_extension).is_subset(&extended(old, &node.id, had_extension));
             if !knows(node, report.as_ref(), kind) && is_new() {
-                return Err(ChangeError::OldBroker(node.id.clone(), what));
+                return Err(ChangeError::OldBroker(node.id.clone(), description));
             }
         }
     }
+    check_confinement(directory, old, new, bundle.as_ref())
+}
+
+/// Refuses a plan in which a further broker must check confined sites, but may not support them.
+fn check_confinement(
+    directory: &Directory,
+    old: &Plan,
+    new: &Plan,
+    bundle: Option<&Bundle>,
+) -> Result<(), ChangeError> {
     let is_confined = |tenant: &TenantPlan| {
+        let section = bundle.and_then(|bundle| bundle.section(tenant.id.as_str()));
         tenant.confines_sites
-            || section(tenant)
+            || section
                 .is_some_and(|section| section.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confining))
     };
     for tenant in new.tenants.iter().filter(|tenant| is_confined(tenant)) {

@@ -136,6 +136,7 @@ impl Directory {
             return Ok(None);
         }
 
+        // A tenant counts as removed only if the head no longer lists it. Otherwise its section has just not arrived.
         let listed = lineages(newest.head());
         let is_removed = |section: &Section| {
             newest.section(section.tenant.as_str()).is_none() && !listed.contains(&Some(section.id().lineage()))
@@ -151,6 +152,7 @@ impl Directory {
         // Without `is_removed`, a section that has not arrived would look like a removed tenant.
         let mut differences = diff::diff_of_plans(&own, &newest, is_removed);
         let unknown = count_unknown_tenants(&own, &newest);
+        // The most serious differences are inserted at the front, because an error shows only the first ones.
         if unknown > 0 {
             differences
                 .insert(0, format!("+ tenants whose names and rules only other brokers have ({unknown} in all)"));
@@ -216,6 +218,7 @@ fn count_unknown_tenants(own: &Bundle, newest: &Bundle) -> usize {
     lineages(newest.head()).difference(&known).flatten().count()
 }
 
+/// Returns the lineage of each section in a head. It identifies a tenant across versions, without naming it.
 fn lineages(head: &Head) -> BTreeSet<Option<[u8; 8]>> {
     head.sections.iter().map(|entry| entry.id.map(|id| id.lineage())).collect()
 }

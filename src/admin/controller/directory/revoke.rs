@@ -86,6 +86,7 @@ impl DirectoryLock<'_> {
         Ok(true)
     }
 
+    /// Signs an amendment, and writes it where the directory and the controller read it.
     fn store(&self, amendment: Amendment, plan: &Plan) -> Result<(), ChangeError> {
         let directory = self.directory;
         let envelope = amendment.sign(&directory.fabric, &directory.roots()?, now())?;
@@ -139,6 +140,7 @@ impl Directory {
     /// earlier epoch may have been stolen.
     fn verify_returned(&self, file: &[u8]) -> Result<Option<Bundle>, ChangeError> {
         let own = read_bundle(&self.path(BUNDLE))?;
+        // During a rekey, the key of the previous epoch is still trusted.
         let overlap = u64::from(self.rekey()?.is_some_and(|last| last.is_open()));
         let epochs = own.head().epoch.saturating_sub(overlap)..=own.head().epoch;
         let head = head_signed_under(&self.roots()?, file, now());
@@ -162,5 +164,6 @@ pub(crate) fn envelope_of(holding: &HeldBundle, is_chosen: impl Fn(&EncodedSecti
 
 /// Returns the digest by which a broker and its controller compare a file: the first half of its SHA-256, in hex.
 pub(crate) fn digest_of(bytes: &[u8]) -> String {
-    glocal_core::text::hex(glocal_pki::sha256(bytes).first_chunk::<16>().map_or(&[], |half| half))
+    const DIGEST_BYTES: usize = 16;
+    glocal_core::text::hex(glocal_pki::sha256(bytes).first_chunk::<DIGEST_BYTES>().map_or(&[], |half| half))
 }

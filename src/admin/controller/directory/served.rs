@@ -48,6 +48,7 @@ impl Served {
         self.0.extend(given.into_iter().map(|tenant| (tenant, None)));
     }
 
+    /// Parses lines of the form `<tenant>` or `<tenant> <last day>`.
     fn parse(text: &str) -> Self {
         let entry = |line: &str| {
             let (tenant, last) = line.split_once(' ').unwrap_or((line, ""));

@@ -37,6 +37,7 @@ impl Directory {
     /// Returns an additional revocation for each agent that `revocations` name, if they do not cover all of its known
     /// certificates. The files of each agent are read once.
     pub fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation> {
+        // Find the latest date up to which each region and each single agent is revoked.
         let mut region_ends = BTreeMap::new();
         let mut agent_ends = BTreeMap::new();
         for revocation in revocations {

@@ -34,6 +34,7 @@ pub(super) fn warning(directory: &Directory, plan: &Plan) -> Option<String> {
     Some(format!("releases before 0.10.0 ignore the rates and metrics of the plan's edges; upgrade {names}"))
 }
 
+/// Returns the brokers that would ignore the traffic settings that `plan` adds to `before`.
 fn too_old(directory: &Directory, before: &TrafficByEnd, plan: &Plan) -> Vec<NodeId> {
     ignoring(directory, plan, brokers_with_new_traffic(before, &plan.edge_traffic()), EDGE_TRAFFIC)
 }

@@ -50,6 +50,7 @@ impl Draft {
     }
 }
 
+/// Sets or removes the grace period in a table of the plan.
 fn set_period(table: &mut Table, seconds: Option<u32>) {
     match seconds {
         Some(seconds) => set_value(table, GRACE_PERIOD, period_text(seconds)),

@@ -21,6 +21,9 @@ pub struct CaFile {
     pub pem: String,
 }
 
+/// Number of digest bytes in the name of a CA's file.
+const NAME_DIGEST_BYTES: usize = 8;
+
 impl CaFile {
     /// Reads the certificates in a file. A private key in it is left out.
     ///
@@ -39,7 +42,7 @@ impl CaFile {
     pub(super) fn of(certificates: &[impl AsRef<[u8]>]) -> Self {
         let pem: String = certificates.iter().map(|der| to_pem(der.as_ref())).collect();
         let digest = glocal_pki::sha256(pem.as_bytes());
-        Self { path: format!("ca/{}.pem", hex(digest.get(..8).unwrap_or_default())), pem }
+        Self { path: format!("ca/{}.pem", hex(digest.get(..NAME_DIGEST_BYTES).unwrap_or_default())), pem }
     }
 }
 
@@ -55,6 +58,7 @@ pub fn with_own_cas(text: &str, plan_file: &Path) -> Result<(String, Vec<CaFile>
     let Ok(mut document) = text.parse::<DocumentMut>() else { return Ok((text.to_owned(), files)) };
     let lists = tables(&mut document, "tenant").filter_map(|table| table.get_mut("ca").and_then(Item::as_array_mut));
     for entry in lists.flat_map(|list| list.iter_mut()) {
+        // The entry `regions` stands for the fabric's own CAs, and is not a file.
         let Some(name) = entry.as_str().filter(|name| *name != "regions") else { continue };
         let source = plan_file.parent().unwrap_or(Path::new("")).join(name);
         if source.exists() {

@@ -91,20 +91,31 @@ impl Draft {
         }
 
         // The controller serves all tenants.
-        if planned.as_ref().is_some_and(|node| node.is_controller()) {
-            return;
+        if !planned.as_ref().is_some_and(|node| node.is_controller()) {
+            self.recover_served_tenants(id, planned.as_ref(), newest);
         }
+    }
+
+    /// Rewrites a broker's `tenants` list if the bundle disagrees with the `planned` broker.
+    fn recover_served_tenants(
+        &mut self,
+        id: &NodeId,
+        planned: Option<&glocal_fabric::plan::NodePlan>,
+        newest: &Bundle,
+    ) {
         let is_local = |section: &Section| regions_of(section).contains(id.region());
         let is_served = |section: &Section| is_local(section) && !section.excluded_brokers().contains(id);
         let was_served = |tenant: &TenantId| {
-            let known = self.before.tenant(tenant.as_str()).zip(planned.as_ref());
+            let known = self.before.tenant(tenant.as_str()).zip(planned);
             known.is_some_and(|(tenant, node)| node.is_site_of(tenant) || self.before.serves(node, tenant))
         };
-        let serves_all = planned.as_ref().is_some_and(|node| node.tenants.is_none());
-        // The broker's `tenants` list must be rewritten if the bundle and the plan disagree about any tenant.
-        let needs_list = |section: &Section| match is_served(section) {
-            true => !serves_all && !was_served(&section.tenant),
-            false => is_local(section) && (serves_all || was_served(&section.tenant)),
+        let serves_all = planned.is_some_and(|node| node.tenants.is_none());
+        let needs_list = |section: &Section| {
+            if is_served(section) {
+                !serves_all && !was_served(&section.tenant)
+            } else {
+                is_local(section) && (serves_all || was_served(&section.tenant))
+            }
         };
         if planned.is_none() || newest.sections().any(|section| needs_list(section)) {
             let served = self.tenants_with(newest, is_served, was_served);
@@ -139,6 +150,7 @@ impl Draft {
             append(&mut self.document, "tenant").insert("id", value(id));
             recovered.to_check.push(format!("tenant {id}: its real name, if this id is opaque"));
         }
+        // The plan's `mqtt` table sets limits for all tenants if it has a key besides `stored`.
         let inherits_limits =
             self.document.get("mqtt").and_then(Item::as_table_like).is_some_and(|mqtt| mqtt.len() > 1);
         let old = signed.map(|signed| tenant_settings(signed, inherits_limits)).unwrap_or_default();
@@ -165,6 +177,7 @@ impl Draft {
         }
     }
 
+    /// Replaces a tenant's rules and grants in the plan with those of its section.
     fn recover_rules(&mut self, section: &Section) {
         let id = section.tenant.as_str();
         let text = render_part(&TenantAnswer { version: 0, digest: [0; 32], part: section.rules_part() });
@@ -186,6 +199,7 @@ impl Draft {
     fn recover_edge(&mut self, entry: &EdgeEntry, newest: &Bundle, traffic: &TrafficByEnd, recovered: &mut Recovered) {
         let name = &entry.name;
         let planned = self.before.edges.iter().find(|edge| edge.name == *name).cloned();
+        // An edge with other ends counts as a new one.
         let planned =
             planned.filter(|edge| [&edge.dial, &edge.accept].iter().all(|end| [&entry.a, &entry.b].contains(end)));
         if planned.is_none() {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Bundle, Site};
 use glocal_core::access::identity::KeyId;
+use glocal_core::name::TenantId;
 use glocal_fabric::diff::grant_text;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::plan::{CaPlan, TenantPlan};
@@ -13,8 +14,26 @@ use glocal_fabric::{Plan, own_ca};
 /// Returns a description of each item that the `old` plan has and the `new` plan lacks.
 #[must_use]
 pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
+    let remaining: Remaining<'_> = new.tenants.iter().map(|tenant| (&tenant.id, tenant)).collect();
+    let mut lost = from_tenants(old, &remaining);
+    lost.extend(old.nodes.iter().filter(|node| new.node(&node.id).is_none()).map(|node| format!("broker {}", node.id)));
+    for agent in old.agents.iter().filter(|agent| remaining.contains_key(&agent.tenant) && !new.agents.contains(agent))
+    {
+        let name = format!("{}/{}/{}", agent.tenant, agent.region, agent.name);
+        lost.push(format!("client {name} from the plan only: it renews its certificate until 'glocal revoke'"));
+    }
+    lost.extend(from_brokers(old, new, &remaining));
+    lost.extend(from_edges(old, new, &remaining));
+    lost.extend(from_controller(old, new));
+    lost
+}
+
+/// The tenants of the new plan.
+type Remaining<'p> = BTreeMap<&'p TenantId, &'p TenantPlan>;
+
+/// Describes the removed tenants, and the losses of the remaining ones.
+fn from_tenants(old: &Plan, tenants: &Remaining<'_>) -> Vec<String> {
     let mut lost = Vec::new();
-    let tenants: BTreeMap<_, _> = new.tenants.iter().map(|tenant| (&tenant.id, tenant)).collect();
     for tenant in &old.tenants {
         let id = &tenant.id;
         let Some(next) = tenants.get(id) else {
@@ -47,11 +66,12 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("the sealing of tenant {id}: every broker on the way could read its payloads"));
         }
     }
-    lost.extend(old.nodes.iter().filter(|node| new.node(&node.id).is_none()).map(|node| format!("broker {}", node.id)));
-    for agent in old.agents.iter().filter(|agent| tenants.contains_key(&agent.tenant) && !new.agents.contains(agent)) {
-        let name = format!("{}/{}/{}", agent.tenant, agent.region, agent.name);
-        lost.push(format!("client {name} from the plan only: it renews its certificate until 'glocal revoke'"));
-    }
+    lost
+}
+
+/// Describes the tenants and hosts that the remaining brokers lose.
+fn from_brokers(old: &Plan, new: &Plan, tenants: &Remaining<'_>) -> Vec<String> {
+    let mut lost = Vec::new();
     for node in &old.nodes {
         let Some(next) = new.node(&node.id) else { continue };
         let is_dropped = |tenant: &&TenantPlan| {
@@ -66,6 +86,12 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("host {host} of broker {}, which its clients may dial", node.id));
         }
     }
+    lost
+}
+
+/// Describes the removed edges, and the tenants that the remaining edges no longer carry.
+fn from_edges(old: &Plan, new: &Plan, tenants: &Remaining<'_>) -> Vec<String> {
+    let mut lost = Vec::new();
     for edge in &old.edges {
         let Some(next) = new.edges.iter().find(|next| next.name == edge.name) else {
             lost.push(format!("edge {}", edge.name));
@@ -77,6 +103,12 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
             lost.push(format!("{dropped} from edge {}", edge.name));
         }
     }
+    lost
+}
+
+/// Describes the addresses that the controller loses.
+fn from_controller(old: &Plan, new: &Plan) -> Vec<String> {
+    let mut lost = Vec::new();
     let before = old.controller().map(|node| node.shared_addresses()).unwrap_or_default();
     // An address that is no longer the preferred one keeps working.
     let after = new.controller_addresses();

@@ -22,11 +22,17 @@ impl Draft {
     /// Prevents a region's brokers from serving a tenant that is being added to the region, except for the `chosen`
     /// brokers and the controller. Each affected broker without a `tenants` list gets a list of its current tenants.
     pub(super) fn keep_away(&mut self, region: &Label, chosen: &BTreeSet<NodeId>) {
-        let is_open = |node: &&NodePlan| node.id.region() == region && node.tenants.is_none() && !node.is_controller();
-        let open = self.before.nodes.iter().filter(is_open).filter(|node| !chosen.contains(&node.id));
-        let names: Vec<_> = open.map(|node| node.id.to_string()).collect();
-        let present = self.before.tenants.iter().filter(|tenant| tenant.regions.contains(region));
-        let present: Vec<_> = present.map(|tenant| tenant.id.clone()).collect();
+        let serves_all =
+            |node: &&NodePlan| node.id.region() == region && node.tenants.is_none() && !node.is_controller();
+        let affected = self.before.nodes.iter().filter(serves_all).filter(|node| !chosen.contains(&node.id));
+        let names: Vec<_> = affected.map(|node| node.id.to_string()).collect();
+        let present: Vec<_> = self
+            .before
+            .tenants
+            .iter()
+            .filter(|tenant| tenant.regions.contains(region))
+            .map(|tenant| tenant.id.clone())
+            .collect();
         for name in names {
             if let Some(table) = self.find("node", "name", &name) {
                 extend(table, KEY, present.iter().map(TenantId::as_str));
@@ -60,6 +66,7 @@ impl Draft {
         for broker in &chosen {
             self.serve(broker, std::slice::from_ref(&tenant.id));
         }
+        // Brokers that already serve the tenant keep doing so. All others in its new regions must not start to.
         let served = |node: &&NodePlan| known.as_ref().is_some_and(|known| self.before.serves(node, known));
         chosen.extend(self.before.nodes.iter().filter(served).map(|node| node.id.clone()));
         for region in tenant.regions.iter().filter(|region| !had_region(region)) {

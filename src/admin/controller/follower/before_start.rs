@@ -6,6 +6,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use glocal_client::ConnectOptions;
 use glocal_client::PemSource;
 use glocal_config::Config;
 use glocal_core::access::bundle::Head;
@@ -138,6 +139,7 @@ enum Files {
     Expired,
 }
 
+/// Replaces the certificate and the bundle if they are invalid, and calls the controller only if that is needed.
 async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<Files, EnrollError> {
     // The start itself reports files that cannot be read.
     let Some(roots) = first_roots(config) else { return Ok(Files::Valid) };
@@ -156,11 +158,15 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
         return Ok(Files::Replaced);
     }
     wait.borrow_mut().begin(defect);
+    fetch_files(config, &options, roots).await
+}
 
+/// Fetches the controller's roots, and then the certificate and the bundle if they need to be replaced.
+async fn fetch_files(config: &Config, old_options: &ConnectOptions, old_roots: Roots) -> Result<Files, EnrollError> {
     // There may have been a rekey while the broker was off.
-    let authorities = Authorities::fetch(&credentials::controller(config, &options)?, &options).await?;
-    store_successors(config, &options, &authorities)?;
-    let roots = first_roots(config).unwrap_or(roots);
+    let authorities = Authorities::fetch(&credentials::controller(config, old_options)?, old_options).await?;
+    store_successors(config, old_options, &authorities)?;
+    let roots = first_roots(config).unwrap_or(old_roots);
     let mut options = credentials(config, &roots)?;
     let mut chain = Chain::of(&options)?;
     if certificate_defect(&chain, &roots).is_some() || !authorities.has_issued(&chain) {
@@ -181,6 +187,7 @@ async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<
     Ok(Files::Replaced)
 }
 
+/// Returns the reason why the broker cannot start with this certificate, if there is one.
 fn certificate_defect(chain: &Chain, roots: &Roots) -> Option<String> {
     let now = unix_now();
     let (begins, ends) = (chain.name().not_before, chain.ends());
@@ -196,6 +203,7 @@ fn certificate_defect(chain: &Chain, roots: &Roots) -> Option<String> {
     None
 }
 
+/// Returns the reason why the broker cannot start with its bundle, if there is one.
 fn bundle_defect(config: &Config, roots: &Roots, chain: &Chain) -> Option<String> {
     if has_only_expired_bundles(config, roots) {
         return Some(format!("the bundle has expired, or is not valid yet, by this machine's clock of {}", unix_now()));
@@ -235,8 +243,10 @@ fn newest_head(config: &Config, roots: &Roots) -> Option<Head> {
     heads.max_by_key(|head| (head.epoch, head.version))
 }
 
+/// Returns true if neither the configured nor the stored bundle is valid at this time.
 fn has_only_expired_bundles(config: &Config, roots: &Roots) -> bool {
     let now = unix_now();
+    // Without a valid root, every bundle fails, and a new one would not help.
     if roots.dates().all(|(begins, ends)| !(begins..=ends).contains(&now)) {
         return false;
     }

@@ -98,10 +98,12 @@ pub(super) fn store_successors(
     Ok(true)
 }
 
+/// Renews the running broker's certificate at its usual controller.
 pub(super) async fn renew(context: &Context) -> Result<(), EnrollError> {
     renew_at(context, &controller(&context.config(), &running(context)?)?).await
 }
 
+/// Renews the running broker's certificate at `controller`.
 pub(super) async fn renew_at(context: &Context, controller: &Controller) -> Result<(), EnrollError> {
     let chain = new_certificate(&context.config(), controller, &running(context)?).await?;
     put_into_force(context, &chain).await;
@@ -143,12 +145,12 @@ pub(super) async fn new_certificate(
     options: &ConnectOptions,
 ) -> Result<Chain, EnrollError> {
     let chain = request_certificate(controller, options).await?;
-    let here = unix_now();
-    if here < chain.name().not_before {
+    let now = unix_now();
+    if now < chain.name().not_before {
         let (waiting, current) = (waiting(config), Chain::of(options)?);
-        let of_waiting = |cause| EnrollError::File { path: waiting.path().to_owned(), cause };
-        let kept = with_reserve(&config.state_dir, || waiting.keep(&current, &chain, here).map_err(of_waiting))?;
-        return Err(EnrollError::NotValidYet { here, begins: kept.name().not_before });
+        let write_error = |cause| EnrollError::File { path: waiting.path().to_owned(), cause };
+        let kept = with_reserve(&config.state_dir, || waiting.keep(&current, &chain, now).map_err(write_error))?;
+        return Err(EnrollError::NotValidYet { here: now, begins: kept.name().not_before });
     }
     with_reserve(&config.state_dir, || store_certificate(config, &chain))?;
     Ok(chain)

@@ -26,6 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(crate::limits::HEALTH_CHECK_MS
 const BACKOFF: Backoff<Duration> = Backoff { first: super::POLL_INTERVAL, longest: PAUSE_MAX };
 /// Ratio of the pause to the time that a health check takes. So a broker with many tenants checks less often.
 const PAUSE_FACTOR: u32 = 50;
+/// Value of `health_to` while no controller is known to accept reports. Other values are its incarnation.
+pub(super) const NO_RECEIVER: u64 = 0;
 
 /// A report with its receiver and creation time.
 #[derive(Clone)]
@@ -41,8 +43,8 @@ struct Draft {
 pub(super) fn note_answer(context: &Context, answer: &Result<Option<NodeFiles>, EnrollError>) {
     let receiver = match answer {
         Ok(None) => return,
-        Ok(Some(files)) => files.health_to.unwrap_or(0),
-        Err(_) => 0,
+        Ok(Some(files)) => files.health_to.unwrap_or(NO_RECEIVER),
+        Err(_) => NO_RECEIVER,
     };
     context.controller.enrolment.health_to.store(receiver, Ordering::Relaxed);
 }
@@ -55,7 +57,7 @@ pub(super) async fn keep_reporting(context: &Context) {
         tokio::time::sleep(pause).await;
         let receiver = context.controller.enrolment.health_to.load(Ordering::Relaxed);
         let began = Instant::now();
-        let report = if receiver == 0 { None } else { problems::report(context).await };
+        let report = if receiver == NO_RECEIVER { None } else { problems::report(context).await };
         let Some(report) = report else {
             (sent, pause) = (None, super::POLL_INTERVAL);
             context.controller.enrolment.set_warning("health", None);

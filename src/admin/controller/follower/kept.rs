@@ -5,6 +5,7 @@ use glocal_enroll::{Controller, KeptConnection};
 use glocal_node::context::Context;
 use tokio::sync::watch;
 
+/// The reused connection, which is opened by the first call.
 pub(super) struct Kept {
     connection: KeptConnection,
     /// Changes of bundle, certificate and configuration.

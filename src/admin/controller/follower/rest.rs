@@ -29,7 +29,7 @@ pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
 pub(super) async fn has_way(context: &Context, fetched: &Fetched) -> bool {
     let is_metered = context.edges.list().iter().any(|status| status.edge().is_up() && status.edge().is_metered());
     let controller = context.controller.enrolment.health_to.load(Ordering::Relaxed);
-    if !is_metered || fetched.tag.is_empty() || fetched.lacks_rekey || controller == 0 {
+    if !is_metered || fetched.tag.is_empty() || fetched.lacks_rekey || controller == super::health::NO_RECEIVER {
         return false;
     }
     context.control.reached().await.values().any(|incarnation| *incarnation == controller)

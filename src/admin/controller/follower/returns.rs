@@ -37,19 +37,19 @@ pub(super) fn keep_witness(context: &Context) {
 pub(super) async fn give_back(context: &Context, controller: &Controller, answer: &[u8]) -> Result<bool, EnrollError> {
     let Ok(envelope) = Envelope::decode(answer) else { return Ok(false) };
     let Ok(offered) = bundle::unverified(&envelope) else { return Ok(false) };
-    let mut has_learnt = false;
+    let mut has_gained = false;
     if let Some((file, _)) = read_witness(context).filter(|(_, witness)| witness.revokes_more_than(&offered))
-        && let Some(is_news) = send(controller, &file).await?
+        && let Some(gained_from_witness) = send(controller, &file).await?
     {
-        has_learnt = is_news;
+        has_gained = gained_from_witness;
         // The error is ignored: a leftover witness is only sent again.
         let _ = std::fs::remove_file(witness_path(context));
     }
     let holding = context.reloader.holding();
     if is_ahead(holding.bundle(), &offered, envelope.node.is_some()) {
-        has_learnt |= send(controller, &envelope_of(&holding, |_| true)).await? == Some(true);
+        has_gained |= send(controller, &envelope_of(&holding, |_| true)).await? == Some(true);
     }
-    Ok(has_learnt)
+    Ok(has_gained)
 }
 
 /// Returns true if the bundle in force has anything that the controller lacks. `is_complete` is true if the `offered`

@@ -15,15 +15,18 @@ use glocal_enroll::{EnrollError, api};
 use glocal_node::context::Context;
 use glocal_node::usage::RecordDirectory;
 
+use super::health::NO_RECEIVER;
 use super::kept::Kept;
 use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
 
 /// Average rate at which a broker resends the record of the current day, in bytes per second.
 const USAGE_UPLOAD_BYTES_PER_SECOND: u64 = 500;
 
-/// Interval at which the broker checks its record files.
+/// Interval at which the broker checks its record files. It is short enough to send each new sample promptly.
 const POLL_INTERVAL: Duration = Duration::from_millis(USAGE_SAMPLE_MS / 6);
 const PAUSE_MAX: Duration = Duration::from_secs(crate::limits::USAGE_RETRY_SECONDS_MAX);
+/// Start of the range of days if the broker has no finished record. No record is that late.
+const NO_FIRST_DAY: &str = "9999-12-31";
 
 /// The records that the controller has already received.
 #[derive(Default)]
@@ -46,15 +49,14 @@ struct Upload {
 
 /// Sends records for ever.
 pub(super) async fn keep_sending(context: &Context) {
-    let receiver = || context.controller.enrolment.health_to.load(Ordering::Relaxed);
     let mut sent = Sent::default();
     let mut kept = Kept::new(context);
-    let (mut last_receiver, mut pause, mut due) = (0, POLL_INTERVAL, Instant::now());
+    let (mut last_receiver, mut pause, mut due) = (NO_RECEIVER, POLL_INTERVAL, Instant::now());
     loop {
         tokio::time::sleep(super::POLL_INTERVAL).await;
-        let current_receiver = receiver();
+        let current_receiver = context.controller.enrolment.health_to.load(Ordering::Relaxed);
         let is_metered = context.edges.list().iter().any(|status| status.edge().is_metered());
-        if current_receiver != 0 && current_receiver != last_receiver {
+        if current_receiver != NO_RECEIVER && current_receiver != last_receiver {
             // The controller has restarted. It may have been restored from a backup, or upgraded.
             last_receiver = current_receiver;
             due = Instant::now();
@@ -62,7 +64,7 @@ pub(super) async fn keep_sending(context: &Context) {
                 sent.open = None;
             }
         }
-        if current_receiver == 0 || Instant::now() < due {
+        if current_receiver == NO_RECEIVER || Instant::now() < due {
             continue;
         }
         let failure = send(context, &mut sent, &mut kept, is_metered).await.err();
@@ -78,6 +80,7 @@ pub(super) async fn keep_sending(context: &Context) {
     }
 }
 
+/// Uploads the records that the controller lacks, if there are any, and updates `sent`.
 async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: bool) -> Result<(), EnrollError> {
     let state_dir = context.config().state_dir.clone();
     let of_files = |cause| EnrollError::File { path: state_dir.clone(), cause };
@@ -87,7 +90,8 @@ async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: b
         super::credentials::controller(&context.config(), &options).map(|controller| kept.share(context, controller))
     };
     let local = shelf.finished(Day::default()).map_err(of_files)?;
-    let from = local.first().and_then(|name| name.split('.').next()).unwrap_or("9999-12-31").to_owned();
+    // Find the finished records that the controller lacks. A record's name begins with its day.
+    let from = local.first().and_then(|name| name.split('.').next()).unwrap_or(NO_FIRST_DAY).to_owned();
     let path = format!("{}?from={from}", api::BROKER_USAGE);
     let mut known = match sent.finished.take() {
         Some(known) => known,

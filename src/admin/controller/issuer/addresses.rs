@@ -32,7 +32,9 @@ impl Issuer<'_> {
     /// Returns the address for the renewal of a certificate that names `named`.
     pub(super) fn address_of_renewal(&self, named: Option<HostPort>, dialled: Option<&HostPort>) -> Option<HostPort> {
         let is_dialled = |named: &HostPort| {
-            dialled.is_some_and(|at| at.port() == named.port() && at.host().eq_ignore_ascii_case(named.host()))
+            dialled.is_some_and(|address| {
+                address.port() == named.port() && address.host().eq_ignore_ascii_case(named.host())
+            })
         };
         let present = self.plan.renewed_controller_address(named.as_ref());
         named.filter(|named| is_dialled(named) && self.plan.has_controller_host(named)).or(present)
@@ -67,6 +69,7 @@ impl Issuer<'_> {
         };
         let mut found = Vec::new();
         for node in self.plan.nodes.iter().filter(|node| !node.is_controller()) {
+            // No broker has the highest version, so this is true for every broker that can still get a bundle.
             let may_run = reports::standing(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX);
             let shown = read_certificates(&self.directory.path(shown_certificate(&node.id))).ok().and_then(Chain::new);
             if may_run && let Some(address) = shown.as_ref().and_then(address_in) {

@@ -35,6 +35,7 @@ impl Issuer<'_> {
         Ok(clients)
     }
 
+    /// Returns the clients of a tenant in one region.
     fn clients_in(&self, tenant: &TenantId, region: &Label, removed: &Removed) -> Result<Vec<ClientInfo>, Refusal> {
         let noted = agents::noted(self.directory, tenant, region);
         if noted.is_empty() {

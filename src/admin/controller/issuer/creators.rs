@@ -30,6 +30,7 @@ impl Issuer<'_> {
                 continue;
             }
             let turn = tokens::turn(self.directory)?;
+            // The token may have been deleted before the lock was taken.
             if tokens::find(self.directory, &record.digest)?.is_none() {
                 continue;
             }

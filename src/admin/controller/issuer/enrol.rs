@@ -31,6 +31,7 @@ impl Issuer<'_> {
     /// [`Refusal`].
     pub fn screen(&self, secret: &Secret, key: &PublicKey) -> Result<String, Refusal> {
         let record = self.record(secret)?;
+        // Counting the uses of a larger token is left to the enrolment, which holds the lock.
         let count = match record.terms.uses {
             uses if record.is_marked_used() => uses as usize,
             1 => record.count()?,
@@ -108,6 +109,8 @@ impl Issuer<'_> {
         self.renew(old, holder.place().region(), key, None)
     }
 
+    /// Issues a certificate for a key that has not used the token yet, and stores the use. The caller must hold the
+    /// token lock.
     fn first_use(
         &self,
         record: &Record,
@@ -176,6 +179,7 @@ impl Issuer<'_> {
         Ok(holder)
     }
 
+    /// Refuses a token with `count` uses that can enrol no further key.
     fn require_open(&self, record: &Record, count: usize) -> Result<(), Refusal> {
         let text = match self.state(record, count, &self.directory.removed()?)? {
             TokenState::Open => return Ok(()),

@@ -49,11 +49,15 @@ impl Issuer<'_> {
         let (mut names, mut unknown) = (BTreeSet::new(), BTreeSet::new());
         for ((place, _), key) in self.keys(tenant)?.into_iter().filter(|((place, _), key)| self.is_live(place, key)) {
             match &key.enroller {
-                Some(enroller) if *enroller == wanted => names.insert(place),
+                Some(enroller) if *enroller == wanted => {
+                    names.insert(place);
+                }
                 // No administrator can make a token for itself.
-                None if place != *by && !self.has_lapsed(&key) => unknown.insert(place),
-                _ => continue,
-            };
+                None if place != *by && !self.has_lapsed(&key) => {
+                    unknown.insert(place);
+                }
+                _ => {}
+            }
         }
         enrolled.unknown = unknown.difference(&names).map(|place| format!("{tenant}/{place}")).collect();
         enrolled.names = names.iter().map(|place| format!("{tenant}/{place}")).collect();

@@ -105,12 +105,15 @@ impl Issuer<'_> {
 /// its fleets.
 fn open_accesses(section: &Section, own: &[&AgentRule]) -> Option<&'static str> {
     let is_member = own.iter().any(|rule| rule.is_for_fleet());
-    let is_open = |write: bool| {
+    let is_unrestricted = |write: bool| {
         let confines = |rule: &AgentRule| !rule.deny && rule.write == write;
+        // A member of a fleet is expected to be confined only for the kinds of access that fleet rules cover.
         let is_expected = !is_member || section.rules.iter().any(|rule| rule.is_for_fleet() && confines(rule));
         is_expected && !own.iter().copied().any(confines)
     };
-    match [false, true].map(is_open) {
+
+    // The first element is for reading, and the second for writing.
+    match [false, true].map(is_unrestricted) {
         [true, true] => Some("read and write"),
         [true, false] => Some("read"),
         [false, true] => Some("write"),

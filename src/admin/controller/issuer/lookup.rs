@@ -21,6 +21,7 @@ impl Issuer<'_> {
         self.known_region(agent.region())?;
         let roots = read_roots(&self.directory.path("root/root.pem"))?;
         let mut authority = read_certificates(&self.directory.path(format!("regions/{}/ca.pem", agent.region())))?;
+        // During a rekey, brokers still accept one retired CA.
         authority.extend(rekey::retired_cas(&self.directory.path(""), agent.region())?.into_iter().take(1));
         let mut keys = BTreeSet::new();
         let mut valid = Vec::new();
@@ -34,9 +35,12 @@ impl Issuer<'_> {
                 && name.agent.as_ref() == Some(agent.agent())
                 && name.node.is_none();
             match self.admit(name, verified.issuer) {
-                Ok(()) if is_this_agent && keys.insert(leaf.key()) => valid.push(leaf),
+                Ok(()) => {}
                 Err(refusal @ Refusal::NotReady(_)) => return Err(refusal),
-                _ => {}
+                Err(_) => continue,
+            }
+            if is_this_agent && keys.insert(leaf.key()) {
+                valid.push(leaf);
             }
         }
         if valid.is_empty() {

@@ -100,6 +100,7 @@ impl Issuer<'_> {
         Ok(Some(chain))
     }
 
+    /// Returns the origin of a leaf's key, according to the controller's records.
     pub(super) fn provenance(&self, leaf: &CertificateDer<'_>) -> Result<Provenance, Refusal> {
         let name = leaf_name(leaf).map_err(Refusal::of_certificate)?;
         let (Some(key), Some(place)) = (glocal_pki::key_of(leaf), place_of(&name)) else {
@@ -110,6 +111,7 @@ impl Issuer<'_> {
         let of_plan = planned.filter(|planned| planned.key() == Some(key)).map(|planned| planned.name().clone());
         let of_token = tokens::first_leaf(self.directory, key).filter(|first| has_same_names(first, &name));
 
+        // The key counts as revoked if any of its known certificates is, under any CA of the region.
         let mut known = vec![name.clone()];
         known.extend(of_plan.iter().chain(&of_token).cloned());
         // A damaged file of renewals is no reason to refuse, because the enrolment record has the decisive dates.
@@ -162,6 +164,7 @@ impl Issuer<'_> {
     }
 }
 
+/// Returns the region and the name in a leaf, if it has both.
 pub(super) fn place_of(name: &LeafName) -> Option<NodeId> {
     Some(NodeId::new(name.region.clone()?, name.agent.clone()?))
 }

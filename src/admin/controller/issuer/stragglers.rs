@@ -84,23 +84,26 @@ impl Issuer<'_> {
     /// Records that a holder has a leaf from the current CA. `roots` lists the roots that the holder trusts. After a
     /// failure, the holder merely stays listed as a straggler.
     pub(crate) fn note_follower(&self, leaf: &CertificateDer<'_>, roots: Option<&str>) {
-        let note = || {
-            let (Some(rekey), Some(key)) = (self.directory.rekey()?, glocal_pki::key_of(leaf)) else { return Ok(()) };
-            if self.is_by_retired_ca(leaf)? {
-                return Ok(());
-            }
-            let newest = read_certificates(&self.directory.path("root/root.pem"))?.pop();
-            let newest = newest.and_then(|root| glocal_pki::key_of(&root)).map(root_name);
-            let has_root = roots.unwrap_or_default().split(',').any(|name| Some(name) == newest.as_deref());
-            let followed = if has_root { RekeyProgress::CertificateAndRoot } else { RekeyProgress::Certificate };
-            Ok::<_, Refusal>(self.directory.note_followed(&rekey, key, followed)?)
-        };
-        if let Err(error) = note() {
+        if let Err(error) = self.try_record_rekey_progress(leaf, roots) {
             tracing::warn!("'glocal fabric rekey --status' may list a holder that has caught up: {error}");
         }
     }
 
+    fn try_record_rekey_progress(&self, leaf: &CertificateDer<'_>, roots: Option<&str>) -> Result<(), Refusal> {
+        let (Some(rekey), Some(key)) = (self.directory.rekey()?, glocal_pki::key_of(leaf)) else { return Ok(()) };
+        if self.is_by_retired_ca(leaf)? {
+            return Ok(());
+        }
+
+        let newest = read_certificates(&self.directory.path("root/root.pem"))?.pop();
+        let newest_name = newest.and_then(|root| glocal_pki::key_of(&root)).map(root_name);
+        let has_root = roots.unwrap_or_default().split(',').any(|name| Some(name) == newest_name.as_deref());
+        let progress = if has_root { RekeyProgress::CertificateAndRoot } else { RekeyProgress::Certificate };
+        Ok(self.directory.note_followed(&rekey, key, progress)?)
+    }
+
     fn straggling_broker(&self, rekey: &Rekey, node: &NodePlan) -> Result<Option<Straggler>, Refusal> {
+        // No broker has the highest version, so this skips only the brokers that can get no bundle.
         if !reports::standing(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX) {
             return Ok(None);
         }
@@ -114,6 +117,7 @@ impl Issuer<'_> {
         Ok(lack.map(|lack| Straggler { is_agent: false, name: node.id.to_string(), lack, last_seen }))
     }
 
+    /// Returns the step that the holder of a leaf still lacks, or `None` if it needs none.
     fn lack(&self, rekey: &Rekey, leaf: &Chain) -> Result<Option<MissingStep>, Refusal> {
         let Some(key) = leaf.key() else { return Ok(None) };
         let followed = self.directory.followed(rekey, key);
@@ -153,6 +157,7 @@ impl Issuer<'_> {
         Ok(leaves)
     }
 
+    /// Returns true if the controller issues the tenant's certificates in the region of `place`.
     pub(super) fn is_served(&self, tenant: &TenantId, place: &NodeId) -> bool {
         let planned = self.plan.tenant(tenant.as_str());
         planned.is_some_and(|tenant| tenant.has_region_cas() && tenant.regions.contains(place.region()))

@@ -236,6 +236,7 @@ impl Issuer<'_> {
         Err(Refusal::Forbidden(format!("{mistake}; {advice}")))
     }
 
+    /// Refuses a further token with `uses` uses if a tenant's administrators would exceed their limits.
     fn check_capacity(&self, tenant: &TenantId, uses: u32, removed: &Removed) -> Result<(), Refusal> {
         let mut records = self.records(Some(tenant), removed)?;
         records.retain(|record| record.terms.by.is_some());
@@ -249,6 +250,7 @@ impl Issuer<'_> {
         )))
     }
 
+    /// Builds the token that a machine joins with. It pins the controller's key.
     fn token(&self, holder: &Holder, secret: Secret) -> Result<Token, Refusal> {
         let known = self.plan.controller().zip(self.plan.controller_address());
         let (node, controller) = known.ok_or_else(|| Refusal::NotReady("the plan has no controller".to_owned()))?;
@@ -257,6 +259,7 @@ impl Issuer<'_> {
         Ok(Token { controller, region: holder.place().region().clone(), pin, secret })
     }
 
+    /// Returns the stored tokens of a tenant, or all of them.
     fn records(&self, tenant: Option<&TenantId>, removed: &Removed) -> Result<Vec<Record>, Refusal> {
         let mut records = tokens::list(self.directory)?;
         if let Some(tenant) = tenant {

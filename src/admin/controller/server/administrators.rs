@@ -56,6 +56,7 @@ impl Administrator {
         call.controller.directory.on_behalf_of(by)
     }
 
+    /// Authenticates the sender by its certificate, and checks that the bundle lists it as an administrator.
     fn identify(call: &Call) -> Result<Self, Refusal> {
         let trust = call.controller.context.trust();
         let principal = trust.identify_client(&call.peer.chain, unix_now()).map_err(Refusal::of_certificate)?;
@@ -93,6 +94,7 @@ pub(super) async fn list_clients(call: Call) -> Result<Response, Refusal> {
     call.controller.decide_in(queue, move |issuer| Ok(json(&issuer.clients(Some(&tenant))?))).await
 }
 
+/// Responds with the clients that the administrator in the query has enrolled.
 pub(super) async fn enrolled(call: Call) -> Result<Response, Refusal> {
     let tenant = Administrator::of(&call).await?.tenant;
     let by = match (call.parameter("region"), call.parameter("name")) {
@@ -149,32 +151,39 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
     let id = Administrator::of(&call).await?.tenant;
     let version = call.parameter("version").and_then(|version| version.parse().ok());
     let version = version.ok_or_else(|| Refusal::Invalid("the query needs version=<number>".to_owned()))?;
-    let reach = call.controller.decide_in(Queue::Tokens(id.clone()), move |issuer| {
-        let tenant = issuer.plan.tenant(id.as_str());
-        let tenant = tenant.ok_or_else(|| Refusal::NotReady(format!("the controller's plan lacks '{id}'")))?;
-        let regions = tenant.regions.iter().map(ToString::to_string).collect();
-        let section = issuer.bundle.section(id.as_str());
-        let acting = section.map(|section| issuer.directory.protection(issuer.bundle, section).acting);
-        let administrators = acting.iter().flatten().map(ToString::to_string).collect();
-        let distant = section.iter().flat_map(|section| section.distant_sites());
-        let site_regions: std::collections::BTreeSet<_> = distant.map(|(_, region)| region.to_string()).collect();
-        let site_regions = site_regions.into_iter().collect();
-        let sites = section.iter().flat_map(|section| section.sites());
-        let sites =
-            sites.filter_map(|site| Some((site.name.to_string(), site.broker()?.region().to_string()))).collect();
-        let mut reach =
-            Reach { regions, pending: Vec::new(), revoked: Vec::new(), administrators, site_regions, sites };
-        let is_site = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);
-        for node in issuer.plan.nodes.iter().filter(is_site) {
-            match reports::standing(issuer.directory, issuer.plan, issuer.bundle, node) {
-                reports::Membership::Revoked => reach.revoked.push(node.id.to_string()),
-                standing if standing.may_lack(version) => reach.pending.push(node.id.to_string()),
-                _ => {}
-            }
-        }
-        Ok(reach)
-    });
+    let reach = call.controller.decide_in(Queue::Tokens(id.clone()), move |issuer| reach_of(issuer, &id, version));
     Ok(json(&reach.await?))
+}
+
+/// Builds the response of [`reach`].
+fn reach_of(issuer: Issuer<'_>, id: &TenantId, version: u64) -> Result<Reach, Refusal> {
+    let tenant = issuer
+        .plan
+        .tenant(id.as_str())
+        .ok_or_else(|| Refusal::NotReady(format!("the controller's plan lacks '{id}'")))?;
+    let section = issuer.bundle.section(id.as_str());
+    let acting = section.map(|section| issuer.directory.protection(issuer.bundle, section).acting);
+    let distant_sites = section.iter().flat_map(|section| section.distant_sites());
+    let site_regions: std::collections::BTreeSet<_> = distant_sites.map(|(_, region)| region.to_string()).collect();
+    let sites = section.iter().flat_map(|section| section.sites());
+    let mut reach = Reach {
+        regions: tenant.regions.iter().map(ToString::to_string).collect(),
+        pending: Vec::new(),
+        revoked: Vec::new(),
+        administrators: acting.iter().flatten().map(ToString::to_string).collect(),
+        site_regions: site_regions.into_iter().collect(),
+        sites: sites.filter_map(|site| Some((site.name.to_string(), site.broker()?.region().to_string()))).collect(),
+    };
+
+    let serves_tenant = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);
+    for node in issuer.plan.nodes.iter().filter(serves_tenant) {
+        match reports::standing(issuer.directory, issuer.plan, issuer.bundle, node) {
+            reports::Membership::Revoked => reach.revoked.push(node.id.to_string()),
+            state if state.may_lack(version) => reach.pending.push(node.id.to_string()),
+            _ => {}
+        }
+    }
+    Ok(reach)
 }
 
 /// Responds with the effects that `confine_sites` has, or would have, on the tenant's brokers.

@@ -95,6 +95,8 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
 
     let mut present = source();
     let mut offer = offer_of(&present)?;
+    // If the broker holds the offered bundle, that bundle is the base of a later patch. If it also has the offered
+    // settings, its request confirms the bundle's version.
     let held = offer.as_ref().filter(|offer| offer.is_held(call.parameter("holds")));
     let base = if held.is_some() { Some(present.clone()) } else { None };
     let is_confirmed = held.is_some_and(|offer| offer.has_settings_of(call.parameter("tag")));
@@ -119,6 +121,7 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
                 return Ok(None);
             }
         }
+        // Wait for a new plan or bundle.
         while present.is_same(&source()) {
             if questions.waits_for(node) {
                 return Ok(None);
@@ -193,12 +196,14 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     let plan = call.controller.plan();
     let tenant = plan.tenant(agent.tenant().as_str());
     let regions = tenant.map_or(&[][..], |tenant| &tenant.regions);
-    let takes = |node: &&NodePlan| tenant.is_none_or(|tenant| tenant.is_open_at(&node.id) && plan.serves(node, tenant));
+    let admits_tenant =
+        |node: &&NodePlan| tenant.is_none_or(|tenant| tenant.is_open_at(&node.id) && plan.serves(node, tenant));
     let in_regions = |node: &&NodePlan| regions.contains(node.id.region()) || Some(node.id.region()) == agent.region();
-    let open = plan.nodes.iter().filter(in_regions).filter(takes);
-    let mut nodes: Vec<&NodePlan> = open.clone().filter(|node| Some(node.id.region()) == agent.region()).collect();
+    let candidates = plan.nodes.iter().filter(in_regions).filter(admits_tenant);
+    let mut nodes: Vec<&NodePlan> =
+        candidates.clone().filter(|node| Some(node.id.region()) == agent.region()).collect();
     if nodes.is_empty() {
-        nodes = open.collect();
+        nodes = candidates.collect();
     }
     let is_shared = needs_shared_ports(call, &plan);
     let named = call.named_controller();
@@ -216,8 +221,9 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
         shared.or(node.client_address(Listener::Native))
     };
     let servers = nodes.iter().filter_map(|node| Some(text(node, native(node)?))).collect();
-    let of = |listener| nodes.iter().filter_map(|node| Some(text(node, node.client_address(listener)?))).collect();
-    Ok(json(&Brokers { servers, nats: of(Listener::Nats), mqtt: of(Listener::Mqtt) }))
+    let addresses_of =
+        |listener| nodes.iter().filter_map(|node| Some(text(node, node.client_address(listener)?))).collect();
+    Ok(json(&Brokers { servers, nats: addresses_of(Listener::Nats), mqtt: addresses_of(Listener::Mqtt) }))
 }
 
 /// Returns the form that an address of the controller's broker had before a move that the caller has not followed yet.

@@ -27,6 +27,9 @@ use crate::issuer::Refusal;
 
 pub(super) type Response = hyper::Response<Full<Bytes>>;
 
+/// Value of `Retry-After` for a refusal that may pass, in seconds.
+const RETRY_AFTER_SECONDS: &str = "2";
+
 /// The other end of a connection.
 #[derive(Debug)]
 pub(super) struct Caller {
@@ -173,7 +176,7 @@ pub(super) fn refused(refusal: &Refusal) -> Response {
     if status == StatusCode::UNAUTHORIZED {
         headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"glocal\""));
     } else if status == StatusCode::SERVICE_UNAVAILABLE {
-        headers.insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
+        headers.insert(header::RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_SECONDS));
     }
     response
 }

@@ -56,9 +56,10 @@ fn unknown_route() -> Refusal {
 /// Handles an operation whose path names a region. Responds with whole chains, because `glocal join` of earlier
 /// releases saves the response unchanged.
 async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
+    // An operation can be followed by `/<name>`, with which the holder of a token names the client.
     let chosen = operation.strip_prefix(est::ENROL).and_then(|rest| rest.strip_prefix('/'));
     let renewed = operation.strip_prefix(est::RENEW).and_then(|rest| rest.strip_prefix('/'));
-    let named = call.named_controller().filter(|_| operation == est::CA_CERTIFICATES);
+    let named = if operation == est::CA_CERTIFICATES { call.named_controller() } else { None };
     let moved_to = named.and_then(|named| call.controller.plan().moved_controller_address(&named));
     let certificates = match (call.request.method().clone(), operation) {
         (Method::POST, _) if chosen.is_some() => enrol(call, Some(region), chosen).await?,
@@ -114,6 +115,7 @@ async fn enrol(
     region: Option<Label>,
     chosen: Option<&str>,
 ) -> Result<Vec<CertificateDer<'static>>, Refusal> {
+    // The body is read before any refusal, but a missing token is reported before a malformed request.
     let key = requested_key(&mut call).await;
     let secret = call.secret()?;
     let key = key?;

@@ -1,4 +1,5 @@
-//! Tracks each broker's long poll for its bundle, and diagnoses duplicate broker names and blocked UDP from it.
+//! Tracks each broker's long poll for its bundle, and diagnoses duplicate broker names and blocked UDP from it. It also
+//! limits the rate at which the reports in these polls are stored.
 //!
 //! A broker has one request open at a time. If a request is replaced while its sender is still connected, two brokers
 //! share one name. If a broker keeps calling over TCP while its edge receives no packets, UDP is blocked.

@@ -41,6 +41,9 @@ impl Source {
 
     /// Builds the offer for a broker. Returns `None` while the plan and the bundle disagree about the broker's edges,
     /// as during a change or after a restore. The broker must not lose its addresses in that state.
+    ///
+    /// `named` is the controller's address in the broker's certificate, and `former` are its earlier addresses.
+    /// `health_to` is the controller's incarnation, if the broker sends health reports.
     pub(super) fn offer(
         &self,
         id: &NodeId,
@@ -77,6 +80,7 @@ impl Source {
         Ok(Some(Offer { files, bundle }))
     }
 
+    /// Encodes the bundle with only the sections of a broker's tenants.
     pub(super) fn bundle_file(&self, id: &NodeId) -> Result<Vec<u8>, Refusal> {
         let holding = &self.holding;
         let tenants: BTreeSet<_> = tenants_of(&self.plan, id).into_iter().collect();

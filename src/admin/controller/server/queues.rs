@@ -78,6 +78,7 @@ pub(super) struct QueueHead {
     _place: QueueGuard,
 }
 
+/// Membership in a queue. Dropping the last one removes the queue.
 #[derive(Debug)]
 struct QueueGuard {
     queues: Queues,

@@ -38,6 +38,7 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
         has_new_data = offered.unwrap_or(false);
     }
 
+    // Even a bundle that is not taken into force may have revocations that the controller has lost.
     let kept = call.controller.decide(move |issuer| {
         let directory = issuer.directory.on_behalf_of(format!("broker {node}"));
         let kept = directory.turn().map_err(ChangeError::from).and_then(|turn| turn.keep_revocations(Some(&body)));

@@ -96,6 +96,8 @@ impl Controller {
     }
 }
 
+/// Authenticates a broker, and waits until its request may run. Returns the broker, the first day of the query, and the
+/// position at the front of the broker's queue.
 async fn admit(call: &Call) -> Result<(NodeId, Day, QueueHead), Refusal> {
     let broker = call.broker().map_err(Refusal::of_certificate)?;
     let from = call.parameter("from").and_then(Day::parse).unwrap_or_default();

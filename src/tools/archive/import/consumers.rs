@@ -27,17 +27,18 @@ struct Unfinished {
 
 /// Checks that the file of unfinished messages is complete. A consumer would treat a missing message as acknowledged.
 pub(super) fn check(job: &Job<'_>) -> Result<()> {
-    let mut lacking = BTreeMap::from_iter(places(job).map(|(name, place)| (name, place.unfinished)));
-    if lacking.values().all(|count| *count == 0) {
+    // For each consumer, the number of its lines that have not been read yet.
+    let mut missing = BTreeMap::from_iter(places(job).map(|(name, place)| (name, place.unfinished)));
+    if missing.values().all(|count| *count == 0) {
         return Ok(());
     }
     let mut lines = Lines::new(job.files.read(List::Unfinished)?);
-    while let Some(open) = lines.next_item::<Unfinished>()? {
-        if let Some(count) = lacking.get_mut(open.consumer.as_str()) {
+    while let Some(message) = lines.next_item::<Unfinished>()? {
+        if let Some(count) = missing.get_mut(message.consumer.as_str()) {
             *count = count.checked_sub(1).ok_or_else(|| lines.damaged("the export has not written this line"))?;
         }
     }
-    match lacking.iter().find(|(_, count)| **count > 0) {
+    match missing.iter().find(|(_, count)| **count > 0) {
         Some((name, count)) => {
             Err(ArchiveError::damaged(&lines.path, format!("it lacks {count} of the lines of {name}")))
         }
@@ -54,8 +55,9 @@ pub(super) async fn import(job: &Job<'_>, import: &Import) -> Result<()> {
         };
         import.add_consumer(&consumer.config, start_of(consumer), position).await?;
     }
-    let placed = BTreeSet::from_iter(places(job).filter(|(_, place)| place.unfinished > 0).map(|(name, _)| name));
-    if placed.is_empty() {
+    let with_unfinished =
+        BTreeSet::from_iter(places(job).filter(|(_, place)| place.unfinished > 0).map(|(name, _)| name));
+    if with_unfinished.is_empty() {
         return Ok(());
     }
     if !import.is_exact() {
@@ -66,21 +68,26 @@ pub(super) async fn import(job: &Job<'_>, import: &Import) -> Result<()> {
         return Ok(());
     }
 
+    import_unfinished(job, import, &with_unfinished).await
+}
+
+/// Sends the unfinished messages of `consumers` to the store, in batches.
+async fn import_unfinished(job: &Job<'_>, import: &Import, consumers: &BTreeSet<&str>) -> Result<()> {
     let mut lines = Lines::new(job.files.read(List::Unfinished)?);
     let (mut owner, mut batch) = (String::new(), Vec::new());
     loop {
         let next = lines.next_item::<Unfinished>()?;
         // A batch holds the messages of one consumer, up to the limit of one request.
         let is_complete =
-            batch.len() == MIGRATION_UNFINISHED_MAX || next.as_ref().is_none_or(|open| open.consumer != owner);
+            batch.len() == MIGRATION_UNFINISHED_MAX || next.as_ref().is_none_or(|message| message.consumer != owner);
         if is_complete && !batch.is_empty() {
             import.add_unfinished(&owner, &std::mem::take(&mut batch)).await?;
         }
-        let Some(open) = next else { return Ok(()) };
-        if placed.contains(open.consumer.as_str()) {
-            batch.push(json!(open));
+        let Some(message) = next else { return Ok(()) };
+        if consumers.contains(message.consumer.as_str()) {
+            batch.push(json!(message));
         }
-        owner = open.consumer;
+        owner = message.consumer;
     }
 }
 

@@ -30,6 +30,7 @@ pub(super) async fn import(job: &Job<'_>, count: u64) -> Result<bool> {
     Ok(true)
 }
 
+/// Stores the messages that an earlier run has not stored, in batches. Fails unless the file has `count` messages.
 async fn store_all(job: &Job<'_>, import: &mut Import, count: u64) -> Result<()> {
     let list = job.files.read(List::Messages)?;
     let total_bytes = list.bytes;
@@ -61,6 +62,7 @@ async fn store_all(job: &Job<'_>, import: &mut Import, count: u64) -> Result<()>
     Ok(())
 }
 
+/// Reads the payload of a message from the file of its object.
 fn read_chunk(files: &Files, chunk: &Chunk) -> Result<Bytes> {
     let object = files.values()?.ok_or_else(|| missing(&files.path("")))?.read(&chunk.object)?;
     let mut payload = vec![0; chunk.bytes as usize];

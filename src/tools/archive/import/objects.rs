@@ -25,8 +25,12 @@ use crate::records::{Facts, Tally};
 
 /// Size of the buffer for reading an object's file, in bytes.
 const READ_BYTES: usize = 128 * 1024;
+/// Number of digest bytes in the id of a link. They give 22 hexadecimal digits, the length of a NATS id.
+const LINK_ID_BYTES: usize = 11;
+/// Error text for an object whose file was edited.
 const DIFFERS: &str = "it differs from the exported object; to keep the change, remove sha256 from its facts";
 
+/// Verifies the files of a bucket, and imports it.
 pub(super) async fn import(job: &Job<'_>) -> Result<()> {
     let all_facts = job.files.facts()?;
     let tally = check(job, all_facts.as_ref()).await?;
@@ -35,8 +39,10 @@ pub(super) async fn import(job: &Job<'_>) -> Result<()> {
             Ok(true) => return Ok(()),
             // An ordinary stream with the name of a bucket has no objects to compare.
             Ok(false) if tally.count == 0 => return Ok(()),
+            // An earlier run has imported the bucket. The uploads compare each object, and add the missing ones.
             Ok(false) => {}
             Err(ArchiveError::Import(error)) if allows_uploads(&error) && (tally.count > 0 || chunks.messages == 0) => {
+                // Fall back to uploads, which cannot restore a stream that has messages but no objects.
             }
             Err(error) => return Err(error),
         }
@@ -94,6 +100,7 @@ fn allows_uploads(error: &MigrateError) -> bool {
         || matches!(source.kind(), Some(ErrorKind::StreamExists | ErrorKind::NotPermitted))
 }
 
+/// Creates the bucket if it is missing, and uploads the objects that it lacks. A sealed bucket is sealed last.
 async fn upload_all(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<()> {
     let Job { store, name: stream, description, .. } = job;
     let name = Kind::of(stream).1;
@@ -160,7 +167,7 @@ async fn link(job: &Job<'_>, facts: Facts) -> Result<()> {
     let link = link.map(|(bucket, name)| json!({ "bucket": bucket, "name": name.unwrap_or_default() }));
     let subject = format!("$O.{bucket}.M.{}", BASE64_URL_SAFE.encode(&name));
     // A link has no chunks, so its id only has to differ from those of the objects.
-    let id = hex(glocal_pki::sha256(name.as_bytes()).get(..11).unwrap_or_default());
+    let id = hex(glocal_pki::sha256(name.as_bytes()).get(..LINK_ID_BYTES).unwrap_or_default());
     let info = json!({
         "name": name, "description": description, "headers": headers, "metadata": metadata, "bucket": bucket, "mtime": time,
         "nuid": id, "size": 0, "chunks": 0, "options": { "link": link },

@@ -10,6 +10,7 @@ use super::Job;
 /// Headers whose value is a sender.
 const HEADERS: [&str; 2] = [SENDER_HEADER, "Glocal-Dead-Sender"];
 
+/// Rewriter for the senders of one stream. It counts its changes for the report to the user.
 pub(super) struct Senders {
     old_tenant: String,
     new_tenant: String,
@@ -22,8 +23,14 @@ pub(super) struct Senders {
 }
 
 impl Senders {
-    pub(super) fn new(old_tenant: &str, new_tenant: &str, is_taken: bool) -> Self {
-        Self { old_tenant: old_tenant.to_owned(), new_tenant: new_tenant.to_owned(), is_taken, renamed: 0, lost: 0 }
+    pub(super) fn new(old_tenant: &str, new_tenant: &str, store_accepts_senders: bool) -> Self {
+        Self {
+            old_tenant: old_tenant.to_owned(),
+            new_tenant: new_tenant.to_owned(),
+            is_taken: store_accepts_senders,
+            renamed: 0,
+            lost: 0,
+        }
     }
 
     /// Renames the senders in a message's headers, and counts the message if the store will drop its sender.
@@ -42,14 +49,11 @@ impl Senders {
         }
     }
 
+    /// Returns a copy of a header block in which senders of the old tenant belong to the new tenant.
     fn rename(&self, block: &[u8]) -> Vec<u8> {
         let mut renamed = Vec::with_capacity(block.len());
         for line in block.split_inclusive(|byte| *byte == b'\n') {
-            let client = |header: &&'static str| {
-                let value = line.strip_prefix(header.as_bytes())?.strip_prefix(b": ")?;
-                Some((*header, value.strip_prefix(self.old_tenant.as_bytes())?.strip_prefix(b"/")?))
-            };
-            match HEADERS.iter().find_map(client) {
+            match HEADERS.iter().find_map(|header| Some((*header, self.client_of_old_tenant(line, header)?))) {
                 Some((header, client)) => {
                     renamed.extend([header.as_bytes(), b": ", self.new_tenant.as_bytes(), b"/", client].concat());
                 }
@@ -57,6 +61,12 @@ impl Senders {
             }
         }
         renamed
+    }
+
+    /// Returns the rest of `line` if it begins with `<header>: <old tenant>/`.
+    fn client_of_old_tenant<'l>(&self, line: &'l [u8], header: &str) -> Option<&'l [u8]> {
+        let value = line.strip_prefix(header.as_bytes())?.strip_prefix(b": ")?;
+        value.strip_prefix(self.old_tenant.as_bytes())?.strip_prefix(b"/")
     }
 
     /// Reports the renamed and lost senders to the user.

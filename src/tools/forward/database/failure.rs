@@ -13,6 +13,7 @@ pub(super) struct Failure {
     pub(super) scope: Scope,
     /// Description for the forward's log only, because it may quote a row.
     pub(super) problem: Problem,
+    /// Summary for the stream's store, which shows it to the operator.
     pub(super) note: Note,
 }
 
@@ -46,6 +47,7 @@ impl Failure {
         Self::of_database(Cause::Table, Problem::new(cause, hint))
     }
 
+    /// Classifies an error response of the server.
     fn of_answer(answer: &DbError) -> Self {
         let code = answer.code();
         // The name of the server's routine distinguishes errors that share a code, and does not depend on the locale.
@@ -77,6 +79,7 @@ impl From<SessionError> for Failure {
             SessionError::Refused(answer) => return Self::of_answer(answer),
             SessionError::Unanswered(_) => Cause::Unreachable.into(),
             SessionError::NotAdmitted(_, code) => {
+                // At a login, no statement has run, so neither the table nor a row can be the cause.
                 let cause = match cause_of(code, Raiser::Statement) {
                     Cause::Table | Cause::Refused => Cause::Login,
                     cause => cause,
@@ -92,6 +95,7 @@ impl From<SessionError> for Failure {
 /// that a privilege or a column is missing.
 fn cause_of(code: &SqlState, raiser: Raiser) -> Cause {
     let blocked = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED];
+    // The first two characters of a SQLSTATE are its class.
     match code.code().get(..2) {
         _ if raiser == Raiser::Raise => Cause::Refused,
         _ if blocked.contains(code) => Cause::Unwritable,

@@ -58,6 +58,7 @@ impl<'m> Rows<'m> {
         self.time_ns.iter().max().map_or(0, |time_ns| time_ns.cast_unsigned())
     }
 
+    /// Returns the parameters of the insert, in the order of [`COLUMNS`].
     pub(super) fn values(&self) -> [(&(dyn ToSql + Sync), Type); 10] {
         [
             (&self.time, Type::TIMESTAMPTZ_ARRAY),

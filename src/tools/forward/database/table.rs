@@ -125,6 +125,7 @@ impl Table {
         Self::prepare(session, schema, &facts)
     }
 
+    /// Builds the statements for the table, and checks that the role can run the insert.
     fn prepare(session: Arc<Session>, schema: String, facts: &Facts) -> Result<Self, Failure> {
         let name = table_in(&schema);
         let insert = facts.insert(&name)?;
@@ -239,6 +240,8 @@ impl Facts {
             let hint = "run ALTER TABLE … SET LOGGED for it and its partitions";
             return Err(Failure::of_table(format!("its table {TABLE} is unlogged, so a crash would empty it"), hint));
         }
+        // Without a conflict target, `DO NOTHING` would also drop rows that violate another unique index. The target is
+        // therefore omitted only if there is no such index.
         let conflict = match (&self.readable_key, &self.key) {
             // With a named key, each new row would also have to pass the policies for SELECT.
             (Some(_), _) if self.has_row_security && !self.has_other_keys => String::new(),

@@ -40,16 +40,20 @@ fn check_or_create(session: &Session, table: &str) -> Result<Vec<String>, Sessio
     Ok(views.iter().flat_map(flaws).collect())
 }
 
+/// Returns a warning for each flaw that a row of [`VIEWS`] shows.
 fn flaws(view: &Row) -> Vec<String> {
     let schema: &str = view.try_get(0).unwrap_or_default();
+    let bypasses_privileges = matches!(view.try_get(1), Ok(false));
+    let has_old_function = matches!(view.try_get(2), Ok(true));
+
     let mut flaws = Vec::new();
-    if matches!(view.try_get(1), Ok(false)) {
+    if bypasses_privileges {
         flaws.push(format!(
             "the view {schema}.glocal_json bypasses the privileges and the row security of its table; to apply them, run: \
              ALTER VIEW {schema}.glocal_json SET (security_invoker = true)"
         ));
     }
-    if matches!(view.try_get(2), Ok(true)) {
+    if has_old_function {
         let one_line = FUNCTION.split_whitespace().collect::<Vec<_>>().join(" ");
         let statement = one_line.replace("glocal_jsonb", &format!("{schema}.glocal_jsonb"));
         flaws.push(format!(

@@ -92,11 +92,11 @@ impl Flood {
     /// Connects both ends and waits until a message crosses from one to the other.
     pub async fn connect(from: &Endpoint, to: &Endpoint, subject: String, shape: Shape) -> anyhow::Result<Self> {
         let window = (BENCH_WINDOW_BYTES / shape.size.max(1)).clamp(WINDOW_MIN, CLIENT_IN_FLIGHT_DEFAULT);
-        let wants = ConnectionPurpose { class: shape.class, reconnect: true, window };
-        let subscriber = to.connect(wants).await.with_context(|| format!("the flood's subscriber, {}", to.name))?;
+        let purpose = ConnectionPurpose { class: shape.class, reconnect: true, window };
+        let subscriber = to.connect(purpose).await.with_context(|| format!("the flood's subscriber, {}", to.name))?;
         let mut publishers = Vec::new();
         for _ in 0..shape.publishers {
-            publishers.push(from.connect(wants).await.with_context(|| format!("the flood, {}", from.name))?);
+            publishers.push(from.connect(purpose).await.with_context(|| format!("the flood, {}", from.name))?);
         }
         for link in &publishers {
             same_tenant(link, &subscriber)?;
@@ -130,7 +130,7 @@ impl Flood {
             let going = Arc::clone(&self.going);
             let failed = Arc::clone(&self.failed);
             self.tasks.push(tokio::spawn(async move {
-                let payload = vec![0x2e; size];
+                let payload = vec![super::FILLER; size];
                 while going.load(Ordering::Relaxed) {
                     if link.publish(&subject, &payload).await.is_err() {
                         failed.fetch_add(1, Ordering::Relaxed);

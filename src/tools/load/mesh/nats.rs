@@ -37,6 +37,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 64 * 1024;
 /// Longest time to send buffered messages when a connection closes.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
+/// Interval at which `close` checks whether the connection has closed.
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Minimum free space in the read buffer before the next read, in bytes.
+const READ_SPACE_BYTES_MIN: usize = READ_BYTES / 4;
 /// Number of the subscription for replies. Subscriptions of callers begin at 1.
 const INBOX_SID: usize = 0;
 
@@ -76,6 +80,7 @@ struct Shared {
     reconnects: AtomicU64,
 }
 
+/// The send buffer, and the state that decides whether it accepts more.
 #[derive(Debug)]
 struct Out {
     bytes: BytesMut,
@@ -233,7 +238,7 @@ impl NatsLink {
         self.0.changed.notify_waiters();
         let closed = async {
             while !self.is_closed() {
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
             }
         };
         let _ = tokio::time::timeout(CLOSE_WAIT, closed).await;
@@ -265,6 +270,7 @@ impl Shared {
             if let Some(done) = self.try_push(&mut write) {
                 return done;
             }
+            // Register for the notification before the second attempt, so that no change in between is missed.
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
@@ -275,6 +281,7 @@ impl Shared {
         }
     }
 
+    /// Appends to the send buffer. Returns `None` if the caller must wait.
     fn try_push(&self, write: &mut impl FnMut(&mut BytesMut) -> anyhow::Result<()>) -> Option<anyhow::Result<()>> {
         let mut out = lock(&self.out);
         match out.state {
@@ -353,6 +360,7 @@ async fn supervise(shared: Arc<Shared>, mut connected: Connected) {
     }
 }
 
+/// Writes the send buffer to the socket until the connection fails or closes.
 async fn write_all(shared: &Shared, mut writer: WriteHalf<Stream>) -> anyhow::Error {
     let mut chunk = BytesMut::new();
     loop {
@@ -397,7 +405,7 @@ async fn read_all(shared: &Shared, mut reader: ReadHalf<Stream>, mut buffer: Byt
             Err(error) => return error,
         };
         error_text = error_text.or_else(|| read.errors.last().cloned());
-        buffer.reserve(read.missing.max(READ_BYTES / 4));
+        buffer.reserve(read.missing.max(READ_SPACE_BYTES_MIN));
         dispatch(shared, read).await;
     }
 }

@@ -17,6 +17,8 @@ use crate::spread::{cpu_json, cpu_lines, ends, median, per_second, rounds_json};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of messages for which window permits are acquired or released at once.
 const BURST: u32 = 64;
+/// Smallest window, in messages. A burst is at most half of the window, and must have at least one message.
+const WINDOW_MIN: u32 = 2;
 
 /// Transfers between two connections. Each round transfers messages of each size in turn; the first round is a warm-up.
 #[derive(Clone, Debug)]
@@ -77,6 +79,7 @@ impl Pair {
         Ok(figures)
     }
 
+    /// Publishes one round of messages from a task, and receives them here. Each arrival frees a permit of the window.
     async fn transfer(
         &self,
         publisher: &Link,
@@ -84,7 +87,9 @@ impl Pair {
         (subject, size): (&str, usize),
         done: &AtomicU64,
     ) -> anyhow::Result<()> {
-        let permits = u32::try_from(self.window_bytes / size.max(1)).unwrap_or(u32::MAX).clamp(2, self.window.max(2));
+        let permits = u32::try_from(self.window_bytes / size.max(1))
+            .unwrap_or(u32::MAX)
+            .clamp(WINDOW_MIN, self.window.max(WINDOW_MIN));
         let burst = BURST.min(permits / 2);
         let window = Arc::new(Semaphore::new(permits as usize));
         let sending = {
@@ -93,7 +98,7 @@ impl Pair {
             let subject = subject.to_owned();
             let mut left = self.messages;
             tokio::spawn(async move {
-                let payload = vec![0x2e; size];
+                let payload = vec![super::FILLER; size];
                 while left > 0 {
                     let batch = u32::try_from(left).unwrap_or(u32::MAX).min(burst);
                     window.acquire_many(batch).await?.forget();

@@ -18,6 +18,8 @@ use crate::pace::Schedule;
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// Time between two reports of progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
+/// Interval at which an open loop checks whether its last requests have completed.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Sender of identical requests. Clones share their results.
 #[derive(Clone, Debug)]
@@ -34,7 +36,7 @@ impl Requester {
     /// Prepares requests of `size` bytes, and retries until the first reply, because interest must first cross the
     /// mesh.
     pub async fn start(link: Link, subject: String, size: usize, timeout: Duration) -> anyhow::Result<Self> {
-        let payload = Bytes::from(vec![0x2e; size]);
+        let payload = Bytes::from(vec![super::FILLER; size]);
         let deadline = Instant::now() + FIRST;
         while let Err(error) = link.request(&subject, payload.clone(), timeout).await {
             if Instant::now() > deadline {
@@ -76,7 +78,7 @@ impl Requester {
         }
         // This loop terminates, because each request gets a response or times out.
         while self.ended.load(Ordering::Relaxed) < count {
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(POLL_INTERVAL);
         }
         late
     }

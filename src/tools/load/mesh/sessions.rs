@@ -18,7 +18,7 @@ const SETTLE: Duration = Duration::from_millis(500);
 
 /// Opens `count` connections, `concurrency` at a time. Closes each after the welcome. Returns how long each took.
 pub async fn dial_all(
-    place: &Endpoint,
+    endpoint: &Endpoint,
     count: u64,
     concurrency: u16,
     progress: Progress<'_>,
@@ -26,7 +26,7 @@ pub async fn dial_all(
     let mut outcomes = Outcomes::default();
     // Closing is not measured and does not delay the next connection.
     let closing = |link: Link| tokio::spawn(async move { link.close().await });
-    connect_all(place, (count, concurrency.into()), "connecting", progress, |link, took| {
+    connect_all(endpoint, (count, concurrency.into()), "connecting", progress, |link, took| {
         outcomes.add(link.map(closing), took);
         Ok(())
     })
@@ -37,7 +37,7 @@ pub async fn dial_all(
 /// Opens `count` connections, `at_once` at a time. Passes each to `take`, with the time from the first packet to the
 /// welcome.
 async fn connect_all(
-    place: &Endpoint,
+    endpoint: &Endpoint,
     (count, at_once): (u64, usize),
     text: &str,
     progress: Progress<'_>,
@@ -48,10 +48,10 @@ async fn connect_all(
     let mut opening = JoinSet::new();
     loop {
         while begun < count && opening.len() < at_once {
-            let place = place.clone();
+            let endpoint = endpoint.clone();
             opening.spawn(async move {
                 let start = Instant::now();
-                let link = place.connect(ConnectionPurpose::once(Class::Live)).await;
+                let link = endpoint.connect(ConnectionPurpose::once(Class::Live)).await;
                 (link, start.elapsed())
             });
             begun += 1;
@@ -82,19 +82,19 @@ pub struct Idle {
 impl Idle {
     /// Opens sessions and holds them for a time; `pid` is the broker's process on this machine.
     pub async fn measure(
-        place: &Endpoint,
+        endpoint: &Endpoint,
         sessions: u32,
         hold: Duration,
         pid: Option<u32>,
         progress: Progress<'_>,
     ) -> anyhow::Result<Self> {
         // Open one session before measuring, so that one-time allocations are not counted.
-        let first = place.connect(ConnectionPurpose::once(Class::Live)).await?;
+        let first = endpoint.connect(ConnectionPurpose::once(Class::Live)).await?;
         tokio::time::sleep(SETTLE).await;
         let before = pid.map(resident_bytes).transpose()?;
         let start = Instant::now();
         let mut links = Vec::new();
-        connect_all(place, (sessions.into(), AT_ONCE), "opening", progress, |link, _| {
+        connect_all(endpoint, (sessions.into(), AT_ONCE), "opening", progress, |link, _| {
             links.push(link.with_context(|| format!("session {}", links.len() + 1))?);
             Ok(())
         })

@@ -17,6 +17,10 @@ use crate::pace::{Clock, Schedule};
 
 /// Maximum number of messages that a subscriber takes before it updates its progress.
 const BURST: usize = 256;
+/// Duration of a measurement without a time limit: a year.
+const UNLIMITED: Duration = Duration::from_secs(365 * 86_400);
+/// Interval at which the publishers' threads are checked for completion.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Messages to publish.
 #[derive(Clone, Debug)]
@@ -67,6 +71,7 @@ impl Stream {
             (Some(count), ..) => count,
             (None, ..) => u64::from(BENCH_FLOW_MESSAGES_MAX) * publishers,
         };
+        // Random flow numbers keep simultaneous measurements apart at a shared subscriber.
         let [low, high, ..] = run_number().to_le_bytes();
         let base = u16::from_le_bytes([low, high]);
         let mut threads = Vec::new();
@@ -75,8 +80,9 @@ impl Stream {
                 link: link.clone(),
                 stream: self.clone(),
                 flow: base.wrapping_add(u16::try_from(number).unwrap_or_default()),
+                // The first publishers take one more message each if the total is not divisible.
                 count: (all + publishers - 1 - number) / publishers,
-                until: until.unwrap_or_else(|| start + Duration::from_secs(365 * 86_400)),
+                until: until.unwrap_or_else(|| start + UNLIMITED),
                 clock: Clock::start(),
                 done: Arc::clone(&done),
             };
@@ -93,7 +99,7 @@ impl Stream {
         }
         runtime.block_on(watching(progress, "publishing", (&done, all), async {
             while threads.iter().any(|thread| !thread.is_finished()) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }));
         let mut late = Latency::default();
@@ -108,7 +114,7 @@ impl Part {
     /// Publishes by the clock. This thread does nothing else.
     async fn paced(self, schedule: Schedule) -> anyhow::Result<Latency> {
         let mut late = Latency::default();
-        let mut payload = vec![0x2e; self.stream.size];
+        let mut payload = vec![super::FILLER; self.stream.size];
         for number in 0..self.count {
             let due = schedule.due(number);
             schedule.wait(number);
@@ -119,7 +125,7 @@ impl Part {
     }
 
     async fn unpaced(self) -> anyhow::Result<Latency> {
-        let mut payload = vec![0x2e; self.stream.size];
+        let mut payload = vec![super::FILLER; self.stream.size];
         for number in 0..self.count {
             let now = Instant::now();
             if now >= self.until {

@@ -21,7 +21,10 @@ use crate::server::Delivery;
 
 /// Beginning of the headers that a direct get appends to those of its message.
 const ADDED: &[u8] = b"\r\nNats-Stream: ";
+/// Factor by which the number of requests may grow from one round to the next.
+const WINDOW_GROWTH: u64 = 4;
 
+/// Reader that sends get requests in rounds.
 #[derive(Debug)]
 pub(super) struct Gets {
     kind: GetKind,
@@ -87,11 +90,13 @@ impl Gets {
             }
         }
         // Requests within a gap all get the same message, so the window follows the number of different ones.
-        self.window = (4 * found.len() as u64).min(account.read_bytes() / largest_bytes).clamp(1, MIGRATION_GETS_MAX);
+        self.window =
+            (WINDOW_GROWTH * found.len() as u64).min(account.read_bytes() / largest_bytes).clamp(1, MIGRATION_GETS_MAX);
         Ok(found.into_values().collect())
     }
 }
 
+/// Parses the response to `STREAM.MSG.GET`. Returns `None` if the stream has no further message.
 fn read(request: &str, answer: &Delivery) -> Result<Option<Message>, MigrateError> {
     match read_answer(request, answer) {
         Ok(Got { message }) => decode(message).map(Some).ok_or(MigrateError::Malformed("a message")),
@@ -105,6 +110,7 @@ fn decode(Encoded { subject, seq, time, hdrs, data }: Encoded) -> Option<Message
     Some(Message { seq, ns: time_ns(&time)?, subject: subject.into(), headers: bytes(&hdrs)?, payload: bytes(&data)? })
 }
 
+/// Parses the response to `DIRECT.GET`. Returns `None` if the stream has no further message.
 fn read_direct(stream: &str, answer: &Delivery) -> Result<Option<Message>, MigrateError> {
     // Search from the end, because the stored message can itself have a status, and headers with the same names.
     let Some(at) = answer.headers.windows(ADDED.len()).rposition(|bytes| bytes == ADDED) else {

@@ -23,6 +23,7 @@ const CONSUMER_IDLE_NS: u64 = 60_000_000_000;
 /// Start of the header that the server appends to a message when it omits the payload.
 const SIZE_LINE: &[u8] = b"\r\nNats-Msg-Size: ";
 
+/// The temporary consumer.
 #[derive(Debug)]
 pub(super) struct Pulls {
     name: String,
@@ -47,6 +48,7 @@ struct Limits {
 }
 
 impl Pulls {
+    /// Creates a consumer that starts at the sequence `first`.
     pub(super) async fn open(
         account: &mut Account,
         stream: &Stream,
@@ -73,6 +75,7 @@ impl Pulls {
         Ok(Self { name, batch_max: batch_max.min(MIGRATION_READ_MESSAGES_MAX), deliveries: 0 })
     }
 
+    /// Returns the next messages, or an empty list at the end of the stream.
     pub(super) async fn next(
         &mut self,
         account: &mut Account,
@@ -89,6 +92,7 @@ impl Pulls {
         let Some(link_bytes_max) = stream.link_bytes_max else {
             return self.pull(account, stream, 1, MIGRATION_ANSWER_BYTES_MAX as u64).await;
         };
+        // A message that is too large would close the link, so learn its size first.
         let next = Self::peek(account, stream, *unread.start(), link_bytes_max).await?;
         let Some(next) = next.filter(|message| unread.contains(&message.seq)) else { return Ok(Vec::new()) };
         let bytes = stored_bytes(&next.headers).ok_or(MigrateError::Malformed("a delivery"))?;
@@ -121,6 +125,7 @@ impl Pulls {
         Ok(message)
     }
 
+    /// Makes one pull of at most `batch` messages and `bytes_max` bytes, without waiting for new messages.
     async fn pull(
         &mut self,
         account: &mut Account,
@@ -137,8 +142,11 @@ impl Pulls {
         while (messages.len() as u64) < batch && bytes < bytes_max {
             let (answered, delivery) = link.next(|answered| answered.is_none_or(|number| number == request)).await?;
             match (answered, delivery.status()) {
+                // Only a status responds to the request itself. A stored message has its own subject.
                 (None, _) => {}
+                // The stream has no further message.
                 (Some(_), Some(404 | 408)) => break,
+                // The next message would exceed a limit of the pull.
                 (Some(_), Some(409)) if !messages.is_empty() => break,
                 (Some(_), Some(409)) => return Err(MigrateError::PullEnded(delivery.status_line())),
                 (Some(_), _) => return Err(MigrateError::Interrupted("has ended the reading of a stream")),

@@ -43,32 +43,38 @@ pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> 
         }
         return vec![gets];
     };
-    // Returns the first kind of get whose response fits the link, for messages of up to `message_bytes`.
-    let gets = |message_bytes: u64, is_promised: bool| {
-        let base64_bytes = message_bytes.div_ceil(3).saturating_mul(4);
-        for (is_direct, bytes) in [(false, base64_bytes), (true, message_bytes)] {
-            let answer_bytes_max = bytes.saturating_add(MIGRATION_ENVELOPE_BYTES);
-            let is_allowed = !is_direct || stream.has("allow_direct");
-            if is_allowed && answer_bytes_max <= link_bytes_max {
-                return Some(ReadMethod::Gets(GetKind { is_direct, answer_bytes_max, is_promised }));
-            }
-        }
-        None
-    };
     let mut methods = Vec::new();
     if stream.is_log() {
         methods.push(ReadMethod::Consumer);
     }
     // No message can be larger than the whole stream, less the overhead of all other messages.
     let others_bytes = stream.state.messages.saturating_sub(1).saturating_mul(OVERHEAD_BYTES_MIN);
-    methods.extend(gets(stream.state.bytes.saturating_sub(others_bytes), false));
+    methods.extend(
+        fitting_get(stream, link_bytes_max, stream.state.bytes.saturating_sub(others_bytes)).map(ReadMethod::Gets),
+    );
     if stream.is_by_interest() {
         methods.push(ReadMethod::Consumer);
     }
-    if let Some(bytes) = promised_bytes.into_iter().chain(stream.limit("max_msg_size")).min() {
-        methods.extend(gets(bytes, true));
+    if let Some(bytes) = promised_bytes.into_iter().chain(stream.limit("max_msg_size")).min()
+        && let Some(kind) = fitting_get(stream, link_bytes_max, bytes)
+    {
+        methods.push(ReadMethod::Gets(GetKind { is_promised: true, ..kind }));
     }
     methods
+}
+
+/// Returns the first kind of get whose response fits the link, for messages of up to `message_bytes`.
+fn fitting_get(stream: &Stream, link_bytes_max: u64, message_bytes: u64) -> Option<GetKind> {
+    // Base64 encodes three bytes as four characters.
+    let base64_bytes = message_bytes.div_ceil(3).saturating_mul(4);
+    for (is_direct, bytes) in [(false, base64_bytes), (true, message_bytes)] {
+        let response_bytes_max = bytes.saturating_add(MIGRATION_ENVELOPE_BYTES);
+        let is_allowed = !is_direct || stream.has("allow_direct");
+        if is_allowed && response_bytes_max <= link_bytes_max {
+            return Some(GetKind { is_direct, answer_bytes_max: response_bytes_max, is_promised: false });
+        }
+    }
+    None
 }
 
 #[cfg(test)]

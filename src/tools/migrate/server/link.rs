@@ -22,6 +22,7 @@ use crate::limits::MIGRATION_ANSWER_BYTES_MAX;
 
 const LIMITS: ClientLimits =
     ClientLimits { line_bytes_max: NATS_GREETING_BYTES_MAX, payload_bytes_max: MIGRATION_ANSWER_BYTES_MAX };
+/// Free space of the buffer for one read, in bytes.
 const READ_BYTES: usize = 256 * 1024;
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -71,6 +72,7 @@ enum Received {
     Message(Delivery),
 }
 
+/// An authenticated connection to the server.
 pub(crate) struct ServerConnection {
     socket: Box<dyn Socket>,
     received: BytesMut,
@@ -84,6 +86,7 @@ pub(crate) struct ServerConnection {
 }
 
 impl ServerConnection {
+    /// Connects, starts TLS if either side wants it, and logs in.
     pub(crate) async fn open(server: &Server) -> Result<Self, MigrateError> {
         let tcp = glocal_client::dial::connect(&server.host, server.port, None).await.map_err(io::Error::from)?;
         let mut link = Self {
@@ -184,6 +187,7 @@ impl ServerConnection {
         std::str::from_utf8(number).ok()?.parse().ok()
     }
 
+    /// Sends the queued bytes, and waits for the server's next operation.
     async fn receive(&mut self, mut deadline: Instant) -> Result<Received, MigrateError> {
         /// Part of one message that counts as progress, in bytes. It is more than any ping.
         const PROGRESS_BYTES: usize = 8 * 1024;
@@ -217,6 +221,7 @@ impl ServerConnection {
         }
     }
 
+    /// Takes the next complete operation from the buffer, and queues a PONG for each PING before it.
     fn parse(&mut self) -> Result<Option<Received>, MigrateError> {
         loop {
             let next = next_server_op(&self.received, &LIMITS).map_err(|_| MigrateError::Malformed("its protocol"))?;

@@ -12,6 +12,10 @@ use super::SetupError;
 
 /// First byte of the public key of a user. It makes the text begin with `U`.
 const USER_PREFIX: u8 = 20 << 3;
+/// Number of bytes in a decoded seed before its key.
+const SEED_PREFIX_BYTES: usize = 2;
+/// Generator polynomial of CRC-16/XMODEM.
+const CRC_POLYNOMIAL: u16 = 0x1021;
 
 /// Proof of identity for the server.
 pub enum Login {
@@ -78,7 +82,7 @@ fn read_seed(word: &str) -> Option<[u8; 32]> {
     if crc16(checked) != u16::from_le_bytes(*checksum) {
         return None;
     }
-    checked.get(2..)?.try_into().ok()
+    checked.get(SEED_PREFIX_BYTES..)?.try_into().ok()
 }
 
 fn public_text(key: &Ed25519KeyPair) -> String {
@@ -90,8 +94,15 @@ fn public_text(key: &Ed25519KeyPair) -> String {
 
 /// Returns the CRC-16/XMODEM.
 fn crc16(bytes: &[u8]) -> u16 {
-    let shift = |crc: u16, _| if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
-    bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ (u16::from(*byte) << 8), shift))
+    let mut crc: u16 = 0;
+    for byte in bytes {
+        crc ^= u16::from(*byte) << u8::BITS;
+        for _ in 0..u8::BITS {
+            let has_top_bit = crc & 0x8000 != 0;
+            crc = if has_top_bit { (crc << 1) ^ CRC_POLYNOMIAL } else { crc << 1 };
+        }
+    }
+    crc
 }
 
 #[cfg(test)]

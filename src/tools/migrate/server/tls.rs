@@ -61,6 +61,7 @@ impl Tls {
         Ok(Arc::new(config))
     }
 
+    /// Builds a configuration that trusts `roots`, with the client's certificate if there is one.
     fn with_identity(&self, roots: Arc<RootCertStore>) -> Result<ClientConfig, SetupError> {
         let unusable = |error: rustls::Error| {
             SetupError::Tls(format!(

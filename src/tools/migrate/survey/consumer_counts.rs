@@ -13,6 +13,7 @@ use glocal_stream::protocol::Message;
 use super::{Note, NoteKind};
 use crate::info::{Consumer, Purpose, Stream, time_ns};
 
+/// Counts for the consumers of one stream, which are built up message by message.
 pub(super) struct ConsumerCounts<'s> {
     stream: &'s Stream,
     places: Vec<MovedConsumer<'s>>,
@@ -45,8 +46,9 @@ impl<'s> ConsumerCounts<'s> {
         if self.stream.is_by_interest() {
             return first..=last;
         }
+        // In a log, only the doubtful ranges matter. A work queue is read from its start, to find stranded jobs.
         let is_log = self.stream.is_log();
-        let ranges = self.places.iter().map(|place| &place.doubtful).filter(|range| !is_log || !range.is_empty());
+        let ranges = self.places.iter().map(|consumer| &consumer.doubtful).filter(|range| !is_log || !range.is_empty());
         let start = match ranges.clone().map(|range| *range.start()).min() {
             Some(start) if is_log => start,
             _ => first,
@@ -55,18 +57,19 @@ impl<'s> ConsumerCounts<'s> {
         start.max(first)..=end.min(last)
     }
 
+    /// Counts a message for each consumer that will get it in Glocal.
     pub(super) fn add(&mut self, message: &Message) {
         // The copying pass refuses a message with an invalid subject, and reports it.
         let Ok(subject) = RawName::parse(message.subject.as_bytes()) else { return };
-        let (mut is_matched, mut is_given) = (false, false);
-        for place in self.places.iter_mut().filter(|place| place.matches(subject)) {
-            let gets = message.seq >= *place.doubtful.start() && message.ns >= place.start_ns;
-            place.given += u64::from(gets && place.doubtful.contains(&message.seq));
+        let (mut is_matched, mut is_delivered) = (false, false);
+        for consumer in self.places.iter_mut().filter(|consumer| consumer.matches(subject)) {
+            let is_after_start = message.seq >= *consumer.doubtful.start() && message.ns >= consumer.start_ns;
+            consumer.given += u64::from(is_after_start && consumer.doubtful.contains(&message.seq));
             is_matched = true;
-            is_given |= gets;
+            is_delivered |= is_after_start;
         }
-        // A job without a consumer waits for one on both sides.
-        self.passed_over += u64::from(!is_given && (is_matched || self.stream.is_by_interest()));
+        // In a work queue, a job that no filter matches waits for a consumer on both sides, so it is not counted.
+        self.passed_over += u64::from(!is_delivered && (is_matched || self.stream.is_by_interest()));
     }
 
     pub(super) fn notes(&self) -> Vec<Note> {
@@ -90,9 +93,11 @@ impl<'s> ConsumerCounts<'s> {
 impl<'s> MovedConsumer<'s> {
     fn new(stream: &Stream, consumer: &'s Consumer) -> Self {
         let (start, since) = consumer.start();
-        let (end, needed) = match consumer.skips_superseded() {
-            true => (stream.state.last_seq, consumer.num_ack_pending.saturating_add(consumer.num_pending)),
-            false => (consumer.delivered_seq(), consumer.num_ack_pending),
+        // A consumer that skips superseded messages on the server gets them in Glocal, up to the end of the stream.
+        let (end, needed) = if consumer.skips_superseded() {
+            (stream.state.last_seq, consumer.num_ack_pending.saturating_add(consumer.num_pending))
+        } else {
+            (consumer.delivered_seq(), consumer.num_ack_pending)
         };
         // The dry run refuses a consumer with a filter that does not parse.
         let filters = consumer.filters().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();

@@ -130,6 +130,7 @@ fn add_quotas(settings: &mut Settings, terms: &StreamTerms) {
     add_number(settings, "consumers_max", terms.consumers_max, default.consumers_max);
 }
 
+/// Returns a tenant's `mqtt` table. Default limits are written too if the tenant would otherwise inherit other ones.
 fn mqtt_table(section: &Section, inherits_limits: bool) -> InlineTable {
     let terms = section.mqtt();
     let mut table = InlineTable::from_iter([("stored", terms.is_some())]);
@@ -152,6 +153,7 @@ fn mqtt_table(section: &Section, inherits_limits: bool) -> InlineTable {
     table
 }
 
+/// Adds a setting, unless it has its default value.
 fn add_number<N: Into<u64> + PartialEq>(settings: &mut Settings, key: &'static str, found: N, default: N) {
     if found != default {
         settings.insert(key, number(found));

@@ -51,6 +51,8 @@ impl Work<'_> {
         }
     }
 
+    /// Adds a note for each of the first `routes`, and a warning for every route that becomes metered. Each line begins
+    /// with `cause`.
     fn name_routes(
         &mut self,
         cause: &str,
@@ -91,6 +93,7 @@ impl Work<'_> {
         }
     }
 
+    /// Warns about each drained broker without which a tenant's brokers would be partitioned.
     fn warn_of_drains(&mut self) {
         for (broker, tenants) in self.plan.splits() {
             if self.plan.node(broker).is_some_and(|node| node.is_drained) {
@@ -160,14 +163,15 @@ fn compare<'b>(
     let mut moved = Vec::new();
     for &start in brokers.iter().take(COMPARED_BROKERS_MAX) {
         // A confined region relays nothing, so only the routes that begin there use its edges.
-        let is_open = |end: &NodeId| end.region() == start.region() || !confined.contains(end.region());
+        let is_usable = |end: &NodeId| end.region() == start.region() || !confined.contains(end.region());
         let paths = |weight: &dyn Fn(&Label) -> u64| {
-            let usable = edges.iter().filter(|edge| is_open(&edge.a) && is_open(&edge.b));
+            let usable = edges.iter().filter(|edge| is_usable(&edge.a) && is_usable(&edge.b));
             cheapest_from(start, usable.map(|edge| (&edge.name, [&edge.a, &edge.b], weight(&edge.name))))
         };
         // Among the paths that were equally cheap, assume the worst case: the one that costs the most now.
         let mut old = paths(&|edge| cost(before, edge) * PRECEDENCE - cost(after, edge));
         for (end, new) in paths(&|edge| cost(after, edge)) {
+            // Each pair is counted once, from its lower end. A route from a confined region is found only from there.
             let is_counted_here = start < end || confined.contains(start.region());
             if !is_counted_here {
                 continue;

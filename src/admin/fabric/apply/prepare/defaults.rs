@@ -53,19 +53,20 @@ impl Work<'_> {
             return Ok(());
         }
         plan.resigner = None;
-        let naming = format!("set resigner = \"{}\" in the plan, which needs root/root.key once", default.id);
+        let remedy = format!("set resigner = \"{}\" in the plan, which needs root/root.key once", default.id);
         if let Some(tenant) = plan.tenants.iter().find(|tenant| !tenant.administrators.is_empty()) {
-            let text = format!("has no re-signer, but the administrators of '{}' need one; {naming}", tenant.id);
+            let text = format!("has no re-signer, but the administrators of '{}' need one; {remedy}", tenant.id);
             self.conflict(Path::new("bundle/bundle.glocal"), text);
         }
         self.notes.push(format!(
             "resigner: by default {} would renew the bundle, but this fabric has no re-signer and stays without one. To get \
-             one, {naming}. To go on with 'glocal fabric sign', set resigner = \"off\"",
+             one, {remedy}. To go on with 'glocal fabric sign', set resigner = \"off\"",
             default.id
         ));
         Ok(())
     }
 
+    /// Adds a note about the existing tenants that get streams because of a default.
     fn tell_of_new_streams(&mut self, last: &Bundle) {
         let had_none = |id: &TenantId| last.section(id.as_str()).is_some_and(|section| section.streams.is_none());
         let by_default = self.plan.tenants.iter().filter(|tenant| self.plan.omitted.home.contains_key(&tenant.id));
@@ -91,32 +92,16 @@ impl Work<'_> {
                 return Ok(());
             }
         };
-        let single = known.last().filter(|last| last.head().nodes.len() == 1);
-        let with_streams = single.into_iter().flat_map(Bundle::sections).filter(|section| section.streams.is_some());
+        let single_broker_bundle = known.last().filter(|last| last.head().nodes.len() == 1);
+        let with_streams =
+            single_broker_bundle.into_iter().flat_map(Bundle::sections).filter(|section| section.streams.is_some());
         entitled.extend(with_streams.map(|section| section.tenant.clone()));
-        let mut carried: BTreeMap<&NodeId, BTreeSet<TenantId>> = BTreeMap::new();
-        let mut kept = BTreeSet::new();
-        for tenant in plan.tenants.iter_mut().filter(|_| self.plan.nodes.len() != 1) {
-            let Some(homeless) = self.plan.omitted.home.get(&tenant.id) else { continue };
-            // A cell is never a default.
-            let home = known.homes.last(&tenant.id).filter(|home| {
-                let Home::Broker(home) = home else { return false };
-                if !entitled.contains(&tenant.id) || self.plan.node(home).is_none() {
-                    return false;
-                }
-                let tenants = carried.entry(home).or_insert_with(|| tenants_of(self.plan, home).into_iter().collect());
-                tenants.contains(&tenant.id)
-            });
-            if let Some(home) = home {
-                tenant.streams = Some(homeless.quotas.at(home.clone()));
-                kept.insert(tenant.id.clone());
-            } else if let Some(problem) = &homeless.idle_quota {
-                let text = format!("{}: {}", problem.path, problem.message);
-                self.conflicts.push(FileError { path: problem.place.to_string().into(), text });
-            }
-        }
+
+        // With only one broker, the plan's default already names the home.
+        let kept =
+            if self.plan.nodes.len() == 1 { BTreeSet::new() } else { self.restore_homes(plan, known, &entitled) };
         if let Some(tenant) = kept.first()
-            && single.is_some()
+            && single_broker_bundle.is_some()
             && let Some(home) = known.homes.last(tenant)
         {
             self.notes.push(format!("home: the streams of these tenants stay on {home}: {}", some(kept.iter())));
@@ -127,6 +112,38 @@ impl Work<'_> {
             self.put(path, "tenants that keep their default home".to_owned(), existing, text.into_bytes(), SECRET);
         }
         Ok(())
+    }
+
+    /// Gives each `entitled` tenant without a `home` setting its last home, if that broker still serves the tenant.
+    /// Returns these tenants.
+    fn restore_homes(
+        &mut self,
+        plan: &mut Plan,
+        known: &EarlierBundles,
+        entitled: &BTreeSet<TenantId>,
+    ) -> BTreeSet<TenantId> {
+        // The tenants of each broker are computed only once.
+        let mut served: BTreeMap<&NodeId, BTreeSet<TenantId>> = BTreeMap::new();
+        let mut kept = BTreeSet::new();
+        for tenant in &mut plan.tenants {
+            let Some(homeless) = self.plan.omitted.home.get(&tenant.id) else { continue };
+            // A cell is never a default.
+            if let Some(home @ Home::Broker(broker)) = known.homes.last(&tenant.id)
+                && entitled.contains(&tenant.id)
+                && self.plan.node(broker).is_some()
+                && served
+                    .entry(broker)
+                    .or_insert_with(|| tenants_of(self.plan, broker).into_iter().collect())
+                    .contains(&tenant.id)
+            {
+                tenant.streams = Some(homeless.quotas.at(home.clone()));
+                kept.insert(tenant.id.clone());
+            } else if let Some(problem) = &homeless.idle_quota {
+                let text = format!("{}: {}", problem.path, problem.message);
+                self.conflicts.push(FileError { path: problem.place.to_string().into(), text });
+            }
+        }
+        kept
     }
 }
 

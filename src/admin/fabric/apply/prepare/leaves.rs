@@ -89,24 +89,11 @@ impl Work<'_> {
         let retired = self.history.retired_cas(&request.region).iter().find(|ca| pki::is_signed_by(&der, ca));
         let leaf = Leaf { is_new: !is_kept(&path), path, name, issuer: pki::key_id(retired.unwrap_or(&ca.der))? };
         let is_retired = retired.is_some();
-        let is_node = leaf.name.node.is_some();
         if bundle.revokes(&leaf.name, leaf.issuer) {
             self.leaves.revoked.push(leaf.path.clone());
         } else if leaf.is_new {
-            let was_revoked =
-                bundle.revoked_before(&request.tenant, &request.region, &request.agent, is_node).is_some();
-            if was_revoked && is_kept(&key_path) {
-                self.warnings.push(format!(
-                    "{}: certifies the existing key, although earlier certificates of {what} are revoked. If this key \
-                     was stolen, delete both files and apply again",
-                    leaf.path.display()
-                ));
-            } else if is_kept(&key_path) && has_administrators(&leaf.name, bundle) {
-                self.warnings.push(format!(
-                    "{}: certifies the existing key. If administrators of the tenant have revoked {what}, the new \
-                     certificate escapes their revocation; then delete both files and apply again",
-                    leaf.path.display()
-                ));
+            if is_kept(&key_path) {
+                self.warnings.extend(existing_key_warning(&leaf, what, request, bundle));
             }
         } else if is_retired && key.is_some() {
             // The next step of the rekey replaces this key, so the new CA must not certify it.
@@ -290,6 +277,26 @@ impl Leaf {
     }
 }
 
+/// Returns a warning if a new certificate for an existing key could escape a revocation. `what` names the holder.
+fn existing_key_warning(leaf: &Leaf, what: &str, request: &LeafRequest, bundle: &Bundle) -> Option<String> {
+    let is_node = leaf.name.node.is_some();
+    if bundle.revoked_before(&request.tenant, &request.region, &request.agent, is_node).is_some() {
+        return Some(format!(
+            "{}: certifies the existing key, although earlier certificates of {what} are revoked. If this key \
+             was stolen, delete both files and apply again",
+            leaf.path.display()
+        ));
+    }
+    if has_administrators(&leaf.name, bundle) {
+        return Some(format!(
+            "{}: certifies the existing key. If administrators of the tenant have revoked {what}, the new \
+             certificate escapes their revocation; then delete both files and apply again",
+            leaf.path.display()
+        ));
+    }
+    None
+}
+
 /// Returns true if two thirds of the time from `start` to `end` have passed.
 pub(super) const fn is_ageing(start: UnixTime, end: UnixTime, now: UnixTime) -> bool {
     now.0 >= end.0 - (end.0 - start.0) / 3
@@ -299,6 +306,7 @@ fn has_administrators(name: &LeafName, bundle: &Bundle) -> bool {
     bundle.section(name.tenant.as_str()).is_some_and(|section| !section.administrators.agents.is_empty())
 }
 
+/// Checks that an existing leaf has the requested names, and that one of `cas` has issued it.
 fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, cas: &[CertificateDer<'_>]) -> Result<(), String> {
     let name = leaf_name(der).map_err(|deny| deny.text(""))?;
     let node = match &request.kind {
@@ -320,6 +328,7 @@ fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, cas: &[Certificat
     Ok(())
 }
 
+/// Checks that a broker's leaf names exactly the requested hosts.
 fn check_hosts(der: &CertificateDer<'_>, request: &LeafRequest) -> Result<(), String> {
     let LeafKind::Node { hosts } = &request.kind else { return Ok(()) };
     let is_named = |host: &str| ServerName::try_from(host).is_ok_and(|name| glocal_pki::names_host(der, &name));

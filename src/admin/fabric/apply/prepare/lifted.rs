@@ -35,6 +35,7 @@ impl Work<'_> {
         }
     }
 
+    /// Adds a note about the revocations that a section keeps, although the plan lacks them.
     fn note_unplanned(&mut self, section: &Section, keys: &Issuers) {
         let planned = self.plan.revocations.iter().filter(|planned| planned.tenant == section.tenant);
         let planned: Vec<_> = planned.flat_map(|planned| revocations_for(planned, keys)).collect();
@@ -48,6 +49,7 @@ impl Work<'_> {
 
 const WAY_OUT: &str = "After a change by its administrators, only a plan without 'administrators' lifts a revocation";
 
+/// Returns a warning about the revocations of a tenant's `earlier` sections that `next` lacks.
 fn lifted_of_tenant(earlier: &[&Section], next: &Section) -> Option<String> {
     let lifted = earlier
         .iter()
@@ -62,6 +64,7 @@ fn lifted_of_tenant(earlier: &[&Section], next: &Section) -> Option<String> {
     Some(if has_administrators { format!("{text}. The re-signer may add them again. {WAY_OUT}") } else { text })
 }
 
+/// Returns a warning if `next` removes all administrators of a tenant.
 fn end_of_administrators(earlier: &[&Section], next: &Section) -> Option<String> {
     let had_administrators = !earlier.first()?.administrators.agents.is_empty();
     if !had_administrators || !next.administrators.agents.is_empty() {

@@ -56,6 +56,7 @@ impl Work<'_> {
     }
 }
 
+/// Returns true if a bundle has a revocation: in its head for brokers, and otherwise in the tenant's section.
 fn contains(bundle: &Bundle, tenant: &TenantId, is_of_nodes: bool, revocation: &Revocation) -> bool {
     if is_of_nodes {
         return bundle.head().revocations.contains(revocation);
@@ -80,6 +81,7 @@ fn describe(RevocationPlan { tenant, region, what }: &RevocationPlan) -> String 
 /// Returns the signs that a revocation does not have the intended effect.
 fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: glocal_core::time::UnixTime) -> Vec<String> {
     let mut doubts = Vec::new();
+    // A certificate with the revoked name that is too new for the revocation.
     let mut spared = None;
     if let Revoked::IssuedBefore { agent, before } = &planned.what {
         if *before > now {

@@ -68,6 +68,7 @@ impl Work<'_> {
         Ok(contents.seal(&sealings)?)
     }
 
+    /// Generates a key for a sealed tenant, and reports the members that do not get it.
     fn new_tenant_key(&mut self, tenant: &TenantPlan, members: &[Recipient]) -> Result<Sealing, ApplyError> {
         let id = &tenant.id;
         let keyless = some(members.iter().filter(|(_, key)| key.is_none()).map(|(node, _)| node));

@@ -33,6 +33,8 @@ pub(crate) struct Connected {
 
 const LIMITS: ClientLimits =
     ClientLimits { line_bytes_max: BENCH_NATS_LINE_BYTES, payload_bytes_max: BENCH_NATS_LINE_BYTES };
+/// Size of one read while the clear-text INFO may still arrive, in bytes.
+const INFO_READ_BYTES: usize = 1024;
 
 /// INFO of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,8 +76,8 @@ impl AsyncRead for PastInfo {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         while !this.is_past {
-            let mut part = [0; 1024];
-            let mut part = ReadBuf::new(&mut part);
+            let mut storage = [0; INFO_READ_BYTES];
+            let mut part = ReadBuf::new(&mut storage);
             std::task::ready!(Pin::new(&mut this.tcp).poll_read(context, &mut part))?;
             this.rest.extend_from_slice(part.filled());
             this.is_past = pass(&mut this.info, &mut this.rest) || part.filled().is_empty();

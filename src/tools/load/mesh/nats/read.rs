@@ -74,7 +74,7 @@ pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
             }
             ServerOp::Msg { subject, sid, reply, headers, payload } => {
                 // The payload is the last part of the operation, before the final CR LF.
-                let end = used - 2;
+                let end = used - b"\r\n".len();
                 let Some(sid) = decimal(sid).and_then(|sid| usize::try_from(sid).ok()) else { continue };
                 found.push(BufferedMessage {
                     sid,
@@ -89,6 +89,7 @@ pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
             }
         }
     };
+    // Split the parsed bytes off once, so that all payloads share that allocation.
     let taken = buffer.split_to(used).freeze();
     for BufferedMessage { sid, payload, item } in found {
         let item = Item { payload: taken.slice(payload), ..item };
