@@ -52,7 +52,8 @@ pub(super) async fn run(
     field.without_certificate(story).await?;
     field.odd(story).await?;
     story.section("Attacks: a stolen region CA issues forbidden certificates (11), a decoy in the chain (19)")?;
-    field.stolen_ca(story).await
+    field.stolen_ca(story).await?;
+    story.highlight("forged certificates, a stolen CA and a client that poses as a broker gain nothing")
 }
 
 /// Makes the bytes for a session: a `Hello`, the given frames and a `Ping`.

@@ -73,7 +73,7 @@ pub(super) fn hand_over(
          {curl} https://{http}/v1/streams\n  \
          glocal status --socket {socket}\n  \
          tail -f {dir}/*.log\n\
-         Its web page; the address works once, and the command prints another:\n  \
+         Its dashboard; the address works once, and the command prints another:\n  \
          {page}\n  \
          glocal page --socket {home_socket}\n\
          Stop it{and_remove} (processes {pids}):\n  \

@@ -1,8 +1,8 @@
 //! The demo starts a whole fabric on this machine, shows its work for two tenants, and tries attacks on it.
 //!
 //! Certificates, processes and sockets are real. The demo succeeds only if every step has the expected result. No
-//! process is left running unless the fabric is kept. The demo waits for conditions with a deadline, never for a fixed time. To
-//! show that a message did not arrive, it sends a marker that must arrive after it.
+//! process is left running unless the fabric is kept. The demo waits for conditions with a deadline, never for a fixed
+//! time. To show that a message did not arrive, it sends a marker that must arrive after it.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -10,8 +10,8 @@ use std::time::Instant;
 use crate::brokers::{Brokers, TIMEOUT, class_sum, drops};
 use crate::cast::{DemoClients, Traffic};
 use crate::plan::{Fabric, GLOBAL, NODES};
-pub use crate::story::Transcript;
 use crate::story::short;
+pub use crate::story::{Format, Transcript};
 
 mod attacks;
 mod brokers;
@@ -19,6 +19,7 @@ mod cast;
 mod keep;
 mod plan;
 mod raw;
+mod screen;
 mod sealed;
 mod shares;
 mod site;
@@ -119,6 +120,8 @@ pub async fn play(story: &mut Transcript, folder: &Folder, keep: bool) -> anyhow
         &connected.map_err(|e| anyhow::anyhow!("{e:#}")),
     )?;
     let Ok(cast) = cast else { return story.finish(&[]) };
+    story.scene("Three brokers run on this machine, and tenants share them. All connections use mutual TLS.")?;
+    story.draw(screen::MESH)?;
     traffic::run(story, &brokers, &cast).await?;
     attacks::run(story, &brokers, &fabric, &cast).await?;
     story.section("The counters of brokers and clients")?;

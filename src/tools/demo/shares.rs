@@ -12,6 +12,7 @@ use glocal_core::name::Class;
 use super::brokers::Brokers;
 use super::cast::{DemoClient, DemoClients, next};
 use super::plan::{ALICE, ANNA, Agent, BERTA, BOB, Fabric, GLOBAL, REGION_B, weight};
+use super::screen::bar;
 use super::story::Transcript;
 
 const EDGE: &str = "edge-b";
@@ -29,6 +30,7 @@ pub(super) async fn run(
     cast: &DemoClients,
 ) -> anyhow::Result<()> {
     story.section("A slow second hop: tenants share it by weight")?;
+    story.scene(&format!("Both tenants flood {EDGE}, which is limited to {RATE}. They share it by weight."))?;
     let heavy = Burst::prepare(cast, ALICE, ANNA).await?;
     let light = Burst::prepare(cast, BOB, BERTA).await?;
     let config = fabric.read_config(GLOBAL)?;
@@ -42,7 +44,11 @@ pub(super) async fn run(
     for (sender, arrivals) in [(ALICE, heavy), (BOB, light)] {
         let tenant = sender.tenant;
         let what = format!("{tenant}, weight {}: {} → {MESSAGES} × 1 kB [bulk]", weight(tenant), sender.address());
-        story.step(&what, &arrivals.map(|arrivals| describe_share(&arrivals, &all)))?;
+        let count = arrivals.iter().flatten().filter(|arrival| all.contains(arrival)).count();
+        let percent = (100 * count + MESSAGES / 2) / MESSAGES;
+        let share = format!("got {percent} % of the edge: {count} of the first {MESSAGES} messages");
+        story.step(&what, &arrivals.map(|_| format!("{share}; all arrived once and in order")))?;
+        story.highlight(&format!("{tenant}, weight {}  {} {percent} %", weight(tenant), bar(percent)))?;
     }
     fabric.write_config(GLOBAL, &config)?;
     brokers.reload(GLOBAL).await
@@ -54,13 +60,6 @@ async fn limit(brokers: &Brokers, fabric: &Fabric, config: &str) -> anyhow::Resu
     fabric.write_config(GLOBAL, &config.replace(&name, &format!("{name}rate = \"{RATE}\"\n")))?;
     brokers.reload(GLOBAL).await?;
     Ok(format!("messages from region-a to {REGION_B} queue at the relay"))
-}
-
-/// Describes a tenant's part of the `first` arrivals of both tenants.
-fn describe_share(arrivals: &[Instant], first: &[Instant]) -> String {
-    let count = arrivals.iter().filter(|arrival| first.contains(arrival)).count();
-    let percent = (100 * count + MESSAGES / 2) / MESSAGES;
-    format!("got {percent} % of the edge: {count} of the first {MESSAGES} messages; all arrived once and in order")
 }
 
 /// The publisher and the subscriber of one tenant.

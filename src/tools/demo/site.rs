@@ -24,14 +24,20 @@ pub(super) async fn run(
     cast: &DemoClients,
 ) -> anyhow::Result<()> {
     story.section("A site: region-a keeps storing while it is cut off, and the home catches up by itself")?;
+    story.scene("An outage loses no stored message.")?;
     let alice = cast.player(ALICE)?.client.streams(TIMEOUT);
     let anna = cast.player(ANNA)?.client.streams(TIMEOUT);
     story.step(&format!("tenantA creates '{STREAM}' at the site '{SITE}' and at its home"), &create(&alice).await)?;
     let config = fabric.read_config(REGION_A)?;
     story.step(&format!("{REGION_A} loses its link to {GLOBAL}"), &cut(brokers, fabric, &config, &anna).await)?;
     story.step(&format!("tenantA {} stores {READINGS} readings", ALICE.address()), &put(&alice).await)?;
+    story.highlight(&format!(
+        "region-a ══ ╳ ══ global   alice publishes {READINGS} readings, and region-a stores them"
+    ))?;
     story.step("the link is back", &mend(brokers, fabric, &config, &anna).await)?;
-    story.step(&format!("tenantA {} reads '{STREAM}' at the home", ANNA.address()), &read(&anna).await)
+    story.step(&format!("tenantA {} reads '{STREAM}' at the home", ANNA.address()), &read(&anna).await)?;
+    story
+        .highlight(&format!("region-a ═══════ global   the link is back: anna reads all {READINGS}, once and in order"))
 }
 
 async fn create(home: &Streams) -> anyhow::Result<String> {

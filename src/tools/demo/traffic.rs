@@ -22,19 +22,18 @@ pub(super) async fn run(story: &mut Transcript, brokers: &Brokers, cast: &DemoCl
         story.step(&format!("{} → whoami", player.name()), &who)?;
     }
     story.section("One name, two tenants: client → region-a → global → region-b → client of the same tenant")?;
-    for (from, to, friends) in
-        [(ALICE, ANNA, [(BOB, BERTA), (BERTA, BOB)]), (BOB, BERTA, [(ALICE, AMOS), (ANNA, AMOS)])]
-    {
-        for class in Class::ALL {
-            let what = format!("{} {} → 'demo.hello' [{}]", from.tenant, from.address(), class.as_str());
-            story.step(&what, &hello(cast, from, to, class).await)?;
-        }
-        for (other, marked_by) in friends {
-            let what = format!("{} {} on 'demo.>', the same name", other.tenant, other.address());
-            story
-                .step(&what, &cast.received_nothing(other, marked_by).await.map(|()| "received nothing".to_owned()))?;
-        }
+    story.scene("A message crosses the mesh.")?;
+    if let Some(took) = hello_in_each_class(story, cast, ALICE, ANNA).await? {
+        story.highlight(&format!(
+            "alice → region-a → global → region-b → anna: 'demo.hello' arrives after {}",
+            short(took)
+        ))?;
     }
+    story.scene("Tenants are isolated.")?;
+    nothing_leaked(story, cast, [(BOB, BERTA), (BERTA, BOB)]).await?;
+    story.highlight("bob and berta of tenantB subscribe to the same subject, and receive nothing")?;
+    hello_in_each_class(story, cast, BOB, BERTA).await?;
+    nothing_leaked(story, cast, [(ALICE, AMOS), (ANNA, AMOS)]).await?;
     story.section("Requests, queue groups, superusers and edges")?;
     request_reply(story, cast).await?;
     story.step(
@@ -44,7 +43,8 @@ pub(super) async fn run(story: &mut Transcript, brokers: &Brokers, cast: &DemoCl
     story.step(&format!("superuser {} on 'T.*.>'", ADMIN.address()), &superuser(cast).await)?;
     edge_filter(story, brokers, cast).await?;
     story.section("Access to other tenants: refused and logged, whether they exist or not")?;
-    doors(story, brokers, cast).await
+    doors(story, brokers, cast).await?;
+    story.highlight("berta tries to read and to write the subjects of tenantA, and is denied")
 }
 
 fn whoami(player: &DemoClient) -> anyhow::Result<String> {
@@ -62,8 +62,51 @@ fn whoami(player: &DemoClient) -> anyhow::Result<String> {
     ))
 }
 
+/// Sends one message in each class. Returns the latency of the first message that arrived.
+async fn hello_in_each_class(
+    story: &mut Transcript,
+    cast: &DemoClients,
+    from: Agent,
+    to: Agent,
+) -> anyhow::Result<Option<Duration>> {
+    let mut first_latency = None;
+    for class in Class::ALL {
+        let delivery = hello(cast, from, to, class).await;
+        if let Ok(delivery) = &delivery {
+            first_latency.get_or_insert(delivery.latency);
+        }
+        let what = format!("{} {} → 'demo.hello' [{}]", from.tenant, from.address(), class.as_str());
+        story.step(&what, &delivery.map(Delivery::describe))?;
+    }
+    Ok(first_latency)
+}
+
+/// Checks that the first client of each pair has received nothing. The second client sends the markers.
+async fn nothing_leaked(story: &mut Transcript, cast: &DemoClients, pairs: [(Agent, Agent); 2]) -> anyhow::Result<()> {
+    for (other, marked_by) in pairs {
+        let what = format!("{} {} on 'demo.>', the same name", other.tenant, other.address());
+        let quiet = cast.received_nothing(other, marked_by).await;
+        story.step(&what, &quiet.map(|()| "received nothing".to_owned()))?;
+    }
+    Ok(())
+}
+
+/// A message that has arrived.
+struct Delivery {
+    to: Agent,
+    latency: Duration,
+    is_acknowledged: bool,
+}
+
+impl Delivery {
+    fn describe(self) -> String {
+        let acknowledged = if self.is_acknowledged { ", acknowledged" } else { "" };
+        format!("{} got it after {}{acknowledged}", self.to.address(), short(self.latency))
+    }
+}
+
 /// Sends one message and checks its delivery.
-async fn hello(cast: &DemoClients, from: Agent, to: Agent, class: Class) -> anyhow::Result<String> {
+async fn hello(cast: &DemoClients, from: Agent, to: Agent, class: Class) -> anyhow::Result<Delivery> {
     let text = format!("hello {}", cast.number());
     let sent = Instant::now();
     let sending = cast.player(from)?.send(class, "demo.hello", &text);
@@ -72,11 +115,10 @@ async fn hello(cast: &DemoClients, from: Agent, to: Agent, class: Class) -> anyh
     let timed = async { receiving.await.map(|message| (message, sent.elapsed())) };
     let (acknowledged, message) = tokio::join!(sending, timed);
     let acknowledged = acknowledged?;
-    let (message, took) = message?;
+    let (message, latency) = message?;
     expect(&message, "demo.hello", &text, from)?;
     anyhow::ensure!(message.class() == class, "it arrived as {}", message.class().as_str());
-    let acknowledged = if acknowledged.is_some() { ", acknowledged" } else { "" };
-    Ok(format!("{} got it after {}{acknowledged}", to.address(), short(took)))
+    Ok(Delivery { to, latency, is_acknowledged: acknowledged.is_some() })
 }
 
 /// Checks the subject, payload and sender of a message.
@@ -207,7 +249,7 @@ async fn edge_filter(story: &mut Transcript, brokers: &Brokers, cast: &DemoClien
     let out_before = relayed_out(GLOBAL).await?;
     for class in Class::ALL {
         let what = format!("tenantC {} → 'demo.hello' [{}] over edge-a", CAROL.address(), class.as_str());
-        story.step(&what, &hello(cast, CAROL, CHRIS, class).await)?;
+        story.step(&what, &hello(cast, CAROL, CHRIS, class).await.map(Delivery::describe))?;
     }
     // The broker sends a message to chris and to other brokers at the same time. After chris has received it, the
     // counters are complete.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_demo::{Context, Folder, Host, Transcript, play};
+use glocal_demo::{Context, Folder, Format, Host, Transcript, play};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::shared::connection::context_store::{Saved, Store};
@@ -16,8 +16,12 @@ use crate::shared::terminal::runtime::{block_on, interrupted};
 const EXAMPLES: &str = "\
 Examples:
   glocal demo                    takes about ten seconds and leaves no files
+  glocal demo --all              prints every check, not only the highlights
   glocal demo --keep             keeps the fabric running, and prints how to use and stop it
   glocal demo --json | jq 'select(.ok == false)'
+
+The demo always runs all checks, and prints each one that fails. With --all and --json, an attack
+has its number from the table of attacks in the manual's page on security.
 
 Exit codes: 0 all results were as expected, 1 at least one was not, 2 wrong usage.";
 
@@ -25,6 +29,10 @@ Exit codes: 0 all results were as expected, 1 at least one was not, 2 wrong usag
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
+    /// Prints one line for each check, instead of one screen of highlights.
+    #[arg(long)]
+    all: bool,
+
     /// Leaves the brokers running and prints commands to try.
     #[arg(long)]
     keep: bool,
@@ -50,9 +58,14 @@ enum Outcome {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { keep, json, dir } = args;
+    let Args { all, keep, json, dir } = args;
+    let format = match (json, all) {
+        (true, _) => Format::Json,
+        (false, true) => Format::Steps,
+        (false, false) => Format::Screen,
+    };
     let folder = open_folder(dir)?;
-    let mut story = Transcript::new(Box::new(Terminal(Out::new())), json);
+    let mut story = Transcript::new(Box::new(Terminal(Out::new())), format);
     let played = block_on(async {
         let mut hangup = signal(SignalKind::hangup())?;
         // On every exit, the fabric is dropped, which stops the brokers.
