@@ -148,18 +148,31 @@ for certificate in "$MESH_DIR"/agents/*/*@*.pem; do
     grep -q "^superusers.*\"$tenant\"" "$KEPT" || TRY=${TRY:-$context}
 done
 TRY=${TRY:-$context}
-if [ -z "$TRY" ]; then
-    say "The plan has no [[agent]], so there are no contexts. To stop the mesh: '$REPO/run/mesh-down.sh' --dir '$MESH_DIR'"
-    exit 0
-fi
+
 cat <<END
 
-Try:
+Prepare each terminal:
   export GLOCAL_CONFIG_DIR='$GLOCAL_CONFIG_DIR'
   alias glocal="'$MESH_BIN'"
+END
+if [ -z "$TRY" ]; then
+    say 'The plan has no [[agent]], so there are no contexts for clients.'
+else
+    cat <<END
+Send a message:
   glocal context list
   glocal whoami --context $TRY
   glocal sub --context $TRY 'orders.>'
   glocal pub --context $TRY orders.new hello
+END
+fi
+# Without --dir, these commands look for the broker of 'glocal init'.
+STATE=$MESH_DIR/nodes/${NODES[0]}/state
+cat <<END
+Watch the broker ${NODES[0]}, or put another NODE into the path:
+  glocal status --dir '$STATE'
+  glocal top --dir '$STATE'
+  glocal page --dir '$STATE'
+Stop the mesh:
   '$REPO/run/mesh-down.sh' --dir '$MESH_DIR'
 END

@@ -32,13 +32,29 @@ clear_mesh() {
 # region_of CONTEXT
 region_of() { GLOCAL_CONFIG_DIR=$MESH_DIR/contexts "$MESH_BIN" whoami --context "$1" --json | jq -r .region; }
 
+# printed_command_works COMMAND [ARGUMENT…]: runs this command of glocal as mesh-up.sh has printed it to up.log.
+printed_command_works() {
+    local arguments
+    arguments=$(sed -n "s/^  glocal \($1 .*\)/\1/p" "$MESH_DIR/up.log")
+    [ -n "$arguments" ] && GLOCAL_CONFIG_DIR=$MESH_DIR/contexts bash -c "\"\$MESH_BIN\" $arguments ${*:2}"
+}
+
+up_with_log() { up "$@" >"$MESH_DIR/up.log"; }
+
+check_printed_commands() {
+    check 'status works as printed' printed_command_works status
+    check 'top works as printed' printed_command_works top --count 1
+    check 'page works as printed' printed_command_works page
+}
+
 say '── mesh-up.sh'
 clear_mesh
 check 'an unknown name is refused' fails_with 'there is no plan' up three-global
 check 'the cell says what it needs' fails_with PostgreSQL up cell
 say 'fabric = 1' >"$MESH_DIR/wrong.toml"
 check 'a wrong plan is refused' fails_with 'was not applied' up --plan "$MESH_DIR/wrong.toml"
-must 'the ring then starts in the same directory' up ring --dynamic
+must 'the ring then starts in the same directory' up_with_log ring --dynamic
+check_printed_commands
 for region in region-{a..e}; do check "ada of $region has her own context" same "$(region_of "ada-$region")" "$region"; done
 check 'a unique name is its own context' same "$(region_of admin)" region-a
 must 'the ring stops' down ring
@@ -47,7 +63,8 @@ check 'so is another name' fails_with 'another plan' up two-global --dynamic
 
 clear_mesh
 sed '/^\[\[agent\]\]/,$d' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/lone.toml"
-must 'a plan without clients starts' up --plan "$MESH_DIR/lone.toml" --dynamic
+must 'a plan without clients starts' up_with_log --plan "$MESH_DIR/lone.toml" --dynamic
+check_printed_commands
 LONE=$(nodes)
 PORT=$(node_key "$LONE" broker_port)
 check 'a broker without edges is bridged' bridged "$LONE"
