@@ -133,6 +133,6 @@ for arch in "${!GIVEN[@]}"; do
 done
 # For those who do not use the Debian package.
 tar -czf "$DIST/glocal-$VERSION-monitoring.tar.gz" --owner 0 --group 0 -C run/package monitoring
-cp run/package/{compose.yaml,kubernetes.yaml,clock/glocal-clock} "${UNITS[@]}" "$DIST"
-(cd "$DIST" && sha256sum glocal* {compose,kubernetes}.yaml | tee SHA256SUMS)
+cp run/package/{*.yaml,clock/glocal-clock} "${UNITS[@]}" "$DIST"
+(cd "$DIST" && sha256sum glocal* compose.yaml kubernetes*.yaml | tee SHA256SUMS)
 summary

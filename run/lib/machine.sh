@@ -13,7 +13,7 @@ declare -A PACKAGES=(
     [systemd-analyze]=systemd [openssl]=openssl [python]='python3 python3-venv python3-pip' [node]='nodejs npm' [ip]=iproute2
     [chromium]=chromium [curl]=curl [jq]=jq [faketime]=faketime [postgres]=postgresql [pgbouncer]=pgbouncer
     [tinyproxy]=tinyproxy-bin [squid]=squid [haproxy]=haproxy [nginx]=nginx-light [mosquitto]='mosquitto mosquitto-clients'
-    [mosquitto_pub]=mosquitto-clients
+    [mosquitto_pub]=mosquitto-clients [yq]=yq [busybox]=busybox
     [small_tls]='gcc libc6-dev libbearssl-dev libmbedtls-dev libwolfssl-dev'
     [readelf]=binutils [dpkg-deb]=dpkg [podman]=podman [skopeo]=skopeo [dnsmasq]=dnsmasq-base [strace]=strace
     [java]=default-jdk-headless [systemd-nspawn]=systemd-container

@@ -1,4 +1,4 @@
-# A hub and a site. The hub makes the fabric, and the site joins it with a token. docs/start/install.md has the commands.
+# A hub and a site. The hub makes the fabric, and the site joins it with a token. docs/operate/containers.md has the commands.
 name: glocal
 
 x-broker: &broker

@@ -1,5 +1,5 @@
 # A site that joins a fabric with the token in the secret 'glocal-token'. It dials its hub, so the cluster needs no open port.
-# docs/start/install.md has the commands.
+# docs/operate/kubernetes.md has the commands.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

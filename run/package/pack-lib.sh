@@ -32,7 +32,7 @@ debian_files() {
     install -D -t "$3/usr/libexec/glocal" run/package/{clock/glocal-clock,glocal-separate-users}
     install -D -m 644 run/package/lintian-overrides "$share/lintian/overrides/glocal"
     install -D -m 644 -t "$share/glocal/monitoring" run/package/monitoring/*
-    install -D -m 644 -t "$share/glocal" run/package/{compose.yaml,kubernetes.yaml,shared-user.conf}
+    install -D -m 644 -t "$share/glocal" run/package/{*.yaml,shared-user.conf}
     manual_files | while read -r file; do install -D -m 644 "$file" "$share/doc/glocal/$file"; done
     install -m 644 -t "$share/doc/glocal" run/package/copyright
     debian_changelog | gzip -9n >"$share/doc/glocal/changelog.Debian.gz"

@@ -90,6 +90,7 @@ test_files() {
     local archive arch name
     check 'Compose accepts its file, also before there is a token' compose ''
     check 'the manifest has the schema of Kubernetes' "$VENV/bin/kubernetes-validate" --strict "$MANIFEST"
+    check 'so has that of the renewal' "$VENV/bin/kubernetes-validate" --strict "$PACKAGES/kubernetes-renewal.yaml"
     name=$(jq -r .services.hub.image "$COMPOSED")
     check 'both files name the same image' grep -qx " *image: $name" "$MANIFEST"
     for archive in "$PACKAGES"/glocal-*-image-*.tar; do
@@ -111,7 +112,7 @@ test_compose() {
     check 'it is confined' is_confined hub
     check 'its administrator makes a stream' inside hub glocal stream create orders
 
-    compose "$(token --broker plant/site --host site)"
+    compose "$(token --broker plant/site --host site --site)"
     attach site && give_address site 11 site && new_volume site
     start_site
     check "the site runs 'join', and becomes healthy" soon is_healthy site
@@ -122,7 +123,7 @@ test_compose() {
 }
 
 test_kubernetes() {
-    POD_TOKEN=$(token --broker cluster/site --host "$SERVICE_HOST")
+    POD_TOKEN=$(token --broker cluster/site --host "$SERVICE_HOST" --site)
     attach pod && give_address pod 12 "$SERVICE_HOST" && mkdir "$MESH_DIR/pod/data" && apply_fs_group
     start_pod
     check "the pod runs 'join', and becomes ready" soon pod_is_ready
