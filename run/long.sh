@@ -22,7 +22,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              (run/tests/federation_failover_test.sh; 20 faults of each kind and load; 20 min, needs root)
   links      on each lossy, long, changing or stalling link, a bridge stays up for five minutes and loses no 'ctrl' message, over UDP
              and in a tunnel (run/bench/links.sh --stay; 12 min, needs root)
-  tiers      each load gets 80 % of its fair share and under 2 % cross an edge again, whichever edge of four tiers is slow
+  tiers      each load gets 80 % of its fair share and under 2 % cross an edge again, whichever edge between four brokers is slow
              (run/bench/tiers.sh; 20 min, needs root and a quiet machine)
   star       each tenant gets 90 % of its share of a line that all edges of a hub cross, and no bridge ends if the line is not stated
              (run/bench/tiers.sh star; 12 min, needs root and a quiet machine)

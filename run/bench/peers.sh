@@ -217,7 +217,7 @@ if wanted link || wanted transit; then
     if wanted transit; then turns transit glocal-mesh-transit pair --count "$COUNT"; fi
 fi
 
-LABELS="glocal=glocal, native;glocal-nats=glocal, NATS edge;relay=bare rustls relay"
+LABELS="glocal=glocal, native;glocal-nats=glocal, NATS port;relay=bare rustls relay"
 for name in "${PRESENT[@]}"; do
     case $name in
         mosquitto) LABELS+=";mosquitto=mosquitto ${VERSION[$name]};mosquitto-bridge=mosquitto ${VERSION[$name]}, bridge" ;;

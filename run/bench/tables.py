@@ -67,7 +67,7 @@ def bridge(output: str) -> list[Row]:
 
     if failed := re.search(r"(?m)^warning: .*", output):
         raise BrokenRun(failed[0])
-    return [[name, *(cell(*place, broker) for broker in ("NATS edge", "route", "leaf"))] for name, place in columns.items()]
+    return [[name, *(cell(*place, broker) for broker in ("NATS port", "route", "leaf"))] for name, place in columns.items()]
 
 
 def satellite(output: str) -> list[Row]:

@@ -15,7 +15,7 @@ part_bare() {
     boot_empty spare
     must 'the files are copied' send spare "$PACKAGES_DIR"/{glocal-*-linux-x86_64,glocal-clock,*.service,*.timer}
     must 'the binary is installed' at spare 'sudo install glocal-*-linux-x86_64 /usr/local/bin/glocal'
-    follow spare start/install.md useradd
+    follow spare operate/service.md useradd
     start_hub spare localhost
     enrol spare hq devices
     make_proxy_files spare
@@ -27,7 +27,7 @@ part_bare() {
 
 part_image() {
     local inside='sudo podman exec hub glocal' run
-    run=$(manual start/install.md 'docker run' | sed '/^docker exec/d; s/^docker/sudo podman/; s/hq.example/10.0.2.15/')
+    run=$(manual operate/containers.md 'docker run' | sed '/^docker exec/d; s/^docker/sudo podman/; s/hq.example/10.0.2.15/')
     boot_empty spare
     must 'the files are copied' send spare "$PACKAGES_DIR"/glocal-*-{image-amd64.tar,linux-x86_64}
     must 'podman loads the image' at spare 'sudo podman load -i glocal-*-image-amd64.tar; install glocal-*-linux-x86_64 glocal'

@@ -14,7 +14,7 @@ part_purge() {
     check 'no link stays' prints hq 'find /etc/systemd -name "glocal*"' ''
     check 'the keys stay' at hq 'sudo ls /var/lib/glocal/stream-key /var/lib/glocal-proxy/proxy.key /var/lib/glocal-forward/password'
     check 'the purge names the five directories that it has kept' prints hq 'grep -c "was kept" purge.log' 5
-    follow hq start/install.md userdel
+    follow hq operate/service.md userdel
     check "the manual's commands leave no file" prints hq 'sudo find /etc /var /root /usr -name "*glocal*"' ''
     check 'they leave no user and no group' prints hq 'sed -n /glocal/p /etc/passwd /etc/group' ''
 }

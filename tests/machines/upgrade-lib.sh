@@ -49,11 +49,11 @@ part_upgrade() {
     done
     check_proxy_status spare
 
-    follow spare start/install.md glocal-separate-users
+    follow spare reference/upgrade-steps.md glocal-separate-users
     check_path spare separated
     check_users spare
     check_proxy_status spare
-    check 'the migration can be repeated' at spare "$(manual start/install.md glocal-separate-users)"
+    check 'the migration can be repeated' at spare "$(manual reference/upgrade-steps.md glocal-separate-users)"
     install_package spare "$PACKAGE"
     check 'the next upgrade keeps the new users' prints spare \
         'systemctl show --value --property User glocal-forward@sql glocal-proxy@plant | grep .' 'glocal-forward glocal-proxy'

@@ -107,7 +107,7 @@ pub const KEYS: &[Key] = &[
         Presence::Default("plain"),
         "How a tenant id is derived from a certificate. With `plain`, the id is the certificate's `O=`. With `opaque`, \
          the id would be a keyed hash of the `O=`. The broker refuses `opaque`, because brokers would still see the \
-         `O=`. [Give the tenant an opaque id](../start/join.md#hide-the-name-of-a-tenant) instead.",
+         `O=`. [Give the tenant an opaque id](../operate/organisations.md#hide-the-name-of-a-tenant) instead.",
     ),
     Key::new(
         "tenant_namespacing",

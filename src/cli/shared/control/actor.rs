@@ -12,7 +12,7 @@ use crate::shared::terminal::runtime::block_on;
 
 const NO_CONTROLLER: &str = "\
 use the context of an administrator that has joined with a token, or run this on the controller's machine, perhaps with --dir. \
-An administrator from a tenant's own CA calls https://<controller>:<enroll_port>/glocal/v1/tokens with 'curl --cert'; see docs/start/join.md";
+An administrator from a tenant's own CA calls https://<controller>:<enroll_port>/glocal/v1/tokens with 'curl --cert'; see docs/operate/organisations.md";
 
 /// Flags of commands for both the operator and administrators.
 #[derive(Debug, clap::Args)]

@@ -87,7 +87,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "TCP port on which the controller [enrols brokers and clients](../start/join.md). The controller must be the \
           `resigner`. `glocal init` and `glocal fabric adopt` set this port."],
         ["enroll_address", "`<host>:<port>`", "the first of `hosts`, with the port",
-         "Public address of a [forwarded](../start/join.md#forwarded-ports) `enroll_port`. Tokens, renewals and \
+         "Public address of a [forwarded](../operate/firewalls.md#forwarded-ports) `enroll_port`. Tokens, renewals and \
           tunnels use this address. Its host must be in `hosts`."],
         ["broker_address", "`<host>:<port>`", "the first of `hosts`, with the port",
          "Like `enroll_address`, for `broker_port`. The contexts of clients contain this address."],
@@ -132,8 +132,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "Id of the tenant, and `O=` in its client certificates. The reserved id `tn-shared`, without `regions`, \
           stands for [the subjects that all tenants share](configuration.md#broker_shared_destinations)."],
         ["name", "text", "none",
-         "Real name of a tenant that has an [opaque id](../start/join.md#hide-the-name-of-a-tenant). Only the \
-          controller knows this name."],
+         "Real name of a tenant that has an [opaque id](../operate/organisations.md#hide-the-name-of-a-tenant). \
+          Only the controller knows this name."],
         ["regions", "list of regions", REQUIRED,
          "Regions of the tenant's clients. The CAs of these regions issue the client certificates, unless `ca` \
           replaces them."],
