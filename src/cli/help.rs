@@ -6,7 +6,7 @@ use clap::Command;
 
 /// Headings with their commands. The first group is enough for a new user's first hour.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
-    ("Commands for the first hour", &["demo", "init", "sub", "pub", "token", "join", "status", "stop", "start"]),
+    ("Commands for the first hour", &["demo", "dev", "init", "sub", "pub", "token", "join", "status", "stop", "start"]),
     (
         "Commands for requests and stored data",
         &["request", "reply", "stream", "kv", "object", "export", "import", "forward", "seal", "open"],

@@ -13,7 +13,7 @@ use clap::builder::styling::{AnsiColor, Styles};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::data::{archive, forward, kv, object, reply, request, seal, stream};
-use crate::commands::first_hour::{demo, init, join, publish, start, status, stop, subscribe, token};
+use crate::commands::first_hour::{demo, dev, init, join, publish, start, status, stop, subscribe, token};
 use crate::commands::identity::{clients, context, enrol, renew, tenant, usage_report, whoami};
 use crate::commands::migration::{migrate, proxy};
 #[cfg(feature = "bench")]
@@ -40,6 +40,7 @@ const STYLES: Styles = Styles::styled()
 const EXAMPLES: &str = "\
 Try it:
   glocal demo                              run a small fabric, and watch it refuse attacks
+  glocal dev                               run a throwaway fabric for your own NATS or MQTT program
   glocal init                              create a fabric, and run its first broker
   glocal sub 'orders.>'                    in a second terminal
   glocal pub orders.new 'hello'            in a third
@@ -136,6 +137,8 @@ enum Command {
     Context(context::Args),
     /// Starts a fabric on this machine and demonstrates it.
     Demo(demo::Args),
+    /// Runs a throwaway fabric for development and tests, with ports that need no login.
+    Dev(dev::Args),
     /// Shows the status of a running broker.
     #[command(after_help = status::EXAMPLES)]
     Status(status::StatusArgs),
@@ -247,6 +250,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Whoami(args) => whoami::run(&args),
         Command::Context(args) => context::run(args),
         Command::Demo(args) => demo::run(args),
+        Command::Dev(args) => dev::run(&args),
         Command::Status(args) => status::run_status(args),
         Command::Edges(args) => edges::run(args),
         Command::Routes(args) => routes::run(args),

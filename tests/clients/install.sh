@@ -9,7 +9,7 @@ usage() {
 usage: tests/clients/install.sh [--check] [python] [javascript] [rust] [c] [go] [nats-server] [python-programs] [javascript-programs] [http] [mqtt] [promtool]
 
 Without names: everything.
-  python       nats-py into python/.venv, from PyPI
+  python       nats-py and pytest into python/.venv, from PyPI
   javascript   nats.js with streams, buckets and objects into javascript/node_modules, from npm
   rust         async-nats, built into rust/target, from the crate registry
   c            nats.c: Debian's package, unpacked into c/.build

@@ -1,6 +1,6 @@
 //! Proxies for applications that cannot use a certificate. [`nats`] serves NATS applications under one client identity,
 //! and [`mqtt`] serves devices that log in with passwords. Each connection gets its own session at a broker, and the
-//! proxy relays its bytes unchanged.
+//! proxy relays its bytes unchanged. `glocal dev` also uses [`mqtt::anonymous`], a port without logins.
 //!
 //! The crate is internal to Glocal, and its API may change in any release.
 

@@ -4,6 +4,7 @@
 //! login. From then on, it only relays bytes, and both connections close together. It never redials, pings or sends
 //! `DISCONNECT`. Wills, takeover, keep-alive and stored sessions are therefore handled by the broker.
 
+pub mod anonymous;
 mod devices;
 mod gate;
 mod logins;

@@ -10,8 +10,16 @@ use std::ops::Range;
 /// Values of `--port`. Each broker also has the ports at [`OFFSETS`] from it.
 const BROKERS: [u16; 4] = [32010, 32110, 32210, 32310];
 const OFFSETS: [u16; 3] = [0, 1, 70];
-/// Ports for enrolment, NATS, HTTP and MQTT.
-const OTHERS: [u16; 9] = [32020, 32120, 4222, 4223, 4224, 4225, 8443, 8883, 8884];
+/// Ports for enrolment, NATS, HTTP and MQTT. Consecutive ports stay consecutive, as the tenants of `glocal dev` need.
+const OTHERS: [u16; 11] = [32020, 32120, 4222, 4223, 4224, 4225, 8443, 8883, 8884, 1883, 1884];
+/// Commands with their default ports, which must become arguments before they can be replaced.
+const DEFAULTS: [(&str, &str); 5] = [
+    ("glocal init", "--port 32010"),
+    ("glocal init", "--nats-port 4222"),
+    ("glocal init", "--enroll-port 32020"),
+    ("glocal dev", "--port 4222"),
+    ("glocal dev", "--mqtt-port 1883"),
+];
 /// Neither the system nor `free_ports` in `run/lib.sh` hands out these ports.
 const RANGE: Range<u16> = 12000..20000;
 const BLOCK_SIZE: usize = 100;
@@ -46,10 +54,10 @@ impl Ports {
     /// Returns a command with free ports.
     pub(super) fn in_command(&self, command: &str) -> String {
         let mut command = command.to_owned();
-        for default in ["--port 32010", "--nats-port 4222", "--enroll-port 32020"] {
+        for (name, default) in DEFAULTS {
             let (flag, _) = default.split_once(' ').unwrap();
             if !command.contains(flag) {
-                command = command.replace("glocal init", &format!("glocal init {default}"));
+                command = command.replace(name, &format!("{name} {default}"));
             }
         }
         replace_numbers(&command, |port| self.pairs.iter().find(|pair| pair.0 == port).map(|pair| pair.1))

@@ -36,10 +36,11 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/tools/proxy/", "core wire pki files os net client enroll protocol fabric"),
     ("src/tools/backup/", "core pki settings files os enroll config protocol node fabric controller proxy"),
     ("src/tools/load/", "core wire client"),
+    ("src/tools/dev/", "core files os net client config protocol node fabric proxy"),
     ("src/tools/demo/", "core wire pki files client protocol node fabric"),
     (
         "src/cli/",
-        "core wire pki settings engine files os net client enroll config protocol node fabric controller tenant devices migrate archive forward proxy backup load demo",
+        "core wire pki settings engine files os net client enroll config protocol node fabric controller tenant devices migrate archive forward proxy backup load demo dev",
     ),
     ("src/sim/", "core wire engine stream"),
     ("", "cli"),
@@ -53,7 +54,7 @@ const GROUPS: &[&[&str]] =
 const RESERVED: &[(&str, &str, &str)] = &[
     (
         "tokio",
-        "os net client enroll store http node controller migrate forward proxy load demo cli",
+        "os net client enroll store http node controller migrate forward proxy load demo dev cli",
         "core, wire, engine, stream and sim know no runtime",
     ),
     ("quinn", "net client node demo", "sockets belong to net, node and client"),

@@ -74,6 +74,22 @@ impl Port {
         }
     }
 
+    /// Waits for the first byte of a new connection, and refuses a wrong protocol. Returns false for a health check,
+    /// which sends nothing.
+    pub(super) async fn check_first_byte(self, tcp: &TcpStream, place: &HandshakeSlot) -> io::Result<bool> {
+        tcp.set_nodelay(true)?;
+        let mut first = [0];
+        if tcp.peek(&mut first).await.unwrap_or(0) == 0 {
+            return Ok(false);
+        }
+        place.on_data();
+        if let Some(other) = self.misfit(first[0]) {
+            let scheme = self.scheme();
+            return Err(io::Error::other(format!("the device speaks {other}, but this port is for {scheme}://")));
+        }
+        Ok(true)
+    }
+
     /// Detects a wrong protocol from a connection's first byte, and returns its name. 0x16 begins a TLS handshake, `G`
     /// an HTTP GET, and 0x10 an MQTT CONNECT.
     fn misfit(self, first: u8) -> Option<&'static str> {
@@ -161,17 +177,8 @@ impl Gate {
     /// Performs the port's TLS and WebSocket handshakes. Returns `None` for a health check, which sends nothing, and
     /// for a refused origin.
     async fn wrap(&self, port: Port, tcp: TcpStream, place: &HandshakeSlot) -> io::Result<Option<Stream>> {
-        tcp.set_nodelay(true)?;
-        let mut first = [0];
-        if tcp.peek(&mut first).await.unwrap_or(0) == 0 {
+        if !port.check_first_byte(&tcp, place).await? {
             return Ok(None);
-        }
-        place.on_data();
-        if let Some(other) = port.misfit(first[0]) {
-            return Err(io::Error::other(format!(
-                "the device speaks {other}, but this port is for {}://",
-                port.scheme()
-            )));
         }
         let mut stream: Stream = match &self.certificate {
             Some(certificate) if port.has_tls() => {
@@ -213,10 +220,7 @@ impl Gate {
     ) -> io::Result<Option<(Device, Proof)>> {
         let mut bytes = Vec::new();
         let (reason, code, text) = loop {
-            bytes.reserve_exact(bytes.len().clamp(256, 16 * 1024));
-            if stream.read_buf(&mut bytes).await? == 0 {
-                return Err(io::Error::other("the device has closed the connection before its CONNECT"));
-            }
+            read_more(&mut stream, &mut bytes).await?;
             let sent = match split_login(&bytes) {
                 Err(error) if bytes.starts_with(b"GET ") => {
                     break (
@@ -254,4 +258,13 @@ impl Gate {
         turn_away(&mut stream, version, code).await;
         Ok(None)
     }
+}
+
+/// Appends the next bytes of an incomplete `CONNECT`. The buffer grows only with the bytes that have arrived.
+pub(super) async fn read_more(stream: &mut Stream, bytes: &mut Vec<u8>) -> io::Result<()> {
+    bytes.reserve_exact(bytes.len().clamp(256, 16 * 1024));
+    if stream.read_buf(bytes).await? == 0 {
+        return Err(io::Error::other("the device has closed the connection before its CONNECT"));
+    }
+    Ok(())
 }

@@ -27,7 +27,7 @@ use crate::limits::{PROXY_DEVICE_GREETINGS_MAX, PROXY_DIALS_MAX};
 /// Maximum number of authenticated connections, if the process has two file descriptors for each.
 const PROXY_DEVICES_MAX: usize = 50_000;
 /// Longest wait for the broker's `CONNACK`, in milliseconds. A takeover or a busy store can delay it.
-const PROXY_CONNACK_MS_MAX: u64 = 30_000;
+pub(super) const PROXY_CONNACK_MS_MAX: u64 = 30_000;
 /// Maximum time for which a write may block, in milliseconds. The broker's limits are far shorter, so this closes only
 /// connections whose close the proxy cannot see behind their unread bytes.
 const PROXY_STALL_MS_MAX: u64 = 300_000;
@@ -131,7 +131,7 @@ impl Relay {
         drop(greeting);
         let broker = Box::new(answered.map_err(|error| self.refusal(error))?);
         self.report.accepted.fetch_add(1, Ordering::Relaxed);
-        self.relay(&mut device.stream, broker).await;
+        copy_both_ways(&mut device.stream, broker, &self.report).await;
         Ok(())
     }
 
@@ -180,19 +180,20 @@ impl Relay {
             Refusal(Reason::Broker, Code::ServerUnavailable, text)
         }
     }
+}
 
-    async fn relay(&self, device: &mut Stream, mut broker: Box<TlsStream<TcpStream>>) {
-        broker.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES[1]));
-        let (from_device, to_device) = tokio::io::split(device);
-        let (from_broker, to_broker) = tokio::io::split(broker);
-        let mut up = pin!(pipe(from_device, to_broker, &self.report.from_devices_bytes));
-        let mut down = pin!(pipe(from_broker, to_device, &self.report.to_devices_bytes));
-        // A write to a device that has closed can fail while its last messages are still in transit to the broker.
-        let _ = tokio::select! {
-            () = &mut up => timeout(LINGER, down).await,
-            () = &mut down => timeout(LINGER, up).await,
-        };
-    }
+/// Relays the bytes of a device and its broker until either side closes.
+pub(super) async fn copy_both_ways(device: &mut Stream, mut broker: Box<TlsStream<TcpStream>>, report: &Report) {
+    broker.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES[1]));
+    let (from_device, to_device) = tokio::io::split(device);
+    let (from_broker, to_broker) = tokio::io::split(broker);
+    let mut up = pin!(pipe(from_device, to_broker, &report.from_devices_bytes));
+    let mut down = pin!(pipe(from_broker, to_device, &report.to_devices_bytes));
+    // A write to a device that has closed can fail while its last messages are still in transit to the broker.
+    let _ = tokio::select! {
+        () = &mut up => timeout(LINGER, down).await,
+        () = &mut down => timeout(LINGER, up).await,
+    };
 }
 
 /// Copies bytes until the reader reaches its end, and then closes the writer.
