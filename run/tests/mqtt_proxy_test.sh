@@ -127,6 +127,7 @@ must 'a certificate is revoked' on hq revoke --agent acme/hq/press-0004
 check 'MQTT 3.1.1 gets its code' ends_with 5 as press-0004 pub -m a
 check 'MQTT 5, too' ends_with 135 as press-0004 pub -m a -V 5
 check 'a password in place of the name is refused' ends_with 4 mosquitto_pub -p "$PLAIN" -u "$(password_of press-0001)" -P press-0001 -t a -m a
+check 'a client without a login is refused' ends_with 4 mosquitto_pub -p "$PLAIN" -t a -m a
 check 'the metrics count refusals' metric_is 'refusals_total{reason="certificate"}' 2
 sed 's,^administrators = \["hq/admin",&\, "hq/press-0002",' "$(state_of hq)/fabric/plan.toml" >"$RUN/plan.toml"
 must "a device's name becomes that of an administrator" on hq fabric apply "$RUN/plan.toml" --yes --wait

@@ -68,7 +68,8 @@ async def first_examples():
     machine = Machine()
     (machine.path / "node_modules").symlink_to(NODE_MODULES)
     python = code_blocks(importlib.metadata.distribution("nats-py").read_text("METADATA"), "python")[0]
-    readme = (NODE_MODULES / "@nats-io/nats-core/README.md").read_text().partition("### Publish and Subscribe")[2]
+    package = NODE_MODULES / "@nats-io/nats-core"
+    readme = (package / "README.md").read_text().partition("### Publish and Subscribe")[2]
     # The README is written for Deno, and tells users of Node.js to import their own transport.
     javascript = code_blocks(readme, "typescript")[0].replace("transport-deno", "transport-node")
     async with machine.dev() as fabric:
@@ -132,7 +133,7 @@ def tls_of(files, has_certificate=True):
 
 
 def http_publish(fabric, tls, headers):
-    request = urllib.request.Request(f"{fabric['tls']['http']}/v1/publish/orders", b"x", headers)
+    request = urllib.request.Request(f"{fabric['tls']['http']}/v1/send/orders", b"x", headers)
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
     direct.open(request).close()
 

@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import socket
-import subprocess
 import sys
 import time
 import urllib.parse
@@ -25,7 +24,8 @@ async def signals():
     for stop in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         machine = Machine()
         async with machine.dev(stop=stop) as fabric:
-            client = await nats.connect(fabric["tenants"]["main"]["nats"], allow_reconnect=False, error_cb=ignore)
+            url = fabric["tenants"]["main"]["nats"]
+            client = await nats.connect(url, connect_timeout=60, allow_reconnect=False, error_cb=ignore)
             await client.jetstream(timeout=60).add_stream(name="orders")
         await client.close()
         same((machine.files(), fabric["stderr"]), ([], ""), f"files and warnings after {stop.name}")
@@ -86,7 +86,7 @@ async def closed_output():
     reader, writer = os.pipe()
     async with machine.spawn(GLOCAL, "dev", "--port", "0", "--json", stdout=writer) as process:
         os.close(writer)
-        with open(reader) as output:
+        with os.fdopen(reader) as output:
             fabric = json.loads(await asyncio.to_thread(output.readline))
         async with await nats.connect(fabric["tenants"]["main"]["nats"], connect_timeout=60) as client:
             await client.flush(60)
@@ -165,7 +165,7 @@ async def old_directory():
     async with machine.spawn(GLOCAL, "dev", "--port", "0", "--json", "--dir", "data") as process:
         same(await stored_count(json.loads(await process.stdout.readline()), "main"), 1, "messages")
     # The faketime command forks, and would keep signals from the fabric.
-    library = subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
+    library = (await machine.run("faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD")).strip()
     later = ("env", f"LD_PRELOAD={library}", "FAKETIME=+900d", "FAKETIME_DONT_FAKE_MONOTONIC=1")
     async with machine.dev("--dir", "data", prefix=later) as fabric:
         same(await stored_count(fabric, "main"), 2, "messages")

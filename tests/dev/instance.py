@@ -19,6 +19,8 @@ class Machine:
     def __init__(self):
         self.path = pathlib.Path(tempfile.mkdtemp(dir=DIRECTORY))
         self.environment = {"HOME": str(self.path), "TMPDIR": str(self.path), "PATH": os.environ["PATH"]}
+        # The broker's warnings depend on the machine, such as those of a stall or a full disk. The proxy's remain.
+        self.environment["GLOCAL_LOG"] = "error"
 
     def files(self):
         return sorted(str(file.relative_to(self.path)) for file in self.path.rglob("*"))
