@@ -21,5 +21,6 @@ PROGRAM=$MESH_DIR/hello.py
 URL=$(jq -r .tenants.main.nats "$MESH_DIR/urls.json")
 sed -e '1,/^```python$/d' -e '/^```$/,$d' -e "s|nats://127.0.0.1:4222|$URL|" "$REPO/README.md" >"$PROGRAM"
 grep -qF "$URL" "$PROGRAM" || die "the README's program does not use the default address of glocal dev"
-check 'the program prints its message' same "$("$REPO/tests/clients/python/.venv/bin/python" "$PROGRAM")" 'one coffee'
+PRINTED=$("$REPO/tests/clients/python/.venv/bin/python" "$PROGRAM")
+check 'the program prints its message' test "$PRINTED" = 'one coffee'
 summary
