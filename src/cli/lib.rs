@@ -21,6 +21,7 @@ use crate::commands::on_call::bench;
 use crate::commands::on_call::{disconnect, edges, page, routes, sessions, top, trace};
 use crate::commands::operators::{backup, check, fabric, pki, reload, revoke, run};
 use crate::commands::shell::completions;
+use crate::shared::connection::used_context;
 use crate::shared::machine::report;
 use crate::shared::streams::home;
 use crate::shared::terminal::{failure, first_process, output};
@@ -30,6 +31,7 @@ mod effects;
 mod help;
 pub mod limits;
 mod shared;
+mod tips;
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
@@ -103,6 +105,7 @@ enum Command {
     #[command(visible_alias = "subscribe")]
     Sub(subscribe::Args),
     /// Sends a request and prints the replies.
+    #[command(visible_alias = "req")]
     Request(request::Args),
     /// Replies to requests.
     Reply(reply::Args),
@@ -111,10 +114,12 @@ enum Command {
     /// Decrypts a sealed file, and verifies its sender.
     Open(seal::OpenArgs),
     /// Stores messages and runs work queues.
+    #[command(visible_alias = "str")]
     Stream(stream::Args),
     /// Stores, reads and watches values in key-value buckets.
     Kv(kv::Args),
     /// Stores and reads files of any size.
+    #[command(visible_alias = "obj")]
     Object(object::Args),
     /// Sends the messages of a stream to another organisation, or into PostgreSQL.
     Forward(forward::Args),
@@ -134,6 +139,7 @@ enum Command {
     /// Shows the identity that the broker derives from this certificate.
     Whoami(whoami::Args),
     /// Saves connection settings under a name.
+    #[command(visible_alias = "ctx")]
     Context(context::Args),
     /// Starts a fabric on this machine and demonstrates it.
     Demo(demo::Args),
@@ -156,7 +162,8 @@ enum Command {
     Disconnect(disconnect::Args),
     /// Shows the path that a message would take and where it stops, without sending it.
     Trace(trace::Args),
-    /// Prints the address of a running broker's dashboard, with a one-time key.
+    /// Prints the address of a broker's dashboard, with a one-time key.
+    #[command(visible_alias = "dashboard")]
     Page(page::Args),
     /// Reloads the configuration and the bundle of a running broker.
     Reload(reload::Args),
@@ -184,6 +191,7 @@ pub fn main(version: &'static str) -> ExitCode {
     let cli = match command(version).try_get_matches().and_then(parse) {
         Ok(cli) => cli,
         Err(error) => {
+            let error = tips::add(error, &command(version), &Vec::from_iter(std::env::args_os().skip(1)));
             // clap returns help and version as errors, but they are successes.
             let code = if error.use_stderr() { 2 } else { 0 };
             let priority = glocal_node::ops::telemetry::journal::prefix(tracing::Level::ERROR);
@@ -206,7 +214,11 @@ pub fn main(version: &'static str) -> ExitCode {
     }
     match dispatch(cli.command) {
         Ok(code) => code,
-        Err(error) => failure::report(&error),
+        Err(error) => {
+            let code = failure::report(&error);
+            used_context::explain(&error);
+            code
+        }
     }
 }
 

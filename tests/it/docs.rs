@@ -97,6 +97,28 @@ fn documents_show_the_real_output() {
 }
 
 #[test]
+fn tutorials_work_one_after_another_on_one_machine() {
+    needs!("curl", "jq", "mosquitto", "python");
+    succeed(Command::new(root().join("tests/clients/install.sh")).arg("python"));
+    // The factory closes its tenant, so other tutorials run both before and after it.
+    let names = [
+        "develop/nats",
+        "start/factory",
+        "develop/streams",
+        "start/tour",
+        "develop/http",
+        "develop/services",
+        "develop/sealing",
+        "develop/buckets",
+        "develop/java",
+        "develop/nats",
+    ];
+    let pages = names.map(|name| text(&format!("docs/{name}.md")).unwrap());
+    let steps = page::steps(&pages.concat()).unwrap();
+    shell::run(&steps, &built_binary()).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+#[test]
 fn tutorials_and_guides_name_no_script_of_the_repository() {
     let pages = pages_for_users(&text("docs/SUMMARY.md").unwrap());
     for needed in ["docs/start/tour.md", "docs/operate/fabric.md"] {

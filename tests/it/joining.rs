@@ -8,6 +8,7 @@ mod away;
 mod clocks;
 mod effects;
 mod est;
+mod first_minutes;
 mod fleets;
 mod machine;
 mod many_devices;
@@ -161,7 +162,7 @@ fn a_single_port_that_only_the_plan_has_is_named_before_the_apply_and_by_status(
     std::fs::write(&plan, with_port).unwrap();
     let output = hub.machine.command(&["fabric", "apply"]).output().unwrap();
     let remarks = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && remarks.starts_with("warning: with this plan, tokens and edges"), "{output:?}");
+    assert!(output.status.success() && remarks.starts_with("warning: with this plan, a port that"), "{output:?}");
     eventually_blocking("the warning", || {
         hub.broker.ask("status")["enrolment"].to_string().contains("add single_port = 443").then_some(())
     });

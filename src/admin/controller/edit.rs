@@ -310,6 +310,13 @@ impl Draft {
         Ok(())
     }
 
+    /// Sets the weight of a tenant, which decides its share of a congested edge.
+    pub fn set_tenant_weight(&mut self, tenant: &TenantId, weight: u32) {
+        if let Some(table) = self.find("tenant", "id", tenant.as_str()) {
+            set_value(table, "weight", i64::from(weight));
+        }
+    }
+
     /// Returns the home of a new tenant: the named one, the controller, or its first broker.
     fn first_home(&self, tenant: &NewTenant) -> Result<Option<Home>, EditError> {
         let controller = self.controller()?;

@@ -30,6 +30,7 @@ use glocal_enroll::{Chain, Controller, EnrollError, Head, roots_parameter};
 use glocal_fabric::plan::Away;
 use glocal_fabric::words::join;
 use glocal_node::context::Context;
+use glocal_node::context::controller::enrolment::CLOSED_PORTS;
 use glocal_node::context::home::missing_streams;
 use glocal_node::trust::read_bundle;
 use glocal_os::clock::unix_now;
@@ -38,6 +39,7 @@ use rustls_pki_types::ServerName;
 use self::credentials::{credentials, follow_rekey, follow_waiting, of_file, renew};
 use self::kept::Kept;
 use self::moves::Move;
+use crate::directory::configured::closed_ports;
 use crate::directory::{digest_of, envelope_of, write, write_addresses};
 
 pub use self::before_start::Wait;
@@ -274,7 +276,7 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
 }
 
 /// Applies the parts of a response other than the bundle: the addresses, and the host names and lifetime that the
-/// certificate should have.
+/// certificate should have. Ports are only compared, because they belong to the broker's own configuration.
 async fn follow_settings(
     context: &Context,
     files: &mut NodeFiles,
@@ -282,6 +284,7 @@ async fn follow_settings(
     pending: &Move,
 ) -> Result<(), EnrollError> {
     moves::note(context, pending, files);
+    context.controller.enrolment.set_warning(CLOSED_PORTS, closed_ports(&context.config(), files.settings.ports));
     let targets = files.proxy_targets.iter().filter_map(|address| HostPort::parse(address).ok());
     context.controller.enroll_proxy.set_targets(targets.collect());
     if store_files(&context.config(), files, bundle)? {

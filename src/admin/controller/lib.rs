@@ -40,7 +40,6 @@ use glocal_config::Config;
 use glocal_node::context::Context;
 
 pub use directory::{Directory, settings_of};
-pub use maintenance::single_port_warning;
 
 /// Reason why a broker cannot start its part of enrolment.
 #[derive(Debug, thiserror::Error)]

@@ -11,7 +11,6 @@ use std::time::Duration;
 use glocal_config::Config;
 use glocal_core::access::bundle::BundleState;
 use glocal_core::limits::CERTIFICATE_AHEAD_SECONDS_MAX;
-use glocal_core::listener::Listener;
 use glocal_core::time::{Time, UnixTime};
 use glocal_enroll::Chain;
 use glocal_fabric::key_files::read_certificates;
@@ -20,10 +19,12 @@ use glocal_fabric::plan::NodePlan;
 use glocal_fabric::words::some;
 use glocal_fabric::{Plan, authorities};
 use glocal_node::context::Context;
+use glocal_node::context::controller::enrolment::CLOSED_PORTS;
 use glocal_node::reload::awaited;
 use glocal_node::state_dir::with_reserve;
 use glocal_os::clock::unix_now;
 
+use crate::directory::configured::closed_ports;
 use crate::directory::{Change, ChangeError, reports};
 use crate::issuer::Issuer;
 use crate::limits::AUTHORITY_WARNING_SECONDS;
@@ -163,10 +164,8 @@ pub(crate) async fn run(controller: Arc<Controller>) {
             let [plan, authority, unheard] = found.await.unwrap_or_default();
             context.controller.enrolment.set_warning("unheard", unheard);
             context.controller.enrolment.set_warning("plan", plan);
-            context
-                .controller
-                .enrolment
-                .set_warning("single port", single_port_warning(&controller.plan(), &context.config()));
+            let closed = controller.plan().controller().and_then(|node| closed_ports(&context.config(), node.ports));
+            context.controller.enrolment.set_warning(CLOSED_PORTS, closed);
             context.controller.enrolment.set_warning("authorities", authority);
             let of_keys = controller.decide(|issuer| Ok(keys::warnings(issuer.directory, issuer.plan, issuer.now)));
             for (kind, warning) in of_keys.await.into_iter().flatten() {
@@ -224,20 +223,6 @@ fn plan_warning(directory: &Directory) -> Option<String> {
         return None;
     }
     Some(format!("{} has changes that are not applied; run 'glocal fabric apply'", directory.plan_path().display()))
-}
-
-/// Returns a warning if the controller's `single_port` is in the plan but not in its configuration. No apply changes
-/// the controller's configuration, so tokens would name a closed port.
-#[must_use]
-pub fn single_port_warning(plan: &Plan, config: &Config) -> Option<String> {
-    let planned = plan.controller()?.ports.get(Listener::Single)?;
-    if config.ports.get(Listener::Single).is_some() {
-        return None;
-    }
-    Some(format!(
-        "tokens and edges name the plan's single_port, but it is closed; add single_port = {planned} to this broker's \
-             configuration, and restart it"
-    ))
 }
 
 fn authority_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Option<String> {

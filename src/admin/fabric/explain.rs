@@ -9,6 +9,7 @@ use glocal_core::deny::Deny;
 use glocal_core::text::hex;
 use glocal_core::time::UnixTime;
 use glocal_pki::{CaAdvice, OwnCaIndex, Roots, Usage, VerifiedChain};
+use glocal_protocol::revision::Revision;
 use glocal_wire::bundle::Envelope;
 use rustls_pki_types::CertificateDer;
 use x509_parser::x509::X509Version;
@@ -208,7 +209,7 @@ fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, 
     let head = bundle.head();
     let fabric = &head.fabric;
     let expires = date(head.expires);
-    let bundle_text = format!("fabric '{fabric}', epoch {}, version {}, expires {expires}", head.epoch, head.version);
+    let bundle_text = format!("fabric '{fabric}', {}, expires {expires}", Revision(head.version).in_epoch(head.epoch));
     // A broker's leaf that names a tenant as its organisation (O) is valid only for that tenant's connections.
     let as_broker =
         if name.node.is_some() { Some(bundle.admit_node(&name, issuer, Connection::New, now)) } else { None };

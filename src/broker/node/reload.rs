@@ -27,6 +27,7 @@ use glocal_core::tenant::Tenants;
 use glocal_engine::driver::{Change, Command, Renewal};
 use glocal_engine::shared::link::Link;
 use glocal_os::clock::unix_now;
+use glocal_protocol::revision::Revision;
 
 use self::identity::put_in_force;
 use crate::context::Context;
@@ -172,7 +173,7 @@ impl UpdateState {
     /// Describes a refused head and the current one. Heads of the same version are told apart by their digests.
     fn compare_with(&self, refused: &SignedHead, reason: BundleRefusal) -> String {
         let name = |signed: &SignedHead| {
-            let version = format!("{}.{}", signed.head.epoch, signed.head.version);
+            let version = Revision(signed.head.version).in_epoch(signed.head.epoch);
             if reason != BundleRefusal::Equivocation {
                 return version;
             }
@@ -240,7 +241,7 @@ impl UpdateState {
         self.holding = next;
         let epoch = bundle.head().epoch;
         let version = bundle.head().version;
-        tracing::info!(epoch, version, tenants = bundle.sections().len(), "bundle {epoch}.{version} is in force");
+        tracing::info!(epoch, version, tenants = bundle.sections().len(), "bundle {} is in force", Revision(version));
         Ok(())
     }
 
@@ -358,8 +359,8 @@ fn store(context: &Context, config: &Config, holding: &HeldBundle) {
     };
     let directory = config.state_dir.display();
     let head = &holding.signed().head;
-    let text =
-        format!("state_dir: {directory}: {error}: bundle {}.{} will be lost at a restart", head.epoch, head.version);
+    let revision = Revision(head.version).in_epoch(head.epoch);
+    let text = format!("state_dir: {directory}: {error}: bundle {revision} will be lost at a restart");
     if pending.set_unstored(Some(text.clone())) {
         tracing::error!("{text}");
     }

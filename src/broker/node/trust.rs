@@ -37,6 +37,7 @@ use glocal_core::name::{NodeId, TenantId};
 use glocal_core::tenant::Tenants;
 use glocal_core::time::{Time, UnixTime};
 use glocal_pki::{CaAdvice, OwnCaIndex};
+use glocal_protocol::revision::Revision;
 use rustls_pki_types::CertificateDer;
 
 use self::chain_cache::ChainCache;
@@ -102,7 +103,7 @@ pub enum TrustError {
     #[error("the bundle is of another fabric")]
     OtherFabric,
     /// The new bundle is older than the current one.
-    #[error("bundle {epoch}.{version} is older than the one in use")]
+    #[error("bundle {} is older than the one in use", Revision(*.version).in_epoch(*.epoch))]
     OlderBundle {
         /// Epoch of the new bundle.
         epoch: u64,
@@ -111,7 +112,7 @@ pub enum TrustError {
     },
     /// The new bundle has the epoch and version of the current one, but different contents. The signer has signed
     /// twice.
-    #[error("two different bundles {epoch}.{version}: the first is kept")]
+    #[error("two different bundles {}: the first is kept", Revision(*.version).in_epoch(*.epoch))]
     Equivocation {
         /// Epoch of both bundles.
         epoch: u64,

@@ -21,6 +21,7 @@ pub mod problems;
 pub mod proxies;
 pub mod remote;
 mod request;
+pub mod revision;
 pub mod routes;
 pub mod status;
 pub mod streams;

@@ -10,3 +10,4 @@ pub(crate) mod keys;
 pub(crate) mod renewal;
 pub(crate) mod retry;
 pub(crate) mod spare;
+pub(crate) mod used_context;

@@ -20,6 +20,17 @@ await check("the page's first screen names them, too", async () => {
   equal([...lost.split(" "), full].filter((broker) => !words.includes(broker)), []);
 }, PATIENCE_S);
 
+await check("the footer has a key for each tab, and a short bundle number", async () => {
+  const tabs = await page.locator("#tabs a").evaluateAll((all) => all.map((one) => one.hash.split("=")[1]));
+  const footer = await page.locator("footer").innerText();
+  equal([/1–9 0 b views/.test(footer), /bundle r\d/.test(footer), tabs.length], [true, true, 11]);
+  for (const [index, key] of [..."1234567890b"].entries()) {
+    await page.keyboard.press("Escape");
+    await page.keyboard.press(key);
+    await shown(page, tabs[index]);
+  }
+}, PATIENCE_S);
+
 await check("the map marks the full site", async () => {
   await visit(page, "fabric");
   equal(await page.locator("#map .broker.critical").evaluateAll((all) => all.map((one) => one.dataset.broker)), [full]);

@@ -34,7 +34,9 @@ fn on_postgres_ten_commands_lead_to_the_first_query() {
     needs!("mosquitto", "openssl", "postgres", "python");
     let text = text(PAGE).unwrap();
     let mut steps = page::steps(&text).unwrap();
-    let typed: Vec<&Step> = steps.iter().filter(|step| step.kind != page::Kind::Until).collect();
+    // The first line only keeps the tutorial's files apart from a real fabric.
+    assert!(steps[0].command.starts_with("export GLOCAL_DIR="));
+    let typed: Vec<&Step> = steps[1..].iter().filter(|step| step.kind != page::Kind::Until).collect();
     assert!(typed[0].command.starts_with("glocal init"));
     assert!(typed[..COMMANDS_MAX].iter().any(|step| step.command.starts_with("psql")));
 

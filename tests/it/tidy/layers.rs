@@ -26,7 +26,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/broker/config/", "core pki settings files os client store"),
     ("src/broker/protocol/", "core engine files os"),
     ("src/broker/node/", "core wire pki settings engine stream files os net client store http config protocol"),
-    ("src/admin/fabric/", "core wire pki settings files"),
+    ("src/admin/fabric/", "core wire pki settings files protocol"),
     ("src/admin/controller/", "core wire pki files os net client enroll http config protocol node fabric"),
     ("src/admin/tenant/", "core wire settings stream client fabric"),
     ("src/admin/devices/", "core files client enroll fabric"),

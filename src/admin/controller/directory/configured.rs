@@ -43,6 +43,21 @@ pub fn missing_edits(config: &Config, planned: &NodeSettings) -> Option<String> 
     edits(&present, &values(&planned.role, planned.listen, planned.ports, &planned.ops_listen))
 }
 
+/// Returns a warning if the plan gives a broker ports that its configuration does not open. Tokens, edges and
+/// `glocal join` name the plan's ports. Another number is no fault, because a router may forward the port.
+#[must_use]
+pub fn closed_ports(config: &Config, planned: Ports) -> Option<String> {
+    let closed = planned.of_broker().filter(|(listener, _)| config.ports.get(*listener).is_none());
+    let settings = join(closed.map(|(listener, port)| format!("{} = {port}", listener.key())));
+    if settings.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "a port that the plan advertises is closed; add {settings} to this broker's node.toml and restart it, or remove \
+         the port from the plan"
+    ))
+}
+
 fn values(role: &str, listen: IpAddr, ports: Ports, ops_listen: &str) -> Values {
     let mut values: Values =
         ports.iter().map(|(listener, port)| (listener.key().to_owned(), port.to_string())).collect();

@@ -216,7 +216,7 @@ impl Work<'_> {
         self.guard(known, &current.bundle, !revocations.is_empty())?;
         self.report_lifted(known, &current.bundle, &keys);
         self.warn_of_leaves();
-        self.warn_of_extensions(known, &current.bundle);
+        self.warn_of_extensions(known, &current.bundle)?;
         self.warn_of_own_cas_in_cut(&current.bundle);
         let count = |action| self.items.iter().filter(|item| item.action() == action).count();
         let homes = plan.tenants.iter().filter_map(|tenant| Some((tenant.id.clone(), tenant.streams.clone()?.home)));

@@ -12,6 +12,7 @@ use glocal_core::access::bundle::{AgentRule, Revocation, SectionDigest, TenantAn
 use glocal_core::limits::{AGENT_RULES_MAX, GRANTS_MAX, REVOCATIONS_MAX};
 use glocal_core::name::Label;
 use glocal_core::text::{hex, parse_hex};
+use glocal_protocol::revision::Revision;
 use glocal_settings::{ConfigErrors, Problem, Reader};
 
 use super::parse::{label, parse_with, read_grant, tenant};
@@ -106,8 +107,9 @@ fn digest(text: &str) -> Option<SectionDigest> {
 #[must_use]
 pub fn render_part(answer: &TenantAnswer) -> String {
     let TenantAnswer { version, digest, part } = answer;
+    let revision = Revision(*version);
     let mut text = format!(
-        "# In force with version {version} of the bundle. 'glocal tenant apply' changes it.\nbase = {}\n\
+        "# In force with bundle {revision}. 'glocal tenant apply' changes it.\nbase = {}\n\
          owner_only_replies = {}\n",
         quoted(&hex(digest)),
         part.owner_only_replies

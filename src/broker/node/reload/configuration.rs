@@ -7,6 +7,7 @@ use glocal_core::listener::Listener;
 use glocal_core::name::Label;
 use glocal_os::clock::unix_now;
 use glocal_protocol::bundle::ReloadReport;
+use glocal_protocol::revision::Revision;
 
 use crate::context::Context;
 use crate::context::reloader::Reloader;
@@ -134,7 +135,7 @@ impl Reloader {
         let outcome = self.read_bundle_file(context).await;
         if outcome.has_changed {
             let after = context.shared.bundle();
-            let show = |(epoch, version): (u64, u64)| format!("{epoch}.{version}");
+            let show = |(epoch, version): (u64, u64)| Revision(version).in_epoch(epoch);
             let line = if after == before {
                 format!("sections of bundle {}", show(after))
             } else {

@@ -8,6 +8,7 @@
 use glocal_core::access::bundle::{Head, Resign, ResignHold, SignedHead, SignerState, resign};
 use glocal_core::time::UnixTime;
 use glocal_os::clock::unix_now;
+use glocal_protocol::revision::Revision;
 
 use crate::context::Context;
 use crate::context::reloader::resigner::{Failed, Fault};
@@ -37,7 +38,7 @@ impl Reloader {
                     Ok(_) => {
                         resigner.signed.add(1);
                         resigner.note_next(half);
-                        tracing::info!(epoch, version, %expires, "the bundle was renewed as {epoch}.{version}");
+                        tracing::info!(epoch, version, %expires, "the bundle was renewed as {}", Revision(version));
                     }
                     Err(refused) => resigner.note_failure(Failed::Fault(Fault::NotTaken, refused.to_string()), now),
                 }

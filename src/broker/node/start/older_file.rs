@@ -6,6 +6,7 @@
 use glocal_config::Config;
 use glocal_core::access::bundle::{HeadRelation, HeldBundle};
 use glocal_core::time::UnixTime;
+use glocal_protocol::revision::Revision;
 
 use crate::context::reloader::{BundleRefusal, Refused};
 use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bundle_file};
@@ -30,8 +31,10 @@ pub(crate) fn refusal_of_older(held: &HeldBundle, file: &BundleFile, was_accepte
         count => format!("{count} of its revocations have no effect"),
     };
     let text = format!(
-        "bundle {}.{}, while {}.{} is in force: {loss}; copy the newest bundle, or apply the plan with --above {}",
-        head.epoch, head.version, in_force.epoch, in_force.version, in_force.version
+        "bundle {}, while {} is in force: {loss}; copy the newest bundle, or apply the plan with --above {}",
+        Revision(head.version).in_epoch(head.epoch),
+        Revision(in_force.version).in_epoch(in_force.epoch),
+        in_force.version
     );
     Some(Refused::new(BundleRefusal::Older, text))
 }

@@ -6,6 +6,7 @@ use glocal_config::Config;
 use glocal_core::access::bundle::{BundleError, HeadRelation, HeldBundle, SupersededSections, TenantChanges};
 use glocal_core::time::{Time, UnixTime};
 use glocal_files::SECRET;
+use glocal_protocol::revision::Revision;
 use glocal_wire::bundle::{EarlierSections, Envelope};
 
 use super::older_file::{is_only_old, read_superseded, refusal_of_older, unreadable};
@@ -137,10 +138,8 @@ fn join(
             hold(file, now)
         }
         HeadRelation::Equivocates => {
-            let epoch = file.signed.head.epoch;
-            let version = file.signed.head.version;
-            let text =
-                format!("two different bundles have version {epoch}.{version}: the first one, in state_dir, is kept");
+            let revision = Revision(file.signed.head.version).in_epoch(file.signed.head.epoch);
+            let text = format!("two different bundles have version {revision}: the first one, in state_dir, is kept");
             findings.refused = Some(Refused::new(BundleRefusal::Equivocation, text));
             Ok(held)
         }

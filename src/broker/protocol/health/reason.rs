@@ -94,6 +94,8 @@ catalogue! {
     Rekey in Enrolment;
     /// The root's key is on the controller's machine.
     RootKey in Enrolment;
+    /// The plan advertises a port that the broker's configuration lacks.
+    PortClosed in Enrolment;
     /// The operating system refuses something that makes the broker faster.
     System in System;
     /// The broker's clock differs from its controller's.

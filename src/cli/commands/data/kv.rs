@@ -38,6 +38,7 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Creates or changes a bucket.
+    #[command(visible_alias = "add")]
     Create(Remote<Create>),
     /// Sets the value of a key.
     Put(Remote<write::Put>),
@@ -50,14 +51,17 @@ enum Command {
     /// Prints values, and then every change.
     Watch(Remote<read::Watch>),
     /// Deletes a key and keeps its history, or deletes a bucket.
+    #[command(visible_aliases = ["rm", "del"])]
     Delete(Remote<write::Delete>),
     /// Deletes a key with its history.
     Purge(Remote<write::Purge>),
     /// Removes the markers of deleted keys, to free space.
     Compact(Remote<Compact>),
     /// Lists the buckets of your tenant.
+    #[command(visible_alias = "ls")]
     List(Remote<List>),
     /// Shows the settings and the size of a bucket.
+    #[command(visible_alias = "status")]
     Info(Remote<Info>),
 }
 

@@ -43,16 +43,19 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Creates or changes a bucket.
+    #[command(visible_alias = "add")]
     Create(Remote<Create>),
     /// Stores a file or standard input as an object.
     Put(Remote<put::Args>),
     /// Saves an object in a file, or prints it.
     Get(Remote<get::Args>),
     /// Lists the buckets of your tenant, or the objects of a bucket.
+    #[command(visible_alias = "ls")]
     List(Remote<List>),
     /// Shows a bucket or an object.
     Info(Remote<Info>),
     /// Deletes an object or a bucket.
+    #[command(visible_aliases = ["rm", "del"])]
     Delete(Remote<Delete>),
     /// Deletes the chunks that were left by killed uploads.
     Prune(Remote<Prune>),

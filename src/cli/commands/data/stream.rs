@@ -49,14 +49,17 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Creates or changes a stream, a work queue, a mirror, a source or a consumer.
+    #[command(visible_alias = "add")]
     Create(Remote<create::Args>),
     /// Stores messages, now or at a later time.
     Put(Remote<put::Args>),
     /// Prints stored messages without changing them.
+    #[command(visible_alias = "view")]
     Get(Remote<get::Args>),
     /// Takes messages from a consumer, as a worker does.
     Pull(Remote<pull::Args>),
     /// Lists the streams of your tenant.
+    #[command(visible_alias = "ls")]
     List(Remote<report::List>),
     /// Shows a stream, its consumers and the state of its replication.
     Info(Remote<report::Info>),
@@ -73,6 +76,7 @@ enum Command {
     /// Deletes many messages of a stream.
     Purge(Remote<delete::Purge>),
     /// Deletes a stream, a consumer or one message.
+    #[command(visible_aliases = ["rm", "del"])]
     Delete(Remote<delete::Delete>),
     /// Shows the usage and the quotas of your tenant.
     Usage(Remote<report::Usage>),

@@ -22,6 +22,7 @@ use glocal_fabric::words::join;
 use glocal_node::context::home::missing_streams;
 use serde_json::json;
 
+use crate::shared::connection::context_store::Store;
 use crate::shared::connection::keys::{BrokerAccess, Keys, Stored};
 use crate::shared::control::controller::{ChangeArgs, Control, advised};
 use crate::shared::control::ports::{PortArgs, address, flag_of, host};
@@ -320,7 +321,8 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         nats: node.ports.get(Listener::Nats).map(address).transpose()?.into_iter().collect(),
         mqtt: node.ports.get(Listener::Mqtt).map(address).transpose()?.into_iter().collect(),
     };
-    keys.store(&origin, None, &root, &chain, &BrokerAccess { brokers, proxy: None }).map(Some)
+    let access = BrokerAccess { brokers, proxy: None, fabric_dir: Some(control.installation.dir.clone()) };
+    keys.store(&origin, None, &root, &chain, &access).map(Some)
 }
 
 fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&Stored>) -> String {
@@ -344,11 +346,8 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         text += &format!("Long cuts: {}.\n", plan.away_lines().join(";\n"));
     }
     if let Some(stored) = context {
-        text += &format!(
-            "\nYou are '{}', an administrator of tenant '{tenant}'. Try:\n  \
-             glocal sub 'orders.>'\n  glocal pub orders.new hello\n  glocal stream create orders\n",
-            stored.name
-        );
+        text += &introduction(stored);
+        text += "  glocal sub 'orders.>'\n  glocal pub orders.new hello\n  glocal stream create orders\n";
     }
     text += &format!(
         "\nTo add a client or a broker, make a token here, and run 'glocal join TOKEN' there:\n  \
@@ -366,6 +365,27 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         );
     }
     text
+}
+
+/// Says as which client further commands run. A repeated `init` does not change the current context, because it also
+/// serves to start the broker.
+fn introduction(administrator: &Stored) -> String {
+    let name = &administrator.name;
+    let tenant = &administrator.chain.name().tenant;
+    let (other, switch) = match std::env::var("GLOCAL_CONTEXT") {
+        Ok(chosen) => (Some(chosen), format!("export GLOCAL_CONTEXT={name}")),
+        Err(_) => {
+            (Store::open().and_then(|store| store.current()).ok().flatten(), format!("glocal context use {name}"))
+        }
+    };
+    let now = match other {
+        Some(other) if other == *name => {
+            return format!("\nYou are '{name}', an administrator of tenant '{tenant}'. Try:\n");
+        }
+        Some(other) => format!("Commands use the context '{other}'"),
+        None => "No context is current".to_owned(),
+    };
+    format!("\n{now}. '{name}' is an administrator of tenant '{tenant}'. Try:\n  {switch}\n")
 }
 
 /// Lists the optional client ports that a broker has, each followed by a comma.

@@ -11,6 +11,7 @@ use glocal_protocol::Log;
 use glocal_protocol::brokers::BrokerState;
 use glocal_protocol::bundle::AwaitedSection;
 use glocal_protocol::remote::Query;
+use glocal_protocol::revision::Revision;
 use glocal_protocol::status::{ClassCounts, EdgeSummary, Status, TenantStatus};
 
 use crate::shared::machine::report::{Args, ask, millis, print_lines, transport};
@@ -135,7 +136,7 @@ fn overview(status: &Status) -> Vec<String> {
     let Status { node, role, fabric, version, uptime_s, sessions, subscriptions, bundle, .. } = status;
     let parked = status.sessions_parked.map(|count| format!(" and {count} parked")).unwrap_or_default();
     let leaving = if status.lame_duck { ", LEAVING" } else { "" };
-    let bundle = format!("{}.{} {}", bundle.epoch, bundle.version, bundle.state);
+    let bundle = format!("{} {}", Revision(bundle.version).in_epoch(bundle.epoch), bundle.state);
     let mut lines = vec![
         format!("{node} ({role}) of fabric {fabric}, glocal {version}"),
         format!(

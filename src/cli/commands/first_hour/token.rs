@@ -44,6 +44,7 @@ pub(crate) struct Args {
 enum Command {
     /// Creates a token, and prints it. For a broker, it also adds the broker and its edge to the fabric.
     #[command(after_help = EXAMPLES)]
+    #[command(visible_alias = "add")]
     Create(Box<CreateArgs>),
     /// Lists tokens with their states, and the identities that joined with them.
     #[command(
@@ -65,7 +66,7 @@ enum Command {
 #[command(group = clap::ArgGroup::new("holder").required(true))]
 struct CreateArgs {
     /// Name of the client. A final '*' becomes random letters.
-    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "enroll_proxy_port", "is_site", "site_name", "stream_bytes", "cut_off"])]
+    #[arg(long, visible_alias = "client", value_name = "TENANT/REGION/NAME", group = "holder", conflicts_with_all = ["hosts", "tenants", "via", "metered", "port", "nats_port", "nats_ws_port", "http_port", "mqtt_port", "single_port", "enroll_proxy_port", "is_site", "site_name", "stream_bytes", "cut_off"])]
     agent: Option<String>,
     /// Name of the broker. Its region is added if it is new.
     #[arg(long, value_name = "REGION/NAME", group = "holder", value_parser = node_name)]

@@ -7,10 +7,12 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Subcommand;
 use glocal_client::Address;
+use serde_json::json;
 
 use crate::shared::connection::connect;
 use crate::shared::connection::context_store::{Saved, Store, name, saved_options};
 use crate::shared::connection::http_proxy::ProxyArgs;
+use crate::shared::connection::keys::Keys;
 use crate::shared::terminal::failure::usage;
 use crate::shared::terminal::output::{self, Out};
 use crate::shared::terminal::runtime::block_on;
@@ -38,11 +40,13 @@ pub(crate) struct Args {
 enum Verb {
     /// Saves a connection; an existing name needs --force.
     #[command(after_help = EXAMPLES)]
+    #[command(visible_alias = "save")]
     Add(Box<AddArgs>),
     /// Selects the current context, the default for all commands.
+    #[command(visible_alias = "select")]
     Use {
         /// Name of the context.
-        #[arg(value_parser = name)]
+        #[arg(value_name = "CONTEXT", value_parser = name)]
         name: String,
     },
     /// Lists the contexts and marks the current one.
@@ -53,9 +57,10 @@ enum Verb {
         json: bool,
     },
     /// Shows one context.
+    #[command(visible_alias = "info")]
     Show {
         /// Name of the context; the current one by default.
-        #[arg(value_parser = name)]
+        #[arg(value_name = "CONTEXT", value_parser = name)]
         name: Option<String>,
         /// Prints a JSON object.
         #[arg(long)]
@@ -65,13 +70,13 @@ enum Verb {
     #[command(visible_alias = "rm")]
     Remove {
         /// Name of the context.
-        #[arg(value_parser = name)]
+        #[arg(value_name = "CONTEXT", value_parser = name)]
         name: String,
     },
     /// Checks that a context's files can be read, and that its private key belongs to its certificate.
     Validate {
         /// Name of the context; the current one by default.
-        #[arg(value_parser = name)]
+        #[arg(value_name = "CONTEXT", value_parser = name)]
         name: Option<String>,
         /// Also connects, and shows the identity that the broker derives from the certificate.
         #[arg(long)]
@@ -178,6 +183,7 @@ fn faults(name: &str, saved: Saved) -> Vec<String> {
 
 fn list(store: &Store, json: bool) -> anyhow::Result<ExitCode> {
     let current = store.current()?;
+    let keys = Keys::open()?;
     let mut out = Out::new();
     let mut rows = Vec::new();
     for name in store.names()? {
@@ -187,12 +193,18 @@ fn list(store: &Store, json: bool) -> anyhow::Result<ExitCode> {
             Ok(saved) => (saved.server, None),
             Err(error) => (Vec::new(), Some(format!("{error:#}"))),
         };
+        let lost_fabric = keys.lost_fabric(&name);
         if json {
-            out.json(&serde_json::json!({"name": name, "current": is_current, "server": servers, "error": error}))?;
+            let stale = lost_fabric.is_some();
+            out.json(&json!({"name": name, "current": is_current, "server": servers, "error": error, "stale": stale}))?;
             continue;
         }
         let mark = if is_current { "*" } else { "" };
-        rows.push(vec![name, mark.to_owned(), error.unwrap_or_else(|| servers.join(","))]);
+        let mut server = error.unwrap_or_else(|| servers.join(","));
+        if let Some(dir) = lost_fabric {
+            server = format!("{server} (stale: its fabric is no longer in '{}')", dir.display());
+        }
+        rows.push(vec![name, mark.to_owned(), server]);
     }
     if !json {
         out.table(&["NAME", "CURRENT", "SERVER"], &rows)?;

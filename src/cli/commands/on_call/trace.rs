@@ -48,7 +48,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "CLASS", value_parser = message::class, default_value = "live")]
     class: Class,
     /// Traces the message of this client of the tenant, from its broker and with its rules.
-    #[arg(long = "as", value_name = "REGION/NAME", value_parser = agent)]
+    #[arg(long = "as", visible_alias = "client", value_name = "REGION/NAME", value_parser = agent)]
     agent: Option<String>,
     #[command(flatten)]
     common: Common,

@@ -12,6 +12,7 @@ use glocal_fabric::inspect::date;
 use glocal_fabric::plan::{NodePlan, sections_of, tenant_name};
 use glocal_fabric::words::join;
 use glocal_fabric::{Above, Action, Applied, Event, NewRevocation, Options, Plan, Renew, apply_at, bundle};
+use glocal_protocol::revision::Revision;
 use serde_json::{Value, json};
 
 use self::show::{show, texts};
@@ -109,9 +110,9 @@ Examples:
 Keep root/root.key offline: it is needed only for new regions, and for the key of a new re-signer
 ('resigner = \"<region>/<name>\"' in the plan).
 
-After version 1, versions are multiples of 1000000. The re-signer uses the numbers between them, so
-a new bundle is always above its renewals. If tenants have administrators, the re-signer adds their
-latest changes to the new bundle.
+Your bundles are r1, r2 and so on. The re-signer renews r2 as r2.1, r2.2 and so on, so a new bundle
+is always above the renewals. If tenants have administrators, the re-signer adds their latest
+changes to the new bundle.
 With --above and its file ('state/bundle.glocal' in its directory), apply adds them itself.")]
     Apply {
         /// File of the plan; the controller's own by default.
@@ -226,19 +227,22 @@ impl From<ApplyArgs> for Options {
 
 /// Parses a version, or the path of a bundle file.
 fn above(text: &str) -> Result<Above, String> {
-    // A text such as `1.2` can be both. An existing file takes precedence.
-    let is_file = text.contains('.') && Path::new(text).is_file();
+    // A text such as `1.2` or `r2` can be both. An existing file takes precedence.
+    let is_file = text.contains(['.', 'r']) && Path::new(text).is_file();
     match version(text) {
         Ok(version) if !is_file => Ok(Above::Version(version)),
         _ => std::path::absolute(new_path(text)?).map(Above::Bundle).map_err(|error| error.to_string()),
     }
 }
 
-/// Parses the version of a bundle, alone or after its epoch, as `glocal status` prints it.
+/// Parses the version of a bundle: as `glocal status` prints it, or as a number, alone or after its epoch.
 fn version(text: &str) -> Result<u64, String> {
+    if let Some(Revision(version)) = Revision::parse(text) {
+        return Ok(version);
+    }
     let (epoch, version) = text.split_once('.').unwrap_or(("1", text));
     let parsed = epoch.parse::<u64>().and_then(|_| version.parse());
-    parsed.map_err(|_| "expected a version, such as 2000000 or 1.2000000".to_owned())
+    parsed.map_err(|_| "expected a version, such as r3, r3.1 or 2000000".to_owned())
 }
 
 /// Runs the command.
@@ -443,7 +447,7 @@ fn run_apply(file: &Path, directory: &Path, options: Options, json: bool) -> any
     }
     if !json {
         let expires = date(applied.bundle_expires);
-        out.line(&format!("bundle version {} of '{}', expires {expires}", applied.bundle_version, plan.fabric))?;
+        out.line(&format!("bundle {} of '{}', expires {expires}", Revision(applied.bundle_version), plan.fabric))?;
         if plan.away.is_some() {
             out.lines(plan.away_lines())?;
         }
@@ -497,7 +501,7 @@ fn sign(directory: &Path, days: Option<u32>, above: u64, json: bool) -> anyhow::
     });
     output::print(json, &value, |out| {
         out.lines(files.iter().map(|file| format!("updated {file}")))?;
-        out.line(&format!("bundle version {}, expires {expires}", signed.version))
+        out.line(&format!("bundle {}, expires {expires}", Revision(signed.version)))
     })
 }
 
@@ -513,6 +517,7 @@ fn diff(before: &Path, after: &Path, json: bool) -> anyhow::Result<ExitCode> {
     let before = version(&old);
     let after = version(&new);
     output::print(json, &json!({"before": before, "after": after, "differences": lines}), |out| {
+        let [before, after] = [old.head(), new.head()].map(|head| Revision(head.version).in_epoch(head.epoch));
         out.line(&format!("bundle {before} -> {after}"))?;
         if lines.is_empty() { out.line("no difference") } else { out.lines(&lines) }
     })?;
@@ -533,7 +538,7 @@ mod tests {
 
     #[test]
     fn a_version_is_read_as_status_prints_it() {
-        for text in ["2000000", "1.2000000"] {
+        for text in ["r3", "2000000", "1.2000000"] {
             assert!(matches!(above(text), Ok(Above::Version(2_000_000))), "{text}");
         }
         for text in ["1.glocal", "./1.2", "old.2"] {

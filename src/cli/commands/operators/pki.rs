@@ -89,10 +89,10 @@ struct IssueArgs {
     #[arg(long, value_parser = label)]
     region: Option<Label>,
     /// Name of the client or broker, the certificate's CN.
-    #[arg(long, value_name = "NAME", value_parser = label)]
+    #[arg(long, visible_alias = "client", value_name = "NAME", value_parser = label)]
     agent: Label,
     /// Issues a broker's certificate, named <region>/<name>.
-    #[arg(long, requires = "host")]
+    #[arg(long, visible_alias = "broker", requires = "host")]
     node: bool,
     /// Issues a broker's certificate for its connections of one tenant on dedicated edges. It has the name
     /// <region>/<name>, but the tenant as O, and no hosts.

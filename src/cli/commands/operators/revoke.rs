@@ -19,6 +19,7 @@ use glocal_fabric::bundle::Revocations;
 use glocal_fabric::plan::node_name;
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::{join, some};
+use glocal_protocol::revision::Revision;
 use serde_json::{Value, json};
 
 use crate::shared::control::actor::{Actor, Common};
@@ -57,7 +58,7 @@ its own tenant.";
 #[command(after_help = EXAMPLES, group = clap::ArgGroup::new("holder").required(true))]
 pub(crate) struct Args {
     /// Revokes all certificates issued to this client so far. A final '*' selects all known clients with this prefix.
-    #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder")]
+    #[arg(long, visible_alias = "client", value_name = "TENANT/REGION/NAME", group = "holder")]
     agent: Option<String>,
     /// Revokes all clients that the tokens of this administrator have enrolled.
     #[arg(long, value_name = "TENANT/REGION/NAME", group = "holder")]
@@ -248,7 +249,7 @@ fn as_administrator(
     let code = output::print(json, &document, |out| {
         out.lines(lines(agent, &tenant, &enrolled))?;
         out.lines(may_connect(agent, revoked_brokers.as_deref().unwrap_or_default()))?;
-        out.line(&format!("bundle {version} is in force at the controller, which passes it on"))?;
+        out.line(&format!("bundle {} is in force at the controller, which passes it on", Revision(version)))?;
         match &open {
             Some(open) => out.lines(still_connects(agent, open)),
             None => out.line(&format!("{agent} still connects at each broker that is cut off from the controller")),

@@ -12,7 +12,7 @@ use glocal_enroll::with_proxy;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::context_store::{self, Store, new_options, saved_options};
-use super::spare;
+use super::{spare, used_context};
 use crate::shared::machine::state_dir::sudo_or;
 use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::output::{complain, escape};
@@ -119,6 +119,9 @@ impl ConnectArgs {
         };
         let Some(name) = name else { return Ok(None) };
         let saved = store?.load(&name)?;
+        if self.cert.is_none() {
+            used_context::record(&name, self.has_context_flag());
+        }
         saved_options(&name, saved).map(Some)
     }
 

@@ -4,12 +4,18 @@
 //! A key is first created in a hidden folder that is named after its token. When the folder is complete, it is renamed
 //! after its context. An interrupted join therefore finds its key again, and a repeated join finds its result. Only the
 //! holder of the [`JoinLock`] creates and stores a key.
+//!
+//! A client of a fabric that `glocal init` created on this machine records the fabric's directory. Its context is
+//! *stale* once the fabric is no longer there. A client of a new fabric at the same address may then take over the name,
+//! so that the paths in applications work again. Any other context keeps its name.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use glocal_client::dial::Proxy;
-use glocal_controller::directory::write;
+use glocal_controller::Directory;
+use glocal_controller::directory::{FABRIC, write};
 use glocal_core::limits::NAME_STEM_BYTES_MAX;
 use glocal_core::name::Label;
 use glocal_devices::{Forms, agent_name, chain_in};
@@ -50,12 +56,17 @@ struct JoinedWith {
     proxy: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     no_proxy: Option<String>,
+    /// Directory of the fabric's controller, if that is on this machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fabric_dir: Option<PathBuf>,
 }
 
 /// The brokers of a new client, and the proxy through which it reaches them.
 pub(crate) struct BrokerAccess {
     pub(crate) brokers: Brokers,
     pub(crate) proxy: Option<Proxy>,
+    /// Directory of the fabric's controller, if the command knows it.
+    pub(crate) fabric_dir: Option<PathBuf>,
 }
 
 /// A client that has joined.
@@ -162,13 +173,35 @@ impl Keys {
         let password = access.proxy.as_ref().map(Proxy::reveal_password).transpose()?.flatten();
         let ProxyKeys { proxy, no_proxy, .. } =
             access.proxy.as_ref().map(|proxy| ProxyKeys::of(proxy, None)).unwrap_or_default();
-        let origin = JoinedWith { token: token.to_owned(), brokers: access.brokers.clone(), proxy, no_proxy };
+        // JSON cannot hold a path that is not UTF-8.
+        let fabric_dir = access.fabric_dir.clone().filter(|dir| dir.to_str().is_some());
+        let fabric_dir = fabric_dir.or_else(|| self.local_fabric(root));
+        let origin =
+            JoinedWith { token: token.to_owned(), brokers: access.brokers.clone(), proxy, no_proxy, fabric_dir };
         self.as_owner(|| {
             if let Some(password) = &password {
                 keep_password(&self.unfinished(token), password)?;
             }
             self.store_as_owner(origin, name, root, chain)
         })
+    }
+
+    /// Returns the directory that no longer has the fabric of a stale context. Returns `None` for any other context.
+    pub(crate) fn lost_fabric(&self, name: &str) -> Option<PathBuf> {
+        let dir = self.dir.join(name);
+        if !self.has_files_of(name, &self.contexts.load(name).ok()?.cert?) {
+            return None;
+        }
+        let fabric_dir = origin(&dir)?.fabric_dir?;
+        let root = std::fs::read_to_string(dir.join(ROOT)).ok()?;
+        if has_fabric(&fabric_dir, &root)? { None } else { Some(fabric_dir) }
+    }
+
+    /// Returns the directory of the fabric with this root, if another client has recorded it.
+    fn local_fabric(&self, root: &str) -> Option<PathBuf> {
+        let folders = std::fs::read_dir(&self.dir).ok()?.flatten();
+        let recorded: BTreeSet<_> = folders.filter_map(|folder| origin(&folder.path())?.fabric_dir).collect();
+        recorded.into_iter().find(|dir| has_fabric(dir, root) == Some(true))
     }
 
     /// Updates a context with the controller's current list of brokers, unless the user has edited the context's list.
@@ -242,7 +275,7 @@ impl Keys {
         write(&unfinished.join(CERTIFICATE), chain.to_pem().as_bytes())?;
         write(&unfinished.join(ORIGIN), &serde_json::to_vec(&origin)?)?;
 
-        let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
+        let name = name.map_or_else(|| self.choose_name(root, chain, &origin.brokers), str::to_owned);
         let dir = self.dir.join(&name);
         // The folder exists if the same client joins again, for example after a revocation, or if its context was
         // removed. Reuse the folder's name, so that the paths in applications stay valid.
@@ -267,15 +300,35 @@ impl Keys {
         Ok(kept)
     }
 
-    fn free_name(&self, root: &str, chain: &Chain) -> String {
-        let mut name = chain.name().agent.as_ref().map_or("agent", Label::as_str).to_owned();
-        let stem: String = name.chars().take(NAME_STEM_BYTES_MAX).collect();
+    /// Returns the client's own name for its context, with a number if that name is in use.
+    fn choose_name(&self, root: &str, chain: &Chain, brokers: &Brokers) -> String {
+        let wanted = chain.name().agent.as_ref().map_or("agent", Label::as_str);
+        let stem: String = wanted.chars().take(NAME_STEM_BYTES_MAX).collect();
+        let mut name = wanted.to_owned();
         let mut number = 1;
         while !self.is_free_for(&name, root, &agent_name(chain)) {
+            if self.is_superseded(&name, brokers) {
+                note(&format!("the context '{name}' is replaced, because its fabric is gone"));
+                break;
+            }
             number += 1;
             name = format!("{stem}-{number}");
         }
+        if name != wanted {
+            note(&format!(
+                "'{wanted}' belongs to another client or fabric, so the new context is '{name}', with its files in '{}'",
+                self.dir.join(&name).display()
+            ));
+        }
         name
+    }
+
+    /// Returns true if a context is stale, and one of the new `brokers` has its address. The first condition alone also
+    /// holds for a fabric that was only moved.
+    fn is_superseded(&self, name: &str, brokers: &Brokers) -> bool {
+        let Ok(saved) = self.contexts.load(name) else { return false };
+        let has_same_address = urls(&brokers.servers).iter().any(|url| saved.server.contains(url));
+        has_same_address && self.lost_fabric(name).is_some()
     }
 
     /// Returns true if a join may choose this name automatically. Applications may still use the files of a removed
@@ -343,6 +396,17 @@ pub(crate) fn urls(addresses: &[String]) -> Vec<String> {
 
 fn origin(dir: &Path) -> Option<JoinedWith> {
     serde_json::from_slice(&std::fs::read(dir.join(ORIGIN)).ok()?).ok()
+}
+
+/// Returns true if the controller in `dir` has or had one of the roots in `root_pem`. Returns `None` if that is unknown,
+/// for example because this user may not read the directory.
+fn has_fabric(dir: &Path, root_pem: &str) -> Option<bool> {
+    let fabric = dir.join(FABRIC);
+    if !fabric.try_exists().ok()? {
+        return Some(false);
+    }
+    let roots = Directory::new(fabric, dir.to_owned()).all_roots().ok()?;
+    Some(roots.iter().any(|root| root_pem.contains(&glocal_fabric::pki::to_pem(root))))
 }
 
 fn is_of_agent(dir: &Path, agent: &str) -> bool {

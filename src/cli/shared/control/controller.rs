@@ -19,6 +19,7 @@ use glocal_fabric::words::{join, some};
 use glocal_fabric::{Action, ApplyError, Plan, pki};
 use glocal_protocol::Request;
 use glocal_protocol::bundle::ReloadReport;
+use glocal_protocol::revision::Revision;
 use glocal_protocol::status::Status;
 use serde_json::Value;
 
@@ -80,7 +81,8 @@ impl WaitArgs {
         if self.wait.is_none() || lacking.is_empty() {
             return Ok(());
         }
-        let error = anyhow::anyhow!("bundle {version} is signed, but {} did not confirm it", lacking.join(", "));
+        let error =
+            anyhow::anyhow!("bundle {} is signed, but {} did not confirm it", Revision(version), lacking.join(", "));
         Err(with_hint(error, hint))
     }
 }
@@ -228,8 +230,9 @@ impl Control {
             }
             if in_force.is_some() || Instant::now() > deadline {
                 let refused = join(report.iter().flat_map(|report| &report.refused));
+                let revision = Revision(version);
                 let error =
-                    anyhow::anyhow!("bundle {version} is signed, but the controller has not taken it: {refused}");
+                    anyhow::anyhow!("bundle {revision} is signed, but the controller has not taken it: {refused}");
                 return Err(with_hint(error, "'glocal status' shows its state; it takes the bundle as soon as it can"));
             }
             std::thread::sleep(POLL_INTERVAL);

@@ -100,7 +100,7 @@ async fn a_revocation_acts_even_when_it_cannot_be_stored() {
     });
     eventually("the session to end", async || (a.0.context().counters.sessions.value() == 0).then_some(())).await;
     let pending = || a.0.context().reloader.pending.texts();
-    assert!(pending()[0].contains("bundle 1.1000000 will be lost at a restart"), "{:?}", pending());
+    assert!(pending()[0].contains("bundle r2 will be lost at a restart"), "{:?}", pending());
     assert_eq!(a.metric("glocal_files_pending", &[]).await, 1);
     std::fs::remove_dir_all(&stored).unwrap();
     eventually("the bundle to be stored", async || stored.is_file().then_some(())).await;

@@ -9,6 +9,7 @@ use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_files::{PUBLIC, SECRET};
 use glocal_pki::BundleKey;
+use glocal_protocol::revision::Revision;
 use glocal_wire::bundle::{Envelope, decode_head};
 
 use super::super::Above;
@@ -217,7 +218,7 @@ impl Work<'_> {
             };
             let is_fresh = bundle.state(self.now) == BundleState::Fresh && envelope.bundle_key_cert == *certificate;
             if is_newest && !is_contested && is_fresh && self.has_planned_validity(head) && contents.equals(head) {
-                self.keep(path, format!("signed bundle, version {}", head.version));
+                self.keep(path, format!("signed bundle, {}", Revision(head.version)));
                 return Ok(Some(envelope.clone()));
             }
             let is_informed = !known.given.is_empty() || self.options.running.is_some();
@@ -243,7 +244,7 @@ impl Work<'_> {
         let envelope = contents.sign(version, self.plan.bundle_days, &certificate, &key, self.now)?;
         let bytes = envelope.encode().map_err(BundleFileError::from)?;
         let existing = known.held.as_ref().map(|held| held.file.clone());
-        self.put(path, format!("signed bundle, version {version}"), existing, bytes, SECRET);
+        self.put(path, format!("signed bundle, {}", Revision(version)), existing, bytes, SECRET);
         Ok(Some(envelope))
     }
 

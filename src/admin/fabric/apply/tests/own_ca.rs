@@ -65,6 +65,7 @@ fn a_section_gets_another_id_and_a_warning_only_with_other_critical_types() {
     fabric.write_ca("one.pem", 0);
     fabric.write_ca("two.pem", 0);
     let (plain, _) = fabric.apply_with("");
+    std::fs::remove_file(fabric.out().join("bundle/first-release")).unwrap();
     let before = fabric.bundle(BUNDLE);
     let (first, warnings) = fabric.apply_with("ca = ['one.pem']");
     assert_ne!(first.id(), plain.id());

@@ -19,6 +19,8 @@ use super::clock::ClockComparison;
 pub const REKEY_PHASE: &str = "phase of the rekey";
 /// Key of the warning that a root CA's private key is on the controller's machine.
 pub const ROOT_KEY: &str = "root key";
+/// Key of the warning that the plan has ports which this broker does not open.
+pub const CLOSED_PORTS: &str = "closed ports";
 
 /// Queries on the controller's files. Every method does blocking file I/O.
 pub trait Records: fmt::Debug + Send + Sync {

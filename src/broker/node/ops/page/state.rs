@@ -1,5 +1,6 @@
 //! Builds the response to `/page/state`: everything that the dashboard shows at one time.
 
+use glocal_protocol::revision::Revision;
 use glocal_protocol::status::Outlook;
 use serde_json::{Value, json};
 
@@ -84,6 +85,7 @@ fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -
             "backup_age_s": facts.backup.as_ref().and_then(|backup| backup.age_s),
             "cell": facts.store.cell,
             "bundle_version": head.version,
+            "bundle_revision": Revision(head.version).in_epoch(head.epoch),
             // Seconds since 1970.
             "bundle_ends": head.expires.0,
             "certificate_ends": trust.identity_ends().0,

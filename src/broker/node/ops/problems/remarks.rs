@@ -50,6 +50,7 @@ const fn judge(reason: Reason) -> (Level, &'static str) {
         Reason::Enrolment => (Warning, "Enrolment or renewal has a problem"),
         Reason::Rekey => (Warning, "A rekey is under way"),
         Reason::RootKey => (Warning, "The root's key is on this machine"),
+        Reason::PortClosed => (Warning, "A port of the plan is closed"),
         Reason::RestartAwaited => (Warning, "A change needs a restart"),
         Reason::System => (Warning, "The system slows this broker"),
         Reason::StreamsLeft => (Warning, "The store has streams that it no longer serves"),

@@ -56,7 +56,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         problems_omitted: Some(problems_omitted),
         summary: findings.summary,
         pending: facts.texts(&[Reason::FileRefused]),
-        enrolment: facts.texts(&[Reason::Enrolment, Reason::Rekey, Reason::RootKey]),
+        enrolment: facts.texts(&[Reason::Enrolment, Reason::Rekey, Reason::RootKey, Reason::PortClosed]),
         duplicates: facts.texts(&[Reason::Duplicate]),
         refused_streams: facts.texts(&[Reason::StreamsRefused]),
         stream_warnings: facts.texts(&[Reason::StreamsMissing]),

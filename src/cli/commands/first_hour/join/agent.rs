@@ -41,8 +41,8 @@ pub(super) fn join(
     let key = keys.key(id)?;
     let (enrolled, access, mut warnings) = block_on(async {
         let enrolled = patiently(|| applicant.enrol(&key)).await?;
-        let mut access =
-            BrokerAccess { brokers: patiently(|| enrolled.controller.brokers()).await?, proxy: proxy.cloned() };
+        let brokers = patiently(|| enrolled.controller.brokers()).await?;
+        let mut access = BrokerAccess { brokers, proxy: proxy.cloned(), fabric_dir: None };
         let warnings = checks::brokers(&mut access, enrolled.chain.controller()).await;
         Ok((enrolled, access, warnings))
     })?;

@@ -14,6 +14,7 @@ use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::own_ca;
 use glocal_protocol::Request;
 use glocal_protocol::bundle::RefusedBundle;
+use glocal_protocol::revision::Revision;
 use glocal_protocol::status::{Revoked, Scope, Status};
 use serde::Serialize;
 
@@ -60,10 +61,8 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
     };
     output::print(json, &serde_json::to_value(verdict)?, |out| {
         let verdict = if is_revoked { "revoked" } else { "NOT revoked" };
-        print_lines(
-            out,
-            [format!("{name}: {verdict} at {}, bundle {}.{}", status.node, bundle.epoch, bundle.version)],
-        )?;
+        let revision = Revision(bundle.version).in_epoch(bundle.epoch);
+        print_lines(out, [format!("{name}: {verdict} at {}, bundle {revision}", status.node)])?;
         print_lines(out, List::of(&status).about_rules())?;
         if bundle.awaited.iter().any(|section| section.tenant == leaf.tenant.as_str()) {
             out.line(&format!("the new rules of {} have not arrived; copy this broker's bundle file", leaf.tenant))?;

@@ -12,6 +12,7 @@ use glocal_fabric::diff;
 use glocal_fabric::plan::{PartFile, parse_tenant_file};
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::some;
+use glocal_protocol::revision::Revision;
 use glocal_settings::ConfigErrors;
 use glocal_tenant::declared::Declared;
 use glocal_tenant::purposes::PurposeScope;
@@ -267,13 +268,11 @@ impl Change<'_> {
             document.insert("lacking_sites".to_owned(), json!(lacking));
         }
         // The bundle's version covers only the rules, so it is not shown for a file that also has streams.
-        let shown_version = if has_streams { None } else { version };
+        let shown_version = if has_streams { None } else { version.map(Revision) };
         let last = match (lines.is_empty(), self.mode, shown_version) {
-            (true, _, Some(version)) => Some(format!("no difference to version {version} of the bundle")),
+            (true, _, Some(version)) => Some(format!("no difference to bundle {version}")),
             (true, _, None) => Some("no difference".to_owned()),
-            (false, Mode::Apply { .. }, Some(version)) => {
-                Some(format!("in force with version {version} of the bundle"))
-            }
+            (false, Mode::Apply { .. }, Some(version)) => Some(format!("in force with bundle {version}")),
             (false, Mode::Apply { .. }, None) => Some("in force".to_owned()),
             (false, Mode::DryRun, _) => Some("dry run: nothing was changed".to_owned()),
             (false, Mode::Diff, _) => None,

@@ -2,10 +2,10 @@
 //! These effects are not visible in the *plan*, the file that describes the fabric.
 
 use glocal_config::Config;
+use glocal_controller::directory::configured::closed_ports;
 use glocal_controller::issuer::Dependant;
-use glocal_controller::single_port_warning;
 use glocal_core::access::bundle::Site;
-use glocal_core::listener::Listener;
+use glocal_core::listener::{Listener, Ports};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::TenantPlan;
 use glocal_protocol::Request;
@@ -24,7 +24,9 @@ pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> 
     }
     // An unreadable configuration is reported elsewhere.
     let Ok(loaded) = Config::load(&control.installation.config(), &[], []) else { return false };
-    let Some(warning) = single_port_warning(new, &loaded.config) else { return false };
+    let planned = new.controller().and_then(|node| node.ports.get(Listener::Single));
+    let only_single = Ports::from_fn(|listener| if listener == Listener::Single { planned } else { None });
+    let Some(warning) = closed_ports(&loaded.config, only_single) else { return false };
     complain("warning", &format!("with this plan, {warning}"));
     true
 }

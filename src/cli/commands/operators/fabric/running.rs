@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use glocal_controller::directory::Change;
 use glocal_controller::edit::{CaFile, Draft, NewTenant, dropped_grants, removals};
 use glocal_controller::names::opaque_id;
+use glocal_core::limits::TENANT_WEIGHT_MAX;
 use glocal_core::name::{Label, NodeId};
 use glocal_fabric::apply::now;
 use glocal_fabric::inspect::date;
@@ -51,6 +52,7 @@ pub(super) enum Add {
 Examples:
   glocal fabric add tenant beta --regions hq,plant --administrators hq/boss
   glocal fabric add tenant beta --regions plant --brokers plant/b1
+  glocal fabric add tenant acme --weight 3               three times the share of a default tenant
   glocal fabric add tenant gamma --ca gamma-ca.pem       its own CA issues its clients
   glocal fabric add tenant 'Delta Ltd' --opaque          brokers see only a random id")]
     Tenant(TenantArgs),
@@ -89,6 +91,9 @@ pub(super) struct TenantArgs {
     /// regions.
     #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
     home: Option<NodeId>,
+    /// Its share of a congested edge, relative to the other tenants' weights; 1 for a new tenant.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(TENANT_WEIGHT_MAX)))]
+    weight: Option<u32>,
     /// Certificate of the tenant's own CA, which issues its clients. An existing tenant also keeps the regions' CAs.
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
@@ -151,7 +156,11 @@ fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
             let ca = own_ca.as_ref().map(|file| file.path.clone());
             let tenant = NewTenant { ca, ..new_tenant(draft.before(), args)? };
             control.directory.add_own_cas(own_ca.as_slice())?;
-            Ok(draft.add_tenant(&tenant)?)
+            draft.add_tenant(&tenant)?;
+            if let Some(weight) = args.weight {
+                draft.set_tenant_weight(&tenant.id, weight);
+            }
+            Ok(())
         })?;
         let tenant = changed.plan.tenant(&args.name).context("the plan lacks the new tenant")?;
         let document = tenant_document(&changed.plan, tenant);
@@ -163,6 +172,9 @@ fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
         let edges = if edges.is_empty() { "no edges".to_owned() } else { format!("edges {}", edges.join(", ")) };
         let mut done = vec![format!("tenant {}: in {}; {home}; {edges}", tenant.id, join(tenant.regions.iter()))];
         done.push(format!("served by {}", join(brokers_of(&changed.plan, tenant).iter())));
+        if let Some(weight) = args.weight {
+            done.push(format!("weight {weight}"));
+        }
         if own_ca.is_some() {
             let root = control.directory.path("root/root.pem");
             done.push(format!(
@@ -355,6 +367,7 @@ fn tenant_document(plan: &Plan, tenant: &TenantPlan) -> Value {
     json!({
         "id": tenant.id.as_str(),
         "name": tenant.name.as_deref().unwrap_or(tenant.id.as_str()),
+        "weight": tenant.weight,
         "regions": tenant.regions.iter().map(Label::as_str).collect::<Vec<_>>(),
         "home": tenant.streams.as_ref().map(|terms| terms.home.to_string()),
         "cell": tenant.streams.as_ref().and_then(|terms| super::show::cell(&terms.home)),

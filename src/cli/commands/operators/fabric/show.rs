@@ -15,6 +15,7 @@ use glocal_fabric::diff::{sealing, short};
 use glocal_fabric::inspect::{Certificate, date};
 use glocal_fabric::words::join;
 use glocal_fabric::{bundle, key_files, own_ca};
+use glocal_protocol::revision::Revision;
 use serde_json::{Value, json};
 
 use super::bundle_file;
@@ -61,7 +62,7 @@ fn print_bundle(out: &mut Out, bundle: &Bundle, signature: &str, state: &str) ->
     let held = bundle.sections().len();
     let rows = [
         ("fabric", head.fabric.to_string()),
-        ("bundle", format!("epoch {}, version {}", head.epoch, head.version)),
+        ("bundle", format!("{}: epoch {}, version {}", Revision(head.version), head.epoch, head.version)),
         ("issued", date(head.issued)),
         ("expires", format!("{} ({state})", date(head.expires))),
         ("signature", signature.to_owned()),

@@ -14,6 +14,7 @@ use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
 use glocal_fabric::plan::{NodePlan, sections_of};
 use glocal_fabric::words::{join, some};
+use glocal_protocol::revision::Revision;
 use serde_json::{Value, json};
 
 use super::{Control, POLL_INTERVAL, TIMEOUT, WaitArgs};
@@ -43,11 +44,11 @@ impl Control {
     pub(crate) fn spread(&self, changed: &Changed) -> anyhow::Result<Rollout> {
         let signed_at = now();
         self.tell_remarks(changed);
-        let version = changed.applied.bundle_version;
+        let revision = Revision(changed.applied.bundle_version);
         self.await_controller_with(changed)?;
         // From here on, the controller creates no more tokens for an administrator that has lost its permissions.
         let ended = self.decide(|issuer| Ok(issuer.end_orphaned_tokens()?));
-        let ended = ended.with_context(|| format!("bundle {version} is signed, but the tokens were not checked"))?;
+        let ended = ended.with_context(|| format!("bundle {revision} is signed, but the tokens were not checked"))?;
 
         let spread = self.await_brokers(changed)?;
         // A revocation covers the whole current second. Wait for the next, so that it does not cover a new token.
@@ -165,13 +166,13 @@ impl Rollout {
 
     /// Returns the output lines that list the invalidated tokens and the state of the brokers.
     pub(crate) fn lines(&self) -> Vec<String> {
-        let version = self.version;
+        let revision = Revision(self.version);
         let mut lines: Vec<_> = self.ended.iter().map(ended_line).collect();
         if !self.is_controller_running {
-            lines.push(format!("bundle {version} is signed; it takes effect when the controller starts"));
+            lines.push(format!("bundle {revision} is signed; it takes effect when the controller starts"));
             return lines;
         }
-        lines.push(format!("bundle {version} is in force at {}", some(self.confirmed.iter())));
+        lines.push(format!("bundle {revision} is in force at {}", some(self.confirmed.iter())));
         if !self.pending.is_empty() {
             lines.push(format!(
                 "no answer from {}: they fetch it when they reach the controller, and may follow the old rules until then",

@@ -24,6 +24,9 @@ const VIEW_WIDTH_MIN = 200;
 const search = /** @type {HTMLInputElement} */ (byId("find"));
 const probe = /** @type {HTMLFormElement} */ (byId("probe"));
 
+/** The key of each view, in the order of the tabs. The footer lists these keys. */
+const VIEW_KEYS = [..."1234567890b"];
+
 let view = VIEWS[0];
 /** @type {Choice} */
 let choice = { find: "", sort: "", reverse: false, rows: LENGTHS[0] };
@@ -140,12 +143,13 @@ function renderFrame({ broker, attention }, at) {
     html("a", { href: `#view=${one.name}`, "aria-current": one === view && "page" }, one.title, one === VIEWS[0] && counter);
   document.title = `${problems > 0 ? `(${problems}) ` : ""}${broker.node} · Glocal`;
   show(byId("node"), broker.node, html("span", { class: "quiet" }, broker.fabric));
-  show(byId("tabs"), ...VIEWS.filter((one) => broker.is_controller || !one.needsController).map(tab));
+  show(byId("tabs"), ...viewsOf(broker).map(tab));
   const isLive = !isPaused && byId("notice").hidden;
   show(byId("live"), html("i", { class: isLive && "on" }), clock(new Date(at)));
   show(byId("pause"), isPaused ? "Resume" : "Pause");
   byId("pause").hidden = false;
-  show(byId("about"), `Glocal ${broker.version} · up ${duration(broker.uptime_s)} · bundle ${broker.bundle_version}`);
+  show(byId("about"), `Glocal ${broker.version} · up ${duration(broker.uptime_s)} · bundle ${broker.bundle_revision}`);
+  byId("controller-keys").hidden = !broker.is_controller;
 }
 
 /** Takes key, view, search and tenant from the address. */
@@ -243,6 +247,14 @@ function activate(target) {
   }
 }
 
+/**
+ * Returns the views that a broker has.
+ * @param {{ is_controller: boolean } | undefined} broker
+ */
+function viewsOf(broker) {
+  return VIEWS.filter((one) => broker?.is_controller || !one.needsController);
+}
+
 /** @param {KeyboardEvent} event */
 function onKey(event) {
   const { key, target } = event;
@@ -253,7 +265,7 @@ function onKey(event) {
   }
   const brokers = [...document.querySelectorAll("#map .broker")];
   const step = { ArrowDown: 1, ArrowRight: 1, ArrowUp: -1, ArrowLeft: -1 }[key];
-  const chosen = VIEWS[key === "0" && shown?.state.broker.is_controller ? 9 : Number.parseInt(key) - 1];
+  const chosen = viewsOf(shown?.state.broker)[VIEW_KEYS.indexOf(key)];
   if (brokers.includes(target) && step) {
     /** @type {SVGElement} */ (brokers.at((brokers.indexOf(target) + step) % brokers.length)).focus();
   } else if (brokers.includes(target) && key === "Enter") {

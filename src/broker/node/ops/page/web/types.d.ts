@@ -19,6 +19,7 @@ interface Broker {
   backup_age_s: number | null;
   cell: { role: string; active: string | null; answers: boolean; takeovers: number; problem: string | null } | null;
   bundle_version: number;
+  bundle_revision: string;
   bundle_ends: number;
   certificate_ends: number;
   brokers: number;

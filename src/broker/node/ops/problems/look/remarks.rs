@@ -68,6 +68,7 @@ fn of_broker(view: &View<'_>) -> Vec<Remark> {
     let enrolment = context.controller.enrolment.warnings_by_work().into_iter().map(|(work, text)| match work {
         enrolment::REKEY_PHASE => (Reason::Rekey, text),
         enrolment::ROOT_KEY => (Reason::RootKey, text),
+        enrolment::CLOSED_PORTS => (Reason::PortClosed, text),
         _ => (Reason::Enrolment, text),
     });
     let of_proxies = proxies::of_broker(&context.config().state_dir).into_iter().flat_map(of_proxy);
