@@ -13,7 +13,7 @@ use clap::builder::styling::{AnsiColor, Styles};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::data::{archive, forward, kv, object, reply, request, seal, stream};
-use crate::commands::first_hour::{demo, init, join, publish, start, status, stop, subscribe, token};
+use crate::commands::first_hour::{demo, dev, init, join, publish, start, status, stop, subscribe, token};
 use crate::commands::identity::{clients, context, enrol, renew, tenant, usage_report, whoami};
 use crate::commands::migration::{migrate, proxy};
 #[cfg(feature = "bench")]
@@ -21,6 +21,7 @@ use crate::commands::on_call::bench;
 use crate::commands::on_call::{disconnect, edges, page, routes, sessions, top, trace};
 use crate::commands::operators::{backup, check, fabric, pki, reload, revoke, run};
 use crate::commands::shell::completions;
+use crate::shared::connection::used_context;
 use crate::shared::machine::report;
 use crate::shared::streams::home;
 use crate::shared::terminal::{failure, first_process, output};
@@ -30,6 +31,7 @@ mod effects;
 mod help;
 pub mod limits;
 mod shared;
+mod tips;
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
@@ -40,6 +42,7 @@ const STYLES: Styles = Styles::styled()
 const EXAMPLES: &str = "\
 Try it:
   glocal demo                              run a small fabric, and watch it refuse attacks
+  glocal dev                               run a throwaway fabric for your own NATS or MQTT program
   glocal init                              create a fabric, and run its first broker
   glocal sub 'orders.>'                    in a second terminal
   glocal pub orders.new 'hello'            in a third
@@ -102,6 +105,7 @@ enum Command {
     #[command(visible_alias = "subscribe")]
     Sub(subscribe::Args),
     /// Sends a request and prints the replies.
+    #[command(visible_alias = "req")]
     Request(request::Args),
     /// Replies to requests.
     Reply(reply::Args),
@@ -110,10 +114,12 @@ enum Command {
     /// Decrypts a sealed file, and verifies its sender.
     Open(seal::OpenArgs),
     /// Stores messages and runs work queues.
+    #[command(visible_alias = "str")]
     Stream(stream::Args),
     /// Stores, reads and watches values in key-value buckets.
     Kv(kv::Args),
     /// Stores and reads files of any size.
+    #[command(visible_alias = "obj")]
     Object(object::Args),
     /// Sends the messages of a stream to another organisation, or into PostgreSQL.
     Forward(forward::Args),
@@ -133,9 +139,12 @@ enum Command {
     /// Shows the identity that the broker derives from this certificate.
     Whoami(whoami::Args),
     /// Saves connection settings under a name.
+    #[command(visible_alias = "ctx")]
     Context(context::Args),
     /// Starts a fabric on this machine and demonstrates it.
     Demo(demo::Args),
+    /// Runs a throwaway fabric for development and tests, with ports that need no login.
+    Dev(dev::Args),
     /// Shows the status of a running broker.
     #[command(after_help = status::EXAMPLES)]
     Status(status::StatusArgs),
@@ -153,7 +162,8 @@ enum Command {
     Disconnect(disconnect::Args),
     /// Shows the path that a message would take and where it stops, without sending it.
     Trace(trace::Args),
-    /// Prints the address of a running broker's dashboard, with a one-time key.
+    /// Prints the address of a broker's dashboard, with a one-time key.
+    #[command(visible_alias = "dashboard")]
     Page(page::Args),
     /// Reloads the configuration and the bundle of a running broker.
     Reload(reload::Args),
@@ -181,6 +191,7 @@ pub fn main(version: &'static str) -> ExitCode {
     let cli = match command(version).try_get_matches().and_then(parse) {
         Ok(cli) => cli,
         Err(error) => {
+            let error = tips::add(error, &command(version), &Vec::from_iter(std::env::args_os().skip(1)));
             // clap returns help and version as errors, but they are successes.
             let code = if error.use_stderr() { 2 } else { 0 };
             let priority = glocal_node::ops::telemetry::journal::prefix(tracing::Level::ERROR);
@@ -203,7 +214,11 @@ pub fn main(version: &'static str) -> ExitCode {
     }
     match dispatch(cli.command) {
         Ok(code) => code,
-        Err(error) => failure::report(&error),
+        Err(error) => {
+            let code = failure::report(&error);
+            used_context::explain(&error);
+            code
+        }
     }
 }
 
@@ -247,6 +262,7 @@ fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Whoami(args) => whoami::run(&args),
         Command::Context(args) => context::run(args),
         Command::Demo(args) => demo::run(args),
+        Command::Dev(args) => dev::run(&args),
         Command::Status(args) => status::run_status(args),
         Command::Edges(args) => edges::run(args),
         Command::Routes(args) => routes::run(args),

@@ -152,7 +152,7 @@ COMMANDS_SINCE_QUARANTINES = [
 
 # Only some runs have these names: they need a drop, a cut, a warning, or time to measure a growth. So no list of a release has them.
 INCIDENTAL = re.compile(
-    r"json status .*(\.(drops|cut_off|drained_sites|duplicates|left_streams|problems)\[\]|_lasts_s|growth_bytes_per_hour)"
+    r"json status .*(\.(drops|cut_off|duplicates|left_streams|problems)\[\]|\.drained_sites|_lasts_s|growth_bytes_per_hour)"
     r"|json fabric rekey \$\.(absent|confirmed|pending|warnings)\[\]"
     r"|label glocal_dropped_total "
     r"|\w+ glocal_site_(growth|\w+_lasts)_"

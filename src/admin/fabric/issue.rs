@@ -9,7 +9,7 @@ use crate::inspect::date;
 use crate::key_files::{open_ca, read_roots, revoked_before, start_of_validity};
 use crate::pki::LeafRequest;
 use crate::{bundle, pki};
-use glocal_core::Label;
+use glocal_core::name::Label;
 use glocal_core::deny::Deny;
 use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 use rustls_pki_types::CertificateDer;
