@@ -8,7 +8,7 @@ use clap::ArgMatches;
 use crate::shared::terminal::output::OnClosedPipe;
 
 /// Commands that continue after the pipe is closed, because their output only describes their work.
-const GO_ON: &[&str] = &[
+const CONTINUING_COMMANDS: &[&str] = &[
     "backup",
     "context add",
     "context remove",
@@ -68,7 +68,7 @@ const GO_ON: &[&str] = &[
     "token delete",
 ];
 /// Commands that fail if the pipe is closed, because they print the only copy of a secret.
-const FAIL: &[&str] = &["fabric add broker", "proxy add-login", "token create"];
+const FAILING_COMMANDS: &[&str] = &["fabric add broker", "proxy add-login", "token create"];
 
 /// Returns the behaviour of the command that these arguments name.
 pub(super) fn on_closed_pipe(matches: &ArgMatches) -> OnClosedPipe {
@@ -79,9 +79,9 @@ pub(super) fn on_closed_pipe(matches: &ArgMatches) -> OnClosedPipe {
 
 fn of_words(words: &[&str]) -> OnClosedPipe {
     let is_among = |list: &[&str]| list.iter().any(|name| words.starts_with(&Vec::from_iter(name.split(' '))));
-    if is_among(FAIL) {
+    if is_among(FAILING_COMMANDS) {
         OnClosedPipe::Fail
-    } else if is_among(GO_ON) {
+    } else if is_among(CONTINUING_COMMANDS) {
         OnClosedPipe::GoOn
     } else {
         OnClosedPipe::End
@@ -105,7 +105,7 @@ mod tests {
             let takes_messages = ["stream pull", "request"].contains(name);
             assert_eq!(of_words(&Vec::from_iter(name.split(' '))) == OnClosedPipe::End, takes_messages, "{name}");
         }
-        for name in GO_ON.iter().chain(FAIL) {
+        for name in CONTINUING_COMMANDS.iter().chain(FAILING_COMMANDS) {
             assert!(listed.iter().any(|row| row.starts_with(name)), "the manual lacks {name}");
         }
     }

@@ -210,7 +210,7 @@ pub fn main(version: &'static str) -> ExitCode {
     // A broker configures its own log, and handles its own signals.
     if !matches!(cli.command, Command::Run(_)) {
         log_to_stderr(cli.verbose);
-        first_process::end_on_signals();
+        first_process::exit_on_signals();
     }
     match dispatch(cli.command) {
         Ok(code) => code,

@@ -15,7 +15,7 @@ use crate::state::{Inner, Session};
 use crate::transport::Dialled;
 
 /// Capacity of an attached client's event channel. It is minimal because a broker runs many attached clients.
-const KEPT_EVENTS: usize = 1;
+const EVENT_CAPACITY: usize = 1;
 
 impl Client {
     /// Opens a session over `stream`, without TLS and without reconnects. The other end determines the client's
@@ -42,7 +42,7 @@ impl Client {
         let (welcome, received) = exchange_hello(&options, &address, &mut link, failed).await?;
 
         let session = Session::new(address, welcome);
-        let inner = Arc::new(Inner::with_events(options, session.clone(), KEPT_EVENTS));
+        let inner = Arc::new(Inner::with_events(options, session.clone(), EVENT_CAPACITY));
         inner.go_online(&session);
         let client = Self::of(Arc::clone(&inner));
         Ok((client, serve_attached(inner, Established { link, session, received })))

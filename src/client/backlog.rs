@@ -124,7 +124,7 @@ impl Backlog {
     }
 
     /// Waits until a message is removed or the buffer is closed.
-    pub(crate) async fn space(&self) {
+    pub(crate) async fn wait_for_space(&self) {
         self.space.notified().await;
     }
 
@@ -154,7 +154,7 @@ impl Backlog {
     }
 
     /// Closes the buffer, so that it accepts no more messages. Only the first reason is kept.
-    pub(crate) fn end(&self, end: End) {
+    pub(crate) fn close(&self, end: End) {
         lock(&self.items).end.get_or_insert(end);
         // Both sides may be waiting: the consumer for a message, the reader for space.
         self.filled.notify_one();
@@ -162,7 +162,7 @@ impl Backlog {
     }
 
     /// Returns the reason if the buffer is closed.
-    pub(crate) fn ended(&self) -> Option<End> {
+    pub(crate) fn close_reason(&self) -> Option<End> {
         lock(&self.items).end.clone()
     }
 
@@ -196,7 +196,7 @@ mod tests {
     }
 
     async fn names(queue: &Backlog) -> Vec<String> {
-        queue.end(End::Closed);
+        queue.close(End::Closed);
         let mut names = Vec::new();
         while let Ok(delivery) = queue.next().await {
             names.push(delivery.subject().to_owned());
@@ -241,8 +241,8 @@ mod tests {
     #[tokio::test]
     async fn the_first_end_stays() {
         let queue = queue(Overflow::Wait);
-        queue.end(End::NoResponders);
-        queue.end(End::Closed);
+        queue.close(End::NoResponders);
+        queue.close(End::Closed);
         assert_eq!(queue.next().await.err(), Some(End::NoResponders));
     }
 }

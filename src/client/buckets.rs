@@ -63,7 +63,7 @@ impl Streams {
         config: &BucketConfig,
     ) -> Result<BucketInfo, BucketError> {
         let bucket = Bucket::new(self, kind, name)?;
-        let settings = config.over(kind, kind.default_settings(name))?;
+        let settings = config.apply_to(kind, kind.default_settings(name))?;
         bucket.describe(&bucket.api("STREAM.CREATE", settings).await?)
     }
 
@@ -82,7 +82,7 @@ impl Streams {
         let stream = bucket.api("STREAM.INFO", Value::Null).await?;
         // A stream that only has the bucket's name must not be changed.
         bucket.describe(&stream)?;
-        let settings = config.over(kind, stream.get("config").cloned().unwrap_or_default())?;
+        let settings = config.apply_to(kind, stream.get("config").cloned().unwrap_or_default())?;
         bucket.describe(&bucket.api("STREAM.UPDATE", settings).await?)
     }
 
@@ -145,16 +145,16 @@ impl Bucket {
 
     /// Sends a request whose subject ends with the name of the stream.
     async fn api(&self, request: &str, body: Value) -> Result<Value, BucketError> {
-        self.streams.api(&format!("{request}.{}", self.stream), body).await.map_err(|error| self.named(error))
+        self.streams.api(&format!("{request}.{}", self.stream), body).await.map_err(|error| self.bucket_error(error))
     }
 
     /// Sends an idempotent request, and retries it during an outage until the retry budget is spent.
-    async fn api_patiently(&self, request: &str, body: Value) -> Result<Value, BucketError> {
+    async fn api_with_retries(&self, request: &str, body: Value) -> Result<Value, BucketError> {
         let mut budget = RetryBudget::of(&self.streams);
         loop {
             match self.api(request, body.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(error) => budget.outlast(error).await?,
+                Err(error) => budget.pause_before_retry(error).await?,
             }
         }
     }
@@ -164,7 +164,7 @@ impl Bucket {
         match self.streams.message(&self.stream, which).await {
             Ok(message) => Ok(Some(message)),
             Err(error) if error.kind() == Some(ErrorKind::NoMessage) => Ok(None),
-            Err(error) => Err(self.named(error)),
+            Err(error) => Err(self.bucket_error(error)),
         }
     }
 
@@ -173,7 +173,7 @@ impl Bucket {
         match self.streams.locate(&self.stream, which).await {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.kind() == Some(ErrorKind::NoMessage) => Ok(None),
-            Err(error) => Err(self.named(error)),
+            Err(error) => Err(self.bucket_error(error)),
         }
     }
 
@@ -183,7 +183,7 @@ impl Bucket {
     }
 
     /// Converts an error about the stream into one that names the bucket.
-    fn named(&self, error: StreamError) -> BucketError {
+    fn bucket_error(&self, error: StreamError) -> BucketError {
         let is_unreachable = matches!(error, StreamError::Request(RequestError::NoResponders(_)));
         match error.kind() {
             Some(ErrorKind::StreamNotFound) => BucketError::NoBucket(self.title()),

@@ -104,7 +104,7 @@ impl Client {
     /// [`FlushError`]. A refusal is not an error here; see [`Client::events`] and [`Client::statistics`].
     pub async fn flush(&self) -> Result<(), FlushError> {
         let inner = self.inner();
-        let token = inner.number();
+        let token = inner.allocate_number();
         let ping = Control::from(Ping { token });
         let (waiter, pong) = oneshot::channel();
         let mut waiter = Some(waiter);
@@ -147,7 +147,7 @@ impl Client {
     /// # Errors
     /// [`FlushError::Timeout`].
     pub async fn acknowledged(&self, patience: Duration) -> Result<(), FlushError> {
-        self.await_answers(Deadline::fixed(patience)).await
+        self.await_acknowledgements(Deadline::fixed(patience)).await
     }
 
     /// Waits as [`Self::acknowledged`] does, but `patience` limits only the time without progress.
@@ -155,10 +155,10 @@ impl Client {
     /// # Errors
     /// [`FlushError::Timeout`].
     pub async fn acknowledged_patiently(&self, patience: Duration) -> Result<(), FlushError> {
-        self.await_answers(Deadline::sliding(patience)).await
+        self.await_acknowledgements(Deadline::sliding(patience)).await
     }
 
-    async fn await_answers(&self, mut deadline: Deadline) -> Result<(), FlushError> {
+    async fn await_acknowledgements(&self, mut deadline: Deadline) -> Result<(), FlushError> {
         // Each unacknowledged publish holds a permit, so all permits are free only when the broker has responded to
         // all.
         let all = self.inner().options.in_flight_max.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
@@ -187,7 +187,7 @@ impl Client {
         // The pong follows all deliveries that the broker sent before it cancelled the subscriptions.
         let mut result = self.flush().await;
         if result.is_ok() {
-            result = self.await_answers(Deadline::of_option(inner.options.timeouts.answer)).await;
+            result = self.await_acknowledgements(Deadline::from_configured(inner.options.timeouts.answer)).await;
         }
         self.close().await;
         result

@@ -22,8 +22,8 @@ use crate::establish::{self, Established, establish};
 use crate::limits::CLIENT_DELIVER_WAIT_MS;
 use crate::message::Delivery;
 use crate::outbox::WriterStep;
-use crate::progress::POLL;
-use crate::state::{Entry, Event, Inner, UNLIMITED, count};
+use crate::progress::POLL_INTERVAL;
+use crate::state::{Entry, Event, Inner, UNLIMITED, increment};
 use crate::sync::lock;
 use crate::transport::{Reader, Writer};
 
@@ -36,9 +36,9 @@ const REASON_WAIT: Duration = Duration::from_secs(1);
 /// Step by which the read buffer grows while it is small, in bytes. Each read has at least a quarter of this free.
 const READ_BYTES: usize = 64 * 1024;
 /// Capacity that an empty write buffer may keep, in bytes.
-const KEPT_BYTES: usize = 4 * glocal_core::limits::CLIENT_OUTBOX_BYTES_MAX;
+const RETAINED_BYTES_MAX: usize = 4 * glocal_core::limits::CLIENT_OUTBOX_BYTES_MAX;
 /// Capacity that each empty buffer of a client inside a broker may keep, in bytes.
-const ATTACHED_KEPT_BYTES: usize = READ_BYTES / 2;
+const ATTACHED_RETAINED_BYTES_MAX: usize = READ_BYTES / 2;
 
 /// Serves one client until it is closed. `established` is its first connection.
 pub(crate) async fn supervise(inner: Arc<Inner>, mut established: Established) {
@@ -55,7 +55,7 @@ pub(crate) async fn supervise(inner: Arc<Inner>, mut established: Established) {
             None => break,
         };
         inner.go_online(&established.session);
-        count(&inner.counters.reconnects);
+        increment(&inner.counters.reconnects);
         inner.emit(Event::Connected { node: established.session.node.clone() });
     }
     inner.finish();
@@ -70,7 +70,7 @@ async fn redial(inner: &Inner) -> Option<Established> {
     let mut failures = 0u32;
     let mut reported = None;
     while policy.attempts_max.is_none_or(|max| failures < max) {
-        let pause = establish::pause(failures, policy.pause_min, policy.pause_max, establish::random());
+        let pause = establish::redial_pause(failures, policy.pause_min, policy.pause_max, establish::random());
         let attempt = async {
             tokio::time::sleep(pause).await;
             establish(&inner.options).await
@@ -113,7 +113,7 @@ fn report_refusal(inner: &Inner, error: &ConnectError, reported: &mut Option<Str
 async fn serve(inner: &Arc<Inner>, established: Established) -> String {
     let Established { link, session, received } = established;
     let activity = AtomicU64::new(0);
-    let mut writer = tokio::spawn(write_all(Arc::clone(inner), link.writer, KEPT_BYTES));
+    let mut writer = tokio::spawn(write_all(Arc::clone(inner), link.writer, RETAINED_BYTES_MAX));
     let limits = FrameLimits::open(session.max_payload);
     let reading = read_all(inner, link.reader, received, limits, &activity, usize::MAX);
     tokio::pin!(reading);
@@ -173,13 +173,13 @@ pub(crate) async fn serve_attached(inner: Arc<Inner>, established: Established) 
     };
     let writing = async {
         // After a failed write, the reader finds the end of the stream.
-        let _ = tokio::join!(closing, write_all(Arc::clone(&inner), link.writer, ATTACHED_KEPT_BYTES));
+        let _ = tokio::join!(closing, write_all(Arc::clone(&inner), link.writer, ATTACHED_RETAINED_BYTES_MAX));
         std::future::pending::<()>().await;
     };
     tokio::select! {
         biased;
         () = writing => {}
-        _ = read_all(&inner, link.reader, received, limits, &activity, ATTACHED_KEPT_BYTES) => {}
+        _ = read_all(&inner, link.reader, received, limits, &activity, ATTACHED_RETAINED_BYTES_MAX) => {}
     }
 }
 
@@ -226,7 +226,7 @@ async fn read_all(
         };
         if buffer.is_empty() || buffer.len() < received_bytes {
             incomplete_since = None;
-        } else if incomplete_since.get_or_insert_with(Instant::now).elapsed() >= POLL {
+        } else if incomplete_since.get_or_insert_with(Instant::now).elapsed() >= POLL_INTERVAL {
             // A large frame is arriving over a slow connection, and all responses wait behind it.
             lock(&inner.state).progress.note_transit();
         }
@@ -280,10 +280,10 @@ fn violation(what: impl fmt::Display) -> String {
 /// Processes a control frame. An error is the reason for closing the connection.
 fn on_control(inner: &Inner, frame: Control) -> Result<(), String> {
     match frame {
-        Control::Subscribed(body) => inner.subscribed(body.sid),
-        Control::Denied(body) => inner.denied(body),
+        Control::Subscribed(body) => inner.on_subscribed(body.sid),
+        Control::Denied(body) => inner.on_denied(body),
         Control::Ack(body) => inner.resolve(body.seq, Ok(body.targets)),
-        Control::NoResponders(body) => inner.no_responders(&body),
+        Control::NoResponders(body) => inner.on_no_responders(&body),
         Control::Unreached(body) => inner.on_unreached(body),
         Control::Ping(Ping { token }) => {
             let pong = Control::from(Pong { token });
@@ -311,7 +311,7 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
     let (DataKind::Deliver, Some(subs), Some(delivery)) = (frame.kind, subs, Delivery::from_frame(frame)) else {
         return Err(violation("not a delivery"));
     };
-    count(&inner.counters.delivered);
+    increment(&inner.counters.delivered);
     for sid in subs.iter() {
         // A delivery can arrive after its subscription was removed.
         let Some(entry) = lock(&inner.state).entries.get(&sid).cloned() else { continue };
@@ -321,10 +321,10 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
         }
         // Replies never block the reader, and a reply to a finished request is discarded.
         let may_wait = false;
-        if let Some(queue) = inner.request_of(frame.name)
+        if let Some(queue) = inner.reply_queue(frame.name)
             && let Offer::Dropped { .. } = queue.offer(delivery.clone(), may_wait)
         {
-            count(&inner.counters.dropped);
+            increment(&inner.counters.dropped);
         }
     }
     Ok(())
@@ -332,7 +332,7 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
 
 /// Queues a delivery for a subscription, and ends the subscription at its message limit.
 async fn deliver(inner: &Inner, entry: &Entry, delivery: Delivery) {
-    count(&entry.received);
+    increment(&entry.received);
     // The client enforces the subscription's message limit too, because deliveries may be in flight before the broker
     // receives the limit.
     let remaining = entry.remaining.load(Ordering::Relaxed);
@@ -348,19 +348,19 @@ async fn deliver(inner: &Inner, entry: &Entry, delivery: Delivery) {
         // While the reader waits, no other subscription gets a message. The wait therefore has a limit.
         let deadline = Instant::now() + Duration::from_millis(CLIENT_DELIVER_WAIT_MS);
         while let Offer::Full(waiting) = offer {
-            may_wait = timeout_at(deadline, entry.queue.space()).await.is_ok();
+            may_wait = timeout_at(deadline, entry.queue.wait_for_space()).await.is_ok();
             offer = entry.queue.offer(waiting, may_wait);
         }
     }
     if let Offer::Dropped { first } = offer {
-        count(&inner.counters.dropped);
+        increment(&inner.counters.dropped);
         if first {
             inner.emit(Event::SlowConsumer { filter: entry.filter.clone(), dropped: entry.queue.dropped() });
         }
     }
     if remaining == 1 {
         lock(&inner.state).entries.remove(&entry.sid);
-        entry.queue.end(End::Closed);
+        entry.queue.close(End::Closed);
     }
 }
 

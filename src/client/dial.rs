@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout_at};
 pub use self::error::DialError;
 pub use self::foreign::Foreign;
 pub use self::proxy::{Proxy, ProxyError};
-use crate::lookup::by_system;
+use crate::lookup::resolve;
 use crate::race::race_targets;
 
 /// Opens a connection, with a timeout of 10 s. The connection is direct if there is no proxy, or if the host is one of
@@ -44,28 +44,28 @@ pub(crate) async fn connect_until(
 ) -> Result<TcpStream, DialError> {
     let proxy = match proxy {
         Some(proxy) if proxy.serves(host, port) => proxy,
-        _ => return direct(host, port, deadline).await,
+        _ => return connect_directly(host, port, deadline).await,
     };
     let target = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let head = request::head(proxy, host, &target)?;
+    let head = request::build(proxy, host, &target)?;
     // Do not resend a password that the proxy has recently refused, because that could lock the account.
     if let Some(password) = &head.password
         && let Some(status) = proxy.last_refusal.status_for(password)
     {
         return Err(DialError::PasswordRefused { proxy: proxy.to_string(), status });
     }
-    let opened = direct(proxy.address().host(), proxy.address().port(), deadline).await;
-    let mut stream = opened.map_err(|error| error.of_proxy(proxy))?;
+    let opened = connect_directly(proxy.address().host(), proxy.address().port(), deadline).await;
+    let mut stream = opened.map_err(|error| error.into_proxy_unreachable(proxy))?;
     let exchanged = timeout_at(deadline, request::exchange(&mut stream, &head, proxy, &target)).await;
     let verdict = exchanged.map_err(|_| DialError::ProxySilent { proxy: proxy.to_string(), target })?;
     if let (Err(DialError::PasswordRefused { status, .. }), Some(password)) = (&verdict, head.password) {
-        proxy.last_refusal.note(password, *status);
+        proxy.last_refusal.record(password, *status);
     }
     verdict.map(|()| stream)
 }
 
-async fn direct(host: &str, port: u16, deadline: Instant) -> Result<TcpStream, DialError> {
-    let found = timeout_at(deadline, by_system(host, port)).await;
+async fn connect_directly(host: &str, port: u16, deadline: Instant) -> Result<TcpStream, DialError> {
+    let found = timeout_at(deadline, resolve(host, port)).await;
     let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let targets = found.map_err(|cause| DialError::Resolve { host: host.to_owned(), cause })?;
 

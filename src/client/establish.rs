@@ -37,7 +37,8 @@ pub(crate) async fn establish(options: &ConnectOptions) -> Result<Established, C
         return Err(ConnectError::ClientName(CLIENT_NAME_BYTES_MAX));
     }
     let addresses: Vec<_> = options.addresses.iter().collect();
-    race_addresses(options, &addresses, |address, route, deadline| attempt_at(options, address, route, deadline)).await
+    race_addresses(options, &addresses, |address, route, deadline| attempt_route(options, address, route, deadline))
+        .await
 }
 
 /// Tries every address once, beginning with a random one. An unresponsive address delays the next one only briefly.
@@ -56,14 +57,14 @@ pub(crate) async fn race_addresses<'a, T, F: Future<Output = Result<T, ConnectEr
     let start = usize::try_from(random() >> 32).unwrap_or(0) % count;
     let mut attempts = Vec::new();
     for address in addresses.iter().cycle().skip(start).take(count) {
-        attempts.push(attempt(options.timeouts.connect, address, dial));
+        attempts.push(attempt_address(options.timeouts.connect, address, dial));
     }
     let raced = race(attempts).await;
     raced.map_err(|mut errors| if errors.len() == 1 { errors.remove(0) } else { ConnectError::Exhausted(errors) })
 }
 
 /// Resolves one broker's address, and races its IP addresses. The lookup and the attempts share one timeout.
-async fn attempt<'a, T, F: Future<Output = Result<T, ConnectError>>>(
+async fn attempt_address<'a, T, F: Future<Output = Result<T, ConnectError>>>(
     timeout: Duration,
     address: &'a Address,
     dial: impl Fn(&'a Address, Route, Instant) -> F,
@@ -78,7 +79,7 @@ async fn attempt<'a, T, F: Future<Output = Result<T, ConnectError>>>(
 }
 
 /// Opens a session over one route to a broker.
-async fn attempt_at(
+async fn attempt_route(
     options: &ConnectOptions,
     address: &Address,
     route: Route,
@@ -130,7 +131,7 @@ pub(crate) async fn exchange_hello(
     .await;
     let mut received = BytesMut::with_capacity(CONTROL_BYTES_MAX_BEFORE_HELLO);
     loop {
-        if let Some(frame) = first_control(&mut received).map_err(&protocol)? {
+        if let Some(frame) = take_control_frame(&mut received).map_err(&protocol)? {
             return match frame {
                 Control::Welcome(welcome) if welcome.version == PROTOCOL_VERSION => Ok((welcome, received)),
                 Control::Welcome(welcome) => Err(protocol(format!("version {} was not offered", welcome.version))),
@@ -155,7 +156,7 @@ fn refused(address: &Address, code: String, text: String) -> ConnectError {
 }
 
 /// Removes the first complete control frame from `received`. Skips unknown frames that may be skipped.
-fn first_control(received: &mut BytesMut) -> Result<Option<Control>, String> {
+fn take_control_frame(received: &mut BytesMut) -> Result<Option<Control>, String> {
     loop {
         let (frame, bytes) = match next_frame(received, &FrameLimits::BEFORE_HELLO) {
             Ok(Next::Control { kind, body, frame_bytes }) => {
@@ -179,7 +180,7 @@ pub(crate) fn random() -> u64 {
 }
 
 /// Returns the pause before the next dial. It doubles from `min` to `max` and is shortened by up to half at random.
-pub(crate) fn pause(failures: u32, min: Duration, max: Duration, random: u64) -> Duration {
+pub(crate) fn redial_pause(failures: u32, min: Duration, max: Duration, random: u64) -> Duration {
     let full = Backoff { first: min, longest: max }.nth(failures);
     // Add jitter, so that the clients of a failed broker do not all reconnect at the same moment.
     let permille = u32::try_from(random % (JITTER_PERMILLE_MAX + 1)).unwrap_or(0);
@@ -194,12 +195,12 @@ mod tests {
     fn pauses_double_up_to_the_longest_and_are_jittered_by_half() {
         let min = Duration::from_millis(100);
         let max = Duration::from_secs(5);
-        assert_eq!(pause(0, min, max, 0), min);
-        assert_eq!(pause(3, min, max, 0), min * 8);
+        assert_eq!(redial_pause(0, min, max, 0), min);
+        assert_eq!(redial_pause(3, min, max, 0), min * 8);
         for failures in [6, 31, u32::MAX] {
-            assert_eq!(pause(failures, min, max, 0), max);
+            assert_eq!(redial_pause(failures, min, max, 0), max);
         }
-        assert_eq!(pause(0, min, max, 500), min / 2);
+        assert_eq!(redial_pause(0, min, max, 500), min / 2);
     }
 
     #[test]
@@ -208,10 +209,10 @@ mod tests {
         let min = Duration::from_millis(100);
         let max = Duration::from_secs(5);
         for failures in [0, 2, 6, 40] {
-            let full = pause(failures, min, max, 0);
+            let full = redial_pause(failures, min, max, 0);
             let mut histogram = [0u32; 20];
             for _ in 0..10_000 {
-                let pause = pause(failures, min, max, random());
+                let pause = redial_pause(failures, min, max, random());
                 assert!(pause >= full / 2 && pause <= full, "{pause:?} of {full:?}");
                 let share = (pause - full / 2).as_secs_f64() / (full / 2).as_secs_f64();
                 let bucket = (0..20).rev().find(|bucket| share >= f64::from(*bucket) / 20.0).unwrap_or(0);

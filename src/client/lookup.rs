@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 /// Resolves a host with the system's resolver. The lookup runs on a dedicated thread instead of the runtime's blocking
 /// pool, because a runtime waits for its blocking threads at shutdown.
-pub(crate) async fn by_system(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }

@@ -19,7 +19,7 @@ impl Client {
     /// cause. Each outage report is returned only once.
     #[must_use]
     pub fn take_cut_of_last_request(&self) -> Option<Unreached> {
-        lock(&self.inner().state).cut_of_last_request.take()
+        lock(&self.inner().state).outage_of_last_request.take()
     }
 }
 
@@ -40,14 +40,14 @@ impl Inner {
             let has_missed_home = request.is_for_home && unreached.stream && !unreached.sent;
             request.unreached = Some(unreached);
             if has_missed_home {
-                state.end_unanswered(number);
+                state.fail_without_responders(number);
             }
         } else if let Some(pending) = state.pending.get_mut(&number)
             && !pending.is_request
         {
             // One publish can get several notices. They are combined until its acknowledgement arrives.
             pending.unreached = Some(match pending.unreached.take() {
-                Some(earlier) => Box::new(earlier.and(unreached)),
+                Some(earlier) => Box::new(earlier.merge(unreached)),
                 None => Box::new(unreached),
             });
         }
@@ -78,10 +78,10 @@ impl Inner {
 
 impl crate::state::State {
     /// Fails a request that has no responders.
-    pub(crate) fn end_unanswered(&mut self, number: u64) {
+    pub(crate) fn fail_without_responders(&mut self, number: u64) {
         if let Some(request) = self.requests.remove(&number) {
-            self.cut_of_last_request = request.unreached;
-            request.queue.end(End::NoResponders);
+            self.outage_of_last_request = request.unreached;
+            request.queue.close(End::NoResponders);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use glocal_core::headers::Headers;
 use glocal_core::home::PATH_HEADER;
 use glocal_core::name::SiteName;
-use glocal_core::origin::{Stamp, split_place};
+use glocal_core::origin::{Stamp, split_stream_at_store};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -43,18 +43,18 @@ impl Origin {
     pub fn of(headers: &Headers, own: &Self) -> Self {
         let store = own.site.as_deref().unwrap_or(SiteName::HOME);
         let own = Stamp { ns: own.time_ns, seq: own.seq, stream: &own.stream, store, subject: &own.subject };
-        Self::among(|| headers.iter(), own)
+        Self::from_header_pairs(|| headers.iter(), own)
     }
 
     /// Like [`Self::of`], for headers as pairs of name and value. `headers` may be called twice.
-    pub(crate) fn among<'a, I>(headers: impl Fn() -> I, own: Stamp<'a>) -> Self
+    pub(crate) fn from_header_pairs<'a, I>(headers: impl Fn() -> I, own: Stamp<'a>) -> Self
     where
         I: Iterator<Item = (&'a str, &'a str)>,
     {
-        let stamp = Stamp::among(headers()).unwrap_or_else(|| {
+        let stamp = Stamp::from_headers(headers()).unwrap_or_else(|| {
             // A message that release 0.8.0 has replicated has no stamp. Its path header names the first store.
             let path = headers().find(|(name, _)| *name == PATH_HEADER);
-            let first = path.and_then(|(_, path)| split_place(path.split(", ").next()?));
+            let first = path.and_then(|(_, path)| split_stream_at_store(path.split(", ").next()?));
             Stamp { store: first.map_or(own.store, |(_, store)| store), ..own }
         });
         Self::new(stamp.stream, stamp.subject, stamp.seq, stamp.ns, Some(stamp.store))

@@ -18,7 +18,7 @@ use crate::state::Inner;
 use crate::sync::lock;
 
 /// Interval at which a wait checks for progress. It is also the minimum interval between pings, across all waits.
-pub(crate) const POLL: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Deadline of a wait. It is either fixed, or *sliding*: extended by each sign of progress.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct Deadline {
     extension: Option<Duration>,
     /// Time at which the wait began or last saw a response. Transit reports alone extend the deadline only for a
     /// limited time after this.
-    answered_at: Instant,
+    responded_at: Instant,
     /// True if responses to earlier operations count as progress.
     counts_responses: bool,
 }
@@ -47,11 +47,16 @@ impl Deadline {
     }
 
     fn sliding_from(start: Instant, timeout: Duration) -> Self {
-        Self { at: after(start, timeout), extension: Some(timeout), answered_at: start, counts_responses: true }
+        Self {
+            at: saturating_add(start, timeout),
+            extension: Some(timeout),
+            responded_at: start,
+            counts_responses: true,
+        }
     }
 
     /// Returns the deadline for a value of [`crate::Timeouts`]. Only the default slides.
-    pub(crate) fn of_option(timeout: Duration) -> Self {
+    pub(crate) fn from_configured(timeout: Duration) -> Self {
         if timeout == DEFAULT_TIMEOUT { Self::sliding(timeout) } else { Self::fixed(timeout) }
     }
 
@@ -62,13 +67,13 @@ impl Deadline {
 
     /// Postpones the deadline by `idle`, a period in which no response is expected.
     pub(crate) fn delayed(self, idle: Duration) -> Self {
-        Self { at: after(self.at, idle), answered_at: after(self.answered_at, idle), ..self }
+        Self { at: saturating_add(self.at, idle), responded_at: saturating_add(self.responded_at, idle), ..self }
     }
 
     /// Extends the deadline to at least `timeout` from now.
     pub(crate) fn renew(&mut self, timeout: Duration) {
-        self.answered_at = Instant::now();
-        self.at = self.at.max(after(self.answered_at, timeout));
+        self.responded_at = Instant::now();
+        self.at = self.at.max(saturating_add(self.responded_at, timeout));
     }
 
     /// Waits for a future until the deadline.
@@ -85,13 +90,13 @@ impl Deadline {
             if Instant::now() >= self.at {
                 return Err(Expired);
             }
-            ask_for_report(inner);
+            request_transit_report(inner);
         }
     }
 
     fn wakes_at(&self) -> Instant {
         match self.extension {
-            Some(_) => self.at.min(Instant::now().max(self.answered_at) + POLL),
+            Some(_) => self.at.min(Instant::now().max(self.responded_at) + POLL_INTERVAL),
             None => self.at,
         }
     }
@@ -105,14 +110,14 @@ impl Deadline {
             && let Some((number, time)) = progress.response
             && number < first_later
         {
-            self.answered_at = self.answered_at.max(time);
+            self.responded_at = self.responded_at.max(time);
         }
-        let latest = self.answered_at + Duration::from_millis(TRANSIT_WAIT_MS_MAX);
+        let latest = self.responded_at + Duration::from_millis(TRANSIT_WAIT_MS_MAX);
         let moved_at = match progress.in_transit_at {
-            Some(time) => time.clamp(self.answered_at, latest),
-            None => self.answered_at,
+            Some(time) => time.clamp(self.responded_at, latest),
+            None => self.responded_at,
         };
-        self.at = self.at.max(after(moved_at, extension));
+        self.at = self.at.max(saturating_add(moved_at, extension));
     }
 }
 
@@ -126,7 +131,7 @@ impl Client {
 
 /// Waits for a future until `timeout`, a value of [`crate::Timeouts`], expires.
 pub(crate) async fn within<F: Future>(inner: &Inner, timeout: Duration, future: F) -> Result<F::Output, Expired> {
-    Deadline::of_option(timeout).wait(inner, future).await
+    Deadline::from_configured(timeout).wait(inner, future).await
 }
 
 /// Returns when a value of [`crate::Timeouts`] has expired, counted from the first poll.
@@ -136,15 +141,15 @@ pub(crate) async fn expiry(inner: &Inner, timeout: Duration) {
 }
 
 /// Adds a duration of any length without overflow.
-fn after(time: Instant, duration: Duration) -> Instant {
+fn saturating_add(time: Instant, duration: Duration) -> Instant {
     const DECADE: Duration = Duration::from_secs(3_650 * 86_400);
     time + duration.min(DECADE)
 }
 
 /// Sends a ping to request a transit report, unless another wait has just done so.
-fn ask_for_report(inner: &Inner) {
+fn request_transit_report(inner: &Inner) {
     let mut state = lock(&inner.state);
-    let is_due = state.progress.asked_at.is_none_or(|time| time.elapsed() >= POLL);
+    let is_due = state.progress.asked_at.is_none_or(|time| time.elapsed() >= POLL_INTERVAL);
     if !is_due || state.session.features & FEATURE_TRANSIT == 0 {
         return;
     }
@@ -170,7 +175,7 @@ mod tests {
         let start = Instant::now();
         let events = async {
             for _ in 0..seconds {
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 event(&mut lock(&inner.state).progress);
             }
             std::future::pending::<()>().await;
@@ -181,7 +186,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_default_timeout_counts_from_the_last_progress() {
-        let default = || Deadline::of_option(DEFAULT_TIMEOUT);
+        let default = || Deadline::from_configured(DEFAULT_TIMEOUT);
         assert_eq!(waited(default(), 0, Progress::note_transit).await, 10);
         assert_eq!(waited(default(), 100, Progress::note_transit).await, 110);
         assert_eq!(waited(default(), 900, |progress| progress.note_response(0)).await, 910);
@@ -189,14 +194,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn other_traffic_does_not_hide_a_lost_response() {
-        let default = || Deadline::of_option(DEFAULT_TIMEOUT);
+        let default = || Deadline::from_configured(DEFAULT_TIMEOUT);
         assert_eq!(waited(default(), 900, |progress| progress.note_response(5)).await, 10);
         assert_eq!(waited(default(), 900, Progress::note_transit).await, 610);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_chosen_timeout_is_fixed() {
-        assert_eq!(waited(Deadline::of_option(3 * POLL), 100, Progress::note_transit).await, 3);
-        assert_eq!(waited(Deadline::of_option(10 * POLL), 100, Progress::note_transit).await, 10);
+        assert_eq!(waited(Deadline::from_configured(3 * POLL_INTERVAL), 100, Progress::note_transit).await, 3);
+        assert_eq!(waited(Deadline::from_configured(10 * POLL_INTERVAL), 100, Progress::note_transit).await, 10);
     }
 }

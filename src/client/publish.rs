@@ -17,13 +17,13 @@ use crate::error::{FlushError, PublishError};
 use crate::message::{Publish, Published};
 use crate::outbox::PushError;
 use crate::progress::{Deadline, expiry, within};
-use crate::state::{Answer, Inner, Pending, count};
+use crate::state::{Inner, Pending, PublishOutcome, increment};
 use crate::sync::lock;
 use crate::unreached::Unreached;
 use crate::window::PACED_BYTES_MIN;
 
 /// Time without progress after which a publish stops waiting for the window.
-const WINDOW_STALL: Duration = Duration::from_secs(5);
+const WINDOW_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A publish before it is encoded into the send buffer.
 pub(crate) struct Outgoing<'a> {
@@ -38,7 +38,7 @@ pub(crate) struct Outgoing<'a> {
     /// True if the caller gets the outcome from the replies.
     pub(crate) is_request: bool,
     /// Receives the broker's acknowledgement or refusal.
-    pub(crate) waiter: Option<oneshot::Sender<Answer>>,
+    pub(crate) waiter: Option<oneshot::Sender<PublishOutcome>>,
 }
 
 impl Client {
@@ -84,7 +84,7 @@ impl Client {
             if lock(&inner.state).window.admits(bytes, is_bulk) {
                 return;
             }
-            if Deadline::sliding(WINDOW_STALL).wait(inner, freed).await.is_err() {
+            if Deadline::sliding(WINDOW_STALL_TIMEOUT).wait(inner, freed).await.is_err() {
                 lock(&inner.state).window.is_stalled = true;
             }
         }
@@ -110,13 +110,13 @@ impl Client {
         if !publish.ack {
             return send(inner, outgoing).await.map(|()| (Published::Buffered, None));
         }
-        let number = inner.number();
+        let number = inner.allocate_number();
         let is_reliable = outgoing.is_reliable(inner);
         let (waiter, outcome) = oneshot::channel();
         outgoing.number = Some(number);
         outgoing.waiter = Some(waiter);
         // The guard removes the pending entry even if this future is dropped.
-        let _guard = Forget { inner, number, is_reliable };
+        let _guard = PendingGuard { inner, number, is_reliable };
         send(inner, outgoing).await?;
 
         // Outside the reliable classes, only a broker that reports outages acknowledges, and only a publish without a
@@ -139,7 +139,7 @@ impl Client {
     async fn outcome_after_flush(
         &self,
         number: u64,
-        mut outcome: oneshot::Receiver<Answer>,
+        mut outcome: oneshot::Receiver<PublishOutcome>,
     ) -> Result<(Published, Option<Unreached>), PublishError> {
         let inner = self.inner();
         let flushed = self.flush().await;
@@ -159,13 +159,13 @@ impl Client {
 
 /// Guard that removes a pending `live` or `tele` publish when dropped. Publishes in the reliable classes are removed by
 /// their acknowledgements.
-struct Forget<'a> {
+struct PendingGuard<'a> {
     inner: &'a Inner,
     number: u64,
     is_reliable: bool,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         if !self.is_reliable {
             lock(&self.inner.state).pending.remove(&self.number);
@@ -246,7 +246,7 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
     let is_reliable = outgoing.is_reliable(inner);
     let mut permit = None;
     if is_reliable {
-        outgoing.number.get_or_insert_with(|| inner.number());
+        outgoing.number.get_or_insert_with(|| inner.allocate_number());
         // The fast path needs no timer.
         permit = match inner.in_flight.try_acquire() {
             Ok(permit) => Some(permit),
@@ -269,7 +269,7 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
         PushError::Closed => PublishError::Closed,
         PushError::Encode(error) => PublishError::Malformed(error.to_string()),
     })?;
-    count(&inner.counters.published);
+    increment(&inner.counters.published);
     Ok(())
 }
 

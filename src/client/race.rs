@@ -9,7 +9,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use glocal_core::limits::DIAL_HEAD_START_MS;
 use tokio::time::timeout;
 
-use crate::lookup::by_system;
+use crate::lookup::resolve;
 
 /// Returns the first success, or the errors of all attempts in their order. The next attempt begins when one has
 /// failed, or when the last one has had its head start.
@@ -77,7 +77,7 @@ pub async fn dial_host<T, F>(host: &str, port: u16, dial: impl Fn(SocketAddr) ->
 where
     F: Future<Output = io::Result<T>>,
 {
-    let targets = by_system(host, port).await?;
+    let targets = resolve(host, port).await?;
     let dialled = race_targets(targets, dial, |error| error.kind() != io::ErrorKind::InvalidData).await;
     dialled.unwrap_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()))
 }

@@ -80,12 +80,15 @@ impl Client {
         is_for_home: bool,
     ) -> Result<Replies, RequestError> {
         let inner = self.inner();
-        let existing_prefix = lock(&inner.state).mux.clone();
+        let existing_prefix = lock(&inner.state).reply_prefix.clone();
         let prefix = match existing_prefix {
             Some(prefix) => prefix,
-            None => deadline.wait(inner, Box::pin(mux(inner))).await.map_err(|_| RequestError::Timeout)??,
+            None => deadline
+                .wait(inner, Box::pin(subscribe_to_replies(inner)))
+                .await
+                .map_err(|_| RequestError::Timeout)??,
         };
-        let number = inner.number();
+        let number = inner.allocate_number();
         let queue = Arc::new(Backlog::new(Buffering {
             messages_max: replies_max.min(inner.options.buffering.messages_max).max(1),
             overflow: Overflow::DropNewest,
@@ -182,7 +185,7 @@ fn register_request(inner: &Inner, prefix: &Arc<str>, number: u64, request: Open
         return Err(RequestError::TooMany);
     }
     // The connection has changed since the prefix was read, so no subscription would receive the reply.
-    if state.mux.as_ref() != Some(prefix) {
+    if state.reply_prefix.as_ref() != Some(prefix) {
         return Err(RequestError::Disconnected);
     }
     state.requests.insert(number, request);
@@ -190,10 +193,10 @@ fn register_request(inner: &Inner, prefix: &Arc<str>, number: u64, request: Open
 }
 
 /// Subscribes to the replies at the first request of a connection, and returns the prefix of their subjects.
-async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
-    let _one_at_a_time = inner.mux_gate.lock().await;
+async fn subscribe_to_replies(inner: &Inner) -> Result<Arc<str>, RequestError> {
+    let _one_at_a_time = inner.reply_subscription_lock.lock().await;
     // Another request may have subscribed while this one waited.
-    if let Some(prefix) = lock(&inner.state).mux.clone() {
+    if let Some(prefix) = lock(&inner.state).reply_prefix.clone() {
         return Ok(prefix);
     }
     let (epoch, session) = {
@@ -201,7 +204,7 @@ async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
         (state.epoch, Arc::clone(&state.session))
     };
     // Several sessions of one agent may have the same inbox prefix.
-    let prefix: Arc<str> = format!("{}{}.", session.inbox, token()).into();
+    let prefix: Arc<str> = format!("{}{}.", session.inbox, random_token()).into();
     let subscribe = Subscribe { filter: format!("{prefix}*"), queue: None, buffering: None };
     let is_for_replies = true;
     let subscribed = subscribe_entry(inner, subscribe, is_for_replies).await;
@@ -211,12 +214,12 @@ async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
         return Err(RequestError::Disconnected);
     }
     subscribed.map_err(RequestError::Subscribe)?;
-    state.mux = Some(Arc::clone(&prefix));
+    state.reply_prefix = Some(Arc::clone(&prefix));
     Ok(prefix)
 }
 
 /// Returns 64 unpredictable bits as hex digits.
-pub(crate) fn token() -> String {
+pub(crate) fn random_token() -> String {
     let mut bytes = [0u8; 8];
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     if provider.secure_random.fill(&mut bytes).is_err() {

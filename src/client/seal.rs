@@ -91,7 +91,7 @@ pub struct Opened {
     payload: Bytes,
     subject: Subject,
     /// The subject in the form of [`Opened::subject`].
-    shown: String,
+    display_subject: String,
     sender: Agent,
     /// `None` if the sender's key can only sign.
     reply_key: Option<WrappingKey>,
@@ -115,7 +115,7 @@ impl Sealer {
             read_at: AtomicI64::new(now().0),
             signer: tls::signer(&identity)?,
             key: UnwrappingKey::new(&tls::key(&identity.key)?),
-            senders: Senders::under(&options.root)?,
+            senders: Senders::from_root(&options.root)?,
             replays: Mutex::default(),
             refused: AtomicU64::new(0),
             identity,
@@ -167,7 +167,7 @@ impl Sealer {
     /// [`SealError`].
     pub fn seal_reply(&self, request: &Opened, payload: &[u8]) -> Result<Bytes, SealError> {
         let key = request.reply_key.ok_or_else(|| SealError::KeyKind(request.sender.to_string()))?;
-        let (_, envelope) = self.envelope(&request.subject, Some(request.id), payload, &[key], now())?;
+        let (_, envelope) = self.build_envelope(&request.subject, Some(request.id), payload, &[key], now())?;
         Ok(envelope)
     }
 
@@ -177,7 +177,7 @@ impl Sealer {
     /// # Errors
     /// [`OpenError`].
     pub fn open(&self, subject: &str, envelope: &[u8]) -> Result<Opened, OpenError> {
-        self.count(self.open_at(subject, envelope, now()))
+        self.count_refusal(self.open_at(subject, envelope, now()))
     }
 
     /// Opens a stored message or a file, at any age and any number of times. Compare [`Opened::id`] to detect
@@ -189,7 +189,7 @@ impl Sealer {
     /// # Errors
     /// [`OpenError`].
     pub fn open_stored(&self, subject: Option<&str>, envelope: &[u8]) -> Result<Opened, OpenError> {
-        self.count(self.open_message(subject, envelope, agents::Arrival::Stored))
+        self.count_refusal(self.open_message(subject, envelope, agents::Arrival::Stored))
     }
 
     /// Opens a reply. The reply must belong to this request, and must come from one of the request's recipients.
@@ -198,14 +198,14 @@ impl Sealer {
     /// [`OpenError`].
     pub fn open_reply(&self, request: &Sealed, envelope: &[u8]) -> Result<Opened, OpenError> {
         let responder = |contents: &Contents<'_>| {
-            if contents.answers != Some(request.id) {
+            if contents.request_id != Some(request.id) {
                 return Err(OpenError::NotTheReply);
             }
             let key = contents.chain.first().and_then(WrappingKey::of);
             let recipient = request.recipients.iter().find(|recipient| Some(recipient.key) == key);
             recipient.map(|recipient| recipient.agent().clone()).ok_or(OpenError::OtherResponder)
         };
-        self.count(self.unseal(envelope, responder).and_then(|reply| self.once(reply, now())))
+        self.count_refusal(self.unseal(envelope, responder).and_then(|reply| self.reject_replay(reply, now())))
     }
 
     fn seal_at(
@@ -222,12 +222,12 @@ impl Sealer {
         if !(1..=SEALED_RECIPIENTS_MAX).contains(&keys.len()) {
             return Err(SealError::Recipients(keys.len()));
         }
-        let (id, envelope) = self.envelope(&parsed, None, payload, &keys, now)?;
+        let (id, envelope) = self.build_envelope(&parsed, None, payload, &keys, now)?;
         Ok(Sealed { envelope, id, recipients: recipients.to_vec() })
     }
 
     /// Signs and encrypts a payload. Returns the new message id and the envelope. `request_id` is set for a reply.
-    fn envelope(
+    fn build_envelope(
         &self,
         subject: &Subject,
         answers: Option<Id>,
@@ -239,7 +239,7 @@ impl Sealer {
         let contents = Contents {
             time: now,
             id: envelope::new_id()?,
-            answers,
+            request_id: answers,
             tenant: subject.tenant.as_str(),
             subject: &subject.raw,
             chain: chain.certificates.iter().map(|der| CertificateDer::from(der.as_ref())).collect(),
@@ -276,7 +276,7 @@ impl Sealer {
     }
 
     fn open_at(&self, subject: &str, envelope: &[u8], now: UnixTime) -> Result<Opened, OpenError> {
-        self.once(self.open_message(Some(subject), envelope, agents::Arrival::Live)?, now)
+        self.reject_replay(self.open_message(Some(subject), envelope, agents::Arrival::Live)?, now)
     }
 
     fn open_message(
@@ -285,7 +285,7 @@ impl Sealer {
         envelope: &[u8],
         arrival: agents::Arrival,
     ) -> Result<Opened, OpenError> {
-        let opened = self.unseal(envelope, |contents| match contents.answers {
+        let opened = self.unseal(envelope, |contents| match contents.request_id {
             // Refuse a reply here. Otherwise a broker could replay it to the requester as an ordinary message.
             Some(_) => Err(OpenError::Reply),
             None => self.senders.identify(&self.own.tenant, &contents.chain, contents.time, arrival),
@@ -293,7 +293,7 @@ impl Sealer {
         if let Some(subject) = subject
             && Subject::parse(&self.own.tenant, subject).as_ref() != Some(&opened.subject)
         {
-            return Err(OpenError::Subject(opened.shown));
+            return Err(OpenError::Subject(opened.display_subject));
         }
         Ok(opened)
     }
@@ -310,7 +310,7 @@ impl Sealer {
         let subject = Subject::new(contents.tenant, contents.subject).ok_or(OpenError::Damaged)?;
         Ok(Opened {
             payload: decrypted.share(contents.payload),
-            shown: subject.shown_to(&self.own.tenant),
+            display_subject: subject.display_for(&self.own.tenant),
             subject,
             sender,
             reply_key: contents.chain.first().and_then(WrappingKey::of),
@@ -321,13 +321,13 @@ impl Sealer {
 
     /// Refuses a replay, and records the message's id. This must be the last check, so that a refused duplicate does
     /// not consume the id of the genuine message.
-    fn once(&self, opened: Opened, now: UnixTime) -> Result<Opened, OpenError> {
+    fn reject_replay(&self, opened: Opened, now: UnixTime) -> Result<Opened, OpenError> {
         let sender = replay::Sender { tenant: opened.sender.tenant.clone(), key: opened.sender.key };
         lock(&self.replays).admit(sender, opened.id, opened.time, now)?;
         Ok(opened)
     }
 
-    fn count(&self, result: Result<Opened, OpenError>) -> Result<Opened, OpenError> {
+    fn count_refusal(&self, result: Result<Opened, OpenError>) -> Result<Opened, OpenError> {
         self.refused.fetch_add(u64::from(result.is_err()), Ordering::Relaxed);
         result
     }
@@ -358,7 +358,7 @@ impl Opened {
     /// subject of its request.
     #[must_use]
     pub fn subject(&self) -> &str {
-        &self.shown
+        &self.display_subject
     }
 
     /// Returns the client that signed the message.
@@ -396,7 +396,7 @@ impl fmt::Debug for Opened {
     /// Omits the payload: payloads are never logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Opened")
-            .field("subject", &self.shown)
+            .field("subject", &self.display_subject)
             .field("sender", &self.sender)
             .field("payload_bytes", &self.payload.len())
             .finish()
@@ -426,7 +426,7 @@ impl Subject {
         }
     }
 
-    fn shown_to(&self, own: &TenantId) -> String {
+    fn display_for(&self, own: &TenantId) -> String {
         if self.tenant == *own { self.raw.clone() } else { format!("T.{}.{}", self.tenant, self.raw) }
     }
 }

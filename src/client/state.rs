@@ -144,7 +144,7 @@ pub struct Statistics<N = u64> {
     pub reconnects: N,
 }
 
-pub(crate) fn count(counter: &AtomicU64) {
+pub(crate) fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -165,7 +165,7 @@ pub(crate) struct Entry {
     /// Number of messages until the subscription is cancelled automatically, or [`UNLIMITED`].
     pub(crate) remaining: AtomicU64,
     /// Receives the broker's first confirmation or refusal of the subscription.
-    pub(crate) answer: Mutex<Option<oneshot::Sender<Result<(), Denied>>>>,
+    pub(crate) confirmation: Mutex<Option<oneshot::Sender<Result<(), Denied>>>>,
 }
 
 impl Entry {
@@ -176,9 +176,9 @@ impl Entry {
         control::Subscribe { sid: self.sid, filter, queue, local_only: self.is_for_replies }.into()
     }
 
-    fn answer(&self, answer: Result<(), Denied>) {
+    fn confirm_or_refuse(&self, answer: Result<(), Denied>) {
         // Only the first response has a waiter. Later responses follow a reconnect or a policy change.
-        if let Some(waiter) = lock(&self.answer).take() {
+        if let Some(waiter) = lock(&self.confirmation).take() {
             let _ = waiter.send(answer);
         }
     }
@@ -186,7 +186,7 @@ impl Entry {
 
 /// A publish that the broker may still acknowledge or refuse.
 pub(crate) struct Pending {
-    pub(crate) waiter: Option<oneshot::Sender<Answer>>,
+    pub(crate) waiter: Option<oneshot::Sender<PublishOutcome>>,
     /// True in `ctrl` and `bulk`. The publish then holds a permit of `in_flight`.
     pub(crate) is_reliable: bool,
     /// True if its caller gets the outcome from the replies.
@@ -197,7 +197,7 @@ pub(crate) struct Pending {
 }
 
 /// The broker's response to a publish: the number of its targets, and the brokers that it has missed.
-pub(crate) type Answer = Result<(u32, Option<Unreached>), PublishError>;
+pub(crate) type PublishOutcome = Result<(u32, Option<Unreached>), PublishError>;
 
 /// A request that waits for replies.
 pub(crate) struct OpenRequest {
@@ -240,10 +240,10 @@ pub(crate) struct State {
     pub(crate) requests: HashMap<u64, OpenRequest>,
     pub(crate) unreached: UnreachedTotals,
     /// Outage that caused the last request without responders, until the application takes it.
-    pub(crate) cut_of_last_request: Option<Unreached>,
+    pub(crate) outage_of_last_request: Option<Unreached>,
     pub(crate) pings: HashMap<u64, oneshot::Sender<()>>,
     /// Prefix of the reply subjects of this connection, without the request's number.
-    pub(crate) mux: Option<Arc<str>>,
+    pub(crate) reply_prefix: Option<Arc<str>>,
     pub(crate) progress: Progress,
     pub(crate) window: Window,
 }
@@ -265,7 +265,7 @@ pub(crate) struct Inner {
     /// Maximum payload size of the fabric in bytes, from the last welcome.
     pub(crate) max_payload: AtomicU32,
     /// Held while the client subscribes to replies, so that only one request does it.
-    pub(crate) mux_gate: tokio::sync::Mutex<()>,
+    pub(crate) reply_subscription_lock: tokio::sync::Mutex<()>,
     /// Cancelled when the client is to be closed: on request, or because its last handle was dropped.
     pub(crate) closing: CancellationToken,
     /// Cancelled when the connection task has ended.
@@ -291,9 +291,9 @@ impl Inner {
                 pending: HashMap::new(),
                 requests: HashMap::new(),
                 unreached: UnreachedTotals::default(),
-                cut_of_last_request: None,
+                outage_of_last_request: None,
                 pings: HashMap::new(),
-                mux: None,
+                reply_prefix: None,
                 progress: Progress::default(),
                 window: Window::default(),
             }),
@@ -303,13 +303,13 @@ impl Inner {
             counters: Statistics::default(),
             next_number: AtomicU64::new(1),
             next_sid: AtomicU32::new(1),
-            mux_gate: tokio::sync::Mutex::new(()),
+            reply_subscription_lock: tokio::sync::Mutex::new(()),
             closing: CancellationToken::new(),
             closed: CancellationToken::new(),
         }
     }
 
-    pub(crate) fn number(&self) -> u64 {
+    pub(crate) fn allocate_number(&self) -> u64 {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -326,7 +326,7 @@ impl Inner {
         state.session = Arc::new(session.clone());
         state.is_online = true;
         state.epoch += 1;
-        state.mux = None;
+        state.reply_prefix = None;
         // The new session may have another inbox. The next request subscribes to it.
         state.entries.retain(|_, entry| !entry.is_for_replies);
         let mut entries: Vec<_> = state.entries.values().cloned().collect();
@@ -336,7 +336,7 @@ impl Inner {
         for entry in entries {
             // The same frame was encoded before, so this does not fail.
             if entry.frame().encode_into(&mut frames).is_err() {
-                entry.queue.end(End::Closed);
+                entry.queue.close(End::Closed);
             }
             entry.received.store(0, Ordering::Relaxed);
             let remaining = entry.remaining.load(Ordering::Relaxed);
@@ -357,7 +357,7 @@ impl Inner {
         let mut state = lock(&self.state);
         state.is_online = false;
         state.epoch += 1;
-        state.mux = None;
+        state.reply_prefix = None;
         let pending = std::mem::take(&mut state.pending);
         let requests = std::mem::take(&mut state.requests);
         state.pings.clear();
@@ -365,7 +365,7 @@ impl Inner {
         drop(state);
         self.window_freed.notify_waiters();
         for request in requests.into_values() {
-            request.queue.end(End::Disconnected);
+            request.queue.close(End::Disconnected);
         }
         let mut unacknowledged = 0;
         for pending in pending.into_values() {
@@ -389,7 +389,7 @@ impl Inner {
         self.go_offline();
         let entries = std::mem::take(&mut lock(&self.state).entries);
         for entry in entries.into_values() {
-            entry.queue.end(End::Closed);
+            entry.queue.close(End::Closed);
         }
         self.emit(Event::Closed);
         self.closed.cancel();
@@ -413,7 +413,7 @@ impl Inner {
         }
         if pending.is_reliable {
             if outcome.is_ok() && !unreached.is_some_and(Unreached::is_failure) {
-                count(&self.counters.acknowledged);
+                increment(&self.counters.acknowledged);
             }
             // Release the permit last, so that `Client::acknowledged` returns only when the counters are up to date.
             self.in_flight.add_permits(1);
@@ -447,29 +447,29 @@ impl Inner {
         }
     }
 
-    pub(crate) fn subscribed(&self, sid: u32) {
+    pub(crate) fn on_subscribed(&self, sid: u32) {
         let entry = lock(&self.state).entries.get(&sid).cloned();
         if let Some(entry) = entry {
-            entry.answer(Ok(()));
+            entry.confirm_or_refuse(Ok(()));
         }
     }
 
-    pub(crate) fn no_responders(&self, body: &control::NoResponders) {
+    pub(crate) fn on_no_responders(&self, body: &control::NoResponders) {
         // A notice without a sequence number still names the request by its reply subject.
         let number = match body.seq {
-            0 => number_of(&body.reply),
+            0 => request_number(&body.reply),
             seq => Some(seq),
         };
         if let Some(number) = number {
-            lock(&self.state).end_unanswered(number);
+            lock(&self.state).fail_without_responders(number);
             // The notice also acknowledges the publish, which has reached no target.
             self.resolve(number, Ok(0));
         }
     }
 
     /// Fails the publish, request or subscription that the broker has refused, and emits an event.
-    pub(crate) fn denied(&self, body: control::Denied) {
-        count(&self.counters.denied);
+    pub(crate) fn on_denied(&self, body: control::Denied) {
+        increment(&self.counters.denied);
         let denied = Denied {
             // On the wire, 0 means read access.
             access: if body.access == 0 { Access::Read } else { Access::Write },
@@ -482,15 +482,15 @@ impl Inner {
             Access::Write if body.id != 0 => {
                 let request = lock(&self.state).requests.remove(&body.id);
                 if let Some(request) = request {
-                    request.queue.end(End::Denied(denied.clone()));
+                    request.queue.close(End::Denied(denied.clone()));
                 }
                 self.resolve(body.id, Err(PublishError::Denied(denied.clone())));
             }
             Access::Read => {
                 let entry = u32::try_from(body.id).ok().and_then(|sid| lock(&self.state).entries.remove(&sid));
                 if let Some(entry) = entry {
-                    entry.answer(Err(denied.clone()));
-                    entry.queue.end(End::Denied(denied.clone()));
+                    entry.confirm_or_refuse(Err(denied.clone()));
+                    entry.queue.close(End::Denied(denied.clone()));
                 }
             }
             // A publish without a number has no waiter, so only the event reports its refusal.
@@ -500,8 +500,8 @@ impl Inner {
     }
 
     /// Returns the buffer of the request to which a reply subject belongs, and records the reply as progress.
-    pub(crate) fn request_of(&self, inbox: &[u8]) -> Option<Arc<Backlog>> {
-        let number = number_of(std::str::from_utf8(inbox).ok()?)?;
+    pub(crate) fn reply_queue(&self, inbox: &[u8]) -> Option<Arc<Backlog>> {
+        let number = request_number(std::str::from_utf8(inbox).ok()?)?;
         let mut state = lock(&self.state);
         let queue = Arc::clone(&state.requests.get(&number)?.queue);
         state.progress.note_response(number);
@@ -510,6 +510,6 @@ impl Inner {
 }
 
 /// Returns the number at the end of a reply subject.
-fn number_of(reply: &str) -> Option<u64> {
+fn request_number(reply: &str) -> Option<u64> {
     reply.rsplit('.').next()?.parse().ok()
 }

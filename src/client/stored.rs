@@ -56,8 +56,8 @@ impl Streams {
     pub async fn message(&self, stream: &str, which: Value) -> Result<StoredMessage, StreamError> {
         let began = Instant::now();
         loop {
-            let first = self.part(stream, which.clone(), 0).await?;
-            match self.complete(stream, first).await {
+            let first = self.request_part(stream, which.clone(), 0).await?;
+            match self.read_remaining_parts(stream, first).await {
                 // The message was deleted between two parts. Start again, because `which` may now select another
                 // message.
                 Err(error) if error.kind() == Some(ErrorKind::NoMessage) => {
@@ -71,7 +71,7 @@ impl Streams {
     }
 
     /// Reads the remaining parts of a message. A large message does not fit into one response in base64.
-    async fn complete(&self, stream: &str, mut part: Part) -> Result<StoredMessage, StreamError> {
+    async fn read_remaining_parts(&self, stream: &str, mut part: Part) -> Result<StoredMessage, StreamError> {
         let mut headers = Vec::new();
         let mut payload = Vec::new();
         loop {
@@ -81,7 +81,7 @@ impl Streams {
             if left_bytes == 0 {
                 break;
             }
-            part = self.part(stream, json!({ "seq": part.seq }), headers.len() + payload.len()).await?;
+            part = self.request_part(stream, json!({ "seq": part.seq }), headers.len() + payload.len()).await?;
             if part.glocal_bytes_left >= left_bytes {
                 return Err(StreamError::Malformed);
             }
@@ -97,12 +97,12 @@ impl Streams {
     /// Returns the sequence and the time of a message, without its contents.
     pub(crate) async fn locate(&self, stream: &str, which: Value) -> Result<(u64, SystemTime), StreamError> {
         // An offset beyond the end yields a part without contents.
-        let part = self.part(stream, which, usize::MAX).await?;
+        let part = self.request_part(stream, which, usize::MAX).await?;
         Ok((part.seq, parse_time(&part.time)?))
     }
 
     /// Requests the part of a message that begins at the offset `from_byte` in its concatenated headers and payload.
-    async fn part(&self, stream: &str, mut which: Value, from_byte: usize) -> Result<Part, StreamError> {
+    async fn request_part(&self, stream: &str, mut which: Value, from_byte: usize) -> Result<Part, StreamError> {
         if let Some(keys) = which.as_object_mut() {
             keys.insert("glocal_from_byte".to_owned(), from_byte.into());
         }

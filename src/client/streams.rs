@@ -10,7 +10,7 @@ use glocal_core::home::{ACKS_HEADER, CHANGES_HEADER, EXPECTED_SITE_HEADER};
 use glocal_core::jetstream::{ApiError, StatusLine};
 use glocal_core::name::{Class, SiteName, Tokens, count_dots};
 use glocal_core::origin::{self, Stamp};
-use glocal_core::site::{api_prefix, is_of_bucket};
+use glocal_core::site::{api_prefix, is_bucket_subject};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -134,7 +134,7 @@ pub struct Pull {
     /// Timeout for the next message after a delivery.
     timeout: Duration,
     remaining: usize,
-    is_served: bool,
+    has_delivered: bool,
     /// See [`Self::is_unanswered`].
     is_unanswered: bool,
 }
@@ -260,7 +260,7 @@ impl Streams {
     /// # Errors
     /// [`StreamError`].
     pub async fn api(&self, request: &str, body: Value) -> Result<Value, StreamError> {
-        let publish = control(self.api_subject(request), body.to_string());
+        let publish = ctrl_publish(self.api_subject(request), body.to_string());
         parse(&self.request(publish).await?)
     }
 
@@ -270,7 +270,7 @@ impl Streams {
     /// # Errors
     /// [`StreamError`].
     pub async fn merge(&self, request: &str, body: Value) -> Result<Value, StreamError> {
-        let mut publish = control(self.api_subject(request), body.to_string());
+        let mut publish = ctrl_publish(self.api_subject(request), body.to_string());
         // The header is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Merge", "true");
         parse(&self.request(publish).await?)
@@ -285,7 +285,7 @@ impl Streams {
     /// # Errors
     /// [`StreamError`]. The refusal of individual changes is not an error, and appears in the response.
     pub async fn change_set(&self, request: &str, body: String, makes: bool) -> Result<Value, StreamError> {
-        let mut publish = control(self.api_subject(request), body);
+        let mut publish = ctrl_publish(self.api_subject(request), body);
         // The header is constant, so adding it cannot fail.
         let _ = publish.headers.add(CHANGES_HEADER, if makes { "make" } else { "check" });
         parse(&self.request(publish).await?)
@@ -335,7 +335,7 @@ impl Streams {
     /// [`StreamError::Request`].
     pub async fn send(&self, mut publish: Publish) -> Result<Storing, StreamError> {
         publish.class.get_or_insert(Class::Bulk);
-        let is_for_bucket = is_of_bucket(&publish.subject);
+        let is_for_bucket = is_bucket_subject(&publish.subject);
         match self.site_name() {
             None => {}
             Some(SiteName::HOME) if is_for_bucket => {}
@@ -364,10 +364,11 @@ impl Streams {
         // subjects.
         let bytes = self.client.inner().options.buffering.bytes_max / 2;
         let body = json!({ "batch": batch, "max_bytes": bytes, "no_wait": true, "expires": nanos(wait) });
-        let publish = control(self.api_subject(&format!("CONSUMER.MSG.NEXT.{stream}.{consumer}")), body.to_string());
+        let publish =
+            ctrl_publish(self.api_subject(&format!("CONSUMER.MSG.NEXT.{stream}.{consumer}")), body.to_string());
         let is_for_home = false;
         let replies = self.client.open_request(publish, batch, self.deadline().delayed(wait), is_for_home).await?;
-        Ok(Pull { replies, timeout: self.timeout, remaining: batch, is_served: false, is_unanswered: false })
+        Ok(Pull { replies, timeout: self.timeout, remaining: batch, has_delivered: false, is_unanswered: false })
     }
 
     /// Acknowledges a delivery, and waits until the acknowledgement is stored.
@@ -389,7 +390,7 @@ impl Streams {
             Acknowledgement::InProgress => "+WPI".to_owned(),
             Acknowledgement::Terminate(reason) => format!("+TERM {reason}"),
         };
-        let mut publish = control(subject.to_owned(), body);
+        let mut publish = ctrl_publish(subject.to_owned(), body);
         // The header makes the home report a stale delivery. It is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Tell", "stale");
         match self.request(publish).await?.status() {
@@ -447,7 +448,7 @@ impl Pulled {
     pub fn origin(&self) -> Option<Origin> {
         let Lease { store, stream, seq, stored_ns, .. } = Lease::parse(self.message.reply()?)?;
         let own = Stamp { ns: stored_ns, seq, stream, store, subject: self.message.subject() };
-        Some(Origin::among(|| origin::lines(self.message.header_block()), own))
+        Some(Origin::from_header_pairs(|| origin::glocal_headers(self.message.header_block()), own))
     }
 
     /// Returns the consumer sequence, which numbers all deliveries of the consumer.
@@ -483,7 +484,7 @@ impl Pull {
         // Recognise a delivery by its reply subject, because a publisher can put a status line into its message.
         if let Some(Lease { deliveries, seq, .. }) = message.reply().and_then(Lease::parse) {
             self.remaining -= 1;
-            self.is_served = true;
+            self.has_delivered = true;
             self.replies.deadline.renew(self.timeout);
             return Ok(Some(Pulled { message, seq, deliveries }));
         }
@@ -494,13 +495,13 @@ impl Pull {
             // No message is available (404), or the pull has expired (408).
             (404 | 408, _) => Ok(None),
             // Before the first message this status is an error: the next message would never fit a pull.
-            (_, Some(StatusLine::MaxBytes | StatusLine::BatchCompleted)) if self.is_served => Ok(None),
+            (_, Some(StatusLine::MaxBytes | StatusLine::BatchCompleted)) if self.has_delivered => Ok(None),
             _ => Err(StreamError::Status { code, text: text.to_owned() }),
         }
     }
 }
 
-pub(crate) fn control(subject: String, body: String) -> Publish {
+pub(crate) fn ctrl_publish(subject: String, body: String) -> Publish {
     Publish { class: Some(Class::Ctrl), ..Publish::new(subject, body) }
 }
 

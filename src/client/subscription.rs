@@ -72,12 +72,12 @@ pub(crate) async fn subscribe_entry(
         queue: Backlog::new(subscribe.buffering.unwrap_or_else(|| inner.options.buffering.clone())),
         received: AtomicU64::new(0),
         remaining: AtomicU64::new(UNLIMITED),
-        answer: Mutex::new(Some(waiter)),
+        confirmation: Mutex::new(Some(waiter)),
     });
     let frame = entry.frame();
     let timeout = inner.options.timeouts.answer;
     // After a timeout, or if this future is dropped, the subscription must not remain at the broker.
-    let mut undo = Undo { inner, sid: entry.sid, is_armed: true };
+    let mut undo = UnsubscribeGuard { inner, sid: entry.sid, is_armed: true };
     let pushed = inner.outbox.push(expiry(inner, timeout), |buffer| {
         let mut state = lock(&inner.state);
         if state.entries.len() >= SESSION_SUBSCRIPTIONS_MAX {
@@ -104,22 +104,22 @@ pub(crate) async fn subscribe_entry(
 }
 
 /// Removes a subscription on drop, unless the broker has confirmed it.
-struct Undo<'a> {
+struct UnsubscribeGuard<'a> {
     inner: &'a Inner,
     sid: u32,
     is_armed: bool,
 }
 
-impl Drop for Undo<'_> {
+impl Drop for UnsubscribeGuard<'_> {
     fn drop(&mut self) {
         if self.is_armed {
-            forget(self.inner, self.sid);
+            remove_subscription(self.inner, self.sid);
         }
     }
 }
 
 /// Removes a subscription from the client and from the broker.
-pub(crate) fn forget(inner: &Inner, sid: u32) {
+pub(crate) fn remove_subscription(inner: &Inner, sid: u32) {
     let known = lock(&inner.state).entries.remove(&sid).is_some();
     if known {
         send_unsubscribe(inner, sid, None);
@@ -174,7 +174,7 @@ impl Subscription {
     /// after a policy change or a reconnect.
     #[must_use]
     pub fn denied(&self) -> Option<Denied> {
-        match self.entry.queue.ended() {
+        match self.entry.queue.close_reason() {
             Some(End::Denied(denied)) => Some(denied),
             _ => None,
         }
@@ -193,8 +193,8 @@ impl Subscription {
 
     /// Unsubscribes now. Buffered messages can still be read.
     pub fn unsubscribe(&self) {
-        forget(self.client.inner(), self.entry.sid);
-        self.entry.queue.end(End::Closed);
+        remove_subscription(self.client.inner(), self.entry.sid);
+        self.entry.queue.close(End::Closed);
     }
 
     /// Unsubscribes at the broker, and waits until all messages that the broker has already sent are buffered. These
@@ -207,7 +207,7 @@ impl Subscription {
         send_unsubscribe(self.client.inner(), self.entry.sid, None);
         let result = self.client.flush().await;
         lock(&self.client.inner().state).entries.remove(&self.entry.sid);
-        self.entry.queue.end(End::Closed);
+        self.entry.queue.close(End::Closed);
         result
     }
 }

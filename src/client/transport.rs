@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::address::{Address, Scheme};
 use crate::error::{ConnectError, REVOKED};
-use crate::lookup::by_system;
+use crate::lookup::resolve;
 use crate::tls::{ALPN, TlsConfig};
 
 /// Idle time after which a client sends a QUIC keep-alive, in milliseconds. A restarted broker can reset a connection
@@ -83,7 +83,7 @@ pub(crate) async fn routes(
 ) -> Result<Vec<Route>, ConnectError> {
     let (host, port) = (address.host(), address.port());
     let Some(proxy) = address.proxy().filter(|proxy| proxy.serves(host, port)) else {
-        let targets = tokio::time::timeout_at(deadline, by_system(host, port))
+        let targets = tokio::time::timeout_at(deadline, resolve(host, port))
             .await
             .map_err(|_| ConnectError::Timeout { address: address.clone(), step: "name lookup", timeout })?
             .map_err(|source| ConnectError::Resolve { address: address.clone(), source })?;
@@ -191,11 +191,11 @@ pub(crate) fn refusal(address: &Address, tls: &TlsConfig, error: &io::Error, qui
         Some(rustls::Error::InvalidMessage(_)) => {
             ConnectError::Handshake { address: address.clone(), reason: "the server does not speak TLS".to_owned() }
         }
-        _ => ConnectError::Handshake { address: address.clone(), reason: closed_text(error) },
+        _ => ConnectError::Handshake { address: address.clone(), reason: describe_io_error(error) },
     }
 }
 
-fn closed_text(error: &io::Error) -> String {
+fn describe_io_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset

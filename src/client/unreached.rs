@@ -61,7 +61,7 @@ impl Unreached {
     }
 
     /// Merges two notices about one message. If one of them names the home, so does the result.
-    pub(crate) fn and(self, other: Self) -> Self {
+    pub(crate) fn merge(self, other: Self) -> Self {
         let is_same_broker = self.broker == other.broker;
         let brokers = self.brokers.saturating_add(other.brokers).saturating_sub(u32::from(is_same_broker));
         let preferred = if other.stream && !self.stream { other } else { self };

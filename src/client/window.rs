@@ -14,7 +14,7 @@ const WINDOW_BYTES_MIN: usize = 192 * 1024;
 /// Minimum window for stored messages in `bulk`, for which a broker admits more. It holds three chunks of an object.
 const BULK_WINDOW_BYTES_MIN: usize = 384 * 1024;
 /// Round-trip time of an acknowledgement above which the window shrinks.
-const PROMPT: Duration = Duration::from_secs(2);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 
 /// The window grows only while its growth is at most this multiple of the bytes in flight.
 const GROWN_PER_USED_MAX: usize = 4;
@@ -46,7 +46,7 @@ impl Window {
         let is_used = GROWN_PER_USED_MAX * self.used_bytes >= self.grown_bytes;
         self.used_bytes = self.used_bytes.saturating_sub(bytes);
         self.is_stalled = false;
-        if round_trip > PROMPT {
+        if round_trip > ROUND_TRIP_MAX {
             self.grown_bytes = self.grown_bytes.saturating_sub(bytes);
         } else if is_used {
             self.grown_bytes += bytes;
@@ -75,8 +75,8 @@ mod tests {
     fn the_window_follows_the_speed_of_the_path() {
         let mut window = Window::default();
         assert!(window.admits(8 * CHUNK, false), "one message of any size");
-        assert_eq!(run(&mut window, 15 * PROMPT), 3);
-        assert_eq!(run(&mut window, PROMPT / 10), 22);
-        assert_eq!(run(&mut window, 15 * PROMPT), 4);
+        assert_eq!(run(&mut window, 15 * ROUND_TRIP_MAX), 3);
+        assert_eq!(run(&mut window, ROUND_TRIP_MAX / 10), 22);
+        assert_eq!(run(&mut window, 15 * ROUND_TRIP_MAX), 4);
     }
 }

@@ -25,19 +25,19 @@ const ADDRESS_BOOK_NAMES_MAX: usize = 16_384;
 #[derive(Debug)]
 pub struct AddressBook {
     options: ConnectOptions,
-    known: Mutex<BTreeMap<NodeId, Known>>,
+    cache: Mutex<BTreeMap<NodeId, CacheEntry>>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct CacheEntry {
     /// Time of the query. This is wall-clock time, which also advances while the machine is suspended.
-    asked: UnixTime,
+    queried_at: UnixTime,
     recipients: Vec<Recipient>,
 }
 
-impl Known {
+impl CacheEntry {
     fn is_fresh(&self, now: UnixTime) -> bool {
-        (0..ADDRESS_BOOK_SECONDS).contains(&now.0.saturating_sub(self.asked.0))
+        (0..ADDRESS_BOOK_SECONDS).contains(&now.0.saturating_sub(self.queried_at.0))
     }
 }
 
@@ -45,7 +45,7 @@ impl AddressBook {
     /// Creates an empty address book. It uses the controller that the client certificate in `options` names.
     #[must_use]
     pub const fn new(options: ConnectOptions) -> Self {
-        Self { options, known: Mutex::new(BTreeMap::new()) }
+        Self { options, cache: Mutex::new(BTreeMap::new()) }
     }
 
     /// Returns a recipient for each valid key of the agent `<region>/<agent>`. There is at least one.
@@ -56,23 +56,23 @@ impl AddressBook {
         let agent = NodeId::parse(name)
             .map_err(|_| EnrollError::Recipient(format!("'{}' is not <region>/<name>", name.escape_debug())))?;
         let now = crate::now();
-        if let Some(entry) = self.known().get(&agent)
+        if let Some(entry) = self.lock_cache().get(&agent)
             && entry.is_fresh(now)
         {
             return Ok(entry.recipients.clone());
         }
-        let recipients = self.ask(&agent).await?;
-        let mut cache = self.known();
+        let recipients = self.query_controller(&agent).await?;
+        let mut cache = self.lock_cache();
         if cache.len() >= ADDRESS_BOOK_NAMES_MAX {
             cache.retain(|_, entry| entry.is_fresh(now));
         }
         if cache.len() < ADDRESS_BOOK_NAMES_MAX {
-            cache.insert(agent, Known { asked: now, recipients: recipients.clone() });
+            cache.insert(agent, CacheEntry { queried_at: now, recipients: recipients.clone() });
         }
         Ok(recipients)
     }
 
-    async fn ask(&self, agent: &NodeId) -> Result<Vec<Recipient>, EnrollError> {
+    async fn query_controller(&self, agent: &NodeId) -> Result<Vec<Recipient>, EnrollError> {
         // Read the files for each call, because the client certificate may have been renewed.
         let own = Chain::of(&self.options)?;
         let address = own.controller().ok_or_else(|| {
@@ -82,8 +82,8 @@ impl AddressBook {
         recipients(&response, &own.name().tenant, agent)
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<NodeId, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_cache(&self) -> MutexGuard<'_, BTreeMap<NodeId, CacheEntry>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn an_answer_lasts_five_minutes_and_ends_if_the_clock_is_set_back() {
-        let known = Known { asked: UnixTime(1_000), recipients: Vec::new() };
+        let known = CacheEntry { queried_at: UnixTime(1_000), recipients: Vec::new() };
         assert_eq!([999, 1_000, 1_299, 1_300].map(|now| known.is_fresh(UnixTime(now))), [false, true, true, false]);
     }
 }

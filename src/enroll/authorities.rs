@@ -12,7 +12,7 @@ use glocal_core::access::identity::KeyId;
 use glocal_core::limits::ROOTS_MAX;
 use glocal_core::name::HostPort;
 use glocal_core::text::hex;
-use glocal_pki::succession::{is_of_root, is_self_signed, succession};
+use glocal_pki::succession::{is_root_or_link, is_self_signed, succession};
 use glocal_pki::{Roots, key_of};
 use hyper::Method;
 use rustls_pki_types::CertificateDer;
@@ -76,14 +76,14 @@ impl Authorities {
     /// Returns true if the region's current CA has issued `chain`.
     #[must_use]
     pub fn has_issued(&self, chain: &Chain) -> bool {
-        let cas: Vec<_> = self.of_region().cloned().collect();
+        let cas: Vec<_> = self.region_authorities().cloned().collect();
         Roots::new(&cas).is_ok_and(|cas| cas.has_issued(chain.leaf()))
     }
 
     /// Returns true if the CA certificates in `chain` are the region's current ones, in the same order.
     #[must_use]
     pub fn are_those_of(&self, chain: &Chain) -> bool {
-        self.of_region().eq(chain.certificates().iter().skip(1))
+        self.region_authorities().eq(chain.certificates().iter().skip(1))
     }
 
     /// Updates the holder's file of trusted roots. Returns true if a root was added.
@@ -105,8 +105,8 @@ impl Authorities {
         Ok(!new.is_empty())
     }
 
-    fn of_region(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
-        self.certificates.iter().filter(|certificate| !is_of_root(certificate) && !is_self_signed(certificate))
+    fn region_authorities(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.certificates.iter().filter(|certificate| !is_root_or_link(certificate) && !is_self_signed(certificate))
     }
 
     /// Returns the verified successors of the roots `own` that are not yet among them.

@@ -11,7 +11,7 @@ use crate::{EnrollError, est};
 
 /// The renewal time is delayed by a random jitter of up to the lifetime divided by this number, so that devices that
 /// joined together do not renew together.
-const JITTER_PART: i64 = 30;
+const JITTER_DIVISOR: i64 = 30;
 
 /// A leaf with the CAs above it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,14 +69,14 @@ impl Chain {
 
     /// Returns true if a client's chain has two certificates of one CA. Release 0.7.0 issued such chains, which Java
     /// refuses.
-    pub(crate) fn repeats_its_ca(&self) -> bool {
+    pub(crate) fn has_duplicate_ca(&self) -> bool {
         let second = self.authorities.get(1).and_then(glocal_pki::key_of);
         self.name.node.is_none() && second.is_some() && second == self.issuer()
     }
 
     /// Returns the controller that renews the leaf.
     pub fn controller(&self) -> Option<HostPort> {
-        glocal_pki::controller::of(&self.leaf)
+        glocal_pki::controller::from_certificate(&self.leaf)
     }
 
     /// Returns the earliest expiry of any certificate in the chain.
@@ -120,7 +120,7 @@ fn renewal_time(leaf: &LeafName) -> UnixTime {
     let lifetime = leaf.not_after.0.saturating_sub(leaf.not_before.0);
     // Derive the jitter from the random serial number, so that every process computes the same time.
     let random_byte = i64::from(leaf.serial.last().copied().unwrap_or(0));
-    let jitter = lifetime / JITTER_PART * random_byte / BYTE_VALUES;
+    let jitter = lifetime / JITTER_DIVISOR * random_byte / BYTE_VALUES;
     UnixTime(leaf.not_after.0 - lifetime / REMAINING_DIVISOR + jitter)
 }
 

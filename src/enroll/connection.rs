@@ -19,15 +19,15 @@ use crate::api;
 use crate::limits::ENROLL_ANSWER_BYTES_MAX;
 
 /// Maximum idle time of a connection that is reused, in seconds.
-const KEPT_CALL_IDLE_SECONDS_MAX: u64 = 45;
+const REUSE_IDLE_SECONDS_MAX: u64 = 45;
 /// Maximum age of a connection that is reused, in seconds. A new connection verifies the controller's name and
 /// certificate again.
-const KEPT_CALL_AGE_SECONDS_MAX: u64 = 1_200;
+const REUSE_AGE_SECONDS_MAX: u64 = 1_200;
 
 pub(crate) type ExchangeError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A response from the controller.
-pub(crate) struct Answer {
+pub(crate) struct ControllerResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
     pub(crate) head: Head,
@@ -63,17 +63,20 @@ pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     /// Future that performs the connection's I/O while it is polled. It is `None` once the connection has closed.
     driver: Option<Box<Driver>>,
-    opened: Instant,
-    used: Instant,
+    opened_at: Instant,
+    used_at: Instant,
 }
 
 impl Connection {
     pub(crate) async fn open(stream: TlsStream<TcpStream>) -> Result<Self, ExchangeError> {
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
-        Ok(Self { sender, driver: Some(Box::new(driver)), opened: Instant::now(), used: Instant::now() })
+        Ok(Self { sender, driver: Some(Box::new(driver)), opened_at: Instant::now(), used_at: Instant::now() })
     }
 
-    pub(crate) async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Result<Answer, ExchangeError> {
+    pub(crate) async fn exchange(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<ControllerResponse, ExchangeError> {
         let Self { sender, driver, .. } = self;
         let receive = async {
             sender.ready().await?;
@@ -81,7 +84,7 @@ impl Connection {
             let status = response.status();
             let head = Head::of(response.headers());
             let body = Limited::new(response.into_body(), ENROLL_ANSWER_BYTES_MAX).collect().await?.to_bytes();
-            Ok(Answer { status, body, head })
+            Ok(ControllerResponse { status, body, head })
         };
         let drive = async {
             // Ignore the driver's errors. They also fail `receive`, at the latest when the driver is dropped.
@@ -95,7 +98,7 @@ impl Connection {
             received = receive => received,
             never = drive => never,
         };
-        self.used = Instant::now();
+        self.used_at = Instant::now();
         received
     }
 
@@ -107,10 +110,10 @@ impl Connection {
         }
     }
 
-    fn is_fresh(&self) -> bool {
+    fn is_reusable(&self) -> bool {
         self.driver.is_some()
-            && self.used.elapsed() < Duration::from_secs(KEPT_CALL_IDLE_SECONDS_MAX)
-            && self.opened.elapsed() < Duration::from_secs(KEPT_CALL_AGE_SECONDS_MAX)
+            && self.used_at.elapsed() < Duration::from_secs(REUSE_IDLE_SECONDS_MAX)
+            && self.opened_at.elapsed() < Duration::from_secs(REUSE_AGE_SECONDS_MAX)
     }
 }
 
@@ -126,7 +129,7 @@ impl KeptConnection {
     }
 
     pub(crate) fn take(&self) -> Option<Connection> {
-        self.0.lock().ok()?.take().filter(Connection::is_fresh)
+        self.0.lock().ok()?.take().filter(Connection::is_reusable)
     }
 
     pub(crate) fn put(&self, connection: Connection) {

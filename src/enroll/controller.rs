@@ -24,11 +24,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::connection::{Answer, Connection, ExchangeError, Head, KeptConnection};
+use crate::connection::{Connection, ControllerResponse, ExchangeError, Head, KeptConnection};
 use crate::{Chain, EnrollError, Secret, Token, api, pin};
 
 /// Timeout for a response. It exceeds the time for which the controller holds a long poll.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
 /// Idle time after which TCP sends a keepalive probe to the controller's machine.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(20);
 /// Interval between further keepalive probes.
@@ -111,7 +111,7 @@ impl Controller {
 
     /// Returns a client for the controller that a token names, authenticated with the certificate in `options`. The
     /// server is verified by the token's pin and not by its host, because the token's host may be that of a tunnel.
-    pub(crate) fn of_token_as(token: &Token, options: &ConnectOptions) -> Result<Self, EnrollError> {
+    pub(crate) fn of_token_with_certificate(token: &Token, options: &ConnectOptions) -> Result<Self, EnrollError> {
         let mut tls = options.tls()?;
         pin::restrict(&mut tls, token.pin);
         Ok(Self::new(token.controller.clone(), tls, options.addresses.iter().find_map(Address::proxy)))
@@ -214,7 +214,7 @@ impl Controller {
         method: Method,
         path: &str,
         content: Option<(&str, Vec<u8>)>,
-    ) -> Result<Answer, EnrollError> {
+    ) -> Result<ControllerResponse, EnrollError> {
         let mut request = Request::builder().method(method).uri(path).header(header::HOST, self.address.to_string());
         if let Some(secret) = &self.secret {
             let credentials = BASE64_STANDARD.encode(format!("token:{}", secret.reveal()));
@@ -231,7 +231,7 @@ impl Controller {
         let status = response.status;
         match &self.kept {
             Some(kept) if status.is_success() => kept.put(connection),
-            _ => drop(in_time(connection.close()).await),
+            _ => drop(with_response_timeout(connection.close()).await),
         }
         if status.is_success() {
             return Ok(response);
@@ -247,13 +247,13 @@ impl Controller {
         Err(EnrollError::Refused(text))
     }
 
-    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(Answer, Connection), EnrollError> {
+    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(ControllerResponse, Connection), EnrollError> {
         let no_response = |cause: String| EnrollError::NoAnswer { address: self.address.clone(), cause };
         let timed_out = || no_response("timed out".to_owned());
         let failed = |error: ExchangeError| no_response(error.to_string());
 
         if let Some(mut connection) = self.kept.as_ref().and_then(KeptConnection::take) {
-            let result = in_time(connection.exchange(request.clone())).await.ok_or_else(timed_out)?;
+            let result = with_response_timeout(connection.exchange(request.clone())).await.ok_or_else(timed_out)?;
             // An error probably means that the kept connection has closed, so retry on a new one.
             if let Ok(response) = result {
                 return Ok((response, connection));
@@ -261,7 +261,8 @@ impl Controller {
         }
 
         let mut connection = Connection::open(self.connect().await?).await.map_err(failed)?;
-        let response = in_time(connection.exchange(request)).await.ok_or_else(timed_out)?.map_err(failed)?;
+        let response =
+            with_response_timeout(connection.exchange(request)).await.ok_or_else(timed_out)?.map_err(failed)?;
         Ok((response, connection))
     }
 
@@ -284,25 +285,25 @@ impl Controller {
             Err(_) => io::Error::new(io::ErrorKind::TimedOut, "timed out in the handshake of TLS"),
         };
         match cause.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-            Some(error) => Err(EnrollError::Untrusted { address: address.clone(), reason: distrust(error) }),
+            Some(error) => Err(EnrollError::Untrusted { address: address.clone(), reason: describe_tls_error(error) }),
             None => Err(unreachable(cause)),
         }
     }
 }
 
 /// Makes the kernel close the connection if the peer has disappeared. A long poll sends no data, so it would otherwise
-/// wait for [`ANSWER_TIMEOUT`].
+/// wait for [`RESPONSE_TIMEOUT`].
 fn detect_dead_peer(tcp: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(tcp);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL))?;
     socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))
 }
 
-async fn in_time<T>(exchange: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout(ANSWER_TIMEOUT, exchange).await.ok()
+async fn with_response_timeout<T>(exchange: impl Future<Output = T>) -> Option<T> {
+    tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await.ok()
 }
 
-fn distrust(error: &rustls::Error) -> String {
+fn describe_tls_error(error: &rustls::Error) -> String {
     if let Some(foreign) = Foreign::within(error) {
         return foreign.to_string();
     }

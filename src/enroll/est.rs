@@ -26,7 +26,7 @@ pub const CERTIFICATES_TYPE: &str = "application/pkcs7-mime; smime-type=certs-on
 /// DER tag of a SET.
 const SET: u8 = 0x31;
 /// DER tag `[0]`: context-specific and constructed.
-const FIRST_OPTION: u8 = 0xa0;
+const CONTEXT_TAG_0: u8 = 0xa0;
 /// Object identifier `id-data`, 1.2.840.113549.1.7.1 (RFC 5652, section 4).
 const DATA: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 1];
 /// Object identifier `id-signedData`, 1.2.840.113549.1.7.2 (RFC 5652, section 5.1).
@@ -70,14 +70,14 @@ pub enum RequestError {
 /// [`RequestError`].
 pub fn requested_key(body: &[u8]) -> Result<Vec<u8>, RequestError> {
     let bytes = decode_base64(body).ok_or(RequestError::Malformed)?;
-    let request = proof::Signed::parse(&bytes).ok_or(RequestError::Malformed)?;
+    let request = proof::SignedRequest::parse(&bytes).ok_or(RequestError::Malformed)?;
     request.check()?;
     Ok(request.key.raw.to_vec())
 }
 
 /// Returns the request at the front of a file in DER.
 pub(crate) fn request_in(file: &[u8]) -> Option<&[u8]> {
-    proof::Signed::parse(file).map(|request| request.der)
+    proof::SignedRequest::parse(file).map(|request| request.der)
 }
 
 /// Splits the body of a renewal for another machine into its request, and the old certificate that follows in PEM form.
@@ -102,8 +102,8 @@ pub fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
     let version = [0x02, 1, 1].to_vec();
     let no_content = der(SEQUENCE, &der(OBJECT_IDENTIFIER, &DATA));
     let certificates: Vec<u8> = certificates.iter().flat_map(|certificate| certificate.iter().copied()).collect();
-    let fields = [version, der(SET, &[]), no_content, der(FIRST_OPTION, &certificates), der(SET, &[])];
-    let content = der(FIRST_OPTION, &der(SEQUENCE, &fields.concat()));
+    let fields = [version, der(SET, &[]), no_content, der(CONTEXT_TAG_0, &certificates), der(SET, &[])];
+    let content = der(CONTEXT_TAG_0, &der(SEQUENCE, &fields.concat()));
     encode_base64(&der(SEQUENCE, &[der(OBJECT_IDENTIFIER, &SIGNED_DATA), content].concat()))
 }
 
@@ -113,7 +113,7 @@ pub fn decode_certificates(body: &[u8]) -> Option<Vec<CertificateDer<'static>>> 
     let bytes = decode_base64(body)?;
     let content = *parts(&bytes)?.get(1)?;
     let signed_data = *parts(content)?.first()?;
-    let certificates = parts(signed_data)?.into_iter().find(|field| field.first() == Some(&FIRST_OPTION))?;
+    let certificates = parts(signed_data)?.into_iter().find(|field| field.first() == Some(&CONTEXT_TAG_0))?;
     Some(parts(certificates)?.into_iter().map(|der| CertificateDer::from(der.to_vec())).collect())
 }
 

@@ -118,7 +118,7 @@ impl Applicant {
         let options = ConnectOptions::new(Vec::new(), PemSource::Text(self.root_pem()))
             .identity(PemSource::Text(chain.to_pem()), PemSource::Text(key_pem.to_owned()));
         let options = with_proxy(options, self.controller.proxy());
-        let controller = Controller::of_token_as(&self.token, &options)?;
+        let controller = Controller::of_token_with_certificate(&self.token, &options)?;
         Ok(Enrolled { chain, controller, renewer: Controller::of(&options)?, region: self.token.region.clone() })
     }
 
@@ -140,7 +140,7 @@ impl Applicant {
         // The name is in the path, which an older controller refuses. That controller would ignore a query parameter,
         // and issue a random name.
         let path = format!("{}/{name}?{}", est::path(&self.token.region, est::ENROL), roots_parameter(&self.roots));
-        send(&self.controller, &path, request, "").await
+        post_request(&self.controller, &path, request, "").await
     }
 
     /// Renews a certificate from [`Self::enrol_request`]. The token authenticates the call instead of the old key, and
@@ -151,17 +151,22 @@ impl Applicant {
     #[doc(hidden)]
     pub async fn renew_request(&self, name: &Label, request: &Request, old: &Chain) -> Result<Chain, EnrollError> {
         let path = format!("{}/{name}?{}", est::path(&self.token.region, est::RENEW), roots_parameter(&self.roots));
-        send(&self.controller, &path, request, &old.leaf_to_pem()).await
+        post_request(&self.controller, &path, request, &old.leaf_to_pem()).await
     }
 }
 
 /// Sends a certificate request for a key, and returns the issued chain.
 pub(crate) async fn certify(controller: &Controller, path: &str, key_pem: &[u8]) -> Result<Chain, EnrollError> {
-    send(controller, path, &Request::for_key(key_pem)?, "").await
+    post_request(controller, path, &Request::for_key(key_pem)?, "").await
 }
 
 /// Posts a certificate request, followed by `appendix`, and checks that the issued chain is for the requested key.
-async fn send(controller: &Controller, path: &str, request: &Request, appendix: &str) -> Result<Chain, EnrollError> {
+async fn post_request(
+    controller: &Controller,
+    path: &str,
+    request: &Request,
+    appendix: &str,
+) -> Result<Chain, EnrollError> {
     let body = format!("{}{appendix}", request.body).into_bytes();
     let response = controller.call(Method::POST, path, Some((est::REQUEST_TYPE, body))).await?;
     match est::decode_certificates(&response.body).and_then(Chain::new) {

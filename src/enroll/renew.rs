@@ -169,7 +169,7 @@ async fn renew_due_chain(
     }
     checked?;
     let new = install(path, new)?;
-    Ok(Renewal::Renewed(after_new_issuer(options, chain, new).await))
+    Ok(Renewal::Renewed(follow_changed_issuer(options, chain, new).await))
 }
 
 /// Returns true if brokers will accept `old` until `new` becomes valid, even if this machine's clock is the wrong one.
@@ -214,7 +214,7 @@ pub async fn renew_or_check(
             return Ok(renewal);
         }
     };
-    if is_not_due && let Some(chain) = follow(options, &authorities).await? {
+    if is_not_due && let Some(chain) = adopt_authorities(options, &authorities).await? {
         renewal = Renewal::Renewed(chain);
     }
     if let Some(address) = authorities.moved_to {
@@ -247,14 +247,14 @@ pub async fn renew_at(address: HostPort, options: &ConnectOptions) -> Result<Cha
 pub async fn renew(options: &ConnectOptions) -> Result<Chain, EnrollError> {
     let old = Chain::of(options)?;
     match replace_certificate(&Controller::of(options)?, options).await {
-        Ok(new) => Ok(after_new_issuer(options, &old, new).await),
+        Ok(new) => Ok(follow_changed_issuer(options, &old, new).await),
         Err(error @ EnrollError::Untrusted { .. }) => follow_rekey(options).await?.ok_or(error),
         result => result,
     }
 }
 
 /// Updates the roots if a changed issuer reveals a rekey. Returns the certificate that is in the file afterwards.
-async fn after_new_issuer(options: &ConnectOptions, old: &Chain, new: Chain) -> Chain {
+async fn follow_changed_issuer(options: &ConnectOptions, old: &Chain, new: Chain) -> Chain {
     if new.issuer() == old.issuer() {
         return new;
     }
@@ -264,17 +264,17 @@ async fn after_new_issuer(options: &ConnectOptions, old: &Chain, new: Chain) -> 
 
 /// Updates the roots after a rekey, and renews the certificate if necessary. Returns the new certificate, if any.
 async fn follow_rekey(options: &ConnectOptions) -> Result<Option<Chain>, EnrollError> {
-    follow(options, &Authorities::fetch(&Controller::of(options)?, options).await?).await
+    adopt_authorities(options, &Authorities::fetch(&Controller::of(options)?, options).await?).await
 }
 
 /// Like [`follow_rekey`], with CA certificates that were already fetched.
-async fn follow(options: &ConnectOptions, authorities: &Authorities) -> Result<Option<Chain>, EnrollError> {
+async fn adopt_authorities(options: &ConnectOptions, authorities: &Authorities) -> Result<Option<Chain>, EnrollError> {
     // Defer an error in storing the roots, and renew anyway. Brokers still serve a client that has only the previous
     // root.
     let stored = authorities.store_roots(options);
     let chain = Chain::of(options)?;
     // Also renew after adding a root, because the request reports the client's roots to the controller.
-    let is_needed = matches!(stored, Ok(true)) || !authorities.has_issued(&chain) || chain.repeats_its_ca();
+    let is_needed = matches!(stored, Ok(true)) || !authorities.has_issued(&chain) || chain.has_duplicate_ca();
     let renewed = if is_needed { Some(replace_certificate(&Controller::of(options)?, options).await) } else { None };
     stored?;
     renewed.transpose()

@@ -8,7 +8,7 @@ use glocal_client::dial::DialError;
 use crate::EnrollError;
 
 /// Time for which calls to an unreachable controller are retried.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which calls are retried while the controller is not ready. That can take up to a minute after its start.
 const NOT_READY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause between two attempts.
@@ -19,7 +19,7 @@ pub fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
     on_retry: fn(&str),
 ) -> impl Future<Output = Result<T, EnrollError>> {
-    repeat(call, TIMEOUT, on_retry)
+    retry(call, UNREACHABLE_TIMEOUT, on_retry)
 }
 
 /// Retries a call while the controller responds that it is not ready. Fails at once if the controller is unreachable.
@@ -27,10 +27,10 @@ pub fn when_ready<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
     on_retry: fn(&str),
 ) -> impl Future<Output = Result<T, EnrollError>> {
-    repeat(call, Duration::ZERO, on_retry)
+    retry(call, Duration::ZERO, on_retry)
 }
 
-async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
+async fn retry<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
     unreachable_timeout: Duration,
     on_retry: fn(&str),

@@ -11,13 +11,13 @@ use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::native::NativeSession;
 
 use crate::bridge::{Bridge, Stage};
-use crate::broker::{Todo, client_principal};
+use crate::broker::{QueuedCommand, client_principal};
 use crate::client::{Client, PAYLOAD_BYTES_MIN, Publish};
 use crate::oracle::{ClientView, Subscription, Violation};
 use crate::world::World;
 
 /// Maximum number of connected clients that random events create.
-const CLIENTS_AT_ONCE: usize = 12;
+const CLIENTS_MAX: usize = 12;
 /// Subject tokens. The set is small, so that many filters match.
 const TOKENS: [&str; 3] = ["a", "b", "c"];
 const GROUPS: [&str; 2] = ["g", "h"];
@@ -34,7 +34,7 @@ impl World {
             46..52 => self.with_client(|world, number| world.publish_random(number, true)),
             52..56 => self.with_client(Self::call),
             56..88 => self.with_client(|world, number| world.publish_random(number, false)),
-            88..91 if self.plan.faults => self.go_wrong(),
+            88..91 if self.plan.faults => self.cause_random_fault(),
             91..92 if self.plan.faults => {
                 let node = self.random.below(self.brokers.len());
                 self.kill(node);
@@ -51,7 +51,7 @@ impl World {
                 let edge = self.random.below(self.bridges.len());
                 self.restore_edge(edge);
             }
-            98 => self.finish_one(),
+            98 => self.end_random_startup(),
             99 if self.plan.liars && self.random.chance(40) => return self.lie(),
             99 if self.plan.liars => return self.forge(),
             _ => {}
@@ -68,7 +68,7 @@ impl World {
 
     /// Connects a random client.
     pub(crate) fn connect(&mut self) {
-        if self.clients.len() >= CLIENTS_AT_ONCE {
+        if self.clients.len() >= CLIENTS_MAX {
             return;
         }
         let node = self.random.below(self.brokers.len());
@@ -87,9 +87,16 @@ impl World {
         let Some(principal) = client_principal(id, name, number, role) else { return };
         let session = NativeSession::new(Arc::clone(&broker.shared), principal, self.random.bits(), None);
         let echo = self.random.chance(75);
-        let text = format!("{}/agent{number}", name.region());
-        let view =
-            ClientView { tenant, node, superuser, echo, alive: true, text, subs: std::collections::BTreeMap::new() };
+        let sender_name = format!("{}/agent{number}", name.region());
+        let view = ClientView {
+            tenant,
+            node,
+            superuser,
+            echo,
+            alive: true,
+            sender_name,
+            subs: std::collections::BTreeMap::new(),
+        };
         self.oracle.clients.insert(number, view);
         self.clients.insert(number, Client::new(number, node, session, echo, self.wants_outage_notices));
         self.log_event(|| format!("client {number} of tenant {tenant} comes to node {node}"));
@@ -98,16 +105,18 @@ impl World {
     /// Disconnects a client. All messages in transit to the client are lost.
     pub(crate) fn disconnect(&mut self, number: u32) {
         let Some(mut client) = self.clients.remove(&number) else { return };
-        self.forget(&mut client);
+        self.retire_client(&mut client);
         self.log_event(|| format!("client {number} goes"));
         if let Some(broker) = self.brokers[client.node].as_mut() {
-            broker.todo.push_back(Todo::Client(number, Command::CloseSession { session: client.session.id() }));
+            broker
+                .commands
+                .push_back(QueuedCommand::Client(number, Command::CloseSession { session: client.session.id() }));
         }
     }
 
     /// Marks a client as dead in the oracle, and counts the messages in its lanes as lost.
-    fn forget(&mut self, client: &mut Client) {
-        if client.held
+    fn retire_client(&mut self, client: &mut Client) {
+        if client.has_unflushed_batch
             && let Some(broker) = self.brokers[client.node].as_ref()
         {
             client.effects.flush(&broker.shared, self.now);
@@ -123,7 +132,7 @@ impl World {
             handle.inbox().with(|lanes| lanes.clear_classes(&mut drops));
             // Small messages leave a lane in batches, so the client may already have read some of the dropped ones.
             self.faulted |= !drops.is_empty();
-            self.lose(client.node, tenant, &drops);
+            self.count_dropped(client.node, tenant, &drops);
         }
     }
 
@@ -159,7 +168,7 @@ impl World {
         let mut text = filter.clone();
         if superuser || self.random.chance(25) {
             let tenant = if superuser { self.random.below(self.plan.tenants.len()) } else { own };
-            let class = if self.random.chance(50) { Some(self.class()) } else { None };
+            let class = if self.random.chance(50) { Some(self.random_class()) } else { None };
             sub.class = class;
             sub.qualified = true;
             let is_for_all_tenants = superuser && self.random.chance(40);
@@ -188,39 +197,41 @@ impl World {
         let live: Vec<u32> = view.subs.iter().filter(|(_, s)| !s.ended && !s.local_only).map(|(sid, _)| *sid).collect();
         let Some(sid) = self.random.pick(&live).copied() else { return };
         let max = if self.random.chance(30) { Some(self.random.between(1, 6) as u64) } else { None };
-        self.end(number, sid, max);
+        self.end_subscription(number, sid, max);
     }
 
     /// Unsubscribes at once, or after `max` deliveries.
-    fn end(&mut self, number: u32, sid: u32, max: Option<u64>) {
+    fn end_subscription(&mut self, number: u32, sid: u32, max: Option<u64>) {
         let Some(view) = self.oracle.clients.get_mut(&number) else { return };
         let Some((client, sub)) = self.clients.get_mut(&number).zip(view.subs.get_mut(&sid)) else { return };
         client.unsubscribe(sid, max);
         match max {
-            Some(_) => sub.max_asked = true,
+            Some(_) => sub.has_delivery_limit = true,
             None => sub.ended = true,
         }
         self.log_event(|| format!("client {number} ends subscription {sid}, after {max:?}"));
     }
 
     /// Unsubscribes all subscriptions that have a delivery limit.
-    pub(crate) fn end_limited(&mut self) {
+    pub(crate) fn end_limited_subscriptions(&mut self) {
         let limited: Vec<(u32, u32)> = self
             .oracle
             .clients
             .iter()
-            .flat_map(|(n, v)| v.subs.iter().filter(|(_, s)| s.max_asked && !s.ended).map(|(sid, _)| (*n, *sid)))
+            .flat_map(|(n, v)| {
+                v.subs.iter().filter(|(_, s)| s.has_delivery_limit && !s.ended).map(|(sid, _)| (*n, *sid))
+            })
             .collect();
         for (number, sid) in limited {
-            self.end(number, sid, None);
+            self.end_subscription(number, sid, None);
         }
     }
 
-    fn class(&mut self) -> Class {
+    fn random_class(&mut self) -> Class {
         self.random.pick(&Class::ALL).copied().unwrap_or(Class::Live)
     }
 
-    fn name(&mut self) -> String {
+    fn random_subject(&mut self) -> String {
         let tokens: Vec<&str> =
             (0..self.random.between(1, 3)).map(|_| self.random.pick(&TOKENS).copied().unwrap_or("a")).collect();
         tokens.join(".")
@@ -228,8 +239,8 @@ impl World {
 
     /// Publishes a random message, with a reply subject if `request`.
     pub(crate) fn publish_random(&mut self, number: u32, request: bool) {
-        let mut raw = self.name();
-        let class = self.class();
+        let mut raw = self.random_subject();
+        let class = self.random_class();
         let Some(view) = self.oracle.clients.get(&number) else { return };
         let own = view.tenant;
         let superuser = view.superuser;
@@ -321,7 +332,7 @@ impl World {
         let here: Vec<u32> = self.clients.iter().filter(|(_, c)| c.node == node).map(|(n, _)| *n).collect();
         for number in here {
             if let Some(mut client) = self.clients.remove(&number) {
-                self.forget(&mut client);
+                self.retire_client(&mut client);
             }
         }
         for edge in 0..self.bridges.len() {
@@ -352,7 +363,7 @@ impl World {
         let planned = self.plan.edges[edge].clone();
         let is_running = |node: &usize| self.brokers[*node].is_some() && !self.active_faults.is_frozen(*node, self.now);
         let can_connect =
-            planned.ends.iter().all(is_running) && !(0..2).any(|side| self.active_faults.is_dark(edge, side));
+            planned.ends.iter().all(is_running) && !(0..2).any(|side| self.active_faults.is_silenced(edge, side));
         if !can_connect {
             return;
         }
@@ -365,10 +376,10 @@ impl World {
     }
 
     /// Ends the startup phase of one broker.
-    fn finish_one(&mut self) {
+    fn end_random_startup(&mut self) {
         let node = self.random.below(self.brokers.len());
         if let Some(broker) = self.brokers[node].as_mut() {
-            broker.todo.push_back(Todo::Client(0, Command::EndStartup));
+            broker.commands.push_back(QueuedCommand::Client(0, Command::EndStartup));
         }
     }
 }

@@ -41,13 +41,13 @@ pub(crate) struct End {
     /// Readers of this end, once the bridge is up.
     pub(crate) readers: Vec<LaneReader>,
     /// Bytes in transit to this end, by stream, with their arrival times.
-    pub(crate) coming: Vec<VecDeque<(Time, Bytes)>>,
+    pub(crate) in_transit: Vec<VecDeque<(Time, Bytes)>>,
     /// Failure detector for the peer, once the bridge is up.
-    pub(crate) incarnation: Option<Liveness>,
+    pub(crate) liveness: Option<Liveness>,
     /// True if this end has reported the peer as silent to its broker.
     pub(crate) is_silent: bool,
     /// Number of control frames received.
-    pub(crate) received: u64,
+    pub(crate) control_frames_received: u64,
     /// Time of the next keep-alive.
     pub(crate) keep_alive_at: Time,
     /// Time of the next report of the round trip.
@@ -62,22 +62,22 @@ pub(crate) struct End {
     /// announces.
     pub(crate) ready: Option<(Time, u32)>,
     /// Parser of the bytes that this end wrote.
-    pub(crate) wrote: Tap,
+    pub(crate) written_tap: Tap,
     /// Parser of the bytes that this end read.
-    pub(crate) read: Tap,
+    pub(crate) read_tap: Tap,
 }
 
 impl End {
     /// Starts to read.
     pub(crate) fn open(&mut self, incoming: &Arc<Incoming>, now: Time) {
         self.stage = Stage::Up;
-        self.incarnation = Some(Liveness::new(self.received, now));
+        self.liveness = Some(Liveness::new(self.control_frames_received, now));
         self.readers = (0..BRIDGE_STREAMS).map(|_| LaneReader::new(Arc::clone(incoming))).collect();
     }
 
     /// Discards all data in transit to this end. The end detects the loss of the bridge at the time `at`.
     pub(crate) fn lose(&mut self, at: Time) {
-        self.coming.iter_mut().for_each(VecDeque::clear);
+        self.in_transit.iter_mut().for_each(VecDeque::clear);
         self.control.clear();
         self.ready = None;
         self.stage = match self.stage {
@@ -110,18 +110,18 @@ impl Bridge {
             stage: Stage::Opening(time),
             writer: LaneWriter::default(),
             readers: Vec::new(),
-            coming: (0..BRIDGE_STREAMS).map(|_| VecDeque::new()).collect(),
-            incarnation: None,
+            in_transit: (0..BRIDGE_STREAMS).map(|_| VecDeque::new()).collect(),
+            liveness: None,
             is_silent: false,
-            received: 0,
+            control_frames_received: 0,
             keep_alive_at: Time(0),
             reports_at: Time(0),
             unreported_bytes: 0,
             fastest_micros: None,
             control: VecDeque::new(),
             ready: None,
-            wrote: tap(),
-            read: tap(),
+            written_tap: tap(),
+            read_tap: tap(),
         };
         Self { number, broken: false, carried_bytes: 0, ends: up.map(end) }
     }
@@ -133,7 +133,7 @@ impl Bridge {
 
     /// Transmits writes of one end to the other, and returns their size in bytes. They arrive after `delay_micros`, in
     /// order within each stream. Fails if a message must not cross this edge.
-    pub(crate) fn carry(
+    pub(crate) fn transmit(
         &mut self,
         side: usize,
         writes: Vec<StreamWrite>,
@@ -147,10 +147,10 @@ impl Bridge {
         for write in writes {
             for part in write.parts {
                 bytes += part.len() as u64;
-                end.wrote
-                    .see(write.stream, &part)
+                end.written_tap
+                    .feed(write.stream, &part)
                     .map_err(|fault| Violation(format!("on the wire of bridge {number}: {fault}")))?;
-                if !broken && let Some(stream) = other.coming.get_mut(write.stream) {
+                if !broken && let Some(stream) = other.in_transit.get_mut(write.stream) {
                     let earliest = stream.back().map_or(now, |(time, _)| *time);
                     stream.push_back((earliest.max(now.plus_micros(delay_micros)), part));
                 }
@@ -165,7 +165,7 @@ impl Bridge {
     pub(crate) fn is_quiet(&self) -> bool {
         let empty = |end: &End| {
             let sent = end.control.iter().all(|(_, frame)| frame.is_empty());
-            let read = end.coming.iter().all(VecDeque::is_empty) && !end.readers.iter().any(LaneReader::is_behind);
+            let read = end.in_transit.iter().all(VecDeque::is_empty) && !end.readers.iter().any(LaneReader::is_behind);
             end.ready.is_none() && sent && read
         };
         !self.broken && self.ends.iter().all(|end| end.stage == Stage::Up && empty(end))
@@ -176,8 +176,8 @@ impl Bridge {
         let [a, b] = &self.ends;
         let mut lost = BTreeMap::new();
         for (from, to) in [(a, b), (b, a)] {
-            for (key, written) in &from.wrote.messages {
-                let read = to.read.messages.get(key).copied().unwrap_or(0);
+            for (key, written) in &from.written_tap.messages {
+                let read = to.read_tap.messages.get(key).copied().unwrap_or(0);
                 *lost.entry(*key).or_insert(0) += written - read.min(*written);
             }
         }

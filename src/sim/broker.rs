@@ -26,7 +26,7 @@ use crate::plan::Plan;
 
 /// Command that is queued for the control plane, with its sender.
 #[derive(Debug)]
-pub(crate) enum Todo {
+pub(crate) enum QueuedCommand {
     /// Command of a client. The client continues after the command has taken effect.
     Client(u32, Command),
     /// Command of a bridge's reader.
@@ -47,11 +47,11 @@ pub(crate) struct Broker {
     /// Tenants, with counters.
     pub(crate) tenants: Arc<Tenants>,
     /// Commands that the control plane has not processed.
-    pub(crate) todo: VecDeque<Todo>,
+    pub(crate) commands: VecDeque<QueuedCommand>,
     /// Clients that wait until the interest of other brokers is known.
-    pub(crate) held: Vec<(u32, Outcome)>,
+    pub(crate) waiting_clients: Vec<(u32, Outcome)>,
     /// Time of the next check of requests to other brokers.
-    pub(crate) follow: Time,
+    pub(crate) next_follow_at: Time,
     /// Indexes of its edges in the plan, in the order of their keys.
     pub(crate) edges: Vec<usize>,
 }
@@ -74,21 +74,29 @@ impl Broker {
         }
         let (shared, driver) = fabric::start(&head, name, incarnation, &tenants, own, &plan.lanes())?;
         for link in shared.links().iter() {
-            link.inbox().with(|lanes| lanes.agree(&tenants, Time::default()));
+            link.inbox().with(|lanes| lanes.apply_terms(&tenants, Time::default()));
         }
-        Some(Self { shared, driver, tenants, todo: VecDeque::new(), held: Vec::new(), follow: Time::default(), edges })
+        Some(Self {
+            shared,
+            driver,
+            tenants,
+            commands: VecDeque::new(),
+            waiting_clients: Vec::new(),
+            next_follow_at: Time::default(),
+            edges,
+        })
     }
 
     /// Processes the output of a bridge's reader.
-    pub(crate) fn take(&mut self, mut arrivals: Arrivals, now: Time) {
-        self.todo.extend(arrivals.commands.drain(..).map(Todo::Reader));
+    pub(crate) fn process_arrivals(&mut self, mut arrivals: Arrivals, now: Time) {
+        self.commands.extend(arrivals.commands.drain(..).map(QueuedCommand::Reader));
         arrivals.flush(&self.shared, now);
-        self.end(&mut arrivals.batch);
+        self.end_finished_subscriptions(&mut arrivals.batch);
     }
 
     /// Queues the removal of the subscriptions that reached their delivery limit in a batch.
-    pub(crate) fn end(&mut self, batch: &mut Batch) {
-        self.todo.extend(Command::end_finished(batch).map(Todo::Reader));
+    pub(crate) fn end_finished_subscriptions(&mut self, batch: &mut Batch) {
+        self.commands.extend(Command::end_finished(batch).map(QueuedCommand::Reader));
     }
 
     /// Returns the link of an edge of the plan.

@@ -39,7 +39,7 @@ mod signing;
 mod steady;
 
 /// Maximum delay of a frame, in milliseconds.
-const LONGEST_WAY_MS: usize = 120;
+const DELAY_MS_MAX: usize = 120;
 /// Number of random events for each seed.
 const STEPS: usize = 400;
 /// Length of a step without events, in milliseconds.
@@ -109,12 +109,12 @@ struct World {
     edges: Vec<Edge>,
     /// All signed heads, by digest.
     heads: BTreeMap<[u8; 32], SignedHead>,
-    pieces: BTreeMap<[u8; 32], EncodedSection>,
+    sections: BTreeMap<[u8; 32], EncodedSection>,
     /// For each tenant, all edges that a past or present section names.
-    named: BTreeMap<usize, BTreeSet<Label>>,
+    named_edges: BTreeMap<usize, BTreeSet<Label>>,
     newest: SignedHead,
     /// Seconds by which the brokers' wall clocks have jumped ahead; `None` if they never jump in this simulation.
-    jumped: Option<i64>,
+    clock_jump_s: Option<i64>,
     outdated: steady::Outdated,
     statistics: Statistics,
 }
@@ -133,23 +133,23 @@ pub fn run(seed: u64) -> Result<Statistics, Violation> {
     let is_twin = false;
     world.sign(is_twin);
     let first = world.random.below(world.nodes.len());
-    world.hand(first, first);
-    world.rest(STEPS_AFTER_LAST_BUNDLE)?;
+    world.install_file(first, first);
+    world.run_idle(STEPS_AFTER_LAST_BUNDLE)?;
     let mut all_have_own_file = false;
     world.check(all_have_own_file)?;
 
     world.allow_all();
-    world.rest(STEPS_AFTER_RECONFIGURATION)?;
+    world.run_idle(STEPS_AFTER_RECONFIGURATION)?;
     world.check(all_have_own_file)?;
 
     // Every broker now gets its own file.
     for offset in 0..world.nodes.len() {
         let node = (first + offset) % world.nodes.len();
-        world.hand(node, node);
-        world.rest(STEPS_BETWEEN_FILES)?;
+        world.install_file(node, node);
+        world.run_idle(STEPS_BETWEEN_FILES)?;
     }
     all_have_own_file = true;
-    world.rest(STEPS_AFTER_FILES)?;
+    world.run_idle(STEPS_AFTER_FILES)?;
     world.check(all_have_own_file)?;
     Ok(world.statistics)
 }
@@ -178,7 +178,7 @@ fn mac(edge: &Label, tenant: &TenantId) -> Mac {
     hash.first_chunk::<16>().copied().unwrap_or_default()
 }
 
-fn key(tenant: usize) -> TenantKey {
+fn tenant_key(tenant: usize) -> TenantKey {
     TenantKey(u32::try_from(tenant).unwrap_or(u32::MAX))
 }
 
@@ -200,10 +200,10 @@ impl World {
             revisions: vec![1; count],
             edges: Vec::new(),
             heads: BTreeMap::new(),
-            pieces: BTreeMap::new(),
-            named: BTreeMap::new(),
+            sections: BTreeMap::new(),
+            named_edges: BTreeMap::new(),
             newest: Self::head(&nodes, &ends, 0, &[])?,
-            jumped: if random.chance(25) { Some(0) } else { None },
+            clock_jump_s: if random.chance(25) { Some(0) } else { None },
             outdated: steady::Outdated::default(),
             statistics: Statistics::default(),
             random,
@@ -211,13 +211,13 @@ impl World {
             nodes,
         };
         world.sign_for(&ends)?;
-        let all: Vec<EncodedSection> = world.listed();
+        let all: Vec<EncodedSection> = world.newest_sections();
         for node in 0..count {
             // Each broker starts with the sections that its edges may carry.
             let is_carried = |piece: &&EncodedSection| {
                 ends.iter()
                     .enumerate()
-                    .any(|(edge, ends)| ends.contains(&node) && piece.section.edges.contains(&name(edge)))
+                    .any(|(edge, ends)| ends.contains(&node) && piece.section.edges.contains(&edge_name(edge)))
             };
             let sections = all.iter().filter(is_carried).cloned().collect();
             world.holdings.push(HeldBundle::new(world.newest.clone(), sections).ok()?);
@@ -225,15 +225,15 @@ impl World {
         for (number, ends) in ends.into_iter().enumerate() {
             let every = 0..world.tenants.len();
             let configured = [0, 1].map(|_| every.clone().filter(|n| *n == 0 || world.random.chance(85)).collect());
-            let bridge = [0, 1].map(|_| End::new(name(number), world.now));
-            world.edges.push(Edge { name: name(number), ends, configured, bridge });
+            let bridge = [0, 1].map(|_| End::new(edge_name(number), world.now));
+            world.edges.push(Edge { name: edge_name(number), ends, configured, bridge });
             world.connect(number);
         }
         Some(world)
     }
 
     /// Lets time pass without new actions.
-    fn rest(&mut self, steps: usize) -> Result<(), Violation> {
+    fn run_idle(&mut self, steps: usize) -> Result<(), Violation> {
         for _ in 0..steps {
             self.now = self.now.plus_millis(IDLE_STEP_MS);
             self.pump()?;
@@ -245,41 +245,41 @@ impl World {
     /// its sections. Returns true if the broker accepted the head.
     fn offer(&mut self, node: usize, signed: SignedHead, pieces: Vec<EncodedSection>, complete: bool) -> bool {
         let holding = &self.holdings[node];
-        let standing = holding.standing(&signed.head, &signed.digest);
+        let standing = holding.relation_of(&signed.head, &signed.digest);
         let has_more = standing == HeadRelation::Same && (complete || !pieces.is_empty());
         if standing != HeadRelation::Newer && !has_more {
             return false;
         }
         let Ok(next) = holding.renewed(signed, pieces, complete, self.date()) else { return false };
-        self.hold(node, next, complete);
+        self.install_bundle(node, next, complete);
         true
     }
 
     /// Makes `next` the broker's bundle, and updates its ends of all edges.
-    fn hold(&mut self, node: usize, next: HeldBundle, complete: bool) {
-        self.watch(node, &next, complete);
+    fn install_bundle(&mut self, node: usize, next: HeldBundle, complete: bool) {
+        self.check_next_bundle(node, &next, complete);
         self.holdings[node] = next;
         self.revisions[node] += 1;
         for edge in 0..self.edges.len() {
-            self.look(edge, node);
+            self.update_end(edge, node);
         }
     }
 
     /// Returns the tenants that a broker's bundle and configuration allow on an edge.
-    fn own(&self, edge: &Edge, side: usize) -> Vec<(TenantKey, Mac)> {
+    fn allowed_tenants(&self, edge: &Edge, side: usize) -> Vec<(TenantKey, Mac)> {
         let holding = edge.ends.get(side).and_then(|node| self.holdings.get(*node));
         let configured = edge.configured.get(side);
         let allowed = self.tenants.iter().enumerate().filter(|(number, tenant)| {
             configured.is_some_and(|set| set.contains(number))
                 && holding.is_some_and(|holding| holding.bundle().edge_allows(&edge.name, tenant.as_str()))
         });
-        allowed.map(|(number, tenant)| (key(number), mac(&edge.name, tenant))).collect()
+        allowed.map(|(number, tenant)| (tenant_key(number), mac(&edge.name, tenant))).collect()
     }
 
     /// Opens a new bridge: both ends exchange their allowed sets.
     fn connect(&mut self, number: usize) {
         let edge = &self.edges[number];
-        let own = [0, 1].map(|side| self.own(edge, side));
+        let own = [0, 1].map(|side| self.allowed_tenants(edge, side));
         let revisions = edge.ends.map(|node| self.revisions[node]);
         let name = edge.name.clone();
         let now = self.now;
@@ -303,15 +303,15 @@ impl World {
             end.apply(now);
         }
         for side in edge.ends {
-            self.look(number, side);
+            self.update_end(number, side);
         }
     }
 
     /// Updates one end of an edge after a change at its broker.
-    fn look(&mut self, number: usize, node: usize) {
+    fn update_end(&mut self, number: usize, node: usize) {
         let edge = &self.edges[number];
         let Some(side) = edge.ends.iter().position(|end| *end == node) else { return };
-        let own = self.own(edge, side);
+        let own = self.allowed_tenants(edge, side);
         let (holding, revision) = (&self.holdings[node], self.revisions[node]);
         let bundle = (holding.signed().head.epoch, holding.signed().head.version);
         let tenants = &self.tenants;
@@ -324,8 +324,8 @@ impl World {
         if !frames.is_empty() {
             end.apply(now);
         }
-        other.hear(frames.into_iter().map(Control::from), now, random);
-        end.gossip.look(holding, |tenant| allows(tenants, &configured, tenant), now);
+        other.enqueue_frames(frames.into_iter().map(Control::from), now, random);
+        end.gossip.sync_with_bundle(holding, |tenant| allows(tenants, &configured, tenant), now);
     }
 
     /// Advances the time, and performs one random event.
@@ -334,9 +334,9 @@ impl World {
         match self.random.below(20) {
             0 => {
                 self.sign(false);
-                self.hand_over();
+                self.install_random_file();
             }
-            1 => self.hand_over(),
+            1 => self.install_random_file(),
             2 => {
                 self.sign(true);
                 let twins: Vec<_> = self.heads.values().cloned().collect();
@@ -352,18 +352,18 @@ impl World {
             }
             4 | 5 => self.lie()?,
             6 => self.reconfigure(),
-            7 => self.jump(),
-            _ => self.send(),
+            7 => self.jump_clocks(),
+            _ => self.send_token(),
         }
         Ok(())
     }
 
     /// Sends a token of a random tenant that one end may send.
-    fn send(&mut self) {
+    fn send_token(&mut self) {
         let number = self.random.below(self.edges.len());
         let side = self.random.below(2);
         let now = self.now;
-        let delay = self.random.between(1, LONGEST_WAY_MS);
+        let delay = self.random.between(1, DELAY_MS_MAX);
         let edge = &mut self.edges[number];
         let (end, other) = pair(&mut edge.bridge, side);
         let may: Vec<_> = end.sends.iter().collect();
@@ -377,7 +377,7 @@ impl World {
         self.statistics.lies += 1;
         let number = self.random.below(self.edges.len());
         let side = self.random.below(2);
-        let all: Vec<_> = self.pieces.values().cloned().collect();
+        let all: Vec<_> = self.sections.values().cloned().collect();
         let Some(piece) = self.random.pick(&all).cloned() else { return Ok(()) };
         let digests = vec![piece.digest, [self.random.byte(); 32]];
         let made_up = [self.random.byte(); 32];
@@ -398,12 +398,12 @@ impl World {
         let node = edge.node(side);
         let before = self.holdings.get(node).map(|holding| holding.signed().digest);
         let forged = matches!(&control, Control::BundleNotice(_));
-        self.take(number, side, control)?;
+        self.process_frame(number, side, control)?;
         if forged {
             // The peer responds to the resulting request with an unsigned head.
             let bytes = vec![self.random.byte(); 200];
             let answer = BundlePart { digest: made_up, total: 200, offset: 0, bytes };
-            self.take(number, side, answer.into())?;
+            self.process_frame(number, side, answer.into())?;
         }
         let after = self.holdings.get(node).map(|holding| holding.signed().digest);
         ensure!(before == after, "a liar has changed the head of {node}");
@@ -413,25 +413,25 @@ impl World {
     /// Delivers frames that are due, and sends all pending frames.
     fn pump(&mut self) -> Result<(), Violation> {
         for node in 0..self.holdings.len() {
-            let expired = self.holdings.get(node).and_then(|holding| holding.expired(self.date()));
+            let expired = self.holdings.get(node).and_then(|holding| holding.without_expired(self.date()));
             if let Some(Ok(next)) = expired {
-                self.hold(node, next, false);
+                self.install_bundle(node, next, false);
             }
         }
         for number in 0..self.edges.len() {
             for side in 0..2 {
-                while let Some(control) = self.due(number, side) {
-                    self.take(number, side, control)?;
+                while let Some(control) = self.take_due_frame(number, side) {
+                    self.process_frame(number, side, control)?;
                 }
                 self.take_tokens(number, side)?;
-                self.say(number, side)?;
+                self.send_frames(number, side)?;
             }
         }
         self.check_steady()
     }
 
     /// Removes and returns the next control frame that has arrived at one end.
-    fn due(&mut self, number: usize, side: usize) -> Option<Control> {
+    fn take_due_frame(&mut self, number: usize, side: usize) -> Option<Control> {
         let now = self.now;
         let end = &mut self.edges[number].bridge[side];
         let (arrival, _) = end.control.front()?;
@@ -442,7 +442,7 @@ impl World {
     }
 
     /// Sends the pending bundle frames of one end.
-    fn say(&mut self, number: usize, side: usize) -> Result<(), Violation> {
+    fn send_frames(&mut self, number: usize, side: usize) -> Result<(), Violation> {
         loop {
             let edge = &mut self.edges[number];
             let holding = &self.holdings[edge.node(side)];
@@ -454,20 +454,20 @@ impl World {
             };
             if let Control::BundlePart(part) = &control
                 && part.total > 0
-                && let Some(piece) = self.pieces.get(&part.digest)
+                && let Some(piece) = self.sections.get(&part.digest)
             {
                 self.statistics.sections += u64::from(part.offset == 0);
                 let number = self.tenants.iter().position(|tenant| *tenant == piece.section.tenant).unwrap_or(0);
-                let named = self.named.get(&number).is_some_and(|edges| edges.contains(&edge.name));
+                let named = self.named_edges.get(&number).is_some_and(|edges| edges.contains(&edge.name));
                 ensure!(named, "a section of {} crosses {}, which no version names", piece.section.tenant, edge.name);
                 ensure!(configured.contains(&number), "{} crosses {} against configuration", number, edge.name);
             }
-            other.hear(std::iter::once(control), self.now, &mut self.random);
+            other.enqueue_frames(std::iter::once(control), self.now, &mut self.random);
         }
     }
 
     /// Processes a frame at one end, as a node does.
-    fn take(&mut self, number: usize, side: usize, control: Control) -> Result<(), Violation> {
+    fn process_frame(&mut self, number: usize, side: usize, control: Control) -> Result<(), Violation> {
         let now = self.now;
         let node = self.edges[number].node(side);
         let holding = self.holdings[node].clone();
@@ -479,7 +479,7 @@ impl World {
                 Ok(Some(arrived)) => {
                     end.apply(now);
                     let answer = AllowedApplied { generation: arrived.generation }.into();
-                    other.hear(std::iter::once(answer), now, &mut self.random);
+                    other.enqueue_frames(std::iter::once(answer), now, &mut self.random);
                 }
                 Ok(None) => {}
                 Err(_) => self.connect(number),
@@ -503,14 +503,14 @@ impl World {
             other => return Err(Violation(format!("unexpected {}", other.name()))),
         }
         if let Some(arrival) = arrival {
-            self.arrive(number, side, arrival.digest, arrival.is_head, arrival.bytes);
+            self.process_arrival(number, side, arrival.digest, arrival.is_head, arrival.bytes);
         }
-        self.look(number, node);
+        self.update_end(number, node);
         Ok(())
     }
 
     /// Processes a received head or section. A head is verified first.
-    fn arrive(&mut self, number: usize, side: usize, asked: [u8; 32], is_head: bool, bytes: Bytes) {
+    fn process_arrival(&mut self, number: usize, side: usize, asked: [u8; 32], is_head: bool, bytes: Bytes) {
         let edge = &mut self.edges[number];
         let node = edge.node(side);
         if is_head {
@@ -530,15 +530,15 @@ impl World {
         }
         if !holding.admits(&piece, &edge.name, is_configured) {
             self.edges[number].bridge[side].gossip.decline(asked);
-        } else if let Ok(next) = holding.with([piece]) {
-            self.hold(node, next, false);
+        } else if let Ok(next) = holding.with_sections([piece]) {
+            self.install_bundle(node, next, false);
         }
     }
 
     /// Receives the tokens that have arrived at one end, and checks that each is accepted or refused correctly.
     fn take_tokens(&mut self, number: usize, side: usize) -> Result<(), Violation> {
         let edge = &self.edges[number];
-        let own: BTreeSet<TenantKey> = self.own(edge, side).into_iter().map(|(key, _)| key).collect();
+        let own: BTreeSet<TenantKey> = self.allowed_tenants(edge, side).into_iter().map(|(key, _)| key).collect();
         let now = self.now;
         let end = &mut self.edges[number].bridge[side];
         let (due, later): (VecDeque<_>, VecDeque<_>) = end.tokens.drain(..).partition(|(at, ..)| *at <= now);
@@ -551,7 +551,7 @@ impl World {
             }
             // A refusal is valid only if the allowed set shrank before the sender could have been notified.
             let narrowed = end.narrowed.get(&tenant).copied();
-            let known_by = narrowed.map(|at| at.plus_millis(2 * LONGEST_WAY_MS as u64 + NOTIFICATION_MARGIN_MS));
+            let known_by = narrowed.map(|at| at.plus_millis(2 * DELAY_MS_MAX as u64 + NOTIFICATION_MARGIN_MS));
             ensure!(
                 known_by.is_some_and(|at| sent <= at),
                 "edge {number} refuses {tenant:?}, sent at {sent:?}, narrowed at {narrowed:?}"
@@ -576,19 +576,19 @@ impl End {
 
     /// Puts both sets in force.
     fn apply(&mut self, now: Time) {
-        let accepts = self.allowance.accepts();
-        for tenant in self.accepts.minus(&accepts).iter() {
+        let accepts = self.allowance.accepted_tenants();
+        for tenant in self.accepts.difference(&accepts).iter() {
             self.narrowed.insert(tenant, now);
         }
-        self.sends = self.allowance.sends();
+        self.sends = self.allowance.sendable_tenants();
         self.accepts = accepts;
     }
 
     /// Queues frames for this end, in order.
-    fn hear(&mut self, frames: impl Iterator<Item = Control>, now: Time, random: &mut Random) {
+    fn enqueue_frames(&mut self, frames: impl Iterator<Item = Control>, now: Time, random: &mut Random) {
         for frame in frames {
             let earliest = self.control.back().map_or(now, |(time, _)| *time);
-            let at = now.plus_millis(random.between(1, LONGEST_WAY_MS) as u64);
+            let at = now.plus_millis(random.between(1, DELAY_MS_MAX) as u64);
             self.control.push_back((earliest.max(at), frame));
         }
     }
@@ -609,7 +609,7 @@ fn verify_head(bytes: &Bytes, requested: [u8; 32]) -> Option<SignedHead> {
     })
 }
 
-fn name(number: usize) -> Label {
+fn edge_name(number: usize) -> Label {
     // Letters and digits are a valid label.
     Label::parse(&format!("e{number}")).unwrap_or_else(|_| unreachable!("'e' and a number are a label"))
 }

@@ -13,19 +13,19 @@ use glocal_core::name::TenantId;
 use glocal_core::name::{Class, ClassSet, QueueGroup, RawFilter, RawName};
 use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::tenant::Tenant;
-use glocal_engine::driver::{Command, FOLLOW_MS};
+use glocal_engine::driver::{Command, FAST_TICK_MS};
 use glocal_engine::shared::link::Link;
 
-use crate::broker::{Broker, Todo};
+use crate::broker::{Broker, QueuedCommand};
 use crate::oracle::{Subscription, Violation, ensure};
 use crate::world::World;
 
 /// Maximum number of rounds until an undisturbed simulation comes to rest.
-const ROUNDS_TO_REST: usize = 4_000;
+const SETTLE_ROUNDS_MAX: usize = 4_000;
 /// Number of rounds after which the simulation skips ahead in time, to let timers fire.
-const ROUNDS_OF_HASTE: usize = 500;
+const ROUNDS_BEFORE_SKIPPING: usize = 500;
 /// Time that each of these later rounds skips, in milliseconds.
-const TIMEOUT_MS: u64 = 20;
+const SKIP_MS: u64 = 20;
 /// Names that are looked up in every table.
 const PROBES: [&str; 9] = ["a", "b", "a.a", "a.b", "b.a", "c.b", "a.b.c", "c.c.c", "b.b.a"];
 
@@ -36,19 +36,19 @@ impl World {
         for node in 0..self.brokers.len() {
             self.restart(node)?;
         }
-        self.end_limited();
+        self.end_limited_subscriptions();
         for broker in self.brokers.iter_mut().flatten() {
-            broker.todo.push_back(Todo::Client(0, Command::EndStartup));
+            broker.commands.push_back(QueuedCommand::Client(0, Command::EndStartup));
         }
-        self.learn()
+        self.await_link_state()
     }
 
     /// Waits until the simulation is at rest.
     pub(crate) fn drain(&mut self) -> Result<(), Violation> {
-        for round in 0..ROUNDS_TO_REST {
-            if round > ROUNDS_OF_HASTE {
+        for round in 0..SETTLE_ROUNDS_MAX {
+            if round > ROUNDS_BEFORE_SKIPPING {
                 // The remaining work waits for a timer, for example messages that found a full lane.
-                self.sleep(self.now.plus_millis(TIMEOUT_MS));
+                self.sleep(self.now.plus_millis(SKIP_MS));
             }
             // Even after the last fault, an end may close its bridge because the peer was silent for too long.
             for edge in 0..self.bridges.len() {
@@ -56,7 +56,7 @@ impl World {
             }
             self.pump(true)?;
             for broker in self.brokers.iter_mut().flatten() {
-                broker.driver.pump(self.now);
+                broker.driver.send_pending(self.now);
             }
             if self.is_idle() {
                 let is_quiet = |broker: &Broker| {
@@ -67,7 +67,7 @@ impl World {
                     return Ok(());
                 }
                 // Only timers remain: lost frames are retransmitted or requested when they are due.
-                self.sleep(self.now.plus_millis(FOLLOW_MS));
+                self.sleep(self.now.plus_millis(FAST_TICK_MS));
             }
             if let Some(next) = crate::world::fault::next_arrival(self) {
                 self.now = self.now.max(next);
@@ -100,7 +100,7 @@ impl World {
             let queued = lanes.map(|link| link.inbox().with(|lanes| lanes.sched().backlog_bytes())).sum::<usize>();
             let sent = links.iter().all(|link| link.outbox().with(|outbox| outbox.is_empty()));
             let waits = [
-                (!broker.todo.is_empty(), "has commands to take"),
+                (!broker.commands.is_empty(), "has commands to take"),
                 (broker.driver.is_waiting() || !sent, "has something to tell its neighbours"),
                 (queued > 0, "has messages in its lanes"),
                 (!broker.shared.reliable.is_idle(), "waits for acknowledgements, or for what is missing"),
@@ -120,7 +120,7 @@ impl World {
     /// Checks all invariants that hold at rest.
     pub(crate) fn check(&self) -> Result<(), Violation> {
         for client in self.clients.values() {
-            client.check_answers()?;
+            client.check_responses()?;
         }
         for node in 0..self.brokers.len() {
             for tenant in 0..self.plan.tenants.len() {
@@ -128,7 +128,7 @@ impl World {
                 self.check_table(node, tenant)?;
             }
             self.check_observers(node)?;
-            self.check_bounds(node)?;
+            self.check_leaks(node)?;
         }
         self.check_roots()?;
         self.check_loss_reports()?;
@@ -189,7 +189,7 @@ impl World {
         let index = |node: usize| BrokerIndex(u32::try_from(node).unwrap_or(u32::MAX));
         let mut lost = 0;
         for (far, target) in self.running_brokers().filter(|(far, _)| *far != node) {
-            let account = handle.loss_reports().sent(class, |sent| sent.get(&index(far)).map(Sent::account));
+            let account = handle.loss_reports().with_sent(class, |sent| sent.get(&index(far)).map(Sent::totals));
             let Some((copies, arrived, missing)) = account.flatten() else { continue };
             lost += missing;
             let place = format!("node {node}, {tenant}, {}, to node {far}", class.as_str());
@@ -227,7 +227,7 @@ impl World {
     }
 
     /// Returns the live subscriptions of one broker that reach one tenant.
-    fn subs(&self, node: usize, tenant: usize) -> Vec<(u32, &Subscription)> {
+    fn live_subscriptions(&self, node: usize, tenant: usize) -> Vec<(u32, &Subscription)> {
         let clients = self.oracle.clients.iter().filter(move |(_, v)| v.alive && v.node == node);
         clients
             .flat_map(|(number, v)| v.subs.values().map(move |s| (*number, s)))
@@ -247,12 +247,13 @@ impl World {
         let follows = control.interest().is_following(held.key());
         ensure!(table.in_sync() == follows, "{place}: in sync {}, followed {follows}", table.in_sync());
         let hops = self.plan.distances(node, tenant);
-        let mut filters: BTreeSet<&str> = self.subs(node, tenant).iter().map(|(_, s)| s.filter.as_str()).collect();
+        let mut filters: BTreeSet<&str> =
+            self.live_subscriptions(node, tenant).iter().map(|(_, s)| s.filter.as_str()).collect();
         let mut remote = 0;
         let mut present = Vec::new();
         for far in (0..self.brokers.len()).filter(|far| *far != node && hops.get(*far).is_some_and(Option::is_some)) {
             let (inboxes, mut announced): (Vec<_>, Vec<_>) =
-                self.subs(far, tenant).into_iter().partition(|(_, s)| s.local_only);
+                self.live_subscriptions(far, tenant).into_iter().partition(|(_, s)| s.local_only);
             // Observers of all tenants are announced once, not per tenant.
             let is_present = announced.iter().any(|(_, s)| s.tenant.is_some());
             if is_present && let Ok(index) = u32::try_from(far) {
@@ -270,7 +271,7 @@ impl World {
         }
         let known = control.present(held.key());
         ensure!(known == present, "{place}: {known:?} are known to be present, {present:?} are");
-        let known = control.interest().remote_filters(held.key());
+        let known = control.interest().remote_filter_count(held.key());
         ensure!(known == remote, "{place}: {known} filters of others are known, they have {remote}");
         ensure!(
             table.filters() == filters.len(),
@@ -280,7 +281,7 @@ impl World {
         );
         for probe in PROBES {
             for class in [Class::Live, Class::Bulk] {
-                self.probe(node, tenant, held, class, probe)?;
+                self.check_lookup(node, tenant, held, class, probe)?;
             }
         }
         Ok(())
@@ -288,15 +289,22 @@ impl World {
 
     /// Looks up one subject in a broker's table, and compares the targets, queue groups and local matches with the
     /// oracle.
-    fn probe(&self, node: usize, tenant: usize, held: &Arc<Tenant>, class: Class, name: &str) -> Result<(), Violation> {
+    fn check_lookup(
+        &self,
+        node: usize,
+        tenant: usize,
+        held: &Arc<Tenant>,
+        class: Class,
+        name: &str,
+    ) -> Result<(), Violation> {
         let Ok(raw) = RawName::parse(name.as_bytes()) else { return Ok(()) };
         let found = held.table().find(class, raw, &held.section());
         let hops = self.plan.distances(node, tenant);
         let mut plain = BTreeSet::new();
         let mut members = BTreeSet::new();
         for far in (0..self.brokers.len()).filter(|far| *far != node && hops.get(*far).is_some_and(Option::is_some)) {
-            for (_, sub) in self.subs(far, tenant) {
-                if sub.wants(tenant, class, name) {
+            for (_, sub) in self.live_subscriptions(far, tenant) {
+                if sub.matches(tenant, class, name) {
                     match &sub.queue {
                         Some(group) if !sub.observer => members.insert((group.clone(), far)),
                         _ => plain.insert(far),
@@ -324,7 +332,8 @@ impl World {
             .flat_map(|g| g.remotes.iter().map(|remote| (g.name.as_str().to_owned(), number(&remote.broker))))
             .collect();
         ensure!(groups == members, "{place}: groups are {groups:?}, should be {members:?}");
-        let here = self.subs(node, tenant).into_iter().filter(|(_, s)| s.wants(tenant, class, name)).count();
+        let here =
+            self.live_subscriptions(node, tenant).into_iter().filter(|(_, s)| s.matches(tenant, class, name)).count();
         let locals = found.sessions.iter().map(|p| p.subs.len()).sum::<usize>()
             + found.groups.iter().map(|g| g.locals.len()).sum::<usize>();
         ensure!(here == locals, "{place}: {locals} subscriptions here, should be {here}");
@@ -332,7 +341,7 @@ impl World {
     }
 
     /// Checks that a broker leaks no subscriptions or lanes, and has refused nothing from honest peers.
-    fn check_bounds(&self, node: usize) -> Result<(), Violation> {
+    fn check_leaks(&self, node: usize) -> Result<(), Violation> {
         let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let subscriptions: usize = self
             .oracle
@@ -341,10 +350,10 @@ impl World {
             .filter(|v| v.alive && v.node == node)
             .map(|v| v.subs.values().filter(|s| !s.ended).count())
             .sum();
-        let held = broker.driver.control().subscriptions();
+        let held = broker.driver.control().subscription_count();
         ensure!(held == subscriptions, "node {node} holds {held} subscriptions of {subscriptions}");
         for link in broker.shared.links().iter() {
-            let entries = link.inbox().with(|lanes| lanes.sched().entries());
+            let entries = link.inbox().with(|lanes| lanes.sched().flow_count());
             ensure!(entries == 0, "node {node} keeps {entries} empty lanes");
             let refused = link.edge().refused.value();
             ensure!(refused == 0 || self.plan.liars, "node {node} refused {refused} things of honest peers");
@@ -353,8 +362,12 @@ impl World {
             for end in &bridge.ends {
                 // A tenant's own messages and granted ones have a lane for each class.
                 let most = 2 * self.plan.tenants.len() * Class::ALL.len();
-                ensure!(end.writer.lanes() <= most, "bridge {} has too many lanes", bridge.number);
-                ensure!(end.writer.lanes() == end.wrote.lanes(), "bridge {}: lanes were forgotten", bridge.number);
+                ensure!(end.writer.lane_count() <= most, "bridge {} has too many lanes", bridge.number);
+                ensure!(
+                    end.writer.lane_count() == end.written_tap.lanes(),
+                    "bridge {}: lanes were forgotten",
+                    bridge.number
+                );
             }
         }
         Ok(())

@@ -44,9 +44,9 @@ pub(crate) struct Client {
     /// Bytes that arrived at the broker.
     pub(crate) arrived: BytesMut,
     /// Number of commands that have not taken effect.
-    pub(crate) waiting: usize,
+    pub(crate) pending_commands: usize,
     /// True if the last batch is not flushed yet.
-    pub(crate) held: bool,
+    pub(crate) has_unflushed_batch: bool,
     /// Bytes from the broker that do not form a complete frame yet.
     received: BytesMut,
     /// Prefix of its reply subjects.
@@ -68,16 +68,16 @@ pub(crate) struct Client {
     /// Messages that the broker has not read, each with the position of its frame's end in all written bytes.
     pub(crate) unread: VecDeque<(u64, MessageId)>,
     /// Number of bytes that the broker has read.
-    pub(crate) read: u64,
+    pub(crate) read_bytes: u64,
     /// Total number of bytes that the client has written.
-    total: u64,
+    written_bytes: u64,
     /// Requests: number and message.
     pub(crate) requests: Vec<(u64, MessageId)>,
     next_sid: u32,
     /// Number of the next publish.
     pub(crate) next_seq: u64,
     /// Number of messages published in each class.
-    counts: [u32; 4],
+    published_counts: [u32; 4],
 }
 
 /// Message to publish.
@@ -97,7 +97,7 @@ pub(crate) struct Publish<'p> {
 
 /// Frame that the client received.
 #[derive(Debug)]
-pub(crate) enum Got {
+pub(crate) enum ReceivedFrame {
     /// A control frame.
     Control(Control),
     /// A message.
@@ -120,8 +120,8 @@ impl Client {
             effects: Effects::default(),
             written: BytesMut::new(),
             arrived: BytesMut::new(),
-            waiting: 0,
-            held: false,
+            pending_commands: 0,
+            has_unflushed_batch: false,
             received: BytesMut::new(),
             inbox: String::new(),
             acks: BTreeSet::new(),
@@ -131,12 +131,12 @@ impl Client {
             unconfirmed: BTreeSet::new(),
             unanswered: BTreeSet::new(),
             unread: VecDeque::new(),
-            read: 0,
-            total: 0,
+            read_bytes: 0,
+            written_bytes: 0,
             requests: Vec::new(),
             next_sid: 1,
             next_seq: 1,
-            counts: [0; 4],
+            published_counts: [0; 4],
         };
         let features = if wants_outage_notices { FEATURE_UNREACHED } else { 0 };
         let hello = Hello { versions: vec![PROTOCOL_VERSION], features, client: "sim".into(), default_class: 0, echo };
@@ -147,7 +147,7 @@ impl Client {
     fn write(&mut self, control: &Control) {
         let before = self.written.len();
         let encoded = control.encode_into(&mut self.written);
-        self.total += (self.written.len() - before) as u64;
+        self.written_bytes += (self.written.len() - before) as u64;
         debug_assert!(encoded.is_ok(), "the simulator writes valid frames: {encoded:?}");
     }
 
@@ -173,7 +173,7 @@ impl Client {
     /// Publishes, and returns the message's id and the frame's number. With `refused`, the client expects a refusal.
     pub(crate) fn publish(&mut self, publish: &Publish<'_>, refused: bool) -> (MessageId, u64) {
         let mut count = 0;
-        if let Some(published) = self.counts.get_mut(publish.class.index()) {
+        if let Some(published) = self.published_counts.get_mut(publish.class.index()) {
             *published += 1;
             count = *published;
         }
@@ -183,7 +183,7 @@ impl Client {
         payload.put_u32_le(id.0);
         payload.put_u8(id.1);
         payload.put_u32_le(id.2);
-        payload.resize(publish.payload_bytes.max(PAYLOAD_BYTES_MIN), fill(id));
+        payload.resize(publish.payload_bytes.max(PAYLOAD_BYTES_MIN), padding_byte(id));
         let seq = self.next_seq;
         self.next_seq += 1;
         let numbered = publish.numbered || refused || !publish.reply.is_empty();
@@ -192,8 +192,8 @@ impl Client {
         let reply = publish.reply.as_bytes();
         let before = self.written.len();
         let encoded = head.encode_into(&mut self.written, &[], name, reply, b"", &payload);
-        self.total += (self.written.len() - before) as u64;
-        self.unread.push_back((self.total, id));
+        self.written_bytes += (self.written.len() - before) as u64;
+        self.unread.push_back((self.written_bytes, id));
         debug_assert!(encoded.is_ok(), "the simulator writes valid frames: {encoded:?}");
         if refused {
             self.refusals.insert((WRITE_ACCESS, seq));
@@ -207,11 +207,11 @@ impl Client {
     pub(crate) fn is_quiet(&self) -> bool {
         let idle = self.session.handle().is_some_and(|handle| handle.inbox().with(|lanes| lanes.is_empty()));
         let is_read = self.written.is_empty() && self.arrived.is_empty() && !self.effects.more;
-        is_read && self.waiting == 0 && !self.held && idle
+        is_read && self.pending_commands == 0 && !self.has_unflushed_batch && idle
     }
 
     /// Checks that the client has received every expected response.
-    pub(crate) fn check_answers(&self) -> Result<(), Violation> {
+    pub(crate) fn check_responses(&self) -> Result<(), Violation> {
         let number = self.number;
         ensure!(self.acks.is_empty(), "client {number} was not acknowledged {:?}", self.acks);
         ensure!(self.refusals.is_empty(), "client {number} was not refused {:?}", self.refusals);
@@ -222,7 +222,7 @@ impl Client {
 
     /// Reads up to `max_bytes` from the session's egress. Returns the frames, and the messages that were dropped for
     /// their age. Fails if the broker sends an invalid frame.
-    pub(crate) fn read(&mut self, max_bytes: usize, now: Time) -> Result<(Vec<Got>, Drops), Violation> {
+    pub(crate) fn read(&mut self, max_bytes: usize, now: Time) -> Result<(Vec<ReceivedFrame>, Drops), Violation> {
         let mut parts = Vec::new();
         let mut drops = Drops::new();
         if let Some(handle) = self.session.handle() {
@@ -237,11 +237,11 @@ impl Client {
                 Ok(Next::Need(_)) => return Ok((out, drops)),
                 Ok(Next::Control { kind, body, frame_bytes }) => {
                     let control = Control::decode(kind, body, CONTROL_FRAME_BYTES_MAX).ok().flatten();
-                    out.push(Got::Control(control.ok_or_else(|| self.garbled("control"))?));
+                    out.push(ReceivedFrame::Control(control.ok_or_else(|| self.garbled("control"))?));
                     frame_bytes
                 }
                 Ok(Next::Data { frame, frame_bytes }) => {
-                    out.push(message(&frame).ok_or_else(|| self.garbled("data"))?);
+                    out.push(decode_delivery(&frame).ok_or_else(|| self.garbled("data"))?);
                     frame_bytes
                 }
                 Err(error) => return Err(self.garbled(&error.to_string())),
@@ -256,35 +256,36 @@ impl Client {
 }
 
 /// Returns the padding byte of a message's payload. It depends on the id, so that corruption is detected.
-const fn fill(id: MessageId) -> u8 {
+const fn padding_byte(id: MessageId) -> u8 {
     let [a, ..] = id.0.to_le_bytes();
     let [b, ..] = id.2.to_le_bytes();
     a.wrapping_mul(31) ^ b ^ id.1
 }
 
-fn message(frame: &DataFrame<'_>) -> Option<Got> {
+fn decode_delivery(frame: &DataFrame<'_>) -> Option<ReceivedFrame> {
     let fields = frame.ext.fields();
     let text = |bytes: &[u8]| std::str::from_utf8(bytes).ok().map(str::to_owned);
-    Some(Got::Message(Delivered {
+    Some(ReceivedFrame::Message(Delivered {
         name: text(frame.name)?,
         sids: fields.subs?.iter().collect(),
         sender: fields.sender_text?.to_owned(),
         class: frame.class?,
         reply: text(frame.reply)?,
-        id: identify(frame.payload),
+        id: id_in_payload(frame.payload),
         payload_bytes: frame.payload.len(),
         redelivered: fields.redelivered,
     }))
 }
 
 /// Returns the id in a payload, if the payload is complete.
-fn identify(payload: &[u8]) -> Option<MessageId> {
+fn id_in_payload(payload: &[u8]) -> Option<MessageId> {
     let (mark, rest) = payload.split_first_chunk::<4>()?;
     let (publisher, rest) = rest.split_first_chunk::<4>()?;
     let (class, rest) = rest.split_first()?;
     let (count, rest) = rest.split_first_chunk::<4>()?;
     let id = (u32::from_le_bytes(*publisher), *class, u32::from_le_bytes(*count));
     // A comparison of slices is fast even without optimisation. All bytes are equal if a shift by one changes nothing.
-    let is_filled = rest.split_first().is_none_or(|(first, others)| *first == fill(id) && rest.starts_with(others));
+    let is_filled =
+        rest.split_first().is_none_or(|(first, others)| *first == padding_byte(id) && rest.starts_with(others));
     if mark == MARK && is_filled { Some(id) } else { None }
 }

@@ -6,7 +6,7 @@ use glocal_engine::driver::Command;
 use glocal_engine::shared::link_state;
 
 use crate::bridge::Stage;
-use crate::broker::{Todo, decode_control, link_message};
+use crate::broker::{QueuedCommand, decode_control, link_message};
 use crate::oracle::Violation;
 use crate::world::World;
 use crate::world::fault::enqueue;
@@ -67,22 +67,22 @@ impl World {
                 continue;
             }
             self.trace.bytes(&frame);
-            if self.take_credit_frame(edge, node, &frame) {
+            if self.process_credit_frame(edge, node, &frame) {
                 continue;
             }
             let message = link_message(&frame);
             let message = message.ok_or_else(|| Violation(format!("node {node} cannot read {frame:?}")))?;
-            self.record(&message);
+            self.record_for_replay(&message);
             let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
             if let Some(key) = broker.key(edge) {
-                broker.todo.push_back(Todo::Reader(Command::LinkState { edge: key, message }));
+                broker.commands.push_back(QueuedCommand::Reader(Command::LinkState { edge: key, message }));
             }
         }
         Ok(())
     }
 
     /// Passes a credit request or grant to the link of a broker. Returns false for any other frame.
-    fn take_credit_frame(&self, edge: usize, node: usize, frame: &[u8]) -> bool {
+    fn process_credit_frame(&self, edge: usize, node: usize, frame: &[u8]) -> bool {
         let Some(broker) = self.brokers[node].as_ref() else { return false };
         let Some((link, control)) = broker.link(edge).zip(decode_control(frame)) else { return false };
         link.on_credit_frame(control, &broker.shared, self.now).is_none()
@@ -94,7 +94,7 @@ impl World {
         if end.stage != Stage::Up || end.control.front().is_none_or(|(time, _)| *time > self.now) {
             return None;
         }
-        end.received += 1;
+        end.control_frames_received += 1;
         end.control.pop_front().map(|(_, frame)| frame)
     }
 }

@@ -163,7 +163,7 @@ impl Mesh {
         routing: Routing,
     ) -> Result<Cost, Violation> {
         for edge in edges {
-            self.set(edge, up);
+            self.set_edge_state(edge, up);
         }
         self.run_until_idle(routing)?;
         if routing == Routing::AtEnd {
@@ -188,7 +188,7 @@ impl Mesh {
         Ok(Cost { millis: cost.millis + SILENT_MS_MIN, ..cost })
     }
 
-    fn set(&mut self, edge: usize, up: bool) {
+    fn set_edge_state(&mut self, edge: usize, up: bool) {
         self.up[edge] = up;
         self.queues[edge] = Default::default();
         for node in self.edges[edge] {
@@ -242,7 +242,7 @@ impl Mesh {
         let Some(key) = key_of(&broker.edges, edge) else { return Ok(None) };
         while queue.front().is_some_and(|(time, _)| *time <= self.now) {
             let Some((_, message)) = queue.pop_front() else { break };
-            let taken = broker.control.link_message(key, message);
+            let taken = broker.control.on_link_message(key, message);
             ensure!(taken.is_ok(), "broker {node} refuses link state: {taken:?}");
         }
         Ok(Some(node))
@@ -262,8 +262,8 @@ impl Mesh {
             };
             let queue = &mut self.queues[*edge][side];
             let arrival = self.now + self.delays[*edge];
-            while broker.control.topology().is_waiting(key) {
-                for message in broker.control.topology_mut().take(key, LINK_RECORDS_AT_ONCE) {
+            while broker.control.topology().has_messages(key) {
+                for message in broker.control.topology_mut().take_messages(key, LINK_RECORDS_AT_ONCE) {
                     let is_state = matches!(message, LinkMessage::Record(LinkRecord::State { .. }));
                     self.cost.records += u64::from(is_state);
                     queue.push_back((arrival, message));
@@ -291,7 +291,7 @@ impl Mesh {
         for (set, tenant) in self.sets.iter().zip(node.tenants.iter()) {
             let usable = self.edges.iter().enumerate().filter(|(edge, _)| set.contains(edge));
             let usable = usable.filter(|(edge, _)| self.up[*edge]);
-            let ways = graph::ways(self.nodes.len(), number, usable.map(|(_, ends)| (*ends, 1)));
+            let ways = graph::path_costs(self.nodes.len(), number, usable.map(|(_, ends)| (*ends, 1)));
             let table = tenant.table();
             for (target, cost) in ways.iter().enumerate().filter(|(target, _)| *target != number) {
                 let index = BrokerIndex(u32::try_from(target).unwrap_or(u32::MAX));

@@ -19,20 +19,20 @@ pub(crate) fn exchange_allowed(edge: &PlannedEdge, side: usize, bridge: u64) -> 
         edge.bundle.iter().filter(|t| configured.is_some_and(|c| c.contains(t))).copied().collect()
     };
     let mut peer = PeerSet::default();
-    for frame in allowed_frames(local(1 - side).iter().map(|t| code(bridge, *t)).collect()) {
+    for frame in allowed_frames(local(1 - side).iter().map(|t| tenant_mac(bridge, *t)).collect()) {
         peer.add(frame).map_err(|error| Violation(format!("handshake: {error}")))?;
     }
     ensure!(peer.is_complete(), "the allowed set has no end");
     let key = |tenant: usize| u32::try_from(tenant).map(TenantKey).unwrap_or(TenantKey(u32::MAX));
-    let own = local(side).iter().map(|t| (key(*t), code(bridge, *t))).collect();
-    let effective = Allowance::agreed(own, peer, 0, Time(0)).accepts();
+    let own = local(side).iter().map(|t| (key(*t), tenant_mac(bridge, *t))).collect();
+    let effective = Allowance::agreed(own, peer, 0, Time(0)).accepted_tenants();
     let expected: TenantSet = edge.effective().into_iter().map(key).collect();
     ensure!(effective == expected, "edge {} may carry {effective:?}, not {expected:?}", edge.name);
     Ok(effective)
 }
 
 /// Returns a tenant's MAC for one connection. A real node uses an HMAC; the simulation uses a fast hash.
-fn code(bridge: u64, tenant: usize) -> Mac {
+fn tenant_mac(bridge: u64, tenant: usize) -> Mac {
     let mut trace = Trace::default();
     trace.number(bridge);
     trace.number(tenant as u64);

@@ -17,11 +17,11 @@ const ROUND_TRIP_MICROS: u64 = 250_000;
 /// Maximum failover time over longer paths.
 const FAR_FAILOVER_MS: u64 = 5_000;
 /// Maximum time between two messages.
-const EVERY_MICROS: usize = 10_000;
+const MESSAGE_INTERVAL_MICROS_MAX: usize = 10_000;
 /// Number of attempts to draw a case.
 const DRAWS: usize = 8;
 /// Subject of the test messages.
-const NAME: &str = "failover";
+const SUBJECT: &str = "failover";
 
 /// Fault on the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,23 +50,23 @@ impl World {
     /// microseconds; `None` if there was no such path, or no limit applies. Fails if no message arrived in time.
     pub(crate) fn fail_over(&mut self) -> Result<Option<u64>, Violation> {
         let Some(case) = (0..DRAWS).find_map(|_| self.draw_case()) else { return Ok(None) };
-        let Some((publisher, subscriber)) = self.introduce(case)? else { return Ok(None) };
-        self.active_faults.pace_micros = EVERY_MICROS;
+        let Some((publisher, subscriber)) = self.connect_test_clients(case)? else { return Ok(None) };
+        self.active_faults.pace_micros = MESSAGE_INTERVAL_MICROS_MAX;
         let begun = self.now;
-        self.strike(case.fault);
+        self.inject_fault(case.fault);
         self.log_event(|| format!("failover: {case:?}"));
         let mut sent: Vec<(u64, MessageId)> = Vec::new();
         let passed = loop {
             let passed = self.now.micros_since(begun);
             let has_arrived =
-                |id: &MessageId| self.oracle.messages.get(id).is_some_and(|message| !message.got.is_empty());
+                |id: &MessageId| self.oracle.messages.get(id).is_some_and(|message| !message.deliveries.is_empty());
             // The fault blocks all later messages on the old path, so this one took another path.
             if let Some((sent_at, _)) = sent.iter().find(|(_, id)| has_arrived(id)) {
                 let has_limit = case.round_trip_micros.max(2 * (passed - sent_at)) <= ROUND_TRIP_MICROS;
                 break if has_limit { Some(passed) } else { None };
             }
             ensure!(passed < FAR_FAILOVER_MS * 1000, "failover: nothing came for {passed} us: {case:?}");
-            sent.extend(self.talk(publisher, case.tenant).map(|id| (passed, id)));
+            sent.extend(self.publish_test_message(publisher, case.tenant).map(|id| (passed, id)));
             self.pump(true)?;
         };
         let late = passed.filter(|passed| *passed > FAILOVER_MS * 1000);
@@ -82,7 +82,7 @@ impl World {
         let tenant = self.random.below(self.plan.root());
         let from = self.random.below(nodes);
         let to = self.random.below(nodes);
-        let route = self.way(tenant, from, to)?;
+        let route = self.current_route(tenant, from, to)?;
         let (edge, near) = *self.random.pick(&route)?;
         // At least the far end must receive nothing, so that the messages are blocked.
         let far = usize::from(self.plan.edges.get(edge)?.ends.first() == Some(&near));
@@ -103,7 +103,7 @@ impl World {
             };
             !gone && planned.effective().contains(&tenant)
         });
-        let costs = graph::ways(nodes, from, remaining.map(|(_, planned)| (planned.ends, planned.cost())));
+        let costs = graph::path_costs(nodes, from, remaining.map(|(_, planned)| (planned.ends, planned.cost())));
         // The case is usable only if the target is still reachable after the fault.
         costs.get(to).copied().flatten()?;
 
@@ -113,7 +113,7 @@ impl World {
     }
 
     /// Returns the current route as a list of edges, each with the broker that sends on it.
-    fn way(&self, tenant: usize, from: usize, to: usize) -> Option<Vec<(usize, usize)>> {
+    fn current_route(&self, tenant: usize, from: usize, to: usize) -> Option<Vec<(usize, usize)>> {
         let mut way = Vec::new();
         let mut node = from;
         while node != to && way.len() < self.brokers.len() {
@@ -129,30 +129,30 @@ impl World {
 
     /// Connects a publisher and a subscriber, and checks that a message arrives. Returns their numbers, or `None` if
     /// the message was not sent, or was lost for lack of capacity.
-    fn introduce(&mut self, case: Case) -> Result<Option<(u32, u32)>, Violation> {
+    fn connect_test_clients(&mut self, case: Case) -> Result<Option<(u32, u32)>, Violation> {
         let publisher = self.next_client;
         let subscriber = publisher + 1;
         let is_superuser = false;
         self.connect_to(case.from, case.tenant, is_superuser);
         self.connect_to(case.to, case.tenant, is_superuser);
-        self.subscribe_to(subscriber, NAME, subscription(NAME.to_owned(), Some(case.tenant)));
+        self.subscribe_to(subscriber, SUBJECT, subscription(SUBJECT.to_owned(), Some(case.tenant)));
         self.drain()?;
 
-        let Some(id) = self.talk(publisher, case.tenant) else { return Ok(None) };
+        let Some(id) = self.publish_test_message(publisher, case.tenant) else { return Ok(None) };
         self.drain()?;
-        let has_arrived = self.oracle.messages.get(&id).is_some_and(|message| !message.got.is_empty());
-        ensure!(has_arrived || !self.plan.is_roomy(), "failover: nothing came before the fault: {case:?}");
+        let has_arrived = self.oracle.messages.get(&id).is_some_and(|message| !message.deliveries.is_empty());
+        ensure!(has_arrived || !self.plan.has_large_lanes(), "failover: nothing came before the fault: {case:?}");
         if has_arrived { Ok(Some((publisher, subscriber))) } else { Ok(None) }
     }
 
     /// Publishes one test message.
-    fn talk(&mut self, publisher: u32, tenant: usize) -> Option<MessageId> {
-        let publish = Publish { name: NAME, class: Class::Live, reply: "", payload_bytes: 30, numbered: false };
-        self.publish(publisher, &publish, tenant, NAME, false)
+    fn publish_test_message(&mut self, publisher: u32, tenant: usize) -> Option<MessageId> {
+        let publish = Publish { name: SUBJECT, class: Class::Live, reply: "", payload_bytes: 30, numbered: false };
+        self.publish(publisher, &publish, tenant, SUBJECT, false)
     }
 
     /// Injects the fault.
-    fn strike(&mut self, fault: Fault) {
+    fn inject_fault(&mut self, fault: Fault) {
         match fault {
             Fault::Cut(edge) => self.cut(edge),
             Fault::Silence(edge, sides) => self.silence_edge(edge, sides),

@@ -104,7 +104,7 @@ pub(crate) fn quantiles(measured: &mut [u64]) -> [u64; 2] {
 }
 
 /// Returns the growth from `before` to `after`, divided by `count`.
-pub(crate) fn each(before: u64, after: u64, count: u64) -> u64 {
+pub(crate) fn growth_per_item(before: u64, after: u64, count: u64) -> u64 {
     after.saturating_sub(before) / count.max(1)
 }
 

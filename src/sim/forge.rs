@@ -16,10 +16,10 @@ use crate::oracle::{Violation, ensure};
 use crate::world::World;
 
 /// Maximum number of recorded link-state messages for replay.
-const RECORDED: usize = 256;
+const RECORDED_MAX: usize = 256;
 
 /// Returns a broker's view of all edges and incarnations as text, for comparison before and after an attack.
-fn beliefs(broker: &Broker) -> String {
+fn topology_text(broker: &Broker) -> String {
     let topology = broker.driver.control().topology();
     let edges: Vec<_> = topology.edges().map(|(name, _, cost)| (name, cost)).collect();
     format!("{edges:?} {:?}", topology.incarnations().collect::<Vec<_>>())
@@ -34,10 +34,10 @@ struct Liar {
 
 impl World {
     /// Records a link-state message, so that malicious peers can replay it.
-    pub(crate) fn record(&mut self, message: &LinkMessage) {
+    pub(crate) fn record_for_replay(&mut self, message: &LinkMessage) {
         if self.plan.liars && matches!(message, LinkMessage::Record(_)) {
-            if self.recorded.len() >= RECORDED {
-                let oldest = self.random.below(RECORDED);
+            if self.recorded.len() >= RECORDED_MAX {
+                let oldest = self.random.below(RECORDED_MAX);
                 self.recorded.swap_remove(oldest);
             }
             self.recorded.push(message.clone());
@@ -52,7 +52,7 @@ impl World {
         let [victim, node] = if side == 0 { [a, b] } else { [b, a] };
         let up = self.bridges[edge].as_mut().map(|b| b.pair(side).0.stage) == Some(Stage::Up);
         let liar = Liar { node, victim };
-        let lie = if self.random.chance(20) { self.old(liar) } else { self.fresh(liar) };
+        let lie = if self.random.chance(20) { self.replayed_message(liar) } else { self.forged_message(liar) };
         let Some(lie) = lie else { return Ok(()) };
         if !up {
             return Ok(());
@@ -60,14 +60,14 @@ impl World {
         self.stats.lies += 1;
         let Some(broker) = self.brokers[victim].as_mut() else { return Ok(()) };
         let Some(key) = broker.key(edge) else { return Ok(()) };
-        let before = beliefs(broker);
+        let before = topology_text(broker);
         let text = format!("{lie:?}");
         let outcome = broker.driver.apply(Command::LinkState { edge: key, message: lie });
         ensure!(
             matches!(outcome, Outcome::LinkRefused(_) | Outcome::Done),
             "node {victim} answers {outcome:?}: {text}"
         );
-        let after = beliefs(broker);
+        let after = topology_text(broker);
         broker.driver.commit(self.now);
         ensure!(before == after, "node {victim} believed a liar: {text}\nbefore: {before}\nafter: {after}");
         self.log_event(|| format!("node {} lies to node {victim}, {outcome:?}: {text}", liar.node));
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Returns a recorded message that the victim must treat as stale, for a replay attack.
-    fn old(&mut self, liar: Liar) -> Option<LinkMessage> {
+    fn replayed_message(&mut self, liar: Liar) -> Option<LinkMessage> {
         let message = self.random.pick(&self.recorded).cloned()?;
         let broker = self.brokers[liar.victim].as_ref()?;
         let topology = broker.driver.control().topology();
@@ -94,7 +94,7 @@ impl World {
     }
 
     /// Returns a newly forged message.
-    fn fresh(&mut self, liar: Liar) -> Option<LinkMessage> {
+    fn forged_message(&mut self, liar: Liar) -> Option<LinkMessage> {
         let epoch = *self.random.pick(&[1, self.now.0 + 1_000_000, u64::MAX - 1, u64::MAX])?;
         let other = self.random.below(self.plan.edges.len());
         let planned = self.plan.edges.get(other)?.clone();
@@ -110,31 +110,33 @@ impl World {
                     Some(end) => 1 - end,
                     None => self.random.below(4),
                 };
-                record(LinkState::Down { epoch, by, end: self.sign(liar, &name, epoch, LinkStatement::Down)? })
+                record(LinkState::Down { epoch, by, end: self.sign_as_liar(liar, &name, epoch, LinkStatement::Down)? })
             }
             // The attacker's edge with the highest epoch, which would block all later updates.
             3 => {
                 let by = own_end?;
-                let end = self.sign(liar, &name, u64::MAX, LinkStatement::Down)?;
+                let end = self.sign_as_liar(liar, &name, u64::MAX, LinkStatement::Down)?;
                 record(LinkState::Down { epoch: u64::MAX, by, end })
             }
             // An edge that is up, with both signatures made by this peer.
             4 | 5 => {
                 let cost = u32::try_from(self.random.below(3)).unwrap_or(0);
                 let statement = LinkStatement::Cost { revision: 0, cost };
-                let ends =
-                    [self.sign(liar, &name, epoch, statement)?, self.sign(liar, &name, epoch, LinkStatement::Up)?];
+                let ends = [
+                    self.sign_as_liar(liar, &name, epoch, statement)?,
+                    self.sign_as_liar(liar, &name, epoch, LinkStatement::Up)?,
+                ];
                 record(LinkState::Up { epoch, revision: 0, cost, ends })
             }
             _ => {
-                let end = Consent { incarnation: self.random.bits(), signature: self.noise() };
+                let end = Consent { incarnation: self.random.bits(), signature: self.random_signature() };
                 record(LinkState::Down { epoch, by: self.random.below(2), end })
             }
         }
     }
 
     /// Signs a statement with the peer's own key, although another broker should have signed it.
-    fn sign(&self, liar: Liar, edge: &Label, epoch: u64, statement: LinkStatement) -> Option<Consent> {
+    fn sign_as_liar(&self, liar: Liar, edge: &Label, epoch: u64, statement: LinkStatement) -> Option<Consent> {
         let (incarnation, node) = self.incarnations.get(liar.node).zip(self.plan.nodes.get(liar.node))?;
         let bytes = statement.signed_bytes(&Label::parse("sim").ok()?, edge, epoch, *incarnation);
         Some(Consent { incarnation: *incarnation, signature: FakeLinkCrypto::boxed(node, *incarnation).sign(&bytes) })
@@ -160,7 +162,7 @@ impl World {
         })
     }
 
-    fn noise(&mut self) -> Signature {
+    fn random_signature(&mut self) -> Signature {
         std::array::from_fn(|_| self.random.byte())
     }
 }

@@ -16,7 +16,7 @@ pub(crate) const fn pair<T>(ends: &mut [T; 2], side: usize) -> (&mut T, &mut T) 
 }
 
 /// Maximum number of brokers in a full mesh. The number of edges grows with its square.
-const FULL_MESH: usize = 6;
+const FULL_MESH_NODES_MAX: usize = 6;
 
 /// Draws the edges of a connected graph of `nodes` brokers.
 pub(crate) fn draw(random: &mut Random, nodes: usize) -> Vec<Ends> {
@@ -25,11 +25,11 @@ pub(crate) fn draw(random: &mut Random, nodes: usize) -> Vec<Ends> {
         1 => (1..nodes).map(|node| [0, node]).collect(),
         2 => tree(random, nodes),
         3 => ring(nodes),
-        4 => more(random, ring(nodes), nodes),
-        5 if nodes <= FULL_MESH => full(nodes),
+        4 => with_random_edges(random, ring(nodes), nodes),
+        5 if nodes <= FULL_MESH_NODES_MAX => full(nodes),
         _ => {
             let tree = tree(random, nodes);
-            more(random, tree, nodes)
+            with_random_edges(random, tree, nodes)
         }
     }
 }
@@ -56,7 +56,7 @@ fn full(nodes: usize) -> Vec<Ends> {
 }
 
 /// Adds random edges, some of them parallel to existing ones.
-fn more(random: &mut Random, mut edges: Vec<Ends>, nodes: usize) -> Vec<Ends> {
+fn with_random_edges(random: &mut Random, mut edges: Vec<Ends>, nodes: usize) -> Vec<Ends> {
     for _ in 0..random.between(1, nodes) {
         let a = random.below(nodes);
         let b = random.below(nodes);
@@ -93,7 +93,7 @@ pub fn regular(random: &mut Random, nodes: usize, degree: usize) -> Vec<Ends> {
 
 /// Returns the cost of the cheapest path from `from` to every broker, by Dijkstra's algorithm; `None` if there is no
 /// path.
-pub(crate) fn ways(nodes: usize, from: usize, edges: impl Iterator<Item = (Ends, u32)>) -> Vec<Option<u32>> {
+pub(crate) fn path_costs(nodes: usize, from: usize, edges: impl Iterator<Item = (Ends, u32)>) -> Vec<Option<u32>> {
     let mut neighbours: Vec<Vec<(usize, u32)>> = vec![Vec::new(); nodes];
     for ([a, b], cost) in edges {
         for (end, other) in [(a, b), (b, a)] {
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn the_cheapest_way_need_not_be_the_shortest() {
         let edges = [([0, 1], 10), ([1, 2], 1), ([0, 2], 30), ([0, 1], 9)];
-        assert_eq!(ways(4, 0, edges.into_iter()), [Some(0), Some(9), Some(10), None]);
+        assert_eq!(path_costs(4, 0, edges.into_iter()), [Some(0), Some(9), Some(10), None]);
     }
 
     #[test]
@@ -131,7 +131,7 @@ mod tests {
         let mut random = Random::new(1);
         let joined = |nodes: usize, edges: &[Ends]| {
             assert!(edges.iter().all(|[a, b]| a < b && *b < nodes), "{edges:?}");
-            ways(nodes, 0, edges.iter().map(|ends| (*ends, 1))).iter().all(Option::is_some)
+            path_costs(nodes, 0, edges.iter().map(|ends| (*ends, 1))).iter().all(Option::is_some)
         };
         for nodes in 2..8 {
             for _ in 0..50 {

@@ -49,10 +49,10 @@ impl World {
         let allowed: Vec<usize> = planned.effective().into_iter().collect();
         let bytes = match (self.random.below(4), self.random.pick(&forbidden), self.random.pick(&allowed)) {
             // A tenant that the edge does not carry.
-            (0, Some(tenant), _) => self.forged(*tenant, victim, peer, ForgedTargets::Victim),
+            (0, Some(tenant), _) => self.forged_lane(*tenant, victim, peer, ForgedTargets::Victim),
             // The victim itself as the origin.
-            (1, _, Some(tenant)) => self.forged(*tenant, victim, victim, ForgedTargets::Victim),
-            (2, _, Some(tenant)) => self.forged(*tenant, victim, peer, ForgedTargets::Unannounced),
+            (1, _, Some(tenant)) => self.forged_lane(*tenant, victim, victim, ForgedTargets::Victim),
+            (2, _, Some(tenant)) => self.forged_lane(*tenant, victim, peer, ForgedTargets::Unannounced),
             _ => {
                 let noise: Vec<u8> = (0..self.random.between(1, 200)).map(|_| self.random.byte()).collect();
                 Some(BytesMut::from(&noise[..]))
@@ -77,7 +77,7 @@ impl World {
     }
 
     /// Returns a lane of `tenant` for `victim`, with a message of `origin`.
-    fn forged(&mut self, tenant: usize, victim: usize, origin: usize, targets: ForgedTargets) -> Option<BytesMut> {
+    fn forged_lane(&mut self, tenant: usize, victim: usize, origin: usize, targets: ForgedTargets) -> Option<BytesMut> {
         let id = self.plan.tenants.get(tenant)?.to_string();
         let class = Class::Ctrl;
         let mut data = BytesMut::new();

@@ -31,7 +31,7 @@ pub use rules::Rules;
 /// Number of messages that a session gets at once.
 pub const BATCH: usize = 64;
 /// Id of the temporary subscription that [`World::change`] creates and removes.
-const PASSING_SID: u32 = 1;
+const TEMPORARY_SID: u32 = 1;
 
 /// Parameters of the load.
 #[derive(Clone, Copy, Debug)]
@@ -80,9 +80,9 @@ pub struct World {
     batches: usize,
     delivery_bytes: u64,
     /// Number of temporary subscriptions that [`World::change`] has created and removed.
-    passed: u64,
+    temporary_count: u64,
     /// Session that holds the temporary subscriptions.
-    passing: Option<Arc<SessionHandle>>,
+    temporary_session: Option<Arc<SessionHandle>>,
 }
 
 impl World {
@@ -107,8 +107,8 @@ impl World {
             subscribers: Vec::new(),
             batches: 0,
             delivery_bytes: 0,
-            passed: 0,
-            passing: None,
+            temporary_count: 0,
+            temporary_session: None,
         };
         prepare(&world.net.sites.iter().map(|site| &*site.shared).collect::<Vec<_>>());
         for site in &world.net.sites {
@@ -148,12 +148,12 @@ impl World {
         for number in 0..self.shape.subscriptions {
             let sid = u32::try_from(number % PER_SESSION).unwrap_or(0);
             if sid == 0 {
-                handle = site.session(tenant);
+                handle = site.open_session(tenant);
             }
             let Some(handle) = &handle else { continue };
             site.subscribe(handle, sid, number, now)?;
         }
-        self.passing = site.session(tenant);
+        self.temporary_session = site.open_session(tenant);
         site.commit(now);
         Ok(())
     }
@@ -200,9 +200,9 @@ impl World {
         let first = input.first().cloned().unwrap_or_default();
         self.batches = pair;
         self.publish(pair, &first)?;
-        self.cross()?;
+        self.cross_edge()?;
         let bytes = self.read(pair);
-        let messages = self.shape.protocol.count(&self.net.text(), self.shape.payload_bytes)?;
+        let messages = self.shape.protocol.count(&self.net.last_read_bytes(), self.shape.payload_bytes)?;
         ensure!(messages == BATCH, "pair {pair}: {messages} of {BATCH} messages have come");
         let each = bytes / BATCH as u64;
         ensure!(each * BATCH as u64 == bytes, "pair {pair}: messages of different lengths");
@@ -240,7 +240,7 @@ impl World {
     pub fn receive(&mut self) -> Result<(), Violation> {
         let pair = self.batches % self.publishers.len().max(1);
         self.batches += 1;
-        self.cross()?;
+        self.cross_edge()?;
         let read = self.read(pair);
         let expected = self.delivery_bytes * BATCH as u64;
         ensure!(read == expected, "pair {pair}: {read} bytes of {expected} have come");
@@ -268,9 +268,9 @@ impl World {
     }
 
     /// Passes the written bytes to the subscribers' broker.
-    fn cross(&mut self) -> Result<(), Violation> {
+    fn cross_edge(&mut self) -> Result<(), Violation> {
         if self.shape.far {
-            self.net.now = self.net.wires.next().unwrap_or(self.net.now);
+            self.net.now = self.net.wires.next_arrival().unwrap_or(self.net.now);
             self.net.wires.read(&mut self.net.sites, self.net.now)?;
         }
         Ok(())
@@ -291,15 +291,15 @@ impl World {
     pub fn change(&mut self) -> Result<(), Violation> {
         let target = self.target();
         let now = self.net.now;
-        let Some(handle) = &self.passing else { return Ok(()) };
+        let Some(handle) = &self.temporary_session else { return Ok(()) };
         let site = &mut self.net.sites[target];
-        let number = self.shape.subscriptions + self.passed;
-        self.passed += 1;
-        site.subscribe(handle, PASSING_SID, number, now)?;
+        let number = self.shape.subscriptions + self.temporary_count;
+        self.temporary_count += 1;
+        site.subscribe(handle, TEMPORARY_SID, number, now)?;
         site.commit(now);
-        site.unsubscribe(handle, PASSING_SID, now);
+        site.unsubscribe(handle, TEMPORARY_SID, now);
         site.commit(now);
-        if self.shape.far { self.net.cross() } else { Ok(()) }
+        if self.shape.far { self.net.deliver_in_transit() } else { Ok(()) }
     }
 
     /// Returns the size of one delivery in bytes.

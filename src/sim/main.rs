@@ -70,11 +70,11 @@ fn main() -> ExitCode {
         let unknown = glocal_core::guard::switch_off(&names);
         assert!(unknown.is_empty(), "no such guards: {unknown:?}");
     }
-    match options(std::env::args().skip(1)) {
-        Ok(Some(options)) if options.story => story(&options),
+    match parse_options(std::env::args().skip(1)) {
+        Ok(Some(options)) if options.story => print_story(&options),
         Ok(Some(options)) if options.filters > 0 => measure::filters(&options),
         Ok(Some(options)) if options.converge > 0 => converge(&options),
-        Ok(Some(options)) => tour(&options),
+        Ok(Some(options)) => run_seeds(&options),
         Ok(None) => {
             println!("{USAGE}");
             ExitCode::SUCCESS
@@ -87,7 +87,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs one seed, and prints its event log.
-fn story(options: &Options) -> ExitCode {
+fn print_story(options: &Options) -> ExitCode {
     let (lines, result) = run_logged(options.seed, options.steps);
     for line in &lines {
         println!("{line}");
@@ -105,7 +105,7 @@ fn story(options: &Options) -> ExitCode {
 }
 
 /// Parses the command line. Returns `None` for `--help`.
-fn options(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
+fn parse_options(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
     let mut options = Options {
         seed: 0,
         seeds: 0,
@@ -132,12 +132,12 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, St
                 has_seed = true;
             }
             "--seeds" => options.seeds = number()?,
-            "--steps" => options.steps = small("--steps", number()?)?,
-            "--converge" => options.converge = small("--converge", number()?)?.max(2 * RING),
-            "--tenants" => options.tenants = small("--tenants", number()?)?.max(1),
+            "--steps" => options.steps = size_option("--steps", number()?)?,
+            "--converge" => options.converge = size_option("--converge", number()?)?.max(2 * RING),
+            "--tenants" => options.tenants = size_option("--tenants", number()?)?.max(1),
             "--filters" => options.filters = number()?,
-            "--brokers" => options.brokers = small("--brokers", number()?)?.max(1),
-            "--publishing" => options.publishing = small("--publishing", number()?)?,
+            "--brokers" => options.brokers = size_option("--brokers", number()?)?.max(1),
+            "--publishing" => options.publishing = size_option("--publishing", number()?)?,
             "--beside" => options.beside = true,
             "--keep-going" => options.keep_going = true,
             "--story" => options.story = true,
@@ -153,7 +153,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, St
 }
 
 /// Converts the value of a size option, and rejects it above [`SIZE_OPTION_MAX`].
-fn small(name: &str, number: u64) -> Result<usize, String> {
+fn size_option(name: &str, number: u64) -> Result<usize, String> {
     match usize::try_from(number) {
         Ok(size) if size <= SIZE_OPTION_MAX => Ok(size),
         _ => Err(format!("{name} is too large")),
@@ -168,7 +168,7 @@ fn converge(options: &Options) -> ExitCode {
         ("random regular graph", options.converge, graph::regular(&mut random, options.converge, DEGREE)),
     ];
     for (name, nodes, edges) in shapes {
-        if let Err(violation) = scale(options, &mut random, (name, nodes), edges) {
+        if let Err(violation) = measure_convergence(options, &mut random, (name, nodes), edges) {
             println!("{name}: {violation}");
             return ExitCode::FAILURE;
         }
@@ -177,7 +177,7 @@ fn converge(options: &Options) -> ExitCode {
 }
 
 /// Brings up one large fabric, takes down an edge and a broker, and prints the cost.
-fn scale(
+fn measure_convergence(
     options: &Options,
     random: &mut Random,
     (name, nodes): (&str, usize),
@@ -229,7 +229,7 @@ fn scale(
 }
 
 /// Runs the selected seeds, shows the progress on a terminal, and prints a summary.
-fn tour(options: &Options) -> ExitCode {
+fn run_seeds(options: &Options) -> ExitCode {
     let begun = Instant::now();
     let mut shown = Instant::now();
     let terminal = std::io::stderr().is_terminal();
@@ -249,7 +249,7 @@ fn tour(options: &Options) -> ExitCode {
             }
             Err(violation) => {
                 broken += 1;
-                failure(options, seed, &violation.to_string(), terminal);
+                print_failure(options, seed, &violation.to_string(), terminal);
                 if !options.keep_going {
                     break;
                 }
@@ -264,12 +264,12 @@ fn tour(options: &Options) -> ExitCode {
         eprint!("\r\x1b[K");
     }
     failovers.sort_unstable();
-    verdict(options, &total, &failovers, (done, broken), last_trace, begun.elapsed());
+    print_summary(options, &total, &failovers, (done, broken), last_trace, begun.elapsed());
     if broken == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Prints a violation with its seed.
-fn failure(options: &Options, seed: u64, violation: &str, terminal: bool) {
+fn print_failure(options: &Options, seed: u64, violation: &str, terminal: bool) {
     if terminal {
         eprint!("\r\x1b[K");
     }
@@ -283,10 +283,10 @@ fn failure(options: &Options, seed: u64, violation: &str, terminal: bool) {
 }
 
 /// Prints the summary of all seeds. `counts` holds the number of seeds that ran, and the number that failed.
-fn verdict(options: &Options, total: &Stats, failovers: &[u64], counts: (u64, u64), trace: u64, took: Duration) {
+fn print_summary(options: &Options, total: &Stats, failovers: &[u64], counts: (u64, u64), trace: u64, took: Duration) {
     let (done, broken) = counts;
     let tries = failovers.len();
-    let [p99, most] = slowest(failovers);
+    let [p99, most] = p99_and_max_ms(failovers);
     let rate = done as f64 / took.as_secs_f64().max(0.001);
     let Stats { published, received, wire_bytes, cuts, crashes, silences, lies, kept, answered } = *total;
     if options.json {
@@ -309,7 +309,7 @@ fn verdict(options: &Options, total: &Stats, failovers: &[u64], counts: (u64, u6
 }
 
 /// Returns the 99th percentile and the maximum of sorted times in microseconds, converted to milliseconds.
-fn slowest(failovers: &[u64]) -> [f64; 2] {
+fn p99_and_max_ms(failovers: &[u64]) -> [f64; 2] {
     let at = (failovers.len() * 99).div_ceil(100).saturating_sub(1);
     [failovers.get(at), failovers.last()].map(|micros| micros.map_or(0.0, |micros| *micros as f64 / 1000.0))
 }

@@ -16,24 +16,24 @@ use crate::Options;
 /// Number of filters of a tenant that is measured beside other tenants.
 const OWN_FILTERS: u64 = 1_000;
 /// Maximum memory of a filter at its subscriber's broker, including a share of the session, in bytes.
-const ORIGIN_BYTES: u64 = 450;
+const ORIGIN_BYTES_MAX: u64 = 450;
 /// Maximum memory of a filter at a broker that has pulled it, in bytes.
-const PULLER_BYTES: u64 = 250;
+const PULLER_BYTES_MAX: u64 = 250;
 /// Maximum median time of a match, in nanoseconds.
-const MATCH_NANOS: u64 = 1_000;
+const MATCH_NANOS_MAX: u64 = 1_000;
 /// Minimum number of subscriptions per second of CPU time, on a core that shares its memory with a busy one.
-const SUBSCRIBED_PER_SECOND: u64 = 50_000;
+const SUBSCRIBED_PER_SECOND_MIN: u64 = 50_000;
 /// Maximum time for the second half of the subscriptions, in percent of the first half. A higher value means that the
 /// cost grows with their number.
-const HALF_PERCENT: u64 = 200;
+const SECOND_HALF_PERCENT_MAX: u64 = 200;
 /// Maximum cost of a match and of a filter beside other tenants, in percent of the cost alone.
-const BESIDE_PERCENT: u64 = 130;
+const BESIDE_PERCENT_MAX: u64 = 130;
 /// Maximum memory for the same filters the second time, in percent of the first time.
-const AGAIN_PERCENT: u64 = 115;
+const AGAIN_PERCENT_MAX: u64 = 115;
 /// Maximum size of one filter in a pulled list, in bytes: the filter's text plus 32 bytes of overhead.
-const PULL_BYTES: u64 = 72;
+const PULL_BYTES_MAX: u64 = 72;
 /// Maximum traffic for one more filter and its acknowledgement at the receiving broker, in bytes.
-const ADDED_BYTES: u64 = 256;
+const ADDED_BYTES_MAX: u64 = 256;
 /// File that begins with the CPU time of this process, in nanoseconds.
 const SCHEDSTAT: &str = "/proc/self/schedstat";
 
@@ -63,21 +63,21 @@ impl Gauge for Process {
 struct Goals {
     lines: Vec<String>,
     /// True if a goal was missed.
-    short: bool,
+    has_missed: bool,
 }
 
 impl Goals {
-    fn judge(&mut self, name: &str, measured: u64, bound: u64, met: bool) {
-        self.short |= !met;
+    fn record(&mut self, name: &str, measured: u64, bound: u64, met: bool) {
+        self.has_missed |= !met;
         self.lines.push(format!("goal {name} {measured} {bound} {}", if met { "ok" } else { "short" }));
     }
 
     fn at_most(&mut self, name: &str, measured: u64, bound: u64) {
-        self.judge(name, measured, bound, measured <= bound);
+        self.record(name, measured, bound, measured <= bound);
     }
 
     fn at_least(&mut self, name: &str, measured: u64, bound: u64) {
-        self.judge(name, measured, bound, measured >= bound);
+        self.record(name, measured, bound, measured >= bound);
     }
 }
 
@@ -91,11 +91,11 @@ pub(crate) fn filters(options: &Options) -> ExitCode {
     }
     let mut goals = Goals::default();
     let measured = if options.brokers > 1 {
-        in_mesh(&gauge, options, &mut goals)
+        measure_mesh(&gauge, options, &mut goals)
     } else if options.beside {
-        beside(&gauge, options, &mut goals)
+        measure_beside_others(&gauge, options, &mut goals)
     } else {
-        on_one(&gauge, options, &mut goals)
+        measure_one_broker(&gauge, options, &mut goals)
     };
     for line in &goals.lines {
         println!("{line}");
@@ -105,12 +105,12 @@ pub(crate) fn filters(options: &Options) -> ExitCode {
             println!("broken: {violation}");
             ExitCode::FAILURE
         }
-        Ok(()) if goals.short => ExitCode::FAILURE,
+        Ok(()) if goals.has_missed => ExitCode::FAILURE,
         Ok(()) => ExitCode::SUCCESS,
     }
 }
 
-fn on_one(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), Violation> {
+fn measure_one_broker(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), Violation> {
     let load = node::load(gauge, options.tenants, options.filters)?;
     let Load { filters, per_second, bytes_each, second_half_percent, ended_per_second, .. } = load;
     println!("one broker: {filters} filters of {} tenants", options.tenants);
@@ -124,17 +124,17 @@ fn on_one(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), V
     }
     println!("  unsubscribed: {ended_per_second}/s of CPU; {} bytes each are not given back", load.left_each);
     println!("  the same filters again: {} % of the memory", load.again_percent);
-    goals.at_least("node.subscribed_per_s", per_second, SUBSCRIBED_PER_SECOND);
-    goals.at_most("node.second_half_percent", second_half_percent, HALF_PERCENT);
-    goals.at_most("node.bytes_per_filter", bytes_each, ORIGIN_BYTES);
+    goals.at_least("node.subscribed_per_s", per_second, SUBSCRIBED_PER_SECOND_MIN);
+    goals.at_most("node.second_half_percent", second_half_percent, SECOND_HALF_PERCENT_MAX);
+    goals.at_most("node.bytes_per_filter", bytes_each, ORIGIN_BYTES_MAX);
     for (hits, [median, _]) in Hits::ALL.into_iter().zip(load.own_matches) {
-        goals.at_most(&format!("node.match_{}_ns", hits.as_str()), median, MATCH_NANOS);
+        goals.at_most(&format!("node.match_{}_ns", hits.as_str()), median, MATCH_NANOS_MAX);
     }
-    goals.at_most("node.memory_again_percent", load.again_percent, AGAIN_PERCENT);
+    goals.at_most("node.memory_again_percent", load.again_percent, AGAIN_PERCENT_MAX);
     Ok(())
 }
 
-fn beside(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), Violation> {
+fn measure_beside_others(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), Violation> {
     let others = options.tenants - 1;
     let filters = options.filters;
     let beside = node::beside(gauge, others, OWN_FILTERS, filters)?;
@@ -144,12 +144,12 @@ fn beside(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), V
     println!("  a match: {alone} / {many} / {large} ns");
     println!("  memory of a filter: {bytes_alone} / {bytes_many} / {bytes_large} bytes");
     let [match_percent, memory_percent] = beside.percents();
-    goals.at_most("beside.match_percent", match_percent, BESIDE_PERCENT);
-    goals.at_most("beside.memory_percent", memory_percent, BESIDE_PERCENT);
+    goals.at_most("beside.match_percent", match_percent, BESIDE_PERCENT_MAX);
+    goals.at_most("beside.memory_percent", memory_percent, BESIDE_PERCENT_MAX);
     Ok(())
 }
 
-fn in_mesh(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), Violation> {
+fn measure_mesh(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), Violation> {
     let Options { brokers, tenants, publishing, filters, seed, .. } = *options;
     let figures = mesh::figures(gauge, (brokers, tenants, publishing), filters, seed)?;
     let held = gauge.resident_bytes();
@@ -182,10 +182,10 @@ fn in_mesh(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), 
         added.bytes, added.hops, added.arrived, added.millis,
     );
     println!("  memory of the process: {} MiB", held >> 20);
-    goals.at_most("mesh.origin_bytes_per_filter", origin_bytes_each, ORIGIN_BYTES);
-    goals.at_most("mesh.puller_bytes_per_filter", puller_bytes_each, PULLER_BYTES);
-    goals.judge("mesh.presence_bytes", presence.bytes, few.bytes, presence.bytes == few.bytes);
-    goals.at_most("mesh.pulled_bytes_per_filter", pull.arrived / pulled.max(1), PULL_BYTES);
-    goals.at_most("mesh.added_bytes", added.arrived, ADDED_BYTES);
+    goals.at_most("mesh.origin_bytes_per_filter", origin_bytes_each, ORIGIN_BYTES_MAX);
+    goals.at_most("mesh.puller_bytes_per_filter", puller_bytes_each, PULLER_BYTES_MAX);
+    goals.record("mesh.presence_bytes", presence.bytes, few.bytes, presence.bytes == few.bytes);
+    goals.at_most("mesh.pulled_bytes_per_filter", pull.arrived / pulled.max(1), PULL_BYTES_MAX);
+    goals.at_most("mesh.added_bytes", added.arrived, ADDED_BYTES_MAX);
     Ok(())
 }

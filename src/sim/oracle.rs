@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::call::is_answer;
+use glocal_core::call::is_reply_subject;
 use glocal_core::name::Class;
 
 use crate::plan::Plan;
@@ -54,7 +54,7 @@ pub(crate) struct Subscription {
     /// True for a reply inbox, which causes no presence.
     pub(crate) local_only: bool,
     /// True if the client set a limit on the deliveries. The oracle does not track how many remain.
-    pub(crate) max_asked: bool,
+    pub(crate) has_delivery_limit: bool,
     /// True if the client has unsubscribed.
     pub(crate) ended: bool,
     /// True for an observer: a superuser's subscription outside its own tenant, which does not count as a responder.
@@ -67,7 +67,7 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     /// Returns true if the subscription matches a message.
-    pub(crate) fn wants(&self, tenant: usize, class: Class, name: &str) -> bool {
+    pub(crate) fn matches(&self, tenant: usize, class: Class, name: &str) -> bool {
         self.tenant.is_none_or(|t| t == tenant)
             && self.class.is_none_or(|c| c == class)
             && filter_matches(&self.filter, name)
@@ -102,7 +102,7 @@ pub(crate) struct ClientView {
     /// True if the client is connected.
     pub(crate) alive: bool,
     /// Sender name that subscribers of the same tenant see.
-    pub(crate) text: String,
+    pub(crate) sender_name: String,
     /// Subscriptions. Ended ones are removed when the simulation is at rest.
     pub(crate) subs: BTreeMap<u32, Subscription>,
 }
@@ -119,11 +119,11 @@ pub(crate) struct Message {
     /// Broker at which the message entered.
     pub(crate) node: usize,
     /// True if policy must refuse the message.
-    pub(crate) foreign: bool,
+    pub(crate) is_forbidden: bool,
     /// Size of the payload in bytes.
     pub(crate) payload_bytes: usize,
     /// Deliveries: (client, subscription).
-    pub(crate) got: BTreeSet<(u32, u32)>,
+    pub(crate) deliveries: BTreeSet<(u32, u32)>,
     /// Number of deliveries per queue group.
     pub(crate) groups: BTreeMap<String, u32>,
     /// Targets, once the origin broker has read the message.
@@ -192,12 +192,12 @@ impl Oracle {
         let own = view.tenant;
         let of = message.tenant;
         ensure!(own == of || view.superuser, "isolation: client {client} of tenant {own} got {id:?} of tenant {of}");
-        ensure!(!message.foreign, "client {client} got {id:?}, which policy must have refused");
+        ensure!(!message.is_forbidden, "client {client} got {id:?}, which policy must have refused");
         ensure!(*class == message.class && *payload_bytes == message.payload_bytes, "message {id:?} was changed");
         let tenant_id = plan.tenants.get(of).map_or("", |t| t.as_str());
         let qualified = format!("T.{tenant_id}.{}.{}", class.as_str(), message.name);
         let publisher_tenant = plan.tenants.get(publisher.tenant).map_or("", |t| t.as_str());
-        let expected = if publisher.tenant == of { publisher.text.as_str() } else { publisher_tenant };
+        let expected = if publisher.tenant == of { publisher.sender_name.as_str() } else { publisher_tenant };
         ensure!(*sender == expected, "message {id:?} of {expected} was told to be of {sender}");
         ensure!(!sids.is_empty(), "a delivery for no subscription");
         for sid in sids {
@@ -206,16 +206,19 @@ impl Oracle {
                     "client {client} got {id:?} for subscription {sid}, which it never made"
                 )));
             };
-            ensure!(sub.wants(of, *class, &message.name), "{} does not match '{}'", message.name, sub.filter);
+            ensure!(sub.matches(of, *class, &message.name), "{} does not match '{}'", message.name, sub.filter);
             let form = if sub.qualified { qualified.as_str() } else { message.name.as_str() };
             ensure!(*name == form, "'{name}' was delivered, '{form}' expected");
-            ensure!(message.got.insert((client, *sid)), "client {client} got {id:?} twice for subscription {sid}");
+            ensure!(
+                message.deliveries.insert((client, *sid)),
+                "client {client} got {id:?} twice for subscription {sid}"
+            );
             sub.delivered += 1;
             // A queue group member that gets a redelivery may already have received later messages.
             let is_redelivery = *redelivered && sub.queue.is_some();
             ensure!(is_redelivery || !redelivered, "message {id:?} says to be redelivered, for subscription {sid}");
             // The response to a call uses different lanes from the other messages of its publisher.
-            if !is_redelivery && !is_answer(&message.name) {
+            if !is_redelivery && !is_reply_subject(&message.name) {
                 let last = self.last.insert((client, *sid, id.0, of, id.1), id.2);
                 ensure!(last.is_none_or(|last| last < id.2), "order: client {client} got {id:?} after {last:?}");
             }
@@ -241,7 +244,7 @@ impl Oracle {
                 continue;
             }
             for (sid, sub) in &view.subs {
-                if sub.ended || !sub.wants(message.tenant, message.class, &message.name) {
+                if sub.ended || !sub.matches(message.tenant, message.class, &message.name) {
                     continue;
                 }
                 match &sub.queue {
@@ -274,9 +277,9 @@ impl Oracle {
     /// Up to `left_out` copies of reliable classes for observers may be missing, because their queues were full.
     pub(crate) fn check_exact(&self, plan: &Plan, left_out: u64) -> Result<(), Violation> {
         let mut excused: BTreeSet<(MessageId, usize)> = BTreeSet::new();
-        for (id, message) in self.messages.iter().filter(|(_, m)| !m.foreign) {
+        for (id, message) in self.messages.iter().filter(|(_, m)| !m.is_forbidden) {
             let (plain, groups) = self.expected(plan, message, id.0);
-            let mut got = message.got.clone();
+            let mut got = message.deliveries.clone();
             for (group, members) in &groups {
                 let served: Vec<_> = got.intersection(members).copied().collect();
                 let [member] = served[..] else {
@@ -320,9 +323,9 @@ impl Oracle {
     /// Checks that no `ctrl` or `bulk` message was lost between brokers that did not restart, after any faults. A
     /// message to one of these brokers must have reached every subscription that existed throughout. `incarnations`
     /// holds the brokers' current incarnations. Returns the number of deliveries checked.
-    pub(crate) fn check_kept(&self, incarnations: &[u64]) -> Result<u64, Violation> {
+    pub(crate) fn check_none_lost(&self, incarnations: &[u64]) -> Result<u64, Violation> {
         let mut checked = 0;
-        let reliable = self.messages.iter().filter(|(_, m)| m.class.is_reliable() && !m.foreign);
+        let reliable = self.messages.iter().filter(|(_, m)| m.class.is_reliable() && !m.is_forbidden);
         for (id, message) in reliable {
             let lives_on = |node: usize, incarnation: u64| incarnations.get(node) == Some(&incarnation);
             let Some(entered) = message.entered.as_ref().filter(|e| lives_on(message.node, e.incarnation)) else {
@@ -335,13 +338,13 @@ impl Oracle {
                     continue;
                 }
                 let must_receive = |sub: &Subscription| {
-                    let always_there = sub.settled && !sub.ended && !sub.max_asked;
+                    let always_there = sub.settled && !sub.ended && !sub.has_delivery_limit;
                     let plain = sub.queue.is_none() && !sub.observer;
-                    always_there && plain && sub.wants(message.tenant, message.class, &message.name)
+                    always_there && plain && sub.matches(message.tenant, message.class, &message.name)
                 };
                 for (sid, _) in view.subs.iter().filter(|(_, sub)| must_receive(sub)) {
                     checked += 1;
-                    let got = message.got.contains(&(*number, *sid));
+                    let got = message.deliveries.contains(&(*number, *sid));
                     ensure!(got, "message {id:?} '{}' was lost on its way to client {number}", message.name);
                 }
             }

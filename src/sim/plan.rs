@@ -18,7 +18,7 @@ pub(crate) type Tenants = BTreeSet<usize>;
 
 /// Maximum delay of an edge in one direction, in microseconds. It is small, because a first publish waits at most a
 /// second for the interest of other brokers, and that takes a round trip over several edges.
-const DELAY_MICROS: usize = 60_000;
+const DELAY_MICROS_MAX: usize = 60_000;
 
 /// Edge between two brokers, with the tenants that each side and the bundle allow.
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ pub(crate) struct Plan {
     /// True if there are malicious peers.
     pub(crate) liars: bool,
     /// For each tenant and broker, the cost to every broker.
-    ways: Vec<Vec<Vec<Option<u32>>>>,
+    path_costs: Vec<Vec<Vec<Option<u32>>>>,
 }
 
 impl Plan {
@@ -95,7 +95,7 @@ impl Plan {
             .map(|(number, ends)| {
                 let mut metric = || if random.chance(30) { u32::try_from(random.below(50)).unwrap_or(0) } else { 0 };
                 let metrics = [metric(), metric()];
-                let delay_micros = if has_delays { random.below(DELAY_MICROS) as u64 } else { 0 };
+                let delay_micros = if has_delays { random.below(DELAY_MICROS_MAX) as u64 } else { 0 };
                 let mut subset = |percent| (0..tenants.len()).filter(|_| random.chance(percent)).collect::<Tenants>();
                 let bundle = subset(75);
                 let configured =
@@ -125,9 +125,9 @@ impl Plan {
             superusers: random.chance(40),
             faults: random.chance(60),
             liars: random.chance(40),
-            ways: Vec::new(),
+            path_costs: Vec::new(),
         };
-        plan.measure();
+        plan.compute_path_costs();
         plan
     }
 
@@ -157,26 +157,26 @@ impl Plan {
             superusers: false,
             faults: false,
             liars: false,
-            ways: Vec::new(),
+            path_costs: Vec::new(),
         };
-        plan.measure();
+        plan.compute_path_costs();
         plan
     }
 
     /// Computes the costs of all paths. Must be called after each change of the edges.
-    pub(crate) fn measure(&mut self) {
+    pub(crate) fn compute_path_costs(&mut self) {
         let costs: Vec<u32> = self.edges.iter().map(PlannedEdge::cost).collect();
-        self.measure_with(&costs);
+        self.compute_path_costs_with(&costs);
     }
 
     /// Computes the costs of all paths from the given cost of each edge.
-    pub(crate) fn measure_with(&mut self, costs: &[u32]) {
-        let ways_of = |tenant| (0..self.nodes.len()).map(|from| self.find_ways(from, tenant, costs)).collect();
-        self.ways = (0..self.tenants.len()).map(ways_of).collect();
+    pub(crate) fn compute_path_costs_with(&mut self, costs: &[u32]) {
+        let ways_of = |tenant| (0..self.nodes.len()).map(|from| self.path_costs_from(from, tenant, costs)).collect();
+        self.path_costs = (0..self.tenants.len()).map(ways_of).collect();
     }
 
     /// Returns true if lanes are so large that they never overflow.
-    pub(crate) const fn is_roomy(&self) -> bool {
+    pub(crate) const fn has_large_lanes(&self) -> bool {
         self.lane_bytes_max == EDGE_LANE_BYTES_MAX
     }
 
@@ -237,12 +237,12 @@ impl Plan {
 
     /// Returns the cost from one broker to every broker over edges that carry `tenant`; `None` if there is no path.
     pub(crate) fn distances(&self, from: usize, tenant: usize) -> &[Option<u32>] {
-        self.ways.get(tenant).and_then(|ways| ways.get(from)).map_or(&[], Vec::as_slice)
+        self.path_costs.get(tenant).and_then(|ways| ways.get(from)).map_or(&[], Vec::as_slice)
     }
 
-    fn find_ways(&self, from: usize, tenant: usize, costs: &[u32]) -> Vec<Option<u32>> {
+    fn path_costs_from(&self, from: usize, tenant: usize, costs: &[u32]) -> Vec<Option<u32>> {
         let carrying = self.edges.iter().zip(costs).filter(|(edge, _)| edge.effective().contains(&tenant));
-        graph::ways(self.nodes.len(), from, carrying.map(|(edge, cost)| (edge.ends, *cost)))
+        graph::path_costs(self.nodes.len(), from, carrying.map(|(edge, cost)| (edge.ends, *cost)))
     }
 }
 

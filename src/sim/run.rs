@@ -12,7 +12,7 @@ use crate::world::World;
 /// Default number of actions in a phase with changes.
 pub const STEPS_DEFAULT: usize = 250;
 /// Number of phases with changes per seed.
-const STORMS: usize = 2;
+const CHANGE_PHASES: usize = 2;
 /// Number of messages in the phase without changes.
 const CALM_MESSAGES: usize = 40;
 /// Pause that is long enough for idle lanes to be reset and reply routes to expire, in milliseconds.
@@ -36,7 +36,7 @@ pub struct Report {
 pub fn run(seed: u64, steps: usize, earlier: Stats) -> Result<Report, Violation> {
     let mut world = World::new(seed)?;
     world.stats = earlier;
-    live(&mut world, seed, steps)
+    run_phases(&mut world, seed, steps)
 }
 
 /// Runs one seed and returns a log of its events.
@@ -56,33 +56,33 @@ pub fn run_logged(seed: u64, steps: usize) -> (Vec<String>, Result<Report, Viola
         plan.superusers
     )];
     story.extend(plan.edges.iter().map(|e| format!("edge {} {:?} carries {:?}", e.name, e.ends, e.effective())));
-    world.story = Some(story);
-    let result = live(&mut world, seed, steps);
-    (world.story.unwrap_or_default(), result)
+    world.event_log = Some(story);
+    let result = run_phases(&mut world, seed, steps);
+    (world.event_log.unwrap_or_default(), result)
 }
 
 /// Runs all phases of one seed.
-fn live(world: &mut World, seed: u64, steps: usize) -> Result<Report, Violation> {
+fn run_phases(world: &mut World, seed: u64, steps: usize) -> Result<Report, Violation> {
     for edge in 0..world.bridges.len() {
         world.dial(edge);
     }
     let hurry = false;
-    for phase in 1..=STORMS {
+    for phase in 1..=CHANGE_PHASES {
         world.draw_pace();
         world.draw_rates(seed);
         for _ in 0..steps {
             world.act()?;
             world.pump(hurry)?;
         }
-        if phase == STORMS {
+        if phase == CHANGE_PHASES {
             world.end_calls()?;
         }
         world.rest()?;
         world.check()?;
-        world.stats.kept += world.oracle.check_kept(&world.incarnations)?;
+        world.stats.kept += world.oracle.check_none_lost(&world.incarnations)?;
         world.oracle.rest();
         world.calls.rest();
-        calm(world)?;
+        run_calm_phase(world)?;
         if world.random.chance(50) {
             world.sleep(world.now.plus_millis(EXPIRY_PAUSE_MS));
         }
@@ -97,19 +97,19 @@ fn live(world: &mut World, seed: u64, steps: usize) -> Result<Report, Violation>
 }
 
 /// Returns the number of copies that were dropped as `congested`, such as those for observers that found a full queue.
-fn left_out(world: &World) -> u64 {
+fn congested_drops(world: &World) -> u64 {
     let tenants = world.counters.iter().flat_map(|tenants| tenants.iter());
     tenants.flat_map(|tenant| Class::ALL.map(|class| tenant.counters().class(class).drops(DropReason::Congested))).sum()
 }
 
 /// Publishes messages without changes and faults. If the queues are large enough, checks that exactly the right
 /// subscriptions get them.
-fn calm(world: &mut World) -> Result<(), Violation> {
+fn run_calm_phase(world: &mut World) -> Result<(), Violation> {
     // The nearest member of a queue group follows the costs in force, which faults may have raised.
     let costs: Vec<u32> = world.plan.edges.iter().map(|edge| world.true_cost(edge)).collect();
-    world.plan.measure_with(&costs);
+    world.plan.compute_path_costs_with(&costs);
 
-    let before = left_out(world);
+    let before = congested_drops(world);
     for client in world.clients.values_mut() {
         client.requests.clear();
         client.unanswered.clear();
@@ -128,8 +128,8 @@ fn calm(world: &mut World) -> Result<(), Violation> {
     }
     world.drain()?;
     world.check()?;
-    if world.plan.is_roomy() {
-        world.oracle.check_exact(&world.plan, left_out(world) - before)?;
+    if world.plan.has_large_lanes() {
+        world.oracle.check_exact(&world.plan, congested_drops(world) - before)?;
         world.calls.check_answered()?;
     }
     check_no_responders(world)?;

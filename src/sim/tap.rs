@@ -69,7 +69,7 @@ pub(crate) struct Tap {
     /// Lane and identity of every message so far.
     seen: BTreeSet<(u32, Vec<u8>)>,
     /// Total size of the retransmitted frames, in bytes.
-    pub(crate) repeated_bytes: usize,
+    pub(crate) retransmitted_bytes: usize,
 }
 
 impl Tap {
@@ -86,12 +86,12 @@ impl Tap {
             bytes: BTreeMap::new(),
             records: 0,
             seen: BTreeSet::new(),
-            repeated_bytes: 0,
+            retransmitted_bytes: 0,
         }
     }
 
     /// Parses bytes of one stream. Fails if a lane is forbidden or the bytes violate the protocol.
-    pub(crate) fn see(&mut self, stream: usize, bytes: &[u8]) -> Result<(), WireFault> {
+    pub(crate) fn feed(&mut self, stream: usize, bytes: &[u8]) -> Result<(), WireFault> {
         let mut buffer = std::mem::take(self.streams.get_mut(stream).ok_or(WireFault::Broken("stream"))?);
         buffer.extend_from_slice(bytes);
         let mut rest = buffer.as_slice();
@@ -103,7 +103,7 @@ impl Tap {
                 return Err(WireFault::Broken("slice too long"));
             }
             let Some((data, after)) = after.split_at_checked(len) else { break };
-            self.slice(stream, lane, flags, data)?;
+            self.process_slice(stream, lane, flags, data)?;
             rest = after;
         }
         let left = rest.to_vec();
@@ -114,7 +114,7 @@ impl Tap {
     }
 
     /// Processes one complete slice, and counts the frames that it completes.
-    fn slice(&mut self, stream: usize, lane: u32, flags: u8, data: &[u8]) -> Result<(), WireFault> {
+    fn process_slice(&mut self, stream: usize, lane: u32, flags: u8, data: &[u8]) -> Result<(), WireFault> {
         let data = match flags {
             0 => data,
             OPEN | OPEN_GRANTED => self.open(stream, lane, data)?,
@@ -136,7 +136,7 @@ impl Tap {
                 RELAY => {
                     *self.messages.entry((state.tenant, state.class)).or_default() += 1;
                     if identity(frame).is_some_and(|identity| !self.seen.insert((lane, identity))) {
-                        self.repeated_bytes += len;
+                        self.retransmitted_bytes += len;
                     }
                 }
                 // Control frames about presence and edge exclusions.

@@ -17,7 +17,7 @@ pub(crate) const TRUTH_MS: u64 = 2 * LINK_DIGEST_MS + 1_000;
 impl World {
     /// Waits until every broker knows the state of every edge. Fails if a broker does not learn it in time, or if an
     /// invariant is violated meanwhile.
-    pub(crate) fn learn(&mut self) -> Result<(), Violation> {
+    pub(crate) fn await_link_state(&mut self) -> Result<(), Violation> {
         let latest = self.now.plus_millis(TRUTH_MS);
         loop {
             self.drain()?;
@@ -83,7 +83,7 @@ impl World {
         let carrying = || self.plan.edges.iter().filter(|edge| edge.effective().contains(&tenant));
         let nodes = self.plan.nodes.len();
         let cost_of = |edge: &PlannedEdge| self.known_cost(node, edge).unwrap_or(edge.cost());
-        let ways = graph::ways(nodes, node, carrying().map(|edge| (edge.ends, cost_of(edge))));
+        let ways = graph::path_costs(nodes, node, carrying().map(|edge| (edge.ends, cost_of(edge))));
         for (target, cost) in ways.iter().enumerate().filter(|(target, _)| *target != node) {
             let place = format!("node {node}, tenant {tenant}, towards node {target}");
             let hop = table.routes().hop(BrokerIndex(u32::try_from(target).unwrap_or(u32::MAX)));
@@ -97,7 +97,7 @@ impl World {
             let peer = if a == node { b } else { a };
             // Exclude this broker, so that the rest of the path cannot loop back through it.
             let onward = carrying().filter(|edge| !edge.ends.contains(&node));
-            let onward = graph::ways(nodes, peer, onward.map(|edge| (edge.ends, cost_of(edge))));
+            let onward = graph::path_costs(nodes, peer, onward.map(|edge| (edge.ends, cost_of(edge))));
             let rest = onward.get(target).copied().flatten();
             ensure!(rest.map(|rest| rest + cost_of(edge)) == *cost, "{place}: {hop:?} is not on a cheapest way");
         }

@@ -19,14 +19,14 @@ use glocal_core::time::Time;
 use glocal_engine::bridge::lane_reader::{Arrivals, BridgeFault};
 use glocal_engine::deliver::batch::Batch;
 use glocal_engine::deliver::reliable;
-use glocal_engine::driver::{Command, FOLLOW_MS, Outcome};
+use glocal_engine::driver::{Command, FAST_TICK_MS, Outcome};
 use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::native::take_replies;
 
 use crate::bandwidth::{Bandwidth, Lines};
 use crate::bridge::{Bridge, Stage};
-use crate::broker::{Broker, Todo, incoming};
-use crate::client::{Client, Got, Publish};
+use crate::broker::{Broker, QueuedCommand, incoming};
+use crate::client::{Client, Publish, ReceivedFrame};
 use crate::oracle::{Delivered, Entered, Message, MessageId, Oracle, Violation, ensure};
 use crate::plan::Plan;
 use crate::random::{Random, Trace};
@@ -84,7 +84,7 @@ pub(crate) struct World {
     pub(crate) wants_outage_notices: bool,
     pub(crate) stats: Stats,
     /// Log of events, if requested.
-    pub(crate) story: Option<Vec<String>>,
+    pub(crate) event_log: Option<Vec<String>>,
     pub(crate) next_client: u32,
     pub(crate) next_bridge: u64,
     pub(crate) next_tick: Time,
@@ -119,11 +119,11 @@ impl World {
             lost: Counts::new(),
             received: Counts::new(),
             recorded: Vec::new(),
-            active_faults: ActiveFaults::fair(&plan),
+            active_faults: ActiveFaults::none(&plan),
             faulted: false,
             wants_outage_notices: false,
             stats: Stats::default(),
-            story: None,
+            event_log: None,
             next_client: 1,
             next_bridge: 1,
             next_tick: Time::from_millis(1),
@@ -138,7 +138,7 @@ impl World {
 
     /// Adds a line to the log of events, if there is one.
     pub(crate) fn log_event(&mut self, line: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
+        if let Some(story) = &mut self.event_log {
             story.push(format!("{:>9.3} ms  {}", self.now.0 as f64 / 1000.0, line()));
         }
     }
@@ -172,7 +172,7 @@ impl World {
         for node in 0..self.brokers.len() {
             if (hurry || self.random.chance(60)) && !self.active_faults.is_frozen(node, self.now) {
                 let most = if hurry { usize::MAX } else { self.random.between(1, 6) };
-                self.drive(node, most)?;
+                self.run_control_plane(node, most)?;
                 self.retransmit(node);
                 self.issue_grants(node);
             }
@@ -191,19 +191,19 @@ impl World {
         let most = if hurry { usize::MAX } else { self.random.between(1, 4_000) };
         let arriving = client.written.split_to(client.written.len().min(most));
         client.arrived.extend_from_slice(&arriving);
-        self.serve(number, hurry)?;
+        self.run_session(number, hurry)?;
         let most = if hurry { usize::MAX } else { self.random.between(1, 20_000) };
         let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
         let (got, drops) = client.read(most, self.now)?;
         let node = client.node;
         let tenant = self.oracle.clients.get(&number).map_or(0, |view| view.tenant);
-        self.lose(node, tenant, &drops);
+        self.count_dropped(node, tenant, &drops);
         got.into_iter().try_for_each(|got| self.receive(number, got))
     }
 
     /// Counts messages that were dropped from a session's lanes, by the tenant of the message. `own` is the session's
     /// tenant.
-    pub(crate) fn lose(&mut self, node: usize, own: usize, drops: &Drops) {
+    pub(crate) fn count_dropped(&mut self, node: usize, own: usize, drops: &Drops) {
         let tenants = self.brokers[node].as_ref().map(|broker| broker.shared.tenants());
         for drop in drops.iter() {
             let of = drop.tenant.and_then(|key| tenants.as_ref()?.by_key(key));
@@ -214,13 +214,13 @@ impl World {
     }
 
     /// Lets the session of a client process its input, unless it must wait.
-    fn serve(&mut self, number: u32, hurry: bool) -> Result<(), Violation> {
+    fn run_session(&mut self, number: u32, hurry: bool) -> Result<(), Violation> {
         let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
         let Some(broker) = self.brokers[client.node].as_mut() else { return Ok(()) };
-        if std::mem::take(&mut client.held) {
+        if std::mem::take(&mut client.has_unflushed_batch) {
             client.effects.flush(&broker.shared, self.now);
         }
-        if client.waiting > 0 || client.arrived.is_empty() && !client.effects.more {
+        if client.pending_commands > 0 || client.arrived.is_empty() && !client.effects.more {
             return Ok(());
         }
         let used = client
@@ -228,11 +228,11 @@ impl World {
             .on_bytes(&client.arrived, self.now, &mut client.effects)
             .map_err(|end| Violation(format!("the session of client {number} ended: {end}")))?;
         let _ = client.arrived.split_to(used);
-        client.read += used as u64;
-        while client.unread.front().is_some_and(|(end, _)| *end <= client.read) {
+        client.read_bytes += used as u64;
+        while client.unread.front().is_some_and(|(end, _)| *end <= client.read_bytes) {
             let Some((_, id)) = client.unread.pop_front() else { break };
             if let Some(message) = self.oracle.messages.get_mut(&id) {
-                message.entered = enter(&self.plan, broker, message, &self.incarnations);
+                message.entered = entry_of(&self.plan, broker, message, &self.incarnations);
             }
         }
         self.trace.number(used as u64);
@@ -241,11 +241,11 @@ impl World {
         }
         client.effects.denials.clear();
         client.effects.allowances.clear();
-        client.waiting += client.effects.commands.len();
-        broker.todo.extend(client.effects.commands.drain(..).map(|command| Todo::Client(number, command)));
+        client.pending_commands += client.effects.commands.len();
+        broker.commands.extend(client.effects.commands.drain(..).map(|command| QueuedCommand::Client(number, command)));
         // Sometimes delay the flush, so that other tasks run between a turn and its flush.
         if !hurry && self.random.chance(10) {
-            client.held = true;
+            client.has_unflushed_batch = true;
         } else {
             client.effects.flush(&broker.shared, self.now);
         }
@@ -253,28 +253,30 @@ impl World {
     }
 
     /// Processes one frame that a client received. Fails if a response matches no request.
-    fn receive(&mut self, number: u32, got: Got) -> Result<(), Violation> {
+    fn receive(&mut self, number: u32, got: ReceivedFrame) -> Result<(), Violation> {
         use glocal_wire::control::Control;
         let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
         let known = match &got {
-            Got::Control(Control::Welcome(welcome)) => {
+            ReceivedFrame::Control(Control::Welcome(welcome)) => {
                 client.inbox.clone_from(&welcome.inbox);
                 return self.subscribe_inbox(number);
             }
-            Got::Control(Control::Subscribed(body)) => client.unconfirmed.remove(&body.sid),
-            Got::Control(Control::Ack(body)) => client.acks.remove(&body.seq),
+            ReceivedFrame::Control(Control::Subscribed(body)) => client.unconfirmed.remove(&body.sid),
+            ReceivedFrame::Control(Control::Ack(body)) => client.acks.remove(&body.seq),
             // A tiny lane can stay full for the whole wait of a publisher.
-            Got::Control(Control::Denied(body))
-                if body.code == Deny::Congested.code() && !self.plan.is_roomy() && client.congested.is_none() =>
+            ReceivedFrame::Control(Control::Denied(body))
+                if body.code == Deny::Congested.code()
+                    && !self.plan.has_large_lanes()
+                    && client.congested.is_none() =>
             {
                 client.acks.remove(&body.id)
             }
-            Got::Control(Control::Denied(body)) if body.code == Deny::Congested.code() => {
+            ReceivedFrame::Control(Control::Denied(body)) if body.code == Deny::Congested.code() => {
                 client.acks.remove(&body.id) && client.congested.as_mut().is_some_and(|refused| refused.insert(body.id))
             }
-            Got::Control(Control::Denied(body)) => client.refusals.remove(&(body.access, body.id)),
-            Got::Control(Control::NoResponders(body)) => client.unanswered.insert(body.seq),
-            Got::Control(Control::Unreached(body)) => {
+            ReceivedFrame::Control(Control::Denied(body)) => client.refusals.remove(&(body.access, body.id)),
+            ReceivedFrame::Control(Control::NoResponders(body)) => client.unanswered.insert(body.seq),
+            ReceivedFrame::Control(Control::Unreached(body)) => {
                 if client.acks.contains(&body.seq)
                     && let Some(notices) = client.unreached.as_mut()
                 {
@@ -284,8 +286,8 @@ impl World {
                     false
                 }
             }
-            Got::Control(_) => false,
-            Got::Message(delivered) => return self.receive_message(number, delivered),
+            ReceivedFrame::Control(_) => false,
+            ReceivedFrame::Message(delivered) => return self.receive_message(number, delivered),
         };
         ensure!(known, "client {number} got an answer to nothing: {got:?}");
         Ok(())
@@ -294,7 +296,7 @@ impl World {
     /// Checks and counts a delivery. A client that is not a superuser responds to every request.
     fn receive_message(&mut self, number: u32, got: &Delivered) -> Result<(), Violation> {
         let Some(id) = got.id else { return Err(Violation(format!("client {number} got a payload that nobody sent"))) };
-        if self.receive_answer(number, id, got)? {
+        if self.receive_response(number, id, got)? {
             return Ok(());
         }
         self.oracle.deliver(&self.plan, number, id, got)?;
@@ -304,7 +306,7 @@ impl World {
         let tenant = self.oracle.messages.get(&id).map_or(0, |m| m.tenant);
         *self.received.entry((tenant, got.class.code())).or_default() += 1;
         let superuser = self.oracle.clients.get(&number).is_none_or(|v| v.superuser);
-        if !got.reply.is_empty() && !superuser && !self.answer_call(number, id, got)? {
+        if !got.reply.is_empty() && !superuser && !self.respond_to_call(number, id, got)? {
             let name = got.reply.as_str();
             let class = Class::Live;
             let reply = Publish { name, class, reply: "", payload_bytes: 20, numbered: false };
@@ -320,10 +322,10 @@ impl World {
         publish: &Publish<'_>,
         tenant: usize,
         raw: &str,
-        foreign: bool,
+        is_forbidden: bool,
     ) -> Option<MessageId> {
         let client = self.clients.get_mut(&number)?;
-        let (id, seq) = client.publish(publish, foreign);
+        let (id, seq) = client.publish(publish, is_forbidden);
         if !publish.reply.is_empty() {
             client.requests.push((seq, id));
         }
@@ -332,9 +334,9 @@ impl World {
             class: publish.class,
             name: raw.to_owned(),
             node: client.node,
-            foreign,
+            is_forbidden,
             payload_bytes: publish.payload_bytes.max(crate::client::PAYLOAD_BYTES_MIN),
-            got: std::collections::BTreeSet::new(),
+            deliveries: std::collections::BTreeSet::new(),
             groups: BTreeMap::new(),
             entered: None,
         };
@@ -344,37 +346,39 @@ impl World {
     }
 
     /// Runs up to `most` commands in the control plane of a broker.
-    fn drive(&mut self, node: usize, most: usize) -> Result<(), Violation> {
+    fn run_control_plane(&mut self, node: usize, most: usize) -> Result<(), Violation> {
         let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
         let mut done = Vec::new();
         let mut up = Vec::new();
         let mut logged = Vec::new();
-        if broker.follow <= self.now {
-            broker.follow = self.now.plus_millis(FOLLOW_MS);
-            broker.driver.follow(self.now);
+        if broker.next_follow_at <= self.now {
+            broker.next_follow_at = self.now.plus_millis(FAST_TICK_MS);
+            broker.driver.fast_tick(self.now);
         }
         for _ in 0..most {
-            let Some(todo) = broker.todo.pop_front() else { break };
+            let Some(todo) = broker.commands.pop_front() else { break };
             match todo {
-                Todo::Client(number, command) => match broker.driver.apply(command) {
-                    outcome @ (Outcome::Awaits(_) | Outcome::AwaitsInboxes(..)) => broker.held.push((number, outcome)),
+                QueuedCommand::Client(number, command) => match broker.driver.apply(command) {
+                    outcome @ (Outcome::Awaits(_) | Outcome::AwaitsInboxes(..)) => {
+                        broker.waiting_clients.push((number, outcome))
+                    }
                     Outcome::Closing(session) => {
-                        broker.todo.push_front(Todo::Client(number, Command::CloseSession { session }));
+                        broker.commands.push_front(QueuedCommand::Client(number, Command::CloseSession { session }));
                     }
                     _ => done.push(number),
                 },
-                Todo::Reader(command) => {
+                QueuedCommand::Reader(command) => {
                     // Only the log of events needs this text. A failed seed is run again with a log.
-                    let text = if self.story.is_some() { format!("{command:?}") } else { String::new() };
+                    let text = if self.event_log.is_some() { format!("{command:?}") } else { String::new() };
                     logged.push(text.clone());
                     apply_reader_command(broker, node, command, &text)?;
                 }
-                Todo::Up(edge, side, bridge, command) => {
+                QueuedCommand::Up(edge, side, bridge, command) => {
                     if let Outcome::Lists(lists) = broker.driver.apply(command) {
                         up.push((edge, side, bridge, lists));
                     }
                 }
-                Todo::Down(edge, side, bridge, command) => {
+                QueuedCommand::Down(edge, side, bridge, command) => {
                     broker.driver.apply(command);
                     if let Some(bridge) = self.bridges[edge].as_mut().filter(|b| b.number == bridge) {
                         bridge.pair(side).0.stage = Stage::Over;
@@ -384,18 +388,20 @@ impl World {
         }
         broker.driver.commit(self.now);
         let driver = &broker.driver;
-        done.extend(broker.held.extract_if(.., |(_, outcome)| driver.is_ready(*outcome)).map(|(number, _)| number));
+        done.extend(
+            broker.waiting_clients.extract_if(.., |(_, outcome)| driver.is_ready(*outcome)).map(|(number, _)| number),
+        );
         for text in logged {
             self.log_event(|| format!("node {node} is told {text}"));
         }
         self.trace.number(done.len() as u64);
         for number in done {
             if let Some(client) = self.clients.get_mut(&number) {
-                client.waiting -= 1;
+                client.pending_commands -= 1;
             }
         }
         for (edge, side, bridge, lists) in up {
-            self.opened(node, edge, side, bridge, lists);
+            self.open_end(node, edge, side, bridge, lists);
         }
         Ok(())
     }
@@ -406,11 +412,11 @@ impl World {
         let mut batch = Batch::default();
         while reliable::tick(&broker.shared, self.now, &mut batch) {}
         reliable::flush(&mut batch, &broker.shared, self.now);
-        broker.end(&mut batch);
+        broker.end_finished_subscriptions(&mut batch);
     }
 
     /// Opens one end of a bridge, after its control plane has processed the new state.
-    fn opened(&mut self, node: usize, edge: usize, side: usize, number: u64, lists: u32) {
+    fn open_end(&mut self, node: usize, edge: usize, side: usize, number: u64, lists: u32) {
         let ready = self.now.plus_micros(self.delay(edge));
         let Some(broker) = self.brokers[node].as_ref() else { return };
         let Some(bridge) = self.bridges[edge].as_mut().filter(|b| b.number == number) else {
@@ -436,12 +442,12 @@ impl World {
                 continue;
             }
             self.advance_end(edge, side)?;
-            self.watch(edge, side);
+            self.check_liveness(edge, side);
             self.report_path(edge, side);
-            self.write(edge, side, hurry)?;
+            self.write_lanes(edge, side, hurry)?;
             self.write_control(edge, side);
-            if !self.active_faults.is_dark(edge, side) {
-                self.read(edge, side, hurry)?;
+            if !self.active_faults.is_silenced(edge, side) {
+                self.read_lanes(edge, side, hurry)?;
                 self.read_control(edge, side)?;
             }
         }
@@ -464,7 +470,7 @@ impl World {
     /// Advances the state of one end if a timer is due.
     fn advance_end(&mut self, edge: usize, side: usize) -> Result<(), Violation> {
         let now = self.now;
-        let dark = self.active_faults.is_dark(edge, side);
+        let dark = self.active_faults.is_silenced(edge, side);
         let planned = &self.plan.edges[edge];
         let [a, b] = planned.ends;
         let [node, peer] = if side == 0 { [a, b] } else { [b, a] };
@@ -479,16 +485,16 @@ impl World {
                 let effective = crate::exchange_hello::exchange_allowed(planned, side, number)?;
                 end.stage = Stage::Announced;
                 let command = Command::EdgeUp { edge: key, effective, peer_incarnation: incarnation };
-                broker.todo.push_back(Todo::Up(edge, side, number, command));
+                broker.commands.push_back(QueuedCommand::Up(edge, side, number, command));
             }
             Stage::Losing(time) if time <= now => {
                 // Report the loss only once. The end closes when the control plane has processed the command.
                 end.stage = Stage::Losing(Time(u64::MAX));
-                broker.todo.push_back(Todo::Down(edge, side, number, Command::EdgeDown { edge: key }));
+                broker.commands.push_back(QueuedCommand::Down(edge, side, number, Command::EdgeDown { edge: key }));
             }
             Stage::Up if !dark => {
                 if let Some((_, lists)) = end.ready.take_if(|(time, _)| *time <= now) {
-                    broker.todo.push_back(Todo::Reader(Command::EdgeReady { edge: key, lists }));
+                    broker.commands.push_back(QueuedCommand::Reader(Command::EdgeReady { edge: key, lists }));
                 }
             }
             _ => {}
@@ -497,7 +503,7 @@ impl World {
     }
 
     /// Sends as much from the lanes of one end as its link and its lines allow.
-    fn write(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
+    fn write_lanes(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let mut most = if hurry { 1 << 20 } else { self.random.between(1, 30_000) };
         let mut delay = self.delay(edge);
         most = most.min(self.capacity_on_lines(edge, side));
@@ -505,7 +511,7 @@ impl World {
         if let Some(bandwidth) = bandwidth {
             most = most.min(bandwidth.begin_round(self.now));
             // In a stall, the send window stays full.
-            if most == 0 || self.active_faults.is_dark(edge, 1 - side) {
+            if most == 0 || self.active_faults.is_silenced(edge, 1 - side) {
                 return Ok(());
             }
         }
@@ -536,22 +542,22 @@ impl World {
         let written = writes.iter().flat_map(|write| &write.parts).map(Bytes::len).sum();
         delay += self.send_on_lines(edge, side, written);
         let Some(bridge) = self.bridges[edge].as_mut() else { return Ok(()) };
-        let bytes = bridge.carry(side, writes, self.now, delay)?;
+        let bytes = bridge.transmit(side, writes, self.now, delay)?;
         self.stats.wire_bytes += bytes;
         self.trace.number(bytes);
         Ok(())
     }
 
-    fn read(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
+    fn read_lanes(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let node = self.plan.edges[edge].ends[side];
         // As in a real broker, the reader waits for the control plane before it delivers the messages that follow new
         // interest.
         while let Some(mut arrivals) = self.read_until_interest(edge, side, hurry)? {
             let Some(broker) = self.brokers[node].as_mut() else { break };
-            broker.todo.extend(arrivals.commands.drain(..).map(Todo::Reader));
-            self.drive(node, usize::MAX)?;
+            broker.commands.extend(arrivals.commands.drain(..).map(QueuedCommand::Reader));
+            self.run_control_plane(node, usize::MAX)?;
             let Some(broker) = self.brokers[node].as_mut() else { break };
-            broker.take(arrivals, self.now);
+            broker.process_arrivals(arrivals, self.now);
         }
         Ok(())
     }
@@ -568,11 +574,11 @@ impl World {
         }
         let closed = |fault: BridgeFault| Violation(format!("node {node} closed an honest bridge: {fault}"));
         for (stream, reader) in end.readers.iter_mut().enumerate() {
-            let coming = &mut end.coming[stream];
+            let coming = &mut end.in_transit[stream];
             if reader.is_behind() {
                 let mut arrivals = Arrivals::default();
                 reader.catch_up(self.now, &mut arrivals).map_err(closed)?;
-                broker.take(arrivals, self.now);
+                broker.process_arrivals(arrivals, self.now);
             }
             while coming.front().is_some_and(|(time, _)| *time <= self.now) {
                 let Some((_, mut bytes)) = coming.pop_front() else { break };
@@ -581,8 +587,8 @@ impl World {
                 if !bytes.is_empty() {
                     coming.push_front((self.now, bytes));
                 }
-                end.read
-                    .see(stream, &chunk)
+                end.read_tap
+                    .feed(stream, &chunk)
                     .map_err(|fault| Violation(format!("read from bridge {number}: {fault}")))?;
                 let mut arrivals = Arrivals::default();
                 self.trace.chunk(&chunk);
@@ -591,7 +597,7 @@ impl World {
                 if arrivals.awaits_commit() {
                     return Ok(Some(arrivals));
                 }
-                broker.take(arrivals, self.now);
+                broker.process_arrivals(arrivals, self.now);
                 if !hurry && self.random.chance(30) {
                     break;
                 }
@@ -623,7 +629,7 @@ fn apply_reader_command(broker: &mut Broker, node: usize, command: Command, text
 }
 
 /// Returns the targets of a message that its broker has just read.
-fn enter(plan: &Plan, broker: &Broker, message: &Message, incarnations: &[u64]) -> Option<Entered> {
+fn entry_of(plan: &Plan, broker: &Broker, message: &Message, incarnations: &[u64]) -> Option<Entered> {
     let tenant = broker.tenants.by_id(plan.tenants.get(message.tenant)?.as_str())?;
     let raw = RawName::parse(message.name.as_bytes()).ok()?;
     let found = tenant.table().find(message.class, raw, &tenant.section());

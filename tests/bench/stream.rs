@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use glocal_load::cpu::Cpu;
 use glocal_load::head::{HEAD_BYTES, Head};
 use glocal_load::mesh::stream::Received;
-use glocal_load::mesh::{Link, first};
+use glocal_load::mesh::{Link, await_first_message};
 use glocal_load::pace::Clock;
 
 use crate::goals::Goals;
@@ -28,7 +28,7 @@ pub(crate) async fn run(options: &Options, stream: &Stream, goals: &mut Goals) -
     let mut links = Vec::new();
     for _ in 0..stream.publishers {
         let link = Link::Native(stream.publisher.connect(options).await.context("a publisher")?);
-        first(&link, &mut feed, "bench.stream.hello", 4).await?;
+        await_first_message(&link, &mut feed, "bench.stream.hello", 4).await?;
         links.push(link);
     }
     let cpu = Cpu::read(&options.brokers);
@@ -59,7 +59,7 @@ pub(crate) async fn run(options: &Options, stream: &Stream, goals: &mut Goals) -
     let flows = &received.flows;
     let arrived = flows.sum(|count| count.arrived);
     let lost = total.saturating_sub(arrived);
-    let doubled = flows.sum(|count| count.doubled);
+    let doubled = flows.sum(|count| count.duplicates);
     let misordered = flows.sum(|count| count.misordered);
     println!(
         "stream, {total} messages of {} B from {} publishers at {}/s: published in {published_in:.2} s, arrived in {took:.2} s",

@@ -188,8 +188,8 @@ fn totals(ears: &[Arc<Mutex<Ear>>], published: &[u64], settled: bool, refused: u
         let class = |(class, seen): (&Class, &Seen)| {
             let n = published[*class as usize];
             let row = serde_json::json!({
-                "published": n, "arrived": seen.count.arrived + seen.count.doubled, "lost": seen.count.lost(n),
-                "doubled": seen.count.doubled, "misordered": seen.count.misordered, "redelivered": seen.redelivered,
+                "published": n, "arrived": seen.count.arrived + seen.count.duplicates, "lost": seen.count.lost(n),
+                "doubled": seen.count.duplicates, "misordered": seen.count.misordered, "redelivered": seen.redelivered,
             });
             (class.as_str().to_owned(), row)
         };

@@ -254,7 +254,7 @@ impl Directory {
     /// [`FileError`].
     pub fn bundle(&self) -> Result<Bundle, FileError> {
         let signed = read_bundle(&self.path(BUNDLE))?;
-        if let Some(path) = self.in_force() {
+        if let Some(path) = self.in_force_file() {
             let in_force = read_bundle(&path)?;
             if in_force.head().version > signed.head().version {
                 return Ok(in_force);
@@ -284,7 +284,7 @@ impl Directory {
     ///
     /// # Errors
     /// [`FileError`].
-    pub fn turn(&self) -> Result<DirectoryLock<'_>, FileError> {
+    pub fn lock_for_change(&self) -> Result<DirectoryLock<'_>, FileError> {
         let turn = DirectoryLock { directory: self, _lock: lock(&self.fabric, ".change")? };
         glocal_fabric::rekey::complete(&self.fabric)?;
         Ok(turn)
@@ -305,7 +305,7 @@ impl Directory {
     }
 
     /// Returns the file of the bundle in force, or of an amendment that the controller has not loaded yet.
-    fn in_force(&self) -> Option<PathBuf> {
+    fn in_force_file(&self) -> Option<PathBuf> {
         let files = self.later_files();
         if files.len() < 2 {
             return files.into_iter().next();
@@ -412,7 +412,7 @@ impl DirectoryLock<'_> {
         }
 
         // A broker that this change adds cannot have joined yet.
-        directory.note_restore(old.unwrap_or(plan))?;
+        directory.record_restore(old.unwrap_or(plan))?;
         directory.renew_stamp(old.unwrap_or(plan))?;
         self.write_own_addresses(plan)?;
         for removed in old.iter().flat_map(|old| &old.nodes).filter(|node| plan.node(&node.id).is_none()) {
@@ -429,7 +429,7 @@ impl DirectoryLock<'_> {
         let Change { plan: new_text, mut revocations, rotate, root_key, above, mut consent, pause, .. } = change;
         let Change { is_upgraded, is_repair, is_rekey, .. } = change;
         // An interrupted change was checked at its start, and must not stop the renewal that completes it.
-        consent.is_complete |= new_text.is_none() && directory.is_unfinished();
+        consent.is_already_checked |= new_text.is_none() && directory.is_unfinished();
         consent.is_urgent |= new_text.is_none() || is_repair;
         // Version 0 is below every bundle, and so means that the operator has named no newer one.
         let above = above.unwrap_or(Above::Version(0));
@@ -444,12 +444,12 @@ impl DirectoryLock<'_> {
             return Err(ChangeError::OtherController(controller.id.clone()));
         }
         let mut removed = directory.removed()?;
-        let missed = self.check_age(if is_rekey { None } else { old.as_ref() }, &above, is_repair)?;
+        let missed = self.check_not_outdated(if is_rekey { None } else { old.as_ref() }, &above, is_repair)?;
         // A repair must not restore trust in the CAs that a finished rekey has retired.
         let ends_rekey = missed.as_ref().is_some_and(|missed| missed.has_finished_rekey);
         let mut gone = missed.map(|missed| missed.removed).unwrap_or_default();
         if let Some(old) = &old {
-            gone.extend(removed::lacking(old, &plan));
+            gone.extend(removed::removed_names(old, &plan));
             if !is_upgraded {
                 reports::check_extensions(directory, old, &plan)?;
                 traffic::check(directory, old, &plan)?;
@@ -463,21 +463,28 @@ impl DirectoryLock<'_> {
         removed.add(gone, UnixTime(now().0 + 1));
         revocations.add(&removed.revocations(&plan));
         if let Some(old) = &old {
-            revocations.add(&directory.missed_by_removals(&removed, old, &plan, now()));
+            revocations.add(&directory.revocations_for_readded(&removed, old, &plan, now()));
         }
         revocations.add(&directory.amended_revocations()?);
         let is_in_doubt = is_repair || directory.is_in_doubt(&plan);
         let administrators = directory.leaves_of_administrators(old.iter().chain([&plan]));
-        let in_force = directory.in_force();
+        let in_force = directory.in_force_file();
         let running = Some(Running { in_force, revocations, root_key, is_in_doubt, administrators, pause });
         let options = Options { above, renew: Renew::Planned, rotate, running, consent };
         Ok(CheckedChange { old, plan, text, removed, revokes, items, options, ends_rekey })
     }
 
     /// Refuses to sign from a backup, unless the operator repairs it. Returns the changes that the backup has missed.
-    fn check_age(&self, old: Option<&Plan>, above: &Above, is_repair: bool) -> Result<Option<Missed>, ChangeError> {
+    fn check_not_outdated(
+        &self,
+        old: Option<&Plan>,
+        above: &Above,
+        is_repair: bool,
+    ) -> Result<Option<Missed>, ChangeError> {
         let further = match above {
-            Above::Version(0) if old.is_some_and(|old| self.directory.is_copy(old)) => return Err(ChangeError::Copied),
+            Above::Version(0) if old.is_some_and(|old| self.directory.is_unchecked_copy_for(old)) => {
+                return Err(ChangeError::Copied);
+            }
             Above::Version(_) => None,
             Above::Bundle(file) => Some(file.as_path()),
         };
@@ -497,7 +504,7 @@ impl DirectoryLock<'_> {
 
 impl From<Missed> for ChangeError {
     fn from(missed: Missed) -> Self {
-        let shown = glocal_fabric::words::some(missed.differences.iter());
+        let shown = glocal_fabric::words::join_first_few(missed.differences.iter());
         Self::Outdated(if shown.is_empty() { "tenants whose rules have not arrived".to_owned() } else { shown })
     }
 }

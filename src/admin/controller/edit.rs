@@ -10,7 +10,7 @@ use glocal_core::listener::{Listener, PORT_DEFAULT};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::{Away, NodeRole, TenantPlan, loopback};
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
 pub use self::config::controller_config;
@@ -222,7 +222,7 @@ impl Draft {
         let has_region =
             |id: &TenantId| self.before.tenant(id.as_str()).is_some_and(|known| known.regions.contains(region));
         if !tenants.iter().all(has_region) {
-            self.keep_away(region, &[broker.id.clone()].into());
+            self.exclude_other_brokers(region, &[broker.id.clone()].into());
         }
         for tenant in tenants {
             if let Some(table) = self.find("tenant", "id", tenant.as_str()) {
@@ -275,7 +275,7 @@ impl Draft {
         if let Some(unknown) = tenant.regions.iter().find(|region| !self.before.regions.contains(region)) {
             return Err(EditError(format!(
                 "there is no region '{unknown}', only {}; 'glocal token create --broker {unknown}/NAME' adds one",
-                some(self.before.regions.iter())
+                join_first_few(self.before.regions.iter())
             )));
         }
         let known = self.before.tenant(tenant.id.as_str()).map(|known| known.regions.clone());
@@ -422,7 +422,7 @@ impl Draft {
             return Err(EditError(format!("{node} is the controller, and cannot be removed")));
         }
         let is_at_home = |tenant: &&TenantPlan| tenant.home_brokers().contains(node);
-        let at_home = some(self.before.tenants.iter().filter(is_at_home).map(|tenant| &tenant.id));
+        let at_home = join_first_few(self.before.tenants.iter().filter(is_at_home).map(|tenant| &tenant.id));
         if !at_home.is_empty() {
             return Err(EditError(format!(
                 "{node} stores the streams of {at_home}; first give them another home in the plan, or home = \"off\""
@@ -447,7 +447,7 @@ impl Draft {
     pub fn remove_edge(&mut self, name: &Label) -> Result<(), EditError> {
         let names = || self.before.edges.iter().map(|edge| &edge.name);
         if !names().any(|known| known == name) {
-            return Err(EditError(format!("there is no edge '{name}'; the edges are: {}", some(names()))));
+            return Err(EditError(format!("there is no edge '{name}'; the edges are: {}", join_first_few(names()))));
         }
         self.remove("edge", "name", name.as_str());
         Ok(())
@@ -485,7 +485,7 @@ impl Draft {
         if self.before.node(node).is_some() {
             return Ok(());
         }
-        let known = some(self.before.nodes.iter().map(|node| &node.id));
+        let known = join_first_few(self.before.nodes.iter().map(|node| &node.id));
         Err(EditError(format!("there is no broker '{node}'; the brokers are: {known}")))
     }
 

@@ -36,8 +36,8 @@ use glocal_node::trust::read_bundle;
 use glocal_os::clock::unix_now;
 use rustls_pki_types::ServerName;
 
-use self::credentials::{credentials, follow_rekey, follow_waiting, of_file, renew};
-use self::kept::Kept;
+use self::credentials::{credentials, file_error, follow_rekey, follow_waiting, renew};
+use self::kept::ReusedConnection;
 use self::moves::Move;
 use crate::directory::configured::closed_ports;
 use crate::directory::{digest_of, envelope_of, write, write_addresses};
@@ -65,7 +65,7 @@ async fn ask_again(context: &Context, controller: &Controller) -> Result<(), Enr
         return Ok(());
     }
     let files: NodeFiles = controller.get(api::NODE).await?;
-    missing_streams::take_answer(&context.streams, &context.shared, files.has_run)
+    missing_streams::on_controller_response(&context.streams, &context.shared, files.has_run)
         .await
         .map_err(|cause| EnrollError::File { path: state_dir, cause })
 }
@@ -111,7 +111,7 @@ struct Fetched {
 
 async fn keep_fetching(context: &Context, pending: &Move) {
     let mut fetched = Fetched::default();
-    let mut kept = Kept::new(context);
+    let mut kept = ReusedConnection::new(context);
     let mut followed = String::new();
     let mut pause = POLL_INTERVAL;
     loop {
@@ -147,7 +147,7 @@ async fn keep_fetching(context: &Context, pending: &Move) {
         if !has_failed {
             pause = POLL_INTERVAL;
             if fetched.may_rest {
-                rest::take(context, &fetched, &mut changes).await;
+                rest::rest(context, &fetched, &mut changes).await;
             }
             continue;
         }
@@ -182,7 +182,7 @@ async fn controller_returns(context: &Context) {
             was_lost = first.is_some();
             continue;
         };
-        let answered = context.controller.enrolment.health_to.load(Ordering::Relaxed);
+        let answered = context.controller.enrolment.controller_incarnation.load(Ordering::Relaxed);
         if was_lost || dials() > first_dials || (Some(run) != first && run != answered) {
             return;
         }
@@ -200,14 +200,19 @@ fn may_lack_rekey(context: &Context, failure: Option<&EnrollError>, is_new_answe
 }
 
 /// Reports the bundle in force to the controller, waits for the next response, and puts that response into force.
-async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pending: &Move) -> Result<(), EnrollError> {
-    let options = credentials::running(context)?;
+async fn fetch(
+    context: &Context,
+    fetched: &mut Fetched,
+    kept: &mut ReusedConnection,
+    pending: &Move,
+) -> Result<(), EnrollError> {
+    let options = credentials::running_options(context)?;
     let controller = credentials::controller(&context.config(), &options)?;
     ask_again(context, &controller).await?;
     let has_rested = std::mem::take(&mut fetched.may_rest);
     let is_current = rest::is_possible(context, fetched).await;
     // A bundle that arrives over a bridge ends the pause in polling, and a single call can confirm that bundle.
-    let rests = is_current || (has_rested && rest::has_way(context, fetched).await);
+    let rests = is_current || (has_rested && rest::reaches_controller(context, fetched).await);
     let held = held_file(context);
     let Fetched { tag, version, .. } = &*fetched;
     let clock = &context.controller.enrolment.clock;
@@ -232,16 +237,16 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
     };
     let answer = tokio::select! {
         answer = poller.poll_with::<NodeFiles>(&path, on_head) => answer,
-        () = rest::until(context, fetched, true), if !rests => return Ok(()),
+        () = rest::wait_until_possible_is(context, fetched, true), if !rests => return Ok(()),
         // The open request would fail when its certificate expires.
-        () = credentials::replaced(context) => return Ok(()),
+        () = credentials::await_new_certificate(context) => return Ok(()),
         () = controller_returns(context), if !tag.is_empty() => {
             // The open request may wait at the controller's old address.
             fetched.tag.clear();
             return Ok(());
         }
     };
-    health::note_answer(context, &answer);
+    health::record_response(context, &answer);
     if let Some(question) = question {
         questions::answer(context, controller.address().clone(), &question).await;
     }
@@ -258,7 +263,7 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
     let refused = |error: &dyn fmt::Display| EnrollError::BadAnswer(format!("its bundle is refused: {error}"));
     let file = read_bundle(&bytes, context.trust().configured_roots(), config.bundle_min_version, unix_now());
     let file = file.map_err(|error| refused(&error))?;
-    if returns::give_back(context, &controller, &bytes).await? {
+    if returns::return_lost_data(context, &controller, &bytes).await? {
         return Ok(());
     }
     let (epoch, version) = (file.signed.head.epoch, file.signed.head.version);
@@ -283,7 +288,7 @@ async fn follow_settings(
     bundle: &[u8],
     pending: &Move,
 ) -> Result<(), EnrollError> {
-    moves::note(context, pending, files);
+    moves::record_announcement(context, pending, files);
     context.controller.enrolment.set_warning(CLOSED_PORTS, closed_ports(&context.config(), files.settings.ports));
     let targets = files.proxy_targets.iter().filter_map(|address| HostPort::parse(address).ok());
     context.controller.enroll_proxy.set_targets(targets.collect());
@@ -311,7 +316,7 @@ fn restored(held: &[u8], patch: &str) -> Result<Vec<u8>, EnrollError> {
 /// Returns true if the certificate's lifetime is too short to outlast a network partition of `away_days`.
 fn is_short_lived(context: &Context, away_days: Option<u32>) -> bool {
     let Some((away, chain)) = away_days.and_then(Away::new).zip(own_chain(context)) else { return false };
-    away.outlasts(chain.name().not_before, chain.name().not_after)
+    away.can_expire_during_partition(chain.name().not_before, chain.name().not_after)
 }
 
 fn lacks_host(context: &Context, hosts: &[String]) -> bool {
@@ -330,9 +335,9 @@ fn store_files(config: &Config, files: &NodeFiles, bundle: &[u8]) -> Result<bool
     let is_own =
         config.bundle.parent().and_then(|parent| parent.canonicalize().ok()) == config.state_dir.canonicalize().ok();
     if is_own {
-        write(&config.bundle, bundle).map_err(of_file)?;
+        write(&config.bundle, bundle).map_err(file_error)?;
     }
-    write_addresses(&config.state_dir, &files.addresses, &files.tunnels).map_err(of_file)
+    write_addresses(&config.state_dir, &files.addresses, &files.tunnels).map_err(file_error)
 }
 
 async fn keep_renewing(context: &Context) {

@@ -57,7 +57,7 @@ impl Issuer<'_> {
     /// # Errors
     /// [`Refusal`].
     pub fn authorities(&self, region: &Label) -> Result<Vec<CertificateDer<'static>>, Refusal> {
-        self.known_region(region)?;
+        self.check_region_exists(region)?;
         let read = |path: &str| read_certificates(&self.directory.path(path));
         let links = rekey::links(&self.directory.path(""))?;
         Ok([read("root/root.pem")?, read(&format!("regions/{region}/ca.pem"))?, links].concat())
@@ -78,7 +78,7 @@ impl Issuer<'_> {
     /// # Errors
     /// [`Refusal`].
     pub fn issue(&self, holder: &Holder, key: &PublicKey, days: Option<u32>) -> Result<Chain, Refusal> {
-        let request = self.request(holder, days)?;
+        let request = self.leaf_request(holder, days)?;
         let ca = self.authority(&request.region)?;
         let start = start_of_validity(Some(self.bundle), &request, self.now);
         self.sign(&ca, &request, key, start, self.plan.controller_address())
@@ -103,7 +103,7 @@ impl Issuer<'_> {
             let ended = name.not_after;
             return Err(forbidden(&format!("the certificate expired at {ended}, too long ago; join with a new token")));
         }
-        if glocal_pki::controller::of(old).is_none() {
+        if glocal_pki::controller::from_certificate(old).is_none() {
             return Err(forbidden("this certificate names no controller, so it is never renewed; join with a token"));
         }
         if glocal_pki::key_of(old) != Some(key.id()) {
@@ -123,10 +123,10 @@ impl Issuer<'_> {
         self.check_key(&name, key.id())?;
 
         let start = self.start_of_renewal(&holder, issued);
-        let controller = self.address_of_renewal(glocal_pki::controller::of(old), dialled);
-        let request = self.request(&holder, crate::directory::tokens::days(self.directory, key.id())?)?;
+        let controller = self.address_of_renewal(glocal_pki::controller::from_certificate(old), dialled);
+        let request = self.leaf_request(&holder, crate::directory::tokens::days(self.directory, key.id())?)?;
         let chain = self.sign(&ca, &request, key, start, controller)?;
-        self.note(&chain, true);
+        self.store_for_lookup(&chain, true);
         Ok((holder, chain))
     }
 
@@ -150,8 +150,8 @@ impl Issuer<'_> {
     }
 
     /// Checks that the bundle would admit a new certificate of this holder.
-    fn check(&self, holder: &Holder) -> Result<(), Refusal> {
-        let request = self.request(holder, None)?;
+    fn check_holder(&self, holder: &Holder) -> Result<(), Refusal> {
+        let request = self.leaf_request(holder, None)?;
         let is_broker = matches!(holder, Holder::Broker(_));
         let revoked = self.bundle.revoked_before(&request.tenant, &request.region, &request.agent, is_broker);
         if let Some(end) = revoked.filter(|end| *end > self.now) {
@@ -177,7 +177,7 @@ impl Issuer<'_> {
 
     /// Returns the parameters of a holder's certificate. The present `leaf_days_max` caps `days`, so lowering it
     /// shortens each certificate from its next renewal on.
-    fn request(&self, holder: &Holder, days: Option<u32>) -> Result<LeafRequest, Refusal> {
+    fn leaf_request(&self, holder: &Holder, days: Option<u32>) -> Result<LeafRequest, Refusal> {
         let (tenant, kind) = match holder {
             Holder::Agent(tenant, _) => (tenant.clone(), LeafKind::Agent),
             Holder::Broker(id) => {
@@ -240,11 +240,11 @@ impl Issuer<'_> {
     }
 
     fn authority(&self, region: &Label) -> Result<Ca, Refusal> {
-        self.known_region(region)?;
+        self.check_region_exists(region)?;
         Ok(self.directory.authority(region)?)
     }
 
-    fn known_region(&self, region: &Label) -> Result<(), Refusal> {
+    fn check_region_exists(&self, region: &Label) -> Result<(), Refusal> {
         if self.plan.regions.contains(region) {
             return Ok(());
         }

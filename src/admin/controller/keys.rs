@@ -14,13 +14,13 @@ use crate::limits::AUTHORITY_WARNING_SECONDS;
 /// Returns the name of each kind of warning, with its text if the warning applies.
 pub(crate) fn warnings(directory: &Directory, plan: &Plan, now: UnixTime) -> [(&'static str, Option<String>); 3] {
     [
-        ("root", of_root(directory, now)),
-        (enrolment::ROOT_KEY, of_root_key(directory, plan)),
-        (enrolment::REKEY_PHASE, of_rekey(directory)),
+        ("root", root_expiry_warning(directory, now)),
+        (enrolment::ROOT_KEY, root_key_warning(directory, plan)),
+        (enrolment::REKEY_PHASE, rekey_warning(directory)),
     ]
 }
 
-fn of_root(directory: &Directory, now: UnixTime) -> Option<String> {
+fn root_expiry_warning(directory: &Directory, now: UnixTime) -> Option<String> {
     let newest = read_certificates(&directory.path("root/root.pem")).ok()?.pop()?;
     let ends = certificate_facts(&newest).ok()?.not_after;
     if ends.0 - now.0 >= AUTHORITY_WARNING_SECONDS {
@@ -31,7 +31,7 @@ fn of_root(directory: &Directory, now: UnixTime) -> Option<String> {
     ))
 }
 
-fn of_root_key(directory: &Directory, plan: &Plan) -> Option<String> {
+fn root_key_warning(directory: &Directory, plan: &Plan) -> Option<String> {
     let key = directory.path(ROOT_KEY);
     let is_reachable = plan.controller().is_some_and(|node| !node.listen.is_loopback());
     if !is_reachable || !key.exists() {
@@ -43,7 +43,7 @@ fn of_root_key(directory: &Directory, plan: &Plan) -> Option<String> {
     ))
 }
 
-fn of_rekey(directory: &Directory) -> Option<String> {
+fn rekey_warning(directory: &Directory) -> Option<String> {
     let rekey = directory.rekey().ok()??;
     let began = UnixTime(rekey.began);
     match rekey.phase {

@@ -97,7 +97,7 @@ pub fn start(context: &Context) -> Result<(), StartError> {
     if plan.controller().is_none_or(|controller| controller.id != config.node) {
         return Err(StartError::NotController);
     }
-    directory.note_restore(&plan).map_err(directory::ChangeError::from)?;
+    directory.record_restore(&plan).map_err(directory::ChangeError::from)?;
     for region in &plan.regions {
         match directory.authority(region) {
             Ok(_) => tracing::info!(%region, "Region CA established"),

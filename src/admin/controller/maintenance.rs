@@ -16,7 +16,7 @@ use glocal_enroll::Chain;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::DAY_SECONDS;
 use glocal_fabric::plan::NodePlan;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_fabric::{Plan, authorities};
 use glocal_node::context::Context;
 use glocal_node::context::controller::enrolment::CLOSED_PORTS;
@@ -50,7 +50,7 @@ pub(crate) fn catch_up(directory: &Directory, config: &Config) -> Result<bool, S
     let was_interrupted = glocal_fabric::rekey::is_interrupted(&directory.path(""));
     if was_interrupted {
         // Taking the lock completes the interrupted rekey. Until then, keys and certificates do not match.
-        drop(directory.turn().map_err(ChangeError::from)?);
+        drop(directory.lock_for_change().map_err(ChangeError::from)?);
     }
     // The start itself reports files that cannot be read.
     let chain = read_certificates(&config.node_certificate).ok().and_then(Chain::new);
@@ -70,13 +70,13 @@ fn is_valid(chain: &Chain, now: UnixTime) -> bool {
 
 /// Runs an apply without changes, which renews the directory's certificates and the bundle if they are due.
 fn renew(directory: &Directory) -> Result<(), ChangeError> {
-    directory.turn()?.apply(Change::default()).map(drop)
+    directory.lock_for_change()?.apply(Change::default()).map(drop)
 }
 
 /// Returns a warning if tenants have rules that are newer than the controller's, and that no neighbour can deliver.
 fn lost_rules(context: &Context) -> Option<String> {
     let lost = awaited(context).into_iter().filter(|section| section.from.is_empty());
-    let tenants = some(lost.map(|section| section.tenant));
+    let tenants = join_first_few(lost.map(|section| section.tenant));
     if tenants.is_empty() {
         return None;
     }
@@ -89,7 +89,7 @@ fn lost_rules(context: &Context) -> Option<String> {
 /// Restores the revocations that are missing from a newer bundle of another broker, which can happen after a restore.
 async fn keep_revocations(controller: &Arc<Controller>) {
     let context = &controller.context;
-    let kept = controller.decide(|issuer| Ok(issuer.directory.turn()?.keep_revocations(None))).await;
+    let kept = controller.decide(|issuer| Ok(issuer.directory.lock_for_change()?.restore_lost_revocations(None))).await;
     if matches!(kept, Ok(Ok(true))) {
         context.reloader.reload(context).await;
     }
@@ -105,7 +105,7 @@ fn unheard_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Option<
         let mark = directory.unheard_path(&node.id).metadata();
         mark.is_ok_and(|mark| now.0.saturating_sub(mark.mtime()) > UNHEARD_WARNING_SECONDS)
     };
-    let silent = some(plan.nodes.iter().filter(is_overdue).map(|node| &node.id));
+    let silent = join_first_few(plan.nodes.iter().filter(is_overdue).map(|node| &node.id));
     if silent.is_empty() {
         return None;
     }
@@ -215,7 +215,7 @@ async fn needs_tenant_keys(controller: &Arc<Controller>) -> bool {
 fn plan_warning(directory: &Directory) -> Option<String> {
     // While a command changes the fabric, the directory looks unfinished and its plan unapplied. The lock avoids a
     // false warning.
-    let _turn = directory.turn().ok()?;
+    let _turn = directory.lock_for_change().ok()?;
     if directory.is_unfinished() {
         return Some("the last change of the fabric was interrupted; run 'glocal fabric apply'".to_owned());
     }
@@ -227,7 +227,7 @@ fn plan_warning(directory: &Directory) -> Option<String> {
 
 fn authority_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Option<String> {
     // The lock is needed because the certificates of a new region are written after the plan.
-    let _turn = directory.turn().ok()?;
+    let _turn = directory.lock_for_change().ok()?;
     let first = match authorities::list(plan, &directory.path("")) {
         Ok(all) => all.into_iter().min_by_key(|authority| authority.ends)?,
         Err(error) => return Some(error.to_string()),

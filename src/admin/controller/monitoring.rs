@@ -45,7 +45,7 @@ pub(crate) async fn watch_move(controller: Arc<Controller>) {
             pause = pause.max(began.elapsed() * SEARCH_PAUSE_FACTOR);
             checked = if behind.as_ref().is_ok_and(Vec::is_empty) { Some(addresses) } else { None };
             if let Ok(behind) = behind {
-                note_former_addresses(&controller, &behind);
+                record_former_addresses(&controller, &behind);
                 context.controller.enrolment.set_warning("move", move_warning(&behind));
             }
         }
@@ -53,7 +53,7 @@ pub(crate) async fn watch_move(controller: Arc<Controller>) {
     }
 }
 
-fn note_former_addresses(controller: &Controller, behind: &[Dependant]) {
+fn record_former_addresses(controller: &Controller, behind: &[Dependant]) {
     let mut former = controller.former_addresses.lock();
     for Dependant { address, .. } in behind {
         if !former.contains(address) {
@@ -78,7 +78,7 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
     let context = &controller.context;
     let mut silent = BTreeSet::new();
     while !context.stop.is_cancelled() {
-        if let Ok(planned) = controller.decide(|issuer| Ok(planned(issuer))).await {
+        if let Ok(planned) = controller.decide(|issuer| Ok(planned_brokers(issuer))).await {
             context.controller.brokers.follow_plan(planned);
         }
         context.controller.questions.drop_abandoned(context.clock.now());
@@ -101,8 +101,8 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
 }
 
 /// Returns all brokers except the controller, with the states that the directory records for them.
-fn planned(Issuer { directory, plan, bundle, .. }: Issuer<'_>) -> Vec<(NodeId, BrokerState)> {
-    let state = |node: &NodePlan| match reports::standing(directory, plan, bundle, node) {
+fn planned_brokers(Issuer { directory, plan, bundle, .. }: Issuer<'_>) -> Vec<(NodeId, BrokerState)> {
+    let state = |node: &NodePlan| match reports::membership(directory, plan, bundle, node) {
         // A revocation in the plan does not delete the broker's report.
         Membership::Reported(_) if reports::has_revoked_certificate(directory, bundle, &node.id) => {
             BrokerState::Revoked

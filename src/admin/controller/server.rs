@@ -176,7 +176,7 @@ impl Controller {
         decision: impl FnOnce(Issuer<'_>) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
         let is_listing = matches!(queue, Queue::Tokens(_));
-        let turn = self.queues.turn(queue).await?;
+        let turn = self.queues.wait_for_head(queue).await?;
         let thread = if is_listing { Arc::clone(&self.listings).acquire_owned().await.ok() } else { None };
         let work = self.decide(move |issuer| {
             let _held = (turn, thread);
@@ -232,14 +232,14 @@ async fn serve(controller: Arc<Controller>, listener: TcpListener, tls: TlsAccep
     tokio::spawn(single_port::serve(context.clone(), listener));
     while let Some((stream, remote)) = context.ports.arrivals.enrolments.next(&context.stop).await {
         match handshakes.enter(remote, ENROLL_CONNECTIONS_MAX).await {
-            Some(slot) => drop(tokio::spawn(connection(Arc::clone(&controller), stream, tls.clone(), slot))),
+            Some(slot) => drop(tokio::spawn(serve_connection(Arc::clone(&controller), stream, tls.clone(), slot))),
             None => context.controller.enrolment.refused.add(1),
         }
     }
 }
 
 /// Makes the TLS handshake of one connection, and serves its requests.
-async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcceptor, slot: Box<HandshakeSlot>) {
+async fn serve_connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcceptor, slot: Box<HandshakeSlot>) {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let handshake = async {
         stream.set_nodelay(true)?;
@@ -255,19 +255,19 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
     let peer = Arc::new(Caller {
         remote: slot.remote(),
         chain,
-        known: CancellationToken::new(),
+        authenticated: CancellationToken::new(),
         replaced: CancellationToken::new(),
-        kept: Notify::new(),
-        turn: std::sync::OnceLock::new(),
+        kept_open: Notify::new(),
+        queue_head: std::sync::OnceLock::new(),
     });
     let service = hyper::service::service_fn(|request| {
         let may_keep = [api::NODE, api::BROKER_USAGE].contains(&request.uri().path());
-        let answered = answer(Arc::clone(&controller), Arc::clone(&peer), request);
+        let answered = route(Arc::clone(&controller), Arc::clone(&peer), request);
         let peer = &peer;
         async move {
             let mut response = answered.await;
-            if may_keep && response.status().is_success() && peer.known.is_cancelled() {
-                peer.kept.notify_one();
+            if may_keep && response.status().is_success() && peer.authenticated.is_cancelled() {
+                peer.kept_open.notify_one();
             } else {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
@@ -279,7 +279,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
     builder.max_buf_size(ENROLL_HEAD_BYTES_MAX);
     let mut http = pin!(builder.serve_connection(TokioIo::new(stream), service));
 
-    match slot.step(timeout, peer.known.run_until_cancelled(http.as_mut())).await {
+    match slot.step(timeout, peer.authenticated.run_until_cancelled(http.as_mut())).await {
         // The connection has closed normally.
         Ok(Some(Ok(()))) => {}
         // The peer is authenticated, and no longer needs its slot.
@@ -287,7 +287,8 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
             drop(slot);
             // A peer that has disconnected or is too slow needs no response. A replaced request is polled once more, so
             // that it can send the reason for closing.
-            let idle = async { while tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.kept.notified()).await.is_ok() {} };
+            let idle =
+                async { while tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.kept_open.notified()).await.is_ok() {} };
             tokio::select! {
                 _ = peer.replaced.run_until_cancelled(http) => {}
                 () = idle => {}
@@ -298,7 +299,7 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
 }
 
 /// Passes a request to its handler. Counts and logs a refusal.
-async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request<Incoming>) -> Response {
+async fn route(controller: Arc<Controller>, peer: Arc<Caller>, request: Request<Incoming>) -> Response {
     if let Err(error) = check_plain_head(&request) {
         controller.context.controller.enrolment.refused.add(1);
         return call::malformed(error);
@@ -312,11 +313,11 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request
         (Method::GET, ..) if agent.is_some() => agents::certificates(call, agent.unwrap_or_default()).await,
         (Method::GET, api::TOKEN, _) => est::purpose(call).await,
         (Method::GET, api::NODE, _) => brokers::node_files(call).await,
-        (Method::POST, api::HEALTH, _) => health::take(call).await,
+        (Method::POST, api::HEALTH, _) => health::receive(call).await,
         (Method::POST, api::ANSWER, _) => questions::take_answer(call).await,
-        (Method::POST, api::RETURNS, _) => returns::take(call).await,
+        (Method::POST, api::RETURNS, _) => returns::receive(call).await,
         (Method::GET, api::BROKER_USAGE, _) => usage::list(call).await,
-        (Method::POST, api::BROKER_USAGE, _) => usage::take(call).await,
+        (Method::POST, api::BROKER_USAGE, _) => usage::receive(call).await,
         (Method::GET, api::USAGE, _) => administrators::usage(call).await,
         (Method::GET, api::BROKERS, _) => brokers::addresses(&call),
         (Method::GET, api::TOKENS, _) => administrators::list_tokens(call).await,
@@ -332,7 +333,7 @@ async fn answer(controller: Arc<Controller>, peer: Arc<Caller>, request: Request
     result.unwrap_or_else(|refusal| {
         let context = &controller.context;
         context.controller.enrolment.refused.add(1);
-        if context.logs_unknown_peer() {
+        if context.may_log_unknown_peer() {
             let what = match path.as_str() {
                 api::NODE => "fetch",
                 api::HEALTH | api::ANSWER | api::RETURNS | api::BROKER_USAGE => "report",

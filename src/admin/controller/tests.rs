@@ -99,11 +99,11 @@ impl Fabric {
     }
 
     fn apply(&self, plan: &str) -> Result<(), ChangeError> {
-        self.directory.turn()?.apply(Change { plan: Some(plan.to_owned()), ..Change::default() }).map(drop)
+        self.directory.lock_for_change()?.apply(Change { plan: Some(plan.to_owned()), ..Change::default() }).map(drop)
     }
 
     fn edit(&self, edit: impl FnOnce(&mut Draft)) -> Result<(), ChangeError> {
-        let mut draft = self.directory.turn()?.draft()?;
+        let mut draft = self.directory.lock_for_change()?.draft()?;
         edit(&mut draft);
         self.apply(&draft.text())
     }
@@ -111,7 +111,7 @@ impl Fabric {
     fn revoke(&self, agent: &str, before: UnixTime) {
         let revocation = Revocation::IssuedBefore { region: label("hq"), agent: Some(label(agent)), before };
         let revocations = Revocations { of_agents: [(id("acme"), vec![revocation])].into(), ..Revocations::default() };
-        self.directory.turn().unwrap().apply(Change { revocations, ..Change::default() }).unwrap();
+        self.directory.lock_for_change().unwrap().apply(Change { revocations, ..Change::default() }).unwrap();
     }
 
     /// Runs a decision some seconds from now.

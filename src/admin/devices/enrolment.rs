@@ -17,7 +17,7 @@ use crate::folder::Folder;
 use crate::requests;
 
 /// Number of concurrent calls to the controller. Concurrency hides the round-trip time of a slow link.
-const CALLS: usize = 8;
+const CONCURRENT_CALLS: usize = 8;
 
 /// Success for one device, with its certificate.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub trait Report {
 ///
 /// # Errors
 /// The error of [`Report::add`].
-pub fn usable<'f, R: Report>(
+pub fn filter_usable<'f, R: Report>(
     folders: &'f [Folder],
     clients: &[ClientInfo],
     report: &mut R,
@@ -86,10 +86,10 @@ pub async fn renew_all<'f, R: Report>(
     report: &mut R,
 ) -> Result<Vec<&'f Folder>, R::Error> {
     let (with_key, keyless): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.request().is_none());
-    let (due, not_due) = requests::by_need(&keyless, force, proxy).await;
-    each(&with_key, async |folder| renew_one(folder, force, proxy, R::waits).await, report).await?;
+    let (due, not_due) = requests::partition_by_renewal(&keyless, force, proxy).await;
+    for_each_folder(&with_key, async |folder| renew_one(folder, force, proxy, R::waits).await, report).await?;
     let keep = async |folder: &Folder| folder.chain().cloned().map(Outcome::NotDue).ok_or(DeviceError::NoCertificate);
-    each(&not_due, keep, report).await?;
+    for_each_folder(&not_due, keep, report).await?;
     Ok(due)
 }
 
@@ -106,7 +106,7 @@ pub async fn enrol_all<R: Report>(
 ) -> Result<(), R::Error> {
     let applicant = when_ready(|| Applicant::through(token.clone(), proxy), R::waits).await;
     let applicant = applicant.map_err(|error| R::stops(error.into()))?;
-    each(folders, async |folder| certify(&applicant, folder, key_kind, R::waits).await, report).await
+    for_each_folder(folders, async |folder| certify(&applicant, folder, key_kind, R::waits).await, report).await
 }
 
 /// Renews a device whose key is in its folder, if its certificate is due or `force` is true.
@@ -160,17 +160,17 @@ async fn certify(
 
 /// Runs `work` for all folders, several at a time, and reports the results. After a failure that affects all devices,
 /// the other results of its group are still reported.
-async fn each<R: Report>(
+async fn for_each_folder<R: Report>(
     folders: &[&Folder],
     work: impl AsyncFn(&Folder) -> Result<Outcome, DeviceError>,
     report: &mut R,
 ) -> Result<(), R::Error> {
-    for group in folders.chunks(CALLS) {
+    for group in folders.chunks(CONCURRENT_CALLS) {
         let results = join_all(group.iter().map(|folder| work(folder))).await;
         let mut fatal_error = None;
         for (folder, result) in group.iter().zip(results) {
             match result {
-                Err(error) if !error.is_of_one_device() => fatal_error = Some(error),
+                Err(error) if !error.affects_only_one_device() => fatal_error = Some(error),
                 // A new folder already has its forms. Those of an existing folder may be missing or outdated.
                 Ok(outcome @ (Outcome::Renewed(_) | Outcome::NotDue(_))) => {
                     report.add(folder, folder.write_forms().map(|()| outcome))?;

@@ -75,9 +75,9 @@ pub enum DeviceError {
 
 impl DeviceError {
     /// Returns true if other devices can succeed after this error.
-    pub(crate) fn is_of_one_device(&self) -> bool {
+    pub(crate) fn affects_only_one_device(&self) -> bool {
         match self {
-            Self::Make(_, cause) => cause.is_of_one_device(),
+            Self::Make(_, cause) => cause.affects_only_one_device(),
             Self::Enroll(error) => matches!(
                 error,
                 EnrollError::Refused(_)

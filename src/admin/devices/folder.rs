@@ -42,7 +42,7 @@ pub struct Folder {
 /// # Errors
 /// The PEM files cannot be read, or a form cannot be written.
 pub fn update_forms(folder: &Path) -> Result<()> {
-    Forms::default().and_those_in(folder).write_in(folder)
+    Forms::default().with_existing(folder).write_in(folder)
 }
 
 pub(crate) fn read_request(file: &Path) -> Result<Request> {
@@ -57,7 +57,7 @@ pub(crate) fn read_request(file: &Path) -> Result<Request> {
 ///
 /// # Errors
 /// [`DeviceError::Write`].
-pub fn prepare(out: &Path) -> Result<()> {
+pub fn prepare_directory(out: &Path) -> Result<()> {
     let made = make_directory(out, SECRET_DIRECTORY).and_then(|()| tempfile::tempdir_in(out));
     made.map(drop).map_err(|error| DeviceError::Write(out.to_owned(), error))
 }
@@ -65,7 +65,7 @@ pub fn prepare(out: &Path) -> Result<()> {
 /// Returns the folders of a region's devices that the list lacks. A spreadsheet may have changed their names, as from
 /// `00701` to `701`.
 #[must_use]
-pub fn unlisted(out: &Path, prefix: &str, names: &[Label]) -> BTreeSet<String> {
+pub fn unlisted_folders(out: &Path, prefix: &str, names: &[Label]) -> BTreeSet<String> {
     let listed: BTreeSet<_> = names.iter().map(Label::as_str).collect();
     // Unreadable entries are skipped, because the result is only a hint.
     let Ok(entries) = out.read_dir() else { return BTreeSet::new() };
@@ -111,17 +111,17 @@ impl Folder {
             return Err(DeviceError::OtherDevice { path, found: other, wanted: agent });
         }
         let key_kind = chain.as_ref().map(KeyKind::of);
-        let forms = forms.and_those_in(&path);
+        let forms = forms.with_existing(&path);
         let mut folder = Self { path, name, agent, chain, fault, request: None, key_kind, forms };
         if folder.chain.is_some() {
-            folder.fault = folder.read_key().err().map(|error| error.with_causes());
+            folder.fault = folder.verify_key().err().map(|error| error.with_causes());
         }
         Ok(folder)
     }
 
     /// Checks that the key belongs to the certificate. If the folder has a request instead of a key, loads and checks
     /// the request.
-    fn read_key(&mut self) -> Result<()> {
+    fn verify_key(&mut self) -> Result<()> {
         let file = self.path.join(REQUEST);
         if self.path.join(KEY).exists() || !file.exists() {
             return self.options().tls().map(drop).map_err(DeviceError::other);

@@ -19,7 +19,7 @@ use crate::error::{DeviceError, Result};
 use crate::password::new_password;
 
 /// File with the password of the key stores.
-const PASSWORD: &str = "pkcs12.password";
+const PASSWORD_FILE: &str = "pkcs12.password";
 /// Number of key derivation iterations, which equals OpenSSL's default. More iterations take seconds on small devices.
 const ITERATIONS: u32 = 2_048;
 
@@ -63,36 +63,36 @@ impl Forms {
             return Err(DeviceError::PasswordNotAscii);
         }
         let forms = Self { all: forms.iter().copied().collect(), password };
-        if forms.password.is_some() && !forms.need_key() {
+        if forms.password.is_some() && !forms.include_key_store() {
             return Err(DeviceError::PasswordUnused);
         }
         Ok(forms)
     }
 
     /// Returns these forms, plus the forms whose files exist in a folder.
-    pub(crate) fn and_those_in(&self, folder: &Path) -> Self {
+    pub(crate) fn with_existing(&self, folder: &Path) -> Self {
         let is_there = |form: &Form| folder.join("agent").with_extension(form.extension()).exists();
         let found = [Form::Der, Form::Pkcs12, Form::Pkcs12Legacy].into_iter().filter(is_there);
-        let password = self.password.clone().or_else(|| read_password(&folder.join(PASSWORD)).ok());
+        let password = self.password.clone().or_else(|| read_password(&folder.join(PASSWORD_FILE)).ok());
         Self { all: self.all.iter().copied().chain(found).collect(), password }
     }
 
     /// Returns these forms, plus the forms in a folder that can be updated. A key store without `pkcs12.password` is
     /// left alone: the user created it, and a new password would lock the application out.
     #[must_use]
-    pub fn and_maintained_in(&self, folder: &Path) -> Self {
-        let mut forms = self.and_those_in(folder);
-        if !folder.join(PASSWORD).exists() || forms.password.is_none() {
+    pub fn with_maintained(&self, folder: &Path) -> Self {
+        let mut forms = self.with_existing(folder);
+        if !folder.join(PASSWORD_FILE).exists() || forms.password.is_none() {
             forms.all.retain(|form| *form == Form::Der || self.all.contains(form));
         }
         forms
     }
 
-    /// Returns the key stores of a folder that [`Self::and_maintained_in`] leaves alone.
+    /// Returns the key stores of a folder that [`Self::with_maintained`] leaves alone.
     #[must_use]
     pub fn unmaintained_in(folder: &Path) -> Vec<PathBuf> {
-        let found = Self::default().and_those_in(folder);
-        let maintained = Self::default().and_maintained_in(folder);
+        let found = Self::default().with_existing(folder);
+        let maintained = Self::default().with_maintained(folder);
         let others = found.all.difference(&maintained.all);
         others.map(|form| folder.join("agent").with_extension(form.extension())).collect()
     }
@@ -110,15 +110,15 @@ impl Forms {
                 files.push(folder.join(format!("{stem}.{}", form.extension())));
             }
         }
-        if self.need_key() {
-            files.push(folder.join(PASSWORD));
+        if self.include_key_store() {
+            files.push(folder.join(PASSWORD_FILE));
         }
         files.retain(|file| file.exists());
         files
     }
 
     /// Returns true if any of the forms is a key store, which contains the private key.
-    pub fn need_key(&self) -> bool {
+    pub fn include_key_store(&self) -> bool {
         self.all.iter().any(|form| *form != Form::Der)
     }
 
@@ -139,7 +139,7 @@ impl Forms {
         if self.all.contains(&Form::Der) {
             write_der(folder, &chain, &roots, key.as_ref())?;
         }
-        if !self.need_key() {
+        if !self.include_key_store() {
             return Ok(());
         }
 
@@ -148,7 +148,7 @@ impl Forms {
             Some(password) => password.clone(),
             None => new_password()?,
         };
-        update(&folder.join(PASSWORD), format!("{password}\n").as_bytes(), SECRET)?;
+        write_if_changed(&folder.join(PASSWORD_FILE), format!("{password}\n").as_bytes(), SECRET)?;
         let stores = [("agent", key_store(&chain, &key)?), ("root", trust_store(&roots)?)];
         for form in self.all.iter().filter(|form| **form != Form::Der) {
             for (name, store) in &stores {
@@ -168,7 +168,7 @@ fn write_der(
     key: Option<&PrivatePkcs8KeyDer<'_>>,
 ) -> Result<()> {
     if let Some(key) = key {
-        update(&folder.join("agent.key.der"), key.secret_pkcs8_der(), SECRET)?;
+        write_if_changed(&folder.join("agent.key.der"), key.secret_pkcs8_der(), SECRET)?;
     }
     let files = [
         ("agent.der", chain.first()),
@@ -179,7 +179,7 @@ fn write_der(
     for (name, certificate) in files {
         let file = folder.join(name);
         match certificate {
-            Some(certificate) => update(&file, certificate, PUBLIC)?,
+            Some(certificate) => write_if_changed(&file, certificate, PUBLIC)?,
             None if file.exists() => glocal_files::remove(&file)?,
             None => {}
         }
@@ -188,7 +188,7 @@ fn write_der(
 }
 
 /// Writes a file unless it already has these contents. `mode` applies only to a new file.
-fn update(file: &Path, bytes: &[u8], mode: u32) -> Result<()> {
+fn write_if_changed(file: &Path, bytes: &[u8], mode: u32) -> Result<()> {
     if std::fs::read(file).is_ok_and(|old| old == bytes) {
         return Ok(());
     }
@@ -236,7 +236,7 @@ fn write_store(file: &Path, store: &KeyStore, form: Form, password: &str) -> Res
     };
     let writer = store.writer(password).encryption_algorithm(cipher).encryption_iterations(ITERATIONS);
     let bytes = writer.mac_algorithm(mac).mac_iterations(ITERATIONS).write().map_err(DeviceError::other)?;
-    update(file, &bytes, SECRET)
+    write_if_changed(file, &bytes, SECRET)
 }
 
 fn certificates_in(store: &KeyStore) -> BTreeSet<&[u8]> {

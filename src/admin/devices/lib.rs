@@ -23,9 +23,9 @@ mod password;
 mod proxy;
 mod requests;
 
-pub use enrolment::{Outcome, Report, enrol_all, renew_all, usable};
+pub use enrolment::{Outcome, Report, enrol_all, filter_usable, renew_all};
 pub use error::DeviceError;
-pub use folder::{Folder, agent_name, chain_in, prepare, unlisted, update_forms};
+pub use folder::{Folder, agent_name, chain_in, prepare_directory, unlisted_folders, update_forms};
 pub use forms::{Form, Forms};
 pub use list::{Mistake, names};
 pub use password::new_password;

@@ -35,13 +35,13 @@ const HEADINGS: [&str; 17] = [
 const GENERIC_HEADINGS: [&str; 12] =
     ["column", "col", "spalte", "colonne", "columna", "colonna", "kolom", "field", "feld", "eui", "mac", "ipv"];
 /// Words with which spreadsheets mark a sum or a missing value.
-const NO_NAMES: [&str; 8] = ["total", "sum", "na", "nan", "null", "none", "tbd", "unknown"];
+const PLACEHOLDER_WORDS: [&str; 8] = ["total", "sum", "na", "nan", "null", "none", "tbd", "unknown"];
 /// Number of leading rows that are searched for the header. Exported reports often have a title above the header.
 const HEADER_ROWS: usize = 10;
 /// Advice for a mistake in one name.
-const CORRECT: &str = "correct the line";
+const ADVICE_CORRECT_LINE: &str = "correct the line";
 /// Advice if the column with the names is uncertain.
-const NAME_COLUMN: &str =
+const ADVICE_NAME_COLUMN: &str =
     "pass --column with the heading of the names, or with the number of their column if there is no header";
 
 /// The first mistake in a list.
@@ -87,11 +87,14 @@ pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<V
     for row in &body {
         // If the very first name of a guessed column is invalid, the guess was probably wrong.
         let is_guess_unproven = header.is_none() && column.is_none() && names.is_empty();
-        let advice = if is_guess_unproven { NAME_COLUMN } else { CORRECT };
+        let advice = if is_guess_unproven { ADVICE_NAME_COLUMN } else { ADVICE_CORRECT_LINE };
         let name = name_in(row, index, prefix, advice)?;
         // Names are compared without case, because the file system of a USB stick is case-insensitive.
         if let Some(earlier) = lines.insert(name.as_str().to_ascii_lowercase(), row.line) {
-            return Err(row.mistake(format!("'{name}' is also in line {earlier}, perhaps in other capitals"), CORRECT));
+            return Err(row.mistake(
+                format!("'{name}' is also in line {earlier}, perhaps in other capitals"),
+                ADVICE_CORRECT_LINE,
+            ));
         }
         names.push(name);
     }
@@ -102,10 +105,10 @@ pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<V
 /// name.
 fn name_in(row: &Row, index: usize, prefix: Option<&str>, advice: &'static str) -> Result<Label, Mistake> {
     let cell = row.cell(index);
-    if NO_NAMES.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
+    if PLACEHOLDER_WORDS.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
         let prefix = prefix.unwrap_or("TENANT/REGION/");
         let text = format!("'{cell}' looks like a sum or a missing value; as a name, write it as {prefix}{cell}");
-        return Err(row.mistake(text, CORRECT));
+        return Err(row.mistake(text, ADVICE_CORRECT_LINE));
     }
 
     let without_prefix = match prefix {
@@ -124,7 +127,7 @@ fn find_header<'r>(
     is_numbered: bool,
 ) -> Result<Option<(&'r Row, usize)>, Mistake> {
     let top = rows.get(..HEADER_ROWS).unwrap_or(rows);
-    let width = top.iter().filter(|row| !row.is_comment()).map(Row::filled).max().unwrap_or(0);
+    let width = top.iter().filter(|row| !row.is_comment()).map(Row::filled_count).max().unwrap_or(0);
     let mut found = None;
     let mut has_names = false;
     for row in top {
@@ -136,7 +139,7 @@ fn find_header<'r>(
         let best_heading = if wanted.is_some() || !is_in_body { headings.first() } else { None };
         let Some(&(best, index)) = best_heading else {
             // This row is a title or a name. A title is narrower than the table, or is not a valid name.
-            has_names |= (is_name && row.filled() >= width) || (is_surely_name && found.is_some());
+            has_names |= (is_name && row.filled_count() >= width) || (is_surely_name && found.is_some());
             continue;
         };
         if has_names && found.is_none() && wanted.is_none() && row.cell(index) == row.first() {
@@ -153,14 +156,14 @@ fn find_header<'r>(
         }
         found = Some((row, index));
         // A single word such as "Devices" may be a title above the header.
-        if row.filled() > 1 {
+        if row.filled_count() > 1 {
             break;
         }
     }
     match (found, wanted) {
         (None, Some(wanted)) => {
             let line = rows.first().map_or(1, |row| row.line);
-            Err(Mistake { line, text: format!("no column has the heading '{wanted}'"), advice: NAME_COLUMN })
+            Err(Mistake { line, text: format!("no column has the heading '{wanted}'"), advice: ADVICE_NAME_COLUMN })
         }
         _ => Ok(found),
     }
@@ -169,9 +172,9 @@ fn find_header<'r>(
 /// Returns the rank and the column of each cell that matches the `wanted` heading or a known heading, best rank first.
 fn headings_in(row: &Row, wanted: Option<&str>) -> Vec<(usize, usize)> {
     let rank = |cell: &str| match wanted {
-        Some(wanted) if simplified(cell) == simplified(wanted) => Some(0),
+        Some(wanted) if normalized(cell) == normalized(wanted) => Some(0),
         Some(_) => None,
-        None => HEADINGS.iter().position(|heading| *heading == simplified(cell)),
+        None => HEADINGS.iter().position(|heading| *heading == normalized(cell)),
     };
     let mut found: Vec<_> =
         row.cells.iter().enumerate().filter_map(|(index, cell)| Some((rank(cell)?, index))).collect();
@@ -183,13 +186,13 @@ fn has_digit(cell: &str) -> bool {
     cell.bytes().any(|byte| byte.is_ascii_digit())
 }
 
-fn simplified(heading: &str) -> String {
+fn normalized(heading: &str) -> String {
     heading.chars().filter(|letter| letter.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
 /// Returns true if the first cell of a column looks unlike those of the other rows, and so may be a heading. A cell's
 /// *stem* is its leading letters, as `press` in `press-17`.
-fn is_unlike(first: &str, rest: &[&Row], index: usize) -> bool {
+fn looks_like_heading(first: &str, rest: &[&Row], index: usize) -> bool {
     let stem = |cell: &str| {
         cell.chars().take_while(|letter| letter.is_alphabetic()).flat_map(char::to_lowercase).collect::<String>()
     };
@@ -215,16 +218,16 @@ fn guess_column(first: &Row, body: &[&Row]) -> Result<usize, Mistake> {
     let rest = body.get(1..).unwrap_or_default();
     let only_first_lacks_digit = !has_digit(first.cell(index)) && rest.iter().all(|row| has_digit(row.cell(index)));
 
-    let doubt = if first.filled() > 1 && rest.is_empty() {
+    let doubt = if first.filled_count() > 1 && rest.is_empty() {
         "the only line has several values, but each name needs a line of its own".to_owned()
-    } else if !rest.is_empty() && (only_first_lacks_digit || is_unlike(first.cell(index), rest, index)) {
+    } else if !rest.is_empty() && (only_first_lacks_digit || looks_like_heading(first.cell(index), rest, index)) {
         format!("'{}' may be a heading or a name", first.cell(index))
-    } else if first.filled() > 1 && body.iter().all(is_number) {
+    } else if first.filled_count() > 1 && body.iter().all(is_number) {
         "the first column has only numbers, which may be names or not".to_owned()
     } else {
         return Ok(index);
     };
-    Err(first.mistake(doubt, NAME_COLUMN))
+    Err(first.mistake(doubt, ADVICE_NAME_COLUMN))
 }
 
 #[cfg(test)]

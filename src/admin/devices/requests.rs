@@ -65,7 +65,7 @@ fn file_of(source: &Path, name: &Label) -> PathBuf {
 
 /// Returns the folders whose certificates are due or outdated by a rekey, and the other folders that have a
 /// certificate.
-pub(crate) async fn by_need<'f>(
+pub(crate) async fn partition_by_renewal<'f>(
     folders: &[&'f Folder],
     force: bool,
     proxy: Option<&Proxy>,

@@ -67,7 +67,7 @@ impl Amendment {
             merge(&mut section.revocations, new.map_or(&[], Vec::as_slice));
             let bytes = encode_section(&section)?;
             if section != *listed || !is_newest {
-                head.replace(&entry.digest, glocal_pki::sha256(&bytes), section.id());
+                head.replace_section(&entry.digest, glocal_pki::sha256(&bytes), section.id());
             }
             if !is_newest {
                 set_back.push(section.tenant.clone());

@@ -34,7 +34,7 @@ pub fn list(plan: &Plan, directory: &Path) -> Result<Vec<Authority>, FileError> 
     let mut found = Vec::new();
     for (path, _) in paths(plan) {
         let file = directory.join(&path);
-        let certificate = inspect(&first(&file)?).map_err(FileError::at(&file))?;
+        let certificate = inspect(&first_certificate(&file)?).map_err(FileError::at(&file))?;
         found.push(Authority { path, ends: certificate.not_after });
     }
     Ok(found)
@@ -47,11 +47,12 @@ pub fn list(plan: &Plan, directory: &Path) -> Result<Vec<Authority>, FileError> 
 /// [`FileError`]. The files that were renewed before it are valid, and another call renews all.
 pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<(), FileError> {
     let epoch = History::read(directory, &[])?.epoch();
-    let is_by_root = |path: &Path| first(&directory.join(path)).is_ok_and(|old| pki::is_signed_by(&old, root.der()));
+    let is_by_root =
+        |path: &Path| first_certificate(&directory.join(path)).is_ok_and(|old| pki::is_signed_by(&old, root.der()));
     let unused = unused_certificates(plan, directory)?.into_iter().filter(|(path, _)| is_by_root(path));
     for (path, region) in paths(plan).into_iter().chain(unused) {
         let file = directory.join(path);
-        let old = first(&file)?;
+        let old = first_certificate(&file)?;
         // An attacker who can write this file must not get the root's signature for their own key.
         if !pki::is_signed_by(&old, root.der()) {
             return Err(FileError::at(&file)("is not signed by root/root.pem"));
@@ -78,6 +79,6 @@ fn paths(plan: &Plan) -> Vec<(PathBuf, Option<Label>)> {
     paths
 }
 
-fn first(file: &Path) -> Result<rustls_pki_types::CertificateDer<'static>, FileError> {
+fn first_certificate(file: &Path) -> Result<rustls_pki_types::CertificateDer<'static>, FileError> {
     read_certificates(file)?.into_iter().next().ok_or(PkiError::NoCertificate).map_err(FileError::at(file))
 }

@@ -103,14 +103,14 @@ impl Contents {
             section
         };
         let mut contents = Self { head, sections: Vec::new() };
-        contents.list(plan.tenants.iter().map(section).collect())?;
+        contents.set_sections(plan.tenants.iter().map(section).collect())?;
         Ok(contents)
     }
 
     /// Replaces the sections, and lists their digests in the head.
-    fn list(&mut self, sections: Vec<Section>) -> Result<(), BundleFileError> {
+    fn set_sections(&mut self, sections: Vec<Section>) -> Result<(), BundleFileError> {
         self.sections = sections.iter().map(encode_section).collect::<Result<_, _>>()?;
-        self.head.list(self.sections.iter().map(|bytes| glocal_pki::sha256(bytes)).zip(&sections));
+        self.head.set_sections(self.sections.iter().map(|bytes| glocal_pki::sha256(bytes)).zip(&sections));
         Ok(())
     }
 
@@ -127,7 +127,7 @@ impl Contents {
         for section in &mut sections {
             section.set_successors(successors);
         }
-        self.list(sections)
+        self.set_sections(sections)
     }
 
     /// Preserves the parts of sections that the tenants' administrators have changed. Drops their grants to tenants
@@ -162,7 +162,7 @@ impl Contents {
             }
             *planned = kept;
         }
-        self.list(sections)?;
+        self.set_sections(sections)?;
         Ok(result)
     }
 
@@ -175,7 +175,7 @@ impl Contents {
                 merge(&mut section.revocations, added);
             }
         }
-        self.list(sections)
+        self.set_sections(sections)
     }
 
     /// Pauses sites, each given with its tenant.
@@ -186,7 +186,7 @@ impl Contents {
             let paused: Vec<_> = of_tenant.map(|(_, site)| site).collect();
             section.set_pause(&paused, end);
         }
-        self.list(sections)
+        self.set_sections(sections)
     }
 
     /// Returns all revocations that can cover a broker: those in the head, and those in the operator's section.
@@ -209,11 +209,11 @@ impl Contents {
                 section.set_sealing(sealing);
             }
         }
-        self.list(sections)
+        self.set_sections(sections)
     }
 
     /// Returns true if the heads are equal except for dates and version.
-    pub(crate) fn equals(&self, other: &Head) -> bool {
+    pub(crate) fn has_same_head(&self, other: &Head) -> bool {
         let mut head = self.head.clone();
         head.version = other.version;
         head.issued = other.issued;
@@ -372,8 +372,8 @@ pub(crate) fn administered(bundle: &Bundle) -> impl Iterator<Item = &TenantId> {
 
 /// Returns the warning for a bundle that was signed without the re-signer's file, if there are tenants with
 /// administrators.
-pub(crate) fn may_lack_changes<'t>(tenants: impl Iterator<Item = &'t TenantId>) -> Option<String> {
-    let tenants = crate::words::some(tenants);
+pub(crate) fn missing_changes_warning<'t>(tenants: impl Iterator<Item = &'t TenantId>) -> Option<String> {
+    let tenants = crate::words::join_first_few(tenants);
     if tenants.is_empty() {
         return None;
     }
@@ -385,7 +385,7 @@ pub(crate) fn may_lack_changes<'t>(tenants: impl Iterator<Item = &'t TenantId>) 
 }
 
 /// Returns the warning for the successor of a bundle in the first layout, in which sections have no ids.
-pub(crate) fn needs_upgrade(last: &Bundle) -> Option<String> {
+pub(crate) fn upgrade_warning(last: &Bundle) -> Option<String> {
     let text = "the last bundle is from the first release (ccba7be), whose brokers cannot read the new files; upgrade the \
                 brokers before you copy them";
     let has_first_layout = last.head().sections.iter().any(|entry| entry.id.is_none());
@@ -428,7 +428,7 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
             of_regions.flat_map(|(region, cas)| cas.iter().map(move |(key, der)| (region, *key, der)))
         };
         section.issuers = cas().map(|(region, key, _)| IssuerEntry { key, regions: vec![region.clone()] }).collect();
-        if plan.has_devices(tenant) {
+        if plan.offers_mqtt_to(tenant) {
             section.set_region_cas(cas().map(|(region, _, der)| (region, der.as_ref())));
         }
     }

@@ -4,7 +4,7 @@
 use glocal_core::access::bundle::{AgentRule, Allowance, Region, Section};
 use glocal_core::name::{Label, NodeId};
 
-use crate::words::some;
+use crate::words::join_first_few;
 
 /// Placeholder name for any region without rules of its own.
 const ANY_SITE: &str = "SITE";
@@ -15,7 +15,7 @@ const ANY_SITE: &str = "SITE";
 pub fn permissions(section: &Section, regions: &[Label]) -> Vec<String> {
     let line = |who: &str, name: &Label| {
         let region = Region::new(&section.tenant, name, &section.rules);
-        format!("{who} may write {}, and read {}", names(region, true), names(region, false))
+        format!("{who} may write {}, and read {}", describe_subjects(region, true), describe_subjects(region, false))
     };
     let has_own_rules = |name: &&Label| section.rules.iter().any(|rule| rule.region.as_ref() == Some(name));
     let any = Label::parse(ANY_SITE).ok().map(|any| line("each confined site", &any));
@@ -25,9 +25,9 @@ pub fn permissions(section: &Section, regions: &[Label]) -> Vec<String> {
 }
 
 /// Describes the subjects that a region may write or read.
-fn names(region: Region<'_>, write: bool) -> String {
-    let listed = some(region.allowed(write));
-    match (region.is_open(write), listed.is_empty()) {
+fn describe_subjects(region: Region<'_>, write: bool) -> String {
+    let listed = join_first_few(region.allowed(write));
+    match (region.allows_by_default(write), listed.is_empty()) {
         (true, _) => "everything".to_owned(),
         (false, true) => "nothing".to_owned(),
         (false, false) => listed,
@@ -39,25 +39,29 @@ fn names(region: Region<'_>, write: bool) -> String {
 pub fn warnings(section: &Section, regions: &[Label], administrators: &[NodeId]) -> Vec<String> {
     let mut warnings = Vec::new();
     let is_open = |name: &Label| {
-        [true, false].into_iter().any(|write| Region::new(&section.tenant, name, &section.rules).is_open(write))
+        [true, false]
+            .into_iter()
+            .any(|write| Region::new(&section.tenant, name, &section.rules).allows_by_default(write))
     };
     if Label::parse(ANY_SITE).is_ok_and(|any| is_open(&any)) {
         warnings.push(
             "a client without rules may do everything, and so may a stolen site; add unlisted = \"deny\"".to_owned(),
         );
     }
-    let shared =
-        some(section.rules.iter().filter(|rule| is_shared_right(rule)).map(|rule| format!("'{}'", rule.filter)));
+    let shared = join_first_few(
+        section.rules.iter().filter(|rule| is_shared_permission(rule)).map(|rule| format!("'{}'", rule.filter)),
+    );
     if !shared.is_empty() {
         warnings.push(format!("each site may write {shared}, and so act for all others; put {{region}} into these rules, or give them a region"));
     }
-    let overlapping = some(section.rules.iter().filter_map(|rule| overlap(section, regions, rule)));
+    let overlapping = join_first_few(section.rules.iter().filter_map(|rule| overlap(section, regions, rule)));
     if !overlapping.is_empty() {
         warnings.push(format!(
             "a stolen site can choose the names of its clients, and so write the subjects of other sites: {overlapping}; put {{region}} into these rules, or give each region its own prefix of names"
         ));
     }
-    let exposed = some(administrators.iter().filter(|administrator| regions.contains(administrator.region())));
+    let exposed =
+        join_first_few(administrators.iter().filter(|administrator| regions.contains(administrator.region())));
     if !exposed.is_empty() {
         warnings.push(format!(
             "the thief of a site can act as the administrator {exposed}; choose one in the region of the home"
@@ -88,7 +92,7 @@ fn overlap(section: &Section, regions: &[Label], rule: &AgentRule) -> Option<Str
 }
 
 /// Returns true if a rule lets all sites write the same subjects.
-fn is_shared_right(rule: &AgentRule) -> bool {
+fn is_shared_permission(rule: &AgentRule) -> bool {
     let is_by_region = rule.region.is_some() || rule.filter.tokens().any(|token| token == "{region}");
     rule.write && !rule.deny && !rule.is_closing() && !is_by_region && !rule.is_for_replies() && !only_reads(rule)
 }

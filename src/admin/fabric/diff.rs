@@ -22,13 +22,13 @@ use crate::words::join;
 #[must_use]
 pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
     let mut lines = Vec::new();
-    heads(&mut lines, before.head(), after.head());
+    compare_heads(&mut lines, before.head(), after.head());
     let (old, new) = (&before.head().revocations, &after.head().revocations);
     if old != new {
         lines.push(format!("~ revocations of nodes: {} -> {}", old.len(), new.len()));
-        revocations(&mut lines, "revocation of nodes", old, new);
+        compare_revocations(&mut lines, "revocation of nodes", old, new);
     }
-    tenants(&mut lines, before, after, |_| true, sections);
+    compare_tenants(&mut lines, before, after, |_| true, sections);
     lines
 }
 
@@ -39,9 +39,9 @@ pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
 #[must_use]
 pub fn diff_of_plans(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Section) -> bool) -> Vec<String> {
     let mut lines = Vec::new();
-    heads(&mut lines, before.head(), after.head());
+    compare_heads(&mut lines, before.head(), after.head());
     let compare = |lines: &mut Vec<String>, old: &Section, new: &Section| sections(lines, &with_kept(old, new), new);
-    tenants(&mut lines, before, after, is_removed, compare);
+    compare_tenants(&mut lines, before, after, is_removed, compare);
     lines
 }
 
@@ -53,13 +53,13 @@ pub fn with_kept(old: &Section, new: &Section) -> Section {
     Section { revocations: new.revocations.clone(), ..kept }
 }
 
-fn heads(lines: &mut Vec<String>, old: &Head, new: &Head) {
-    changed(lines, "fabric", &old.fabric, &new.fabric);
-    changed(lines, "max payload", &old.max_payload_bytes, &new.max_payload_bytes);
+fn compare_heads(lines: &mut Vec<String>, old: &Head, new: &Head) {
+    push_change(lines, "fabric", &old.fabric, &new.fabric);
+    push_change(lines, "max payload", &old.max_payload_bytes, &new.max_payload_bytes);
     let resigner = |head: &Head| head.resigner.as_ref().map_or("none".to_owned(), ToString::to_string);
-    changed(lines, "re-signer", &resigner(old), &resigner(new));
-    set(lines, "root", &old.roots, &new.roots);
-    set(lines, "superuser", &old.superusers, &new.superusers);
+    push_change(lines, "re-signer", &resigner(old), &resigner(new));
+    push_list_changes(lines, "root", &old.roots, &new.roots);
+    push_list_changes(lines, "superuser", &old.superusers, &new.superusers);
     let nodes = |head: &Head| -> BTreeMap<String, String> {
         let text = |issuers: &[KeyId]| join(issuers.iter().map(short));
         head.nodes
@@ -72,15 +72,15 @@ fn heads(lines: &mut Vec<String>, old: &Head, new: &Head) {
             })
             .collect()
     };
-    map(lines, "node", &nodes(old), &nodes(new));
+    push_map_changes(lines, "node", &nodes(old), &nodes(new));
     let edges = |head: &Head| -> BTreeMap<String, String> {
         head.edges.iter().map(|edge| (edge.name.to_string(), format!("{} <-> {}", edge.a, edge.b))).collect()
     };
-    map(lines, "edge", &edges(old), &edges(new));
+    push_map_changes(lines, "edge", &edges(old), &edges(new));
 }
 
 /// Appends the added and removed tenants. For a tenant that both bundles have, `compare` appends the differences.
-fn tenants(
+fn compare_tenants(
     lines: &mut Vec<String>,
     before: &Bundle,
     after: &Bundle,
@@ -100,7 +100,7 @@ fn tenants(
             None => {
                 lines.push(format!("+ tenant {tenant}: edges {}", join(section.edges.iter())));
                 let empty = Section::new(section.tenant.clone(), section.nonce);
-                extensions(lines, &format!("tenant {tenant}"), &empty, section);
+                compare_extensions(lines, &format!("tenant {tenant}"), &empty, section);
             }
             Some(earlier) => compare(lines, earlier, section),
         }
@@ -130,103 +130,108 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
         extensions: _,
     } = after;
     let tenant = format!("tenant {tenant}");
-    changed(lines, &format!("{tenant}: weight"), &before.weight, weight);
-    changed(lines, &format!("{tenant}: sessions per node"), &before.sessions_max, sessions_max);
-    changed(lines, &format!("{tenant}: limits"), &before.limits, limits);
-    changed(lines, &format!("{tenant}: terms on edges"), &before.terms, terms);
+    push_change(lines, &format!("{tenant}: weight"), &before.weight, weight);
+    push_change(lines, &format!("{tenant}: sessions per node"), &before.sessions_max, sessions_max);
+    push_change(lines, &format!("{tenant}: limits"), &before.limits, limits);
+    push_change(lines, &format!("{tenant}: terms on edges"), &before.terms, terms);
     let memory = |bytes: Option<u64>| bytes.map_or("not set".to_owned(), |bytes| format!("{bytes} bytes"));
-    changed(lines, &format!("{tenant}: memory"), &memory(before.memory_bytes), &memory(*memory_bytes));
+    push_change(lines, &format!("{tenant}: memory"), &memory(before.memory_bytes), &memory(*memory_bytes));
     let home = |terms: Option<&StreamTerms>| terms.map_or("none".to_owned(), ToString::to_string);
-    changed(lines, &format!("{tenant}: streams"), &home(before.streams.as_ref()), &home(streams.as_ref()));
-    changed(lines, &format!("{tenant}: owner-only replies"), &before.owner_only_replies, owner_only_replies);
-    set(lines, &format!("{tenant}: administrator"), &before.administrators.agents, &administrators.agents);
-    set(lines, &format!("{tenant}: edge"), &before.edges, edges);
+    push_change(lines, &format!("{tenant}: streams"), &home(before.streams.as_ref()), &home(streams.as_ref()));
+    push_change(lines, &format!("{tenant}: owner-only replies"), &before.owner_only_replies, owner_only_replies);
+    push_list_changes(
+        lines,
+        &format!("{tenant}: administrator"),
+        &before.administrators.agents,
+        &administrators.agents,
+    );
+    push_list_changes(lines, &format!("{tenant}: edge"), &before.edges, edges);
     let by_key = |issuers: &[IssuerEntry]| -> BTreeMap<String, String> {
         issuers.iter().map(|issuer| (short(&issuer.key), format!("in {}", join(issuer.regions.iter())))).collect()
     };
-    map(lines, &format!("{tenant}: issuer"), &by_key(&before.issuers), &by_key(issuers));
-    extensions(lines, &tenant, before, after);
+    push_map_changes(lines, &format!("{tenant}: issuer"), &by_key(&before.issuers), &by_key(issuers));
+    compare_extensions(lines, &tenant, before, after);
     let by_name = |grants: &[Grant]| -> BTreeMap<String, String> {
         grants.iter().map(|grant| (grant.name.to_string(), grant.to_string())).collect()
     };
-    map(lines, &format!("{tenant}: grant"), &by_name(&before.grants), &by_name(grants));
+    push_map_changes(lines, &format!("{tenant}: grant"), &by_name(&before.grants), &by_name(grants));
     let unlisted = |rules: &[AgentRule]| if AgentRule::are_closed(rules) { "deny" } else { "allow" };
-    changed(lines, &format!("{tenant}: unlisted"), &unlisted(&before.rules), &unlisted(rules));
+    push_change(lines, &format!("{tenant}: unlisted"), &unlisted(&before.rules), &unlisted(rules));
     let confined = |section: &Section| match (
         section.extension(CONFINED_SITES),
-        section.rules.iter().any(AgentRule::is_confining),
+        section.rules.iter().any(AgentRule::is_confinement_marker),
     ) {
         (None, is_in_file) => is_in_file.to_string(),
         (Some(_), is_in_file) => format!("true by the plan{}", if is_in_file { " and the tenant's file" } else { "" }),
     };
-    changed(lines, &format!("{tenant}: confine_sites"), &confined(before), &confined(after));
-    set(lines, &format!("{tenant}: rule"), &listed_rules(&before.rules), &listed_rules(rules));
+    push_change(lines, &format!("{tenant}: confine_sites"), &confined(before), &confined(after));
+    push_list_changes(lines, &format!("{tenant}: rule"), &listed_rules(&before.rules), &listed_rules(rules));
     let added = revoked.iter().filter(|revocation| !before.revocations.contains(revocation)).count();
     let removed = before.revocations.iter().filter(|revocation| !revoked.contains(revocation)).count();
     if added + removed > 0 {
         lines.push(format!("~ {tenant}: revocations: {added} came, {removed} went"));
-        revocations(lines, &format!("{tenant}: revocation"), &before.revocations, revoked);
+        compare_revocations(lines, &format!("{tenant}: revocation"), &before.revocations, revoked);
     }
 }
 
 /// Returns the rules, except the ones that encode the settings `unlisted = "deny"` and `confine_sites`.
 fn listed_rules(rules: &[AgentRule]) -> Vec<&AgentRule> {
     let is_closed = AgentRule::are_closed(rules);
-    rules.iter().filter(|rule| !(rule.is_confining() || is_closed && rule.is_closing())).collect()
+    rules.iter().filter(|rule| !(rule.is_confinement_marker() || is_closed && rule.is_closing())).collect()
 }
 
 /// Appends the differences between the sites and the extensions of two sections. `tenant` begins each line.
-fn extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &Section) {
+fn compare_extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, after: &Section) {
     let cas = |section: &Section| -> Vec<String> {
         let text = |ca: Certificate| {
             format!("{}: {}, certificate {}", short(&ca.key_id), own_ca::describe(&ca), ca.fingerprint.uid())
         };
         own_ca::certificates(section).into_iter().map(text).collect()
     };
-    set(lines, &format!("{tenant}: own CA"), &cas(before), &cas(after));
+    push_list_changes(lines, &format!("{tenant}: own CA"), &cas(before), &cas(after));
     let sites = |section: &Section| -> BTreeMap<String, String> {
         section.sites().iter().map(|site| (site.name.to_string(), site.terms.to_string())).collect()
     };
-    map(lines, &format!("{tenant}: site"), &sites(before), &sites(after));
-    changed(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
+    push_map_changes(lines, &format!("{tenant}: site"), &sites(before), &sites(after));
+    push_change(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
     let mqtt = |section: &Section| section.mqtt().map_or_else(|| "in memory".to_owned(), |terms| terms.to_string());
-    changed(lines, &format!("{tenant}: MQTT sessions"), &mqtt(before), &mqtt(after));
+    push_change(lines, &format!("{tenant}: MQTT sessions"), &mqtt(before), &mqtt(after));
     // The terms of stored sessions include these limits.
     if after.mqtt().is_none() {
-        changed(lines, &format!("{tenant}: retained messages"), &before.retained(), &after.retained());
+        push_change(lines, &format!("{tenant}: retained messages"), &before.retained(), &after.retained());
     }
     if !after.sites().is_empty() || after.metered_edges().next().is_some() {
         let compression = |section: &Section| if section.compresses() { "on" } else { "off" };
-        changed(lines, &format!("{tenant}: compression"), &compression(before), &compression(after));
+        push_change(lines, &format!("{tenant}: compression"), &compression(before), &compression(after));
     }
     let region_cas = |section: &Section| -> BTreeMap<String, String> {
         section.region_cas().map(|(region, der)| (region.to_owned(), glocal_pki::fingerprint(der).uid())).collect()
     };
-    map(lines, &format!("{tenant}: CA certificate of region"), &region_cas(before), &region_cas(after));
-    grace_periods(lines, before, after);
+    push_map_changes(lines, &format!("{tenant}: CA certificate of region"), &region_cas(before), &region_cas(after));
+    compare_grace_periods(lines, before, after);
     let excluded = |section: &Section| Vec::from_iter(section.excluded_brokers());
-    set(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));
+    push_list_changes(lines, &format!("{tenant}: not served by"), &excluded(before), &excluded(after));
     let metered = |section: &Section| Vec::from_iter(section.metered_edges().map(str::to_owned));
-    set(lines, &format!("{tenant}: metered edge"), &metered(before), &metered(after));
-    map(lines, &format!("{tenant}: traffic of"), &traffic(before), &traffic(after));
+    push_list_changes(lines, &format!("{tenant}: metered edge"), &metered(before), &metered(after));
+    push_map_changes(lines, &format!("{tenant}: traffic of"), &traffic(before), &traffic(after));
     let own_lines = |section: &Section| Vec::from_iter(section.lines().own_edges);
-    set(lines, &format!("{tenant}: own_line of edge"), &own_lines(before), &own_lines(after));
+    push_list_changes(lines, &format!("{tenant}: own_line of edge"), &own_lines(before), &own_lines(after));
     let unknown = |section: &Section| -> BTreeMap<String, String> {
         let unknown = section.extensions.iter().filter(|extension| !KNOWN_EXTENSIONS.contains(&extension.kind));
         let digest = |bytes| format!("SHA-256 {}", hex(&glocal_pki::sha256(bytes)));
         unknown.map(|extension| (extension.kind.to_string(), digest(&extension.bytes))).collect()
     };
-    map(lines, &format!("{tenant}: extension"), &unknown(before), &unknown(after));
+    push_map_changes(lines, &format!("{tenant}: extension"), &unknown(before), &unknown(after));
 }
 
-fn grace_periods(lines: &mut Vec<String>, before: &Section, after: &Section) {
+fn compare_grace_periods(lines: &mut Vec<String>, before: &Section, after: &Section) {
     let what = format!("tenant {}: grace period", after.tenant);
     let periods = [before, after].map(Section::grace_periods);
     let [old, new] = periods.each_ref().map(|periods| period_text(periods.fabric_s));
-    changed(lines, &what, &old, &new);
+    push_change(lines, &what, &old, &new);
     let in_words = |(broker, seconds)| (broker, period_text(seconds));
     let [old, new] = periods.map(|periods| periods.brokers_s.into_iter().map(in_words).collect());
-    map(lines, &format!("{what} of"), &old, &new);
+    push_map_changes(lines, &format!("{what} of"), &old, &new);
 }
 
 /// Returns the members and the key id of a sealed tenant, in words.
@@ -243,9 +248,9 @@ pub fn grant_text(giver: &TenantId, grant: &Grant) -> String {
     format!("grant {} of tenant {giver} ({grant})", grant.name)
 }
 
-fn revocations(lines: &mut Vec<String>, what: &str, before: &[Revocation], after: &[Revocation]) {
+fn compare_revocations(lines: &mut Vec<String>, what: &str, before: &[Revocation], after: &[Revocation]) {
     let texts = |revocations: &[Revocation]| revocations.iter().map(ToString::to_string).collect::<Vec<_>>();
-    set(lines, what, &texts(before), &texts(after));
+    push_list_changes(lines, what, &texts(before), &texts(after));
 }
 
 /// Returns the traffic settings of a section's edges and lines, in words.
@@ -258,20 +263,25 @@ fn traffic(section: &Section) -> BTreeMap<String, String> {
 }
 
 /// Appends a `~` line if a value has changed.
-fn changed<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &T, after: &T) {
+fn push_change<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &T, after: &T) {
     if before != after {
         lines.push(format!("~ {what}: {before} -> {after}"));
     }
 }
 
 /// Appends a `-` or `+` line for each item that only one of the lists has.
-fn set<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &[T], after: &[T]) {
+fn push_list_changes<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &[T], after: &[T]) {
     lines.extend(before.iter().filter(|item| !after.contains(item)).map(|item| format!("- {what} {item}")));
     lines.extend(after.iter().filter(|item| !before.contains(item)).map(|item| format!("+ {what} {item}")));
 }
 
 /// Appends a line for each key that was removed, added or changed.
-fn map(lines: &mut Vec<String>, what: &str, before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) {
+fn push_map_changes(
+    lines: &mut Vec<String>,
+    what: &str,
+    before: &BTreeMap<String, String>,
+    after: &BTreeMap<String, String>,
+) {
     lines.extend(before.keys().filter(|key| !after.contains_key(*key)).map(|key| format!("- {what} {key}")));
     for (key, text) in after {
         match before.get(key) {

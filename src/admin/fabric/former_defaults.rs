@@ -9,8 +9,8 @@ use glocal_core::name::HostPort;
 
 use crate::plan::{EdgePlan, NodePlan, Plan};
 
-const LISTEN: &str = "127.0.0.1";
-const OPS_LISTEN: &str = "127.0.0.1:0";
+const FORMER_LISTEN: &str = "127.0.0.1";
+const FORMER_OPS_LISTEN: &str = "127.0.0.1:0";
 
 /// Returns a warning for each former default in the configuration `old` that the plan replaces.
 pub(crate) fn changes(plan: &Plan, node: &NodePlan, old: &str) -> Vec<String> {
@@ -19,12 +19,15 @@ pub(crate) fn changes(plan: &Plan, node: &NodePlan, old: &str) -> Vec<String> {
     let owner = format!("broker '{}'", node.id);
     let mut warnings = Vec::new();
     let listen = node.listen.to_string();
-    if plan.omitted.listen.contains(&node.id) && has("listen_address", LISTEN) && listen != LISTEN {
+    if plan.omitted.listen.contains(&node.id) && has("listen_address", FORMER_LISTEN) && listen != FORMER_LISTEN {
         let effect = if node.listen.is_unspecified() { ", which opens its ports to other machines" } else { "" };
-        warnings.push(warning(&owner, "listen", LISTEN, &listen, &format!("{effect} after a restart")));
+        warnings.push(warning(&owner, "listen", FORMER_LISTEN, &listen, &format!("{effect} after a restart")));
     }
-    if plan.omitted.ops_listen.contains(&node.id) && has("ops_listen", OPS_LISTEN) && node.ops_listen != OPS_LISTEN {
-        warnings.push(warning(&owner, "ops_listen", OPS_LISTEN, &node.ops_listen, " after a restart"));
+    if plan.omitted.ops_listen.contains(&node.id)
+        && has("ops_listen", FORMER_OPS_LISTEN)
+        && node.ops_listen != FORMER_OPS_LISTEN
+    {
+        warnings.push(warning(&owner, "ops_listen", FORMER_OPS_LISTEN, &node.ops_listen, " after a restart"));
     }
     for edge in plan.edges.iter().filter(|edge| edge.dial == node.id && plan.omitted.address.contains(&edge.name)) {
         let Some(former) = former_address(plan, edge) else { continue };
@@ -46,13 +49,13 @@ fn warning(owner: &str, key: &str, former: &str, new: &str, effect: &str) -> Str
 fn former_address(plan: &Plan, edge: &EdgePlan) -> Option<String> {
     let accept = plan.nodes.iter().find(|node| node.id == edge.accept)?;
     let host = if plan.omitted.listen.contains(&accept.id) {
-        LISTEN.to_owned()
+        FORMER_LISTEN.to_owned()
     } else if accept.listen.is_unspecified() {
         accept.hosts.first()?.clone()
     } else {
         accept.listen.to_string()
     };
-    Some(HostPort::new(&host, accept.ports.number(Listener::Bridge)).ok()?.to_string())
+    Some(HostPort::new(&host, accept.ports.port_or_zero(Listener::Bridge)).ok()?.to_string())
 }
 
 /// Returns the address that a configuration dials for an edge.

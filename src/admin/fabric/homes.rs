@@ -11,41 +11,41 @@ use glocal_core::access::bundle::{Bundle, Home, StreamTerms};
 use glocal_core::name::TenantId;
 
 use crate::files::state_lines_up_to;
-use crate::plan::{Plan, in_plan};
+use crate::plan::{Plan, home_as_toml};
 use crate::stores::{Stores, parse_home};
 
 /// Version of a file that names a cell.
-const WITH_CELLS: u64 = 2;
+const VERSION_WITH_CELLS: u64 = 2;
 /// Generation of a tenant's first home.
 const FIRST_GENERATION: u32 = 1;
 
 /// Last home of each tenant.
 #[derive(Clone, Default)]
-pub(crate) struct Homes(BTreeMap<TenantId, Last>);
+pub(crate) struct Homes(BTreeMap<TenantId, LastHome>);
 
 #[derive(Clone)]
-struct Last {
+struct LastHome {
     home: Home,
     /// Number that rises with each move, from 1.
     generation: u32,
 }
 
-fn parse_line(line: &str) -> Option<(TenantId, Last)> {
+fn parse_line(line: &str) -> Option<(TenantId, LastHome)> {
     let (tenant, rest) = line.split_once(' ')?;
     let (home, generation) = rest.rsplit_once(' ')?;
     let home = parse_home(home)?;
-    Some((TenantId::parse(tenant).ok()?, Last { home, generation: generation.parse().ok()? }))
+    Some((TenantId::parse(tenant).ok()?, LastHome { home, generation: generation.parse().ok()? }))
 }
 
 /// Returns the broker on which the commands for a home's streams run, in words.
-fn place(home: &Home) -> String {
+fn command_location(home: &Home) -> String {
     if home.is_cell() { format!("the active broker of {home}") } else { home.to_string() }
 }
 
 impl Homes {
     pub(crate) fn parse(file: &[u8]) -> Result<Self, String> {
         let mut homes = BTreeMap::new();
-        for (number, line) in state_lines_up_to(file, WITH_CELLS)? {
+        for (number, line) in state_lines_up_to(file, VERSION_WITH_CELLS)? {
             let Some((tenant, home)) = parse_line(&line) else {
                 return Err(format!("line {number} is not '<tenant> <broker> <generation>'; restore the file"));
             };
@@ -56,7 +56,7 @@ impl Homes {
 
     pub(crate) fn render(&self) -> String {
         let has_cell = self.0.values().any(|last| last.home.is_cell());
-        let mut text = if has_cell { format!("format {WITH_CELLS}\n") } else { String::new() };
+        let mut text = if has_cell { format!("format {VERSION_WITH_CELLS}\n") } else { String::new() };
         text.extend(self.0.iter().map(|(tenant, last)| format!("{tenant} {} {}\n", last.home, last.generation)));
         text
     }
@@ -66,7 +66,7 @@ impl Homes {
         for section in bundle.sections() {
             let Some(terms) = &section.streams else { continue };
             if self.0.get(&section.tenant).is_none_or(|known| known.generation <= terms.generation) {
-                let last = Last { home: terms.home.clone(), generation: terms.generation };
+                let last = LastHome { home: terms.home.clone(), generation: terms.generation };
                 self.0.insert(section.tenant.clone(), last);
             }
         }
@@ -74,25 +74,25 @@ impl Homes {
 
     /// Updates the homes from a plan, and adds all homes to `stores`. Returns a note for each home that moves, and for
     /// each home in the `held` bundle that the plan lacks.
-    pub(crate) fn follow(&mut self, plan: &Plan, held: Option<&Bundle>, stores: &mut Stores) -> Vec<String> {
+    pub(crate) fn update_from_plan(&mut self, plan: &Plan, held: Option<&Bundle>, stores: &mut Stores) -> Vec<String> {
         for (tenant, last) in &self.0 {
-            stores.of(tenant).add(None, &last.home, last.generation);
+            stores.history_mut(tenant).add(None, &last.home, last.generation);
         }
         let mut notes = Vec::new();
         for tenant in &plan.tenants {
             let id = &tenant.id;
             if let Some(StreamTerms { home, .. }) = &tenant.streams {
-                let first = || Last { home: home.clone(), generation: FIRST_GENERATION };
-                let Last { home: last, generation } = self.0.entry(id.clone()).or_insert_with(first);
-                if !last.has_store_of(home) {
+                let first = || LastHome { home: home.clone(), generation: FIRST_GENERATION };
+                let LastHome { home: last, generation } = self.0.entry(id.clone()).or_insert_with(first);
+                if !last.shares_store_with(home) {
                     notes.push(format!(
                         "tenant '{id}': its home moves; run 'glocal stream export --close' on {} before it gets \
                          this bundle, then 'glocal stream import' on {}",
-                        place(last),
-                        place(home)
+                        command_location(last),
+                        command_location(home)
                     ));
                     // The new generation must also exceed that of any earlier store on the new broker.
-                    let (former, site) = stores.of(id).last_at(home).unwrap_or_default();
+                    let (former, site) = stores.history_mut(id).last_at(home).unwrap_or_default();
                     if let Some(site) = site {
                         notes.push(format!(
                             "tenant '{id}': {home} may still have the streams of site '{site}'. The import then needs \
@@ -102,9 +102,9 @@ impl Homes {
                     *generation = former.max(*generation).saturating_add(1);
                 }
                 last.clone_from(home);
-                stores.of(id).add(None, home, *generation);
+                stores.history_mut(id).add(None, home, *generation);
             } else if let Some(old) = held.and_then(|held| held.section(id.as_str())?.streams.as_ref()) {
-                let home = in_plan(&old.home);
+                let home = home_as_toml(&old.home);
                 notes.push(format!("tenant '{id}' no longer has streams; to keep them, set home = {home}"));
             }
         }

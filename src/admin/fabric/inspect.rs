@@ -68,7 +68,7 @@ pub fn inspect(der: &[u8]) -> Result<Certificate, PkiError> {
         names: names(&certificate),
         not_before: UnixTime(certificate.validity().not_before.timestamp()),
         not_after: UnixTime(certificate.validity().not_after.timestamp()),
-        serial: hex(significant(certificate.raw_serial())),
+        serial: hex(without_leading_zeros(certificate.raw_serial())),
         ca: ca.map(|bc| bc.value.path_len_constraint),
         usages: usages(&certificate),
         key_algorithm: algorithm(&certificate),
@@ -88,7 +88,7 @@ pub fn date(time: UnixTime) -> String {
 }
 
 /// Removes the leading zeros that DER adds to a serial number.
-fn significant(serial: &[u8]) -> &[u8] {
+fn without_leading_zeros(serial: &[u8]) -> &[u8] {
     let zeros = serial.iter().take_while(|b| **b == 0).count();
     serial.get(zeros..).unwrap_or_default()
 }

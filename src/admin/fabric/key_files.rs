@@ -85,7 +85,7 @@ pub(crate) fn read_private_key(path: &Path) -> Result<Option<KeyPair>, FileError
 
 fn check_private(path: &Path) -> Result<(), FileError> {
     let mode = std::fs::metadata(path).map_err(FileError::at(path))?.mode() & 0o777;
-    if glocal_core::access::pem::is_open_to_everybody(mode) {
+    if glocal_core::access::pem::is_world_accessible(mode) {
         let text = format!("is a private key that other users can read (mode {mode:04o}); run chmod 600");
         return Err(FileError::at(path)(text));
     }
@@ -107,5 +107,5 @@ pub fn open_ca(certificate: &Path, key: &Path) -> Result<(Ca, Option<Label>), Fi
     // A region's CA lies two folders below the fabric's directory.
     let links = certificate.with_file_name("..").join("..").join(LINKS);
     let links = if links.exists() { read_certificates(&links)? } else { Vec::new() };
-    Ok((ca.with_file(certificates, &links), region))
+    Ok((ca.with_cross_signed(certificates, &links), region))
 }

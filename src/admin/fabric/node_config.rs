@@ -13,19 +13,19 @@ use crate::words::quoted;
 pub(crate) const SIGNING_KEY: &str = "bundle-signing.key";
 pub(crate) const SIGNING_CERTIFICATE: &str = "bundle-signing.pem";
 /// Prefix of the line with the hash of the rest of the file. A later apply replaces the file only if the hash matches.
-const MARK: &str = "# As written (remove this line, or change anything, to keep the file as it is): ";
+const HASH_LINE_PREFIX: &str = "# As written (remove this line, or change anything, to keep the file as it is): ";
 
 /// Returns the text of `node.toml`. Paths are relative to its directory.
 #[must_use]
 pub fn render(plan: &Plan, node: &NodePlan) -> String {
     let body = body(plan, node);
-    format!("{MARK}{}\n{body}", hash(&body))
+    format!("{HASH_LINE_PREFIX}{}\n{body}", hash(&body))
 }
 
 /// Returns true if the file is unchanged since an apply wrote it, for any plan.
 #[must_use]
 pub fn is_as_written(text: &str) -> bool {
-    let marked = text.strip_prefix(MARK).and_then(|rest| rest.split_once('\n'));
+    let marked = text.strip_prefix(HASH_LINE_PREFIX).and_then(|rest| rest.split_once('\n'));
     marked.is_some_and(|(mark, body)| mark == hash(body))
 }
 
@@ -39,10 +39,10 @@ pub(crate) fn check_format(text: &str) -> Result<(), NewerFormat> {
 
 /// Returns a note that lists the planned settings that a manually edited file lacks. Returns `None` if there are none,
 /// or if the plan has not changed since the file was written.
-pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
+pub(crate) fn missing_settings_note(edited: &str, planned: &str) -> Option<String> {
     /// Settings that a change of the plan can remove, besides those of listeners.
     const OPTIONAL: [&str; 3] = ["bundle_signing_certificate", "bundle_signing_key_file", "edges"];
-    let mark = planned.lines().next()?.strip_prefix(MARK)?;
+    let mark = planned.lines().next()?.strip_prefix(HASH_LINE_PREFIX)?;
     if edited.contains(mark) {
         return None;
     }
@@ -69,7 +69,6 @@ fn hash(body: &str) -> String {
 }
 
 /// Returns the text of `node.toml` after the line with the hash.
-
 fn body(plan: &Plan, node: &NodePlan) -> String {
     let mut text = format!(
         "# Configuration of {} in fabric '{}', written by 'glocal fabric apply'.\n\

@@ -68,7 +68,7 @@ fn read_tenant(tenant: &TenantPlan, of_fabric: &[KeyId]) -> Result<Vec<OwnCa>, F
         let CaPlan::File(path) = entry else { continue };
         let refusal = |text: String| FileError::at(path)(format!("{text} (ca of tenant '{}')", tenant.id));
         for der in read_certificates(path).map_err(|error| refusal(error.text))? {
-            cas.push(checked(&der, of_fabric).map_err(refusal)?);
+            cas.push(parse_own_ca(&der, of_fabric).map_err(refusal)?);
         }
         cas.sort_unstable();
         cas.dedup();
@@ -81,7 +81,7 @@ fn read_tenant(tenant: &TenantPlan, of_fabric: &[KeyId]) -> Result<Vec<OwnCa>, F
     Ok(cas)
 }
 
-fn checked(der: &CertificateDer<'_>, of_fabric: &[KeyId]) -> Result<OwnCa, String> {
+fn parse_own_ca(der: &CertificateDer<'_>, of_fabric: &[KeyId]) -> Result<OwnCa, String> {
     let certificate = inspect(der).map_err(|error| error.to_string())?;
     let subject = subject(&certificate);
     if certificate_facts(der).is_ok_and(|facts| !facts.authority) {

@@ -174,14 +174,14 @@ pub fn is_p256(key: &KeyPair) -> bool {
 
 /// Returns true if the key belongs to the certificate.
 #[must_use]
-pub fn key_fits(key: &KeyPair, certificate: &[u8]) -> bool {
+pub fn key_matches(key: &KeyPair, certificate: &[u8]) -> bool {
     key_id(certificate).is_ok_and(|id| id == glocal_pki::key_id(&key.subject_public_key_info()))
 }
 
-/// Works like [`key_fits`] for a key in DER.
+/// Works like [`key_matches`] for a key in DER.
 #[must_use]
-pub fn der_fits(key: &PrivateKeyDer<'_>, certificate: &[u8]) -> bool {
-    KeyPair::try_from(key).is_ok_and(|key| key_fits(&key, certificate))
+pub fn der_key_matches(key: &PrivateKeyDer<'_>, certificate: &[u8]) -> bool {
+    KeyPair::try_from(key).is_ok_and(|key| key_matches(&key, certificate))
 }
 
 /// The public key of a certificate request.
@@ -247,7 +247,7 @@ impl Ca {
     /// # Errors
     /// [`PkiError`] if the certificate is not that of a CA, or the key does not belong to it.
     pub fn new(der: CertificateDer<'static>, key: KeyPair) -> Result<Self, PkiError> {
-        if !key_fits(&key, &der) {
+        if !key_matches(&key, &der) {
             return Err(PkiError::Mismatch);
         }
         if !parse(&der)?.is_ca() {
@@ -259,12 +259,12 @@ impl Ca {
 
     /// Adds the cross-signed certificate of the CA's key, if `certificates` contain one. `links` lead from each root of
     /// the fabric to the next.
-    pub(crate) fn with_file(
+    pub(crate) fn with_cross_signed(
         self,
         certificates: Vec<CertificateDer<'static>>,
         links: &[CertificateDer<'static>],
     ) -> Self {
-        let is_cross_signed = |other: &CertificateDer<'_>| *other != self.der && key_fits(self.issuer.key(), other);
+        let is_cross_signed = |other: &CertificateDer<'_>| *other != self.der && key_matches(self.issuer.key(), other);
         let cross_signed = certificates.into_iter().find(is_cross_signed);
         let linked = cross_signed.as_ref().zip(links.last()).and_then(|(other, link)| {
             let by_new_root = [&self.der, other].into_iter().find(|der| is_signed_by(der, link))?;
@@ -354,7 +354,7 @@ pub fn make_ca(
 /// libraries find an issuer by its name alone.
 pub(crate) fn ca_params(name: &Label, is_root: bool, epoch: u64, now: UnixTime) -> Result<CertificateParams, PkiError> {
     let (days, title, path_length) = if is_root { (ROOT_DAYS, "root", 1) } else { (CA_DAYS, "CA", 0) };
-    let mut params = base(now, days)?;
+    let mut params = base_params(now, days)?;
     params.distinguished_name.push(DnType::CommonName, format!("{name} {title}"));
     if epoch > 1 {
         params.distinguished_name.push(DnType::OrganizationalUnitName, format!("epoch {epoch}"));
@@ -386,7 +386,7 @@ pub fn make_bundle_certificate(
 }
 
 pub(crate) fn bundle_key_params(fabric: &Label, epoch: u64, now: UnixTime) -> Result<CertificateParams, PkiError> {
-    let mut params = base(now, CA_DAYS)?;
+    let mut params = base_params(now, CA_DAYS)?;
     params.distinguished_name.push(DnType::CommonName, "glocal bundle key");
     params.subject_alt_names.push(SanType::URI(format!("glocal://bundle-key/{fabric}/{epoch}").try_into()?));
     params.is_ca = IsCa::ExplicitNoCa;
@@ -456,7 +456,7 @@ fn allow_key_agreement(params: &mut CertificateParams, request: &LeafRequest, ke
 
 /// Returns the unsigned parameters of a leaf. [`crate::testing`] modifies them.
 pub(crate) fn leaf_params(request: &LeafRequest, now: UnixTime) -> Result<CertificateParams, PkiError> {
-    let mut params = base(now, request.days)?;
+    let mut params = base_params(now, request.days)?;
     params.distinguished_name.push(DnType::CommonName, request.agent.as_str());
     params.distinguished_name.push(DnType::OrganizationalUnitName, request.region.as_str());
     params.distinguished_name.push(DnType::OrganizationName, request.tenant.as_str());
@@ -479,7 +479,7 @@ pub(crate) fn leaf_params(request: &LeafRequest, now: UnixTime) -> Result<Certif
 }
 
 /// Returns parameters with an empty subject, a random serial number and a validity of `days`.
-fn base(now: UnixTime, days: u32) -> Result<CertificateParams, PkiError> {
+fn base_params(now: UnixTime, days: u32) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     let date = |seconds: i64| OffsetDateTime::from_unix_timestamp(seconds).map_err(|_| PkiError::Date);

@@ -45,7 +45,7 @@ pub use away::Away;
 pub use ca::CaPlan;
 pub use glocal_settings::units::exact_size;
 pub use grace::{GRACE_PERIOD, period_text};
-pub(crate) use homes::in_plan;
+pub(crate) use homes::home_as_toml;
 pub use lines::brokers_with_new_lines;
 pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;

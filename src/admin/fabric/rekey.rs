@@ -68,17 +68,17 @@ pub fn begin(
         let mut retired = retired_cas(directory, region)?;
         // The file's first certificate is the active one. It goes to the front, because the list is newest first.
         retired.splice(..0, read_certificates(&directory.join(&file))?.into_iter().take(1));
-        journal.certificates(retired_cas_file(region), &retired);
+        journal.write_certificates(retired_cas_file(region), &retired);
         let key = pki::new_key()?;
         let certified = certify(&signers, &key, || pki::ca_params(region, false, epoch, now))?;
-        journal.key(file.with_extension("key"), &key);
-        journal.certificates(file, &certified);
+        journal.write_key(file.with_extension("key"), &key);
+        journal.write_certificates(file, &certified);
     }
     for [certificate_file, key_file] in bundle_key_files(plan) {
         let key = pki::new_bundle_key()?;
         let certified = certify(&signers, &key, || pki::bundle_key_params(&plan.fabric, epoch, now))?;
-        journal.key(key_file, &key);
-        journal.certificates(certificate_file, &certified);
+        journal.write_key(key_file, &key);
+        journal.write_certificates(certificate_file, &certified);
     }
 
     let rekey = Rekey {
@@ -116,7 +116,7 @@ pub fn finish(plan: &Plan, directory: &Path, rekey: &Rekey) -> Result<(), ApplyE
 }
 
 fn commit(mut journal: Journal, directory: &Path, rekey: &Rekey) -> Result<(), ApplyError> {
-    journal.text(STATE, document::render(rekey).map_err(FileError::at(&directory.join(STATE)))?);
+    journal.write_text(STATE, document::render(rekey).map_err(FileError::at(&directory.join(STATE)))?);
     Ok(journal.commit(directory)?)
 }
 
@@ -140,14 +140,14 @@ fn add_root(
 ) -> Result<Ca, ApplyError> {
     let params = || pki::ca_params(&plan.fabric, true, epoch, now);
     let link = || Ok(pki::with_authority_key(params()?));
-    journal.certificates(LINKS, &[links(directory)?, certify(&[old], &key, link)?].concat());
+    journal.write_certificates(LINKS, &[links(directory)?, certify(&[old], &key, link)?].concat());
     if is_kept_elsewhere {
         journal.delete(ROOT_KEY);
     } else {
-        journal.key(ROOT_KEY, &key);
+        journal.write_key(ROOT_KEY, &key);
     }
     let der: CertificateDer<'static> = params()?.self_signed(&key).map_err(PkiError::from)?.into();
-    list_roots(directory, &retired_roots(directory)?, &[old.der().clone(), der.clone()], journal);
+    write_roots(directory, &retired_roots(directory)?, &[old.der().clone(), der.clone()], journal);
     Ok(Ca::new(der, key)?)
 }
 
@@ -156,8 +156,8 @@ fn retire_root(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(
     let mut retired = retired_roots(directory)?;
     retired.extend(read_certificates(&directory.join(ROOTS))?);
     let current = retired.split_off(retired.len().saturating_sub(1));
-    journal.certificates(RETIRED_ROOTS, &retired);
-    list_roots(directory, &retired, &current, journal);
+    journal.write_certificates(RETIRED_ROOTS, &retired);
+    write_roots(directory, &retired, &current, journal);
     // A region that was removed during the overlap gets a new CA if it is added again.
     delete_unused_keys(plan, directory, journal)?;
 
@@ -165,7 +165,7 @@ fn retire_root(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(
     for [file, _] in bundle_key_files(plan) {
         let mut certificates = read_certificates(&directory.join(&file))?;
         certificates.retain(is_by_new_root);
-        journal.certificates(file, &certificates);
+        journal.write_certificates(file, &certificates);
     }
     // The last two certificates of a CA's or leaf's file certify the same CA key. Put the new root's first.
     let leaves =
@@ -177,18 +177,23 @@ fn retire_root(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(
             && pki::key_id(first)? == pki::key_id(second)?
         {
             std::mem::swap(first, second);
-            journal.certificates(file, &certificates);
+            journal.write_certificates(file, &certificates);
         }
     }
     Ok(())
 }
 
 /// Writes the roots in use, and their copies for brokers and agents.
-fn list_roots(directory: &Path, retired: &[CertificateDer<'_>], current: &[CertificateDer<'_>], journal: &mut Journal) {
-    journal.certificates(ROOTS, current);
+fn write_roots(
+    directory: &Path,
+    retired: &[CertificateDer<'_>],
+    current: &[CertificateDer<'_>],
+    journal: &mut Journal,
+) {
+    journal.write_certificates(ROOTS, current);
     for copy in leaves::pem_files(directory).into_iter().filter(|path| path.ends_with("root.pem")) {
         let earlier = if copy.starts_with("nodes") { retired } else { &[] };
-        journal.text(copy, pki::all_to_pem(earlier) + &pki::all_to_pem(current));
+        journal.write_text(copy, pki::all_to_pem(earlier) + &pki::all_to_pem(current));
     }
 }
 

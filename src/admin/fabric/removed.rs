@@ -67,7 +67,7 @@ impl Removed {
 
     /// Returns true if a tenant or a broker was removed after this time.
     #[must_use]
-    pub fn is_since(&self, name: &str, time: UnixTime) -> bool {
+    pub fn was_removed_after(&self, name: &str, time: UnixTime) -> bool {
         self.time_of(name).is_some_and(|removal| time < removal)
     }
 
@@ -104,7 +104,7 @@ impl Removed {
 
 /// Returns the tenants and brokers of the old plan that the new one lacks.
 #[must_use]
-pub fn lacking(old: &Plan, new: &Plan) -> Vec<String> {
+pub fn removed_names(old: &Plan, new: &Plan) -> Vec<String> {
     let staying: std::collections::BTreeSet<_> = names(new).collect();
     names(old).filter(|name| !staying.contains(name)).collect()
 }

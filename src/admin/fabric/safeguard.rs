@@ -64,7 +64,7 @@ pub struct Consent {
     /// True for a revocation, a renewal or a repair, which must not be blocked by lost paths.
     pub is_urgent: bool,
     /// True for a step that only completes a change which was checked at its start.
-    pub is_complete: bool,
+    pub is_already_checked: bool,
 }
 
 impl Consent {
@@ -84,7 +84,7 @@ impl Consent {
             Hazard::CutsOff(..) | Hazard::LoneSite { .. } if self.is_urgent => return true,
             Hazard::CutsOff(tenant, _) | Hazard::LoneSite { tenant, .. } => (&self.cut_off, tenant),
         };
-        self.is_complete || accepted.contains(tenant)
+        self.is_already_checked || accepted.contains(tenant)
     }
 }
 
@@ -101,7 +101,7 @@ impl<'s> Protection<'s> {
     /// Returns the state of a tenant in a bundle. `leaves` are the known certificates of administrators.
     #[must_use]
     pub fn of(bundle: &Bundle, section: &'s Section, leaves: &[LeafName]) -> Self {
-        Self { section, acting: acting(bundle, section, leaves) }
+        Self { section, acting: acting_administrators(bundle, section, leaves) }
     }
 
     /// Returns the hazards of a change from this state to the `next` one.
@@ -130,7 +130,7 @@ impl<'s> Protection<'s> {
 /// Returns the administrators that have a usable certificate, or can still join to get one. A revoked administrator
 /// counts again once it has a later certificate.
 #[must_use]
-pub fn acting(bundle: &Bundle, section: &Section, leaves: &[LeafName]) -> Vec<NodeId> {
+pub fn acting_administrators(bundle: &Bundle, section: &Section, leaves: &[LeafName]) -> Vec<NodeId> {
     section
         .administrators
         .agents
@@ -160,7 +160,7 @@ fn can_act(bundle: &Bundle, section: &Section, leaves: &[LeafName], administrato
 
 /// Returns true if the tenant's rules keep an administrator from sending requests through a broker.
 #[must_use]
-pub fn lacks_rules(section: &Section, administrator: &NodeId) -> bool {
+pub fn is_blocked_by_rules(section: &Section, administrator: &NodeId) -> bool {
     let (region, agent) = (administrator.region().clone(), administrator.agent().clone());
-    section.check_reach(&Principal::announced(section.tenant.clone(), Some(region), Some(agent))).is_err()
+    section.check_no_lockout(&Principal::announced(section.tenant.clone(), Some(region), Some(agent))).is_err()
 }

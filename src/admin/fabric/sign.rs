@@ -68,7 +68,7 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
         selections.push(Selection { path, tenants, node: held.node });
     }
 
-    let fresh = signed_afresh(out, &envelope, days, next, now)?;
+    let fresh = sign_new_head(out, &envelope, days, next, now)?;
     // The main bundle is written first, so that an error can only leave the other files outdated, never newer.
     write(&out.join(&main), &fresh, SECRET)?;
     let mut files = vec![main];
@@ -78,8 +78,8 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
     }
 
     let head = decode_head(&fresh.head).map_err(BundleFileError::Codec)?;
-    let warnings = bundle::may_lack_changes(bundle::administered(&checked));
-    let warnings = warnings.into_iter().chain(bundle::needs_upgrade(&checked)).collect();
+    let warnings = bundle::missing_changes_warning(bundle::administered(&checked));
+    let warnings = warnings.into_iter().chain(bundle::upgrade_warning(&checked)).collect();
     Ok(Signed { files, epoch: head.epoch, version: head.version, expires: head.expires, warnings })
 }
 
@@ -97,7 +97,7 @@ fn write(file: &Path, envelope: &Envelope, mode: u32) -> Result<(), ApplyError> 
 }
 
 /// Returns the envelope with a newly signed head that has this version and is valid from `now`.
-fn signed_afresh(
+fn sign_new_head(
     out: &Path,
     envelope: &Envelope,
     days: Option<u32>,
@@ -106,7 +106,7 @@ fn signed_afresh(
 ) -> Result<Envelope, ApplyError> {
     let path = out.join("bundle/bundle.key");
     let key = key_files::read_private_key(&path)?.ok_or("no such file").map_err(FileError::at(&path))?;
-    if !pki::key_fits(&key, &envelope.bundle_key_cert) {
+    if !pki::key_matches(&key, &envelope.bundle_key_cert) {
         return Err(FileError::at(&path)("is not the key that signed the bundle").into());
     }
     let mut head = decode_head(&envelope.head).map_err(BundleFileError::Codec)?;

@@ -48,7 +48,11 @@ impl Stores {
         let (site, rest) = rest.split_once(' ')?;
         let (home, generation) = rest.rsplit_once(' ')?;
         let site = SiteName::parse_store(site).ok()?;
-        self.of(&TenantId::parse(tenant).ok()?).add(site.as_ref(), &parse_home(home)?, generation.parse().ok()?);
+        self.history_mut(&TenantId::parse(tenant).ok()?).add(
+            site.as_ref(),
+            &parse_home(home)?,
+            generation.parse().ok()?,
+        );
         Some(())
     }
 
@@ -64,7 +68,7 @@ impl Stores {
         lines.concat()
     }
 
-    pub(crate) fn of(&mut self, tenant: &TenantId) -> &mut History {
+    pub(crate) fn history_mut(&mut self, tenant: &TenantId) -> &mut History {
         self.0.entry(tenant.clone()).or_default()
     }
 
@@ -72,14 +76,14 @@ impl Stores {
     pub(crate) fn add(&mut self, bundle: &Bundle) {
         for section in bundle.sections() {
             for store in section.stores() {
-                self.of(&section.tenant).add(store.site, &store.terms.home, store.terms.generation);
+                self.history_mut(&section.tenant).add(store.site, &store.terms.home, store.terms.generation);
             }
         }
     }
 
     /// Updates the history with the sites of a plan. Returns a note for each site that needs the operator's action, and
     /// for each site in the `held` bundle that the plan lacks.
-    pub(crate) fn follow(&mut self, plan: &Plan, held: Option<&Bundle>) -> Vec<String> {
+    pub(crate) fn update_from_plan(&mut self, plan: &Plan, held: Option<&Bundle>) -> Vec<String> {
         let mut notes = Vec::new();
         for section in held.into_iter().flat_map(Bundle::sections) {
             let id = &section.tenant;
@@ -99,7 +103,7 @@ impl Stores {
                 let is_added = held.is_some_and(|held| {
                     held.section(id.as_str()).is_none_or(|section| section.store_named(site.name.as_str()).is_none())
                 });
-                if is_added && self.of(id).has_in_place(site) {
+                if is_added && self.history_mut(id).is_in_place(site) {
                     let terms = &site.terms;
                     notes.push(format!(
                         "tenant '{id}': site '{}' returns, with the streams that its broker still has, but its earlier quotas are forgotten. It now has \
@@ -107,7 +111,12 @@ impl Stores {
                         site.name, terms.stream_bytes, terms.streams_max, terms.consumers_max
                     ));
                 }
-                notes.extend(self.of(id).place(id, site).iter().map(|note| format!("tenant '{id}': {note}")));
+                notes.extend(
+                    self.history_mut(id)
+                        .assign_generation(id, site)
+                        .iter()
+                        .map(|note| format!("tenant '{id}': {note}")),
+                );
             }
         }
         notes
@@ -136,23 +145,23 @@ impl History {
 
     /// Returns the last generation of the home whose broker is unknown, or 0. Release 0.5.0 did not record the previous
     /// broker after a move.
-    fn forgotten(&self) -> u32 {
+    fn last_unrecorded_generation(&self) -> u32 {
         self.0.keys().find(|(_, site)| site.is_none()).map_or(0, |(generation, _)| generation.saturating_sub(1))
     }
 
     /// Returns true if a site has not moved, and no other store has used its broker since.
-    fn has_in_place(&self, site: &Site) -> bool {
+    fn is_in_place(&self, site: &Site) -> bool {
         let found = self.last_at(&site.terms.home);
         self.last_of(&site.name).is_some_and(|(generation, _)| found == Some((generation, Some(&site.name))))
     }
 
     /// Assigns a generation to a site. Returns notes about the operator's steps for which its broker will wait.
-    fn place(&mut self, tenant: &TenantId, site: &Site) -> Vec<String> {
+    fn assign_generation(&mut self, tenant: &TenantId, site: &Site) -> Vec<String> {
         let name = &site.name;
         let broker = &site.terms.home;
         let last = self.last_of(name);
         let found = self.last_at(broker);
-        if self.has_in_place(site) {
+        if self.is_in_place(site) {
             return Vec::new();
         }
         let mut notes = Vec::new();
@@ -167,7 +176,7 @@ impl History {
         let former = match found {
             Some((_, Some(other))) => Some(format!("site '{other}'")),
             Some((_, None)) => Some("the home".to_owned()),
-            None if moved_from.is_none() && self.forgotten() > 0 => Some("an earlier home".to_owned()),
+            None if moved_from.is_none() && self.last_unrecorded_generation() > 0 => Some("an earlier home".to_owned()),
             None => None,
         };
         if let Some(former) = former {
@@ -180,7 +189,7 @@ impl History {
         // The new generation exceeds both the broker's last one and the site's last one.
         let at_broker = match found {
             Some((generation, _)) => generation,
-            None => self.forgotten(),
+            None => self.last_unrecorded_generation(),
         };
         let generation = at_broker.max(last.map_or(0, |(generation, _)| generation));
         self.add(Some(name), broker, generation.saturating_add(1));

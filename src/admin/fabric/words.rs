@@ -10,7 +10,7 @@ pub fn join<T: Display>(items: impl Iterator<Item = T>) -> String {
 }
 
 /// Joins the texts of the first items with commas, and counts the rest.
-pub fn some<T: Display>(items: impl Iterator<Item = T>) -> String {
+pub fn join_first_few<T: Display>(items: impl Iterator<Item = T>) -> String {
     const NAMED: usize = 5;
     glocal_core::text::first_few(items, NAMED)
 }

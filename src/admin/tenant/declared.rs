@@ -39,16 +39,16 @@ pub struct Entry<T> {
 pub struct Consumer {
     /// Name of its stream.
     pub stream: String,
-    pub(crate) reader: ConsumerSettings,
+    pub(crate) settings: ConsumerSettings,
 }
 
 impl Declared {
     /// Reads the tables, and reports their mistakes to the file's reader.
     pub fn read(root: &Table<'_>) -> Self {
         Self {
-            streams: entries(root, "stream", read_stream, |_| String::new()),
-            buckets: entries(root, "bucket", read_bucket, |bucket| format!("{:?}", bucket.kind)),
-            consumers: entries(root, "consumer", read_consumer, |consumer| consumer.stream.clone()),
+            streams: read_entries(root, "stream", read_stream, |_| String::new()),
+            buckets: read_entries(root, "bucket", read_bucket, |bucket| format!("{:?}", bucket.kind)),
+            consumers: read_entries(root, "consumer", read_consumer, |consumer| consumer.stream.clone()),
         }
     }
 
@@ -59,13 +59,13 @@ impl Declared {
 }
 
 /// Returns true for the name of a bucket's stream.
-pub fn is_of_bucket(stream: &str) -> bool {
+pub fn is_bucket_stream(stream: &str) -> bool {
     stream.starts_with("KV_") || stream.starts_with("OBJ_")
 }
 
 /// Reads the tables named `key`. Two entries may have the same name only if `scope` returns different texts for them,
 /// as for consumers of different streams.
-fn entries<T>(
+fn read_entries<T>(
     root: &Table<'_>,
     key: &'static str,
     read: fn(&Table<'_>, Option<&At<'_, String>>) -> Option<T>,
@@ -96,7 +96,7 @@ fn read_name<'a>(table: &Table<'a>, key: &'static str) -> Option<At<'a, String>>
 fn read_stream(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<StreamSettings> {
     let given = StreamSettings::read(table);
     check_lists(table);
-    if let Some(name) = name.filter(|name| is_of_bucket(&name.value)) {
+    if let Some(name) = name.filter(|name| is_bucket_stream(&name.value)) {
         name.report("this is the name of a bucket's stream; write a [[bucket]]");
     }
     let has_sources = given.sources.as_ref().is_some_and(|sources| !sources.is_empty());
@@ -123,9 +123,9 @@ fn read_bucket(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<Bucke
 }
 
 fn read_consumer(table: &Table<'_>, _: Option<&At<'_, String>>) -> Option<Consumer> {
-    let reader = ConsumerSettings::read(table);
+    let settings = ConsumerSettings::read(table);
     check_lists(table);
-    Some(Consumer { stream: read_name(table, "stream")?.value, reader })
+    Some(Consumer { stream: read_name(table, "stream")?.value, settings })
 }
 
 /// Reports a table whose `subjects` and `topics` lists are present but all empty. An empty list would select the

@@ -9,6 +9,6 @@ pub fn name(text: &str) -> Result<String, String> {
 }
 
 /// Returns the first token of the subjects under which the scheduled messages of a stream wait.
-pub fn schedules_of(stream: &str) -> String {
+pub fn schedules_prefix(stream: &str) -> String {
     format!("{stream}{}", glocal_core::jetstream::SCHEDULES_SUFFIX)
 }

@@ -29,7 +29,7 @@ pub fn show_origin(source: &Source) -> String {
 
 /// Returns the origin in `old` that has the name, site and filter of `given`, or else `given` itself. An update
 /// therefore preserves the origin's settings that have no flag.
-pub fn kept<'s>(given: &'s Source, old: impl IntoIterator<Item = &'s Source>) -> Source {
+pub fn existing_or_given<'s>(given: &'s Source, old: impl IntoIterator<Item = &'s Source>) -> Source {
     old.into_iter().find(|old| show_origin(old) == show_origin(given)).unwrap_or(given).clone()
 }
 

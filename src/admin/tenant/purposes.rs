@@ -9,21 +9,21 @@ use glocal_core::access::bundle::AgentRule;
 use glocal_core::home::explain_miss;
 use glocal_core::name::{REPLY_TOKEN, RawFilter};
 use glocal_fabric::plan::{PartFile, Purpose, Target};
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_settings::{ConfigErrors, Problem};
 use serde_json::json;
 
-use crate::declared::{Declared, is_of_bucket};
+use crate::declared::{Declared, is_bucket_stream};
 use crate::site_mark;
 use crate::steps::{HomeState, Steps};
-use crate::stream_settings::{collide, covers, own_subjects};
+use crate::stream_settings::{covers, filters_overlap, own_subjects};
 
 const RECIPE: &str = "see 'Give each client its own part' in docs/reference/tenant-file.md";
 
 /// The streams, buckets and consumers that a rule by purpose may name.
 pub struct PurposeScope<'k> {
     /// State of the home before the apply.
-    pub held: &'k HomeState,
+    pub home: &'k HomeState,
     /// Tables of the file.
     pub declared: &'k Declared,
     /// State of the home after the apply.
@@ -45,15 +45,18 @@ impl PurposeScope<'_> {
         for purpose in &file.purposes {
             match self.rules_of(purpose) {
                 Ok(rules) => expanded.extend(rules),
-                Err(text) => mistakes.push(Problem::new(purpose.place.place.clone(), purpose.place.path.clone(), text)),
+                Err(text) => {
+                    mistakes.push(Problem::new(purpose.location.location.clone(), purpose.location.path.clone(), text))
+                }
             }
         }
         if !mistakes.is_empty() {
             return Err(ConfigErrors::sorted(mistakes));
         }
         let all: Vec<_> = file.part.rules.iter().chain(&expanded).collect();
-        let mut warnings: Vec<_> = file.part.rules.iter().filter_map(|rule| self.warn_of_miss(rule, &all)).collect();
-        warnings.extend(file.purposes.iter().filter_map(|purpose| self.warn_of_former_subjects(purpose)));
+        let mut warnings: Vec<_> =
+            file.part.rules.iter().filter_map(|rule| self.missed_subject_warning(rule, &all)).collect();
+        warnings.extend(file.purposes.iter().filter_map(|purpose| self.former_subjects_warning(purpose)));
         // Several rules by purpose can expand to the same plain rule.
         expanded.sort_unstable();
         expanded.dedup();
@@ -64,13 +67,13 @@ impl PurposeScope<'_> {
     /// Returns the plain rules for one rule by purpose. Its `part` holds the filters that restrict it to some subjects
     /// or keys, and is empty for the whole stream or bucket.
     fn rules_of(&self, purpose: &Purpose) -> Result<Vec<AgentRule>, String> {
-        let part = &purpose.part;
+        let part = &purpose.filters;
         let mut permissions = match &purpose.target {
-            Target::Stream { name, .. } if purpose.write => Permissions::to_publish(self.stream(name)?, part)?,
-            Target::Stream { name, consumers } => self.to_consume(self.stream(name)?, consumers, part)?,
+            Target::Stream { name, .. } if purpose.write => Permissions::for_publishing(self.stream(name)?, part)?,
+            Target::Stream { name, consumers } => self.consume_permissions(self.stream(name)?, consumers, part)?,
             Target::Bucket { name, has_objects } => {
                 let kind = self.bucket_kind(name, *has_objects)?;
-                Permissions::to_use_bucket(kind, name, bucket_subjects(kind, name, part)?, purpose.write)
+                Permissions::for_bucket(kind, name, bucket_subjects(kind, name, part)?, purpose.write)
             }
         };
         permissions.read.extend([format!("{REPLY_TOKEN}.{}.>", purpose.owner()), AgentRule::OWN_MARK.to_owned()]);
@@ -81,7 +84,7 @@ impl PurposeScope<'_> {
     }
 
     fn stream(&self, name: &str) -> Result<&StreamConfig, String> {
-        if is_of_bucket(name) {
+        if is_bucket_stream(name) {
             return Err(format!("'{name}' is the name of a bucket's stream; use the key 'bucket'"));
         }
         let missing = || format!("there is no stream '{name}', neither in this file nor at the home");
@@ -90,7 +93,7 @@ impl PurposeScope<'_> {
 
     /// Finds the kind of the bucket `name`. `has_objects` is the kind that the rule states, if it states one.
     fn bucket_kind(&self, name: &str, has_objects: Option<bool>) -> Result<BucketKind, String> {
-        if !self.held.takes_sets() {
+        if !self.home.supports_change_sets() {
             return Err("a home before 0.9.0 would let these clients use each other's consumers; upgrade it".to_owned());
         }
         let is_meant = |kind: &BucketKind| has_objects.is_none_or(|wanted| wanted == (*kind == BucketKind::Objects));
@@ -103,7 +106,7 @@ impl PurposeScope<'_> {
     }
 
     /// Returns the permissions that a client needs to read a stream through the named consumers.
-    fn to_consume(
+    fn consume_permissions(
         &self,
         config: &StreamConfig,
         consumers: &[String],
@@ -155,7 +158,7 @@ impl PurposeScope<'_> {
 
     /// Warns about an allow rule that misses a stream's subject only because of a trailing `.>`. The warning is given
     /// if the rule matches nothing in the stream, or if its clients cannot use a consumer of the whole stream.
-    fn warn_of_miss(&self, rule: &AgentRule, all: &[&AgentRule]) -> Option<String> {
+    fn missed_subject_warning(&self, rule: &AgentRule, all: &[&AgentRule]) -> Option<String> {
         if rule.deny {
             return None;
         }
@@ -171,7 +174,7 @@ impl PurposeScope<'_> {
             return None;
         }
         let pulls = RawFilter::parse(format!("$JS.API.CONSUMER.MSG.NEXT.{}.*", config.name).as_bytes()).ok()?;
-        let effect = if !config.subjects.iter().any(|subject| collide(subject, filter)) {
+        let effect = if !config.subjects.iter().any(|subject| filters_overlap(subject, filter)) {
             "matches nothing"
         } else if !rule.write && of_clients(true).any(|other| other.filter.overlaps(&pulls)) {
             "is not enough for a consumer"
@@ -186,11 +189,13 @@ impl PurposeScope<'_> {
 
     /// Warns if a stream loses subjects whose stored messages would block a reader. A consumer that the file declares
     /// is not affected, because both the consumer and its rule keep those subjects.
-    fn warn_of_former_subjects(&self, purpose: &Purpose) -> Option<String> {
+    fn former_subjects_warning(&self, purpose: &Purpose) -> Option<String> {
         let Target::Stream { name, consumers } = &purpose.target else { return None };
-        let (old, new) = self.held.streams.get(name).zip(self.steps.streams.get(name))?;
-        let lost = some(own_subjects(old).filter(|subject| !new.subjects.iter().any(|kept| covers(kept, subject))));
-        let stopped = some(consumers.iter().filter(|consumer| self.declared_filters(name, consumer).is_none()));
+        let (old, new) = self.home.streams.get(name).zip(self.steps.streams.get(name))?;
+        let lost =
+            join_first_few(own_subjects(old).filter(|subject| !new.subjects.iter().any(|kept| covers(kept, subject))));
+        let stopped =
+            join_first_few(consumers.iter().filter(|consumer| self.declared_filters(name, consumer).is_none()));
         if lost.is_empty() || stopped.is_empty() {
             return None;
         }
@@ -201,7 +206,7 @@ impl PurposeScope<'_> {
 }
 
 impl Permissions {
-    fn to_publish(config: &StreamConfig, part: &[RawFilter]) -> Result<Self, String> {
+    fn for_publishing(config: &StreamConfig, part: &[RawFilter]) -> Result<Self, String> {
         let write: Vec<_> = own_subjects(config).cloned().collect();
         if write.is_empty() {
             return Err(format!("the stream '{}' only copies, and has no subjects to write", config.name));
@@ -209,7 +214,7 @@ impl Permissions {
         Ok(Self { write: narrowed(&config.name, write, part)?, ..Self::default() })
     }
 
-    fn to_use_bucket(kind: BucketKind, name: &str, subjects: Vec<String>, write: bool) -> Self {
+    fn for_bucket(kind: BucketKind, name: &str, subjects: Vec<String>, write: bool) -> Self {
         let stream = kind.stream(name);
         let has_objects = kind == BucketKind::Objects;
         let mut permissions = Self::default();
@@ -250,7 +255,7 @@ fn narrowed(stream: &str, subjects: Vec<String>, part: &[RawFilter]) -> Result<V
     let Some(last) = part.last() else { return Ok(subjects) };
     let is_inside = |filter: &&RawFilter| subjects.iter().any(|subject| covers(subject, filter.as_str()));
     if !is_inside(&last) {
-        let subjects = some(subjects.iter());
+        let subjects = join_first_few(subjects.iter());
         return Err(format!(
             "'{last}' is not within the subjects of the stream '{stream}', which are {subjects}; {RECIPE}"
         ));

@@ -99,7 +99,7 @@ pub fn find_order(rehearsal: &mut Rehearsal, steps: &[Step]) -> Result<Vec<usize
             let response = rehearsal.ask(&step.request, step.body.to_string());
             let refusal = response.get("error").and_then(|error| Refusal::deserialize(error).ok());
             match &refusal {
-                Some(refusal) => problems.push(refusal.at(step)),
+                Some(refusal) => problems.push(refusal.to_problem(step)),
                 None => order.push(*index),
             }
             refusal.is_some()
@@ -120,21 +120,21 @@ impl Outcome {
     }
 
     /// Fails with the refusals, each at the line of its table.
-    pub fn require(&self, steps: &[Step]) -> Result<(), ConfigErrors> {
+    pub fn require_success(&self, steps: &[Step]) -> Result<(), ConfigErrors> {
         if self.refused_total == 0 {
             return Ok(());
         }
-        let problems = self.refused.iter().filter_map(|refusal| Some(refusal.at(steps.get(refusal.index)?)));
+        let problems = self.refused.iter().filter_map(|refusal| Some(refusal.to_problem(steps.get(refusal.index)?)));
         Err(ConfigErrors::sorted(problems.collect()))
     }
 }
 
 impl Refusal {
-    fn at(&self, Step { title, place, .. }: &Step) -> Problem {
+    fn to_problem(&self, Step { title, place, .. }: &Step) -> Problem {
         let advice = ErrorKind::of(self.code, self.err_code).and_then(advice).map(|advice| format!("; {advice}"));
         let cause = printable(self.description.as_bytes());
         let text = format!("{title}: {cause} ({}){}", self.err_code, advice.unwrap_or_default());
-        Problem::new(place.place.clone(), place.path.clone(), text)
+        Problem::new(place.location.clone(), place.path.clone(), text)
     }
 }
 

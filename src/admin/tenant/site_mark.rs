@@ -24,7 +24,7 @@ fn is_collector(config: &StreamConfig, source: &Source) -> bool {
 }
 
 /// Adds the source that collects the streams of the same name at all sites, unless the stream already has it.
-pub fn collect(config: &mut StreamConfig) {
+pub fn add_collector(config: &mut StreamConfig) {
     if !config.sources.iter().any(|source| is_collector(config, source)) {
         config.sources.push(Source::new(&config.name).all_sites());
     }

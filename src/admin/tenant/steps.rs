@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_client::{BucketInfo, ConsumerConfig, Retention, StreamConfig};
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_settings::Problem;
 use serde_json::{Value, json};
 
 use crate::bucket_settings::{BucketSettings, updated};
 use crate::declared::{Consumer, Declared, Entry};
 use crate::stream_settings::{
-    ConsumerSettings, StreamSettings, collide, consumer_defaults, covers, dead_letter_stream, explain_outside,
-    grows_unseen, own_subjects,
+    ConsumerSettings, StreamSettings, consumer_defaults, covers, dead_letter_stream, explain_outside, filters_overlap,
+    is_unlimited_collector, own_subjects,
 };
 use crate::table::{Keys, Settings};
 use crate::{quota, site_mark};
@@ -55,7 +55,7 @@ pub struct Steps {
     /// Streams of the file that are at every site afterwards.
     pub marked: Vec<String>,
     /// Streams that get new sources or a new mirror origin.
-    pub copies: Vec<String>,
+    pub with_new_origins: Vec<String>,
     /// Stores that the origins of the changed streams name.
     pub stores: BTreeSet<String>,
     /// Effects that the author may not expect.
@@ -70,7 +70,7 @@ pub struct Steps {
 
 impl HomeState {
     /// Returns true if the home supports sets of changes.
-    pub fn takes_sets(&self) -> bool {
+    pub fn supports_change_sets(&self) -> bool {
         self.usage.get("changes") == Some(&Value::Bool(true))
     }
 }
@@ -102,12 +102,14 @@ impl Steps {
 
         let title = format!("stream {name}");
         let lines = differences(&title, old.map(StreamSettings::keys), &StreamSettings::keys(&config));
-        if !lines.is_empty() && grows_unseen(&config) {
+        if !lines.is_empty() && is_unlimited_collector(&config) {
             let risk = "has no limit, and at the tenant's quota all streams and buckets refuse messages";
             self.warnings.push(format!("{title} {risk}; set max_bytes"));
         }
-        if settings.copies() && old.is_none_or(|old| (&old.sources, &old.mirror) != (&config.sources, &config.mirror)) {
-            self.copies.push(name.clone());
+        if settings.has_origins()
+            && old.is_none_or(|old| (&old.sources, &old.mirror) != (&config.sources, &config.mirror))
+        {
+            self.with_new_origins.push(name.clone());
         }
         let losses = old.map(|old| stream_losses(old, &config)).unwrap_or_default();
         self.put_stream(config, title, place, lines, losses);
@@ -130,7 +132,7 @@ impl Steps {
 
         let after = updated(&old.cloned().unwrap_or_default(), given);
         let losses = old.map(|old| {
-            lower_limits([
+            lowered_limit_losses([
                 ("ttl", is_lowered(old.ttl, after.ttl)),
                 ("max_bytes", is_lowered(old.max_bytes, after.max_bytes)),
                 ("history", is_lowered(old.history, after.history)),
@@ -176,7 +178,7 @@ impl Steps {
     }
 
     fn add_consumer(&mut self, held: &HomeState, entry: &Entry<Consumer>) {
-        let Entry { name, settings: Consumer { stream, reader }, place } = entry;
+        let Entry { name, settings: Consumer { stream, settings: reader }, place } = entry;
         let Some(stream_config) = self.streams.get(stream).cloned() else {
             return self.refuse(place, format!("there is no stream '{stream}', neither in this file nor at the home"));
         };
@@ -194,7 +196,9 @@ impl Steps {
             defaults = defaults.dead_letter(dead);
         }
         let config = match old {
-            Some(old) if reader.filter.is_empty() => reader.apply(following(old, &stream_config, held.takes_sets())),
+            Some(old) if reader.filter.is_empty() => {
+                reader.apply(with_stream_subjects(old, &stream_config, held.supports_change_sets()))
+            }
             Some(old) => reader.apply(old.clone()),
             None => reader.apply(defaults),
         };
@@ -233,7 +237,7 @@ impl Steps {
         let consumers = || self.consumers.iter().filter(|((of, _), _)| of == stream).map(|(_, consumer)| consumer);
         if config.retention == Retention::WorkQueue {
             let is_unread = |subject: &&String| consumers().all(|consumer| misses(consumer, subject));
-            let unread = some(own_subjects(config).filter(is_unread));
+            let unread = join_first_few(own_subjects(config).filter(is_unread));
             if !unread.is_empty() && consumers().next().is_some() {
                 self.warnings.push(format!("no consumer of the queue {stream} takes the jobs of {unread}"));
             }
@@ -245,7 +249,7 @@ impl Steps {
             |name: &str| declared.consumers.iter().any(|entry| entry.settings.stream == stream && entry.name == name);
         let others = consumers().filter(|consumer| !consumer.durable_name.is_empty() && !is_declared(&consumer.name));
         let behind = others.filter(|consumer| added().any(|subject| misses(consumer, subject)));
-        let behind = some(behind.map(|consumer| &consumer.name));
+        let behind = join_first_few(behind.map(|consumer| &consumer.name));
         if !behind.is_empty() {
             self.warnings.push(format!(
                 "these consumers of {stream} are not in the file, and keep their own subjects: {behind}"
@@ -260,7 +264,7 @@ impl Steps {
     }
 
     fn refuse(&mut self, place: &Problem, text: String) {
-        self.mistakes.push(Problem::new(place.place.clone(), place.path.clone(), text));
+        self.mistakes.push(Problem::new(place.location.clone(), place.path.clone(), text));
     }
 }
 
@@ -276,15 +280,17 @@ fn new_filter_mistake(stream: &StreamConfig, given: &ConsumerSettings, old: Opti
 
 /// Returns `old` with filters for all subjects of its stream, like a new consumer without filters. With `keeps_former`,
 /// the consumer also keeps the subjects that the stream has lost, because their messages may still be pending.
-fn following(old: &ConsumerConfig, stream: &StreamConfig, keeps_former: bool) -> ConsumerConfig {
+fn with_stream_subjects(old: &ConsumerConfig, stream: &StreamConfig, keeps_former: bool) -> ConsumerConfig {
     // The source that remains from a former `at_sites` setting delivers no other subjects.
     let is_namesake = |source: &glocal_client::Source| source.name == stream.name && source.site_name() == Some("*");
     if stream.subjects.is_empty() || !stream.sources.iter().all(is_namesake) {
         return old.clone().filter_subjects(Vec::<String>::new());
     }
     let wanted = || own_subjects(stream).map(String::as_str);
-    let former: Vec<_> =
-        old.filters().filter(|filter| !stream.subjects.iter().any(|subject| collide(subject, filter))).collect();
+    let former: Vec<_> = old
+        .filters()
+        .filter(|filter| !stream.subjects.iter().any(|subject| filters_overlap(subject, filter)))
+        .collect();
     if reads_all(old, wanted()) && (keeps_former || former.is_empty()) {
         return old.clone();
     }
@@ -300,7 +306,7 @@ pub fn reads_all<'s>(consumer: &ConsumerConfig, mut subjects: impl Iterator<Item
 
 /// Returns true if a consumer gets no message of a subject.
 fn misses(consumer: &ConsumerConfig, subject: &str) -> bool {
-    consumer.filters().next().is_some() && !consumer.filters().any(|filter| collide(filter, subject))
+    consumer.filters().next().is_some() && !consumer.filters().any(|filter| filters_overlap(filter, subject))
 }
 
 /// Returns a `key = value` line for each setting that has a value.
@@ -329,7 +335,7 @@ fn is_lowered<T: Copy + Default + Ord>(old: Option<T>, new: Option<T>) -> bool {
 }
 
 /// Describes a loss for each setting whose flag says that its limit was lowered.
-fn lower_limits(limits: [(&str, bool); 3]) -> Vec<String> {
+fn lowered_limit_losses(limits: [(&str, bool); 3]) -> Vec<String> {
     limits
         .into_iter()
         .filter(|(_, is_lowered)| *is_lowered)
@@ -338,7 +344,7 @@ fn lower_limits(limits: [(&str, bool); 3]) -> Vec<String> {
 }
 
 fn stream_losses(old: &StreamConfig, new: &StreamConfig) -> Vec<String> {
-    let mut losses = lower_limits([
+    let mut losses = lowered_limit_losses([
         ("max_age", is_lowered(old.max_age, new.max_age)),
         ("max_bytes", is_lowered(old.max_bytes, new.max_bytes)),
         ("max_messages", is_lowered(old.max_msgs, new.max_msgs)),

@@ -9,14 +9,14 @@ use glocal_core::jetstream::{ORDER_KEY, QUARANTINE_KEY, SCHEDULES_KEY, SYNC_KEY}
 use glocal_core::limits::DUPLICATE_WINDOW_NS_DEFAULT;
 use glocal_core::name::RawFilter;
 use glocal_core::sender::SENDER_KEY;
-use glocal_fabric::words::{quoted, some};
+use glocal_fabric::words::{join_first_few, quoted};
 use glocal_wire::mqtt::names::topic_warning;
 use serde_json::json;
 
-use crate::names::schedules_of;
-use crate::origins::{kept, show_origin};
+use crate::names::schedules_prefix;
+use crate::origins::{existing_or_given, show_origin};
 use crate::site_mark;
-use crate::table::{Flag, Form, LARGEST, Row, Settings, UNLIMITED, show};
+use crate::table::{API_LIMIT_MAX, Flag, Form, Row, Settings, UNLIMITED, show};
 
 /// Settings of a stream.
 #[derive(Clone, Debug, Default)]
@@ -87,8 +87,8 @@ impl Settings for StreamSettings {
                     "Stream to collect, as NAME@SITE or NAME@SITE=FILTER; repeat for more. The site may be 'home', or '*' for all \
                      sites. With --update, these replace the current sources",
                 )
-                .off("no-sources", "With --update: removes all sources. The collected messages stay")
-                .under("Replication")
+                .off_flag("no-sources", "With --update: removes all sources. The collected messages stay")
+                .heading("Replication")
                 .shown(|config| show::list(site_mark::own_sources(config).map(show_origin))),
             Row::<Self>::new(Form::Origin(|given, origin| given.mirror = Some(origin)))
                 .key("mirror")
@@ -96,13 +96,13 @@ impl Settings for StreamSettings {
                     "mirror",
                     "Stream to mirror with its sequence numbers, as NAME@SITE or NAME@SITE=FILTER. A mirror accepts no other messages",
                 )
-                .with(|flag| Flag { conflicts: &["source", "no-sources", "subject", "topic", "sender"], ..flag })
-                .under("Replication")
+                .edit_flag(|flag| Flag { conflicts: &["source", "no-sources", "subject", "topic", "sender"], ..flag })
+                .heading("Replication")
                 .shown(|config| config.mirror.as_ref().map(|origin| quoted(&show_origin(origin)))),
             Row::<Self>::new(Form::Switch(|given, is_on| given.is_queue = Some(is_on)))
                 .key("queue")
                 .flag("queue", "Makes a work queue instead of a log")
-                .with(|flag| Flag { short: Some('q'), ..flag })
+                .edit_flag(|flag| Flag { short: Some('q'), ..flag })
                 .shown(|config| show::switch(config.retention == Retention::WorkQueue)),
             // Streams and buckets share the flags for this setting, see `at_sites::Args`.
             Row::<Self>::new(Form::Switch(|given, is_on| given.at_sites = Some(is_on)))
@@ -114,7 +114,7 @@ impl Settings for StreamSettings {
                     "sender",
                     "Stores the verified tenant, region and name of each new message's sender, as its header Glocal-Sender",
                 )
-                .off("no-sender", "With --update: stops storing senders. Stored messages keep theirs")
+                .off_flag("no-sender", "With --update: stops storing senders. Stored messages keep theirs")
                 .shown(|config| show::switch(config.metadata.get(SENDER_KEY).is_some_and(|value| value == "true"))),
             Row::<Self>::new(Form::Switch(|given, is_on| given.takes_schedules = Some(is_on)))
                 .key("schedules")
@@ -127,7 +127,7 @@ impl Settings for StreamSettings {
                 .key("max_bytes")
                 .flag("max-bytes", "Maximum size of all messages, such as 100MiB")
                 .shown(|config| show::size(config.max_bytes)),
-            Row::<Self>::new(Form::Count(0..=LARGEST, |given, count| given.limits.max_messages = Some(count)))
+            Row::<Self>::new(Form::Count(0..=API_LIMIT_MAX, |given, count| given.limits.max_messages = Some(count)))
                 .key("max_messages")
                 .flag("max-messages", "Maximum number of messages")
                 .shown(|config| config.max_msgs.filter(|max| *max > 0).map(|max| max.to_string())),
@@ -142,7 +142,7 @@ impl Settings for StreamSettings {
                     "Quarantines replicated messages that the stream refuses, up to this size for each site. With 0, the \
                      default, such a message stops the replication from its site",
                 )
-                .under("Replication")
+                .heading("Replication")
                 .shown(|config| show::size(quarantine_bytes(config))),
         ]
     }
@@ -155,7 +155,7 @@ impl Settings for ConsumerSettings {
         let rows = [
             Row::<Self>::new(Form::Name(|given, name| given.consumer = Some(name)))
                 .flag("consumer", "Name of the consumer; 'workers' by default")
-                .with(|flag| Flag { short: Some('c'), ..flag }),
+                .edit_flag(|flag| Flag { short: Some('c'), ..flag }),
             Row::<Self>::new(Form::Subjects(|given, filters| given.filter.extend(filters)))
                 .key("subjects")
                 .flag("filter", "Subjects that the consumer reads; repeat for more. The default is all")
@@ -185,16 +185,16 @@ impl Settings for ConsumerSettings {
                     "Responses that wait for a disk sync: 'all' by default, only those to 'acks', or 'none'. After a crash, \
                      'acks' and 'none' can repeat the last 100 ms of deliveries, and 'none' can also repeat finished jobs",
                 )
-                .with(|flag| Flag { value_name: Some("ANSWERS"), ..flag })
+                .edit_flag(|flag| Flag { value_name: Some("ANSWERS"), ..flag })
                 .shown(|config| config.metadata.get(SYNC_KEY).filter(|sync| *sync != "all").map(|sync| quoted(sync))),
         ];
-        rows.into_iter().map(|row| row.under("Consumer")).collect()
+        rows.into_iter().map(|row| row.heading("Consumer")).collect()
     }
 }
 
 impl StreamSettings {
     /// Returns true if the user has named an origin.
-    pub fn copies(&self) -> bool {
+    pub fn has_origins(&self) -> bool {
         self.sources.as_ref().is_some_and(|sources| !sources.is_empty()) || self.mirror.is_some()
     }
 
@@ -202,7 +202,7 @@ impl StreamSettings {
     pub fn defaults(&self, stream: &str) -> StreamConfig {
         let discard = if self.is_queue == Some(true) { Discard::New } else { Discard::Old };
         let defaults = StreamConfig::new(stream).discard(discard);
-        if self.copies() && self.at_sites != Some(true) {
+        if self.has_origins() && self.at_sites != Some(true) {
             return defaults;
         }
         let subjects = [stream.to_owned(), format!("{stream}.>"), schedule_subject(stream)];
@@ -213,16 +213,16 @@ impl StreamSettings {
     /// collects the sites' streams, unless the user has removed all sources.
     pub fn apply(&self, config: &mut StreamConfig, is_at_home: bool) {
         if let Some(sources) = &self.sources {
-            config.sources = sources.iter().map(|given| kept(given, &config.sources)).collect();
+            config.sources = sources.iter().map(|given| existing_or_given(given, &config.sources)).collect();
         }
         if let Some(given) = &self.mirror {
-            config.mirror = Some(kept(given, &config.mirror));
+            config.mirror = Some(existing_or_given(given, &config.mirror));
         }
         if let Some(subjects) = &self.subjects {
             config.subjects.clone_from(subjects);
             let schedules = schedule_subject(&config.name);
             // A subject with a leading wildcard can overlap the subject for schedules, which is then left out.
-            let overlaps_schedules = subjects.iter().any(|subject| collide(subject, &schedules));
+            let overlaps_schedules = subjects.iter().any(|subject| filters_overlap(subject, &schedules));
             if !overlaps_schedules && (config.sources.is_empty() || config.allow_msg_schedules) {
                 config.subjects.push(schedules);
             }
@@ -248,7 +248,7 @@ impl StreamSettings {
             site_mark::set_mark(config, is_marked);
         }
         if is_at_home && site_mark::is_marked(config) && !self.sources.as_ref().is_some_and(Vec::is_empty) {
-            site_mark::collect(config);
+            site_mark::add_collector(config);
         }
     }
 
@@ -339,7 +339,7 @@ pub fn quarantine_bytes(config: &StreamConfig) -> Option<u64> {
 }
 
 fn schedule_subject(stream: &str) -> String {
-    format!("{}.>", schedules_of(stream))
+    format!("{}.>", schedules_prefix(stream))
 }
 
 /// Returns the subjects of a stream, except the subject for schedules, which is added automatically.
@@ -349,7 +349,7 @@ pub fn own_subjects(stream: &StreamConfig) -> impl Iterator<Item = &String> {
 }
 
 /// Returns true if two texts are valid subject filters that can match the same subject.
-pub fn collide(one: &str, other: &str) -> bool {
+pub fn filters_overlap(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).ok());
     one.zip(other).is_some_and(|(one, other)| subjects_collide(&one, &other))
 }
@@ -392,12 +392,12 @@ pub fn explain_outside(stream: &StreamConfig, filter: &str) -> Option<String> {
     }
     let cause =
         own_subjects(stream).find_map(|subject| explain_miss(filter, subject)).or_else(|| topic_warning(filter));
-    let cause = cause.unwrap_or_else(|| format!("it has {}", some(own_subjects(stream))));
+    let cause = cause.unwrap_or_else(|| format!("it has {}", join_first_few(own_subjects(stream))));
     Some(format!("'{filter}' matches no subject of the stream {}: {cause}", stream.name))
 }
 
 /// Returns true for a log that keeps all messages of its sources. No publisher notices when it has filled the quota.
-pub fn grows_unseen(config: &StreamConfig) -> bool {
+pub fn is_unlimited_collector(config: &StreamConfig) -> bool {
     let has_age = config.max_age.is_some_and(|age| !age.is_zero());
     let has_limit =
         has_age || config.max_bytes.is_some() || config.max_msgs.is_some() || config.max_msgs_per_subject.is_some();

@@ -11,11 +11,11 @@ use glocal_core::name::RawFilter;
 use glocal_fabric::words::quoted;
 use glocal_settings::human::duration_ns;
 use glocal_settings::units::{SECOND, UnitError, check_grouping, exact_size, parse_duration, parse_size};
-use glocal_settings::{At, RawValue, Reader as Table, Wrong};
+use glocal_settings::{At, RawValue, Reader as Table, ValueError};
 use glocal_wire::mqtt::names::{filters_of, space_warning, topic_warning};
 
 /// Largest limit that the API can express.
-pub(crate) const LARGEST: u64 = i64::MAX.unsigned_abs();
+pub(crate) const API_LIMIT_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// Word for a count without a limit.
 pub(crate) const UNLIMITED: &str = "unlimited";
@@ -133,17 +133,17 @@ impl<S: Settings> Row<S> {
     }
 
     /// Changes the flag.
-    pub(crate) fn with(self, change: fn(Flag) -> Flag) -> Self {
+    pub(crate) fn edit_flag(self, change: fn(Flag) -> Flag) -> Self {
         Self { flag: self.flag.map(change), ..self }
     }
 
     /// Adds the flag that turns the setting off in an update.
-    pub fn off(self, name: &'static str, help: &'static str) -> Self {
+    pub fn off_flag(self, name: &'static str, help: &'static str) -> Self {
         Self { off: Some(Flag { name, help, ..Flag::default() }), ..self }
     }
 
     /// Puts the flags under a heading of the help.
-    pub(crate) fn under(self, heading: &'static str) -> Self {
+    pub(crate) fn heading(self, heading: &'static str) -> Self {
         let [flag, off] = [self.flag, self.off].map(|flag| flag.map(|flag| Flag { heading: Some(heading), ..flag }));
         Self { flag, off, ..self }
     }
@@ -218,14 +218,14 @@ pub fn subjects_of(topics: &[Vec<RawFilter>]) -> Vec<String> {
 fn read_limit<'a>(value: At<'a, &'a RawValue>, max: u64) -> Option<u64> {
     let limit = value.convert(&format!("a number up to {max}, or \"{UNLIMITED}\""), |value| match value {
         RawValue::Text(text) if text == UNLIMITED => Ok(0),
-        _ => value.integer(&(0..=max)).ok_or(Wrong::Type),
+        _ => value.integer(&(0..=max)).ok_or(ValueError::Type),
     });
     Some(limit?.value)
 }
 
 fn read_size<'a>(value: At<'a, &'a RawValue>) -> Option<u64> {
     let parse = |text: &str| -> Result<u64, UnitError> { check_grouping(text).and_then(|()| parse_size(text)) };
-    Some(value.convert("a size such as \"1 MiB\"", |value| Ok(value.quantity(&(0..=LARGEST), parse)?))?.value)
+    Some(value.convert("a size such as \"1 MiB\"", |value| Ok(value.quantity(&(0..=API_LIMIT_MAX), parse)?))?.value)
 }
 
 /// Reads a duration. A bare number would be ambiguous, so only 0 may omit the unit.
@@ -236,9 +236,9 @@ fn read_period<'a>(value: At<'a, &'a RawValue>) -> Option<At<'a, Duration>> {
             // These two checks come first, because their errors explain why a text is ambiguous.
             check_grouping(text)?;
             parse_duration(text, SECOND)?;
-            parse_period(text).map_err(|_| Wrong::Type)
+            parse_period(text).map_err(|_| ValueError::Type)
         }
-        _ => Err(Wrong::Type),
+        _ => Err(ValueError::Type),
     })
 }
 

@@ -10,7 +10,7 @@ use glocal_core::access::sink::Sink;
 use glocal_core::listener::{Listener, Ports, Transport};
 use glocal_core::mesh::stated_path::StatedPath;
 use glocal_core::name::{HostPort, Label, NameError, NodeId, OwnedName, TenantId};
-use glocal_core::quota::rate::RateBounds;
+use glocal_core::quota::rate::RateCeilings;
 use glocal_settings::{Findings, join};
 
 use super::glob::TenantSet;
@@ -36,15 +36,15 @@ pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) ->
     let edges = rules.edges();
     let uplink = rules.uplink();
     let proxy = rules.proxy();
-    rules.names();
-    rules.shared();
-    rules.ports();
-    rules.signing();
-    rules.stream_store();
-    rules.controller();
+    rules.check_name_settings();
+    rules.check_shared_names();
+    rules.check_ports();
+    rules.check_signing();
+    rules.check_stream_store();
+    rules.check_controller();
     let problems = findings.take_errors();
     let mut notes = rules.notes;
-    notes.sort_by(|a, b| a.what.cmp(&b.what));
+    notes.sort_by(|a, b| a.problem.cmp(&b.problem));
     if !problems.is_empty() {
         return Err(ConfigErrors::sorted(problems));
     }
@@ -67,7 +67,7 @@ struct Rules<'a> {
 impl Rules<'_> {
     /// Returns the location of a setting. If the setting is not given, returns the line in which its table begins.
     fn place(&self, table: &Table, key: &str) -> Location {
-        table.given(key).cloned().unwrap_or_else(|| Location::line(self.findings.file(), table.line))
+        table.source_of(key).cloned().unwrap_or_else(|| Location::line(self.findings.file(), table.line))
     }
 
     fn report(&mut self, key: &str, message: impl Into<String>) {
@@ -79,8 +79,8 @@ impl Rules<'_> {
     }
 
     fn warn(&mut self, key: &str, message: impl Into<String>) {
-        let what = Problem::new(self.place(self.table, key), key, message);
-        self.notes.push(Note { warning: true, what });
+        let problem = Problem::new(self.place(self.table, key), key, message);
+        self.notes.push(Note { is_warning: true, problem });
     }
 
     /// Returns the broker's role. Exactly one of the three settings must be true.
@@ -113,7 +113,7 @@ impl Rules<'_> {
     fn clients(&mut self) -> Option<ClientAuth> {
         let required = self.table.get("broker_require_client_auth")?;
         let tenant: Option<TenantId> = self.table.get("anonymous_tenant");
-        let given = self.table.given("anonymous_tenant").is_some();
+        let given = self.table.source_of("anonymous_tenant").is_some();
         match (required, tenant) {
             (true, _) if given => {
                 let message = "has no effect while broker_require_client_auth is true; remove it, or set \
@@ -136,7 +136,7 @@ impl Rules<'_> {
                         format!("\"{tenant}\" is in broker_superuser_tenants; anonymous clients cannot be superusers");
                     self.report("anonymous_tenant", message);
                 }
-                self.sinks_of_anonymous(&tenant);
+                self.check_anonymous_sinks(&tenant);
                 let message = format!("clients without a certificate are admitted as tenant \"{tenant}\"");
                 self.warn("anonymous_tenant", message);
                 Some(ClientAuth::AnonymousAs(tenant))
@@ -146,7 +146,7 @@ impl Rules<'_> {
 
     /// Refuses sinks that include anonymous clients only through a wildcard, because the operator could overlook that
     /// they do.
-    fn sinks_of_anonymous(&mut self, tenant: &TenantId) {
+    fn check_anonymous_sinks(&mut self, tenant: &TenantId) {
         let sinks: Vec<Sink> = self.table.get("broker_cross_tenant_sinks").unwrap_or_default();
         let is_hidden = |sink: &&Sink| {
             sink.source() != tenant.as_str() && [true, false].iter().any(|write| sink.allows(tenant.as_str(), *write))
@@ -161,7 +161,7 @@ impl Rules<'_> {
     }
 
     /// Checks the settings that determine the form of names and ids.
-    fn names(&mut self) {
+    fn check_name_settings(&mut self) {
         if self.table.get("tenant_id_form") == Some("opaque") {
             let text =
                 "'glocal fabric add tenant NAME --opaque' hides a tenant's name; \"opaque\" is not yet supported";
@@ -184,7 +184,7 @@ impl Rules<'_> {
 
     /// Refuses shared names below other shared names, because removing the lower name would not stop it from being
     /// shared.
-    fn shared(&mut self) {
+    fn check_shared_names(&mut self) {
         let names: Vec<OwnedName> = self.table.get("broker_shared_destinations").unwrap_or_default();
         let texts: HashSet<&str> = names.iter().map(|name| name.name().as_str()).collect();
         for text in names.iter().map(|name| name.name().as_str()) {
@@ -220,7 +220,7 @@ impl Rules<'_> {
             {
                 self.report_in(table, &path, "queue_bytes", format!("must be at least lane_bytes, which is {lane}"));
             }
-            self.certificates(table, &path);
+            self.check_certificates(table, &path);
             // A missing or bad value was reported already.
             if let Some(edge) = edge(table) {
                 edges.push(edge);
@@ -230,7 +230,7 @@ impl Rules<'_> {
     }
 
     /// Checks the certificates of an edge. Certificates need a dedicated edge, and each tenant may have at most one.
-    fn certificates(&mut self, table: &Table, path: &str) {
+    fn check_certificates(&mut self, table: &Table, path: &str) {
         let certificates: Vec<Table> = table.get("certificates").unwrap_or_default();
         let allowed = table.get("tenants").map(TenantSet::new);
         if !certificates.is_empty() && table.get("mode") == Some("shared") {
@@ -255,8 +255,8 @@ impl Rules<'_> {
     fn uplink(&mut self) -> Option<HostPort> {
         let host_key = "global_controller_host";
         let port_key = "global_controller_port";
-        if self.table.given(host_key).is_none() {
-            if self.table.given(port_key).is_some() {
+        if self.table.source_of(host_key).is_none() {
+            if self.table.source_of(port_key).is_some() {
                 self.report(port_key, "needs global_controller_host");
             }
             return None;
@@ -269,7 +269,7 @@ impl Rules<'_> {
             let is_bare =
                 |table: &&Table| table.get::<Vec<EdgeAddress>>("addresses").is_some_and(|list| list.is_empty());
             let bare = tables.iter().filter(is_bare).count();
-            if self.table.given("edges").is_some() && bare != 1 {
+            if self.table.source_of("edges").is_some() && bare != 1 {
                 let message = format!(
                     "applies to exactly one [[edges]] entry without addresses, but there are {bare}; set the \
                      addresses of each edge"
@@ -289,7 +289,7 @@ impl Rules<'_> {
     fn proxy(&mut self) -> Option<Proxy> {
         const PASSWORD: &str = "proxy_password_file";
         for key in [PASSWORD, "no_proxy"] {
-            if self.table.given(key).is_some() && self.table.given("proxy").is_none() {
+            if self.table.source_of(key).is_some() && self.table.source_of("proxy").is_none() {
                 self.report(key, "needs proxy, too");
             }
         }
@@ -308,10 +308,10 @@ impl Rules<'_> {
     }
 
     /// Checks that the signing key and its certificate are given together.
-    fn signing(&mut self) {
+    fn check_signing(&mut self) {
         let key = "bundle_signing_key";
         let certificate = "bundle_signing_certificate";
-        match (self.table.given(key).is_some(), self.table.given(certificate).is_some()) {
+        match (self.table.source_of(key).is_some(), self.table.source_of(certificate).is_some()) {
             (true, false) => self.report(key, format!("needs {certificate}, too")),
             (false, true) => self.report(certificate, format!("needs {key}, too")),
             _ => {}
@@ -320,13 +320,13 @@ impl Rules<'_> {
 
     /// Checks that the database of a cell comes with its CA and with credentials, and that none of these is given
     /// alone.
-    fn stream_store(&mut self) {
+    fn check_stream_store(&mut self) {
         const STORE: &str = "stream_store";
         const PASSWORD: &str = "stream_store_password_file";
         const CERTIFICATE: &str = "stream_store_client_certificate";
         const KEY: &str = "stream_store_client_key_file";
         let table = self.table;
-        let is_given = |key| table.given(key).is_some();
+        let is_given = |key| table.source_of(key).is_some();
         let files = ["stream_store_ca", PASSWORD, CERTIFICATE, KEY].map(|file| (file, STORE));
         for (key, needed) in
             [(STORE, "stream_store_ca"), (CERTIFICATE, KEY), (KEY, CERTIFICATE)].into_iter().chain(files)
@@ -341,11 +341,11 @@ impl Rules<'_> {
     }
 
     /// Checks that a controller has its port, its directory and a key for bundles.
-    fn controller(&mut self) {
+    fn check_controller(&mut self) {
         if let Some(Err(_)) = hub_address(self.table) {
             self.report("hub_address", "is not <host>:<port>, such as hq.example:32020");
         }
-        let is_given = |key| self.table.given(key).is_some();
+        let is_given = |key| self.table.source_of(key).is_some();
         if !is_given("enroll_port") {
             if is_given("fabric_dir") {
                 self.report("fabric_dir", "needs enroll_port, too");
@@ -360,9 +360,9 @@ impl Rules<'_> {
     }
 
     /// Checks that listeners of one transport use different ports. Warns if `ops_listen` is not on loopback.
-    fn ports(&mut self) {
+    fn check_ports(&mut self) {
         let table = self.table;
-        let is_given = |listener: Listener| table.given(listener.key()).is_some();
+        let is_given = |listener: Listener| table.source_of(listener.key()).is_some();
         // An invalid value was already reported. It is treated as port 0, which conflicts with no other port.
         let ports = Ports::from_fn(|listener| table.integer(listener.key()).or(Some(0)));
         for (listener, port) in ports.fixed() {
@@ -385,7 +385,7 @@ impl Rules<'_> {
             let other = other.key();
             let addresses_overlap = ip.is_unspecified() || ops.ip().is_unspecified() || ip == ops.ip();
             if addresses_overlap {
-                let key = if self.table.given("ops_listen").is_some() { "ops_listen" } else { other };
+                let key = if self.table.source_of("ops_listen").is_some() { "ops_listen" } else { other };
                 self.report(key, format!("port {number} is of both ops_listen and {other}; both are TCP"));
             }
         }
@@ -458,7 +458,7 @@ fn assemble(
         log_level: table.get::<&str>("log_level")?.parse().ok()?,
         lame_duck_ms: table.get("lame_duck_ms")?,
         drain_ms: table.get("drain_ms")?,
-        rates: RateBounds {
+        rates: RateCeilings {
             tenant_messages_per_s: table.get("tenant_messages_per_s"),
             tenant_bytes_per_s: table.get("tenant_bytes_per_s"),
             session_messages_per_s: table.get("session_messages_per_s"),
@@ -474,7 +474,7 @@ fn assemble(
         bridge_grace_ms: table.get("bridge_grace_ms")?,
         busy_poll_us: table.get("busy_poll_us")?,
         edges: edges?,
-        uses_edges_of_bundle: table.given("edges").is_none(),
+        uses_edges_of_bundle: table.source_of("edges").is_none(),
         unknown_edges: Vec::new(),
         disabled_edges: Vec::new(),
         line: LineRate::default(),

@@ -8,7 +8,7 @@ use glocal_core::access::sink::Sink;
 use glocal_core::limits::{EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
 use glocal_core::name::{Label, NodeId, TenantId, check_host};
 use glocal_settings::units::{parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second};
-use glocal_settings::{At, RawValue, Wrong, shown, suggest};
+use glocal_settings::{At, RawValue, ValueError, shown, suggest};
 use glocal_store::DatabaseUrl;
 
 use super::glob::TenantGlob;
@@ -29,10 +29,10 @@ pub(super) fn convert<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> 
     }
     let directory = at.findings().directory();
     if matches!(key.kind, Kind::Size { .. } | Kind::SizePerSecond { .. } | Kind::Duration { .. } | Kind::Rate) {
-        at.warn_of_grouping();
+        at.warn_if_ambiguous_separator();
     }
     let wanted = key.kind.expected();
-    let convert = |raw| scalar(&key.kind, raw, directory);
+    let convert = |raw| convert_scalar(&key.kind, raw, directory);
     let converted = match key.kind {
         // A refused URL may contain a password.
         Kind::Database | Kind::Proxy => at.convert_secret("the URL", &wanted, convert),
@@ -42,63 +42,63 @@ pub(super) fn convert<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> 
     converted.map(|at| at.value)
 }
 
-fn scalar(kind: &Kind, raw: &RawValue, directory: &Path) -> Result<Value, Wrong> {
+fn convert_scalar(kind: &Kind, raw: &RawValue, directory: &Path) -> Result<Value, ValueError> {
     match kind {
-        Kind::Bool => raw.boolean().map(Value::Bool).ok_or(Wrong::Type),
-        Kind::Integer { min, max } => raw.integer(&(*min..=*max)).map(Value::Integer).ok_or(Wrong::Type),
+        Kind::Bool => raw.boolean().map(Value::Bool).ok_or(ValueError::Type),
+        Kind::Integer { min, max } => raw.integer(&(*min..=*max)).map(Value::Integer).ok_or(ValueError::Type),
         Kind::Size { min, max } => Ok(Value::Integer(raw.quantity(&(*min..=*max), parse_size)?)),
         Kind::SizePerSecond { max } => Ok(Value::Integer(raw.quantity(&(1..=*max), parse_size_per_second)?)),
         Kind::Duration { unit, max } => {
             Ok(Value::Integer(raw.quantity(&(0..=*max), |text| parse_duration_in(text, *unit))?))
         }
         Kind::Rate => Ok(Value::Integer(raw.quantity(&(EDGE_RATE_BITS_MIN..=EDGE_RATE_BITS_MAX), parse_bit_rate)?)),
-        _ => textual(kind, text(raw)?, directory),
+        _ => convert_text(kind, text(raw)?, directory),
     }
 }
 
 /// Converts a text, or one entry of a list.
-fn textual(kind: &Kind, text: &str, directory: &Path) -> Result<Value, Wrong> {
-    let named = |error: glocal_core::name::NameError| Wrong::Value(format!("is not valid: {error}"));
+fn convert_text(kind: &Kind, text: &str, directory: &Path) -> Result<Value, ValueError> {
+    let named = |error: glocal_core::name::NameError| ValueError::Value(format!("is not valid: {error}"));
     match kind {
         Kind::Choice(words) => match words.iter().find(|word| **word == text) {
             Some(word) => Ok(Value::Word(word)),
             None => match suggest(text, words.iter().copied()) {
-                Some(near) => Err(Wrong::Value(format!("is not {}; did you mean \"{near}\"?", kind.expected()))),
-                None => Err(Wrong::Type),
+                Some(near) => Err(ValueError::Value(format!("is not {}; did you mean \"{near}\"?", kind.expected()))),
+                None => Err(ValueError::Type),
             },
         },
         Kind::Label => Label::parse(text).map(Value::Label).map_err(named),
         Kind::Node => NodeId::parse(text)
             .map(Value::Node)
-            .map_err(|_| Wrong::Value("is not a broker's name <region>/<name>".to_owned())),
+            .map_err(|_| ValueError::Value("is not a broker's name <region>/<name>".to_owned())),
         Kind::Tenant | Kind::Tenants => TenantId::parse(text).map(Value::Tenant).map_err(named),
-        Kind::Globs => TenantGlob::parse(text).map(Value::Glob).map_err(Wrong::Value),
-        Kind::Names => shared_name(text).map(Value::Name).map_err(Wrong::Value),
-        Kind::Sinks => Sink::parse(text).map(Value::Sink).map_err(|error| Wrong::Value(error.to_string())),
-        Kind::Origins => origin(text).map(Value::Text).map_err(Wrong::Value),
-        Kind::Addresses => EdgeAddress::parse(text).map(Value::Address).map_err(Wrong::Value),
-        Kind::Proxy => proxy(text).map(Value::Proxy).map_err(Wrong::Value),
+        Kind::Globs => TenantGlob::parse(text).map(Value::Glob).map_err(ValueError::Value),
+        Kind::Names => shared_name(text).map(Value::Name).map_err(ValueError::Value),
+        Kind::Sinks => Sink::parse(text).map(Value::Sink).map_err(|error| ValueError::Value(error.to_string())),
+        Kind::Origins => parse_origin(text).map(Value::Text).map_err(ValueError::Value),
+        Kind::Addresses => EdgeAddress::parse(text).map(Value::Address).map_err(ValueError::Value),
+        Kind::Proxy => proxy(text).map(Value::Proxy).map_err(ValueError::Value),
         Kind::Text => Ok(Value::Text(text.to_owned())),
-        Kind::Ip => text.parse().map(Value::Ip).map_err(|_| Wrong::Type),
+        Kind::Ip => text.parse().map(Value::Ip).map_err(|_| ValueError::Type),
         Kind::Listen if text == "off" => Ok(Value::Listen(None)),
-        Kind::Listen => text.parse().map(|address| Value::Listen(Some(address))).map_err(|_| Wrong::Type),
-        Kind::Host => {
-            check_host(text).map(|host| Value::Text(host.to_owned())).map_err(|error| Wrong::Value(error.to_string()))
-        }
+        Kind::Listen => text.parse().map(|address| Value::Listen(Some(address))).map_err(|_| ValueError::Type),
+        Kind::Host => check_host(text)
+            .map(|host| Value::Text(host.to_owned()))
+            .map_err(|error| ValueError::Value(error.to_string())),
         Kind::Database => {
-            DatabaseUrl::parse(text).map(Value::Database).map_err(|error| Wrong::Value(error.to_string()))
+            DatabaseUrl::parse(text).map(Value::Database).map_err(|error| ValueError::Value(error.to_string()))
         }
-        Kind::Path if text.is_empty() => Err(Wrong::Type),
-        Kind::Path => join(directory, text).map(Value::Path),
-        Kind::SecretPem { .. } if text.is_empty() => Err(Wrong::Type),
+        Kind::Path if text.is_empty() => Err(ValueError::Type),
+        Kind::Path => resolve_path(directory, text).map(Value::Path),
+        Kind::SecretPem { .. } if text.is_empty() => Err(ValueError::Type),
         Kind::SecretPem { .. } if text.contains(PEM_MARK) => {
             Ok(Value::Secret(SecretSource::Inline(Secret::new(text.to_owned()))))
         }
-        Kind::SecretPem { .. } if looks_like_key(text) => {
-            Err(Wrong::Value("looks like a key in base64; give the PEM text with its BEGIN line, or a path".to_owned()))
-        }
-        Kind::SecretPem { .. } => join(directory, text).map(|file| Value::Secret(SecretSource::File(file))),
-        _ => Err(Wrong::Type),
+        Kind::SecretPem { .. } if looks_like_key(text) => Err(ValueError::Value(
+            "looks like a key in base64; give the PEM text with its BEGIN line, or a path".to_owned(),
+        )),
+        Kind::SecretPem { .. } => resolve_path(directory, text).map(|file| Value::Secret(SecretSource::File(file))),
+        _ => Err(ValueError::Type),
     }
 }
 
@@ -109,18 +109,18 @@ const PEM_MARK: &str = "-----BEGIN ";
 pub(super) fn convert_secret_file<'a>(at: At<'a, &'a RawValue>) -> Option<Value> {
     let directory = at.findings().directory();
     let file = at.convert_secret("the path", "a path", |raw| match text(raw)? {
-        text if text.is_empty() || looks_like_key(text) => Err(Wrong::Type),
-        text => join(directory, text),
+        text if text.is_empty() || looks_like_key(text) => Err(ValueError::Type),
+        text => resolve_path(directory, text),
     });
     Some(Value::Secret(SecretSource::File(file?.value)))
 }
 
 /// Joins a path to the directory of the file. Refuses a leading `~`, which only a shell expands, and which would
 /// otherwise become a directory name.
-fn join(directory: &Path, text: &str) -> Result<PathBuf, Wrong> {
+fn resolve_path(directory: &Path, text: &str) -> Result<PathBuf, ValueError> {
     if text.starts_with('~') {
         let why = "begins with '~', which is not expanded here: write the full path";
-        return Err(Wrong::Value(why.to_owned()));
+        return Err(ValueError::Value(why.to_owned()));
     }
     Ok(directory.join(text))
 }
@@ -140,11 +140,11 @@ fn convert_list<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> {
         if is_duplicate {
             report("is in the list twice");
         }
-        match textual(&key.kind, &item.value, at.findings().directory()) {
+        match convert_text(&key.kind, &item.value, at.findings().directory()) {
             Ok(_) if is_duplicate => {}
             Ok(value) => values.push(value),
-            Err(Wrong::Value(reason)) => report(&reason),
-            Err(Wrong::Type) => report("is not valid"),
+            Err(ValueError::Value(reason)) => report(&reason),
+            Err(ValueError::Type) => report("is not valid"),
         }
     }
     if values.len() == items.len() { Some(Value::List(values)) } else { None }
@@ -166,12 +166,12 @@ fn list_items<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Vec<At<'a, Stri
     Some(text.split(separators).map(|item| at.with(item.trim().to_owned())).collect())
 }
 
-fn text(raw: &RawValue) -> Result<&str, Wrong> {
-    raw.text().ok_or(Wrong::Type)
+fn text(raw: &RawValue) -> Result<&str, ValueError> {
+    raw.text().ok_or(ValueError::Type)
 }
 
 /// Checks a web origin: scheme, host and optional port, in the form that browsers send (RFC 6454 section 6.2).
-fn origin(text: &str) -> Result<String, String> {
+fn parse_origin(text: &str) -> Result<String, String> {
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     match rest {
         Some(host) if !host.is_empty() && !host.contains(['/', '*', ' ', '@', '?', '#']) => Ok(text.to_lowercase()),

@@ -105,7 +105,7 @@ const IGNORED: &[(&str, &[&str])] = &[
 ];
 
 /// Returns the reason why a setting of Cresco is ignored. Returns `None` for any other setting.
-pub(super) fn ignored(name: &str) -> Option<&'static str> {
+pub(super) fn ignore_reason(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     let is_match = |pattern: &&str| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(prefix),

@@ -11,13 +11,13 @@ use super::schema::{Key, Kind, Presence};
 #[must_use]
 pub fn markdown() -> String {
     let mut text = INTRODUCTION.to_owned();
-    let (for_cresco, general): (Vec<_>, Vec<_>) = all().into_iter().partition(|(_, key)| is_for_cresco(key));
+    let (for_cresco, general): (Vec<_>, Vec<_>) = all_keys().into_iter().partition(|(_, key)| is_for_cresco(key));
     for (path, key) in general {
         write_key(&mut text, key, &path);
     }
     text.push_str(VARIABLES);
     for (name, doc) in OTHER_VARIABLES {
-        line(&mut text, format_args!("- `{name}`: {doc}."));
+        write_line(&mut text, format_args!("- `{name}`: {doc}."));
     }
     text.push_str(CRESCO);
     for (path, key) in for_cresco {
@@ -156,22 +156,22 @@ migration from Cresco's flat names to namespaced names.
 ";
 
 /// Settings from Cresco that every broker needs, so they are listed in the general section.
-const FOR_ALL: [&str; 6] = ["regionname", "agentname", "is_global", "is_region", "is_agent", "broker_port"];
+const GENERAL_CRESCO_KEYS: [&str; 6] = ["regionname", "agentname", "is_global", "is_region", "is_agent", "broker_port"];
 /// Settings that Cresco lacks, but that are only used for a migration from Cresco.
-const FOR_A_MOVE: [&str; 4] = ["tenant_id_form", "transition", "strict", "anonymous_tenant"];
+const MIGRATION_KEYS: [&str; 4] = ["tenant_id_form", "transition", "strict", "anonymous_tenant"];
 
 fn is_for_cresco(key: &Key) -> bool {
-    (key.cresco && !FOR_ALL.contains(&key.name)) || FOR_A_MOVE.contains(&key.name)
+    (key.cresco && !GENERAL_CRESCO_KEYS.contains(&key.name)) || MIGRATION_KEYS.contains(&key.name)
 }
 
 /// Appends one line. Writing to a `String` cannot fail.
-fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
+fn write_line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     let _ = text.write_fmt(arguments);
     text.push('\n');
 }
 
 /// Returns every setting with its path. Each table precedes its own settings.
-fn all() -> Vec<(String, &'static Key)> {
+fn all_keys() -> Vec<(String, &'static Key)> {
     fn add(out: &mut Vec<(String, &'static Key)>, parent: &str, keys: &'static [Key]) {
         for key in keys {
             let path = join(parent, key.name);
@@ -198,7 +198,7 @@ fn expected(key: &Key) -> Option<String> {
     }
 }
 
-fn default(key: &Key) -> String {
+fn describe_default(key: &Key) -> String {
     match key.presence {
         Presence::Required => "Required".to_owned(),
         Presence::Default("") => "Default: empty".to_owned(),
@@ -211,10 +211,10 @@ fn default(key: &Key) -> String {
 fn write_key(text: &mut String, key: &Key, path: &str) {
     let heading = if path.contains('.') { "####" } else { "###" };
     let mut facts = Vec::from_iter(expected(key).map(|value| format!("Value: {value}")));
-    facts.push(default(key));
+    facts.push(describe_default(key));
     facts.extend(key.file_key().map(|file_key| format!("This is a secret; `{file_key}` can name its file")));
     if key.cresco {
         facts.push("Cresco has a setting with this name".to_owned());
     }
-    line(text, format_args!("\n{heading} {path}\n\n{}\n\n{}.", key.doc, facts.join(". ")));
+    write_line(text, format_args!("\n{heading} {path}\n\n{}\n\n{}.", key.doc, facts.join(". ")));
 }

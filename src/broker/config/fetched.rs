@@ -24,8 +24,8 @@ pub const RENEWED_CERTIFICATE: &str = "renewed.pem";
 
 /// Adds the addresses of edges, and selects the renewed certificate if it is a newer one for the configured key.
 pub(super) fn complete(config: &mut Config) {
-    config.fetched_addresses = addresses(&config.state_dir.join(ADDRESSES)).unwrap_or_default();
-    config.fetched_tunnels = addresses(&config.state_dir.join(TUNNELS)).unwrap_or_default();
+    config.fetched_addresses = read_addresses(&config.state_dir.join(ADDRESSES)).unwrap_or_default();
+    config.fetched_tunnels = read_addresses(&config.state_dir.join(TUNNELS)).unwrap_or_default();
     config.node_certificate = config.certificate_file();
 }
 
@@ -48,7 +48,7 @@ impl Config {
 
 /// Reads a file of addresses. Returns `None` if the file is missing or damaged, in which case the controller's next
 /// response replaces it.
-fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
+fn read_addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
     let text = String::from_utf8(glocal_files::read(file, CONFIG_BYTES_MAX).ok()?).ok()?;
     let entry = |line: &str| {
         let (edge, address) = line.split_once(' ')?;

@@ -49,7 +49,7 @@ pub const OTHER_VARIABLES: &[(&str, &str)] = &[
     ("GLOCAL_GUARDS_OFF", "test builds only: guards to switch off"),
 ];
 
-const SET_PORT: Kind = Kind::Integer { min: 1, max: 65_535 };
+const NONZERO_PORT: Kind = Kind::Integer { min: 1, max: 65_535 };
 const MESSAGES_PER_S: Kind = Kind::Integer { min: 1, max: RATE_MESSAGES_MAX };
 const BYTES_PER_S: Kind = Kind::SizePerSecond { max: RATE_BYTES_MAX };
 const MEMORY_BYTES: Kind = Kind::Size { min: MEMORY_BYTES_MIN as u64, max: MEMORY_BYTES_MAX as u64 };
@@ -208,7 +208,7 @@ pub const KEYS: &[Key] = &[
     .cresco(),
     Key::new(
         "global_controller_port",
-        SET_PORT,
+        NONZERO_PORT,
         Presence::Default("32010"),
         "The `bridge_port` (UDP) of the global broker. In Cresco, this setting holds the discovery port, 32005. Glocal \
          has no discovery port.",

@@ -35,7 +35,7 @@ use glocal_core::listener::{Listener, Ports};
 use glocal_core::mesh::cost::StatedCost;
 use glocal_core::mesh::stated_path::StatedPath;
 use glocal_core::name::{HostPort, Label, NodeId, OwnedName, TenantId};
-use glocal_core::quota::rate::RateBounds;
+use glocal_core::quota::rate::RateCeilings;
 
 pub use docs::markdown;
 pub use fetched::{ADDRESSES, RENEWED_CERTIFICATE, TUNNELS};
@@ -139,7 +139,7 @@ pub struct Config {
     pub drain_ms: u64,
     /// `tenant_messages_per_s`, `tenant_bytes_per_s`, `session_messages_per_s` and `session_bytes_per_s`: maximum rates
     /// at which one tenant and one session may publish here.
-    pub rates: RateBounds,
+    pub rates: RateCeilings,
     /// `memory_bytes`: memory for messages, connections and the store; by default, a part of the machine's.
     pub memory_bytes: Option<usize>,
     /// `tenant_memory_bytes`: memory for one tenant's queued messages; by default, a part of `memory_bytes`.
@@ -311,7 +311,7 @@ impl EdgeConfig {
     /// Returns the additions to the edge's cost.
     #[must_use]
     pub fn stated_cost(&self) -> StatedCost {
-        StatedCost { metric: self.metric, bits_per_s: self.path.least_bits_per_s(), is_drained: self.is_drained }
+        StatedCost { metric: self.metric, bits_per_s: self.path.min_bits_per_s(), is_drained: self.is_drained }
     }
 
     /// Returns true if tenant weights have no effect on the edge: each tenant has its own connection, and no rate limit
@@ -338,9 +338,9 @@ impl EdgeConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     /// True if the setting weakens the node's security. The node then logs a warning at its start.
-    pub warning: bool,
+    pub is_warning: bool,
     /// Message of the remark.
-    pub what: Problem,
+    pub problem: Problem,
 }
 
 /// Result of a successful compilation.
@@ -371,7 +371,7 @@ impl Config {
 
     /// Returns the local address of a listener. Its port is 0 if the system chooses it, or if the listener is closed.
     pub fn address(&self, listener: Listener) -> SocketAddr {
-        SocketAddr::new(self.listen_address, self.ports.number(listener))
+        SocketAddr::new(self.listen_address, self.ports.port_or_zero(listener))
     }
 
     /// Reads and compiles one file, and adds the files from the controller.
@@ -452,14 +452,14 @@ pub fn compile(
 
 fn parse(text: &str, file: &Path) -> Result<glocal_settings::Parsed, ConfigErrors> {
     if glocal_settings::has_pairs(file) {
-        glocal_settings::parse_pairs(text, file, |key| cresco::ignored(key).is_some())
+        glocal_settings::parse_pairs(text, file, |key| cresco::ignore_reason(key).is_some())
     } else {
-        glocal_settings::parse(text, file).map_err(|errors| named_toml(file, errors))
+        glocal_settings::parse(text, file).map_err(|errors| add_format_hint(file, errors))
     }
 }
 
 /// Adds a hint to a file's syntax errors that the file name determines the format, unless the name ends in `.toml`.
-fn named_toml(file: &Path, errors: ConfigErrors) -> ConfigErrors {
+fn add_format_hint(file: &Path, errors: ConfigErrors) -> ConfigErrors {
     if errors.is_newer_format() || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")) {
         return errors;
     }

@@ -9,4 +9,4 @@ pub const BRIDGE_GRACE_MS_MAX: u64 = 8_000;
 
 /// Memory of an embedded store, as a multiple of its cache. The rest is for the memtables, a checkpoint, and running
 /// commits and reads.
-pub const STORE_CACHES: usize = 2;
+pub const STORE_MEMORY_PER_CACHE: usize = 2;

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use glocal_core::limits::{MEMORY_BYTES_DEFAULT, STORE_CACHE_BYTES};
-use glocal_core::quota::memory::MemoryBounds;
+use glocal_core::quota::memory::MemoryLimits;
 
 use super::Config;
-use super::limits::{MEMORY_BYTES_MIN, STORE_CACHES};
+use super::limits::{MEMORY_BYTES_MIN, STORE_MEMORY_PER_CACHE};
 
 mod cgroup;
 
@@ -20,22 +20,22 @@ const MACHINE_MEMORY_DIVISOR: u64 = 4;
 const CELL_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Returns the limits for a configuration.
-pub fn bounds(config: &Config) -> MemoryBounds {
-    let node_bytes = config.memory_bytes.unwrap_or_else(|| of_machine(machine_bytes()));
-    let defaults = MemoryBounds::of_node(node_bytes);
-    MemoryBounds { tenant_bytes: config.tenant_memory_bytes.unwrap_or(defaults.tenant_bytes), ..defaults }
+pub fn bounds(config: &Config) -> MemoryLimits {
+    let node_bytes = config.memory_bytes.unwrap_or_else(|| default_node_bytes(machine_bytes()));
+    let defaults = MemoryLimits::of_node(node_bytes);
+    MemoryLimits { tenant_bytes: config.tenant_memory_bytes.unwrap_or(defaults.tenant_bytes), ..defaults }
 }
 
 /// Returns the memory of the open store for a configuration.
 pub fn store_bytes(config: &Config) -> usize {
     let store_bytes_max =
-        if config.stream_store.is_some() { CELL_MEMORY_BYTES_MAX } else { STORE_CACHES * STORE_CACHE_BYTES };
+        if config.stream_store.is_some() { CELL_MEMORY_BYTES_MAX } else { STORE_MEMORY_PER_CACHE * STORE_CACHE_BYTES };
     (bounds(config).node_bytes / STORE_NODE_PARTS).min(store_bytes_max)
 }
 
 /// Returns a node's default share of the machine's memory, but at least [`MEMORY_BYTES_MIN`]. Returns
 /// [`MEMORY_BYTES_DEFAULT`] if the machine's memory is unknown.
-fn of_machine(bytes: Option<u64>) -> usize {
+fn default_node_bytes(bytes: Option<u64>) -> usize {
     let share = bytes.and_then(|bytes| usize::try_from(bytes / MACHINE_MEMORY_DIVISOR).ok());
     share.map_or(MEMORY_BYTES_DEFAULT, |share| share.max(MEMORY_BYTES_MIN))
 }
@@ -67,8 +67,8 @@ mod tests {
         assert_eq!(mem_total(text), Some(16_303_428 * 1024));
         assert_eq!(mem_total("MemFree: 12 kB\n"), None);
         assert_eq!(mem_total("MemTotal: much\n"), None);
-        assert_eq!(of_machine(Some(8 << 30)), 2 << 30);
-        assert_eq!(of_machine(Some(1 << 20)), MEMORY_BYTES_MIN);
-        assert_eq!(of_machine(None), MEMORY_BYTES_DEFAULT);
+        assert_eq!(default_node_bytes(Some(8 << 30)), 2 << 30);
+        assert_eq!(default_node_bytes(Some(1 << 20)), MEMORY_BYTES_MIN);
+        assert_eq!(default_node_bytes(None), MEMORY_BYTES_DEFAULT);
     }
 }

@@ -55,7 +55,7 @@ impl Table {
     }
 
     /// Returns the source of a key, even if its value is invalid.
-    pub(super) fn given(&self, key: &str) -> Option<&Location> {
+    pub(super) fn source_of(&self, key: &str) -> Option<&Location> {
         self.slot(key)?.place.as_ref()
     }
 

@@ -102,7 +102,10 @@ fn the_uplink_serves_the_one_edge_without_addresses() {
     let config = with("global_controller_host = \"g\"\n").unwrap().config;
     assert_eq!(config.uplink.unwrap().to_string(), "g:32010");
     let notes = with("global_controller_host = \"g\"\nglobal_controller_port = 32005\n").unwrap().notes;
-    assert!(notes[0].warning && notes[0].what.to_string().contains("32005 is Cresco's discovery port"), "{notes:?}");
+    assert!(
+        notes[0].is_warning && notes[0].problem.to_string().contains("32005 is Cresco's discovery port"),
+        "{notes:?}"
+    );
     assert_eq!(
         errors(compile_with(&format!("regionname = \"g\"\nagentname = \"g\"\nis_global = true\n{uplink}"), &[], &[])),
         [
@@ -137,8 +140,12 @@ fn anonymous_clients_need_their_own_tenant() {
     );
     let loaded = with(&format!("{open}anonymous_tenant = \"guests\"\n")).unwrap();
     assert_eq!(loaded.config.clients, ClientAuth::AnonymousAs(tenant("guests")));
-    assert!(loaded.notes[0].warning);
-    assert!(loaded.notes[0].what.to_string().contains("admitted as tenant \"guests\""), "{}", loaded.notes[0].what);
+    assert!(loaded.notes[0].is_warning);
+    assert!(
+        loaded.notes[0].problem.to_string().contains("admitted as tenant \"guests\""),
+        "{}",
+        loaded.notes[0].problem
+    );
     assert_eq!(
         errors(with(&format!("{open}anonymous_tenant = \"ops\"\nbroker_superuser_tenants = [\"ops\"]\n"))),
         [
@@ -164,7 +171,10 @@ fn listeners_do_not_share_ports() {
     );
     assert!(with("broker_port = 0\nquic_port = 0\nbridge_port = 0\nops_listen = \"127.0.0.1:0\"\n").is_ok());
     assert_eq!(with("ops_listen = \"off\"\n").unwrap().config.ops_listen, None);
-    assert!(with("ops_listen = \"0.0.0.0:9\"\n").unwrap().notes[0].warning, "metrics for everyone is worth a warning");
+    assert!(
+        with("ops_listen = \"0.0.0.0:9\"\n").unwrap().notes[0].is_warning,
+        "metrics for everyone is worth a warning"
+    );
 }
 
 #[test]

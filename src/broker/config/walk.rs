@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use glocal_settings::{At, Entry, Findings, Raw, RawValue, Reader, suggest};
 
 use super::convert::{convert, convert_secret_file};
-use super::cresco::ignored;
+use super::cresco::ignore_reason;
 use super::keys::{KEYS, OTHER_VARIABLES};
 use super::kubernetes::is_service_variable;
 use super::schema::{Key, Kind, Presence};
@@ -19,7 +19,7 @@ pub(super) const CRESCO_PREFIX: &str = "CRESCO_";
 
 /// One source of settings beside the file: the `-D` overrides, or the variables with one prefix. Each entry comes with
 /// its location.
-type Outside = Vec<(Entry, Location)>;
+type Layer = Vec<(Entry, Location)>;
 
 /// Checks all sources against the table of keys.
 pub(super) fn walk<'f>(
@@ -37,7 +37,7 @@ pub(super) fn walk<'f>(
         [walker.overrides(overrides), walker.variables(GLOCAL_PREFIX, &env), walker.variables(CRESCO_PREFIX, &env)];
     let layers = outside
         .each_ref()
-        .map(|layer| Vec::from_iter(layer.iter().map(|(entry, source)| Reader::outside(entry, source, findings))));
+        .map(|layer| Vec::from_iter(layer.iter().map(|(entry, source)| Reader::for_override(entry, source, findings))));
     let table = walker.table(KEYS, &layers, &Reader::root(entries, findings));
     (table, walker.notes)
 }
@@ -48,8 +48,8 @@ struct Walker<'f> {
 }
 
 impl Walker<'_> {
-    fn overrides(&self, overrides: &[(String, String)]) -> Outside {
-        let mut layer = Outside::new();
+    fn overrides(&self, overrides: &[(String, String)]) -> Layer {
+        let mut layer = Layer::new();
         for (name, text) in overrides {
             self.add(&mut layer, Location::Override(name.clone()), name, text, "is given twice");
         }
@@ -58,8 +58,8 @@ impl Walker<'_> {
 
     /// Returns the variables with one prefix. An unknown `CRESCO_` variable may be meant for Cresco, so it only causes
     /// a note.
-    fn variables(&mut self, prefix: &str, env: &[(String, String)]) -> Outside {
-        let mut layer = Outside::new();
+    fn variables(&mut self, prefix: &str, env: &[(String, String)]) -> Layer {
+        let mut layer = Layer::new();
         for (variable, text) in env {
             let Some(name) = variable.strip_prefix(prefix) else { continue };
             if OTHER_VARIABLES.iter().any(|(other, _)| other == variable) || is_service_variable(variable, text) {
@@ -67,7 +67,7 @@ impl Walker<'_> {
             }
             let name = name.to_ascii_lowercase();
             let source = Location::Variable(variable.clone());
-            if prefix == CRESCO_PREFIX && !has_key(KEYS, &name) && ignored(&name).is_none() {
+            if prefix == CRESCO_PREFIX && !has_key(KEYS, &name) && ignore_reason(&name).is_none() {
                 let near = suggest(&name, KEYS.iter().map(|key| key.name));
                 let hint = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
                 self.note(Problem::new(source, "", format!("is not a key of this program and is ignored{hint}")));
@@ -79,7 +79,7 @@ impl Walker<'_> {
     }
 
     /// Adds a setting to a layer. If the layer already has the setting, reports the message `twice` instead.
-    fn add(&self, layer: &mut Outside, source: Location, name: &str, text: &str, twice: &str) {
+    fn add(&self, layer: &mut Layer, source: Location, name: &str, text: &str, twice: &str) {
         if layer.iter().any(|(earlier, _)| earlier.key == name) {
             return self.findings.report(Problem::new(source, name, twice));
         }
@@ -87,8 +87,8 @@ impl Walker<'_> {
         layer.push((Entry { key: name.to_owned(), line: 0, raw }, source));
     }
 
-    fn note(&mut self, what: Problem) {
-        self.notes.push(Note { warning: false, what });
+    fn note(&mut self, problem: Problem) {
+        self.notes.push(Note { is_warning: false, problem });
     }
 
     /// Checks one table of the file. The first layer that contains a setting takes precedence, and every layer takes
@@ -97,20 +97,20 @@ impl Walker<'_> {
         let mut slots = BTreeMap::new();
         for key in keys {
             // Look the setting up in every layer, so that no layer later reports it as unknown.
-            let outside: Vec<_> = layers.iter().filter_map(|layer| given(key, layer)).collect();
-            let in_file = given(key, std::slice::from_ref(file)).map(|given| self.slot(key, given));
+            let outside: Vec<_> = layers.iter().filter_map(|layer| find_value(key, layer)).collect();
+            let in_file = find_value(key, std::slice::from_ref(file)).map(|given| self.slot(key, given));
             let slot = outside.into_iter().next().map(|given| self.slot(key, given)).or(in_file);
-            slots.insert(key.name, slot.unwrap_or_else(|| absent(key, file)));
+            slots.insert(key.name, slot.unwrap_or_else(|| default_slot(key, file)));
         }
         for reader in layers.iter().flatten() {
             self.report_unknown(reader);
         }
         self.report_unknown(file);
-        Table { line: file.at.place().line_number().unwrap_or(1), slots }
+        Table { line: file.at.location().line_number().unwrap_or(1), slots }
     }
 
     fn slot(&mut self, key: &'static Key, UncheckedValue { at, is_file_of_secret }: UncheckedValue<'_>) -> Slot {
-        let place = Some(at.place());
+        let place = Some(at.location());
         let value = match key.kind {
             Kind::Tables { keys, .. } => self.tables(key, keys, at),
             _ if is_file_of_secret => convert_secret_file(at),
@@ -124,7 +124,7 @@ impl Walker<'_> {
             at.report("can only be given in a TOML file");
             return None;
         }
-        let readers = at.list(&key.kind.expected())?.into_iter().filter_map(|item| Reader::of(item, "a table"));
+        let readers = at.list(&key.kind.expected())?.into_iter().filter_map(|item| Reader::from_value(item, "a table"));
         Some(Value::List(readers.map(|reader| Value::Table(self.table(keys, &[], &reader))).collect()))
     }
 
@@ -132,10 +132,12 @@ impl Walker<'_> {
         let is_at_top = reader.at.path().is_empty();
         for entry in reader.unknown() {
             let name = entry.value.key.as_str();
-            let ignored_because = if is_at_top { ignored(name) } else { None };
+            let ignored_because = if is_at_top { ignore_reason(name) } else { None };
             match ignored_because {
                 Some(reason) => self.note(entry.problem(format!("is ignored: {reason}"))),
-                None => entry.report(misplaced(name, is_at_top).unwrap_or_else(|| reader.describe_unknown(name))),
+                None => {
+                    entry.report(misplaced_message(name, is_at_top).unwrap_or_else(|| reader.describe_unknown(name)))
+                }
             }
         }
     }
@@ -149,13 +151,13 @@ struct UncheckedValue<'a> {
 }
 
 /// Returns the value of a setting in one layer. A secret may also be given as `<key>_file`. Giving both is an error.
-fn given<'a>(key: &Key, layer: &[Reader<'a>]) -> Option<UncheckedValue<'a>> {
+fn find_value<'a>(key: &Key, layer: &[Reader<'a>]) -> Option<UncheckedValue<'a>> {
     let mut found = Vec::new();
     for name in key.names() {
         let values = layer.iter().filter_map(|reader| reader.value(name));
         found.extend(values.map(|at| UncheckedValue { at, is_file_of_secret: name != key.name }));
     }
-    found.sort_by_key(|given| given.at.place());
+    found.sort_by_key(|given| given.at.location());
     if let [first, second] = found.as_slice() {
         second.at.report(format!("is given together with {}; keep one", first.at.path()));
     }
@@ -163,7 +165,7 @@ fn given<'a>(key: &Key, layer: &[Reader<'a>]) -> Option<UncheckedValue<'a>> {
 }
 
 /// Returns the slot of a setting that no source gives. Reports the setting if it is required.
-fn absent(key: &'static Key, table: &Reader<'_>) -> Slot {
+fn default_slot(key: &'static Key, table: &Reader<'_>) -> Slot {
     let at = table.at_key(key.name);
     let value = match key.presence {
         Presence::Required => {
@@ -183,7 +185,7 @@ fn has_key(keys: &[Key], name: &str) -> bool {
 }
 
 /// Returns the message for a key that belongs to another table.
-fn misplaced(name: &str, is_at_top: bool) -> Option<String> {
+fn misplaced_message(name: &str, is_at_top: bool) -> Option<String> {
     if !is_at_top {
         let text = "unknown key here; it is a key of the file itself, to be given before the first [[edges]]";
         return if has_key(KEYS, name) { Some(text.to_owned()) } else { None };

@@ -17,32 +17,32 @@ pub(crate) const JSON: &str = "application/json";
 pub(crate) const BYTES: &str = "application/octet-stream";
 pub(crate) const EVENTS: &str = "text/event-stream";
 
-pub(crate) type Answer = Response<UnsyncBoxBody<Bytes, Failure>>;
-pub(crate) type Outcome = Result<Answer, Failure>;
+pub(crate) type HttpResponse = Response<UnsyncBoxBody<Bytes, Failure>>;
+pub(crate) type Outcome = Result<HttpResponse, Failure>;
 
 /// Returns a response without a body.
-pub(crate) fn empty(status: StatusCode) -> Answer {
-    let mut answer = Answer::default();
+pub(crate) fn empty(status: StatusCode) -> HttpResponse {
+    let mut answer = HttpResponse::default();
     *answer.status_mut() = status;
     answer
 }
 
 /// Returns a response whose body is in memory.
-pub(crate) fn whole(memory: &Memory, kind: &'static str, body: Bytes) -> Answer {
+pub(crate) fn buffered(memory: &Memory, kind: &'static str, body: Bytes) -> HttpResponse {
     let body = Full::new(memory.charge(body)).map_err(|never| match never {});
-    with(Answer::new(body.boxed_unsync()), CONTENT_TYPE, kind)
+    with_header(HttpResponse::new(body.boxed_unsync()), CONTENT_TYPE, kind)
 }
 
 /// Returns a JSON response. The body ends with a line break, for display in terminals.
-pub(crate) fn json(memory: &Memory, value: &impl Serialize) -> Answer {
-    let mut text = text(value);
+pub(crate) fn json(memory: &Memory, value: &impl Serialize) -> HttpResponse {
+    let mut text = json_text(value);
     text.push('\n');
     text.shrink_to_fit();
-    whole(memory, JSON, text.into())
+    buffered(memory, JSON, text.into())
 }
 
 /// Returns JSON on one line.
-pub(crate) fn text(value: &impl Serialize) -> String {
+pub(crate) fn json_text(value: &impl Serialize) -> String {
     // All maps in responses have string keys, so this cannot fail.
     serde_json::to_string(value).unwrap_or_default()
 }
@@ -53,29 +53,29 @@ pub(crate) fn streamed(
     memory: &Memory,
     kind: &'static str,
     parts: impl Stream<Item = Result<Bytes, Failure>> + Send + 'static,
-) -> Answer {
+) -> HttpResponse {
     let memory = memory.clone();
     let body = StreamBody::new(parts.map_ok(move |part| Frame::data(memory.charge(part))));
-    with(Answer::new(body.boxed_unsync()), CONTENT_TYPE, kind)
+    with_header(HttpResponse::new(body.boxed_unsync()), CONTENT_TYPE, kind)
 }
 
 /// Returns the response for an error.
-pub(crate) fn failed(memory: &Memory, error: Failure) -> Answer {
+pub(crate) fn failed(memory: &Memory, error: Failure) -> HttpResponse {
     let status = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let retry_after_ms = error.retry_after_ms;
     let mut answer = json(memory, &Refusal { error });
     *answer.status_mut() = status;
     if status == StatusCode::UNSUPPORTED_MEDIA_TYPE {
-        answer = with(answer, ACCEPT_ENCODING, "identity");
+        answer = with_header(answer, ACCEPT_ENCODING, "identity");
     }
     match retry_after_ms {
-        Some(millis) => with(answer, RETRY_AFTER, &millis.div_ceil(1000).to_string()),
+        Some(millis) => with_header(answer, RETRY_AFTER, &millis.div_ceil(1000).to_string()),
         None => answer,
     }
 }
 
 /// Sets a header. The value must come from the broker itself, because an invalid value is silently dropped.
-pub(crate) fn with(mut answer: Answer, name: HeaderName, value: &str) -> Answer {
+pub(crate) fn with_header(mut answer: HttpResponse, name: HeaderName, value: &str) -> HttpResponse {
     if let Ok(value) = HeaderValue::from_str(value) {
         answer.headers_mut().insert(name, value);
     }

@@ -43,13 +43,13 @@ pub struct Host {
     /// Largest payload of a message.
     pub payload_bytes_max: usize,
     /// Returns true if web pages of an origin may send requests.
-    pub is_listed: Box<OriginTest>,
+    pub is_allowed_origin: Box<OriginTest>,
     /// Returns the session, once it has been welcomed.
     pub session: Box<SessionLookup>,
     /// Set if the connection was closed because its client did not read.
     pub has_stalled: Arc<AtomicBool>,
     /// Cancelled when the broker begins to shut down.
-    pub leaving: CancellationToken,
+    pub shutdown: CancellationToken,
 }
 
 /// State of a connection that has a session.
@@ -64,7 +64,7 @@ pub(crate) struct OpenSession {
 
 /// A request whose route and query are checked.
 pub(crate) struct Call {
-    pub(crate) link: Arc<OpenSession>,
+    pub(crate) session: Arc<OpenSession>,
     pub(crate) target: Target,
     pub(crate) headers: HeaderMap,
     /// Conditional headers. The handlers of keys, of objects and of `PUT` check them. For all other routes, `dispatch`
@@ -90,22 +90,24 @@ impl Call {
 
     /// Makes large replies wait for memory, until the returned guard is dropped. The response must be built and charged
     /// before then.
-    pub(crate) fn collect(&self) -> GateInUse {
+    pub(crate) fn gate_replies(&self) -> GateInUse {
         // A pull requests half of the client's buffer, and the largest message fits into this half.
-        self.link.gate.collect(self.link.memory.reading(), self.link.client.options().buffering.bytes_max / 2)
+        self.session
+            .gate
+            .for_response(self.session.memory.reading(), self.session.client.options().buffering.bytes_max / 2)
     }
 
     /// Returns a name in the path, unchecked.
-    pub(crate) fn name(&self, name: &str) -> &str {
+    pub(crate) fn path_parameter(&self, name: &str) -> &str {
         self.target.text(name).unwrap_or_default()
     }
 
     pub(crate) fn stream(&self) -> Result<&str, Failure> {
-        names::token("stream", self.name("stream"))
+        names::token("stream", self.path_parameter("stream"))
     }
 
     pub(crate) fn consumer(&self) -> Result<&str, Failure> {
-        names::token("consumer", self.name("consumer"))
+        names::token("consumer", self.path_parameter("consumer"))
     }
 
     /// Reads the body as JSON, whatever its content type says. An empty body is an empty object.
@@ -141,7 +143,7 @@ impl Call {
 
     /// Returns a JSON response.
     pub(crate) fn json(&self, value: &impl Serialize) -> Outcome {
-        Ok(answer::json(&self.link.memory, value))
+        Ok(answer::json(&self.session.memory, value))
     }
 }
 

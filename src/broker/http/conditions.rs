@@ -61,18 +61,18 @@ impl Conditions {
     }
 
     /// Returns true if a resource in this state may be changed.
-    pub(crate) fn hold(&self, state: ResourceState<'_>) -> bool {
-        self.is_expected(state) && !self.is_known(state)
+    pub(crate) fn are_met(&self, state: ResourceState<'_>) -> bool {
+        self.passes_if_match(state) && !self.fails_if_none_match(state)
     }
 
     /// Refuses a change of a resource in this state, unless the conditions hold.
     pub(crate) fn require(&self, state: ResourceState<'_>) -> Result<(), Failure> {
-        if self.hold(state) { Ok(()) } else { Err(self.failure(state)) }
+        if self.are_met(state) { Ok(()) } else { Err(self.failure(state)) }
     }
 
     /// Returns true if a read must send the representation, and false if the client already has it.
     pub(crate) fn is_modified(&self, state: ResourceState<'_>) -> Result<bool, Failure> {
-        if self.is_expected(state) { Ok(!self.is_known(state)) } else { Err(self.failure(state)) }
+        if self.passes_if_match(state) { Ok(!self.fails_if_none_match(state)) } else { Err(self.failure(state)) }
     }
 
     /// Returns the same condition in a form that the home checks for a key, if there is one.
@@ -96,17 +96,17 @@ impl Conditions {
         Some(text)
     }
 
-    fn is_expected(&self, state: ResourceState<'_>) -> bool {
+    fn passes_if_match(&self, state: ResourceState<'_>) -> bool {
         self.matching.as_ref().is_none_or(|tags| tags.include(state, |tag| !tag.is_weak))
     }
 
-    fn is_known(&self, state: ResourceState<'_>) -> bool {
+    fn fails_if_none_match(&self, state: ResourceState<'_>) -> bool {
         self.none_matching.as_ref().is_some_and(|tags| tags.include(state, |_| true))
     }
 
     fn failure(&self, state: ResourceState<'_>) -> Failure {
         let reason = match state {
-            _ if self.is_expected(state) => "'If-None-Match' does not hold: the resource exists",
+            _ if self.passes_if_match(state) => "'If-None-Match' does not hold: the resource exists",
             ResourceState::Absent => "'If-Match' does not hold: the resource does not exist",
             ResourceState::Tagged(_) => "'If-Match' does not hold: the resource has another 'ETag'",
             ResourceState::Untagged => return HeadError::Untagged.into(),
@@ -145,7 +145,7 @@ impl Tags {
         match (self, state) {
             (Self::Any, state) => state != ResourceState::Absent,
             (Self::List(tags), ResourceState::Tagged(text)) => {
-                tags.iter().any(|tag| tag.names(text) && is_eligible(tag))
+                tags.iter().any(|tag| tag.matches(text) && is_eligible(tag))
             }
             (Self::List(_), _) => false,
         }
@@ -160,7 +160,7 @@ impl Tag {
     }
 
     /// Returns true if this is the tag of a resource. A client may also name a key by its revision alone.
-    fn names(&self, tag: &str) -> bool {
+    fn matches(&self, tag: &str) -> bool {
         self.text == tag || tag.split_once('-').is_some_and(|(revision, _)| revision == self.text)
     }
 }
@@ -186,7 +186,7 @@ mod tests {
             ("If-None-Match", "\"1\"", [true, true, true]),
         ] {
             let held = [ResourceState::Absent, ResourceState::Untagged, ResourceState::Tagged("7")]
-                .map(|state| of(&[(name, value)]).hold(state));
+                .map(|state| of(&[(name, value)]).are_met(state));
             assert_eq!(held, expected, "{name}: {value}");
         }
         let both = of(&[("If-Match", "\"1\""), ("If-None-Match", "\"7\"")]);
@@ -200,11 +200,11 @@ mod tests {
     fn the_tag_of_a_key_names_no_other_value_with_its_revision() {
         let old = key_tag(7, b"old", None);
         let expecting = of(&[("If-Match", &old)]);
-        assert!(expecting.hold(ResourceState::Tagged(&old)));
+        assert!(expecting.are_met(ResourceState::Tagged(&old)));
         for new in [key_tag(7, b"new", None), key_tag(7, b"old", Some("gzip"))] {
-            assert!(!expecting.hold(ResourceState::Tagged(&new)));
+            assert!(!expecting.are_met(ResourceState::Tagged(&new)));
             assert!(of(&[("If-None-Match", &old)]).is_modified(ResourceState::Tagged(&new)).unwrap());
-            assert!(of(&[("If-Match", "\"1\", \"7\"")]).hold(ResourceState::Tagged(&new)));
+            assert!(of(&[("If-Match", "\"1\", \"7\"")]).are_met(ResourceState::Tagged(&new)));
         }
         assert_eq!((expecting.of_key(), expecting.of_unreadable_key()), (None, Some(Condition::Revision(7))));
     }

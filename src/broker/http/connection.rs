@@ -25,7 +25,7 @@ use crate::failure::Failure;
 use crate::inflow::{Gate, Inflow};
 use crate::limits::HTTP_HEADERS_MAX;
 use crate::memory::Memory;
-use crate::pace::Watched;
+use crate::pace::PacedStream;
 use crate::parts::side_by_side;
 
 /// Maximum time from the end of one request to the complete head of the next one, in milliseconds. After that time, the
@@ -40,7 +40,7 @@ const LINGER: Duration = Duration::from_secs(1);
 /// request gets the reason. Returns when both are closed.
 pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: DuplexStream, host: Host) {
     let memory = Memory::new(Arc::clone(&host.memory), host.owner, Arc::clone(&host.count_refusal));
-    let mut stream = Watched::new(stream, memory.clone(), Arc::clone(&host.has_stalled));
+    let mut stream = PacedStream::new(stream, memory.clone(), Arc::clone(&host.has_stalled));
     let gate = Gate::default();
     let (from_session, to_session) = tokio::io::split(pipe);
     let pipe = tokio::io::join(Inflow::new(from_session, gate.clone()), to_session);
@@ -83,7 +83,7 @@ fn builder() -> http1::Builder {
     builder
 }
 
-async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut Watched<S>, link: Arc<OpenSession>) {
+async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut PacedStream<S>, link: Arc<OpenSession>) {
     let service = service_fn(|request| respond(Arc::clone(&link), request).map(dated).map(Ok::<_, Infallible>).boxed());
     let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
     // Errors are ignored: they affect only this client, and there is no connection left to report them on.
@@ -91,7 +91,7 @@ async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut W
         biased;
         _ = connection.as_mut() => return,
         () = link.client.closed() => {}
-        () = link.host.leaving.cancelled() => {}
+        () = link.host.shutdown.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();
     let _ = connection.await;

@@ -27,11 +27,11 @@ impl Digests {
         let mut digests = Self::default();
         for name in NAMES.into_iter().filter(|name| headers.contains_key(*name)) {
             let unusable = || Failure::invalid(format!("'{name}' needs 'sha-256=:BASE64:' or 'sha-512=:BASE64:'"));
-            let mut supported = head::items(headers, HeaderName::from_static(name)).filter_map(split).peekable();
+            let mut supported = head::items(headers, HeaderName::from_static(name)).filter_map(parse_item).peekable();
             supported.peek().ok_or_else(unusable)?;
             for (algorithm, text) in supported {
                 let expected = decode(text).filter(|expected| expected.len() == algorithm.output_len());
-                digests.expect(algorithm, expected.ok_or_else(unusable)?)?;
+                digests.add_expected(algorithm, expected.ok_or_else(unusable)?)?;
             }
         }
         Ok(digests)
@@ -46,14 +46,14 @@ impl Digests {
     /// Compares the digests at the end of the body.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         let all_match = self.0.drain(..).all(|(expected, context)| context.finish().as_ref() == expected);
-        if all_match { Ok(()) } else { Err(differs()) }
+        if all_match { Ok(()) } else { Err(mismatch()) }
     }
 
-    fn expect(&mut self, algorithm: &'static Algorithm, expected: Vec<u8>) -> Result<(), Failure> {
+    fn add_expected(&mut self, algorithm: &'static Algorithm, expected: Vec<u8>) -> Result<(), Failure> {
         // The length of a digest identifies its algorithm.
         match self.0.iter().find(|(earlier, _)| earlier.len() == expected.len()) {
             Some((earlier, _)) if *earlier == expected => {}
-            Some(_) => return Err(differs()),
+            Some(_) => return Err(mismatch()),
             None => self.0.push((expected, Context::new(algorithm))),
         }
         Ok(())
@@ -61,7 +61,7 @@ impl Digests {
 }
 
 /// Returns the algorithm and the value of an item, if the algorithm is supported.
-fn split(item: &[u8]) -> Option<(&'static Algorithm, &str)> {
+fn parse_item(item: &[u8]) -> Option<(&'static Algorithm, &str)> {
     let (name, text) = str::from_utf8(item).ok()?.split_once('=')?;
     let algorithms = [("sha-256", &SHA256), ("sha-512", &SHA512)];
     let (_, algorithm) = algorithms.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
@@ -73,7 +73,7 @@ fn decode(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(without_parameters.trim_matches(':').trim_end_matches('=')).ok()
 }
 
-fn differs() -> Failure {
+fn mismatch() -> Failure {
     Failure::invalid("the body does not have the digest in its header, and nothing has changed; send it again")
 }
 

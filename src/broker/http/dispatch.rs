@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, Request, StatusCode};
 
-use crate::answer::{self, Answer, Outcome};
+use crate::answer::{self, HttpResponse, Outcome};
 use crate::call::{Call, OpenSession};
 use crate::conditions::{Conditions, ResourceState};
 use crate::digest::Digests;
@@ -19,30 +19,30 @@ use crate::failure::Failure;
 use crate::limits::HTTP_JSON_OBJECT_VALUES;
 use crate::memory::{BODY_COPIES, JSON_VALUE_BYTES, Reservation, reserve};
 use crate::pace::Input;
-use crate::route::{Route, SITE, TIMEOUT, Takes};
+use crate::route::{RequestBody, Route, SITE, TIMEOUT};
 use crate::routes::{find, methods};
 use crate::target::Target;
 use crate::{head, json, meaning, origin};
 
 /// Returns the response to one request.
-pub(crate) async fn respond(link: Arc<OpenSession>, request: Request<Incoming>) -> Answer {
-    let checked = origin::check(request.headers(), &link.host.is_listed);
+pub(crate) async fn respond(link: Arc<OpenSession>, request: Request<Incoming>) -> HttpResponse {
+    let checked = origin::check(request.headers(), &link.host.is_allowed_origin);
     let (mut answer, origin) = match (checked, head::check(&request)) {
-        (checked, Err(error)) => (last(&link, error.into()), checked.ok().flatten()),
+        (checked, Err(error)) => (fail_and_close(&link, error.into()), checked.ok().flatten()),
         (Ok(Some(origin)), _) if request.method() == Method::OPTIONS => {
             let mut answer = answer::empty(StatusCode::NO_CONTENT);
             origin::preflight(request.headers(), answer.headers_mut());
             (answer, Some(origin))
         }
-        (Ok(origin), _) => (carry_out(&link, request).await, origin),
-        (Err(failure), _) => (last(&link, failure), None),
+        (Ok(origin), _) => (route_and_handle(&link, request).await, origin),
+        (Err(failure), _) => (fail_and_close(&link, failure), None),
     };
     let headers = answer.headers_mut();
     // All tenants use the same URLs, so responses must not be cached. A browser also must not execute content that a
     // tenant has stored.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if link.host.leaving.is_cancelled() || link.client.is_closed() {
+    if link.host.shutdown.is_cancelled() || link.client.is_closed() {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
     if let Some(origin) = origin {
@@ -52,37 +52,37 @@ pub(crate) async fn respond(link: Arc<OpenSession>, request: Request<Incoming>) 
 }
 
 /// Finds the route of a request, reads its body, and calls its handler.
-async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answer {
+async fn route_and_handle(link: &Arc<OpenSession>, request: Request<Incoming>) -> HttpResponse {
     let (head, body) = request.into_parts();
     let mut input = Input::new(body);
     let access = if head.method.is_safe() { Access::Read } else { Access::Write };
     let mut reserved = link.memory.reservation(access);
     let Some((route, names)) = find(head.method.as_str(), head.uri.path()) else {
         // Discard a small body, so that the connection can carry another request.
-        let is_read = read(&mut input, Takes::Nothing, 0, &mut reserved).await.is_ok();
-        let answer = unknown(link, head.uri.path());
-        return if is_read { answer } else { answer::with(answer, CONNECTION, "close") };
+        let is_read = read_body(&mut input, RequestBody::Nothing, 0, &mut reserved).await.is_ok();
+        let answer = no_route(link, head.uri.path());
+        return if is_read { answer } else { answer::with_header(answer, CONNECTION, "close") };
     };
 
     let mut input = match meaning::check(route, &head.headers).and_then(|()| Digests::of(&head.headers)) {
         Ok(digests) => input.verified(digests),
-        Err(failure) => return last(link, failure),
+        Err(failure) => return fail_and_close(link, failure),
     };
     // The handler of an upload reads its body itself. All other bodies are read completely here.
-    let is_streamed = route.takes == Takes::Contents;
+    let is_streamed = route.takes == RequestBody::Contents;
     let (body, contents) = if is_streamed {
         (Bytes::new(), Some(input))
     } else {
-        match read(&mut input, route.takes, link.host.payload_bytes_max, &mut reserved).await {
+        match read_body(&mut input, route.takes, link.host.payload_bytes_max, &mut reserved).await {
             Ok(body) => (body, None),
-            Err(failure) => return last(link, failure),
+            Err(failure) => return fail_and_close(link, failure),
         }
     };
     // The error text may name the site, so the name must outlive the call.
     let mut site = None;
     let outcome = async {
         let target = Target::parse(&names, head.uri.query().unwrap_or_default(), &route.parameters())?;
-        if route.takes == Takes::Nothing && !matches!(body.trim_ascii(), b"" | b"{}") {
+        if route.takes == RequestBody::Nothing && !matches!(body.trim_ascii(), b"" | b"{}") {
             return Err(Failure::invalid("this route takes no body; its options are parameters of the URL"));
         }
         reserve_for_json(&body, route.takes, &mut reserved)?;
@@ -94,7 +94,7 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
         let link = Arc::clone(link);
         link.host.admission.begin();
         let call = Call {
-            link,
+            session: link,
             target,
             headers: head.headers,
             conditions,
@@ -108,9 +108,9 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
         handle(route, call).await
     };
     let outcome = outcome.await;
-    match outcome.map_err(|failure| failure.naming_site(site.as_deref()).naming_cut(&link.client)) {
+    match outcome.map_err(|failure| failure.with_site_name(site.as_deref()).with_outage(&link.client)) {
         Ok(answer) => answer,
-        Err(failure) if is_streamed => last(link, failure),
+        Err(failure) if is_streamed => fail_and_close(link, failure),
         Err(failure) => answer::failed(&link.memory, failure),
     }
 }
@@ -146,9 +146,9 @@ async fn handle(route: &Route, call: Call) -> Outcome {
 }
 
 /// Reads a whole body. If its announced size is above the limit, the body is refused before its first byte is read.
-async fn read(
+async fn read_body(
     input: &mut Input,
-    takes: Takes,
+    takes: RequestBody,
     payload_bytes_max: usize,
     reserved: &mut Reservation,
 ) -> Result<Bytes, Failure> {
@@ -183,7 +183,7 @@ fn ensure_capacity(
 }
 
 /// Reserves the memory that a body takes when it is parsed, if it is JSON.
-fn reserve_for_json(body: &[u8], takes: Takes, reserved: &mut Reservation) -> Result<(), Failure> {
+fn reserve_for_json(body: &[u8], takes: RequestBody, reserved: &mut Reservation) -> Result<(), Failure> {
     let Some(values_max) = takes.values_max() else { return Ok(()) };
     let values = json::count_values(body);
     if values > values_max {
@@ -197,18 +197,18 @@ fn reserve_for_json(body: &[u8], takes: Takes, reserved: &mut Reservation) -> Re
 }
 
 /// Returns the response to a request without a route: 404, or 405 if the path has routes for other methods.
-fn unknown(link: &OpenSession, path: &str) -> Answer {
+fn no_route(link: &OpenSession, path: &str) -> HttpResponse {
     let methods = methods(path).join(", ");
     if methods.is_empty() {
         let text = "there is no such route; GET /v1/openapi.json lists all, such as GET /v1/streams";
         return answer::failed(&link.memory, Failure::new(404, text));
     }
     let failure = Failure::new(405, format!("this route has other methods: {methods}; curl sets one with -X"));
-    answer::with(answer::failed(&link.memory, failure), ALLOW, &methods)
+    answer::with_header(answer::failed(&link.memory, failure), ALLOW, &methods)
 }
 
 /// Returns an error response that closes the connection. The request's body may be unread, so no other request can
 /// follow.
-fn last(link: &OpenSession, failure: Failure) -> Answer {
-    answer::with(answer::failed(&link.memory, failure), CONNECTION, "close")
+fn fail_and_close(link: &OpenSession, failure: Failure) -> HttpResponse {
+    answer::with_header(answer::failed(&link.memory, failure), CONNECTION, "close")
 }

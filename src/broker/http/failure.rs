@@ -61,7 +61,7 @@ impl Failure {
         Self::new(413, format!("the body is larger than {bytes_max} bytes"))
     }
 
-    pub(crate) fn leaving() -> Self {
+    pub(crate) fn shutting_down() -> Self {
         Self::new(503, "the broker is shutting down; repeat the request on a new connection")
     }
 
@@ -71,7 +71,7 @@ impl Failure {
     }
 
     /// Names the request's site in the error text, if that site is the store that has not responded.
-    pub(crate) fn naming_site(self, site: Option<&str>) -> Self {
+    pub(crate) fn with_site_name(self, site: Option<&str>) -> Self {
         match site {
             Some(site) if self.is_store_away && site != SiteName::HOME => {
                 Self { description: format!("the site {site} is out of reach"), is_store_away: false, ..self }
@@ -81,7 +81,7 @@ impl Failure {
     }
 
     /// Names the outage that left the client's last request without responders, if there was one.
-    pub(crate) fn naming_cut(self, client: &Client) -> Self {
+    pub(crate) fn with_outage(self, client: &Client) -> Self {
         match client.take_cut_of_last_request() {
             Some(cut) if self.code == 503 => {
                 Self { description: format!("nobody answers, because {}", cut.cause()), is_store_away: false, ..self }

@@ -23,7 +23,7 @@ const ENCODING_BYTES_MAX: usize = 255;
 /// Returns the headers of the message in a request: `Nats-*`, `Glocal-Acks`, [`ENCODING`], and the contents of
 /// [`CARRIER`].
 pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
-    let mut headers = of_encoding(request)?;
+    let mut headers = encoding_headers(request)?;
     for (name, value) in request {
         let name = name.as_str();
         let is_ours = name == "glocal-acks" || name == CARRIER;
@@ -38,10 +38,10 @@ pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
             let malformed = || Failure::invalid("the form is 'Glocal-Header: Name: value'");
             for line in carried_lines(text)? {
                 let (name, text) = line.split_once(':').ok_or_else(malformed)?;
-                headers.add(&effective(name), text).map_err(refusal)?;
+                headers.add(&canonical_name(name), text).map_err(refusal)?;
             }
         } else {
-            headers.add(&spelling(name), text).map_err(refusal)?;
+            headers.add(&nats_spelling(name), text).map_err(refusal)?;
         }
     }
     Ok(headers)
@@ -76,13 +76,13 @@ fn seems_joined(text: &str) -> bool {
 
 /// Returns a header name in the spelling that the home recognises. The home compares names case-sensitively, and would
 /// ignore a condition whose name HTTP has put in lower case.
-fn effective(name: &str) -> String {
+fn canonical_name(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
-    if lower.starts_with("nats-") || lower == "glocal-acks" { spelling(&lower) } else { name.to_owned() }
+    if lower.starts_with("nats-") || lower == "glocal-acks" { nats_spelling(&lower) } else { name.to_owned() }
 }
 
 /// Converts a lower-case header name to the NATS spelling, such as `Nats-Msg-Id` or `Nats-TTL`.
-fn spelling(name: &str) -> String {
+fn nats_spelling(name: &str) -> String {
     let word = |word: &str| match word.split_at_checked(1) {
         Some((first, rest)) if word != "ttl" => first.to_ascii_uppercase() + rest,
         _ => word.to_ascii_uppercase(),
@@ -97,7 +97,7 @@ pub(crate) fn of_json(pairs: &BTreeMap<String, String>) -> Result<Headers, Failu
     }
     let mut headers = Headers::new();
     for (name, value) in pairs {
-        headers.add(&effective(name), value).map_err(refusal)?;
+        headers.add(&canonical_name(name), value).map_err(refusal)?;
     }
     Ok(headers)
 }
@@ -118,7 +118,7 @@ pub(crate) fn to_json(headers: &Headers) -> BTreeMap<String, String> {
 
 /// Returns one value of [`CARRIER`] for each header of a reply. This wrapping keeps the reply's sender from setting
 /// HTTP headers.
-pub(crate) fn carried(headers: &Headers) -> impl Iterator<Item = HeaderValue> {
+pub(crate) fn carrier_values(headers: &Headers) -> impl Iterator<Item = HeaderValue> {
     let value = |(name, value)| {
         let line = format!("{name}: {value}").replace(char::is_control, " ");
         // The client may receive all lines joined by commas. Quoting keeps a part of one line from looking like another
@@ -151,7 +151,7 @@ pub(crate) fn encoding<'h>(mut stored: impl Iterator<Item = (&'h str, &'h str)>)
 }
 
 /// Returns message headers that contain only the request's content coding, if it has one.
-pub(crate) fn of_encoding(request: &HeaderMap) -> Result<Headers, Failure> {
+pub(crate) fn encoding_headers(request: &HeaderMap) -> Result<Headers, Failure> {
     let mut headers = Headers::new();
     if let Some(encoding) = encoding_of_request(request)? {
         headers.add(ENCODING, &encoding).map_err(refusal)?;
@@ -203,7 +203,7 @@ mod tests {
             assert_eq!(of_json(&[(name.to_owned(), value.to_owned())].into()).unwrap_err().code, 400);
         }
         let reply = Headers::decode(b"NATS/1.0\r\nA: 1\rSet-Cookie: x\r\nA: 2\r\n\r\n");
-        assert_eq!(carried(&reply).collect::<Vec<_>>(), ["A: 1 Set-Cookie: x", "A: 2"]);
+        assert_eq!(carrier_values(&reply).collect::<Vec<_>>(), ["A: 1 Set-Cookie: x", "A: 2"]);
         assert_eq!(to_json(&reply)["A"], "1\rSet-Cookie: x, 2");
     }
 
@@ -221,7 +221,7 @@ mod tests {
             assert_eq!(read(&format!("A: {value}")).unwrap()["A"], value);
         }
         let reply = Headers::decode(b"NATS/1.0\r\nA: 1, B: 2\r\nC: 1, 2\r\n\r\n");
-        assert_eq!(carried(&reply).collect::<Vec<_>>(), [r#""A: 1, B: 2""#, "C: 1, 2"]);
+        assert_eq!(carrier_values(&reply).collect::<Vec<_>>(), [r#""A: 1, B: 2""#, "C: 1, 2"]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ use tokio::time::{Sleep, sleep};
 /// Number of copies of a message while its event or response is built: as read, in base64, and as JSON.
 const COPIES: usize = 4;
 /// Interval between attempts to reserve memory.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+const RESERVE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Reading half of the pipe. One read returns at most [`HTTP_PIPE_BYTES`], so it contains the start of at most one
 /// frame that is larger than the pipe.
@@ -34,23 +34,23 @@ const ASK_AGAIN: Duration = Duration::from_millis(20);
 pub(crate) struct Inflow<R> {
     pipe: R,
     gate: Gate,
-    frames: Frames,
+    frames: FramePosition,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 /// State that the pipe shares with the current request.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Gate(Arc<Mutex<Option<Metered>>>);
+pub(crate) struct Gate(Arc<Mutex<Option<GateState>>>);
 
 /// Guard that keeps the gate active while a subscription exists or a response is collected.
 #[derive(Debug)]
 pub(crate) struct GateInUse(Gate);
 
 #[derive(Debug)]
-struct Metered {
+struct GateState {
     memory: Reading,
     purpose: Purpose,
-    large: Large,
+    large: LargeInput,
     reader: Option<Waker>,
 }
 
@@ -64,7 +64,7 @@ enum Purpose {
 
 /// State of a frame or response that is larger than the pipe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Large {
+enum LargeInput {
     None,
     /// The input has this size in bytes, and waits at the gate for memory.
     Waiting(usize),
@@ -74,25 +74,25 @@ enum Large {
 
 /// Position in a stream of frames, each of which begins with its length.
 #[derive(Debug, Default)]
-struct Frames {
-    length: Vec<u8>,
+struct FramePosition {
+    length_prefix: Vec<u8>,
     /// Number of unread bytes of the current frame.
-    left: usize,
+    remaining_bytes: usize,
 }
 
 impl Gate {
     /// Activates the gate for a subscription, until the guard is dropped. The gate starts open.
-    pub(crate) fn meter(&self, memory: Reading) -> GateInUse {
-        self.put_to_use(memory, Purpose::Subscription { is_open: true })
+    pub(crate) fn for_subscription(&self, memory: Reading) -> GateInUse {
+        self.activate(memory, Purpose::Subscription { is_open: true })
     }
 
     /// Activates the gate for a response with at most `bytes_max` of messages, until the guard is dropped.
-    pub(crate) fn collect(&self, memory: Reading, bytes_max: usize) -> GateInUse {
-        self.put_to_use(memory, Purpose::Answer { bytes: 0, bytes_max })
+    pub(crate) fn for_response(&self, memory: Reading, bytes_max: usize) -> GateInUse {
+        self.activate(memory, Purpose::Answer { bytes: 0, bytes_max })
     }
 
-    fn put_to_use(&self, memory: Reading, purpose: Purpose) -> GateInUse {
-        *self.0.lock() = Some(Metered { memory, purpose, large: Large::None, reader: None });
+    fn activate(&self, memory: Reading, purpose: Purpose) -> GateInUse {
+        *self.0.lock() = Some(GateState { memory, purpose, large: LargeInput::None, reader: None });
         GateInUse(self.clone())
     }
 }
@@ -104,8 +104,8 @@ impl GateInUse {
         let mut metered = self.0.0.lock();
         let Some(metered) = metered.as_mut() else { return };
         metered.set_open(true);
-        if metered.large != Large::Passing {
-            metered.memory.keep(0);
+        if metered.large != LargeInput::Passing {
+            metered.memory.shrink_to(0);
         }
         if let Some(reader) = metered.reader.take() {
             reader.wake();
@@ -129,7 +129,7 @@ impl Drop for GateInUse {
     }
 }
 
-impl Metered {
+impl GateState {
     fn set_open(&mut self, is_open: bool) {
         if let Purpose::Subscription { .. } = self.purpose {
             self.purpose = Purpose::Subscription { is_open };
@@ -140,17 +140,17 @@ impl Metered {
     /// the last frame that begins in them.
     fn on_read(&mut self, read: usize, has_ended: bool, last_begun: Option<usize>) {
         match &mut self.purpose {
-            Purpose::Subscription { .. } if self.large == Large::Passing && !has_ended => {}
+            Purpose::Subscription { .. } if self.large == LargeInput::Passing && !has_ended => {}
             Purpose::Subscription { .. } => {
                 self.large = match last_begun {
-                    Some(bytes) if bytes > HTTP_PIPE_BYTES => Large::Waiting(bytes),
-                    _ => Large::None,
+                    Some(bytes) if bytes > HTTP_PIPE_BYTES => LargeInput::Waiting(bytes),
+                    _ => LargeInput::None,
                 };
             }
             Purpose::Answer { bytes, bytes_max } => {
                 *bytes += read;
-                if self.large == Large::None && *bytes > HTTP_PIPE_BYTES {
-                    self.large = Large::Waiting(*bytes_max);
+                if self.large == LargeInput::None && *bytes > HTTP_PIPE_BYTES {
+                    self.large = LargeInput::Waiting(*bytes_max);
                 }
             }
         }
@@ -159,14 +159,14 @@ impl Metered {
 
 impl<R> Inflow<R> {
     pub(crate) fn new(pipe: R, gate: Gate) -> Self {
-        Self { pipe, gate, frames: Frames::default(), pause: None }
+        Self { pipe, gate, frames: FramePosition::default(), pause: None }
     }
 
     /// Waits until the pipe may be read.
     fn poll_gate(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut metered = self.gate.0.lock();
         let Some(metered) = metered.as_mut() else { return Poll::Ready(()) };
-        if metered.large == Large::Passing {
+        if metered.large == LargeInput::Passing {
             return Poll::Ready(());
         }
         // While the memory of an earlier large message is held, no further input may enter.
@@ -175,13 +175,13 @@ impl<R> Inflow<R> {
             metered.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let Large::Waiting(bytes) = metered.large else { return Poll::Ready(()) };
+        let LargeInput::Waiting(bytes) = metered.large else { return Poll::Ready(()) };
         // Waiting costs nothing here. With a constant time, `ask` never times out with `ReadGrant::Never`.
-        while metered.memory.ask(COPIES * bytes, Time(0)) != ReadGrant::Given {
-            ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(ASK_AGAIN))).as_mut().poll(cx));
+        while metered.memory.request(COPIES * bytes, Time(0)) != ReadGrant::Given {
+            ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(RESERVE_RETRY_INTERVAL))).as_mut().poll(cx));
             self.pause = None;
         }
-        metered.large = Large::Passing;
+        metered.large = LargeInput::Passing;
         Poll::Ready(())
     }
 }
@@ -192,8 +192,8 @@ impl<R: AsyncRead + Unpin> AsyncRead for Inflow<R> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.pipe).poll_read(cx, buf))?;
         let read = buf.filled().get(before..).unwrap_or_default();
-        let has_ended = read.len() >= self.frames.left;
-        let last_begun = self.frames.pass(read);
+        let has_ended = read.len() >= self.frames.remaining_bytes;
+        let last_begun = self.frames.advance(read);
         if let Some(metered) = self.gate.0.lock().as_mut() {
             metered.on_read(read.len(), has_ended, last_begun);
         }
@@ -201,20 +201,20 @@ impl<R: AsyncRead + Unpin> AsyncRead for Inflow<R> {
     }
 }
 
-impl Frames {
+impl FramePosition {
     /// Advances the position over `bytes`. Returns the size of the last frame whose length prefix ends in them.
-    fn pass(&mut self, mut bytes: &[u8]) -> Option<usize> {
+    fn advance(&mut self, mut bytes: &[u8]) -> Option<usize> {
         let mut begun = None;
         loop {
-            let skipped = self.left.min(bytes.len());
-            self.left -= skipped;
+            let skipped = self.remaining_bytes.min(bytes.len());
+            self.remaining_bytes -= skipped;
             let Some((byte, rest)) = bytes.get(skipped..).and_then(<[u8]>::split_first) else { return begun };
             bytes = rest;
-            self.length.push(*byte);
-            if let Ok(length) = self.length.as_slice().try_into() {
-                self.left = u32::from_le_bytes(length) as usize;
-                self.length.clear();
-                begun = Some(self.left);
+            self.length_prefix.push(*byte);
+            if let Ok(length) = self.length_prefix.as_slice().try_into() {
+                self.remaining_bytes = u32::from_le_bytes(length) as usize;
+                self.length_prefix.clear();
+                begun = Some(self.remaining_bytes);
             }
         }
     }
@@ -222,7 +222,7 @@ impl Frames {
 
 #[cfg(test)]
 mod tests {
-    use glocal_core::quota::memory::{Account, MemoryBounds, Owner, Pool};
+    use glocal_core::quota::memory::{Account, MemoryLimits, Owner, Pool};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
     use tokio::time::timeout;
 
@@ -240,7 +240,7 @@ mod tests {
             }
         });
         let gate = Gate::default();
-        let in_use = gate.meter(Reading::new(Arc::clone(account), Owner::Client(1)));
+        let in_use = gate.for_subscription(Reading::new(Arc::clone(account), Owner::Client(1)));
         (Inflow::new(near, gate), in_use)
     }
 
@@ -251,7 +251,7 @@ mod tests {
     }
 
     fn account() -> Arc<Account> {
-        Arc::new(Account::new(Arc::new(Pool::new(MemoryBounds::of_node(16 * LARGE)))))
+        Arc::new(Account::new(Arc::new(Pool::new(MemoryLimits::of_node(16 * LARGE)))))
     }
 
     #[tokio::test(start_paused = true)]
@@ -286,7 +286,7 @@ mod tests {
         let account = account();
         let collecting = || {
             let (inflow, _) = subscription(&account, &[1_024; 2_048]);
-            let gate = inflow.gate.collect(Reading::new(Arc::clone(&account), Owner::Client(1)), 2 * LARGE);
+            let gate = inflow.gate.for_response(Reading::new(Arc::clone(&account), Owner::Client(1)), 2 * LARGE);
             (inflow, gate)
         };
         let ((mut first, first_gate), (mut second, _second_gate)) = (collecting(), collecting());

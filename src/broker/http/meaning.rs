@@ -8,8 +8,8 @@ use hyper::header::{EXPECT, IF_MATCH, IF_UNMODIFIED_SINCE};
 
 use crate::failure::Failure;
 use crate::head::{self, HeadError};
-use crate::reserved::{UNSUPPORTED, is_of_message};
-use crate::route::{Route, Takes};
+use crate::reserved::{UNSUPPORTED, is_message_header};
+use crate::route::{RequestBody, Route};
 
 /// Refuses a header that the route would ignore.
 pub(crate) fn check(route: &Route, headers: &HeaderMap) -> Result<(), Failure> {
@@ -17,7 +17,7 @@ pub(crate) fn check(route: &Route, headers: &HeaderMap) -> Result<(), Failure> {
         if let Some((_, advice)) = UNSUPPORTED.iter().find(|(unsupported, _)| *unsupported == name) {
             return Err(Failure::invalid(format!("the header '{name}' is not supported; {advice}")));
         }
-        if is_of_message(name) && !route.takes_message_headers() {
+        if is_message_header(name) && !route.takes_message_headers() {
             return Err(Failure::invalid(format!("this route does not take the header '{name}'; {}", advice(route))));
         }
     }
@@ -28,7 +28,9 @@ pub(crate) fn check(route: &Route, headers: &HeaderMap) -> Result<(), Failure> {
     if head::items(headers, EXPECT).any(|item| !item.eq_ignore_ascii_case(b"100-continue")) {
         return Err(Failure::new(417, "the only supported 'Expect' is '100-continue'"));
     }
-    if head::content_codings(headers).next().is_some() && !matches!(route.takes, Takes::Payload | Takes::Contents) {
+    if head::content_codings(headers).next().is_some()
+        && !matches!(route.takes, RequestBody::Payload | RequestBody::Contents)
+    {
         return Err(HeadError::ContentCoding.into());
     }
     Ok(())
@@ -37,8 +39,10 @@ pub(crate) fn check(route: &Route, headers: &HeaderMap) -> Result<(), Failure> {
 /// Returns the hint for a client that has sent message headers to a route that does not accept them.
 fn advice(route: &Route) -> &'static str {
     match route.takes {
-        Takes::Messages => "each message of a list has its own 'headers'",
-        Takes::Payload => "a key takes '?ttl_s=' and 'If-Match', and POST /v1/publish/$KV.{bucket}.{key} all headers",
+        RequestBody::Messages => "each message of a list has its own 'headers'",
+        RequestBody::Payload => {
+            "a key takes '?ttl_s=' and 'If-Match', and POST /v1/publish/$KV.{bucket}.{key} all headers"
+        }
         _ => "only POST /v1/publish/{subject}, /v1/send and /v1/request take headers of a message",
     }
 }

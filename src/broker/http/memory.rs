@@ -80,8 +80,8 @@ impl Memory {
     }
 
     /// Returns true if the tenant lacks memory, and the unwritten responses exceed this connection's share.
-    pub(crate) fn must_give_way(&self) -> bool {
-        self.unwritten.load(Ordering::Relaxed) > self.account.keep()
+    pub(crate) fn must_disconnect(&self) -> bool {
+        self.unwritten.load(Ordering::Relaxed) > self.account.stalled_holder_max()
     }
 }
 
@@ -117,7 +117,7 @@ impl Drop for Charged {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use glocal_core::quota::memory::{MemoryBounds, Pool};
+    use glocal_core::quota::memory::{MemoryLimits, Pool};
 
     use super::*;
 
@@ -125,7 +125,7 @@ pub(crate) mod tests {
 
     /// Returns the memory of a connection whose tenant has 8 MiB.
     pub(crate) fn memory() -> Memory {
-        let pool = Pool::new(MemoryBounds { node_bytes: 1024 * MIB, tenant_bytes: 8 * MIB });
+        let pool = Pool::new(MemoryLimits { node_bytes: 1024 * MIB, tenant_bytes: 8 * MIB });
         Memory::new(Arc::new(Account::new(Arc::new(pool))), Owner::Client(1), Arc::new(|_| ()))
     }
 
@@ -162,8 +162,8 @@ pub(crate) mod tests {
     fn an_answer_is_charged_until_it_is_written() {
         let memory = memory();
         let answer = memory.charge(vec![0; 9 * MIB].into());
-        assert!(memory.must_give_way());
+        assert!(memory.must_disconnect());
         drop(answer);
-        assert_eq!((memory.account.used(), memory.must_give_way()), (0, false));
+        assert_eq!((memory.account.used(), memory.must_disconnect()), (0, false));
     }
 }

@@ -6,7 +6,7 @@ use utoipa::OpenApi;
 
 use crate::answer::{BYTES, EVENTS, JSON};
 use crate::limits::HTTP_BATCH_MAX;
-use crate::route::{Gives, Route, Takes};
+use crate::route::{RequestBody, ResponseBody, Route};
 use crate::shapes::{self, jetstream};
 use crate::target::{Kind, Parameter};
 
@@ -46,7 +46,7 @@ const ENCODING: (&str, &str) = (
 );
 
 /// Path parameters, each with its description and an example.
-const NAMES: [(&str, &str, &str); 8] = [
+const PATH_PARAMETERS: [(&str, &str, &str); 8] = [
     ("stream", "Name of a stream.", "jobs"),
     ("consumer", "Name of a consumer.", "workers"),
     ("seq", "Sequence of a message.", "1"),
@@ -98,7 +98,10 @@ pub(crate) fn document(routes: &[Route]) -> Value {
         }
     }
     let error = |(status, text): (u16, &str)| {
-        (status.to_string(), json!({ "description": text, "content": { JSON: { "schema": named("Refusal") } } }))
+        (
+            status.to_string(),
+            json!({ "description": text, "content": { JSON: { "schema": schema_reference("Refusal") } } }),
+        )
     };
     json!({
         "openapi": "3.1.0",
@@ -137,7 +140,7 @@ fn operation(route: &Route) -> Value {
 
 fn path_parameters(route: &Route) -> Vec<Value> {
     let mut parameters = Vec::new();
-    for (name, doc, example) in NAMES {
+    for (name, doc, example) in PATH_PARAMETERS {
         if route.path.contains(&format!("{{{name}}}")) {
             let schema = json!({ "type": "string", "minLength": 1 });
             parameters.push(json!({
@@ -151,8 +154,8 @@ fn path_parameters(route: &Route) -> Vec<Value> {
 /// Describes the route's own headers, and those that apply to its kind of body.
 fn header_parameters(route: &Route) -> Vec<Value> {
     let body_headers: &[_] = match route.takes {
-        Takes::Nothing => &[],
-        Takes::Payload | Takes::Contents => &[DIGEST, ENCODING],
+        RequestBody::Nothing => &[],
+        RequestBody::Payload | RequestBody::Contents => &[DIGEST, ENCODING],
         _ => &[DIGEST],
     };
     let mut parameters = Vec::new();
@@ -189,30 +192,30 @@ fn query(parameter: &Parameter) -> Value {
     json!({ "name": parameter.name, "in": "query", "description": parameter.doc, "schema": schema })
 }
 
-fn request_body(takes: Takes) -> Value {
-    let list = |name| json!({ "type": "array", "items": named(name), "maxItems": HTTP_BATCH_MAX });
+fn request_body(takes: RequestBody) -> Value {
+    let list = |name| json!({ "type": "array", "items": schema_reference(name), "maxItems": HTTP_BATCH_MAX });
     let (kind, schema, is_required) = match takes {
-        Takes::Nothing => return Value::Null,
-        Takes::Settings(name) => (JSON, named(name), false),
-        Takes::Payload | Takes::Contents => (BYTES, binary(), false),
-        Takes::Messages => (JSON, list("NewMessage"), true),
-        Takes::Acknowledgements => (JSON, list("Ack"), true),
+        RequestBody::Nothing => return Value::Null,
+        RequestBody::Settings(name) => (JSON, schema_reference(name), false),
+        RequestBody::Payload | RequestBody::Contents => (BYTES, binary(), false),
+        RequestBody::Messages => (JSON, list("NewMessage"), true),
+        RequestBody::Acknowledgements => (JSON, list("Ack"), true),
     };
     json!({ "required": is_required, "content": { kind: { "schema": schema } } })
 }
 
-fn success(gives: Gives) -> Value {
+fn success(gives: ResponseBody) -> Value {
     let (kind, schema) = match gives {
-        Gives::Nothing => return json!({ "description": "Success, with nothing to return." }),
-        Gives::Bytes => (BYTES, binary()),
-        Gives::Events => (EVENTS, json!({})),
-        Gives::One(name) => (JSON, named(name)),
-        Gives::Many(name) => (JSON, json!({ "type": "array", "items": named(name) })),
+        ResponseBody::Nothing => return json!({ "description": "Success, with nothing to return." }),
+        ResponseBody::Bytes => (BYTES, binary()),
+        ResponseBody::Events => (EVENTS, json!({})),
+        ResponseBody::One(name) => (JSON, schema_reference(name)),
+        ResponseBody::Many(name) => (JSON, json!({ "type": "array", "items": schema_reference(name) })),
     };
     json!({ "description": "Success.", "content": { kind: { "schema": schema } } })
 }
 
-fn named(name: &str) -> Value {
+fn schema_reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 

@@ -32,11 +32,11 @@ struct ProgressTimer {
 }
 
 impl ProgressTimer {
-    fn left(&self) -> Duration {
+    fn remaining(&self) -> Duration {
         STALL.saturating_sub(self.waited)
     }
 
-    fn moved(&mut self, bytes: usize) {
+    fn on_transfer(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.bytes >= HTTP_PROGRESS_BYTES {
             *self = Self::default();
@@ -70,7 +70,7 @@ impl<B: Body<Data = Bytes> + Unpin> Input<B> {
     /// Returns the next chunk, or `None` at the end of the body.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let began = Instant::now();
-        let frame = timeout(self.pace.left(), self.body.frame()).await;
+        let frame = timeout(self.pace.remaining(), self.body.frame()).await;
         let frame = frame.map_err(|_| Failure::new(408, "the body comes too slowly"))?;
         let frame = frame.transpose().map_err(|_| Failure::invalid("the body is incomplete or malformed"))?;
         let Some(frame) = frame else { return self.digests.finish().map(|()| None) };
@@ -80,14 +80,14 @@ impl<B: Body<Data = Bytes> + Unpin> Input<B> {
         let part = frame.into_data().unwrap_or_default();
         self.digests.update(&part);
         self.pace.waited += began.elapsed();
-        self.pace.moved(part.len());
+        self.pace.on_transfer(part.len());
         Ok(Some(part))
     }
 }
 
 /// Stream whose writes fail if the client reads too slowly.
 #[derive(Debug)]
-pub(crate) struct Watched<S> {
+pub(crate) struct PacedStream<S> {
     stream: S,
     memory: Memory,
     /// Start of the current wait, and the time of its next check.
@@ -96,7 +96,7 @@ pub(crate) struct Watched<S> {
     has_stalled: Arc<AtomicBool>,
 }
 
-impl<S> Watched<S> {
+impl<S> PacedStream<S> {
     /// Wraps `stream`. Sets `has_stalled` if a write fails because the client is too slow.
     pub(crate) fn new(stream: S, memory: Memory, has_stalled: Arc<AtomicBool>) -> Self {
         Self { stream, memory, blocked: None, pace: ProgressTimer::default(), has_stalled }
@@ -112,11 +112,11 @@ impl<S> Watched<S> {
         }
         let (since, timer) = self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(POLL_INTERVAL))));
         let reason = loop {
-            if since.elapsed() >= self.pace.left() {
+            if since.elapsed() >= self.pace.remaining() {
                 break io::ErrorKind::TimedOut;
             }
             ready!(timer.as_mut().poll(cx));
-            if self.memory.must_give_way() {
+            if self.memory.must_disconnect() {
                 break io::ErrorKind::OutOfMemory;
             }
             timer.as_mut().reset(Instant::now() + POLL_INTERVAL);
@@ -126,13 +126,13 @@ impl<S> Watched<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
@@ -144,7 +144,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
         let bytes = ready!(self.watch(cx, written))?;
-        self.pace.moved(bytes);
+        self.pace.on_transfer(bytes);
         Poll::Ready(Ok(bytes))
     }
 
@@ -194,7 +194,7 @@ mod tests {
                 sleep(Duration::from_millis(1_100)).await;
             }
         });
-        Watched::new(near, memory, Arc::default()).write_all(&vec![0; 100_000]).await.map_err(|error| error.kind())
+        PacedStream::new(near, memory, Arc::default()).write_all(&vec![0; 100_000]).await.map_err(|error| error.kind())
     }
 
     #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ pub(crate) enum ByteSelection {
 }
 
 /// Returns the requested bytes of a representation with this size and entity tag.
-pub(crate) fn wanted(headers: &HeaderMap, size: u64, tag: &str) -> ByteSelection {
+pub(crate) fn select_bytes(headers: &HeaderMap, size: u64, tag: &str) -> ByteSelection {
     // A date or a weak tag never matches, so the client gets the whole new representation.
     let is_same =
         headers.get_all(IF_RANGE).iter().all(|known| known.to_str().is_ok_and(|known| known.trim_matches('"') == tag));
@@ -74,14 +74,14 @@ mod tests {
             ("bytes=+1-2", ByteSelection::All),
             ("lines=1-2", ByteSelection::All),
         ] {
-            assert_eq!(wanted(&headers(&[("Range", text)]), 10, "7"), expected, "{text}");
+            assert_eq!(select_bytes(&headers(&[("Range", text)]), 10, "7"), expected, "{text}");
         }
         assert_eq!((parse("bytes=-1", 0), parse("bytes=0-", 0)), (None, Some(ByteSelection::Beyond)));
     }
 
     #[test]
     fn a_part_of_another_version_is_never_served() {
-        let with = |known| wanted(&headers(&[("Range", "bytes=1-"), ("If-Range", known)]), 10, "7");
+        let with = |known| select_bytes(&headers(&[("Range", "bytes=1-"), ("If-Range", known)]), 10, "7");
         assert_eq!(with("\"7\""), ByteSelection::Part(1..10));
         for known in ["\"6\"", "W/\"7\"", "Sun, 06 Nov 1994 08:49:37 GMT"] {
             assert_eq!(with(known), ByteSelection::All, "{known}");

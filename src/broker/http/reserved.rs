@@ -15,13 +15,13 @@ pub(crate) const UNSUPPORTED: [(&str, &str); 6] = [
 ];
 
 /// Prefixes of other names that take effect only as headers.
-const OF_HEAD: [&str; 4] = ["if-", "content-digest", "content-encoding", "content-range"];
+const HEADER_ONLY_PREFIXES: [&str; 4] = ["if-", "content-digest", "content-encoding", "content-range"];
 
 /// Refuses a trailer that would have taken effect as a header.
 pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), Failure> {
     let has_meaning = |name: &&str| {
-        is_of_message(name)
-            || OF_HEAD.iter().any(|start| name.starts_with(start))
+        is_message_header(name)
+            || HEADER_ONLY_PREFIXES.iter().any(|start| name.starts_with(start))
             || ["digest", "repr-digest"].contains(name)
             || UNSUPPORTED.iter().any(|(unsupported, _)| unsupported == name)
     };
@@ -32,6 +32,6 @@ pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// Returns true if an HTTP header with this lower-case name is meant for the message.
-pub(crate) fn is_of_message(name: &str) -> bool {
+pub(crate) fn is_message_header(name: &str) -> bool {
     name.starts_with("nats-") || name.starts_with("glocal-")
 }

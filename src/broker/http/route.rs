@@ -47,15 +47,15 @@ pub(crate) struct Route {
     pub(crate) query: &'static [Parameter],
     /// Names of request headers with their meanings.
     pub(crate) headers: &'static [(&'static str, &'static str)],
-    pub(crate) takes: Takes,
+    pub(crate) takes: RequestBody,
     /// Success statuses, each with its body.
-    pub(crate) gives: &'static [(u16, Gives)],
+    pub(crate) gives: &'static [(u16, ResponseBody)],
     pub(crate) handler: fn(Call) -> BoxFuture<'static, Outcome>,
 }
 
 /// Body of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Takes {
+pub(crate) enum RequestBody {
     Nothing,
     /// A JSON object with the named schema. An empty body counts as an empty object.
     Settings(&'static str),
@@ -68,7 +68,7 @@ pub(crate) enum Takes {
 
 /// Body of a response.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Gives {
+pub(crate) enum ResponseBody {
     Nothing,
     Bytes,
     Events,
@@ -78,7 +78,7 @@ pub(crate) enum Gives {
     Many(&'static str),
 }
 
-impl Takes {
+impl RequestBody {
     /// Returns the size limit of a body that is read whole.
     pub(crate) const fn bytes_max(self, payload_bytes_max: usize) -> usize {
         match self {
@@ -130,11 +130,11 @@ impl Route {
         Self { headers, ..self }
     }
 
-    pub(crate) const fn takes(self, takes: Takes) -> Self {
+    pub(crate) const fn takes(self, takes: RequestBody) -> Self {
         Self { takes, ..self }
     }
 
-    pub(crate) const fn gives(self, gives: &'static [(u16, Gives)]) -> Self {
+    pub(crate) const fn gives(self, gives: &'static [(u16, ResponseBody)]) -> Self {
         Self { gives, ..self }
     }
 }

@@ -8,12 +8,12 @@ use crate::answer::{self, JSON, Outcome};
 use crate::call::Call;
 use crate::handlers::{buckets, keys, messages, objects, plain, publish, streams, work};
 use crate::openapi;
-use crate::route::Gives::{self, Many, One};
-use crate::route::Takes::{self, Settings};
+use crate::route::RequestBody::{self, Settings};
+use crate::route::ResponseBody::{self, Many, One};
 use crate::route::{CARRIER, Route};
-use crate::target::matches;
+use crate::target::match_path;
 
-const OF_PUBLISH: &[(&str, &str)] = &[
+const PUBLISH_HEADERS: &[(&str, &str)] = &[
     ("Nats-Msg-Id", "A message with the same id is stored only once. All other `Nats-*` headers pass, too."),
     (
         "Glocal-Acks",
@@ -22,15 +22,16 @@ const OF_PUBLISH: &[(&str, &str)] = &[
     CARRIER,
 ];
 const IF_MATCH: (&str, &str) = ("If-Match", "`ETag`s of which it must have one. With `*`, it must exist.");
-const OF_CHANGE: &[(&str, &str)] =
+const CHANGE_HEADERS: &[(&str, &str)] =
     &[IF_MATCH, ("If-None-Match", "`ETag`s that it must not have. With `*`, it must not exist.")];
-const OF_READ: &[(&str, &str)] = &[
+const READ_HEADERS: &[(&str, &str)] = &[
     IF_MATCH,
     ("If-None-Match", "`ETag`s that the client has."),
     ("Range", "One range, such as `bytes=1000-`."),
     ("If-Range", "`ETag` to which the range refers. With another one, the answer has all bytes."),
 ];
-const READ: &[(u16, Gives)] = &[(200, Gives::Bytes), (206, Gives::Bytes), (304, Gives::Nothing)];
+const READ_RESPONSES: &[(u16, ResponseBody)] =
+    &[(200, ResponseBody::Bytes), (206, ResponseBody::Bytes), (304, ResponseBody::Nothing)];
 
 /// Builds a route that has no request body and responds with `Done`. The route's id is the name of its handler.
 macro_rules! route {
@@ -42,7 +43,7 @@ macro_rules! route {
             summary: $summary,
             query: &[],
             headers: &[],
-            takes: Takes::Nothing,
+            takes: RequestBody::Nothing,
             gives: &[(200, One("Done"))],
             handler: |call| Box::pin($module::$handler(call)),
         }
@@ -53,13 +54,13 @@ macro_rules! route {
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = &[
     route!(POST "/publish/{subject}", publish::publish, "Stores one message")
-        .headers(OF_PUBLISH).takes(Takes::Payload).gives(&[(200, One("Stored"))]),
+        .headers(PUBLISH_HEADERS).takes(RequestBody::Payload).gives(&[(200, One("Stored"))]),
     route!(POST "/acks", work::acknowledge, "Answers deliveries")
-        .takes(Takes::Acknowledgements).gives(&[(200, Many("AckResult"))]),
+        .takes(RequestBody::Acknowledgements).gives(&[(200, Many("AckResult"))]),
     route!(POST "/streams/{stream}/consumers/{consumer}/next", work::next, "Pulls messages")
-        .query(&[work::BATCH, work::WAIT]).gives(&[(200, Many("Delivery")), (204, Gives::Nothing)]),
+        .query(&[work::BATCH, work::WAIT]).gives(&[(200, Many("Delivery")), (204, ResponseBody::Nothing)]),
     route!(POST "/publish", publish::publish_list, "Stores a list of messages, with a result for each")
-        .query(&[publish::ATOMIC]).takes(Takes::Messages).gives(&[(200, Many("PublishResult"))]),
+        .query(&[publish::ATOMIC]).takes(RequestBody::Messages).gives(&[(200, Many("PublishResult"))]),
 
     route!(GET "/streams", streams::list_streams, "Lists the streams")
         .query(&[streams::OFFSET]).gives(&[(200, One("Page"))]),
@@ -106,11 +107,11 @@ pub(crate) static ROUTES: &[Route] = &[
         .query(&[buckets::FILTER]).gives(&[(200, Many("Name"))]),
     route!(DELETE "/kv/{bucket}", buckets::delete_key_bucket, "Deletes a key-value bucket"),
     route!(PUT "/kv/{bucket}/{key}", keys::put_key, "Sets a value")
-        .headers(OF_CHANGE).query(&[keys::TTL]).takes(Takes::Payload).gives(&[(200, One("Revision"))]),
+        .headers(CHANGE_HEADERS).query(&[keys::TTL]).takes(RequestBody::Payload).gives(&[(200, One("Revision"))]),
     route!(GET "/kv/{bucket}/{key}", keys::get_key, "Reads a value, whose `ETag` begins with its revision")
-        .headers(OF_READ).gives(READ),
+        .headers(READ_HEADERS).gives(READ_RESPONSES),
     route!(DELETE "/kv/{bucket}/{key}", keys::delete_key, "Deletes a key")
-        .headers(OF_CHANGE).query(&[keys::PURGE]).gives(&[(200, One("Revision"))]),
+        .headers(CHANGE_HEADERS).query(&[keys::PURGE]).gives(&[(200, One("Revision"))]),
 
     route!(PUT "/objects/{bucket}", buckets::create_object_bucket, "Creates a bucket of objects")
         .takes(Settings("BucketSettings")).gives(&[(200, One("Bucket"))]),
@@ -118,18 +119,18 @@ pub(crate) static ROUTES: &[Route] = &[
         .gives(&[(200, Many("Name"))]),
     route!(DELETE "/objects/{bucket}", buckets::delete_object_bucket, "Deletes a bucket of objects"),
     route!(PUT "/objects/{bucket}/{name}", objects::put_object, "Stores an object")
-        .headers(OF_CHANGE).takes(Takes::Contents).gives(&[(200, One("StoredObject"))]),
+        .headers(CHANGE_HEADERS).takes(RequestBody::Contents).gives(&[(200, One("StoredObject"))]),
     route!(GET "/objects/{bucket}/{name}", objects::get_object, "Reads an object, whose `ETag` is its SHA-256")
-        .headers(OF_READ).gives(READ),
+        .headers(READ_HEADERS).gives(READ_RESPONSES),
     route!(DELETE "/objects/{bucket}/{name}", objects::delete_object, "Deletes an object")
-        .headers(OF_CHANGE),
+        .headers(CHANGE_HEADERS),
 
     route!(POST "/send/{subject}", plain::send, "Publishes a message without waiting for a stream")
-        .headers(&[CARRIER]).query(&[plain::CLASS]).takes(Takes::Payload).gives(&[(204, Gives::Nothing)]),
+        .headers(&[CARRIER]).query(&[plain::CLASS]).takes(RequestBody::Payload).gives(&[(204, ResponseBody::Nothing)]),
     route!(POST "/request/{subject}", plain::request, "Sends a request, and returns the first reply")
-        .headers(&[CARRIER]).query(&[plain::CLASS]).takes(Takes::Payload).gives(&[(200, Gives::Bytes)]),
+        .headers(&[CARRIER]).query(&[plain::CLASS]).takes(RequestBody::Payload).gives(&[(200, ResponseBody::Bytes)]),
     route!(GET "/subscribe/{filter}", plain::subscribe, "Sends each matching message as an event with the schema Event")
-        .query(&[plain::QUEUE]).gives(&[(200, Gives::Events)]),
+        .query(&[plain::QUEUE]).gives(&[(200, ResponseBody::Events)]),
 
     route!(GET "/usage", streams::usage, "Compares the tenant with its quotas")
         .gives(&[(200, One("Usage"))]),
@@ -143,18 +144,18 @@ pub(crate) static ROUTES: &[Route] = &[
 pub(crate) fn find<'p>(method: &str, path: &'p str) -> Option<(&'static Route, Vec<(&'static str, &'p str)>)> {
     let path = path.strip_prefix(openapi::BASE)?;
     let method = if method == "HEAD" { "GET" } else { method };
-    ROUTES.iter().filter(|route| route.method == method).find_map(|route| Some((route, matches(route.path, path)?)))
+    ROUTES.iter().filter(|route| route.method == method).find_map(|route| Some((route, match_path(route.path, path)?)))
 }
 
 /// Returns the methods that a path supports.
 pub(crate) fn methods(path: &str) -> Vec<&'static str> {
     let Some(path) = path.strip_prefix(openapi::BASE) else { return Vec::new() };
-    ROUTES.iter().filter(|route| matches(route.path, path).is_some()).flat_map(Route::methods).collect()
+    ROUTES.iter().filter(|route| match_path(route.path, path).is_some()).flat_map(Route::methods).collect()
 }
 
 async fn openapi_document(call: Call) -> Outcome {
     static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| openapi::document(ROUTES).to_string().into());
-    Ok(answer::whole(&call.link.memory, JSON, DOCUMENT.clone()))
+    Ok(answer::buffered(&call.session.memory, JSON, DOCUMENT.clone()))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 type Settings = Map<String, Value>;
 
 /// Settings that are durations in nanoseconds, or lists of durations.
-const TIMES: [&str; 8] = [
+const DURATION_KEYS: [&str; 8] = [
     "max_age",
     "duplicate_window",
     "subject_delete_marker_ttl",
@@ -22,11 +22,11 @@ const TIMES: [&str; 8] = [
     "idle_heartbeat",
 ];
 /// Minimum duration other than 0, in nanoseconds. A smaller number was probably meant in another unit.
-const TIME_NS_MIN: u64 = 1_000_000;
+const DURATION_NS_MIN: u64 = 1_000_000;
 
 /// Validates the settings of a stream, or a patch of them.
 pub(crate) fn of_stream(mut settings: Settings) -> Result<Settings, Failure> {
-    read_times(&mut settings)?;
+    normalise_durations(&mut settings)?;
     match find_mistake::<StreamConfig>(&settings) {
         Some(mistake) => Err(Failure::invalid(mistake)),
         None => Ok(settings),
@@ -35,7 +35,7 @@ pub(crate) fn of_stream(mut settings: Settings) -> Result<Settings, Failure> {
 
 /// Validates the settings of a consumer, or a patch of them.
 pub(crate) fn of_consumer(mut settings: Settings) -> Result<Settings, Failure> {
-    read_times(&mut settings)?;
+    normalise_durations(&mut settings)?;
     match find_mistake::<ConsumerConfig>(&settings) {
         Some(mistake) => Err(Failure::invalid(mistake)),
         None => Ok(settings),
@@ -43,16 +43,16 @@ pub(crate) fn of_consumer(mut settings: Settings) -> Result<Settings, Failure> {
 }
 
 /// Validates the durations among the settings, and rewrites each as an integer.
-fn read_times(settings: &mut Settings) -> Result<(), Failure> {
-    for key in TIMES {
+fn normalise_durations(settings: &mut Settings) -> Result<(), Failure> {
+    for key in DURATION_KEYS {
         let times = match settings.get_mut(key) {
             None | Some(Value::Null) => continue,
             Some(Value::Array(times)) => times.as_mut_slice(),
             Some(time) => std::slice::from_mut(time),
         };
         for time in times {
-            let Some(ns) = whole_number(time).filter(|ns| *ns == 0 || *ns >= TIME_NS_MIN) else {
-                let advice = format!("'{key}' is a number of nanoseconds, at least {TIME_NS_MIN}: 30 s are 30e9");
+            let Some(ns) = whole_number(time).filter(|ns| *ns == 0 || *ns >= DURATION_NS_MIN) else {
+                let advice = format!("'{key}' is a number of nanoseconds, at least {DURATION_NS_MIN}: 30 s are 30e9");
                 return Err(Failure::invalid(advice));
             };
             *time = ns.into();

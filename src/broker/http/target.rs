@@ -29,7 +29,7 @@ pub(crate) enum Kind {
 pub(crate) struct Target(Vec<(&'static str, String)>);
 
 /// Matches a path against a route's pattern. Returns the path parameters, still percent-encoded.
-pub(crate) fn matches<'p>(pattern: &'static str, path: &'p str) -> Option<Vec<(&'static str, &'p str)>> {
+pub(crate) fn match_path<'p>(pattern: &'static str, path: &'p str) -> Option<Vec<(&'static str, &'p str)>> {
     let mut names = Vec::new();
     let mut rest = path;
     for expected in pattern.split('/').skip(1) {
@@ -47,7 +47,7 @@ pub(crate) fn matches<'p>(pattern: &'static str, path: &'p str) -> Option<Vec<(&
 }
 
 impl Target {
-    /// Decodes the result of [`matches`] and a query. Refuses unknown and repeated parameters.
+    /// Decodes the result of [`match_path`] and a query. Refuses unknown and repeated parameters.
     pub(crate) fn parse(
         names: &[(&'static str, &str)],
         query: &str,
@@ -116,11 +116,11 @@ mod tests {
 
     #[test]
     fn a_path_is_split_before_it_is_decoded() {
-        assert_eq!(matches("/streams/{stream}/purge", "/streams/a%2Fpurge"), None);
-        assert_eq!(matches("/streams/{stream}", "/streams/a/purge"), None);
-        assert_eq!(matches("/streams/{stream}", "/streams/"), None);
-        assert_eq!(matches("/kv/{bucket}/{key}", "/kv/b/"), None);
-        let names = matches("/objects/{bucket}/{name}", "/objects/b/x/%C3%BC+%252F").unwrap();
+        assert_eq!(match_path("/streams/{stream}/purge", "/streams/a%2Fpurge"), None);
+        assert_eq!(match_path("/streams/{stream}", "/streams/a/purge"), None);
+        assert_eq!(match_path("/streams/{stream}", "/streams/"), None);
+        assert_eq!(match_path("/kv/{bucket}/{key}", "/kv/b/"), None);
+        let names = match_path("/objects/{bucket}/{name}", "/objects/b/x/%C3%BC+%252F").unwrap();
         let target = Target::parse(&names, "", &KNOWN.iter()).unwrap();
         assert_eq!((target.text("bucket"), target.text("name")), (Some("b"), Some("x/ü+%2F")));
     }
@@ -137,7 +137,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_url_panics(path in "(/|kv|%|ü|2F|\\{){0,8}", query in "(batch|subject|=|&|%|\\+|ü|1){0,8}") {
-            let names = matches("/kv/{bucket}/{key}", &path).unwrap_or_default();
+            let names = match_path("/kv/{bucket}/{key}", &path).unwrap_or_default();
             let _ = Target::parse(&names, &query, &KNOWN.iter());
         }
     }

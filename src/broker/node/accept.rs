@@ -16,7 +16,7 @@ use crate::context::Context;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the next connection. Logs system errors and retries. Returns `None` when `until` is cancelled.
-pub async fn accepted(
+pub async fn next_connection(
     context: &Context,
     listener: &TcpListener,
     until: &CancellationToken,
@@ -29,7 +29,7 @@ pub async fn accepted(
         match accepted {
             Ok((stream, remote)) => return Some((stream, canonical(remote))),
             Err(error) => {
-                if context.logs_unknown_peer() {
+                if context.may_log_unknown_peer() {
                     tracing::warn!("a connection could not be accepted: {error}");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;

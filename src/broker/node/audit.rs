@@ -58,8 +58,8 @@ struct Sum {
 
 impl Removals {
     /// Logs a committed removal, or keeps it for the next summary.
-    pub(crate) fn note(&self, tenant: &TenantId, removal: Removal) {
-        let single = self.0.lock().entry(tenant.clone()).or_default().take(removal);
+    pub(crate) fn record(&self, tenant: &TenantId, removal: Removal) {
+        let single = self.0.lock().entry(tenant.clone()).or_default().admit_or_sum(removal);
         if let Some(removal) = single {
             log_now(&removal.by, describe(tenant, &removal));
         }
@@ -82,7 +82,7 @@ impl Removals {
 
 impl Recent {
     /// Returns the removal if it gets a line of its own. Otherwise adds it to a sum.
-    fn take(&mut self, removal: Removal) -> Option<Removal> {
+    fn admit_or_sum(&mut self, removal: Removal) -> Option<Removal> {
         if self.logged < REMOVAL_LINES_MAX {
             self.logged += 1;
             return Some(removal);
@@ -119,9 +119,9 @@ mod tests {
     fn a_flood_of_purges_has_a_limit_and_hides_nobody() {
         let mut recent = Recent::default();
         let purge = |number| Removal { stream: format!("s{number}"), by: "flood".into(), kind: RemovalKind::Rollup };
-        assert_eq!((0..10_000).filter_map(|number| recent.take(purge(number))).count(), REMOVAL_LINES_MAX);
+        assert_eq!((0..10_000).filter_map(|number| recent.admit_or_sum(purge(number))).count(), REMOVAL_LINES_MAX);
         let deletion = Removal { by: "other".into(), kind: RemovalKind::Deletion { messages: 1 }, ..purge(0) };
-        assert_eq!(recent.take(deletion), None);
+        assert_eq!(recent.admit_or_sum(deletion), None);
 
         assert_eq!(recent.sums.len(), REMOVAL_LINES_MAX + 2);
         assert_eq!(recent.sums[&("other".to_owned(), None)].deletions, 1);

@@ -79,7 +79,7 @@ struct Dialled {
     edge: EdgeKey,
     number: u64,
     /// Timers that this node has requested for the connection.
-    asked: Timers,
+    requested_timers: Timers,
 }
 
 impl Candidate {
@@ -111,7 +111,7 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
     // The future is large. Boxing it keeps the futures of all callers small.
     let ended = Box::pin(hold_edge(context, &candidate, introduction, own_incarnation)).await;
     if ended.failure == Failure::Clock {
-        context.bridges.later_incarnation.refused(own_incarnation);
+        context.bridges.later_incarnation.note_refused(own_incarnation);
     }
     close(&candidate.connection, &ended);
     candidate.carrier.explain(Ended { edge: Some(edge), ..ended })
@@ -119,12 +119,7 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
 
 /// Runs the bridge of a known edge, unless another bridge keeps the edge. This broker's hello carried
 /// `own_incarnation`, or a newer one.
-async fn hold_edge(
-    context: &Context,
-    candidate: &Candidate,
-    mut introduction: Introduction,
-    own_incarnation: u64,
-) -> Ended {
+async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: Hellos, own_incarnation: u64) -> Ended {
     let Some(status) = context.edges.get(introduction.edge) else {
         return Ended::new(Failure::Handshake, "no such edge");
     };
@@ -167,7 +162,7 @@ fn replaced() -> Ended {
 }
 
 /// Results of the exchange of hellos.
-struct Introduction {
+struct Hellos {
     edge: EdgeKey,
     control: ControlStream,
     peer: BridgeHello,
@@ -182,14 +177,14 @@ async fn exchange_hello(
     context: &Context,
     candidate: &Candidate,
     accepted: Option<(ControlStream, BridgeHello)>,
-) -> Result<Introduction, Ended> {
+) -> Result<Hellos, Ended> {
     let shared = &context.shared;
     let peer_node = candidate.principal.node().ok_or_else(|| Ended::new(Failure::WrongName, "no broker name"))?;
     let connection = &candidate.connection;
-    let (mut control, edge, peer) = if let Some(Dialled { edge, number, asked }) = candidate.dialled {
+    let (mut control, edge, peer) = if let Some(Dialled { edge, number, requested_timers }) = candidate.dialled {
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
         let mut control = ControlStream::open(connection).await?;
-        control.writer.send(&with_features(hello(shared, link.edge(), number), asked.pace).into()).await?;
+        control.writer.send(&with_features(hello(shared, link.edge(), number), requested_timers.pace).into()).await?;
         let peer = control.hello().await?;
         if check_hello(shared, &peer, peer_node)? != edge {
             return Err(HandshakeError::Edge.into());
@@ -213,9 +208,9 @@ async fn exchange_hello(
     };
     control.hello_done();
     let is_dedicated = peer.features & FEATURE_DEDICATED != 0;
-    let is_agreed = candidate.dialled.is_none_or(|dialled| dialled.asked.pace == pace_of(&peer));
+    let is_agreed = candidate.dialled.is_none_or(|dialled| dialled.requested_timers.pace == pace_of(&peer));
     let pace = if is_agreed { pace_of(&peer) } else { Pace::Fast };
-    Ok(Introduction { edge, control, peer, is_dedicated, pace })
+    Ok(Hellos { edge, control, peer, is_dedicated, pace })
 }
 
 /// Adds the features that the node implements to a hello, which has only those of the engine.
@@ -248,7 +243,7 @@ fn take_edge(
     context: &Context,
     status: &EdgeStatus,
     candidate: &Candidate,
-    introduction: &Introduction,
+    introduction: &Hellos,
 ) -> Result<(CancellationToken, u64), Ended> {
     /// Maximum time between two dials that count as overlapping, in milliseconds.
     const OVERLAP_MS: u64 = 2_000;
@@ -292,7 +287,7 @@ async fn serve_bridge(
     context: &Context,
     status: &Arc<EdgeStatus>,
     candidate: &Candidate,
-    mut introduction: Introduction,
+    mut introduction: Hellos,
     cancel: CancellationToken,
 ) -> Ended {
     let edge = introduction.edge;
@@ -300,9 +295,9 @@ async fn serve_bridge(
         return Ended::new(Failure::Handshake, "no such edge");
     };
     link.edge().set_pace(introduction.pace);
-    link.inbox().with(|lanes| lanes.set_peer_grants(introduction.peer.features & FEATURE_LINES != 0));
+    link.inbox().with(|lanes| lanes.set_peer_supports_credit(introduction.peer.features & FEATURE_LINES != 0));
     if introduction.pace != Pace::Metered
-        && candidate.dialled.is_some_and(|dialled| dialled.asked.pace == Pace::Metered)
+        && candidate.dialled.is_some_and(|dialled| dialled.requested_timers.pace == Pace::Metered)
     {
         tracing::warn!(edge = %link.edge().name(), "the edge is not metered, because its peer has an earlier release");
     }
@@ -318,9 +313,9 @@ async fn serve_bridge(
         Err(_) => return Ended::new(Failure::Silent, "the peer did not send its allowed tenants in time"),
     };
 
-    let effective = allowance.accepts();
+    let effective = allowance.accepted_tenants();
     let allowed = effective.len();
-    let tenants = tenants_of(context, status, &link, candidate, &introduction, &effective);
+    let tenants = start_tenant_connections(context, status, &link, candidate, &introduction, &effective);
     let transport = Command::Transport { edge, is_tunnelled: candidate.carrier.tunnel.is_some() };
     let up = Command::EdgeUp { edge, effective, peer_incarnation: introduction.peer.incarnation };
     let lists = match context.control.apply(vec![transport, up]).await.last() {
@@ -356,7 +351,7 @@ async fn serve_bridge(
 fn report_up(context: &Context, status: &EdgeStatus, link: &Link, candidate: &Candidate, tenants: usize) {
     let remote = candidate.connection.remote_address().to_string();
     let transport = candidate.carrier.transport;
-    status.up(ConnectionState {
+    status.note_up(ConnectionState {
         since: context.clock.now(),
         dialled: candidate.dialled.is_some(),
         remote: remote.clone(),
@@ -369,12 +364,12 @@ fn report_up(context: &Context, status: &EdgeStatus, link: &Link, candidate: &Ca
 
 /// Returns the tenants' connections of a dedicated edge. From now on, each lane is held until the connection of its
 /// tenant is up.
-fn tenants_of(
+fn start_tenant_connections(
     context: &Context,
     status: &Arc<EdgeStatus>,
     link: &Arc<Link>,
     candidate: &Candidate,
-    introduction: &Introduction,
+    introduction: &Hellos,
     allowed: &TenantSet,
 ) -> Option<TenantConnections> {
     link.inbox().with(|lanes| lanes.sched_mut().gate(introduction.is_dedicated));
@@ -383,12 +378,12 @@ fn tenants_of(
     }
     let dial = dial_id(context, candidate, introduction);
     let mut tenants = TenantConnections::new(context, status, link, allowed, candidate, dial);
-    tenants.arrange(allowed, allowed);
+    tenants.reconcile(allowed, allowed);
     Some(tenants)
 }
 
 /// Returns the id of the dial that opened a connection. Both brokers compute the same id.
-fn dial_id(context: &Context, candidate: &Candidate, introduction: &Introduction) -> DialId {
+fn dial_id(context: &Context, candidate: &Candidate, introduction: &Hellos) -> DialId {
     match candidate.dialled {
         Some(Dialled { number, .. }) => DialId { incarnation: context.shared.incarnation(), number },
         None => DialId { incarnation: introduction.peer.incarnation, number: introduction.peer.dial },
@@ -423,7 +418,7 @@ async fn carry(
     let incoming = Arc::new(incoming);
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
     let queues = tenants.as_ref().map(|tenants| Arc::clone(tenants.queues()));
-    let asked = candidate.dialled.map(|dialled| dialled.asked);
+    let asked = candidate.dialled.map(|dialled| dialled.requested_timers);
     let mut follower = Follower::new(context, link, connection, allowance, tenants, asked, features);
     let grace_ms = context.config().bridge_grace_ms;
     let (path, to_answer) = Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().pace());
@@ -464,7 +459,7 @@ async fn carry(
 }
 
 /// Records why a bridge ended, and logs it if the state of the edge has changed.
-fn note(context: &Context, status: &EdgeStatus, ended: &Ended, remote: Option<SocketAddr>) {
+fn record_end(context: &Context, status: &EdgeStatus, ended: &Ended, remote: Option<SocketAddr>) {
     if ended.failure == Failure::Fault {
         context.counters.bridge_faults.add(1);
     }
@@ -473,7 +468,7 @@ fn note(context: &Context, status: &EdgeStatus, ended: &Ended, remote: Option<So
         return;
     }
     let edge = status.edge();
-    if status.down(ended.failure, &ended.detail, context.clock.now()) {
+    if status.note_down(ended.failure, &ended.detail, context.clock.now()) {
         let remote = match remote {
             Some(address) => format!(" at {address}"),
             None => String::new(),

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use glocal_config::Config;
 use glocal_core::access::identity::Principal;
-use glocal_core::quota::places::Places;
+use glocal_core::quota::places::ConnectionLimits;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::session::advisory::Advisor;
 use glocal_engine::shared::Shared;
@@ -113,7 +113,7 @@ pub struct ClientHandles {
     /// Number of connections of each client identity.
     pub(crate) connections: Arc<Connections>,
     /// Clients that are repeatedly disconnected by an error.
-    pub relapses: Arc<RepeatedErrors>,
+    pub repeated_errors: Arc<RepeatedErrors>,
     /// Busy polling of sessions.
     pub busy_polls: Arc<BusyPolls>,
 }
@@ -156,7 +156,7 @@ pub struct OpsHandles {
     /// Access keys of the dashboard.
     pub page_keys: Arc<PageKeys>,
     /// Results of the earlier checks for problems.
-    pub(crate) watch: Arc<ProblemHistory>,
+    pub(crate) problem_history: Arc<ProblemHistory>,
     /// Deletions and purges of streams, for the log.
     pub removals: Arc<Removals>,
 }
@@ -185,9 +185,9 @@ impl Changes {
 
 impl Context {
     /// Returns the current limits for the connections of clients.
-    pub(crate) fn places(&self) -> Places {
-        let descriptors = self.ports.descriptors.and(self.bridges.tunnels.open());
-        descriptors.places().within(self.shared.tenants().memory().bounds().node_bytes)
+    pub(crate) fn places(&self) -> ConnectionLimits {
+        let descriptors = self.ports.descriptors.plus(self.bridges.tunnels.open_count());
+        descriptors.places().within(self.shared.tenants().memory().limits().node_bytes)
     }
 
     /// Applies commands of a session of `principal` when it is its tenant's turn. Returns their outcomes, or an empty
@@ -211,13 +211,13 @@ impl Context {
     }
 
     /// Returns true if the log's rate limit allows another line about the connections of this principal's tenant.
-    pub(crate) fn logs_connection(&self, principal: &Principal) -> bool {
+    pub(crate) fn may_log_connection(&self, principal: &Principal) -> bool {
         let tenant = self.shared.tenant(principal.tenant().as_str());
         tenant.is_some_and(|tenant| tenant.lines().connections.allow(self.clock.now()))
     }
 
     /// Returns true if the log's rate limit allows another line about a connection of an unknown peer.
-    pub fn logs_unknown_peer(&self) -> bool {
+    pub fn may_log_unknown_peer(&self) -> bool {
         self.trust().refusals().may_log()
     }
 }

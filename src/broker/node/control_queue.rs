@@ -105,7 +105,7 @@ impl ControlHandle {
     }
 
     /// Waits until the control task has finished a round. Returns false if the task has ended.
-    pub(crate) async fn answers(&self) -> bool {
+    pub(crate) async fn is_responsive(&self) -> bool {
         let (job, outcomes) = Job::new(Vec::new());
         self.fabric.send(Request::Apply(job)).await.is_ok() && outcomes.await.is_ok()
     }

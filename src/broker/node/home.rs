@@ -66,7 +66,7 @@ struct Task {
     /// Actions that wait until the lease is renewed.
     withheld: Vec<Action>,
     /// Tenants whose home or site names this broker, but does not fit its store, each with the reason.
-    unfit: Vec<(TenantKey, &'static str)>,
+    mismatched: Vec<(TenantKey, &'static str)>,
     /// The cell, a list of brokers, that names this one.
     cell: Option<bundle::Home>,
     /// Internal sessions (*ports*) that send the refusals for tenants that are not served here.
@@ -147,7 +147,7 @@ async fn serve(context: Context, mut requests: mpsc::Receiver<Request>) {
                 () = context.stop.cancelled(), if !is_stopping => Input::Nothing,
             }
         };
-        match after_others(input).await {
+        match yield_if_ready(input).await {
             Input::Bundle => {
                 let current = context.shared.policy().epoch();
                 if epoch != current {
@@ -175,7 +175,7 @@ async fn sleep_until(context: &Context, at: Option<Time>) {
 
 /// Waits for input, and lets the sessions that the last turn has woken run first. It yields only if the input is ready
 /// at once, because a yield wakes another worker.
-async fn after_others<T>(input: impl Future<Output = T>) -> T {
+async fn yield_if_ready<T>(input: impl Future<Output = T>) -> T {
     let mut input = pin!(input);
     let mut has_waited = false;
     let ready = poll_fn(|cx| {
@@ -192,7 +192,7 @@ async fn after_others<T>(input: impl Future<Output = T>) -> T {
 
 /// Waits for new messages for the home, and for changes of routes.
 async fn arrived(context: &Context) -> HomeEvents {
-    poll_fn(|cx| context.shared.reliable.home.poll_news(cx)).await
+    poll_fn(|cx| context.shared.reliable.home.poll_events(cx)).await
 }
 
 impl Task {
@@ -208,7 +208,7 @@ impl Task {
             is_announcing_term: false,
             is_behind: false,
             withheld: Vec::new(),
-            unfit: Vec::new(),
+            mismatched: Vec::new(),
             cell: None,
             refusing: BTreeMap::new(),
             ledger: Ledger::default(),
@@ -299,15 +299,15 @@ impl Task {
     }
 
     /// Brings the ledger up to date for a tenant. It must be called before the home forgets the tenant's counts.
-    fn count(&mut self, tenant: TenantKey) {
+    fn update_ledger(&mut self, tenant: TenantKey) {
         if let Some(totals) = self.home.totals_of(tenant) {
             self.ledger.note(tenant, &totals);
         }
     }
 
-    fn count_all(&mut self) {
+    fn update_all_ledgers(&mut self) {
         for tenant in self.served.keys().copied().collect::<Vec<_>>() {
-            self.count(tenant);
+            self.update_ledger(tenant);
         }
     }
 
@@ -321,8 +321,8 @@ impl Task {
                 self.waiters.push(done);
             }
             Request::Figures(done) => {
-                self.count_all();
-                let totals = self.ledger.complete(self.home.totals());
+                self.update_all_ledgers();
+                let totals = self.ledger.with_counters(self.home.totals());
                 *self.context.streams.figures.lock() = Figures { totals, faults: self.home.faults() };
                 _ = done.send(());
             }
@@ -331,7 +331,7 @@ impl Task {
                 _ = done.send(Some(survey));
             }
             Request::Sessions(tenant, query, done) => _ = done.send(self.survey_sessions(tenant, query)),
-            Request::End(order) => order.give(&self.context.shared, self.context.clock.now()),
+            Request::End(order) => order.execute(&self.context.shared, self.context.clock.now()),
             Request::SiteBytes(done) => {
                 let sites = self.served.iter().filter(|(_, served)| served.site.is_some());
                 let site_bytes =

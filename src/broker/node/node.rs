@@ -28,11 +28,11 @@ use crate::context::page_keys::PageKeys;
 use crate::context::{BridgeHandles, Changes, ClientHandles, Context, ControllerHandles, OpsHandles, PortHandles};
 use crate::control_queue::{ControlQueue, control_queue};
 use crate::home;
-use crate::ops::problems::look::keep_looking;
+use crate::ops::problems::look::keep_inspecting;
 use crate::ops::{admin, inquiry};
 use crate::start::{Listening, Prepared, StartError};
 use crate::state_dir::StateLock;
-use crate::tasks::stream_subjects::{SubjectsFile, Unwritten};
+use crate::tasks::stream_subjects::{SubjectsFile, UnwrittenChanges};
 use crate::tasks::{advisories, control_task, incarnation, log_summary, reliable_task};
 use crate::trust::ServerCertificates;
 use crate::turns::Turns;
@@ -40,7 +40,7 @@ use crate::usage::Meter;
 use crate::{bridge, reload};
 
 /// Maximum time that tasks have to end after the stop signal.
-const STOP: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time that sessions get to close after the grace period of a shutdown.
 const CLOSE_MARGIN: Duration = Duration::from_millis(200);
@@ -55,19 +55,19 @@ pub struct Node {
     context: Context,
     listening: Listening,
     meter: Meter,
-    _traces: Traces,
+    _runtime_files: RuntimeFiles,
     _lock: StateLock,
     _bridge_runtime: BridgeRuntime,
 }
 
 /// Files by which other processes find a running node. They are removed on drop, however the node stops.
 #[derive(Debug)]
-struct Traces {
+struct RuntimeFiles {
     socket: PathBuf,
     ready_file: Option<PathBuf>,
 }
 
-impl Drop for Traces {
+impl Drop for RuntimeFiles {
     fn drop(&mut self) {
         // The next node creates its own files.
         let _ = std::fs::remove_file(&self.socket);
@@ -94,7 +94,7 @@ impl Node {
             address: socket_path.display().to_string(),
             source,
         })?;
-        let mut traces = Traces { socket: socket_path.clone(), ready_file: None };
+        let mut traces = RuntimeFiles { socket: socket_path.clone(), ready_file: None };
 
         let (control, queue) = control_queue();
         let (streams, requests) = Streams::new(&config);
@@ -125,7 +125,7 @@ impl Node {
             controller: ControllerHandles::default(),
             ops: OpsHandles {
                 page_keys: Arc::new(PageKeys::new(ports.ops_address())),
-                watch: Arc::default(),
+                problem_history: Arc::default(),
                 removals: Arc::default(),
             },
             lame_duck: CancellationToken::new(),
@@ -133,7 +133,7 @@ impl Node {
             tasks: TaskTracker::new(),
         };
         let listening = ports.listening(&context, socket_path);
-        let broken = start_owners(&context, driver, queue, requests).await;
+        let broken = start_essential_tasks(&context, driver, queue, requests).await;
         // The home has told the store by now whether a tenant names this broker.
         context.streams.store().start().map_err(StartError::Store).inspect_err(|_| context.stop.cancel())?;
         // This is the last step that can fail. Until the tasks below run, connections wait in the queues of the ports.
@@ -145,7 +145,15 @@ impl Node {
         start_maintenance(&context);
         context.tasks.spawn(admin::serve(context.clone(), socket));
         context.tasks.spawn(inquiry::responder::serve(context.clone()));
-        Ok(Self { broken, context, listening, meter, _traces: traces, _lock: lock, _bridge_runtime: bridge_runtime })
+        Ok(Self {
+            broken,
+            context,
+            listening,
+            meter,
+            _runtime_files: traces,
+            _lock: lock,
+            _bridge_runtime: bridge_runtime,
+        })
     }
 
     /// Returns the addresses on which the node listens.
@@ -182,7 +190,7 @@ impl Node {
         self.context.stop.cancel();
         self.context.changes.announce();
         self.context.tasks.close();
-        if tokio::time::timeout(STOP, self.context.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, self.context.tasks.wait()).await.is_err() {
             tracing::warn!("some connections did not end in time");
         }
         self.meter.stop(&self.context, survey.as_ref());
@@ -195,21 +203,21 @@ impl Node {
 
 /// Starts the control task and the home, and waits until the home has subscribed to its streams. Returns a token that
 /// is cancelled if one of them fails.
-async fn start_owners(
+async fn start_essential_tasks(
     context: &Context,
     mut driver: Driver,
     queue: ControlQueue,
     requests: mpsc::Receiver<Request>,
 ) -> CancellationToken {
     let broken = CancellationToken::new();
-    let unwritten = Arc::<Unwritten>::default();
+    let unwritten = Arc::<UnwrittenChanges>::default();
     if let Some(file) = SubjectsFile::restore(&context.config().state_dir, driver.control_mut()) {
         context.tasks.spawn(file.run(Arc::clone(&unwritten), context.stop.clone()));
     }
     // The control task must outlive all other tasks, because they send commands to it while they end.
     let control = control_task::run(driver, queue, context.clock, unwritten, CancellationToken::new());
-    tokio::spawn(watch("the control half", control, broken.clone()));
-    context.tasks.spawn(watch("the home of streams", home::run(context.clone(), requests), broken.clone()));
+    tokio::spawn(supervise("the control half", control, broken.clone()));
+    context.tasks.spawn(supervise("the home of streams", home::run(context.clone(), requests), broken.clone()));
     context.streams.started().await;
     broken
 }
@@ -224,11 +232,11 @@ fn start_maintenance(context: &Context) {
     context.tasks.spawn(log_summary::run(context.clone()));
     context.tasks.spawn(log_summary::write_withheld(context.clone()));
     context.tasks.spawn(incarnation::watch(context.clone()));
-    context.tasks.spawn(keep_looking(context.clone()));
+    context.tasks.spawn(keep_inspecting(context.clone()));
 }
 
 /// Runs a task without which the node cannot work. If it panics, the node must end.
-async fn watch(name: &'static str, task: impl Future<Output = ()> + Send + 'static, broken: CancellationToken) {
+async fn supervise(name: &'static str, task: impl Future<Output = ()> + Send + 'static, broken: CancellationToken) {
     if let Err(error) = tokio::spawn(task).await {
         tracing::error!("{name} has failed, so the broker stops: {error}");
         broken.cancel();

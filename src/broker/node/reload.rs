@@ -60,7 +60,7 @@ impl Reloader {
     ) -> Result<bool, Refused> {
         let mut held = self.held.lock().await;
         let result = held.offer(context, signed, pieces, complete).await;
-        let result = self.record(&held, result, context, from);
+        let result = self.record_result(&held, result, context, from);
         self.restore(context, &mut held).await;
         result
     }
@@ -73,7 +73,7 @@ impl Reloader {
         let mut held = self.held.lock().await;
         let wanted: Vec<_> = pieces.into_iter().filter(|piece| held.holding.wants(&piece.digest)).collect();
         let result = held.add(context, wanted).await;
-        let result = self.record(&held, result, context, from);
+        let result = self.record_result(&held, result, context, from);
         self.restore(context, &mut held).await;
         result
     }
@@ -89,14 +89,14 @@ impl Reloader {
     /// Removes grants that have expired, and outdated sections whose successors have not arrived.
     pub(crate) async fn expire(&self, context: &Context) {
         let mut held = self.held.lock().await;
-        held.end_grants(context).await;
-        let Some(next) = held.holding.expired(unix_now()) else { return };
+        held.remove_expired_grants(context).await;
+        let Some(next) = held.holding.without_expired(unix_now()) else { return };
         let result = match next {
             Ok(next) => held.apply(context, next, None).await.map(|()| true),
             Err(error) => Err(Refused::new(BundleRefusal::Malformed, error)),
         };
         // Refusals were already counted and logged.
-        let _ = self.record(&held, result, context, "outdated sections");
+        let _ = self.record_result(&held, result, context, "outdated sections");
     }
 
     /// Handles a wall clock that was set back: restores the grants and files that had expired only because it was
@@ -113,7 +113,7 @@ impl Reloader {
     }
 
     /// Publishes a successful update to readers and connections, or records its refusal. Returns `result`.
-    fn record(
+    fn record_result(
         &self,
         held: &UpdateState,
         result: Result<bool, Refused>,
@@ -134,8 +134,8 @@ impl Reloader {
 
     /// Makes the current bundle visible to readers, and notifies the tasks that watch for changes.
     fn publish(&self, held: &UpdateState, context: &Context) {
-        self.tenant_changes.lock().follow(held.holding.bundle());
-        self.holding.replace(Arc::new(held.holding.clone()));
+        self.tenant_changes.lock().record(held.holding.bundle());
+        self.bundle.replace(Arc::new(held.holding.clone()));
         context.changes.announce();
     }
 }
@@ -153,15 +153,15 @@ impl UpdateState {
         // the re-signer.
         check_signer(&signed, &context.trust().signers(), unix_now())
             .map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
-        let relation = self.holding.standing(&signed.head, &signed.digest);
+        let relation = self.holding.relation_of(&signed.head, &signed.digest);
         if relation != HeadRelation::Foreign {
             self.newest_seen = self.newest_seen.max((signed.head.epoch, signed.head.version));
         }
         // An older file may contain a section that the current head lists, too. An older head from a neighbour contains
         // no sections.
         let may_have_sections = relation == HeadRelation::Older && (complete || !pieces.is_empty());
-        if !may_have_sections && let Some(reason) = BundleRefusal::of_standing(relation) {
-            return Err(Refused::new(reason, self.compare_with(&signed, reason)));
+        if !may_have_sections && let Some(reason) = BundleRefusal::of_relation(relation) {
+            return Err(Refused::new(reason, self.describe_refused_head(&signed, reason)));
         }
         let next = self.holding.renewed(signed, pieces, complete, unix_now());
         let next = next.map_err(|error| Refused::new(BundleRefusal::Malformed, error))?;
@@ -173,7 +173,7 @@ impl UpdateState {
     }
 
     /// Describes a refused head and the current one. Heads of the same version are told apart by their digests.
-    fn compare_with(&self, refused: &SignedHead, reason: BundleRefusal) -> String {
+    fn describe_refused_head(&self, refused: &SignedHead, reason: BundleRefusal) -> String {
         let name = |signed: &SignedHead| {
             let version = Revision(signed.head.version).in_epoch(signed.head.epoch);
             if reason != BundleRefusal::Equivocation {
@@ -189,7 +189,7 @@ impl UpdateState {
         if pieces.is_empty() {
             return Ok(false);
         }
-        let next = self.holding.with(pieces).map_err(|error| Refused::new(BundleRefusal::Malformed, error))?;
+        let next = self.holding.with_sections(pieces).map_err(|error| Refused::new(BundleRefusal::Malformed, error))?;
         self.apply(context, next, None).await?;
         Ok(true)
     }
@@ -220,7 +220,9 @@ impl UpdateState {
         let brokers = Arc::new(brokers.ok_or_else(|| too_many("brokers were added since the start"))?);
         let tenants = context.shared.tenants().renew(start::sections(&config, &bundle, unix_now()));
         let tenants = tenants.map_err(|error| Refused::new(BundleRefusal::TooMany, error))?;
-        let tenants = Arc::new(tenants.bounded(config.rates).holding(glocal_config::memory::bounds(&config)));
+        let tenants = Arc::new(
+            tenants.with_rate_ceilings(config.rates).with_memory_limits(glocal_config::memory::bounds(&config)),
+        );
 
         // No step below can fail. A revocation must take effect even if the bundle cannot be stored.
         trust.unlock(&tenants, context.clock.now());
@@ -228,7 +230,7 @@ impl UpdateState {
             store(context, &raw, &next);
         }
         let first_new = self.links.len();
-        let dialled = self.arrange_links(context, &config, &tenants);
+        let dialled = self.reconcile_links(context, &config, &tenants);
         put_in_force(context, trust);
         context.shared.set_log_allow(config.broker_security_log_allow);
         context.config.replace(Arc::new(config));
@@ -250,7 +252,7 @@ impl UpdateState {
     /// Builds the next policy, and checks all sessions and bridges against it.
     async fn enforce(&mut self, context: &Context, bundle: &Arc<Bundle>, tenants: Arc<Tenants>, brokers: Arc<Brokers>) {
         self.epoch += 1;
-        self.grant_end = tenants.next_grant_end();
+        self.grant_end = tenants.next_grant_expiry();
         let policy = Arc::new(start::policy(self.epoch, tenants, &context.config(), bundle));
         let links = self.links.clone();
         let now = context.clock.now();
@@ -259,7 +261,7 @@ impl UpdateState {
     }
 
     /// Removes the grants that have expired since the last policy.
-    async fn end_grants(&mut self, context: &Context) {
+    async fn remove_expired_grants(&mut self, context: &Context) {
         if self.grant_end.is_some_and(|end| unix_now() >= end) {
             self.renew_grants(context).await;
             tracing::info!("a grant has expired");
@@ -280,7 +282,7 @@ impl UpdateState {
 
     /// Creates links for new edges, and retires edges that are not configured any more. Returns the links that need a
     /// dialler.
-    fn arrange_links(&mut self, context: &Context, config: &Config, tenants: &Tenants) -> Vec<Arc<Link>> {
+    fn reconcile_links(&mut self, context: &Context, config: &Config, tenants: &Tenants) -> Vec<Arc<Link>> {
         let before = context.config();
         start::shape_line(&context.shared, config, context.clock);
         let mut kept = Vec::new();
@@ -305,8 +307,8 @@ impl UpdateState {
 
         // A retired link stays in the list, because keys of edges are indexes.
         for link in self.links.iter().filter(|link| !kept.contains(&link.edge().key())) {
-            link.edge().retire(true);
-            end_bridge(context, link);
+            link.edge().set_retired(true);
+            close_bridge(context, link);
         }
         dialled
     }
@@ -314,13 +316,13 @@ impl UpdateState {
 
 /// Applies the configuration of an edge to its existing link. `known` is the previous configuration.
 fn update_link(context: &Context, link: &Link, known: Option<&EdgeConfig>, edge: &EdgeConfig) {
-    link.edge().retire(false);
+    link.edge().set_retired(false);
     link.edge().set_stated_cost(edge.stated_cost());
     let is_dedicated = edge.mode == EdgeMode::Dedicated;
     if link.edge().is_dedicated() != is_dedicated {
         // The next bridge uses the new mode.
         link.edge().set_dedicated(is_dedicated);
-        end_bridge(context, link);
+        close_bridge(context, link);
     }
     start::attach_to_lines(link, edge);
     // Shaping starts a new token bucket, so an edge with the same limits keeps its old one.
@@ -339,7 +341,7 @@ fn has_same_limits(a: &EdgeConfig, b: &EdgeConfig) -> bool {
 /// Returns the trust epoch for a bundle. If the bundle does not admit the current certificate, the files may contain a
 /// new one that the previous bundle did not admit. Both then take effect together.
 fn next_trust(before: &Trust, bundle: &Arc<Bundle>, config: &Config) -> Result<Trust, TrustError> {
-    let with = |identity| before.renew(Arc::clone(bundle), start::options(config), identity, unix_now());
+    let with = |identity| before.renew(Arc::clone(bundle), start::trust_options(config), identity, unix_now());
     let renewed = with(before.identity().clone());
     if !matches!(renewed, Err(TrustError::OwnCertificate { .. })) {
         return renewed;
@@ -369,7 +371,7 @@ fn store(context: &Context, config: &Config, holding: &HeldBundle) {
 }
 
 /// Closes the bridge of an edge, if there is one.
-fn end_bridge(context: &Context, link: &Link) {
+fn close_bridge(context: &Context, link: &Link) {
     if let Some(status) = context.edges.get(link.edge().key()) {
         status.end_bridge();
     }

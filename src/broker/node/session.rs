@@ -162,7 +162,7 @@ struct Session<S, M> {
     /// task reads no input.
     retry_at: Option<Time>,
     /// Time of the next work for the session's pulls.
-    tends_at: Option<Time>,
+    pull_work_at: Option<Time>,
     /// Units of work since the task last let other tasks run.
     work_units: u32,
     /// Exponential backoff after batches for which no target had capacity.
@@ -193,7 +193,7 @@ where
             check_at: began,
             shutdown_at: None,
             retry_at: None,
-            tends_at: None,
+            pull_work_at: None,
             work_units: 0,
             backoff: BatchPause::default(),
             chain,
@@ -210,7 +210,7 @@ where
         let principal = self.machine.principal();
         self.context.counters.sessions_opened.add(1);
         let presence = Presence::new(&self.context, principal, bytes);
-        if self.context.logs_connection(principal) {
+        if self.context.may_log_connection(principal) {
             tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(),
                 role = %principal.role(), "mTLS identity bound from certificate: {principal}");
         }
@@ -247,8 +247,8 @@ where
 
     fn log_end(&self, end: &End<M::End>, dropped: Option<u64>) {
         let principal = self.machine.principal();
-        if self.context.logs_connection(principal) {
-            let why = crate::log_text::sentence(&end.to_string());
+        if self.context.may_log_connection(principal) {
+            let why = crate::log_text::escape(&end.to_string());
             let agent = principal.agent().map(tracing::field::display);
             tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(), agent,
                 dropped, "session ended: {why}");
@@ -262,8 +262,10 @@ where
         let mut alarms = Alarms::new(self.context.clock, self.context.changes.subscribe(), self.check_at);
         loop {
             let handle = self.machine.handle().map(Arc::clone);
-            let due =
-                [self.shutdown_at, self.retry_at, self.tends_at].into_iter().flatten().fold(self.check_at, Time::min);
+            let due = [self.shutdown_at, self.retry_at, self.pull_work_at]
+                .into_iter()
+                .flatten()
+                .fold(self.check_at, Time::min);
             alarms.wake_at(due);
             let activity = match self.retry_at {
                 Some(_) => Activity::Waiting,
@@ -287,8 +289,8 @@ where
                 return end;
             }
 
-            self.tend(now);
-            self.advise(now);
+            self.serve_pulls(now);
+            self.send_advisories(now);
             if handle.is_some_and(|handle| self.check_slow_consumer(&handle, now)) {
                 return End::NotReading;
             }
@@ -345,9 +347,9 @@ where
     }
 
     /// Does the work for the session's *pulls*, its requests for messages from consumers of streams.
-    fn tend(&mut self, now: Time) {
+    fn serve_pulls(&mut self, now: Time) {
         if self.machine.handle().is_some_and(|handle| handle.pulls().is_some()) {
-            self.tends_at = self.machine.tend(now, &mut self.effects);
+            self.pull_work_at = self.machine.tend(now, &mut self.effects);
             self.effects.flush(&self.context.shared, now);
         }
     }
@@ -388,7 +390,7 @@ where
         self.process_input(now).await?;
         if !self.effects.more {
             // The batch is complete. If it was lost, the session backs off before it reads the next one.
-            let pause_ms = self.backoff.after(self.effects.batch.take_lost());
+            let pause_ms = self.backoff.after_batch(self.effects.batch.take_lost());
             if self.retry_at.is_none()
                 && let Some(millis) = pause_ms
             {
@@ -419,7 +421,7 @@ where
             used.map_err(End::Protocol)?;
             if had_commands {
                 // The home must learn of an ended subscription before the client's next pull.
-                self.tend(now);
+                self.serve_pulls(now);
             }
 
             let until = self.effects.until.unwrap_or(now.plus_millis(RELIABLE_TICK_MS));
@@ -444,14 +446,14 @@ where
         let Some(reading) = &mut self.reading else { return Ok(()) };
         // A session that waits reads nothing, so it needs no memory for the rest of its message yet.
         let memory_needed = if self.retry_at.is_none() { self.buffer.memory_needed() } else { None };
-        let wanted = memory_needed.unwrap_or_else(|| self.buffer.held());
+        let wanted = memory_needed.unwrap_or_else(|| self.buffer.charged_bytes());
         if self.retry_at.is_some() || wanted <= reading.held() {
-            reading.keep(wanted);
+            reading.shrink_to(wanted);
             return Ok(());
         }
 
-        match reading.ask(wanted, now) {
-            ReadGrant::Given if memory_needed.is_some() => self.buffer.move_to(wanted),
+        match reading.request(wanted, now) {
+            ReadGrant::Given if memory_needed.is_some() => self.buffer.reallocate(wanted),
             ReadGrant::Given => {}
             ReadGrant::Later => {
                 self.retry_at = Some(now.plus_millis(RELIABLE_TICK_MS));
@@ -482,7 +484,7 @@ where
     }
 
     /// Sends advisories to the tenant: that the session is open, and the number of messages lost by slow reading.
-    fn advise(&mut self, now: Time) {
+    fn send_advisories(&mut self, now: Time) {
         let Some(handle) = self.machine.handle() else { return };
         let lost = handle.lost.value();
         let event = match self.reported_losses {
@@ -505,7 +507,7 @@ where
 
     /// Chooses the time at which the session ends, and tells the client how long it has to move to another broker.
     fn announce_shutdown(&mut self, now: Time) {
-        let grace_ms = spread(self.context.config().lame_duck_ms, self.machine.id());
+        let grace_ms = shutdown_delay_ms(self.context.config().lame_duck_ms, self.machine.id());
         self.shutdown_at = Some(now.plus_millis(grace_ms));
         let grace = u32::try_from(grace_ms).unwrap_or(u32::MAX);
         let mut frame = BytesMut::new();
@@ -530,7 +532,7 @@ where
             }
             self.pings += 1;
             // A silent client returns its large buffers to its tenant.
-            self.pump.enlarge(false, &mut self.buffer);
+            self.pump.set_large_buffers(false, &mut self.buffer);
             let mut frame = BytesMut::new();
             self.machine.probe(u64::from(self.pings), &mut frame);
             reply(self.machine.handle(), &mut self.pump, frame.freeze());
@@ -550,16 +552,16 @@ where
 
     /// Returns the time of the next periodic check: after one probe interval, or when the admission expires.
     fn next_check(&self, now: Time) -> Time {
-        now.plus_millis(SESSION_PING_MS).min(standing::ends_at(&self.context, self.machine.principal(), now))
+        now.plus_millis(SESSION_PING_MS).min(standing::expires_at(&self.context, self.machine.principal(), now))
     }
 
     /// Tells the home that the session's pulls have ended.
     async fn end_pulls(&mut self) {
         let now = self.context.clock.now();
-        self.tend(now);
-        while self.tends_at.is_some_and(|time| time <= now) {
+        self.serve_pulls(now);
+        while self.pull_work_at.is_some_and(|time| time <= now) {
             turns::pause().await;
-            self.tend(now);
+            self.serve_pulls(now);
         }
     }
 
@@ -618,7 +620,7 @@ const fn probe_due(last_input: Time, pings: u32) -> Time {
 
 /// Returns the time after which a session ends at a shutdown, in milliseconds: between half and all of `lame_duck_ms`.
 /// This prevents all clients from connecting to one neighbour at once.
-const fn spread(lame_duck_ms: u64, session: u64) -> u64 {
+const fn shutdown_delay_ms(lame_duck_ms: u64, session: u64) -> u64 {
     let half = lame_duck_ms / 2;
     // Knuth's multiplicative hash spreads consecutive session numbers evenly. The shift drops its low bits, which have
     // a pattern.
@@ -664,13 +666,13 @@ mod tests {
 
     #[test]
     fn a_leaving_node_lets_its_clients_go_over_half_of_its_time() {
-        let times: Vec<u64> = (1..=1000).map(|session| spread(2000, session)).collect();
+        let times: Vec<u64> = (1..=1000).map(|session| shutdown_delay_ms(2000, session)).collect();
         assert!(times.iter().all(|t| (1000..=2000).contains(t)));
         for tenth in 0..10 {
             let from = 1000 + tenth * 100;
             let share = times.iter().filter(|t| (from..from + 100).contains(*t)).count();
             assert!((50..150).contains(&share), "{share} of 1000 in one tenth");
         }
-        assert_eq!(spread(0, 7), 0);
+        assert_eq!(shutdown_delay_ms(0, 7), 0);
     }
 }

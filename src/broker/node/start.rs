@@ -73,7 +73,7 @@ pub struct Prepared {
 pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     // The state of the files is recorded before they are read, so that a change during the start causes a reload.
     let mut files = Files::default();
-    files.look(&config);
+    files.check_for_changes(&config);
 
     let now = unix_now();
     let roots = roots(&config, now)?;
@@ -123,7 +123,8 @@ impl Prepared {
 /// Reads the configured root certificates, and their successors from rekeys.
 pub(crate) fn roots(config: &Config, now: UnixTime) -> Result<Roots, StartError> {
     let successors = trust::successors::read(&config.state_dir);
-    trust::load_roots_with(&config.fabric_root, &successors, now).map_err(credential("fabric_root", "fabric_root"))
+    trust::load_roots_with(&config.fabric_root, &successors, now)
+        .map_err(credential_error("fabric_root", "fabric_root"))
 }
 
 /// Returns the first trust epoch, which also knows the successors of the configured roots.
@@ -134,14 +135,14 @@ fn first_trust(
     identity: NodeIdentity,
     now: UnixTime,
 ) -> Result<Trust, StartError> {
-    let trust = Trust::new(roots, Arc::clone(bundle), identity, options(config), now);
+    let trust = Trust::new(roots, Arc::clone(bundle), identity, trust_options(config), now);
     let trust = trust.map_err(|source| StartError::of_trust(config, source))?;
     let successors = trust::successors::read(&config.state_dir);
     Ok(trust.with_roots(trust.configured_roots(), successors).unwrap_or(trust))
 }
 
 /// Returns the local options that narrow the bundle.
-pub(crate) fn options(config: &Config) -> TrustOptions {
+pub(crate) fn trust_options(config: &Config) -> TrustOptions {
     let anonymous = match &config.clients {
         ClientAuth::Required => None,
         ClientAuth::AnonymousAs(tenant) => Some(tenant.clone()),
@@ -152,7 +153,7 @@ pub(crate) fn options(config: &Config) -> TrustOptions {
 
 /// Reads this node's certificate and key.
 pub(crate) fn identity(config: &Config) -> Result<NodeIdentity, StartError> {
-    let failed = credential("node_key", "node_certificate");
+    let failed = credential_error("node_key", "node_certificate");
     let name = match config.node_key.path() {
         Some(file) => file.display().to_string(),
         None => "node_key".to_owned(),
@@ -171,7 +172,7 @@ pub(crate) fn identity(config: &Config) -> Result<NodeIdentity, StartError> {
 /// Returns the signer of bundles, if one is configured.
 pub(crate) fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Option<BundleSigner>, StartError> {
     let Some(signing) = &config.bundle_signing else { return Ok(None) };
-    let failed = credential("bundle_signing_key", "bundle_signing_certificate");
+    let failed = credential_error("bundle_signing_key", "bundle_signing_certificate");
     let name = match signing.key.path() {
         Some(file) => file.display().to_string(),
         None => "the text given".to_owned(),
@@ -188,13 +189,13 @@ pub(crate) fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Opti
 }
 
 /// Returns a function that adds the setting's name to the error of a private key or of its certificate.
-fn credential(key: &'static str, certificate: &'static str) -> impl Fn(CredentialError) -> StartError + Copy {
+fn credential_error(key: &'static str, certificate: &'static str) -> impl Fn(CredentialError) -> StartError + Copy {
     move |source| StartError::Credential { key: if source.is_of_key() { key } else { certificate }, source }
 }
 
 /// Writes remarks about the edges and the key of a completed configuration to the log.
 pub(crate) fn log_remarks(config: &Config) {
-    for Note { warning, what } in remarks(config).into_iter().chain(key_remark(config)) {
+    for Note { is_warning: warning, problem: what } in remarks(config).into_iter().chain(key_remark(config)) {
         if warning { tracing::warn!("{what}") } else { tracing::info!("{what}") }
     }
 }
@@ -204,14 +205,14 @@ pub(crate) fn log_remarks(config: &Config) {
 fn key_remark(config: &Config) -> Option<Note> {
     let file = config.node_key.path()?;
     let mode = file.metadata().ok()?.permissions().mode() & 0o7777;
-    if !glocal_core::access::pem::is_open_to_everybody(mode) {
+    if !glocal_core::access::pem::is_world_accessible(mode) {
         return None;
     }
     let message = format!(
         "{} is open to everybody (mode {mode:04o}); run chmod 600 on it, or chmod 640 if the broker reads it through a group",
         file.display()
     );
-    Some(Note { warning: true, what: Problem::new(Location::file(&config.file), "node_key_file", message) })
+    Some(Note { is_warning: true, problem: Problem::new(Location::file(&config.file), "node_key_file", message) })
 }
 
 /// Checks that each configured certificate for a tenant's connection belongs to this node and to that tenant. The
@@ -244,17 +245,17 @@ pub(crate) fn sections(config: &Config, bundle: &Bundle, now: UnixTime) -> Vec<A
 
 /// Returns the rules for the names that clients may use here. Also returns configured shared names that have an owner
 /// in this bundle, and that are therefore not shared.
-fn naming(config: &Config, bundle: &Bundle) -> (Naming, Vec<String>) {
+fn naming_rules(config: &Config, bundle: &Bundle) -> (Naming, Vec<String>) {
     let shared = config.broker_shared_destinations.iter().map(|name| name.name().as_str().to_owned());
     let regions = bundle.head().nodes.iter().map(|entry| entry.node.region().clone());
     let mut naming = Naming::new(config.naming_mode(), shared, regions);
-    let owned = naming.close(|id| bundle.sections().any(|section| section.tenant.as_str() == id));
+    let owned = naming.remove_owned_shared_names(|id| bundle.sections().any(|section| section.tenant.as_str() == id));
     (naming, owned)
 }
 
 /// Checks that no shared name has an owner.
 pub(crate) fn check_shared(config: &Config, bundle: &Bundle) -> Result<(), StartError> {
-    let (_, owned) = naming(config, bundle);
+    let (_, owned) = naming_rules(config, bundle);
     match owned.into_iter().next() {
         Some(name) => Err(StartError::OwnedName { name }),
         None => Ok(()),
@@ -263,14 +264,14 @@ pub(crate) fn check_shared(config: &Config, bundle: &Bundle) -> Result<(), Start
 
 /// Returns the policy for the tenants of a bundle, with the rules of this broker.
 pub(crate) fn policy(epoch: u64, tenants: Arc<Tenants>, config: &Config, bundle: &Bundle) -> Policy {
-    let (naming, owned) = naming(config, bundle);
+    let (naming, owned) = naming_rules(config, bundle);
     for name in owned {
         tracing::warn!(%name, "broker_shared_destinations: '{name}' is not shared any more, because it has an owner now");
     }
     Policy::new(epoch, tenants)
         .in_region(config.node.region().clone())
-        .naming(naming)
-        .sinks(config.broker_cross_tenant_sinks.clone())
+        .with_naming(naming)
+        .with_sinks(config.broker_cross_tenant_sinks.clone())
 }
 
 /// Creates the shared state and the driver of the control plane.
@@ -283,7 +284,8 @@ fn assemble(
     let trust = live.now();
     let bundle = trust.bundle();
     let tenants = Tenants::new(sections(config, bundle, unix_now()));
-    let tenants = Arc::new(tenants.bounded(config.rates).holding(glocal_config::memory::bounds(config)));
+    let tenants =
+        Arc::new(tenants.with_rate_ceilings(config.rates).with_memory_limits(glocal_config::memory::bounds(config)));
     trust.unlock(&tenants, clock.now());
     let policy = Arc::new(policy(1, Arc::clone(&tenants), config, bundle));
     let links: Vec<_> =
@@ -298,7 +300,7 @@ fn assemble(
     let in_force = live.clone();
     let admit = trust::admit_by(move || in_force.now());
     let crypto =
-        NodeLinkCrypto::make(&bundle.head().fabric, trust.identity(), incarnation, admit).map_err(|source| {
+        NodeLinkCrypto::generate(&bundle.head().fabric, trust.identity(), incarnation, admit).map_err(|source| {
             let file = config.node_key.path().map_or_else(|| PathBuf::from("node_key"), std::path::Path::to_path_buf);
             StartError::LinkKey { file, source }
         })?;
@@ -331,7 +333,7 @@ pub(crate) fn link(edge: &EdgeConfig, key: EdgeKey, tenants: &Tenants, clock: Cl
     attach_to_lines(&link, edge);
     link.inbox().with(|lanes| {
         lanes.sched_mut().charge_to(Arc::clone(tenants.memory()));
-        lanes.agree(tenants, clock.now());
+        lanes.apply_terms(tenants, clock.now());
     });
     Arc::new(link)
 }

@@ -57,7 +57,7 @@ pub fn prepare(dir: &Path) -> Result<StateLock, StateError> {
     let failed = |what: &str, source| StateError { path: dir.to_owned(), what: what.to_owned(), source };
     glocal_files::make_secret_directories(dir).map_err(|source| failed("cannot be made", Some(source)))?;
     let directory = File::open(dir).map_err(|source| failed("cannot be read", Some(source)))?;
-    match lock_patiently(&directory) {
+    match lock_with_retries(&directory) {
         Ok(()) => {
             glocal_files::remove_stale_drafts(dir);
             Ok(StateLock { _directory: directory })
@@ -86,7 +86,7 @@ fn stored_incarnation(dir: &Path) -> Result<Option<u64>, StateError> {
 /// Reads the files that a start reads, and changes nothing.
 pub(crate) fn check(dir: &Path) -> Result<(), StateError> {
     stored_incarnation(dir)?;
-    version_set_aside(dir).map(drop)
+    reserved_version(dir).map(drop)
 }
 
 /// Stores an incarnation. The node must not use the incarnation until this has succeeded.
@@ -133,7 +133,7 @@ fn store(dir: &Path, name: &str, text: &str) -> Result<(), StateError> {
 ///
 /// # Errors
 /// A [`StateError`] with the file. The node must then sign nothing.
-pub fn version_set_aside(dir: &Path) -> Result<(u64, u64), StateError> {
+pub fn reserved_version(dir: &Path) -> Result<(u64, u64), StateError> {
     let parse = |text: &str| {
         let (epoch, version) = text.split_once(' ')?;
         Some((epoch.parse().ok()?, version.parse().ok()?))
@@ -146,12 +146,12 @@ pub fn version_set_aside(dir: &Path) -> Result<(u64, u64), StateError> {
 ///
 /// # Errors
 /// A [`StateError`] with the file. The node must then sign nothing.
-pub fn set_version_aside(dir: &Path, epoch: u64, version: u64) -> Result<(), StateError> {
+pub fn reserve_version(dir: &Path, epoch: u64, version: u64) -> Result<(), StateError> {
     store(dir, SIGNED_VERSION_FILE, &format!("{epoch} {version}\n"))
 }
 
 /// Takes the lock. Waits a moment if it is taken, because a broker that was just killed may still hold it.
-fn lock_patiently(directory: &std::fs::File) -> Result<(), TryLockError> {
+fn lock_with_retries(directory: &std::fs::File) -> Result<(), TryLockError> {
     /// Number of attempts, with a pause in milliseconds between them: two seconds in total.
     const TRIES: u32 = 40;
     const PAUSE_MS: u64 = 50;
@@ -182,17 +182,17 @@ mod tests {
     #[test]
     fn stored_versions_are_kept_and_invalid_ones_refused() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(version_set_aside(dir.path()).unwrap(), (0, 0));
-        set_version_aside(dir.path(), 2, u64::MAX).unwrap();
-        assert_eq!(version_set_aside(dir.path()).unwrap(), (2, u64::MAX));
+        assert_eq!(reserved_version(dir.path()).unwrap(), (0, 0));
+        reserve_version(dir.path(), 2, u64::MAX).unwrap();
+        assert_eq!(reserved_version(dir.path()).unwrap(), (2, u64::MAX));
         for broken in ["", "2", "2 x", "x 2", "2 3 4"] {
             std::fs::write(dir.path().join("signed-version"), broken).unwrap();
-            let error = version_set_aside(dir.path()).unwrap_err();
+            let error = reserved_version(dir.path()).unwrap_err();
             assert!(error.to_string().contains("signed-version: cannot be read"), "{error}");
         }
         std::fs::write(dir.path().join("signed-version"), "format 2\n").unwrap();
         assert!(check(dir.path()).unwrap_err().to_string().contains("signed-version: has format version 2"));
-        assert!(set_version_aside(&dir.path().join("missing"), 1, 1).is_err());
+        assert!(reserve_version(&dir.path().join("missing"), 1, 1).is_err());
     }
 
     #[test]

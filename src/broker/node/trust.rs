@@ -153,7 +153,7 @@ pub struct Trust {
     own_cas: Arc<OnceLock<OwnCaIndex>>,
     refusals: Arc<Refusals>,
     ending: Arc<ExpiryTracker>,
-    unproved: Arc<Unproved>,
+    unproved_clients: Arc<Unproved>,
 }
 
 impl Trust {
@@ -171,8 +171,8 @@ impl Trust {
         now: UnixTime,
     ) -> Result<Self, TrustError> {
         let used = roots.listed_in(&bundle.head().roots).ok_or(TrustError::NoCommonRoot)?;
-        if options.unchecked && bundle.ordinary_tenants() > 1 {
-            return Err(TrustError::Unchecked(bundle.ordinary_tenants()));
+        if options.unchecked && bundle.ordinary_tenant_count() > 1 {
+            return Err(TrustError::Unchecked(bundle.ordinary_tenant_count()));
         }
         let mut trust = Self {
             own_cas: Arc::default(),
@@ -188,7 +188,7 @@ impl Trust {
             cache: Arc::default(),
             refusals: Arc::default(),
             ending: Arc::default(),
-            unproved: Arc::default(),
+            unproved_clients: Arc::default(),
         };
         trust.check(now)?;
         Ok(trust)
@@ -240,7 +240,7 @@ impl Trust {
     /// Returns this epoch with further configured roots, and with the present [`successors`]. Returns `None` if nothing
     /// is new.
     pub(crate) fn with_roots(&self, configured: &Roots, successors: Vec<CertificateDer<'static>>) -> Option<Self> {
-        let configured_roots = self.configured_roots.and(configured);
+        let configured_roots = self.configured_roots.union(configured);
         if configured_roots.keys().eq(self.configured_roots.keys()) && *successors == *self.successors {
             return None;
         }
@@ -327,7 +327,7 @@ impl Trust {
 
     /// Returns the start of this node's certificate if it is after `now`. Either the issuer's clock was wrong, or this
     /// node's clock is.
-    pub(crate) fn identity_ahead(&self, now: UnixTime) -> Option<UnixTime> {
+    pub(crate) fn future_not_before(&self, now: UnixTime) -> Option<UnixTime> {
         let leaf = self.identity.chain().first()?;
         let begins = glocal_core::access::identity::certificate_facts(leaf).ok()?.not_before;
         if begins > now { Some(begins) } else { None }
@@ -335,8 +335,8 @@ impl Trust {
 
     /// Returns advice if this node's certificate is not valid yet, or is in the last third of its validity or beyond.
     /// With a controller, the advice begins only in the last quarter.
-    pub(crate) fn identity_remark(&self, now: UnixTime) -> Option<String> {
-        if let Some(begins) = self.identity_ahead(now) {
+    pub(crate) fn certificate_advice(&self, now: UnixTime) -> Option<String> {
+        if let Some(begins) = self.future_not_before(now) {
             return Some(format!(
                 "this broker's certificate begins at {begins}, but the clock shows {now}: set the clock, or renew the certificate"
             ));
@@ -399,7 +399,7 @@ impl Trust {
     /// # Errors
     /// The reason for a refusal. A bad chain never counts as a missing one.
     pub fn identify_client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Principal, Deny> {
-        self.client(chain, Connection::New, now)
+        self.admit_client(chain, Connection::New, now)
     }
 
     /// Returns the mistake in a refused chain, if a tenant's own CA has issued it.
@@ -414,7 +414,7 @@ impl Trust {
     /// # Errors
     /// The reason why the session must be closed.
     pub fn retain_client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Principal, Deny> {
-        self.client(chain, Connection::Existing, now)
+        self.admit_client(chain, Connection::Existing, now)
     }
 
     /// Returns the principal of the broker at the other end of a new bridge. `usage` depends on the side that dialled.
@@ -422,7 +422,7 @@ impl Trust {
     /// # Errors
     /// The reason for a refusal. A broker without an edge to this node counts as unknown.
     pub fn identify_node(&self, chain: &[CertificateDer<'_>], usage: Usage, now: UnixTime) -> Result<Principal, Deny> {
-        self.neighbour(chain, usage, Connection::New, now, Bundle::admit_node)
+        self.admit_neighbour(chain, usage, Connection::New, now, Bundle::admit_node)
     }
 
     /// Returns the principal of the broker on an existing bridge. It is called after changes and at intervals.
@@ -430,7 +430,7 @@ impl Trust {
     /// # Errors
     /// The reason why the bridge must be closed.
     pub fn retain_node(&self, chain: &[CertificateDer<'_>], usage: Usage, now: UnixTime) -> Result<Principal, Deny> {
-        self.neighbour(chain, usage, Connection::Existing, now, Bundle::admit_node)
+        self.admit_neighbour(chain, usage, Connection::Existing, now, Bundle::admit_node)
     }
 
     /// Returns the broker to which a chain belongs, for link state. It need not be a neighbour.
@@ -444,7 +444,7 @@ impl Trust {
 
     /// Returns the principal of a broker with an edge to this node. `admission` is the rule of the bundle for its
     /// chain.
-    fn neighbour(
+    fn admit_neighbour(
         &self,
         chain: &[CertificateDer<'_>],
         usage: Usage,
@@ -464,11 +464,16 @@ impl Trust {
         Ok(Principal::from_leaf(leaf, Role::Node, verified.issuer, verified.fingerprint))
     }
 
-    fn client(&self, chain: &[CertificateDer<'_>], connection: Connection, now: UnixTime) -> Result<Principal, Deny> {
+    fn admit_client(
+        &self,
+        chain: &[CertificateDer<'_>],
+        connection: Connection,
+        now: UnixTime,
+    ) -> Result<Principal, Deny> {
         if chain.is_empty() {
             let tenant = self.options.anonymous.clone().ok_or(Deny::NoCertificate)?;
             self.bundle.admit_anonymous(tenant.as_str(), connection, now)?;
-            return Ok(Principal::anonymous(tenant).in_role(self.local_role(Role::Tenant)));
+            return Ok(Principal::anonymous(tenant).with_role(self.local_role(Role::Tenant)));
         }
         let verified = self.cache.verify_client(&self.roots, &self.bundle, chain, now)?;
         let role = self.bundle.admit_client(&verified.leaf, verified.issuer, connection, now)?;
@@ -495,7 +500,7 @@ impl Trust {
     /// Turns a tenant's role into [`Role::Unchecked`] if security is disabled and the fabric has at most one ordinary
     /// tenant.
     fn local_role(&self, role: Role) -> Role {
-        let is_unchecked = self.options.unchecked && self.bundle.ordinary_tenants() <= 1;
+        let is_unchecked = self.options.unchecked && self.bundle.ordinary_tenant_count() <= 1;
         if role == Role::Tenant && is_unchecked { Role::Unchecked } else { role }
     }
 

@@ -47,7 +47,7 @@ tokio::task_local! {
 
 thread_local! {
     /// Nanoseconds of turns on this thread since it last polled its sockets.
-    static SINCE_LOOK: Cell<u64> = const { Cell::new(0) };
+    static NANOS_SINCE_SOCKET_POLL: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Returns a runtime for a node, with this number of threads; 0 means one for each processor.
@@ -61,7 +61,7 @@ pub fn session_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtim
     }
     // While a thread sleeps, it or another one waits for the sockets.
     builder.on_thread_unpark(|| {
-        SINCE_LOOK.set(0);
+        NANOS_SINCE_SOCKET_POLL.set(0);
         handoff::note_unpark();
     });
     builder.enable_all().build()
@@ -117,7 +117,7 @@ impl Turns {
         let mut order = self.0.lock();
         change(&mut order);
         while let Some(connection) = order.admit() {
-            if connection.step(QUEUED, ADMITTED) {
+            if connection.transition(QUEUED, ADMITTED) {
                 admitted.push(connection);
             } else {
                 // The connection has ended while it waited.
@@ -171,7 +171,7 @@ impl Connection {
     }
 
     /// Changes the state atomically. Returns false if it was not `from`.
-    fn step(&self, from: u8, to: u8) -> bool {
+    fn transition(&self, from: u8, to: u8) -> bool {
         self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
@@ -181,7 +181,7 @@ impl Connection {
             self.state.store(GONE, Ordering::Release);
             false
         } else {
-            !self.step(RUNNING, IDLE)
+            !self.transition(RUNNING, IDLE)
         };
         if is_woken {
             self.state.store(QUEUED, Ordering::Release);
@@ -190,19 +190,19 @@ impl Connection {
             meter.nanos.add(nanos);
         }
         let weight = self.tenant.get().map_or(1, |tenant| tenant.section().weight);
-        let since_poll = SINCE_LOOK.get() + nanos;
+        let since_poll = NANOS_SINCE_SOCKET_POLL.get() + nanos;
         let mut polls_sockets = false;
         self.turns.change(|order| {
             let requeued = if is_woken { Some(Arc::clone(self)) } else { None };
             order.finish(admitted, Usage { payer: self.payer(), weight, nanos }, requeued);
             // After the last turn, the thread usually sleeps and polls its sockets anyway.
-            let nanos_max = if order.is_last() { TURNS_UNCONTESTED_NANOS_MAX } else { TURNS_NANOS_MAX };
+            let nanos_max = if order.is_last_turn() { TURNS_UNCONTESTED_NANOS_MAX } else { TURNS_NANOS_MAX };
             polls_sockets = since_poll > nanos_max;
             if !polls_sockets {
                 order.release();
             }
         });
-        SINCE_LOOK.set(if polls_sockets { 0 } else { since_poll });
+        NANOS_SINCE_SOCKET_POLL.set(if polls_sockets { 0 } else { since_poll });
         if polls_sockets {
             // The runtime drops the waker after it has polled its sockets. This frees the run slot.
             let slot = Waker::from(Arc::new(TurnGuard(self.turns.clone())));
@@ -218,10 +218,10 @@ impl Wake for Connection {
 
     fn wake_by_ref(self: &Arc<Self>) {
         loop {
-            if self.step(IDLE, QUEUED) {
+            if self.transition(IDLE, QUEUED) {
                 return self.turns.change(|order| order.wait(self.payer(), Arc::clone(self)));
             }
-            if self.step(RUNNING, WOKEN) {
+            if self.transition(RUNNING, WOKEN) {
                 return;
             }
             // The turn may have ended between the two steps. In every other state, the connection runs again anyway or
@@ -263,7 +263,7 @@ impl<F: Future> Future for InTurns<F> {
             *task = Some(cx.waker().clone());
         }
         drop(task);
-        if !this.connection.step(ADMITTED, RUNNING) {
+        if !this.connection.transition(ADMITTED, RUNNING) {
             // At the first poll, the task must request a run slot itself.
             this.waker.wake_by_ref();
             return Poll::Pending;

@@ -26,7 +26,7 @@ pub struct ReloadReport {
 
 impl ReloadReport {
     /// Returns true if nothing was refused, and no setting waits for a restart.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_fully_applied(&self) -> bool {
         self.refused.is_empty() && self.restart.is_empty()
     }
 }

@@ -62,9 +62,9 @@ impl From<cost::CostParts> for CostParts {
         Self {
             distance,
             metric: stated.metric,
-            rate: stated.rate(),
+            rate: stated.rate_cost(),
             tunnel,
-            drain: stated.drain(),
+            drain: stated.drain_cost(),
             loss,
             flapping,
             peer,

@@ -71,7 +71,8 @@ impl RecordFile {
     /// Returns true if the record's proxy is running, which its lock shows.
     #[must_use]
     pub fn is_running(&self) -> bool {
-        open(&lock_of(&self.file)).is_some_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+        open(&lock_file_of(&self.file))
+            .is_some_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 }
 
@@ -87,26 +88,26 @@ pub fn share_directory(parent: &Path) -> io::Result<()> {
 
 /// Returns the file that the proxy of a record locks.
 #[must_use]
-pub fn lock_of(record: &Path) -> PathBuf {
+pub fn lock_file_of(record: &Path) -> PathBuf {
     record.with_extension("lock")
 }
 
 /// Returns the records of all proxies of the broker with this `state_dir`.
 #[must_use]
-pub fn of_broker(state_dir: &Path) -> Vec<RecordFile> {
-    let mut all = below(state_dir);
+pub fn records_of_broker(state_dir: &Path) -> Vec<RecordFile> {
+    let mut all = records_in(state_dir);
     if state_dir == Path::new(SERVICE_DIRECTORY) {
-        all.extend(below(Path::new(SERVICE_PROXY_DIRECTORY)));
+        all.extend(records_in(Path::new(SERVICE_PROXY_DIRECTORY)));
     }
     all
 }
 
 /// Returns the records in the subdirectory [`DIRECTORY`] of `directory`, sorted by name.
 #[must_use]
-pub fn below(directory: &Path) -> Vec<RecordFile> {
+pub fn records_in(directory: &Path) -> Vec<RecordFile> {
     let entries = directory.join(DIRECTORY).read_dir().into_iter().flatten().flatten();
     let find = |file: PathBuf| {
-        let name = file.file_name()?.to_str()?.strip_suffix(".json").filter(|name| is_name(name))?.to_owned();
+        let name = file.file_name()?.to_str()?.strip_suffix(".json").filter(|name| is_valid_name(name))?.to_owned();
         Some(RecordFile { name, record: read(&file), file })
     };
     let mut all: Vec<_> =
@@ -115,7 +116,7 @@ pub fn below(directory: &Path) -> Vec<RecordFile> {
     all
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
     is_plain && !name.is_empty() && !name.starts_with('.')
 }

@@ -13,7 +13,7 @@ pub(crate) const ADDRESS_BYTES: usize = SPACE_BYTES + Key::BYTES;
 pub(crate) type Address = [u8; ADDRESS_BYTES];
 
 /// Range with the address of every row.
-pub(crate) const ALL: Range<Address> = [0; ADDRESS_BYTES]..[u8::MAX; ADDRESS_BYTES];
+pub(crate) const ALL_ADDRESSES: Range<Address> = [0; ADDRESS_BYTES]..[u8::MAX; ADDRESS_BYTES];
 
 pub(crate) fn address(space: u64, key: Key) -> Address {
     let mut address = [0; ADDRESS_BYTES];
@@ -35,7 +35,7 @@ pub(crate) fn after(mut address: Address) -> Address {
             return address;
         }
     }
-    ALL.end
+    ALL_ADDRESSES.end
 }
 
 pub(crate) fn space_of(address: &Address) -> u64 {

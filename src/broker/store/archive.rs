@@ -28,9 +28,9 @@ use crate::{Keys, StoreError, keys};
 const VERSION: u64 = 4;
 const SESSIONS_MAGIC: [u8; 16] = *b"glocal-streams-4";
 const SOURCES_MAGIC: [u8; 16] = *b"glocal-streams-3";
-const MAGIC: [u8; 16] = *b"glocal-streams-2";
+const STREAMS_MAGIC: [u8; 16] = *b"glocal-streams-2";
 const FIRST_MAGIC: [u8; 16] = *b"glocal-streams-1";
-/// [`MAGIC`] without its version.
+/// [`STREAMS_MAGIC`] without its version.
 const MAGIC_PREFIX: &[u8] = b"glocal-streams-";
 
 /// Store name in an export of streams that their broker no longer serves. It is not a valid site name.
@@ -75,7 +75,7 @@ impl ImportTarget<'_> {
 /// Returns the magic of the lowest version that can hold these kinds of rows.
 const fn magic_for(kinds: Kinds) -> [u8; 16] {
     match kinds {
-        Kinds::Streams => MAGIC,
+        Kinds::Streams => STREAMS_MAGIC,
         Kinds::Sources => SOURCES_MAGIC,
         Kinds::Sessions => SESSIONS_MAGIC,
     }
@@ -128,7 +128,7 @@ impl<'a, F: Write> Archive<'a, F> {
 
     fn write_record(&mut self, plain: &[u8]) -> Result<(), StoreError> {
         let sealed = self.key.seal(&self.next_associated_data(), plain)?;
-        self.file.write_all(&length(sealed.len())?).map_err(interrupted)?;
+        self.file.write_all(&encode_length(sealed.len())?).map_err(interrupted)?;
         self.file.write_all(&sealed).map_err(interrupted)
     }
 }
@@ -145,7 +145,7 @@ impl<'a, F: Read> Archive<'a, F> {
         let magic = read_array(&mut file)?;
         format::check_magic(&magic, MAGIC_PREFIX, VERSION)
             .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
-        if ![SESSIONS_MAGIC, SOURCES_MAGIC, MAGIC, FIRST_MAGIC].contains(&magic) {
+        if ![SESSIONS_MAGIC, SOURCES_MAGIC, STREAMS_MAGIC, FIRST_MAGIC].contains(&magic) {
             return Err(refused("has an unknown format; name a file that 'glocal stream export' wrote"));
         }
 
@@ -161,8 +161,8 @@ impl<'a, F: Read> Archive<'a, F> {
             return Err(refused(&format!(
                 "comes from {}, but this broker is {}. A copy that collects both would get the messages twice. If the store was \
                  renamed or moved, add --other-store",
-                title(source),
-                title(store)
+                describe_store(source),
+                describe_store(store)
             )));
         }
         if source == store && exported > generation {
@@ -190,14 +190,14 @@ impl<'a, F: Read> Archive<'a, F> {
         let mut sealed = vec![0; length];
         self.file.read_exact(&mut sealed).map_err(interrupted)?;
         // An unknown key in the first record means a wrong key file. In a later record, it means damage.
-        if self.records == 0 && !self.key.knows(&sealed) {
+        if self.records == 0 && !self.key.has_key_for(&sealed) {
             return Err(refused("is encrypted with another key; name its key file with --key-file"));
         }
         self.key.open(&self.next_associated_data(), &sealed).map(Bytes::from).ok_or_else(damaged)
     }
 }
 
-fn title(store: &str) -> String {
+fn describe_store(store: &str) -> String {
     match store {
         SiteName::HOME => "the home".to_owned(),
         FORMER_STORE => "a former home or site of its broker".to_owned(),
@@ -211,7 +211,7 @@ fn read_array<const N: usize>(file: &mut impl Read) -> Result<[u8; N], StoreErro
     Ok(bytes)
 }
 
-fn length(length: usize) -> Result<[u8; 4], StoreError> {
+fn encode_length(length: usize) -> Result<[u8; 4], StoreError> {
     match u32::try_from(length) {
         Ok(short) if length <= EXPORT_RECORD_BYTES_MAX => Ok(short.to_be_bytes()),
         _ => Err(refused("has a row that is too large")),

@@ -69,9 +69,9 @@ impl Backend {
     }
 
     /// Returns an error if a space may not write these rows because of damage.
-    pub(crate) fn admit(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
+    pub(crate) fn check_writable(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
         match self {
-            Self::Embedded(files) => files.admit(space, rows),
+            Self::Embedded(files) => files.check_writable(space, rows),
             Self::Postgres(_) => Ok(()),
         }
     }
@@ -112,10 +112,10 @@ impl Backend {
     }
 
     /// Runs the checkpoint that [`Lag::is_due`] announces. The checkpoint may run concurrently with the writer.
-    pub(crate) fn move_frozen(&self) {
+    pub(crate) fn run_due_checkpoint(&self) {
         match self {
-            Self::Embedded(files) => files.move_frozen(),
-            Self::Postgres(cell) => cell.move_frozen(),
+            Self::Embedded(files) => files.run_due_checkpoint(),
+            Self::Postgres(cell) => cell.run_due_checkpoint(),
         }
     }
 
@@ -127,7 +127,7 @@ impl Backend {
             if let Some(files) = self.embedded()
                 && files.lag.is_due()
             {
-                files.move_frozen();
+                files.run_due_checkpoint();
             }
         }
     }

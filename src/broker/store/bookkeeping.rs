@@ -15,7 +15,7 @@ use crate::page::{HEADER_BYTES, Header, Page};
 pub(crate) fn find_damage(file: &impl StorageBackend) -> Result<Option<Header>, BackendError> {
     let file_bytes = file.len()?;
     let header = read_header(file)?;
-    let mut pending = Vec::from_iter(header.own_tables());
+    let mut pending = Vec::from_iter(header.internal_tables());
     while let Some(link) = pending.pop() {
         let Some(extent) = header.extent(link).filter(|extent| extent.end <= file_bytes) else {
             return Ok(Some(header));

@@ -16,7 +16,7 @@ use crate::limits::{CHECKPOINT_SLICE_US, CHECKPOINT_YIELD_US_MAX};
 #[derive(Debug, Default)]
 pub(crate) struct Courtesy {
     /// True if the next checkpoints should yield.
-    is_shared: AtomicBool,
+    should_yield: AtomicBool,
     /// Remaining allowance of the running checkpoint.
     allowance_us: AtomicU64,
     /// End of the last pause.
@@ -25,13 +25,13 @@ pub(crate) struct Courtesy {
 
 impl Courtesy {
     /// Sets whether the next checkpoints should yield.
-    pub(crate) fn set_shared(&self, should_yield: bool) {
-        self.is_shared.store(should_yield, Ordering::Relaxed);
+    pub(crate) fn set_should_yield(&self, should_yield: bool) {
+        self.should_yield.store(should_yield, Ordering::Relaxed);
     }
 
     /// Gives a new checkpoint its allowance.
     pub(crate) fn begin(&self) {
-        let allowance_us = if self.is_shared.load(Ordering::Relaxed) { CHECKPOINT_YIELD_US_MAX } else { 0 };
+        let allowance_us = if self.should_yield.load(Ordering::Relaxed) { CHECKPOINT_YIELD_US_MAX } else { 0 };
         self.allowance_us.store(allowance_us, Ordering::Relaxed);
     }
 
@@ -99,7 +99,7 @@ mod tests {
 
     fn begun(is_shared: bool) -> Courtesy {
         let courtesy = Courtesy::default();
-        courtesy.set_shared(is_shared);
+        courtesy.set_should_yield(is_shared);
         courtesy.begin();
         courtesy
     }

@@ -71,7 +71,7 @@ impl Disk {
 
     /// Creates an empty segment, with its name on stable storage.
     pub(crate) fn create(&self, path: &Path) -> io::Result<DataFile> {
-        let file = self.wrap(self.reserve.support(|| options().create_new(true).open(path))?, path);
+        let file = self.wrap(self.reserve.retry_when_full(|| options().create_new(true).open(path))?, path);
         self.sync_values()?;
         Ok(file)
     }
@@ -81,7 +81,7 @@ impl Disk {
         for number in numbers {
             let path = self.segment(*number);
             // If this fails, the deletion frees the rest.
-            let _ = shorten(&path);
+            let _ = truncate_gradually(&path);
             match std::fs::remove_file(path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}
@@ -100,7 +100,7 @@ impl Disk {
 
 /// Frees most of a file in small steps. A file system can hold up the syncs of other files while it frees many blocks
 /// at once: ext4 with `discard` takes 20 ms for a segment.
-fn shorten(path: &Path) -> io::Result<()> {
+fn truncate_gradually(path: &Path) -> io::Result<()> {
     let metadata = path.symlink_metadata()?;
     // Another hard link may still need the content.
     if metadata.is_file() && metadata.nlink() == 1 {
@@ -138,7 +138,7 @@ impl Reserve {
     }
 
     /// Runs `write`. While the disk is full, releases a piece of the reserve and retries, until the reserve is empty.
-    pub(crate) fn support<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn retry_when_full<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match write() {
                 Err(error) if is_no_space(&error) && self.bytes() > 0 => self.release(PIECE_BYTES)?,
@@ -224,20 +224,20 @@ impl DataFile {
     pub(crate) fn set_len(&self, length: u64) -> io::Result<()> {
         #[cfg(test)]
         self.tap.set_len(length);
-        self.supported(|| self.file.set_len(length))
+        self.write_with_reserve(|| self.file.set_len(length))
     }
 
     pub(crate) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         #[cfg(test)]
         self.tap.write(offset, &[IoSlice::new(data)])?;
-        self.supported(|| self.file.write_all_at(data, offset))
+        self.write_with_reserve(|| self.file.write_all_at(data, offset))
     }
 
     /// Writes several parts one after the other, without copying them.
     pub(crate) fn write_parts(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
         #[cfg(test)]
         self.tap.write(offset, parts)?;
-        self.supported(|| {
+        self.write_with_reserve(|| {
             let mut file = &self.file;
             file.seek(SeekFrom::Start(offset))?;
             let mut parts = parts.to_vec();
@@ -261,9 +261,9 @@ impl DataFile {
         self.file.sync_data()
     }
 
-    fn supported(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    fn write_with_reserve(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
         match &self.reserve {
-            Some(reserve) => reserve.support(write),
+            Some(reserve) => reserve.retry_when_full(write),
             None => write(),
         }
     }
@@ -331,7 +331,7 @@ pub(crate) fn is_nearly_full(path: &Path, reusable_bytes: u64) -> bool {
 }
 
 /// Returns the bytes that can be added before [`is_nearly_full`] returns true, or `None` if `statvfs` fails.
-pub(crate) fn room_bytes(path: &Path, reusable_bytes: u64) -> Option<u64> {
+pub(crate) fn headroom_bytes(path: &Path, reusable_bytes: u64) -> Option<u64> {
     let disk = rustix::fs::statvfs(path).ok()?;
     let used = disk.f_blocks.saturating_sub(disk.f_bfree);
     let allowed = used.saturating_add(disk.f_bavail).saturating_mul(STORE_DISK_PERCENT_MAX) / 100;
@@ -345,7 +345,10 @@ pub(crate) fn available_bytes(path: &Path) -> u64 {
 }
 
 /// Creates a file that is complete or absent after a crash. `fill` must sync the content. Never replaces a file.
-pub(crate) fn create_whole<E: From<io::Error>>(path: &Path, fill: impl FnOnce(File) -> Result<(), E>) -> Result<(), E> {
+pub(crate) fn create_atomically<E: From<io::Error>>(
+    path: &Path,
+    fill: impl FnOnce(File) -> Result<(), E>,
+) -> Result<(), E> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".draft");
     // A crash may have left a draft.
@@ -356,10 +359,10 @@ pub(crate) fn create_whole<E: From<io::Error>>(path: &Path, fill: impl FnOnce(Fi
     let linked = fill(file).and_then(|()| Ok(std::fs::hard_link(&draft, path)?));
     std::fs::remove_file(&draft)?;
     linked?;
-    Ok(sync_name(path)?)
+    Ok(sync_parent_directory(path)?)
 }
 
 /// Syncs the directory that contains a file.
-pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent_directory(path: &Path) -> io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }

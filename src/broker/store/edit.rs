@@ -66,14 +66,14 @@ impl Edit {
 
     /// Appends the encoded edit to `out`. The caller must refuse an edit of more than 4 GiB.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&length(self.deleted.len()));
+        out.extend_from_slice(&encode_length(self.deleted.len()));
         for range in &self.deleted {
             out.extend_from_slice(&range.start.encode());
             out.extend_from_slice(&range.end.encode());
         }
         for row in &self.written {
             out.extend_from_slice(&row.key.encode());
-            out.extend_from_slice(&length(row.value.len()));
+            out.extend_from_slice(&encode_length(row.value.len()));
             out.extend_from_slice(&row.value);
         }
     }
@@ -85,7 +85,7 @@ impl Edit {
             edit.deleted.push(KeyRange::new(key(&mut bytes)?, key(&mut bytes)?));
         }
         while !bytes.is_empty() {
-            edit.written.push(Row { key: key(&mut bytes)?, value: take_counted(&mut bytes)? });
+            edit.written.push(Row { key: key(&mut bytes)?, value: take_length_prefixed(&mut bytes)? });
         }
         Some(edit)
     }
@@ -103,7 +103,7 @@ pub(crate) fn encoded_bytes(edits: &[(u64, Edit)]) -> usize {
 pub(crate) fn encode(edits: &[(u64, Edit)], out: &mut Vec<u8>) {
     for (space, edit) in edits {
         out.extend_from_slice(&space.to_be_bytes());
-        out.extend_from_slice(&length(edit.encoded_bytes()));
+        out.extend_from_slice(&encode_length(edit.encoded_bytes()));
         edit.encode(out);
     }
 }
@@ -112,7 +112,7 @@ pub(crate) fn decode(mut bytes: Bytes) -> Option<Edits> {
     let mut edits = Vec::new();
     while !bytes.is_empty() {
         let space = bytes.try_get_u64().ok()?;
-        edits.push((space, Edit::decode(take_counted(&mut bytes)?)?));
+        edits.push((space, Edit::decode(take_length_prefixed(&mut bytes)?)?));
     }
     Some(edits)
 }
@@ -124,7 +124,7 @@ pub(crate) fn checksum(bytes: &[u8]) -> u64 {
 }
 
 /// Encodes a length or a count as a big-endian `u32`, saturating at `u32::MAX`.
-pub(crate) fn length(length: usize) -> [u8; 4] {
+pub(crate) fn encode_length(length: usize) -> [u8; 4] {
     u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes()
 }
 
@@ -136,7 +136,7 @@ fn take(bytes: &mut Bytes, length: usize) -> Option<Bytes> {
 }
 
 /// Removes a length-prefixed value from the front of `bytes`. Returns `None` if the value is truncated.
-pub(crate) fn take_counted(bytes: &mut Bytes) -> Option<Bytes> {
+pub(crate) fn take_length_prefixed(bytes: &mut Bytes) -> Option<Bytes> {
     let length = bytes.try_get_u32().ok()?;
     take(bytes, length as usize)
 }

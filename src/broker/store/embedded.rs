@@ -239,7 +239,7 @@ impl Embedded {
         let (sizes, segment_bytes) = self.files.lock().as_ref().map(|files| (files.sizes, in_segments(files)))?;
         let reusable_bytes = self.reusable_bytes(sizes);
         let used_bytes = self.allocated_bytes().saturating_sub(reusable_bytes) + segment_bytes;
-        Some(DiskUse { used_bytes, room_bytes: disk::room_bytes(&self.path, reusable_bytes)? })
+        Some(DiskUse { used_bytes, room_bytes: disk::headroom_bytes(&self.path, reusable_bytes)? })
     }
 
     /// Returns the limits, adjusted to the free disk space at the last measurement.
@@ -271,7 +271,7 @@ impl Embedded {
     }
 
     /// Returns an error if these rows belong on a damaged page, and the quarantine already holds too many rows.
-    pub(crate) fn admit(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
+    pub(crate) fn check_writable(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
         if self.quarantine.lock().refuses(space, rows) { Err(self.damaged_page()) } else { Ok(()) }
     }
 

@@ -154,13 +154,13 @@ impl EncryptedStore {
 
     /// Returns true if a tenant certainly has no rows, without I/O.
     pub(crate) fn is_empty(&self, tenant: &TenantId) -> bool {
-        !self.stands_by() && self.tenants.lock().is_empty(tenant)
+        !self.is_standby() && self.tenants.lock().is_empty(tenant)
     }
 
     /// Begins a term of a tenant without rows. Returns `None` if I/O is necessary.
     pub(crate) fn own_empty(&self, tenant: &TenantId) -> Option<Result<Term, StoreError>> {
         let key_check = self.master.recent()?;
-        if self.stands_by() {
+        if self.is_standby() {
             return None;
         }
         let mut tenants = self.tenants.lock();
@@ -168,7 +168,7 @@ impl EncryptedStore {
             return None;
         }
         let state = tenants.begin_term(tenant);
-        let admitted = admit(tenant, None, state.generation);
+        let admitted = check_generation(tenant, None, state.generation);
         Some(admitted.and(key_check).map(|()| state.term))
     }
 
@@ -183,7 +183,7 @@ impl EncryptedStore {
                  'glocal stream import --replace'"
             )));
         }
-        let head = admit(tenant, self.snapshot()?.head(tenant)?, state.generation)?;
+        let head = check_generation(tenant, self.snapshot()?.head(tenant)?, state.generation)?;
 
         // A wrong key must be detected now, before the home accepts messages.
         self.master.check(&self.tables)?;
@@ -213,13 +213,15 @@ impl EncryptedStore {
             return Err(StoreError::TermOver(tenant.clone()));
         }
 
-        let Some(head) = admit(tenant, snapshot.head(tenant)?, state.generation)? else { return Ok(Rows::default()) };
+        let Some(head) = check_generation(tenant, snapshot.head(tenant)?, state.generation)? else {
+            return Ok(Rows::default());
+        };
         let keys = self.master.open(tenant, &head)?;
         open_rows(&keys, tenant, snapshot.rows(head.space, ranges, bytes_max)?)
     }
 
     /// Ends the term of a tenant, and stores its new head.
-    fn depose(&self, _writer: &mut Writer, tenant: &TenantId, head: TenantHead) -> Result<(), StoreError> {
+    fn end_term(&self, _writer: &mut Writer, tenant: &TenantId, head: TenantHead) -> Result<(), StoreError> {
         self.tenants.lock().begin_write(tenant).is_owned = false;
         let result = self.tables.write(&[(tenant.clone(), head)], Vec::new());
         self.tenants.lock().writing.clear();
@@ -227,7 +229,7 @@ impl EncryptedStore {
     }
 
     /// Releases the writer's lock after an operator's command, and waits for the checkpoint that stores its heads.
-    fn conclude(&self, writer: FairMutexGuard<'_, Writer>) {
+    fn finish_command(&self, writer: FairMutexGuard<'_, Writer>) {
         drop(writer);
         self.tables.await_checkpoint();
     }
@@ -255,7 +257,7 @@ impl EncryptedStore {
                 backlog.abandon();
             }
             match self.tables.open() {
-                Ok(true) => self.forget(&mut writer),
+                Ok(true) => self.end_all_terms(&mut writer),
                 Ok(false) => {}
                 // A standby gets no backoff: its check is cheap, and a takeover must not be delayed.
                 Err(error @ StoreError::Standby(_)) => return Err(error),
@@ -267,16 +269,16 @@ impl EncryptedStore {
             self.tables.measure();
         }
         if !self.tenants.lock().are_listed {
-            self.list(&mut writer)?;
+            self.scan_tenants(&mut writer)?;
             if let Some(cell) = self.tables.cell() {
-                cell.serve();
+                cell.activate();
             }
         }
         Ok(writer)
     }
 
     /// Finds the stored tenants, and the work that a crash has interrupted.
-    fn list(&self, writer: &mut Writer) -> Result<(), StoreError> {
+    fn scan_tenants(&self, writer: &mut Writer) -> Result<(), StoreError> {
         let snapshot = self.tables.snapshot()?;
         let mut named = writer.imports.clone();
         writer.maintenance.clear();
@@ -310,7 +312,7 @@ impl EncryptedStore {
     }
 
     /// Returns the head of a tenant that must have rows.
-    fn stored(&self, tenant: &TenantId) -> Result<TenantHead, StoreError> {
+    fn stored_head(&self, tenant: &TenantId) -> Result<TenantHead, StoreError> {
         let head = self.tables.snapshot()?.head(tenant)?.filter(TenantHead::has_rows);
         head.ok_or_else(|| not_stored(tenant))
     }
@@ -323,7 +325,11 @@ fn not_stored(tenant: &TenantId) -> StoreError {
 /// Checks that a home of this generation may serve a tenant. Returns the head if the tenant has rows.
 ///
 /// A home may start empty only in generation 1. Otherwise the histories of the old and the new home could diverge.
-fn admit(tenant: &TenantId, head: Option<TenantHead>, generation: u32) -> Result<Option<TenantHead>, StoreError> {
+fn check_generation(
+    tenant: &TenantId,
+    head: Option<TenantHead>,
+    generation: u32,
+) -> Result<Option<TenantHead>, StoreError> {
     let stored = head.as_ref().map_or(1, |head| head.generation);
     let is_closed = head.as_ref().is_some_and(|head| head.is_closed);
     if (stored == generation && !is_closed) || guard::off(Guard::Generation) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use glocal_core::name::TenantId;
 use glocal_stream::key::Key;
-use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, report};
+use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, error_chain};
 
 use crate::disk;
 
@@ -106,7 +106,7 @@ pub enum StoreError {
 impl StoreError {
     /// Returns the text of the error and of its source, for an operator.
     pub fn report(&self) -> String {
-        report(self)
+        error_chain(self)
     }
 
     pub(crate) fn key(path: &Path, reason: &str) -> Self {

@@ -105,8 +105,8 @@ fn find(
     }
 
     // The damaged name of another tenant may have misled the search in the B-tree. It cannot mislead a full scan.
-    let checksum = walk_to(checksums, tenant)?.map(|checksum| checksum.value());
-    let Some(stored) = walk_to(heads, tenant)? else { return Ok(Entry::of(tenant, None, checksum)) };
+    let checksum = scan_for(checksums, tenant)?.map(|checksum| checksum.value());
+    let Some(stored) = scan_for(heads, tenant)? else { return Ok(Entry::of(tenant, None, checksum)) };
     match catch_unwind(AssertUnwindSafe(|| TenantHead::from_stored(stored.value()))) {
         Ok(head) => Ok(Entry::of(tenant, Some(head), checksum)),
         Err(_) => Ok(Entry::Damaged),
@@ -114,7 +114,7 @@ fn find(
 }
 
 /// Finds the value of a tenant with a full scan of the table.
-fn walk_to<'t, V: redb::Value + 'static>(
+fn scan_for<'t, V: redb::Value + 'static>(
     table: &'t impl ReadableTable<&'static str, V>,
     tenant: &str,
 ) -> Result<Option<AccessGuard<'t, V>>, redb::Error> {

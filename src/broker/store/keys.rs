@@ -13,7 +13,7 @@ use std::path::Path;
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::{Bytes, BytesMut};
-use glocal_core::access::pem::is_open_to_everybody;
+use glocal_core::access::pem::is_world_accessible;
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::guard::{self, Guard};
 use glocal_core::text::{Hex, parse_hex};
@@ -56,7 +56,7 @@ impl Keys {
             opened => opened.map_err(unreadable)?,
         };
         let mode = file.metadata().map_err(unreadable)?.permissions().mode() & 0o7777;
-        if is_open_to_everybody(mode) && !guard::off(Guard::KeyMode) {
+        if is_world_accessible(mode) && !guard::off(Guard::KeyMode) {
             let advice = "run chmod 600 on it, or chmod 640 if the broker reads it through a group or an ACL";
             return Err(refused(&format!("is open to everybody (mode {mode:04o}); {advice}")));
         }
@@ -85,7 +85,7 @@ impl Keys {
             file.write_all(keys.text().as_bytes())?;
             file.sync_all()
         };
-        disk::create_whole(path, fill).map_err(|error| StoreError::key_io(path, "cannot be created", error))?;
+        disk::create_atomically(path, fill).map_err(|error| StoreError::key_io(path, "cannot be created", error))?;
         Ok(keys)
     }
 
@@ -136,7 +136,7 @@ impl Keys {
     pub(crate) fn with_new(&self) -> Result<Self, StoreError> {
         loop {
             let new = Self::random()?;
-            if !self.knows(&new.label()) {
+            if !self.has_key_for(&new.label()) {
                 return Self::from_secrets([self.secrets.as_slice(), &new.secrets].concat().into())
                     .ok_or(StoreError::Cryptography);
             }
@@ -167,7 +167,7 @@ impl Keys {
     }
 
     /// Returns true if the label of an encrypted value matches one of these keys.
-    pub fn knows(&self, sealed: &[u8]) -> bool {
+    pub fn has_key_for(&self, sealed: &[u8]) -> bool {
         self.ciphers.iter().any(|(label, _)| sealed.starts_with(label))
     }
 

@@ -142,8 +142,8 @@ impl Ledger {
         }
     }
 
-    /// Returns the counts that a checkpoint stores. They take effect only in [`Self::settle`], so that no segment is
-    /// deleted before the checkpoint is durable.
+    /// Returns the counts that a checkpoint stores. They take effect only in [`Self::apply_counts`], so that no segment
+    /// is deleted before the checkpoint is durable.
     pub(crate) fn count(&mut self, Growth(growth): &Growth) -> Counts {
         // The number of a lost file must not be reused.
         self.next = self.next.max(growth.keys().last().map_or(0, |last| last.saturating_add(1)));
@@ -156,7 +156,7 @@ impl Ledger {
     }
 
     /// Applies the counts of a stored checkpoint. The frozen memtable then contains only the changes in `held`.
-    pub(crate) fn settle(&mut self, counts: &Counts, held: &[(u64, Edit)]) {
+    pub(crate) fn apply_counts(&mut self, counts: &Counts, held: &[(u64, Edit)]) {
         for (number, live) in &counts.live {
             match (self.segments.get_mut(number), live) {
                 (Some(segment), Some(live)) => segment.live = *live,
@@ -177,7 +177,7 @@ impl Ledger {
     }
 
     /// Adds an empty segment, and returns its number.
-    pub(crate) fn begin(&mut self) -> u64 {
+    pub(crate) fn add_segment(&mut self) -> u64 {
         let number = self.next;
         self.next = number.saturating_add(1);
         self.segments.insert(number, Segment::default());
@@ -213,7 +213,7 @@ impl Ledger {
     }
 
     /// Returns the least utilised segment that `may_take` allows, or `None` if no compaction is due.
-    pub(crate) fn victim(
+    pub(crate) fn compaction_candidate(
         &self,
         limits: &Limits,
         is_full: bool,

@@ -1,7 +1,7 @@
 //! Defines the limits of the write-ahead log, the memtable, the files with large values, and the PostgreSQL backend.
 //! Limits that the stream logic also needs are in [`glocal_core::limits`].
 
-use glocal_stream::load::{LARGE_VALUE_BYTES, SEPARATED_BYTES};
+use glocal_stream::load::{LARGE_VALUE_BYTES, LOG_BYPASS_BYTES_MIN};
 
 /// Unit in which a disk writes, in bytes. A power failure can destroy a whole block, so no write shares a block with
 /// acknowledged data.
@@ -88,7 +88,7 @@ impl Limits {
         memtable_rows: 4096,
         held_bytes: 1024 * 1024,
         large_value_bytes: LARGE_VALUE_BYTES,
-        batch_bytes: SEPARATED_BYTES,
+        batch_bytes: LOG_BYPASS_BYTES_MIN,
         segment_bytes: 32 * 1024 * 1024,
         dead_bytes: 128 * 1024 * 1024,
         compaction_step_bytes: 1024 * 1024,
@@ -138,13 +138,13 @@ pub(crate) const LOOKUP_MS_MAX: u64 = 8000;
 pub(crate) const HOST_ADDRESSES_MAX: usize = 8;
 /// Time after which a broker looks for the schema of its tables again, and checks that they are logged, in
 /// milliseconds.
-pub(crate) const PLACE_MS_MAX: u64 = 2000;
+pub(crate) const SCHEMA_CHECK_MS: u64 = 2000;
 /// Writes to a table of a cell that are not worth a vacuum, in bytes.
 pub(crate) const VACUUM_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Space that a row takes in PostgreSQL and in its index besides its key and value, in bytes.
 pub(crate) const TUPLE_BYTES: usize = 100;
 /// Timeout of each step of connecting after the lookup, and of a short statement, in milliseconds.
-pub(crate) const SILENCE_MS_MAX: u64 = 3000;
+pub(crate) const RESPONSE_TIMEOUT_MS: u64 = 3000;
 /// Longest wait for a checkpoint or a read while the lease is being renewed, in milliseconds.
 pub(crate) const STATEMENT_MS_MAX: u64 = 60_000;
 /// Time for which a failed commit or read is retried, in milliseconds. This hides a short restart of the database from

@@ -172,9 +172,9 @@ impl Local {
     }
 
     /// Sets whether small tenants share the store with a flood, without I/O. Checkpoints then yield the processor.
-    pub fn set_shared(&self, should_yield: bool) {
+    pub fn set_should_yield(&self, should_yield: bool) {
         if let Some(files) = self.encrypted.tables.embedded() {
-            files.courtesy().set_shared(should_yield);
+            files.courtesy().set_should_yield(should_yield);
         }
     }
 
@@ -233,9 +233,9 @@ impl Local {
     ///
     /// # Errors
     /// The database does not open.
-    pub async fn standings(&self) -> Result<Vec<(TenantId, TenantState)>, StoreError> {
+    pub async fn tenant_states(&self) -> Result<Vec<(TenantId, TenantState)>, StoreError> {
         let has_files = self.encrypted.tables.embedded().is_some_and(|files| !files.is_absent());
-        if has_files { self.run(EncryptedStore::standings).await } else { Ok(Vec::new()) }
+        if has_files { self.run(EncryptedStore::tenant_states).await } else { Ok(Vec::new()) }
     }
 
     /// Returns the store for a caller that may block, and has no runtime.
@@ -300,14 +300,14 @@ impl Local {
         let [after_sparse, after_backlog, after_maintenance] = std::array::from_fn(|_| announcer.clone());
         let priority_error = Arc::clone(&self.priority_error);
         let mut handles = vec![
-            self.spawn("store", move |store| serve(store, &sparse, &after_sparse))?,
-            self.spawn("store-backlog", move |store| serve(store, &backlogs, &after_backlog))?,
-            self.spawn("store-chores", move |store| tend(store, &end, &after_maintenance))?,
-            self.spawn("store-move", move |store| move_frozen(store, &checkpoints, &priority_error))?,
+            self.spawn("store", move |store| run_commits(store, &sparse, &after_sparse))?,
+            self.spawn("store-backlog", move |store| run_commits(store, &backlogs, &after_backlog))?,
+            self.spawn("store-chores", move |store| run_maintenance(store, &end, &after_maintenance))?,
+            self.spawn("store-move", move |store| run_checkpoints(store, &checkpoints, &priority_error))?,
         ];
         if self.encrypted.tables.cell().is_some() {
             let maintenance = maintenance.clone();
-            handles.push(self.spawn("store-lease", move |store| hold(store, &maintenance))?);
+            handles.push(self.spawn("store-lease", move |store| hold_lease(store, &maintenance))?);
             handles.push(self.spawn("store-vacuum", vacuum)?);
         }
         Ok(Threads { queues: [sparse_queue, backlog_queue], maintenance, handles })
@@ -377,7 +377,7 @@ const fn of_track<T>([sparse, backlog]: &[T; 2], track: Track) -> &T {
 }
 
 /// Runs commits until the store is dropped.
-fn serve(encrypted: &EncryptedStore, commits: &Receiver<Commit>, checkpoints: &SyncSender<()>) {
+fn run_commits(encrypted: &EncryptedStore, commits: &Receiver<Commit>, checkpoints: &SyncSender<()>) {
     for Commit { changes, result, permit } in commits {
         let committed = encrypted.commit(&changes);
         // On an idle broker, this thread also sends the responses, which is faster than waking a worker for them.
@@ -398,7 +398,11 @@ fn announce_checkpoint(encrypted: &EncryptedStore, checkpoints: &SyncSender<()>)
 }
 
 /// Runs checkpoints until the threads of commits and maintenance have ended.
-fn move_frozen(encrypted: &EncryptedStore, announcements: &Receiver<()>, priority_error: &OnceLock<std::io::Error>) {
+fn run_checkpoints(
+    encrypted: &EncryptedStore,
+    announcements: &Receiver<()>,
+    priority_error: &OnceLock<std::io::Error>,
+) {
     // Only Linux applies `nice` to the calling thread instead of the whole process.
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(crate::limits::CHECKPOINT_NICENESS) {
@@ -406,13 +410,13 @@ fn move_frozen(encrypted: &EncryptedStore, announcements: &Receiver<()>, priorit
     }
     for () in announcements {
         while encrypted.tables.lag().is_due() {
-            encrypted.tables.move_frozen();
+            encrypted.tables.run_due_checkpoint();
         }
     }
 }
 
 /// Keeps the lease until the store is dropped. After a takeover, the maintenance thread opens the store.
-fn hold(encrypted: &EncryptedStore, maintenance: &SyncSender<()>) {
+fn hold_lease(encrypted: &EncryptedStore, maintenance: &SyncSender<()>) {
     if let Some(cell) = encrypted.tables.cell() {
         cell.hold(|| _ = maintenance.try_send(()));
     }
@@ -421,18 +425,18 @@ fn hold(encrypted: &EncryptedStore, maintenance: &SyncSender<()>) {
 /// Keeps the tables of a cell small until the store is dropped.
 fn vacuum(encrypted: &EncryptedStore) {
     if let Some(cell) = encrypted.tables.cell() {
-        cell.keep_small();
+        cell.run_vacuums();
     }
 }
 
 /// Runs maintenance jobs until the store is dropped. The pause after a step is proportional to the step's duration, up
 /// to `STORE_RETRY_MS`, regardless of the home's load.
-fn tend(encrypted: &EncryptedStore, end: &Receiver<()>, checkpoints: &SyncSender<()>) {
+fn run_maintenance(encrypted: &EncryptedStore, end: &Receiver<()>, checkpoints: &SyncSender<()>) {
     let idle_pause = Duration::from_millis(STORE_RETRY_MS);
     let mut pause = Duration::ZERO;
     while end.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
         let began = Instant::now();
-        let has_more = encrypted.tend();
+        let has_more = encrypted.run_maintenance();
         pause = if has_more { idle_pause.min(MAINTENANCE_PAUSE_FACTOR * began.elapsed()) } else { idle_pause };
         announce_checkpoint(encrypted, checkpoints);
     }

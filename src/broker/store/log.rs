@@ -64,7 +64,8 @@ impl Log {
             }
             file.sync()
         };
-        let created = if path.exists() { disk::sync_name(&path) } else { disk::create_whole(&path, fill) };
+        let created =
+            if path.exists() { disk::sync_parent_directory(&path) } else { disk::create_atomically(&path, fill) };
         created.map_err(|error| StoreError::file(&path, error))
     }
 
@@ -122,7 +123,7 @@ impl Log {
     }
 
     /// Begins the next generation, and returns its id. The previous one keeps its space until [`Self::release`].
-    pub(crate) fn turn(&mut self) -> u64 {
+    pub(crate) fn begin_generation(&mut self) -> u64 {
         self.id = successor(self.id, self.records);
         self.records = 0;
         self.start = self.end;
@@ -153,11 +154,11 @@ impl Log {
 
     pub(crate) fn has_capacity(&self, edits: &[(u64, Edit)]) -> bool {
         let bytes = (HEADER_BYTES + edit::encoded_bytes(edits)) as u64;
-        self.place(bytes) + bytes - self.tail <= self.ring_bytes()
+        self.next_position(bytes) + bytes - self.tail <= self.ring_bytes()
     }
 
     /// Returns the position for the next record, which must not wrap.
-    const fn place(&self, bytes: u64) -> u64 {
+    const fn next_position(&self, bytes: u64) -> u64 {
         let ring_bytes = self.ring_bytes();
         if self.end % ring_bytes + bytes <= ring_bytes { self.end } else { self.end.next_multiple_of(ring_bytes) }
     }
@@ -173,7 +174,7 @@ impl Log {
             edit::encode(edits, body);
         });
         let bytes = self.buffer.len() as u64;
-        let position = self.place(bytes);
+        let position = self.next_position(bytes);
         let written = self.file.write(position % self.ring_bytes(), &self.buffer).and_then(|()| self.file.sync());
         written.map_err(|error| StoreError::file(&self.path, error))?;
         self.records += 1;
@@ -200,7 +201,7 @@ pub(crate) fn write_record(
     record.resize(CHECKSUM_BYTES, 0);
     record.extend_from_slice(&id.to_be_bytes());
     record.extend_from_slice(&number.to_be_bytes());
-    record.extend_from_slice(&edit::length(body_bytes));
+    record.extend_from_slice(&edit::encode_length(body_bytes));
     append_body(record);
     let (checksum, covered) = record.split_at_mut(CHECKSUM_BYTES);
     checksum.copy_from_slice(&edit::checksum(covered).to_be_bytes());
@@ -246,7 +247,7 @@ impl Generation {
             next += BLOCK_BYTES;
             let id = rest.get(CHECKSUM_BYTES..).and_then(|mut header| header.try_get_u64().ok());
             let Some(id) = id.filter(|id| is_wanted(*id)) else { continue };
-            let Some((number, body)) = record(rest) else {
+            let Some((number, body)) = parse_record(rest) else {
                 found.has_torn = true;
                 continue;
             };
@@ -261,7 +262,7 @@ impl Generation {
 }
 
 /// Returns the number and the body of the record at the start of `bytes`, or `None` if the record is invalid.
-fn record(mut bytes: Bytes) -> Option<(u32, Bytes)> {
+fn parse_record(mut bytes: Bytes) -> Option<(u32, Bytes)> {
     let checksum = bytes.try_get_u64().ok()?;
     // Skip the id, which the caller has already read.
     let mut header = bytes.get(size_of::<u64>()..)?;

@@ -67,7 +67,7 @@ impl Master {
 
     /// Checks that the file is usable, or that the store needs none yet.
     pub(crate) fn check(&self, tables: &Backend) -> Result<(), StoreError> {
-        self.recent().unwrap_or_else(|| self.note(self.load(tables)).map(drop))
+        self.recent().unwrap_or_else(|| self.cache_result(self.load(tables)).map(drop))
     }
 
     /// Checks the file as far as possible without the database, which a running broker has locked. Returns the path if
@@ -100,7 +100,7 @@ impl Master {
     /// Returns the keys that are in the file now, on stable storage. Creates the file for an embedded store without
     /// data keys.
     pub(crate) fn newest(&self, tables: &Backend) -> Result<Arc<Keys>, StoreError> {
-        self.note(self.load_durably(tables))
+        self.cache_result(self.load_durably(tables))
     }
 
     fn load_durably(&self, tables: &Backend) -> Result<Arc<Keys>, StoreError> {
@@ -133,7 +133,7 @@ impl Master {
     }
 
     /// Caches a result for [`Self::recent`], and returns it unchanged.
-    fn note<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+    fn cache_result<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         let verdict = match &result {
             Ok(_) => Ok(()),
             Err(error @ StoreError::Key { .. }) => Err(error.clone()),
@@ -147,7 +147,7 @@ impl Master {
     fn load(&self, tables: &Backend) -> Result<Option<Arc<Keys>>, StoreError> {
         let _loading = self.loading.lock();
         let keys = match tables.snapshot()? {
-            Snapshot::Embedded(files) => self.of_files(&files)?,
+            Snapshot::Embedded(files) => self.load_for_embedded(&files)?,
             Snapshot::Postgres(cell) => Some(cell_keys(&self.path, &cell.view.master_id)?),
         };
         let Some(keys) = keys.map(Arc::new) else { return Ok(None) };
@@ -156,13 +156,16 @@ impl Master {
     }
 
     /// Reads the key file of an embedded store. Returns `None` if it is missing, and no tenant needs it.
-    fn of_files(&self, snapshot: &crate::embedded::snapshot::Snapshot<'_>) -> Result<Option<Keys>, StoreError> {
+    fn load_for_embedded(
+        &self,
+        snapshot: &crate::embedded::snapshot::Snapshot<'_>,
+    ) -> Result<Option<Keys>, StoreError> {
         let is_needed = snapshot.any_head(TenantHead::has_rows)?;
         let Some(keys) = Keys::read(&self.path)? else {
             return if is_needed && !guard::off(Guard::KeyMissing) { Err(self.missing()) } else { Ok(None) };
         };
         // New tenants must not use a wrong key, because they would lose their rows when the correct file is restored.
-        if is_needed && !snapshot.any_head(|head| keys.knows(&head.keys))? && !guard::off(Guard::KeyForeign) {
+        if is_needed && !snapshot.any_head(|head| keys.has_key_for(&head.keys))? && !guard::off(Guard::KeyForeign) {
             return Err(self.refused("belongs to another store; restore the file that the streams were stored with"));
         }
         Ok(Some(keys))
@@ -173,7 +176,9 @@ impl Master {
         if *self.synced.lock() == keys.label() {
             return Ok(());
         }
-        let synced = File::open(&self.path).and_then(|file| file.sync_all()).and_then(|()| disk::sync_name(&self.path));
+        let synced = File::open(&self.path)
+            .and_then(|file| file.sync_all())
+            .and_then(|()| disk::sync_parent_directory(&self.path));
         // Secrets are often on read-only file systems, or in directories that the broker may not list.
         let harmless = [
             ErrorKind::InvalidInput,

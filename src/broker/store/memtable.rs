@@ -45,7 +45,7 @@ impl Memtable {
             for range in edit.deleted.into_iter().filter(|range| range.start < range.end) {
                 self.delete(space, range);
             }
-            self.load = self.load.with(&[], &edit.written);
+            self.load = self.load.with_changes(&[], &edit.written);
             self.load -= self.rows.write(space, edit.written);
         }
     }
@@ -91,7 +91,7 @@ impl Memtable {
 
     /// Removes the deleted keys from the beginning of a non-empty range, in the range's direction. Returns `None` if
     /// the memtable hides every stored row of the range.
-    pub(crate) fn unhidden(&self, space: u64, mut range: KeyRange) -> Option<KeyRange> {
+    pub(crate) fn skip_deleted(&self, space: u64, mut range: KeyRange) -> Option<KeyRange> {
         if self.hides_all(space, range) {
             return None;
         }

@@ -40,7 +40,8 @@ impl Memtables {
 
     /// Returns true if the active memtable can take these changes without a checkpoint before them.
     pub(crate) fn has_capacity(&self, edits: &[(u64, Edit)], limits: &Limits) -> bool {
-        let load = edits.iter().fold(self.active.load(), |load, (_, edit)| load.with(&edit.deleted, &edit.written));
+        let load =
+            edits.iter().fold(self.active.load(), |load, (_, edit)| load.with_changes(&edit.deleted, &edit.written));
         !reaches(load, MEMTABLE_OVERFILL, limits)
     }
 
@@ -95,8 +96,8 @@ impl Memtables {
         self.active.hides_all(space, range) || self.frozen.hides_all(space, range)
     }
 
-    pub(crate) fn unhidden(&self, space: u64, range: KeyRange) -> Option<KeyRange> {
-        self.active.unhidden(space, self.frozen.unhidden(space, range)?)
+    pub(crate) fn skip_deleted(&self, space: u64, range: KeyRange) -> Option<KeyRange> {
+        self.active.skip_deleted(space, self.frozen.skip_deleted(space, range)?)
     }
 
     /// Returns the deleted ranges of the active memtable.

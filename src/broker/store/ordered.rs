@@ -38,7 +38,7 @@ pub(crate) struct Ordered<B> {
 }
 
 impl<B> Ordered<B> {
-    fn check(&self) -> io::Result<()> {
+    fn check_not_failed(&self) -> io::Result<()> {
         if self.signals.has_failed.load(Ordering::Relaxed) {
             return Err(io::Error::other("a transaction has failed"));
         }
@@ -65,12 +65,12 @@ impl<B: StorageBackend> StorageBackend for Ordered<B> {
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        self.check()?;
+        self.check_not_failed()?;
         self.file.set_len(length)
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        self.check()?;
+        self.check_not_failed()?;
         let header = self.header.lock().take();
         if let Some(header) = header {
             if !self.signals.has_two_phases.load(Ordering::Relaxed) {
@@ -82,7 +82,7 @@ impl<B: StorageBackend> StorageBackend for Ordered<B> {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.check()?;
+        self.check_not_failed()?;
         self.signals.courtesy.pause();
         if offset > 0 {
             return self.file.write(offset, data);

@@ -25,9 +25,9 @@ const SLOTS_AT: usize = 64;
 const SLOT_BYTES: usize = 128;
 const SLOT_FORMAT: u8 = 3;
 const SLOT_HAS_TABLES_AT: usize = 1;
-const SLOT_HAS_OWN_TABLES_AT: usize = 2;
+const SLOT_HAS_INTERNAL_TABLES_AT: usize = 2;
 const SLOT_TABLES_AT: usize = 8;
-const SLOT_OWN_TABLES_AT: usize = 40;
+const SLOT_INTERNAL_TABLES_AT: usize = 40;
 const SLOT_CHECKSUM_AT: usize = 112;
 
 // Each optional field of a table's definition follows a byte that says if it is present.
@@ -101,17 +101,17 @@ impl Header {
     }
 
     /// Same as [`Self::tables`], for redb's internal tables.
-    pub(crate) fn own_tables(&self) -> Option<PageRef> {
-        self.root(SLOT_HAS_OWN_TABLES_AT, SLOT_OWN_TABLES_AT)
+    pub(crate) fn internal_tables(&self) -> Option<PageRef> {
+        self.root(SLOT_HAS_INTERNAL_TABLES_AT, SLOT_INTERNAL_TABLES_AT)
     }
 
     /// Returns a header that makes redb verify all rows, and rebuild its internal tables.
-    pub(crate) fn without_own_tables(&self) -> Self {
+    pub(crate) fn without_internal_tables(&self) -> Self {
         let mut bytes = self.0;
         bytes[FLAGS_AT] |= NEEDS_RECOVERY;
         let (_, from_slot) = bytes.split_at_mut(self.slot_at());
         if let Some(slot) = from_slot.first_chunk_mut::<SLOT_BYTES>() {
-            slot[SLOT_HAS_OWN_TABLES_AT] = 0;
+            slot[SLOT_HAS_INTERNAL_TABLES_AT] = 0;
             let (covered, checksum) = slot.split_at_mut(SLOT_CHECKSUM_AT);
             checksum.copy_from_slice(&XxHash3_128::oneshot(covered).to_le_bytes());
         }

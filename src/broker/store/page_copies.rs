@@ -205,7 +205,7 @@ impl CopiesFile {
     }
 
     fn append(&mut self, offset: u64, page: &[u8], content: Content) -> io::Result<()> {
-        let record = [&offset.to_be_bytes()[..], &edit::length(page.len()), page].concat();
+        let record = [&offset.to_be_bytes()[..], &edit::encode_length(page.len()), page].concat();
         self.file.write_all_at(&record, self.bytes)?;
         let at = self.bytes + RECORD_HEADER_BYTES as u64;
         self.records.insert(offset, Record { at, bytes: page.len(), content: Some(content) });

@@ -61,7 +61,7 @@ use crate::edit::{self, Edits, Kinds};
 use crate::heads::TenantHead;
 use crate::lag::Lag;
 use crate::limits::{
-    LOG_ROWS_MAX, Limits, MEMTABLE_MS_MAX, MEMTABLE_OVERFILL, RETRIES_MS_MAX, SILENCE_MS_MAX, STATEMENT_MS_MAX,
+    LOG_ROWS_MAX, Limits, MEMTABLE_MS_MAX, MEMTABLE_OVERFILL, RESPONSE_TIMEOUT_MS, RETRIES_MS_MAX, STATEMENT_MS_MAX,
     TUPLE_BYTES,
 };
 use crate::memtable::Memtable;
@@ -92,7 +92,7 @@ pub(crate) struct Postgres {
     pub(crate) pool: Pool,
     pub(crate) lag: Lag,
     /// A checkpoint holds this lock from its start to its end, and so does an opening.
-    moving: Mutex<()>,
+    checkpoint_lock: Mutex<()>,
     /// This lock is never held during a statement.
     state: Mutex<CellState>,
     changed: Condvar,
@@ -127,7 +127,7 @@ pub(crate) struct View {
     token: FencingToken,
     pub(crate) catalog: Catalog,
     memtable: Memtables,
-    moving: Move,
+    background_checkpoint: Move,
     logged: Logged,
     /// Label of the master key that encrypts all data keys.
     pub(crate) master_id: Bytes,
@@ -168,7 +168,7 @@ pub(crate) struct Changes<'a> {
 
 /// Expected duration of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Length {
+enum StatementLength {
     Short,
     /// The statement may run for as long as renewals of the lease show that the database works.
     Long,
@@ -196,7 +196,7 @@ impl Postgres {
             retries_ms: AtomicU64::new(RETRIES_MS_MAX),
             log_age_max: Duration::from_millis(MEMTABLE_MS_MAX),
             lag: Lag::default(),
-            moving: Mutex::default(),
+            checkpoint_lock: Mutex::default(),
             state: Mutex::new(state),
             changed: Condvar::new(),
             role,
@@ -222,7 +222,7 @@ impl Postgres {
 
     /// Loads the catalog and the log. Returns true if another broker may have used the store since it was last open.
     pub(crate) fn open(&self) -> Result<bool, StoreError> {
-        let _moving = self.moving.lock();
+        let _moving = self.checkpoint_lock.lock();
         let token = self.fencing_token()?;
         let loaded = self.load(token);
         self.update(|state| {
@@ -244,7 +244,7 @@ impl Postgres {
     }
 
     /// Makes this broker active, if it has opened the store in its current term.
-    pub(crate) fn serve(&self) {
+    pub(crate) fn activate(&self) {
         self.update(|state| state.served_term = state.opened_term);
     }
 
@@ -255,8 +255,11 @@ impl Postgres {
 
     fn load(&self, token: FencingToken) -> Result<View, StoreError> {
         // An empty commit consumes the next number, so that a commit with an unknown outcome cannot arrive later.
-        let token = self.submit(token, COMMIT, &[(&None::<&[u8]>, Type::BYTEA)], Length::Short)?;
-        let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| self.waits(token, Length::Short, age) };
+        let token = self.submit(token, COMMIT, &[(&None::<&[u8]>, Type::BYTEA)], StatementLength::Short)?;
+        let policy = RetryPolicy {
+            retry_for: Duration::ZERO,
+            should_wait: &|age| self.should_wait(token, StatementLength::Short, age),
+        };
         let owner = OwnerRow::parse(&self.pool.call(READ_OWNER, &[], &policy)?)?;
         let (memtable, logged) = self.replay(token)?;
         if logged.rows != owner.log_rows {
@@ -270,7 +273,7 @@ impl Postgres {
             catalog,
             last_space: last_space.into_iter().chain(memtable.spaces()).max().unwrap_or(0),
             memtable: Memtables::of(memtable),
-            moving: self.prepare_moves(&policy),
+            background_checkpoint: self.prepare_moves(&policy),
             logged,
             master_id: owner.master_id.into(),
             readers: Arc::default(),
@@ -289,7 +292,7 @@ impl Postgres {
                 catalog.load(key, value);
             }
             next = match page.rows.last() {
-                Some((_, key, _)) if page.is_cut => Some(catalog::after(key)),
+                Some((_, key, _)) if page.is_truncated => Some(catalog::after(key)),
                 _ => None,
             };
         }
@@ -304,10 +307,10 @@ impl Postgres {
     }
 
     fn replay(&self, token: FencingToken) -> Result<(Memtable, Logged), StoreError> {
-        let entries = self.call(token, REPLAY, &[], Length::Long);
+        let entries = self.call(token, REPLAY, &[], StatementLength::Long);
         let mut memtable = Memtable::default();
         let mut logged = Logged::default();
-        for entry in entries.map_err(|failure| self.error(failure))? {
+        for entry in entries.map_err(|failure| self.store_error(failure))? {
             let value = Bytes::copy_from_slice(column(&entry, 1)?);
             logged.add(value.len());
             memtable.apply(decode_entry(number(&entry, 0)?, value).ok_or_else(damaged_log)?);
@@ -324,18 +327,18 @@ impl Postgres {
         }
         let is_plain = changes.heads.is_empty() && changes.mark.is_none() && changes.master_id.is_none();
         if is_plain && self.has_capacity(&view, &changes.edits) {
-            return self.log(view, changes.edits);
+            return self.append_to_log(view, changes.edits);
         }
         drop(view);
-        let _moving = self.moving.lock();
+        let _moving = self.checkpoint_lock.lock();
         let mut view = self.snapshot()?.view;
-        if is_plain && matches!(view.moving, Move::Done(_)) {
+        if is_plain && matches!(view.background_checkpoint, Move::Done(_)) {
             // An empty commit confirms the background checkpoint that has just finished, and freezes the full memtable.
             // That is far cheaper than a checkpoint in the foreground.
-            self.log(view, Vec::new())?;
+            self.append_to_log(view, Vec::new())?;
             view = self.snapshot()?.view;
             if self.has_capacity(&view, &changes.edits) {
-                return self.log(view, changes.edits);
+                return self.append_to_log(view, changes.edits);
             }
         }
         self.checkpoint(view, changes)
@@ -349,15 +352,15 @@ impl Postgres {
     }
 
     /// Commits `edits` as one row of the log. The commit also confirms a background checkpoint that has finished.
-    fn log(&self, view: View, edits: Edits) -> Result<(), StoreError> {
-        let View { token, moving, .. } = view;
+    fn append_to_log(&self, view: View, edits: Edits) -> Result<(), StoreError> {
+        let View { token, background_checkpoint: moving, .. } = view;
         let entry = encode_entry(token.number, &edits);
         let token = match moving {
             Move::Done(end) => {
                 let values: &Parameters<'_> = &[(&entry, Type::BYTEA), (&end.cast_signed(), Type::INT8)];
-                self.submit(token, COMMIT_AFTER, values, Length::Short)?
+                self.submit(token, COMMIT_AFTER, values, StatementLength::Short)?
             }
-            _ => self.submit(token, COMMIT, &[(&entry, Type::BYTEA)], Length::Short)?,
+            _ => self.submit(token, COMMIT, &[(&entry, Type::BYTEA)], StatementLength::Short)?,
         };
         // Dropping this clone lets `apply` below change the memtable without copying it.
         drop(view.memtable);
@@ -371,7 +374,7 @@ impl Postgres {
         view.logged.add(entry.len());
         view.memtable.apply(edits);
         let moved = if matches!(moving, Move::Done(_)) {
-            view.moving = Move::Idle;
+            view.background_checkpoint = Move::Idle;
             Some(view.memtable.release(Memtable::default()))
         } else {
             None
@@ -387,8 +390,8 @@ impl Postgres {
     /// and the next commit fails.
     fn raise_version(&self, token: FencingToken, kinds: Kinds) -> Result<(), StoreError> {
         let version = version_for(kinds);
-        let waits = |age| self.waits(token, Length::Short, age);
-        let policy = RetryPolicy { retries: Duration::ZERO, waits: &waits };
+        let waits = |age| self.should_wait(token, StatementLength::Short, age);
+        let policy = RetryPolicy { retry_for: Duration::ZERO, should_wait: &waits };
         let raised = self.pool.schema(&policy).and_then(|schema| {
             let sql = format!(
                 "UPDATE {schema}.glocal_owner SET version = GREATEST(version, {version}) WHERE term = {}",
@@ -396,7 +399,7 @@ impl Postgres {
             );
             self.pool.script(&sql, &policy)
         });
-        raised.map_err(|failure| self.error(failure))?;
+        raised.map_err(|failure| self.store_error(failure))?;
         if let Some(view) = &mut self.state.lock().view {
             view.kinds = view.kinds.max(kinds);
         }
@@ -409,7 +412,7 @@ impl Postgres {
         token: FencingToken,
         call: Call,
         values: &Parameters<'_>,
-        length: Length,
+        length: StatementLength,
     ) -> Result<FencingToken, StoreError> {
         let sent = now();
         match self.call(token, call, values, length) {
@@ -423,13 +426,13 @@ impl Postgres {
             }
             Err(failure) if failure.is_in_doubt => {
                 self.update(|state| state.view = None);
-                Err(self.error(failure).unknown_outcome())
+                Err(self.store_error(failure).unknown_outcome())
             }
             Err(failure) if failure.code == Some(SqlState::DISK_FULL) => {
                 tracing::warn!("cell: the disk of the database is full: {}", failure.text);
                 Err(StoreError::Full)
             }
-            Err(failure) => Err(self.error(failure)),
+            Err(failure) => Err(self.store_error(failure)),
         }
     }
 
@@ -439,15 +442,17 @@ impl Postgres {
         token: FencingToken,
         call: Call,
         values: &Parameters<'_>,
-        length: Length,
+        length: StatementLength,
     ) -> Result<Vec<tokio_postgres::Row>, Failure> {
         let [term, number] = [token.term, token.number].map(u64::cast_signed);
         let first: &Parameters<'_> = &[(&term, Type::INT8), (&number, Type::INT8)];
-        let waits = |age| self.waits(token, length, age);
-        let policy =
-            RetryPolicy { retries: Duration::from_millis(self.retries_ms.load(Ordering::Relaxed)), waits: &waits };
+        let waits = |age| self.should_wait(token, length, age);
+        let policy = RetryPolicy {
+            retry_for: Duration::from_millis(self.retries_ms.load(Ordering::Relaxed)),
+            should_wait: &waits,
+        };
         self.pool.call(call, &[first, values].concat(), &policy).inspect_err(|failure| {
-            self.count(failure);
+            self.count_failure(failure);
             if failure.is_deposed() {
                 self.update(|state| state.depose(token.term));
             }
@@ -455,21 +460,21 @@ impl Postgres {
     }
 
     /// Returns true if a statement of this age is still worth waiting for.
-    fn waits(&self, token: FencingToken, length: Length, age: Duration) -> bool {
+    fn should_wait(&self, token: FencingToken, length: StatementLength, age: Duration) -> bool {
         let state = self.state.lock();
         let is_held = state.lease.fencing_token().is_some_and(|held| held.term == token.term) && !state.is_stopped;
-        let is_long = length == Length::Long && now() < state.lease.ends_at();
-        is_held && age < Duration::from_millis(if is_long { STATEMENT_MS_MAX } else { SILENCE_MS_MAX })
+        let is_long = length == StatementLength::Long && now() < state.lease.ends_at();
+        is_held && age < Duration::from_millis(if is_long { STATEMENT_MS_MAX } else { RESPONSE_TIMEOUT_MS })
     }
 
-    fn count(&self, failure: &Failure) {
+    fn count_failure(&self, failure: &Failure) {
         if !failure.is_deposed() {
             self.errors.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Converts a failure. If this broker has lost its lease, that is reported instead.
-    fn error(&self, failure: Failure) -> StoreError {
+    fn store_error(&self, failure: Failure) -> StoreError {
         self.fencing_token().err().unwrap_or_else(|| failure.into())
     }
 

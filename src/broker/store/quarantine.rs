@@ -32,7 +32,7 @@ pub(crate) struct Quarantine {
     whole: BTreeSet<u64>,
     /// Spaces whose held changes have reached their limit.
     exhausted: Vec<u64>,
-    has_new: bool,
+    has_grown: bool,
 }
 
 /// Damaged page, or leaf of a margin.
@@ -48,8 +48,8 @@ pub(crate) struct Zones(BTreeMap<Address, Zone>);
 
 impl Quarantine {
     /// Returns true if the quarantine has grown since the last call. A failed checkpoint is then worth retrying.
-    pub(crate) fn take_news(&mut self) -> bool {
-        std::mem::take(&mut self.has_new)
+    pub(crate) fn take_has_grown(&mut self) -> bool {
+        std::mem::take(&mut self.has_grown)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -62,14 +62,14 @@ impl Quarantine {
             return;
         }
         lost.retain(|page| self.lost.get(&page.end) != Some(&page.start));
-        self.has_new = true;
+        self.has_grown = true;
         // Escalate step by step: quarantine the new pages, then widen the margins, and finally hold the whole space.
         if !lost.is_empty() && self.lost.len() + lost.len() <= QUARANTINED_PAGES_MAX {
             self.lost.extend(lost.into_iter().map(|page| (page.end, page.start)));
         } else if lost.is_empty() && self.margin() < MARGIN_LEAVES_MAX {
             self.widenings += 1;
         } else {
-            self.has_new = self.whole.insert(space);
+            self.has_grown = self.whole.insert(space);
         }
     }
 
@@ -176,8 +176,8 @@ pub(crate) fn lost_near(tree: &Tree, changed: &Range<Address>) -> Result<Vec<Ran
 
 /// Returns the leaves of a range, plus `margin` leaves on each side.
 fn around(tree: &Tree, range: &Range<Address>, margin: usize) -> impl Iterator<Item = Result<Leaf, BackendError>> {
-    let before = tree.leaves(address::ALL.start..range.start, true).take(margin);
-    let after = tree.leaves(range.end..address::ALL.end, false).take(margin);
+    let before = tree.leaves(address::ALL_ADDRESSES.start..range.start, true).take(margin);
+    let after = tree.leaves(range.end..address::ALL_ADDRESSES.end, false).take(margin);
     before.chain(tree.leaves(range.clone(), false)).chain(after)
 }
 

@@ -5,8 +5,8 @@
 //! checkpoint moves them into their tables. Numbers are big-endian.
 //!
 //! ```text
-//! head   key: stream 0, a hash of the tenant   value: space u64 · generation u32 · flags u8 · length u32 · tenant · keys
-//! mark   key: stream 1, the space              value: 1 for garbage, or 0
+//! head   key: stream 0, a hash of the tenant   value: space u64 · generation u32 · flags u8 · length u32 · tenant ·
+//! keys mark   key: stream 1, the space              value: 1 for garbage, or 0
 //! ```
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -57,7 +57,7 @@ pub(crate) fn head_row(tenant: &TenantId, head: &TenantHead) -> Row {
     value.put_u64(head.space);
     value.put_u32(head.generation);
     value.put_u8((u8::from(head.is_closed) * IS_CLOSED) | (u8::from(head.is_rotating) * IS_ROTATING));
-    value.put_slice(&edit::length(tenant.as_str().len()));
+    value.put_slice(&edit::encode_length(tenant.as_str().len()));
     value.put_slice(tenant.as_str().as_bytes());
     value.put_slice(&head.keys);
     Row { key: head_key(tenant), value: value.into() }
@@ -91,7 +91,7 @@ fn decode_head(key: Key, value: &Bytes) -> Option<(String, TenantHead)> {
     }
     let mut rest = value.clone();
     let (space, generation, flags) = (rest.try_get_u64().ok()?, rest.try_get_u32().ok()?, rest.try_get_u8().ok()?);
-    let tenant = String::from_utf8(edit::take_counted(&mut rest)?.into()).ok()?;
+    let tenant = String::from_utf8(edit::take_length_prefixed(&mut rest)?.into()).ok()?;
     let (is_closed, is_rotating) = (flags & IS_CLOSED != 0, flags & IS_ROTATING != 0);
     Some((tenant, TenantHead { space, generation, is_closed, is_rotating, keys: rest }))
 }

@@ -53,17 +53,17 @@ pub(crate) struct Pointer {
 
 impl Pointer {
     /// Returns true if a stored value has the length and the tag of a pointer. The pointer may still be damaged.
-    fn is_meant(value: &[u8]) -> bool {
+    fn has_pointer_shape(value: &[u8]) -> bool {
         value.len() == POINTER_BYTES && value.first() == Some(&POINTER_TAG)
     }
 
     /// Returns the pointer in a row, or `None` if the value is not a valid pointer.
     pub(crate) fn of_row(space: u64, key: Key, value: &[u8]) -> Option<Self> {
-        if Self::is_meant(value) { Self::decode(&address(space, key), value) } else { None }
+        if Self::has_pointer_shape(value) { Self::decode(&address(space, key), value) } else { None }
     }
 
     pub(crate) fn decode(address: &Address, value: &[u8]) -> Option<Self> {
-        if !Self::is_meant(value) {
+        if !Self::has_pointer_shape(value) {
             return None;
         }
         let mut fields = value.get(1..)?;
@@ -197,19 +197,19 @@ impl Appender {
 
 /// Kind of release that has written a segment, according to the segment's first bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum SegmentMaker {
+pub(crate) enum SegmentOrigin {
     Stamped(Stamp),
     EarlierRelease,
     /// The file is empty, torn, damaged or unreadable. This affects only the messages in that file.
     Unknown,
 }
 
-pub(crate) fn origin(disk: &Disk, segment: u64) -> SegmentMaker {
+pub(crate) fn origin(disk: &Disk, segment: u64) -> SegmentOrigin {
     let mut bytes = [0; STAMP_BYTES];
     match File::open(disk.segment(segment)).and_then(|file| file.read_exact_at(&mut bytes, 0)) {
-        Ok(()) if bytes.first() == Some(&ENTRY_TAG) => SegmentMaker::EarlierRelease,
-        Ok(()) => Stamp::decode(&bytes).map_or(SegmentMaker::Unknown, SegmentMaker::Stamped),
-        Err(_) => SegmentMaker::Unknown,
+        Ok(()) if bytes.first() == Some(&ENTRY_TAG) => SegmentOrigin::EarlierRelease,
+        Ok(()) => Stamp::decode(&bytes).map_or(SegmentOrigin::Unknown, SegmentOrigin::Stamped),
+        Err(_) => SegmentOrigin::Unknown,
     }
 }
 
@@ -308,8 +308,8 @@ fn parse_header(bytes: &[u8], segment: u64, offset: u64) -> Option<(u64, Key, Po
 /// Creates the directory of the segments, unless it exists.
 pub(crate) fn create_directory(disk: &Disk) -> Result<(), StoreError> {
     let path = disk.values();
-    let created = disk.reserve.support(|| std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path));
-    created.and_then(|()| disk::sync_name(&path)).map_err(|error| StoreError::file(&path, error))
+    let created = disk.reserve.retry_when_full(|| std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path));
+    created.and_then(|()| disk::sync_parent_directory(&path)).map_err(|error| StoreError::file(&path, error))
 }
 
 /// Returns the lengths of all segments by their numbers, or `None` if the directory is missing.

@@ -31,7 +31,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use glocal_core::name::TenantId;
 use glocal_stream::key::{Key, Kind};
-use glocal_stream::store::{CommitError, KeyRange, Row, TenantChanges, Term, report};
+use glocal_stream::store::{CommitError, KeyRange, Row, TenantChanges, Term, error_chain};
 use tempfile::TempDir;
 
 pub(crate) use self::recorder::{Recorder, Tap};
@@ -168,7 +168,7 @@ impl Site {
     /// Does some work while the checkpoint that is due waits for its first sync of the database.
     fn during_checkpoint<T>(&self, work: impl FnOnce() -> T) -> T {
         assert!(self.is_checkpoint_due());
-        self.recorder().database.hold(|| self.store.tables.move_frozen(), work)
+        self.recorder().database.hold(|| self.store.tables.run_due_checkpoint(), work)
     }
 
     /// Returns the lengths of the segments by their numbers.
@@ -231,8 +231,8 @@ impl Site {
     /// Finishes all maintenance jobs. Returns the number of spaces with rows.
     fn settle(&self) -> usize {
         let _ = self.store.files().checkpoint();
-        while self.store.tend() {
-            self.store.files().move_frozen();
+        while self.store.run_maintenance() {
+            self.store.files().run_due_checkpoint();
         }
         self.store.files().snapshot().unwrap().spaces().unwrap().len()
     }
@@ -279,7 +279,7 @@ fn apply(model: &mut Model, changes: &TenantChanges) {
 #[track_caller]
 fn refused<T>(result: Result<T, impl std::error::Error>, reason: &str) {
     let error = result.err().expect("a refusal");
-    let text = report(&error);
+    let text = error_chain(&error);
     assert!(text.contains(reason), "'{text}' does not say '{reason}'");
 }
 

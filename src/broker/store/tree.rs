@@ -78,8 +78,8 @@ impl Tree {
     }
 
     /// Reads all pages of rows, and returns true if none is damaged.
-    pub(crate) fn is_whole(&self) -> Result<bool, BackendError> {
-        self.leaves(address::ALL, false).try_fold(true, |is_whole, leaf| Ok(is_whole && !leaf?.is_lost()))
+    pub(crate) fn is_undamaged(&self) -> Result<bool, BackendError> {
+        self.leaves(address::ALL_ADDRESSES, false).try_fold(true, |is_whole, leaf| Ok(is_whole && !leaf?.is_lost()))
     }
 
     /// Updates the copies of the header and of the shared pages, and restores each page that is found damaged. If
@@ -112,7 +112,7 @@ impl Tree {
     }
 
     fn roots(&self) -> Vec<Node> {
-        Vec::from_iter(self.header.tables().map(|link| Node { link, addresses: address::ALL }))
+        Vec::from_iter(self.header.tables().map(|link| Node { link, addresses: address::ALL_ADDRESSES }))
     }
 
     fn load(&self, link: PageRef) -> Result<Option<(Vec<u8>, PageSource)>, BackendError> {
@@ -132,7 +132,7 @@ impl Node {
     fn children(&self, page: Page<'_>) -> Vec<Self> {
         let links = page.links();
         if page.shape.table != Table::Rows {
-            return links.into_iter().map(|link| Self { link, addresses: address::ALL }).collect();
+            return links.into_iter().map(|link| Self { link, addresses: address::ALL_ADDRESSES }).collect();
         }
 
         let mut children = Vec::with_capacity(links.len());
@@ -183,7 +183,7 @@ pub(crate) fn spaces(tree: &Tree) -> Result<Vec<u64>, redb::Error> {
     let mut next = Some(1);
     while let Some(from) = next {
         let first_space = |leaf: Leaf| leaf.rows().map(|(address, _)| space_of(&address)).find(|space| *space >= from);
-        let mut leaves = tree.leaves(address(from, KeyRange::ALL.start)..address::ALL.end, false);
+        let mut leaves = tree.leaves(address(from, KeyRange::ALL.start)..address::ALL_ADDRESSES.end, false);
         let Some(space) = leaves.find_map(|leaf| leaf.map(first_space).transpose()).transpose()? else { break };
         spaces.push(space);
         next = space.checked_add(1);

@@ -77,14 +77,14 @@ impl Verified {
         let header = header.filter(|header| header.tables().is_some());
         let mut checksums = Checksums::default();
         if let Some(header) = &header {
-            checksums.learn(header, header.tables().into_iter().chain(header.own_tables()));
+            checksums.record_links(header, header.tables().into_iter().chain(header.internal_tables()));
         }
         Ok(Self(Arc::new(Shared { file, copies, header, checksums: checksums.into(), is_closed: false.into() })))
     }
 
     /// Returns false if the last commit had only one phase. Its pages are then not verified, because redb may roll back
     /// to the previous commit.
-    pub(crate) fn knows_roots(&self) -> bool {
+    pub(crate) fn has_trusted_roots(&self) -> bool {
         self.0.header.is_some()
     }
 
@@ -139,8 +139,8 @@ impl StorageBackend for Verified {
             return self.0.file.read(offset, out);
         };
         let is_sound = |bytes: &[u8]| match shape {
-            Some(shape) => Page { bytes, shape }.checksum().map(shortened) == Some(checksum),
-            None => shortened(XxHash3_128::oneshot(bytes)) == checksum,
+            Some(shape) => Page { bytes, shape }.checksum().map(truncated_checksum) == Some(checksum),
+            None => truncated_checksum(XxHash3_128::oneshot(bytes)) == checksum,
         };
         let is_found = self.read_sound(offset, out, is_sound)?.is_some();
         let page = shape.map(|shape| Page { bytes: out, shape });
@@ -148,7 +148,7 @@ impl StorageBackend for Verified {
             if let Some(header) = &self.0.header
                 && let Some(page) = page
             {
-                self.0.checksums.lock().learn(header, page.links());
+                self.0.checksums.lock().record_links(header, page.links());
             }
             return Ok(());
         }
@@ -173,7 +173,7 @@ impl StorageBackend for Verified {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if offset > 0 {
-            let expected = Expected { checksum: shortened(XxHash3_128::oneshot(data)), form: WRITTEN };
+            let expected = Expected { checksum: truncated_checksum(XxHash3_128::oneshot(data)), form: WRITTEN };
             self.0.checksums.lock().set(offset, expected);
         }
         self.0.file.write(offset, data)
@@ -188,7 +188,7 @@ impl StorageBackend for Verified {
 impl Checksums {
     /// Returns the checksum of a page, and its shape if the checksum is from its parent.
     fn find(&self, offset: u64) -> Option<([u8; 4], Option<Shape>)> {
-        let (chunk, position) = place_of(offset);
+        let (chunk, position) = chunk_position(offset);
         let Expected { checksum, form } = *self.chunks.get(&chunk)?.get(position)?;
         match form {
             UNKNOWN => None,
@@ -197,7 +197,7 @@ impl Checksums {
         }
     }
 
-    fn learn(&mut self, header: &Header, links: impl IntoIterator<Item = PageRef>) {
+    fn record_links(&mut self, header: &Header, links: impl IntoIterator<Item = PageRef>) {
         for link in links {
             let position = self.shapes.iter().position(|shape| *shape == link.shape).unwrap_or_else(|| {
                 self.shapes.push(link.shape);
@@ -206,13 +206,13 @@ impl Checksums {
             // A database has about twenty tables, so the position fits into a byte.
             let form = u8::try_from(position + usize::from(FIRST_SHAPE)).unwrap_or(UNKNOWN);
             if let Some(extent) = header.extent(link) {
-                self.set(extent.start, Expected { checksum: shortened(link.checksum), form });
+                self.set(extent.start, Expected { checksum: truncated_checksum(link.checksum), form });
             }
         }
     }
 
     fn set(&mut self, offset: u64, expected: Expected) {
-        let (chunk, position) = place_of(offset);
+        let (chunk, position) = chunk_position(offset);
         let chunk = self.chunks.entry(chunk).or_insert_with(|| (0..CHUNK_PAGES).map(|_| Expected::default()).collect());
         if let Some(entry) = chunk.get_mut(position) {
             *entry = expected;
@@ -221,12 +221,12 @@ impl Checksums {
 }
 
 /// Returns the chunk of a page, and its position there.
-const fn place_of(offset: u64) -> (u64, usize) {
+const fn chunk_position(offset: u64) -> (u64, usize) {
     let page = offset / PAGE_BYTES;
     (page / CHUNK_PAGES, (page % CHUNK_PAGES) as usize)
 }
 
-const fn shortened(checksum: u128) -> [u8; 4] {
+const fn truncated_checksum(checksum: u128) -> [u8; 4] {
     let [a, b, c, d, ..] = checksum.to_le_bytes();
     [a, b, c, d]
 }

@@ -13,8 +13,8 @@ use glocal_engine::inquiry::usage::{Query, Row, Sort};
 
 use self::survey::Survey;
 use self::view::List;
-use super::connection::inquire::{Common, warn_of};
-use super::terminal::output::{Out, complain, further_table, stdout_is_terminal};
+use super::connection::inquire::{Common, warn_of_silent};
+use super::terminal::output::{Out, complain, print_further_table, stdout_is_terminal};
 use crate::shared::terminal::output;
 
 /// Flags for the order and the length of the lists.
@@ -43,7 +43,7 @@ pub(crate) fn print(survey: &Survey, common: &Common) -> anyhow::Result<ExitCode
         members.insert("omitted".to_owned(), serde_json::to_value(survey.report.omitted())?);
     }
     let printed = output::print(common.json, &document, |out| show(out, survey, common));
-    warn_of(&survey.silent);
+    warn_of_silent(&survey.silent);
     for store in &survey.report.silent_stores {
         complain(
             "warning",
@@ -72,7 +72,7 @@ fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
         if !rows.is_empty() && !stdout_is_terminal() {
             rows.insert(0, header.iter().map(ToString::to_string).collect());
         }
-        further_table(out, &header, &rows)?;
+        print_further_table(out, &header, &rows)?;
     }
     out.line("")?;
     out.lines(view::omitted(report))?;

@@ -135,12 +135,12 @@ impl BucketConfig {
         old: Option<&StreamConfig>,
     ) -> Result<StreamConfig, BucketError> {
         kind.check_name(name)?;
-        let stream = self.over(kind, old.map_or_else(|| kind.default_settings(name), |old| json!(old)))?;
+        let stream = self.apply_to(kind, old.map_or_else(|| kind.default_settings(name), |old| json!(old)))?;
         StreamConfig::deserialize(stream).map_err(|error| BucketError::Invalid(error.to_string()))
     }
 
     /// Applies these settings to the stream configuration `stream`, and returns the result.
-    pub(super) fn over(&self, kind: BucketKind, mut stream: Value) -> Result<Value, BucketError> {
+    pub(super) fn apply_to(&self, kind: BucketKind, mut stream: Value) -> Result<Value, BucketError> {
         self.check(kind)?;
         let limit = |max: u64| i64::try_from(max).unwrap_or(i64::MAX);
         let changes = [
@@ -233,10 +233,10 @@ mod tests {
             marker_ttl: Some(Duration::from_secs(5)),
         };
         let kind = BucketKind::KeyValue;
-        let stream = config.over(kind, kind.default_settings("a")).unwrap();
+        let stream = config.apply_to(kind, kind.default_settings("a")).unwrap();
         assert_eq!(described(kind, &stream).unwrap().config, config);
-        assert_eq!(BucketConfig::default().over(kind, stream.clone()).unwrap(), stream);
-        assert!(config.over(BucketKind::Objects, json!({})).is_err());
+        assert_eq!(BucketConfig::default().apply_to(kind, stream.clone()).unwrap(), stream);
+        assert!(config.apply_to(BucketKind::Objects, json!({})).is_err());
         for history in [0, 65] {
             assert!(BucketConfig { history: Some(history), ..BucketConfig::default() }.check(kind).is_err());
         }

@@ -94,7 +94,7 @@ impl BucketError {
     }
 
     /// Returns true if the error is transient, so that the same request may succeed later.
-    pub(super) fn may_pass(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Stream(StreamError::Request(RequestError::Denied(denied))) => denied.code == Deny::Congested.code(),
             Self::Stream(error) => error.is_outage() || error.kind() == Some(ErrorKind::Unavailable),

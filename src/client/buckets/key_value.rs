@@ -20,7 +20,7 @@ use crate::limits::BUCKET_BATCH_MAX;
 use crate::message::Publish;
 use crate::stored::StoredMessage;
 
-const OPERATION: &str = "KV-Operation";
+const OPERATION_HEADER: &str = "KV-Operation";
 
 /// An open key-value bucket; see [`crate::Streams::key_value`]. A change returns its revision once it is on disk. The
 /// client never silently retries a change.
@@ -261,7 +261,7 @@ impl KeyValue {
     /// # Errors
     /// [`BucketError::Conflict`] if the condition does not hold.
     pub async fn delete(&self, key: &str, condition: Condition) -> Result<u64, BucketError> {
-        let marker = with_header(Publish::new(self.subject(key)?, ""), OPERATION, "DEL");
+        let marker = with_header(Publish::new(self.subject(key)?, ""), OPERATION_HEADER, "DEL");
         self.store(key, marker, condition).await
     }
 
@@ -271,7 +271,7 @@ impl KeyValue {
     /// # Errors
     /// [`BucketError::Conflict`] if the condition does not hold.
     pub async fn purge(&self, key: &str, condition: Condition, ttl: Option<Duration>) -> Result<u64, BucketError> {
-        let marker = with_header(Publish::new(self.subject(key)?, ""), OPERATION, "PURGE");
+        let marker = with_header(Publish::new(self.subject(key)?, ""), OPERATION_HEADER, "PURGE");
         let marker = with_header(marker, "Nats-Rollup", "sub");
         self.store(key, with_ttl(marker, ttl)?, condition).await
     }
@@ -296,7 +296,7 @@ impl KeyValue {
     /// [`BucketError::Invalid`] for a malformed filter, or the error of a request.
     pub async fn keys(&self, filter: &str) -> Result<Vec<String>, BucketError> {
         let selection = Selection { headers_only: true, ..self.selection(filter, WatchFrom::Latest)? };
-        let mut reader = Reader::of_list(&self.bucket, selection);
+        let mut reader = Reader::for_listing(&self.bucket, selection);
         let mut keys = BTreeSet::new();
         // A key that changes during the listing is delivered again, and its latest change decides.
         while let Some(message) = reader.next_stored().await? {
@@ -317,7 +317,7 @@ impl KeyValue {
     pub fn names(&self, filter: &str) -> Result<Names, BucketError> {
         let selection = Selection { headers_only: true, ..self.selection(filter, WatchFrom::Latest)? };
         let source = NameSource::Keys { prefix: self.prefix.clone() };
-        Ok(Names { reader: Reader::of_list(&self.bucket, selection), source })
+        Ok(Names { reader: Reader::for_listing(&self.bucket, selection), source })
     }
 
     /// Returns the stored revisions of a key, oldest first.
@@ -327,7 +327,7 @@ impl KeyValue {
     pub async fn history(&self, key: &str) -> Result<Vec<Entry>, BucketError> {
         // Refuse wildcards, which the selection would accept.
         self.subject(key)?;
-        let mut reader = Reader::of_list(&self.bucket, self.selection(key, WatchFrom::Revision(1))?);
+        let mut reader = Reader::for_listing(&self.bucket, self.selection(key, WatchFrom::Revision(1))?);
         let mut entries = Vec::new();
         while let Some(message) = reader.next_stored().await? {
             entries.push(Entry::new(message, &self.prefix));
@@ -433,7 +433,7 @@ impl Watch {
 impl Change {
     fn of(message: &StoredMessage) -> Self {
         // Markers that the home writes itself have a reason header instead of an operation header.
-        match (message.headers.value(OPERATION), message.headers.value("Nats-Marker-Reason")) {
+        match (message.headers.value(OPERATION_HEADER), message.headers.value("Nats-Marker-Reason")) {
             (Some("DEL"), _) | (None, Some("Remove")) => Self::Delete,
             (Some("PURGE"), _) | (None, Some(_)) => Self::Purge,
             _ => Self::Put,

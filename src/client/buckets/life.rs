@@ -58,7 +58,7 @@ impl BucketState {
     }
 
     /// Records a revision that the reader has received.
-    pub(super) const fn note(&mut self, point: Point) {
+    pub(super) const fn record_revision(&mut self, point: Point) {
         if point.revision > self.latest.revision {
             self.latest = point;
         }

@@ -23,7 +23,7 @@ impl Bucket {
             if is_marker(&message) && message.time.elapsed().unwrap_or_default() >= older_than {
                 // Purge only up to the marker, so that a value stored concurrently survives.
                 let up_to_marker = json!({ "filter": message.subject, "seq": message.seq.saturating_add(1) });
-                let response = self.api_patiently("STREAM.PURGE", up_to_marker).await?;
+                let response = self.api_with_retries("STREAM.PURGE", up_to_marker).await?;
                 if response.get("purged").is_some_and(|purged| *purged != 0) {
                     removed += 1;
                 }

@@ -40,7 +40,7 @@ impl Streams {
         config: &BucketConfig,
     ) -> Result<BucketInfo, BucketError> {
         let bucket = Bucket::new(self, kind, name)?;
-        let original = bucket.at(origin)?;
+        let original = bucket.origin_handle(origin)?;
         // An existing mirror supplies its own defaults, so that a repeated call changes nothing.
         let inherited = match bucket.info().await {
             Ok(existing) => Some(existing.config),
@@ -57,7 +57,7 @@ impl Streams {
         };
         let mut stream = origin.clone();
         stream.name = original.stream;
-        let settings = config.over(kind, kind.mirror_settings(name, &stream))?;
+        let settings = config.apply_to(kind, kind.mirror_settings(name, &stream))?;
         let created = bucket.describe(&bucket.api("STREAM.CREATE", settings).await?)?;
         // The mirror exists now, so the call succeeds even if this query fails.
         let info = bucket.info_after_catch_up().await.unwrap_or(created);
@@ -70,7 +70,7 @@ impl Bucket {
     pub(super) async fn open(mut self) -> Result<(Self, BucketInfo), BucketError> {
         let info = self.info().await?;
         self.origin = match &info.origin {
-            Some(origin) => Some(Box::new(self.at(origin)?)),
+            Some(origin) => Some(Box::new(self.origin_handle(origin)?)),
             None => None,
         };
         Ok((self, info))
@@ -148,7 +148,7 @@ impl Bucket {
     }
 
     /// Returns a handle for the bucket that `origin` names. An origin without a site is in this bucket's store.
-    fn at(&self, origin: &Source) -> Result<Self, BucketError> {
+    fn origin_handle(&self, origin: &Source) -> Result<Self, BucketError> {
         let streams = match origin.site_name() {
             None => self.streams.clone(),
             Some(ALL_SITES) => return Err(BucketError::Invalid("a mirror has one origin: name its site".to_owned())),

@@ -163,7 +163,7 @@ impl ObjectStore {
     /// [`BucketError::NoObject`], or [`BucketError::Damaged`] for malformed metadata.
     pub async fn info(&self, name: &str) -> Result<ObjectInfo, BucketError> {
         let read = || async {
-            let Some(message) = self.description(name).await? else { return Ok(None) };
+            let Some(message) = self.fetch_description(name).await? else { return Ok(None) };
             ObjectInfo::read(&self.bucket.name, &message)
         };
         self.bucket.find(read).await?.ok_or_else(|| BucketError::NoObject(name.to_owned()))
@@ -230,7 +230,7 @@ impl ObjectStore {
         holds: impl FnOnce(Option<&ObjectInfo>) -> bool,
     ) -> Result<(), BucketError> {
         let missing = || BucketError::NoObject(name.to_owned());
-        let old = self.description(name).await?.ok_or_else(missing)?;
+        let old = self.fetch_description(name).await?.ok_or_else(missing)?;
         // An object with a malformed description can be deleted, too.
         let object = match ObjectInfo::read(&self.bucket.name, &old) {
             Ok(info) => Some(info.ok_or_else(missing)?),
@@ -241,7 +241,7 @@ impl ObjectStore {
         }
         let id = object.map(|object| object.id);
         let marker = info::deletion(&self.bucket.name, name, id.as_deref().unwrap_or_default());
-        match self.describe(name, &marker, Some(&old)).await {
+        match self.store_description(name, &marker, Some(&old)).await {
             Err(error) if error.is_full() => {
                 // A full bucket refuses the marker, so purge the description without leaving one.
                 let description = json!({ "filter": old.subject, "seq": old.seq.saturating_add(1) });
@@ -290,7 +290,7 @@ impl ObjectStore {
     }
 
     /// Reads the message with the description of an object.
-    async fn description(&self, name: &str) -> Result<Option<StoredMessage>, BucketError> {
+    async fn fetch_description(&self, name: &str) -> Result<Option<StoredMessage>, BucketError> {
         let found = self.bucket.latest(&self.description_subject(name)?).await?;
         match info::latin_1(name) {
             // nats.js encodes names in Latin-1, so try that subject too.
@@ -306,7 +306,7 @@ impl ObjectStore {
         // Each description replaces its predecessor, so reading from the start yields only the latest ones.
         let selection =
             Selection { filter, from: WatchFrom::Revision(1), headers_only: false, batch: BUCKET_BATCH_MAX };
-        Reader::of_list(&self.bucket, selection)
+        Reader::for_listing(&self.bucket, selection)
     }
 
     /// Reads the descriptions of all objects that are not deleted.
@@ -323,7 +323,12 @@ impl ObjectStore {
     }
 
     /// Stores a description in the place of `old`, which is `None` for a new name. Returns the new revision.
-    async fn describe(&self, name: &str, description: &Value, old: Option<&StoredMessage>) -> Result<u64, BucketError> {
+    async fn store_description(
+        &self,
+        name: &str,
+        description: &Value,
+        old: Option<&StoredMessage>,
+    ) -> Result<u64, BucketError> {
         let (subject, replaced) = match old {
             Some(old) => (old.subject.clone(), old.seq),
             None => (self.description_subject(name)?, 0),
@@ -347,7 +352,7 @@ impl ObjectStore {
         let mut offset = 0;
         loop {
             let query = json!({ "subjects_filter": format!("{prefix}*"), "offset": offset });
-            let response = self.bucket.api_patiently("STREAM.INFO", query).await?;
+            let response = self.bucket.api_with_retries("STREAM.INFO", query).await?;
             let Some(page) = response.pointer("/state/subjects").and_then(Value::as_object) else { return Ok(ids) };
             let known = ids.len();
             let found = page.keys().filter_map(|subject| subject.strip_prefix(&prefix));
@@ -363,14 +368,14 @@ impl ObjectStore {
     /// Returns the number of chunks with an id.
     async fn count_chunks(&self, id: &str) -> Result<u64, BucketError> {
         let subject = self.chunk_subject(id);
-        let response = self.bucket.api_patiently("STREAM.INFO", json!({ "subjects_filter": subject })).await?;
+        let response = self.bucket.api_with_retries("STREAM.INFO", json!({ "subjects_filter": subject })).await?;
         let count = response.pointer("/state/subjects").and_then(|subjects| subjects.get(&subject));
         Ok(count.and_then(Value::as_u64).unwrap_or(0))
     }
 
     /// Returns the error for chunks that do not match their description: `Changed` if another client has replaced or
     /// deleted the object, otherwise `Damaged`.
-    async fn explain(&self, info: &ObjectInfo, reason: String) -> BucketError {
+    async fn mismatch_error(&self, info: &ObjectInfo, reason: String) -> BucketError {
         let name = info.meta.name.clone();
         match self.info(&name).await {
             Ok(current) if current.id != info.id => BucketError::Changed(name),
@@ -385,7 +390,8 @@ impl ObjectStore {
         if id.is_empty() {
             return Ok(0);
         }
-        let response = self.bucket.api_patiently("STREAM.PURGE", json!({ "filter": self.chunk_subject(id) })).await?;
+        let response =
+            self.bucket.api_with_retries("STREAM.PURGE", json!({ "filter": self.chunk_subject(id) })).await?;
         Ok(response.get("purged").and_then(Value::as_u64).unwrap_or(0))
     }
 

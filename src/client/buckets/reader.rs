@@ -16,14 +16,14 @@ use super::{Bucket, BucketError};
 use crate::error::{RequestError, StreamError};
 use crate::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
 use crate::progress::Deadline;
-use crate::request::token;
+use crate::request::random_token;
 use crate::stored::StoredMessage;
-use crate::streams::{AckPolicy, BatchSize, ConsumerConfig, DeliverPolicy, Lease, Pull, control};
+use crate::streams::{AckPolicy, BatchSize, ConsumerConfig, DeliverPolicy, Lease, Pull, ctrl_publish};
 
 /// Time for which a pull waits for a change. When it expires, the reader checks that no delivery was lost.
-const IDLE_PULL: Duration = Duration::from_secs(10);
+const IDLE_PULL_WAIT: Duration = Duration::from_secs(10);
 /// Time without a pull after which the home deletes the consumer of an abandoned reader.
-const ABANDONED: Duration = Duration::from_secs(30);
+const INACTIVE_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// Time that the messages of one pull should take. The round trip between two pulls is then negligible.
 const PULL_DURATION: Duration = Duration::from_secs(20);
@@ -129,7 +129,7 @@ impl Reader {
 
     /// Like [`Self::new`], for a caller that needs the complete contents. The reader fails if the bucket is an
     /// incomplete mirror.
-    pub(super) fn of_list(bucket: &Bucket, selection: Selection) -> Self {
+    pub(super) fn for_listing(bucket: &Bucket, selection: Selection) -> Self {
         Self { completeness: Completeness::Required, ..Self::new(bucket, selection) }
     }
 
@@ -198,14 +198,14 @@ impl Reader {
                 Ok(Advance::Message(message)) if message.seq >= self.next_seq => {
                     self.next_seq = message.seq.saturating_add(1);
                     if let Some(known) = &mut self.known {
-                        known.note(Point { revision: message.seq, time: message.time });
+                        known.record_revision(Point { revision: message.seq, time: message.time });
                     }
                     return Ok(Step::Message(*message));
                 }
                 // A new consumer for the latest revisions redelivers messages that were already returned. Skip them.
                 Ok(Advance::Message(_) | Advance::Nothing) => {}
                 Ok(Advance::Gap) => self.close().await,
-                Err(error) if error.may_pass() || is_consumer_lost(&error) => self.close().await,
+                Err(error) if error.is_transient() || is_consumer_lost(&error) => self.close().await,
                 Err(error) => return Err(error),
             }
         }
@@ -218,7 +218,8 @@ impl Reader {
         if client.is_connected() {
             let request = format!("CONSUMER.DELETE.{}.{}", self.bucket.stream, consumer.name);
             let subject = self.bucket.streams.api_subject(&request);
-            let _ = timeout(self.bucket.streams.timeout, client.publish_with(control(subject, String::new()))).await;
+            let _ =
+                timeout(self.bucket.streams.timeout, client.publish_with(ctrl_publish(subject, String::new()))).await;
         }
     }
 
@@ -229,7 +230,7 @@ impl Reader {
             let was_interrupted = std::mem::take(&mut self.is_interrupted);
             return Ok(if was_interrupted { Some(Step::Resumed) } else { None });
         };
-        let is_transient = error.may_pass() && !self.bucket.streams.client.is_closed();
+        let is_transient = error.is_transient() && !self.bucket.streams.client.is_closed();
         match error {
             BucketError::Stream(error) if is_transient => {
                 self.is_interrupted = true;
@@ -261,18 +262,18 @@ impl Reader {
 
         // Until the caller has all latest revisions, starting at a sequence would also deliver superseded revisions.
         let wants_latest = self.selection.from == WatchFrom::Latest && !self.is_caught_up;
-        let config = ConsumerConfig::ephemeral(token())
+        let config = ConsumerConfig::ephemeral(random_token())
             .filter_subject(&self.selection.filter)
             .ack_policy(AckPolicy::None)
             .headers_only(self.selection.headers_only)
-            .inactive_threshold(ABANDONED);
+            .inactive_threshold(INACTIVE_THRESHOLD);
         let config = if wants_latest {
             config.deliver_policy(DeliverPolicy::LastPerSubject)
         } else {
             config.start_at_sequence(self.next_seq)
         };
         let created = self.bucket.streams.create_consumer(&self.bucket.stream, &config).await;
-        let created = created.map_err(|error| self.bucket.named(error))?;
+        let created = created.map_err(|error| self.bucket.bucket_error(error))?;
         self.consumer = Some(Consumer { name: created.name, delivery: 0, pending: created.num_pending, pull: None });
         Ok(())
     }
@@ -284,7 +285,7 @@ impl Consumer {
         let open = match &mut self.pull {
             Some(open) => open,
             None => {
-                let wait = if self.pending == 0 { IDLE_PULL } else { Duration::ZERO };
+                let wait = if self.pending == 0 { IDLE_PULL_WAIT } else { Duration::ZERO };
                 let pull = bucket.streams.pull(&bucket.stream, &self.name, batch.messages(), wait).await?;
                 self.pull.insert(OpenPull { pull, count: 0, sent_at: Instant::now() })
             }
@@ -293,7 +294,7 @@ impl Consumer {
             batch.note(open.count, open.sent_at.elapsed());
             let was_empty = open.count == 0;
             self.pull = None;
-            return if was_empty { self.compare(bucket).await } else { Ok(Advance::Nothing) };
+            return if was_empty { self.check_position(bucket).await } else { Ok(Advance::Nothing) };
         };
         open.count += 1;
 
@@ -316,9 +317,9 @@ impl Consumer {
 
     /// Compares the reader's position with the consumer's after an empty pull. Without a later delivery, this is the
     /// only way to detect that the last delivery was lost, or that the pending messages were deleted.
-    async fn compare(&mut self, bucket: &Bucket) -> Result<Advance, BucketError> {
+    async fn check_position(&mut self, bucket: &Bucket) -> Result<Advance, BucketError> {
         let info = bucket.streams.consumer_info(&bucket.stream, &self.name).await;
-        let info = info.map_err(|error| bucket.named(error))?;
+        let info = info.map_err(|error| bucket.bucket_error(error))?;
         if info.delivered.consumer_seq != self.delivery {
             return Ok(Advance::Gap);
         }

@@ -23,8 +23,8 @@ impl RetryBudget {
     }
 
     /// Pauses if the error may be transient and there is time left. Otherwise returns the error.
-    pub(super) async fn outlast(&mut self, error: BucketError) -> Result<(), BucketError> {
-        if !error.may_pass() || self.check().is_err() {
+    pub(super) async fn pause_before_retry(&mut self, error: BucketError) -> Result<(), BucketError> {
+        if !error.is_transient() || self.check().is_err() {
             return Err(error);
         }
         tokio::time::sleep(Duration::from_millis(BUCKET_RETRY_MS)).await;

@@ -84,7 +84,7 @@ pub enum DialError {
         target: String,
     },
     /// The proxy responded with any other status. Proxies use 500 and above if they cannot reach the server.
-    #[error("the proxy {proxy} does not connect to {target} (status {status}); {}", meaning(*status))]
+    #[error("the proxy {proxy} does not connect to {target} (status {status}); {}", advice_for_status(*status))]
     ProxyStatus {
         /// URL of the proxy.
         proxy: String,
@@ -111,7 +111,7 @@ pub enum DialError {
     },
 }
 
-const fn meaning(status: u16) -> &'static str {
+const fn advice_for_status(status: u16) -> &'static str {
     match status {
         429 => "a limit of the proxy is reached; try again later, or ask its operator",
         500.. => "check that the server runs, and that the proxy can resolve and reach it",
@@ -147,7 +147,7 @@ impl DialError {
         error.get_ref()?.downcast_ref()
     }
 
-    pub(super) fn of_proxy(self, proxy: &Proxy) -> Self {
+    pub(super) fn into_proxy_unreachable(self, proxy: &Proxy) -> Self {
         Self::ProxyUnreachable { proxy: proxy.to_string(), cause: Box::new(self) }
     }
 }

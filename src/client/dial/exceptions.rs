@@ -8,22 +8,22 @@ use std::num::NonZeroU16;
 
 /// Returns true if an entry of the list matches the host. Commas, semicolons or spaces separate the entries. A
 /// malformed entry is ignored, because other programs share the variable and have their own syntax.
-pub(super) fn cover(list: &str, host: &str, port: u16) -> bool {
+pub(super) fn list_matches(list: &str, host: &str, port: u16) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let list = list.to_ascii_lowercase();
-    entries(&list).any(|entry| covers(entry, &host, port))
+    entries(&list).any(|entry| entry_matches(entry, &host, port))
 }
 
 /// Returns the first malformed entry, which cannot match any host.
-pub(super) fn unreadable(list: &str) -> Option<&str> {
-    entries(list).find(|entry| !is_readable(entry))
+pub(super) fn first_malformed(list: &str) -> Option<&str> {
+    entries(list).find(|entry| !is_well_formed(entry))
 }
 
 fn entries(list: &str) -> impl Iterator<Item = &str> {
     list.split(|c: char| c == ',' || c == ';' || c.is_whitespace()).filter(|entry| !entry.is_empty())
 }
 
-fn is_readable(entry: &str) -> bool {
+fn is_well_formed(entry: &str) -> bool {
     let (pattern, port) = split_port(entry);
     if port.is_some_and(|port| port.parse::<NonZeroU16>().is_err()) {
         return false;
@@ -31,7 +31,7 @@ fn is_readable(entry: &str) -> bool {
     let network = pattern.replace(['[', ']'], "");
     let first = network.split_once('/').map_or(network.as_str(), |(first, _)| first);
     if let Ok(first) = first.parse() {
-        return contains(&network, first);
+        return network_contains(&network, first);
     }
     let domain = pattern.trim_start_matches('*').trim_matches('.');
     let is_label =
@@ -41,7 +41,7 @@ fn is_readable(entry: &str) -> bool {
     entry == "*" || (is_name && domain.split('.').all(is_label))
 }
 
-fn covers(entry: &str, host: &str, port: u16) -> bool {
+fn entry_matches(entry: &str, host: &str, port: u16) -> bool {
     if entry == "*" {
         return true;
     }
@@ -50,7 +50,7 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
         return false;
     }
     if let Ok(ip) = host.parse() {
-        return contains(&pattern.replace(['[', ']'], ""), ip);
+        return network_contains(&pattern.replace(['[', ']'], ""), ip);
     }
     let domain = pattern.trim_start_matches('*').trim_matches('.');
     let before = host.strip_suffix(domain);
@@ -66,7 +66,7 @@ fn split_port(entry: &str) -> (&str, Option<&str>) {
 }
 
 /// Returns true if `network` equals `ip`, or is a CIDR block such as `10.0.0.0/8` that contains `ip`.
-fn contains(network: &str, ip: IpAddr) -> bool {
+fn network_contains(network: &str, ip: IpAddr) -> bool {
     let (first, length) = match network.split_once('/') {
         Some((first, length)) => (first, Some(length)),
         None => (network, None),
@@ -104,20 +104,20 @@ mod tests {
             ("fd00::/8", "fd12::1", "fe80::1"),
             ("10.0.0.0/33,10.0.0.0/x,<local>,.,a", "a", "10.0.0.0"),
         ] {
-            assert!(cover(list, covered, 443), "{list} {covered}");
-            assert!(!cover(list, other, 443), "{list} {other}");
+            assert!(list_matches(list, covered, 443), "{list} {covered}");
+            assert!(!list_matches(list, other, 443), "{list} {other}");
         }
-        assert!(cover("a,*", "10.0.0.1", 1));
-        assert!(!cover("", "a", 1));
+        assert!(list_matches("a,*", "10.0.0.1", 1));
+        assert!(!list_matches("", "a", 1));
     }
 
     #[test]
     fn entries_that_can_cover_no_host_are_found() {
         let good = "*, HQ.example:443;.a_b. *.lan,,10.0.0.0/8,10.1.2.3:1,::1,[::1]:443,fd00::/8";
-        assert_eq!(unreadable(good), None);
+        assert_eq!(first_malformed(good), None);
         for bad in "10.0.0.0/33 10.0.0.0/x 10.1.2.300 10.* <local> . a..b a/8 hq:0 hq:https http://hq *:443".split(' ')
         {
-            assert_eq!(unreadable(&format!("{good},{bad},a")), Some(bad));
+            assert_eq!(first_malformed(&format!("{good},{bad},a")), Some(bad));
         }
     }
 }

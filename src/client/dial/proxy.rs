@@ -140,13 +140,13 @@ impl Proxy {
     /// Returns true unless the host is an exception.
     #[must_use]
     pub fn serves(&self, host: &str, port: u16) -> bool {
-        !exceptions::cover(&self.exceptions, host, port)
+        !exceptions::list_matches(&self.exceptions, host, port)
     }
 
     /// Returns true if this host matches `hosts`, a list in the format of `NO_PROXY`.
     #[must_use]
     pub fn is_exception(hosts: &str, host: &str, port: u16) -> bool {
-        exceptions::cover(hosts, host, port)
+        exceptions::list_matches(hosts, host, port)
     }
 
     /// Validates a list of exceptions that was written for Glocal. [`Self::except`] ignores invalid entries, because
@@ -155,7 +155,7 @@ impl Proxy {
     /// # Errors
     /// [`ProxyError::Exception`].
     pub fn check_exceptions(hosts: &str) -> Result<(), ProxyError> {
-        let Some(entry) = exceptions::unreadable(hosts) else { return Ok(()) };
+        let Some(entry) = exceptions::first_malformed(hosts) else { return Ok(()) };
         let shown = entry.rsplit_once('@').map_or_else(|| entry.to_owned(), |(_, host)| format!("…@{host}"));
         Err(ProxyError::Exception(shown))
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Time for which a refused password is not sent again. A different password is sent immediately.
-const PAUSE: Duration = Duration::from_secs(300);
+const RESEND_PAUSE: Duration = Duration::from_secs(300);
 
 /// The last refusal of a password, shared by all clones of a proxy. All values compare as equal and hash alike, so that
 /// this state does not affect the comparison of proxies.
@@ -22,7 +22,7 @@ struct Refusal {
 }
 
 impl LastRefusal {
-    pub(super) fn note(&self, password: String, status: u16) {
+    pub(super) fn record(&self, password: String, status: u16) {
         let refusal = Refusal { password, status, at: Instant::now() };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
     }
@@ -31,7 +31,7 @@ impl LastRefusal {
     pub(super) fn status_for(&self, password: &str) -> Option<u16> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let refusal = last.as_ref()?;
-        if refusal.password == password && refusal.at.elapsed() < PAUSE { Some(refusal.status) } else { None }
+        if refusal.password == password && refusal.at.elapsed() < RESEND_PAUSE { Some(refusal.status) } else { None }
     }
 }
 
@@ -54,9 +54,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_refused_password_waits_and_only_for_a_time() {
         let last = LastRefusal::default();
-        last.clone().note("old".to_owned(), 407);
+        last.clone().record("old".to_owned(), 407);
         assert_eq!([last.status_for("old"), last.status_for("new")], [Some(407), None]);
-        tokio::time::advance(PAUSE).await;
+        tokio::time::advance(RESEND_PAUSE).await;
         assert_eq!(last.status_for("old"), None);
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct ConnectRequest {
 }
 
 /// Builds the request for a tunnel to `target`, which is `host` with its port.
-pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<ConnectRequest, DialError> {
+pub(super) fn build(proxy: &Proxy, host: &str, target: &str) -> Result<ConnectRequest, DialError> {
     // Validate the host, because a line break in it would inject a header field.
     if check_host(host).is_err() {
         let host = host.escape_debug().to_string();
@@ -55,14 +55,14 @@ pub(super) async fn exchange(
     let failed = |error: io::Error| not_a_proxy(error.to_string());
     stream.write_all(head.text.as_bytes()).await.map_err(failed)?;
 
-    let mut response = Answer::default();
+    let mut response = ResponseParser::default();
     let mut buffer = vec![0; READ_BYTES];
     loop {
         let seen = stream.peek(&mut buffer).await.map_err(failed)?;
         if seen == 0 {
             return Err(not_a_proxy("it has closed the connection".to_owned()));
         }
-        let end = response.take(buffer.get(..seen).unwrap_or_default()).map_err(not_a_proxy)?;
+        let end = response.feed(buffer.get(..seen).unwrap_or_default()).map_err(not_a_proxy)?;
         stream.read_exact(buffer.get_mut(..end.unwrap_or(seen)).unwrap_or_default()).await.map_err(failed)?;
         if end.is_some() {
             return response.verdict(head, proxy.to_string(), target.to_owned());
@@ -73,7 +73,7 @@ pub(super) async fn exchange(
 /// Incremental parser for the header section of a response. Only the status and the authentication challenges matter,
 /// so malformed fields are ignored.
 #[derive(Default)]
-struct Answer {
+struct ResponseParser {
     head_bytes: usize,
     /// The incomplete line.
     line: Vec<u8>,
@@ -84,9 +84,9 @@ struct Answer {
     schemes: Vec<&'static str>,
 }
 
-impl Answer {
+impl ResponseParser {
     /// Parses the next bytes. If the final header section ends within them, returns the number of bytes up to its end.
-    fn take(&mut self, bytes: &[u8]) -> Result<Option<usize>, String> {
+    fn feed(&mut self, bytes: &[u8]) -> Result<Option<usize>, String> {
         let mut taken = 0;
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             taken += part.len();
@@ -119,13 +119,13 @@ impl Answer {
             None => self.status = Some(status_of(&line).ok_or("its answer has no status")?),
             Some(100..200) if is_blank => *self = Self { head_bytes: self.head_bytes, ..Self::default() },
             Some(_) if is_blank => return Ok(true),
-            Some(_) => self.note_schemes(&line),
+            Some(_) => self.record_schemes(&line),
         }
         Ok(false)
     }
 
     /// Records the scheme of each challenge in a line. One field can have several (RFC 9110, section 11.7.1).
-    fn note_schemes(&mut self, line: &[u8]) {
+    fn record_schemes(&mut self, line: &[u8]) {
         let text = String::from_utf8_lossy(line);
         let mut value = text.as_ref();
         if !text.starts_with([' ', '\t']) {

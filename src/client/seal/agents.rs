@@ -113,24 +113,24 @@ pub(super) struct Senders {
     /// Trusted CAs. A sender that they certify is accepted if it belongs to the recipient's tenant.
     authorities: Option<Roots>,
     /// The same CAs, plus the roots that a rekey has retired. This set is used only for stored messages.
-    of_stored: Option<Roots>,
+    authorities_with_retired: Option<Roots>,
     /// Senders that are pinned by public key, because a renewal changes the rest of a certificate.
     pinned: Vec<Agent>,
 }
 
 impl Senders {
     /// Accepts the senders whose certificates lead to `root`.
-    pub(super) fn under(root: &PemSource) -> Result<Self, SealError> {
+    pub(super) fn from_root(root: &PemSource) -> Result<Self, SealError> {
         let roots = tls::roots(root)?;
         let mut with_retired = None;
         if let PemSource::File(path) = root {
             let retired_file = crate::retired_roots_file(path);
             if retired_file.exists() {
                 let retired = tls::roots(&PemSource::File(retired_file))?;
-                with_retired = Some(roots.and(&retired));
+                with_retired = Some(roots.union(&retired));
             }
         }
-        Ok(Self { authorities: Some(roots), of_stored: with_retired, pinned: Vec::new() })
+        Ok(Self { authorities: Some(roots), authorities_with_retired: with_retired, pinned: Vec::new() })
     }
 
     /// Accepts the senders that the files pin, and those that the CAs in files without a leaf certify.
@@ -150,7 +150,7 @@ impl Senders {
                 pinned.push(Agent::of(leaf).map_err(|reason| SealError::certificate(file, reason))?);
             }
         }
-        Ok(Self { authorities: Roots::new(&authorities).ok(), of_stored: None, pinned })
+        Ok(Self { authorities: Roots::new(&authorities).ok(), authorities_with_retired: None, pinned })
     }
 
     /// Returns the identity of the sender with this chain, if the sender was acceptable at `time`. The caller must have
@@ -167,7 +167,7 @@ impl Senders {
         if let Some(pinned) = self.pinned.iter().find(|pinned| pinned.key == claimed.key) {
             return Ok(pinned.clone());
         }
-        let authorities = match &self.of_stored {
+        let authorities = match &self.authorities_with_retired {
             Some(with_retired) if arrival == Arrival::Stored => Some(with_retired),
             _ => self.authorities.as_ref(),
         };

@@ -40,7 +40,7 @@ pub(super) struct Contents<'a> {
     pub(super) time: UnixTime,
     pub(super) id: Id,
     /// Id of the request, in a reply.
-    pub(super) answers: Option<Id>,
+    pub(super) request_id: Option<Id>,
     /// Tenant of the subject.
     pub(super) tenant: &'a str,
     pub(super) subject: &'a str,
@@ -63,7 +63,7 @@ pub(super) fn seal(
 ) -> Result<Vec<u8>, SealError> {
     let sealed = || {
         let secret = wrap::new_secret().ok()?;
-        let head = head(recipients, &secret)?;
+        let head = encode_head(recipients, &secret)?;
         let body = contents.encode()?;
         let signature = signer.sign(&signed_bytes(&head, &body)).ok()?;
         let mut plain = Vec::new();
@@ -75,7 +75,7 @@ pub(super) fn seal(
 }
 
 /// Encodes the head: the magic, the number of recipients, and the envelope's key wrapped for each of them.
-pub(super) fn head(recipients: &[WrappingKey], secret: &Secret) -> Option<Vec<u8>> {
+pub(super) fn encode_head(recipients: &[WrappingKey], secret: &Secret) -> Option<Vec<u8>> {
     let mut head = MAGIC.to_vec();
     head.put_u8(u8::try_from(recipients.len()).ok()?);
     for recipient in recipients {
@@ -148,7 +148,7 @@ impl<'a> Contents<'a> {
         let mut body = Vec::new();
         body.put_i64_le(self.time.0);
         body.extend(self.id);
-        put_sized(&mut body, self.answers.as_slice().as_flattened())?;
+        put_sized(&mut body, self.request_id.as_slice().as_flattened())?;
         put_sized(&mut body, self.tenant.as_bytes())?;
         put_sized(&mut body, self.subject.as_bytes())?;
         body.put_u8(u8::try_from(self.chain.len()).ok()?);
@@ -166,7 +166,7 @@ impl<'a> Contents<'a> {
             return None;
         }
         let id = reader.array()?;
-        let answers = match reader.sized()? {
+        let request_id = match reader.sized()? {
             [] => None,
             request => Some(request.try_into().ok()?),
         };
@@ -180,7 +180,7 @@ impl<'a> Contents<'a> {
             }
             chain.push(der.into());
         }
-        Some(Self { time: UnixTime(time), id, answers, tenant, subject, chain, payload: reader.0 })
+        Some(Self { time: UnixTime(time), id, request_id, tenant, subject, chain, payload: reader.0 })
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) struct Replays {
     /// Number of ids in `seen` for each tenant.
     by_tenant: BTreeMap<TenantId, usize>,
     /// Signed time of the newest evicted id. No message up to this time is accepted, even if the clock is set back.
-    forgotten: UnixTime,
+    newest_evicted: UnixTime,
     capacity: usize,
 }
 
@@ -50,7 +50,7 @@ impl Default for Replays {
             seen: BTreeMap::new(),
             by_sender: BTreeMap::new(),
             by_tenant: BTreeMap::new(),
-            forgotten: UnixTime(i64::MIN),
+            newest_evicted: UnixTime(i64::MIN),
             // With this capacity, a single sender can hold exactly `SEALED_IDS_MAX` ids.
             capacity: SEALED_IDS_MAX + 2 * SEALED_IDS_MAX / HELD_PER_FREE,
         }
@@ -62,8 +62,8 @@ impl Replays {
     pub(super) fn admit(&mut self, sender: Sender, id: Id, time: UnixTime, now: UnixTime) -> Result<(), OpenError> {
         let oldest = UnixTime(now.0.saturating_sub(SEALED_AGE_SECONDS_MAX));
         let newest = UnixTime(now.0.saturating_add(SEALED_AGE_SECONDS_MAX));
-        self.forget_before(oldest);
-        if !(oldest..=newest).contains(&time) || time <= self.forgotten {
+        self.evict_before(oldest);
+        if !(oldest..=newest).contains(&time) || time <= self.newest_evicted {
             return Err(OpenError::Time { sealed: time.to_string(), now: now.to_string() });
         }
         let digest = glocal_pki::sha256(&[sender.key.0.as_slice(), &id].concat());
@@ -82,12 +82,12 @@ impl Replays {
         Ok(())
     }
 
-    fn forget_before(&mut self, oldest: UnixTime) {
+    fn evict_before(&mut self, oldest: UnixTime) {
         while let Some(first) = self.seen.first_entry()
             && first.key().0 < oldest
         {
             let ((time, _), sender) = first.remove_entry();
-            self.forgotten = time;
+            self.newest_evicted = time;
             count_down(&mut self.by_tenant, &sender.tenant);
             count_down(&mut self.by_sender, &sender);
         }

@@ -137,7 +137,7 @@ fn a_message_is_bound_to_its_tenant_and_subject_but_not_to_their_form() {
 fn a_recipient_can_neither_pass_a_message_on_nor_change_it() {
     let (_, [alice, anna, carol]) = three();
     let secret = glocal_pki::wrap::new_secret().unwrap();
-    let head = envelope::head(&[carol.recipient().key], &secret).unwrap();
+    let head = envelope::encode_head(&[carol.recipient().key], &secret).unwrap();
     let forwarded = envelope::encrypt(head, &secret, anna.plain(&alice.seal(&[&anna]))).unwrap();
     assert_eq!(carol.sealer.open(SUBJECT, &forwarded).unwrap_err(), OpenError::Signature);
 

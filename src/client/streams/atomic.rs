@@ -22,7 +22,7 @@ impl Streams {
         if publishes.len() > ATOMIC_BATCH_MESSAGES_MAX {
             return Err(StreamError::refused(ApiError::batch_too_long()));
         }
-        let mut publishes = numbered(publishes)?;
+        let mut publishes = with_batch_headers(publishes)?;
         let last = publishes.pop().ok_or_else(|| bad_request("a batch has at least one message".to_owned()))?;
         let mut waiting = Vec::new();
         for publish in publishes {
@@ -30,7 +30,7 @@ impl Streams {
         }
         // Return the first error, which names the cause. Later messages fail only because their batch is incomplete.
         for storing in waiting {
-            storing.kept().await?;
+            storing.wait_until_buffered().await?;
         }
         self.send(last).await?.confirmed().await
     }
@@ -38,7 +38,7 @@ impl Streams {
 
 impl Storing {
     /// Waits until the home has buffered a message for its batch.
-    async fn kept(mut self) -> Result<(), StreamError> {
+    async fn wait_until_buffered(mut self) -> Result<(), StreamError> {
         let response = self.0.next().await?;
         if response.status().is_none() && response.payload().is_empty() {
             return Ok(());
@@ -48,7 +48,7 @@ impl Storing {
 }
 
 /// Adds the headers of a new batch to the messages: its id, their positions, and the commit mark on the last message.
-fn numbered(mut publishes: Vec<Publish>) -> Result<Vec<Publish>, StreamError> {
+fn with_batch_headers(mut publishes: Vec<Publish>) -> Result<Vec<Publish>, StreamError> {
     let id = format!("{:016x}{:016x}", establish::random(), establish::random());
     let count = publishes.len();
     for (number, publish) in (1..).zip(&mut publishes) {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use glocal_core::jetstream::{ErrorKind, is_name};
+use glocal_core::jetstream::{ErrorKind, is_valid_name};
 use glocal_core::site::{ALL_SITES, api_prefix, store_of_api};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -173,7 +173,7 @@ impl FromStr for Source {
             Some((name, site)) => (name, Some(site)),
             None => (text, None),
         };
-        if !is_name(name) {
+        if !is_valid_name(name) {
             let rule = "an origin is NAME or NAME@SITE; its name is one word without '.', '*', '>' and slashes";
             return Err(SourceError(rule.to_owned()));
         }

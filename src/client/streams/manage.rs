@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
+use glocal_core::jetstream::{ApiError, ErrorKind, is_valid_name};
 use glocal_core::limits::STREAM_NAME_BYTES_MAX;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ impl Streams {
     /// # Errors
     /// [`ErrorKind::StreamExists`] if it exists with other settings, or [`ErrorKind::InvalidStreamConfig`].
     pub async fn create_stream(&self, config: &StreamConfig) -> Result<StreamInfo, StreamError> {
-        StreamInfo::read(self.ask("STREAM.CREATE", &[&config.name], json!(config)).await?)
+        StreamInfo::read(self.api_for_names("STREAM.CREATE", &[&config.name], json!(config)).await?)
     }
 
     /// Replaces all settings of a stream. Lowering a limit deletes the excess messages at once. If several applications
@@ -63,7 +63,7 @@ impl Streams {
     /// [`ErrorKind::StreamNotFound`] or [`ErrorKind::InvalidStreamConfig`]. The latter also occurs if the update
     /// changes an immutable setting.
     pub async fn update_stream(&self, config: &StreamConfig) -> Result<StreamInfo, StreamError> {
-        StreamInfo::read(self.ask("STREAM.UPDATE", &[&config.name], json!(config)).await?)
+        StreamInfo::read(self.api_for_names("STREAM.UPDATE", &[&config.name], json!(config)).await?)
     }
 
     /// Returns the settings and the state of a stream.
@@ -71,7 +71,7 @@ impl Streams {
     /// # Errors
     /// [`ErrorKind::StreamNotFound`].
     pub async fn stream_info(&self, stream: &str) -> Result<StreamInfo, StreamError> {
-        StreamInfo::read(self.ask("STREAM.INFO", &[stream], Value::Null).await?)
+        StreamInfo::read(self.api_for_names("STREAM.INFO", &[stream], Value::Null).await?)
     }
 
     /// Returns all streams of the tenant, in the order of their names.
@@ -113,7 +113,7 @@ impl Streams {
         if purge.filter.as_ref().is_some_and(String::is_empty) {
             return Err(bad_request("the filter of a purge is empty"));
         }
-        Purged::read(self.ask("STREAM.PURGE", &[stream], json!(purge)).await?)
+        Purged::read(self.api_for_names("STREAM.PURGE", &[stream], json!(purge)).await?)
     }
 
     /// Deletes one message.
@@ -121,7 +121,7 @@ impl Streams {
     /// # Errors
     /// [`ErrorKind::StreamNotFound`], [`ErrorKind::SequenceNotFound`] or [`ErrorKind::CannotDelete`].
     pub async fn delete_message(&self, stream: &str, seq: u64) -> Result<(), StreamError> {
-        self.ask("STREAM.MSG.DELETE", &[stream], json!({ "seq": seq })).await.map(drop)
+        self.api_for_names("STREAM.MSG.DELETE", &[stream], json!({ "seq": seq })).await.map(drop)
     }
 
     /// Deletes a stream with its messages and consumers.
@@ -129,7 +129,7 @@ impl Streams {
     /// # Errors
     /// [`ErrorKind::StreamNotFound`].
     pub async fn delete_stream(&self, stream: &str) -> Result<(), StreamError> {
-        self.ask("STREAM.DELETE", &[stream], Value::Null).await.map(drop)
+        self.api_for_names("STREAM.DELETE", &[stream], Value::Null).await.map(drop)
     }
 
     /// Moves the dead letters in this stream back to the streams that they came from. Returns their number.
@@ -137,7 +137,7 @@ impl Streams {
     /// # Errors
     /// [`ErrorKind::StreamNotFound`], or the refusal of a stream to which the messages are moved.
     pub async fn redrive_stream(&self, stream: &str) -> Result<u64, StreamError> {
-        redriven(&self.ask("STREAM.REDRIVE", &[stream], Value::Null).await?)
+        redriven_count(&self.api_for_names("STREAM.REDRIVE", &[stream], Value::Null).await?)
     }
 }
 
@@ -166,7 +166,7 @@ impl Streams {
     /// # Errors
     /// [`ErrorKind::StreamNotFound`] or [`ErrorKind::ConsumerNotFound`].
     pub async fn consumer_info(&self, stream: &str, consumer: &str) -> Result<ConsumerInfo, StreamError> {
-        ConsumerInfo::read(self.ask("CONSUMER.INFO", &[stream, consumer], Value::Null).await?)
+        ConsumerInfo::read(self.api_for_names("CONSUMER.INFO", &[stream, consumer], Value::Null).await?)
     }
 
     /// Returns all consumers of a stream, in the order of their names.
@@ -174,7 +174,7 @@ impl Streams {
     /// # Errors
     /// [`ErrorKind::StreamNotFound`].
     pub async fn list_consumers(&self, stream: &str) -> Result<Vec<ConsumerInfo>, StreamError> {
-        let request = request("CONSUMER.LIST", &[stream])?;
+        let request = request_subject("CONSUMER.LIST", &[stream])?;
         self.list(&request, "consumers").await?.into_iter().map(ConsumerInfo::read).collect()
     }
 
@@ -190,7 +190,7 @@ impl Streams {
         seq: Option<u64>,
     ) -> Result<ConsumerInfo, StreamError> {
         let body = json!({ "seq": seq, "glocal_any_policy": true });
-        ConsumerInfo::read(self.ask("CONSUMER.RESET", &[stream, consumer], body).await?)
+        ConsumerInfo::read(self.api_for_names("CONSUMER.RESET", &[stream, consumer], body).await?)
     }
 
     /// Pauses a consumer's deliveries until a time. `None` resumes the deliveries.
@@ -204,7 +204,7 @@ impl Streams {
         until: Option<SystemTime>,
     ) -> Result<Paused, StreamError> {
         let until = until.map(timestamp::format).transpose().map_err(|error| bad_request(error.to_string()))?;
-        Paused::read(self.ask("CONSUMER.PAUSE", &[stream, consumer], json!({ "pause_until": until })).await?)
+        Paused::read(self.api_for_names("CONSUMER.PAUSE", &[stream, consumer], json!({ "pause_until": until })).await?)
     }
 
     /// Redelivers the dead letters that a consumer has left in its stream. Returns their number.
@@ -212,7 +212,7 @@ impl Streams {
     /// # Errors
     /// As [`Self::consumer_info`].
     pub async fn redrive_consumer(&self, stream: &str, consumer: &str) -> Result<u64, StreamError> {
-        redriven(&self.ask("CONSUMER.REDRIVE", &[stream, consumer], Value::Null).await?)
+        redriven_count(&self.api_for_names("CONSUMER.REDRIVE", &[stream, consumer], Value::Null).await?)
     }
 
     /// Deletes a consumer.
@@ -220,7 +220,7 @@ impl Streams {
     /// # Errors
     /// As [`Self::consumer_info`].
     pub async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<(), StreamError> {
-        self.ask("CONSUMER.DELETE", &[stream, consumer], Value::Null).await.map(drop)
+        self.api_for_names("CONSUMER.DELETE", &[stream, consumer], Value::Null).await.map(drop)
     }
 
     async fn put_consumer(
@@ -231,19 +231,19 @@ impl Streams {
     ) -> Result<ConsumerInfo, StreamError> {
         let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
         let body = json!({ "stream_name": stream, "config": config, "action": action });
-        ConsumerInfo::read(self.ask("CONSUMER.CREATE", &[stream, name], body).await?)
+        ConsumerInfo::read(self.api_for_names("CONSUMER.CREATE", &[stream, name], body).await?)
     }
 
     /// Sends an API request whose subject ends with the names of a stream and possibly a consumer.
-    async fn ask(&self, action: &str, names: &[&str], body: Value) -> Result<Value, StreamError> {
-        self.api(&request(action, names)?, body).await
+    async fn api_for_names(&self, action: &str, names: &[&str], body: Value) -> Result<Value, StreamError> {
+        self.api(&request_subject(action, names)?, body).await
     }
 }
 
 /// Returns the subject of a request after `$JS.API.`. The names are validated, because a dot in one could turn the
 /// subject into that of a different request.
-fn request(action: &str, names: &[&str]) -> Result<String, StreamError> {
-    match names.iter().find(|name| !is_name(name)) {
+fn request_subject(action: &str, names: &[&str]) -> Result<String, StreamError> {
+    match names.iter().find(|name| !is_valid_name(name)) {
         None => Ok(format!("{action}.{}", names.join("."))),
         Some(name) => Err(bad_request(format!(
             "'{}' is no name of a stream or consumer: one word of at most {STREAM_NAME_BYTES_MAX} bytes without '.', '*', \
@@ -253,7 +253,7 @@ fn request(action: &str, names: &[&str]) -> Result<String, StreamError> {
     }
 }
 
-fn redriven(response: &Value) -> Result<u64, StreamError> {
+fn redriven_count(response: &Value) -> Result<u64, StreamError> {
     response.get("redriven").and_then(Value::as_u64).ok_or(StreamError::Malformed)
 }
 

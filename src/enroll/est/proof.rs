@@ -16,7 +16,7 @@ use super::{RSA_BITS, RequestError, parts};
 
 /// The parts of a request that are needed to verify its signature. The subject and the attributes are not parsed,
 /// because devices encode them in many ways or omit them.
-pub(super) struct Signed<'d> {
+pub(super) struct SignedRequest<'d> {
     /// The whole request.
     pub(super) der: &'d [u8],
     /// The part that is signed.
@@ -26,7 +26,7 @@ pub(super) struct Signed<'d> {
     signature: BitString<'d>,
 }
 
-impl<'d> Signed<'d> {
+impl<'d> SignedRequest<'d> {
     /// Parses a request in DER. Trailing NULs and white space are ignored, because devices send the rest of their
     /// buffer or a line ending.
     pub(super) fn parse(bytes: &'d [u8]) -> Option<Self> {
@@ -57,7 +57,7 @@ impl<'d> Signed<'d> {
         check_key(&self.key)?;
         match verify_signature(&self.key, &self.algorithm, &self.signature, self.info) {
             Ok(()) => Ok(()),
-            Err(X509Error::SignatureUnsupportedAlgorithm) => self.check_as_tls_does(),
+            Err(X509Error::SignatureUnsupportedAlgorithm) => self.check_with_rustls(),
             Err(_) if self.algorithm.algorithm == OID_PKCS1_RSASSAPSS => Err(RequestError::PssSignature),
             Err(_) => Err(RequestError::Signature),
         }
@@ -65,7 +65,7 @@ impl<'d> Signed<'d> {
 
     /// Verifies the signature with the algorithms of rustls, which supports more combinations of curve and hash, such
     /// as P-256 with SHA-512.
-    fn check_as_tls_does(&self) -> Result<(), RequestError> {
+    fn check_with_rustls(&self) -> Result<(), RequestError> {
         let named = der(OBJECT_IDENTIFIER, self.algorithm.algorithm.as_bytes());
         let all = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;
         let mut result = Err(RequestError::Algorithm);

@@ -17,7 +17,7 @@ impl Pasted {
         for character in original.chars() {
             match character {
                 _ if is_invisible(character) => {}
-                _ if character.is_whitespace() || is_mark(character) => gaps.push(text.len()),
+                _ if character.is_whitespace() || is_markup(character) => gaps.push(text.len()),
                 // Editors replace hyphens by dashes.
                 '\u{2010}'..='\u{2013}' | '\u{2212}' => text.push('-'),
                 _ => text.push(character),
@@ -39,7 +39,7 @@ const fn is_invisible(character: char) -> bool {
 
 /// Returns true for quotes, for markup at the start or end of a wrapped line, and for the Unicode replacement
 /// character.
-const fn is_mark(character: char) -> bool {
+const fn is_markup(character: char) -> bool {
     let is_quote = matches!(character, '"' | '\'' | '`' | '\u{2018}'..='\u{201f}' | '«' | '»');
     is_quote || matches!(character, '>' | '|' | '│' | '\\' | '#' | '*' | '\u{fffd}')
 }

@@ -13,7 +13,7 @@ use crate::{PUBLIC_DIRECTORY, SECRET_DIRECTORY};
 /// # Errors
 /// The error of the file system.
 pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
-    make(path, mode, PUBLIC_DIRECTORY)
+    make_with_parents(path, mode, PUBLIC_DIRECTORY)
 }
 
 /// Creates a directory and its missing parents, all with [`SECRET_DIRECTORY`]. Existing ones are unchanged.
@@ -21,7 +21,7 @@ pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
 /// # Errors
 /// The error of the file system.
 pub fn make_secret_directories(path: &Path) -> io::Result<()> {
-    make(path, SECRET_DIRECTORY, SECRET_DIRECTORY)
+    make_with_parents(path, SECRET_DIRECTORY, SECRET_DIRECTORY)
 }
 
 /// Renames a file or a directory whose content is synced.
@@ -30,8 +30,8 @@ pub fn make_secret_directories(path: &Path) -> io::Result<()> {
 /// The error of the file system.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
-    sync_name(to)?;
-    if parent_of(from) == parent_of(to) { Ok(()) } else { sync_name(from) }
+    sync_parent(to)?;
+    if parent_of(from) == parent_of(to) { Ok(()) } else { sync_parent(from) }
 }
 
 /// Deletes a file durably, so that it does not reappear after a power failure.
@@ -40,10 +40,10 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// The error of the file system.
 pub fn remove(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)?;
-    sync_name(path)
+    sync_parent(path)
 }
 
-fn make(path: &Path, mode: u32, parents_mode: u32) -> io::Result<()> {
+fn make_with_parents(path: &Path, mode: u32, parents_mode: u32) -> io::Result<()> {
     if path.as_os_str().is_empty() || path.is_dir() {
         return Ok(());
     }
@@ -51,7 +51,7 @@ fn make(path: &Path, mode: u32, parents_mode: u32) -> io::Result<()> {
     if let Some(parent) = path.parent()
         && !parent.exists()
     {
-        make(parent, parents_mode, parents_mode)?;
+        make_with_parents(parent, parents_mode, parents_mode)?;
     }
     // `components` removes a final `.`, which the system would refuse in the name of a new directory.
     match DirBuilder::new().mode(mode).create(path.components().as_path()) {
@@ -59,11 +59,11 @@ fn make(path: &Path, mode: u32, parents_mode: u32) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
         made => made?,
     }
-    sync_name(path)
+    sync_parent(path)
 }
 
 /// Syncs the directory that contains `path`.
-pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     match File::open(parent_of(path)).and_then(|directory| directory.sync_all()) {
         // A directory that may be written but not read cannot be opened, and some network file systems cannot sync one.
         Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => Ok(()),

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use tempfile::NamedTempFile;
 
-use crate::directory::{parent_of, sync_name};
+use crate::directory::{parent_of, sync_parent};
 
 const PREFIX: &str = ".glocal-";
 const SUFFIX: &str = ".part";
 /// Time without a write after which a draft counts as abandoned.
-const STALE: Duration = Duration::from_secs(3600);
+const STALE_AGE: Duration = Duration::from_secs(3600);
 
 /// A file that is being written. It is deleted if it is dropped before [`Draft::create`] or [`Draft::replace`].
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Draft {
             }
             _ => Err(failed),
         })?;
-        sync_name(&path)
+        sync_parent(&path)
     }
 
     /// Gives the file its name. An existing file or symbolic link is replaced.
@@ -71,7 +71,7 @@ impl Draft {
     pub fn replace(self) -> io::Result<()> {
         self.file().sync_all()?;
         self.file.persist(&self.path)?;
-        sync_name(&self.path)
+        sync_parent(&self.path)
     }
 }
 
@@ -88,7 +88,7 @@ impl Write for Draft {
 /// Deletes the drafts that killed processes have left in a directory. Recent drafts are kept, because a command may
 /// still be writing them. Errors are ignored, because a leftover draft only wastes space.
 pub fn remove_stale_drafts(directory: &Path) {
-    remove_drafts_if(directory, |age| age > STALE);
+    remove_drafts_if(directory, |age| age > STALE_AGE);
 }
 
 /// Removes all drafts in a directory. The caller must hold a lock that keeps other writers out.

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 
 /// Time limit for a write that the peer does not read. A correct peer always reads every stream, because its readers
 /// wait for no subscriber.
-const UNREAD: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Largest random deviation of the pause after a write, in percent.
 const PAUSE_JITTER_PERCENT: u64 = 25;
@@ -34,7 +34,7 @@ impl ControllerFactory for Controllers {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let window = SendWindow::new(u64::from(current_mtu));
         let shared = Arc::new(SharedWindow::new(&window));
-        Box::new(Measuring::new(window, shared, now))
+        Box::new(WindowController::new(window, shared, now))
     }
 }
 
@@ -49,7 +49,7 @@ impl ControllerFactory for PathControllers {
         let shared = self.0.get_or_init(|| Arc::new(SharedWindow::new(&window)));
         // Nothing is in flight on the new path, and its capacity is unknown.
         shared.adopt(&window, 0);
-        Box::new(Measuring::new(window, Arc::clone(shared), now))
+        Box::new(WindowController::new(window, Arc::clone(shared), now))
     }
 }
 
@@ -58,13 +58,13 @@ impl ControllerFactory for PathControllers {
 struct SharedWindow {
     flight: Mutex<Flight>,
     /// Wakes the writing task when `flight` has capacity again.
-    room: Notify,
+    capacity_freed: Notify,
     /// Delivery rate in bytes per second; 0 if it is unknown.
     rate: AtomicU64,
     /// Bytes of a stream that fit into one packet.
     packet_data_bytes: AtomicU64,
     /// Configured rate in bytes per second; 0 if there is none.
-    configured: AtomicU64,
+    configured_rate: AtomicU64,
     /// Delay that a slow return path may add to acknowledgements, in microseconds.
     return_micros: AtomicU64,
     /// Shortest round trip of a packet since it was last taken, in microseconds; `u64::MAX` without one.
@@ -87,10 +87,10 @@ impl SharedWindow {
     fn new(window: &SendWindow) -> Self {
         Self {
             flight: Mutex::new(Flight::new(window)),
-            room: Notify::new(),
+            capacity_freed: Notify::new(),
             rate: AtomicU64::new(0),
             packet_data_bytes: AtomicU64::new(Flight::new(window).data_bytes()),
-            configured: AtomicU64::new(0),
+            configured_rate: AtomicU64::new(0),
             return_micros: AtomicU64::new(0),
             fastest_micros: AtomicU64::new(u64::MAX),
             is_capped: AtomicBool::new(false),
@@ -108,16 +108,16 @@ impl SharedWindow {
         self.packet_data_bytes.store(Flight::new(window).data_bytes(), Ordering::Relaxed);
         self.is_capped.store(window.is_capped(), Ordering::Relaxed);
         self.pause_micros.store(window.pause_micros(), Ordering::Relaxed);
-        self.change(|flight| flight.on_acknowledged(window, in_flight_bytes))
+        self.update_flight(|flight| flight.on_acknowledged(window, in_flight_bytes))
     }
 
     /// Updates the count of bytes in flight, and wakes the writing task if capacity has become available.
-    fn change(&self, change: impl FnOnce(&mut Flight)) -> Flight {
+    fn update_flight(&self, change: impl FnOnce(&mut Flight)) -> Flight {
         let mut flight = self.flight.lock();
-        let was_full = flight.room() == 0;
+        let was_full = flight.writable_bytes() == 0;
         change(&mut flight);
-        if was_full && flight.room() > 0 {
-            self.room.notify_one();
+        if was_full && flight.writable_bytes() > 0 {
+            self.capacity_freed.notify_one();
         }
         *flight
     }
@@ -125,36 +125,36 @@ impl SharedWindow {
 
 /// Controller that feeds the send window with QUIC's acknowledgements and losses.
 #[derive(Clone)]
-struct Measuring {
+struct WindowController {
     window: SendWindow,
-    first_window_bytes: u64,
+    initial_window_bytes: u64,
     congestion_window_bytes: u64,
-    since: Instant,
+    created_at: Instant,
     /// Bytes in the acknowledgements that are being processed. `rtt_micros` is their shortest round trip.
-    delivered: u64,
+    delivered_bytes: u64,
     rtt_micros: u64,
     shared: Arc<SharedWindow>,
 }
 
-impl Measuring {
+impl WindowController {
     fn new(window: SendWindow, shared: Arc<SharedWindow>, now: Instant) -> Self {
-        let first_window_bytes = Flight::new(&window).congestion_window();
+        let initial_window_bytes = Flight::new(&window).congestion_window();
         Self {
             window,
-            first_window_bytes,
-            congestion_window_bytes: first_window_bytes,
-            since: now,
-            delivered: 0,
+            initial_window_bytes,
+            congestion_window_bytes: initial_window_bytes,
+            created_at: now,
+            delivered_bytes: 0,
             rtt_micros: u64::MAX,
             shared,
         }
     }
 }
 
-impl Controller for Measuring {
+impl Controller for WindowController {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _app_limited: bool, _rtt: &RttEstimator) {
-        self.delivered += bytes;
-        let rtt_micros = micros(now, sent);
+        self.delivered_bytes += bytes;
+        let rtt_micros = micros_between(now, sent);
         self.rtt_micros = self.rtt_micros.min(rtt_micros);
         if let Some(is_lossy) = self.shared.tunnel_is_lossy.get() {
             self.window.on_tunnelled(rtt_micros);
@@ -163,28 +163,28 @@ impl Controller for Measuring {
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _largest: Option<u64>) {
-        if self.delivered > 0 {
+        if self.delivered_bytes > 0 {
             self.shared.fastest_micros.fetch_min(self.rtt_micros, Ordering::Relaxed);
             let was_idle = self.shared.was_idle.swap(self.shared.is_idle.load(Ordering::Relaxed), Ordering::Relaxed);
             let delivered = Delivered {
-                bytes: std::mem::take(&mut self.delivered),
+                bytes: std::mem::take(&mut self.delivered_bytes),
                 rtt_micros: std::mem::replace(&mut self.rtt_micros, u64::MAX),
                 // Also require `app_limited`, because the control stream alone may fill the window, for example with a
                 // large bundle.
                 limited: was_idle && app_limited,
             };
-            let configured = self.shared.configured.load(Ordering::Relaxed);
+            let configured = self.shared.configured_rate.load(Ordering::Relaxed);
             self.window.set_rate(if configured > 0 { Some(configured) } else { None });
             self.window.set_return_micros(self.shared.return_micros.load(Ordering::Relaxed));
             self.window.set_limit(self.shared.limit_bytes.load(Ordering::Relaxed));
-            self.window.on_delivered(delivered, Time(micros(now, self.since)));
+            self.window.on_delivered(delivered, Time(micros_between(now, self.created_at)));
         }
         let flight = self.shared.adopt(&self.window, in_flight);
         self.congestion_window_bytes = flight.congestion_window();
     }
 
     fn on_sent(&mut self, _now: Instant, bytes: u64, _last_packet_number: u64) {
-        self.shared.change(|flight| flight.on_sent(bytes));
+        self.shared.update_flight(|flight| flight.on_sent(bytes));
     }
 
     fn on_congestion_event(&mut self, _now: Instant, _sent: Instant, _is_persistent: bool, lost_bytes: u64) {
@@ -205,7 +205,7 @@ impl Controller for Measuring {
     }
 
     fn initial_window(&self) -> u64 {
-        self.first_window_bytes
+        self.initial_window_bytes
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
@@ -213,7 +213,7 @@ impl Controller for Measuring {
     }
 }
 
-fn micros(now: Instant, before: Instant) -> u64 {
+fn micros_between(now: Instant, before: Instant) -> u64 {
     u64::try_from(now.saturating_duration_since(before).as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -236,7 +236,7 @@ impl Window {
     /// Returns the window of a connection, or `None` if the connection uses a congestion controller from another
     /// module.
     pub fn of(connection: &quinn::Connection) -> Option<Self> {
-        let controller = connection.congestion_state().into_any().downcast::<Measuring>().ok()?;
+        let controller = connection.congestion_state().into_any().downcast::<WindowController>().ok()?;
         Some(Self(controller.shared))
     }
 
@@ -249,7 +249,7 @@ impl Window {
         while left > 0 {
             let bytes = self.reserve_capacity(left).await;
             let mut piece = split_off_front(&mut parts, bytes);
-            let written = tokio::time::timeout(UNREAD, stream.write_all_chunks(&mut piece)).await;
+            let written = tokio::time::timeout(WRITE_TIMEOUT, stream.write_all_chunks(&mut piece)).await;
             written.map_err(|_| WriteError::Unread)??;
             left -= bytes;
             self.pause_after(bytes).await;
@@ -273,11 +273,11 @@ impl Window {
     /// Waits until the window has capacity, reserves at most `bytes` of it, and returns the reserved amount.
     async fn reserve_capacity(&self, bytes: usize) -> usize {
         loop {
-            let taken = self.0.flight.lock().take(bytes as u64);
+            let taken = self.0.flight.lock().reserve(bytes as u64);
             if taken > 0 {
                 return usize::try_from(taken).unwrap_or(bytes);
             }
-            self.0.room.notified().await;
+            self.0.capacity_freed.notified().await;
         }
     }
 
@@ -288,7 +288,7 @@ impl Window {
 
     /// Sets the configured rate of the edge in bytes per second.
     pub fn set_rate(&self, configured: Option<u64>) {
-        self.0.configured.store(configured.unwrap_or(0), Ordering::Relaxed);
+        self.0.configured_rate.store(configured.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// See [`SendWindow::set_return_micros`].
@@ -369,16 +369,16 @@ mod tests {
     #[test]
     fn an_idle_time_is_reported_with_the_next_delivered_bytes() {
         let now = Instant::now();
-        let built = Arc::new(Controllers).build(now, 1_200).into_any().downcast::<Measuring>();
+        let built = Arc::new(Controllers).build(now, 1_200).into_any().downcast::<WindowController>();
         let mut controller = built.unwrap_or_else(|_| panic!("another controller"));
-        let was_idle = |controller: &Measuring| controller.shared.was_idle.load(Ordering::Relaxed);
+        let was_idle = |controller: &WindowController| controller.shared.was_idle.load(Ordering::Relaxed);
         Window(Arc::clone(&controller.shared)).mark_idle(false);
         controller.on_end_acks(now, 0, false, None);
         assert!(was_idle(&controller), "nothing was delivered that it could be told with");
-        controller.delivered = 1_200;
+        controller.delivered_bytes = 1_200;
         controller.rtt_micros = 500;
         controller.on_end_acks(now, 0, false, Some(1));
-        assert!(!was_idle(&controller) && controller.delivered == 0);
+        assert!(!was_idle(&controller) && controller.delivered_bytes == 0);
     }
 
     #[test]

@@ -26,7 +26,7 @@ const READ_BYTES: usize = 64 * 1024;
 
 /// Socket that returns one packet at a time. Writes pass through.
 #[derive(Debug)]
-pub(super) struct Separated {
+pub(super) struct SeparatingSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     received: Mutex<Received>,
 }
@@ -39,7 +39,7 @@ struct Received {
     waiting: VecDeque<(RecvMeta, Range<usize>)>,
 }
 
-impl Separated {
+impl SeparatingSocket {
     pub(super) fn new(socket: Arc<dyn AsyncUdpSocket>) -> Self {
         let received = Received { bytes: vec![0; READS * READ_BYTES], waiting: VecDeque::new() };
         Self { socket, received: Mutex::new(received) }
@@ -79,7 +79,7 @@ impl Received {
     }
 }
 
-impl AsyncUdpSocket for Separated {
+impl AsyncUdpSocket for SeparatingSocket {
     fn poll_recv(
         &self,
         cx: &mut Context<'_>,
@@ -134,7 +134,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_arrives_as_single_datagrams_without_those_that_are_too_large() {
-        let (near, far) = (socket(), Separated::new(socket()));
+        let (near, far) = (socket(), SeparatingSocket::new(socket()));
         let destination = far.local_addr().unwrap();
         let mut poller = Arc::clone(&near).create_io_poller();
         poll_fn(|cx| poller.as_mut().poll_writable(cx)).await.unwrap();

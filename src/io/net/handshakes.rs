@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use glocal_core::quota::handshakes::{HandshakePool, NoPlace, Ticket};
+use glocal_core::quota::handshakes::{HandshakePool, NoSlot, Ticket};
 use glocal_core::quota::memory::{Pool, SetAside};
 use glocal_core::time::Time;
 use glocal_os::clock::Clock;
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Time that a peer has for its next message in a handshake before a new handshake may evict it, in milliseconds.
-const HANDSHAKE_ANSWER_MS: u64 = 500;
+const HANDSHAKE_RESPONSE_MS: u64 = 500;
 
 /// Reason why a step of a handshake was not completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,20 +79,20 @@ impl Handshakes {
         loop {
             match self.try_enter(remote, max) {
                 Ok(slot) => return Some(slot),
-                Err(NoPlace::Refused) => return None,
-                Err(NoPlace::Wait) => self.ended.notified().await,
+                Err(NoSlot::Refused) => return None,
+                Err(NoSlot::Wait) => self.ended.notified().await,
             }
         }
     }
 
-    fn try_enter(&self, remote: SocketAddr, max: usize) -> Result<Box<HandshakeSlot>, NoPlace> {
+    fn try_enter(&self, remote: SocketAddr, max: usize) -> Result<Box<HandshakeSlot>, NoSlot> {
         let max = self.places(max);
         let now = self.clock.now();
         let peer = Arc::new(Progress::new(now));
         let (ticket, displaced) =
             self.pool.lock().enter(remote.ip().into(), Arc::clone(&peer), max, now, |peer| peer.idle_from())?;
         if let Some(displaced) = displaced {
-            displaced.displace();
+            displaced.evict();
         }
         let span = tracing::error_span!("connection", %remote);
         let memory = self.memory.as_ref().map(|(memory, bytes)| memory.set_aside(*bytes));
@@ -125,10 +125,10 @@ impl HandshakeSlot {
         self.remote
     }
 
-    /// Records that the peer has sent data. From now on, the peer has [`HANDSHAKE_ANSWER_MS`] for each message before a
-    /// new connection from a network with equally many slots may evict it.
+    /// Records that the peer has sent data. From now on, the peer has [`HANDSHAKE_RESPONSE_MS`] for each message before
+    /// a new connection from a network with equally many slots may evict it.
     pub fn on_data(&self) {
-        self.peer.has_answered.store(true, Ordering::Relaxed);
+        self.peer.has_sent_data.store(true, Ordering::Relaxed);
     }
 
     /// Runs one step of the handshake for at most `timeout`.
@@ -136,7 +136,7 @@ impl HandshakeSlot {
     /// # Errors
     /// [`Unfinished`] if the step was dropped.
     pub async fn step<F: Future>(&self, timeout: Duration, step: F) -> Result<F::Output, Unfinished> {
-        let step = Step { place: self, step: pin!(step) };
+        let step = Step { slot: self, step: pin!(step) };
         tokio::time::timeout(timeout, step).await.unwrap_or(Err(Unfinished::Late))
     }
 }
@@ -150,9 +150,9 @@ const POLLED: u64 = 1;
 #[derive(Debug, Default)]
 struct Progress {
     /// [`BUSY`], [`POLLED`], or the time since which the broker has been waiting for the peer, in microseconds.
-    waits_since: AtomicU64,
-    has_answered: AtomicBool,
-    displaced: AtomicBool,
+    waiting_since: AtomicU64,
+    has_sent_data: AtomicBool,
+    is_evicted: AtomicBool,
     task: AtomicWaker,
 }
 
@@ -160,25 +160,25 @@ impl Progress {
     /// Creates the state of a new handshake. It starts as waiting, because evicting it now loses no work.
     fn new(now: Time) -> Self {
         let peer = Self::default();
-        peer.wait(BUSY, now);
+        peer.mark_waiting(BUSY, now);
         peer
     }
 
     /// Records that the broker waits for the peer from `now` on, unless the state differs from `expected`.
-    fn wait(&self, expected: u64, now: Time) {
+    fn mark_waiting(&self, expected: u64, now: Time) {
         let since = now.0.max(POLLED + 1);
-        let _ = self.waits_since.compare_exchange(expected, since, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.waiting_since.compare_exchange(expected, since, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Returns the time from which the handshake counts as idle, or `None` while the broker is working on it.
     fn idle_from(&self) -> Option<Time> {
-        let since = self.waits_since.load(Ordering::Relaxed);
-        let grace_ms = if self.has_answered.load(Ordering::Relaxed) { HANDSHAKE_ANSWER_MS } else { 0 };
+        let since = self.waiting_since.load(Ordering::Relaxed);
+        let grace_ms = if self.has_sent_data.load(Ordering::Relaxed) { HANDSHAKE_RESPONSE_MS } else { 0 };
         if since > POLLED { Some(Time(since).plus_millis(grace_ms)) } else { None }
     }
 
-    fn displace(&self) {
-        self.displaced.store(true, Ordering::Release);
+    fn evict(&self) {
+        self.is_evicted.store(true, Ordering::Release);
         self.task.wake();
     }
 }
@@ -190,14 +190,14 @@ impl Wake for Progress {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.waits_since.store(BUSY, Ordering::Relaxed);
+        self.waiting_since.store(BUSY, Ordering::Relaxed);
         self.task.wake();
     }
 }
 
 /// Future that polls one step of a handshake, and records in [`Progress`] whether it waits for the peer.
 struct Step<'p, F> {
-    place: &'p HandshakeSlot,
+    slot: &'p HandshakeSlot,
     step: Pin<&'p mut F>,
 }
 
@@ -205,21 +205,21 @@ impl<F: Future> Future for Step<'_, F> {
     type Output = Result<F::Output, Unfinished>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let slot = self.place;
+        let slot = self.slot;
         let peer = &slot.peer;
         let _span = slot.span.enter();
         peer.task.register(cx.waker());
-        if peer.displaced.load(Ordering::Acquire) {
+        if peer.is_evicted.load(Ordering::Acquire) {
             return Poll::Ready(Err(Unfinished::Displaced));
         }
-        peer.waits_since.store(POLLED, Ordering::Relaxed);
+        peer.waiting_since.store(POLLED, Ordering::Relaxed);
         let waker = Waker::from(Arc::clone(peer));
         let polled = self.step.as_mut().poll(&mut Context::from_waker(&waker));
         if polled.is_pending() {
             // If the step was woken meanwhile, it stays busy.
-            peer.wait(POLLED, slot.handshakes.clock.now());
+            peer.mark_waiting(POLLED, slot.handshakes.clock.now());
         } else {
-            peer.waits_since.store(BUSY, Ordering::Relaxed);
+            peer.waiting_since.store(BUSY, Ordering::Relaxed);
         }
         polled.map(Ok)
     }
@@ -260,7 +260,7 @@ mod tests {
         assert!(std::future::poll_fn(|cx| Poll::Ready(step.as_mut().poll(cx).is_pending())).await);
         assert!(enter(&handshakes, 2).await.is_none(), "it has time left for its answer");
         answer.send(()).unwrap();
-        assert_eq!(honest.peer.waits_since.load(Ordering::Relaxed), BUSY, "now it waits for the broker");
+        assert_eq!(honest.peer.waiting_since.load(Ordering::Relaxed), BUSY, "now it waits for the broker");
         assert_eq!(step.await, Ok(Ok(())));
     }
 

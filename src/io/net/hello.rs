@@ -39,14 +39,14 @@ pub async fn peek<T>(
             return Err(io::Error::new(ErrorKind::UnexpectedEof, "the hello is incomplete"));
         }
         on_data();
-        chosen(&bytes, &choose)
+        parse_and_choose(&bytes, &choose)
     };
     let chosen = stream.async_io(Interest::READABLE, try_peek).await?;
     Ok((stream.into_inner(), chosen))
 }
 
 /// Parses a hello, and applies `choose` to it. Fails with `WouldBlock` if more bytes are needed.
-fn chosen<T>(bytes: &[u8], choose: impl Fn(&ClientHello<'_>) -> Option<T>) -> io::Result<Option<T>> {
+fn parse_and_choose<T>(bytes: &[u8], choose: impl Fn(&ClientHello<'_>) -> Option<T>) -> io::Result<Option<T>> {
     let mut acceptor = Acceptor::default();
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -104,12 +104,12 @@ mod tests {
     #[test]
     fn the_first_known_protocol_counts_once_the_hello_is_whole() {
         let bytes = hello(&["h2", "7", "8"]);
-        assert_eq!(chosen(&bytes, number).unwrap(), Some(7));
+        assert_eq!(parse_and_choose(&bytes, number).unwrap(), Some(7));
         for cut in [1, 5, 100, bytes.len() - 1] {
-            assert_eq!(chosen(&bytes[..cut], number).unwrap_err().kind(), ErrorKind::WouldBlock);
+            assert_eq!(parse_and_choose(&bytes[..cut], number).unwrap_err().kind(), ErrorKind::WouldBlock);
         }
         for other in [hello(&[]), hello(&["h2"]), b"GET / HTTP/1.1\r\n".to_vec()] {
-            assert_eq!(chosen(&other, number).unwrap(), None);
+            assert_eq!(parse_and_choose(&other, number).unwrap(), None);
         }
     }
 
@@ -118,7 +118,7 @@ mod tests {
         // The record is full, and its message claims 60,000 bytes.
         let mut bytes = vec![22, 3, 1, 0x40, 0, 1, 0, 0xea, 0x60];
         bytes.resize(HELLO_BYTES_MAX, 0);
-        assert_eq!(chosen(&bytes, number).unwrap(), None);
+        assert_eq!(parse_and_choose(&bytes, number).unwrap(), None);
     }
 
     #[tokio::test]

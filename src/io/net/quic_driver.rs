@@ -17,7 +17,7 @@ use quinn::TokioRuntime;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::bridge_socket::BridgeSocket;
-use crate::datagrams::Separated;
+use crate::datagrams::SeparatingSocket;
 use crate::send_batch::{self, Batching};
 
 tokio::task_local! {
@@ -96,7 +96,7 @@ impl quinn::Runtime for Runtime {
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
         Ok(match self {
-            Self::Clients => Arc::new(Separated::new(TokioRuntime.wrap_udp_socket(socket)?)),
+            Self::Clients => Arc::new(SeparatingSocket::new(TokioRuntime.wrap_udp_socket(socket)?)),
             Self::Bridges => Arc::new(Batching(Arc::new(BridgeSocket::new(socket)?))),
         })
     }

@@ -67,7 +67,7 @@ impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::Tcp
         let (stream, tls) = self.get_mut();
         if stream.mode == Mode::Small {
             // Trigger a dummy read, because rustls shrinks an empty buffer before it reads. `NoData` always fails.
-            let _ = tls.read_tls(&mut Silent);
+            let _ = tls.read_tls(&mut NoData);
         }
     }
 
@@ -82,9 +82,9 @@ impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::Tcp
 }
 
 /// Source that never has data.
-struct Silent;
+struct NoData;
 
-impl io::Read for Silent {
+impl io::Read for NoData {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         Err(io::ErrorKind::WouldBlock.into())
     }
@@ -133,7 +133,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
     }
 
     /// Returns the maximum record size that the client's hello has requested, in bytes.
-    pub const fn asked_record_bytes(&self) -> Option<usize> {
+    pub const fn requested_record_bytes(&self) -> Option<usize> {
         self.hello.record_bytes()
     }
 
@@ -159,7 +159,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
                 return Poll::Ready(Ok(()));
             }
         }
-        ready!(self.poll_rest(cx))?;
+        ready!(self.poll_rest_of_record(cx))?;
         let taken = self.ahead.len().min(buf.remaining());
         buf.put_slice(self.ahead.get(..taken).unwrap_or_default());
         self.ahead.advance(taken);
@@ -175,7 +175,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
         let polled = pin!(self.stream.read_buf(&mut self.ahead)).poll(cx);
         if polled.is_ready() {
             self.is_busy = self.ahead.len() >= BUSY_BYTES;
-            self.records.pass(&self.ahead);
+            self.records.advance(&self.ahead);
         }
         self.release();
         polled.map_ok(drop)
@@ -187,8 +187,8 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
         let new = buf.filled().get(before..).unwrap_or_default();
-        self.records.pass(new);
-        self.hello.pass(new);
+        self.records.advance(new);
+        self.hello.feed(new);
         let kept = if self.mode == Mode::Small { self.records.begun_bytes() } else { 0 };
         let (whole, begun) = new.split_at(new.len().saturating_sub(kept));
         if !begun.is_empty() {
@@ -201,7 +201,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
     }
 
     /// Reads the rest of the record in `ahead`, and no more.
-    fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_rest_of_record(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.is_incomplete {
             let before = self.ahead.len();
             let missing = self.records.missing_bytes();
@@ -213,7 +213,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
             }
             let mut limited = (&mut self.ahead).limit(missing);
             let read = ready!(pin!(self.stream.read_buf(&mut limited)).poll(cx))?;
-            self.records.pass(self.ahead.get(before..).unwrap_or_default());
+            self.records.advance(self.ahead.get(before..).unwrap_or_default());
             // At the end of the stream, release the partial record, so that TLS sees that it is truncated.
             self.is_incomplete = read > 0 && self.records.begun_bytes() > 0;
         }

@@ -59,9 +59,9 @@ struct Batch {
 impl Batching {
     /// Appends a write to the `held` batch if possible. Otherwise sends that batch, and then holds back or sends the
     /// write.
-    fn send_in(&self, held: &mut Option<Batch>, transmit: &Transmit<'_>) -> io::Result<()> {
+    fn append_or_send(&self, held: &mut Option<Batch>, transmit: &Transmit<'_>) -> io::Result<()> {
         if let Some(batch) = held {
-            if batch.takes(transmit) {
+            if batch.can_append(transmit) {
                 batch.contents.extend_from_slice(transmit.contents);
                 return Ok(());
             }
@@ -89,7 +89,7 @@ impl Batch {
 
     /// Returns true if `next` can be appended: it fits, has the same path, and the kernel would split the longer batch
     /// at the same datagram boundaries.
-    fn takes(&self, next: &Transmit<'_>) -> bool {
+    fn can_append(&self, next: &Transmit<'_>) -> bool {
         let head = &self.head;
         let is_same_path = (head.destination, head.ecn, head.src_ip) == (next.destination, next.ecn, next.src_ip);
         let is_same_size = match next.segment_size {
@@ -121,7 +121,7 @@ impl Batch {
 
 impl AsyncUdpSocket for Batching {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = BATCH.try_with(|batch| self.send_in(&mut batch.borrow_mut(), transmit));
+        let sent = BATCH.try_with(|batch| self.append_or_send(&mut batch.borrow_mut(), transmit));
         sent.unwrap_or_else(|_outside| self.0.try_send(transmit))
     }
 

@@ -41,7 +41,7 @@ const READ_BYTES: usize = 32 * 1024;
 
 /// The addresses of a tunnel's TCP connection, which QUIC reports as its own.
 #[derive(Clone, Debug)]
-pub struct Ends {
+pub struct TunnelAddresses {
     pub(crate) local: SocketAddr,
     /// Address of the TCP connection's other end.
     pub remote: SocketAddr,
@@ -50,14 +50,14 @@ pub struct Ends {
 }
 
 /// Sets the options of a tunnel's socket. Returns the stream for TLS.
-pub fn prepare(stream: TcpStream) -> io::Result<(BufReader<Outer>, Ends)> {
+pub fn prepare(stream: TcpStream) -> io::Result<(BufReader<Outer>, TunnelAddresses)> {
     stream.set_nodelay(true)?;
     let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
     let local = canonical(stream.local_addr()?);
     let remote = canonical(stream.peer_addr()?);
     let is_lossy = Arc::default();
     let outer = Outer::new(stream, Arc::clone(&is_lossy));
-    Ok((BufReader::with_capacity(READ_BYTES, outer), Ends { local, remote, is_lossy }))
+    Ok((BufReader::with_capacity(READ_BYTES, outer), TunnelAddresses { local, remote, is_lossy }))
 }
 
 /// An open tunnel. Dropping it closes its connection, and then its stream.
@@ -74,7 +74,7 @@ impl Tunnel {
     /// that is dropped when the stream is closed.
     pub fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
-        ends: Ends,
+        ends: TunnelAddresses,
         server: Option<quinn::ServerConfig>,
         tasks: &TaskTracker,
         held: impl Send + 'static,
@@ -89,7 +89,8 @@ impl Tunnel {
         let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, for_quinn, runtime)?;
         let unused = CancellationToken::new();
         let connection = Arc::default();
-        let carried = carry(output, Arc::clone(&socket), endpoint.clone(), Arc::clone(&connection), unused.clone());
+        let carried =
+            run_stream(output, Arc::clone(&socket), endpoint.clone(), Arc::clone(&connection), unused.clone());
         tasks.spawn(async move {
             let _held = (held, closed.drop_guard());
             carried.await;
@@ -112,13 +113,13 @@ impl Tunnel {
     }
 
     /// Returns the reason if the stream has closed. QUIC itself reports this case only as `LocallyClosed`.
-    pub fn end(&self) -> Option<&io::Error> {
-        self.socket.end()
+    pub fn close_reason(&self) -> Option<&io::Error> {
+        self.socket.close_reason()
     }
 }
 
 /// Writes to the stream until it closes or the tunnel is dropped, and then closes the connection and the stream.
-async fn carry(
+async fn run_stream(
     output: impl AsyncWrite + Unpin,
     socket: Arc<Socket>,
     endpoint: quinn::Endpoint,

@@ -8,7 +8,7 @@ use glocal_core::time::{Time, UnixTime};
 
 /// Minimum length of a turn for which the thread's processor time is read, in nanoseconds. That read is a system call,
 /// which is too expensive for a turn with a single message.
-const ASK_NANOS_MIN: u64 = 150_000;
+const CPU_READ_NANOS_MIN: u64 = 150_000;
 
 thread_local! {
     /// Processor time of this thread at the last reading, and the time measured by the clock since then, in
@@ -31,7 +31,7 @@ impl Stopwatch {
     pub fn nanos(&self) -> u64 {
         let elapsed = u64::try_from(self.0.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let (last_cpu_nanos, short_turns_nanos) = MEASURED.get();
-        let cpu_nanos = if elapsed >= ASK_NANOS_MIN { thread_nanos() } else { None };
+        let cpu_nanos = if elapsed >= CPU_READ_NANOS_MIN { thread_nanos() } else { None };
         let Some(cpu_nanos) = cpu_nanos else {
             MEASURED.set((last_cpu_nanos, short_turns_nanos.saturating_add(elapsed)));
             return elapsed;

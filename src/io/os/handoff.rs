@@ -177,7 +177,10 @@ impl<T: Send + 'static> Wake for Task<T> {
 
     fn wake_by_ref(self: &Arc<Self>) {
         let has_capacity = IS_COLLECTING.get() && WAITING.with_borrow(VecDeque::len) < WAITING_MAX;
-        if has_capacity && self.is_brief.load(Ordering::Relaxed) && self.is_runtime_asleep() && has_time(Instant::now())
+        if has_capacity
+            && self.is_brief.load(Ordering::Relaxed)
+            && self.is_runtime_asleep()
+            && is_before_deadline(Instant::now())
         {
             WAITING.with_borrow_mut(|waiting| waiting.push_back(Arc::<Self>::clone(self)));
         } else {
@@ -189,7 +192,7 @@ impl<T: Send + 'static> Wake for Task<T> {
 impl<T: Send + 'static> Woken for Task<T> {
     fn run(self: Arc<Self>) {
         let began = Instant::now();
-        let state = if has_time(began) { self.state.try_lock() } else { None };
+        let state = if is_before_deadline(began) { self.state.try_lock() } else { None };
         let Some(mut state) = state else { return self.owner.wake() };
         // Timers, sockets and tasks that the future creates belong to its own runtime.
         let _entered = self.runtime.enter();
@@ -214,7 +217,7 @@ impl<T> State<T> {
     }
 }
 
-fn has_time(now: Instant) -> bool {
+fn is_before_deadline(now: Instant) -> bool {
     DEADLINE.get().is_some_and(|deadline| now < deadline)
 }
 

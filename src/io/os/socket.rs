@@ -37,14 +37,14 @@ pub async fn connect_async(path: &Path) -> io::Result<tokio::net::UnixStream> {
 /// The system's error.
 pub fn listen(path: &Path) -> io::Result<UnixListener> {
     match (path.parent(), path.file_name()) {
-        (Some(directory), Some(name)) if !fits(path) => {
+        (Some(directory), Some(name)) if !fits_in_address(path) => {
             UnixListener::bind(Address::of_descriptor(directory)?.path.join(name))
         }
         _ => UnixListener::bind(path),
     }
 }
 
-fn fits(path: &Path) -> bool {
+fn fits_in_address(path: &Path) -> bool {
     path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX
 }
 
@@ -56,7 +56,11 @@ struct Address {
 
 impl Address {
     fn of(path: &Path) -> io::Result<Self> {
-        if fits(path) { Ok(Self { path: path.to_owned(), _descriptor: None }) } else { Self::of_descriptor(path) }
+        if fits_in_address(path) {
+            Ok(Self { path: path.to_owned(), _descriptor: None })
+        } else {
+            Self::of_descriptor(path)
+        }
     }
 
     fn of_descriptor(file: &Path) -> io::Result<Self> {

@@ -30,7 +30,7 @@ fn login_of(process: &str) -> Option<u32> {
 }
 
 fn describe(uid: u32, sudo: Option<(String, u32)>, login: Option<u32>) -> String {
-    let mut text = format!("user {}", named(uid));
+    let mut text = format!("user {}", format_user(uid));
     // Writing to a string never fails.
     if let Some((name, uid)) = &sudo {
         let _ = write!(text, ", through sudo by {name} (uid {uid})");
@@ -42,14 +42,14 @@ fn describe(uid: u32, sudo: Option<(String, u32)>, login: Option<u32>) -> String
     if let Some(login) = login
         && login != invoking_uid
     {
-        let _ = write!(text, ", logged in as {}", named(login));
+        let _ = write!(text, ", logged in as {}", format_user(login));
     }
     text
 }
 
 /// Formats a user with the name from `/etc/passwd`. A statically linked binary cannot query a directory service, so
 /// other users appear only by their uid.
-fn named(uid: u32) -> String {
+fn format_user(uid: u32) -> String {
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let line = users.lines().find(|line| line.split(':').nth(2) == Some(&uid.to_string()));
     match line.and_then(|line| line.split(':').next()) {

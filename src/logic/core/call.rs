@@ -14,7 +14,7 @@ pub struct Ticket(pub u128);
 
 /// Parsed reply subject of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AnswerName {
+pub struct ReplySubject {
     /// Broker of the caller.
     pub broker: NodeId,
     /// Ticket of the call at that broker.
@@ -24,11 +24,11 @@ pub struct AnswerName {
 /// Returns true if a subject is reserved for responses to calls.
 #[inline]
 #[must_use]
-pub fn is_answer(name: &str) -> bool {
+pub fn is_reply_subject(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
 
-impl AnswerName {
+impl ReplySubject {
     /// Parses a raw name. Returns `None` if it is not the reply subject of a call.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
@@ -38,7 +38,7 @@ impl AnswerName {
     }
 }
 
-impl std::fmt::Display for AnswerName {
+impl std::fmt::Display for ReplySubject {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{PREFIX}{}.{}.{:032x}", self.broker.region(), self.broker.agent(), self.ticket.0)
     }
@@ -51,11 +51,11 @@ mod tests {
 
     #[test]
     fn a_name_leads_back_to_its_broker() {
-        let name = AnswerName { broker: node("region-a/a"), ticket: Ticket(255) };
+        let name = ReplySubject { broker: node("region-a/a"), ticket: Ticket(255) };
         assert_eq!(name.to_string(), "_INBOX.$grant.region-a.a.000000000000000000000000000000ff");
-        assert_eq!(AnswerName::parse(&name.to_string()), Some(name));
+        assert_eq!(ReplySubject::parse(&name.to_string()), Some(name));
         for text in ["_INBOX.region-a.a.ff", "_INBOX.$grant.a.ff", "_INBOX.$grant.r.a.b.ff", "_INBOX.$grant.r.a.x"] {
-            assert_eq!(AnswerName::parse(text), None, "{text}");
+            assert_eq!(ReplySubject::parse(text), None, "{text}");
         }
     }
 }

@@ -45,7 +45,7 @@ use presence::{PresenceChange, Presences};
 use routing::Routing;
 use subscriptions::{Announcement, ReachedTenants, SubRecord, Subscriptions};
 
-pub use change::{Narrowed, Refused};
+pub use change::{Narrowed, RefusedSubscription};
 pub use interest::{Interests, Message, RoutedControl};
 pub use stream_subjects::Subjects;
 
@@ -94,7 +94,7 @@ pub struct Control {
     version: (u64, u64),
     /// Tenants whose paths the current bundle has changed. Their presence lists are sent again to peers that adopt the
     /// bundle later.
-    recarried: BTreeSet<TenantKey>,
+    changed_paths: BTreeSet<TenantKey>,
     /// Tenants whose routes have changed since the last call of [`Self::take_rerouted`].
     rerouted: BTreeSet<TenantKey>,
 }
@@ -125,7 +125,7 @@ impl Control {
             interest,
             routing: Routing::default(),
             version: (head.epoch, head.version),
-            recarried: BTreeSet::new(),
+            changed_paths: BTreeSet::new(),
             rerouted: BTreeSet::new(),
         };
         // A broker whose edges never come up needs routes, too: they carry its own term in a cell.
@@ -197,17 +197,17 @@ impl Control {
         let sub = Subscription::new(Arc::clone(session), sid, &permit.object().0, queue, permit.rule().is_observer());
         let reach = ReachedTenants::new(permit.scope(), tenants, announcement);
         let record = self.subscriptions.add(sub.tagged(tag), reach, tenants)?;
-        if record.reach.is_everywhere() && self.interest.observe(&record.interest()) {
-            self.mesh.topology.observe(true);
+        if record.reach.is_announced_for_all_tenants() && self.interest.observe(&record.interest()) {
+            self.mesh.topology.announce_observer(true);
         }
         for tenant in record.reach.tenants() {
-            self.reach(*tenant, &record);
+            self.add_to_tenant(*tenant, &record);
         }
         Ok(())
     }
 
     /// Adds a subscription to one tenant's table and interest.
-    fn reach(&mut self, tenant: TenantKey, record: &SubRecord) {
+    fn add_to_tenant(&mut self, tenant: TenantKey, record: &SubRecord) {
         // A subscription of the push group stands for a deliver subject, and must attract no messages.
         if record.sub.queue() == Some(push_group()) {
             let broker = self.mesh.topology.own();
@@ -225,7 +225,7 @@ impl Control {
         }
         if record.reach.is_announced() {
             record.entries().for_each(|entry| self.interest.add(tenant, entry));
-            self.presence.hold(&self.mesh, tenant);
+            self.presence.add_subscription(&self.mesh, tenant);
             self.announce_stream_subject(tenant, record);
         } else if record.reach.announcement() == Announcement::Inbox {
             self.add_inbox(tenant, record);
@@ -235,7 +235,7 @@ impl Control {
     /// Prompts other brokers to request the subjects of the local streams, if `record` has changed these subjects.
     fn announce_stream_subject(&mut self, tenant: TenantKey, record: &SubRecord) {
         if record.sub.queue().and_then(HomeGroup::of).is_some() {
-            self.presence.repeat(&self.mesh, tenant);
+            self.presence.announce_again(&self.mesh, tenant);
         }
     }
 
@@ -243,14 +243,14 @@ impl Control {
     pub fn unsubscribe(&mut self, session: u64, sid: u32, max: Option<u64>) {
         let Some(record) = self.subscriptions.find(session, sid) else { return };
         // `set_max` returns true if the maximum has already been reached.
-        let stays = max.is_some_and(|max| !record.sub.limit(max));
+        let stays = max.is_some_and(|max| !record.sub.set_max(max));
         if stays {
             // Cached matches depend on the maximum, so the tables need a new generation.
             for tenant in record.reach.tenants() {
                 let _ = self.mesh.tables.change(*tenant);
             }
         } else if let Some(record) = self.subscriptions.remove(session, sid) {
-            if record.sub.is_over() {
+            if record.sub.has_reached_max() {
                 record.sub.session().end(Arc::clone(&record.sub));
             }
             self.forget(&record);
@@ -263,7 +263,7 @@ impl Control {
     pub fn close_session(&mut self, session: u64) -> bool {
         self.interest.stop_publishing(session, self.mesh.now);
         for _ in 0..SUBSCRIPTIONS_ENDED_MAX {
-            let Some(record) = self.subscriptions.close(session) else { break };
+            let Some(record) = self.subscriptions.pop(session) else { break };
             self.forget(&record);
         }
         !self.subscriptions.has(session)
@@ -272,15 +272,15 @@ impl Control {
     /// Removes a subscription from the tables and the interest of all its tenants.
     fn forget(&mut self, record: &SubRecord) {
         for tenant in record.reach.tenants() {
-            self.stop_reaching(*tenant, record);
+            self.remove_from_tenant(*tenant, record);
         }
-        if record.reach.is_everywhere() && self.interest.stop_observing(&record.interest()) {
-            self.mesh.topology.observe(false);
+        if record.reach.is_announced_for_all_tenants() && self.interest.stop_observing(&record.interest()) {
+            self.mesh.topology.announce_observer(false);
         }
     }
 
     /// Removes a subscription from one tenant's table and interest.
-    fn stop_reaching(&mut self, tenant: TenantKey, record: &SubRecord) {
+    fn remove_from_tenant(&mut self, tenant: TenantKey, record: &SubRecord) {
         let tables = &mut self.mesh.tables;
         if record.sub.queue() == Some(push_group()) {
             tables.deliver_subjects.withdraw(tenant, record.sub.raw(), self.mesh.topology.own());
@@ -294,7 +294,7 @@ impl Control {
         if record.reach.is_announced() {
             record.entries().for_each(|entry| self.interest.remove(tenant, entry));
             self.announce_stream_subject(tenant, record);
-            self.presence.release(&self.mesh, tenant);
+            self.presence.remove_subscription(&self.mesh, tenant);
         } else if record.reach.announcement() == Announcement::Inbox {
             self.remove_inbox(tenant, record);
         }
@@ -302,11 +302,11 @@ impl Control {
 
     /// Returns the subscriptions of a session, by number.
     pub fn subscriptions_of(&self, session: u64) -> impl Iterator<Item = &Arc<Subscription>> {
-        self.subscriptions.of(session)
+        self.subscriptions.of_session(session)
     }
 
     /// Returns the number of subscriptions of all sessions.
-    pub fn subscriptions(&self) -> usize {
+    pub fn subscription_count(&self) -> usize {
         self.subscriptions.len()
     }
 
@@ -325,18 +325,18 @@ impl Control {
         let pace = state.edge.pace();
         let is_dedicated = state.edge.is_dedicated();
         if is_dedicated {
-            state.complete = true;
+            state.is_complete = true;
             state.awaited = effective.iter().collect();
         }
 
         // Drops changes for the previous bridge. They are part of the full lists.
-        self.presence.interrupt(edge, None);
+        self.presence.drop_queued(edge, None);
         self.mesh.topology.set_pace(edge, pace);
         self.mesh.topology.edge_up(edge);
         self.reroute();
         self.presence.announce_exclusions(&self.mesh, edge);
         // Drops the records that were queued in the meantime, because the full lists contain them, too.
-        self.presence.interrupt(edge, None);
+        self.presence.drop_queued(edge, None);
         if let Some(peer) = self.brokers().index(handle.peer()) {
             self.note_incarnation(peer);
         }
@@ -356,7 +356,7 @@ impl Control {
         state.edge.set_effective(TenantSet::default(), false);
         state.reset(false);
         let peer = self.mesh.topology.brokers().index(state.edge.peer());
-        self.presence.interrupt(edge, None);
+        self.presence.drop_queued(edge, None);
         self.mesh.topology.edge_down(edge);
         if let Some(peer) = peer
             && self.mesh.topology.incarnation_of(peer) == 0
@@ -370,7 +370,7 @@ impl Control {
     /// Notes the number of full lists that the peer of `edge` will send.
     pub fn edge_ready(&mut self, edge: EdgeKey, lists: u32) {
         if let Some(state) = self.mesh.edges.get_mut(&edge) {
-            state.expected = Some(lists);
+            state.expected_lists = Some(lists);
         }
         self.refresh_followed();
     }
@@ -378,8 +378,8 @@ impl Control {
     /// Ends the startup grace period in which edges are expected to come up. From now on, a tenant's view can be
     /// complete without the edges that are down.
     pub fn end_startup(&mut self) {
-        if !self.mesh.is_started {
-            self.mesh.is_started = true;
+        if !self.mesh.is_grace_over {
+            self.mesh.is_grace_over = true;
             self.refresh_followed();
         }
     }
@@ -388,9 +388,9 @@ impl Control {
     ///
     /// # Errors
     /// The reason for refusing.
-    pub fn link_message(&mut self, edge: EdgeKey, message: LinkMessage) -> Result<(), LinkError> {
+    pub fn on_link_message(&mut self, edge: EdgeKey, message: LinkMessage) -> Result<(), LinkError> {
         if let LinkMessage::Neighbour(NeighbourMessage::Presence { root }) = message {
-            self.presence.compared(&mut self.mesh, edge, root);
+            self.presence.on_edge_digest(&mut self.mesh, edge, root);
             return Ok(());
         }
         self.mesh.topology.on_message(edge, message)
@@ -400,7 +400,7 @@ impl Control {
     ///
     /// # Errors
     /// The reason for refusing. Nothing has changed in that case.
-    pub fn record(
+    pub fn on_record(
         &mut self,
         edge: EdgeKey,
         tenant: TenantKey,
@@ -409,10 +409,10 @@ impl Control {
         record: Record,
     ) -> Result<(), RecordError> {
         let is_end = matches!(record, Record::End { .. });
-        let has_all = |mesh: &Mesh| mesh.live(edge).is_some_and(EdgeState::has_all);
+        let has_all = |mesh: &Mesh| mesh.live(edge).is_some_and(EdgeState::has_all_lists);
         let had_all = has_all(&self.mesh);
-        let changes = self.presence.record(&mut self.mesh, edge, tenant, origin, incarnation, record)?;
-        self.moved(changes);
+        let changes = self.presence.on_record(&mut self.mesh, edge, tenant, origin, incarnation, record)?;
+        self.on_presence_changes(changes);
         // The peer's last list also completes the view of all tenants for which the peer has sent no list.
         if has_all(&self.mesh) != had_all {
             self.refresh_followed();
@@ -454,14 +454,14 @@ impl Control {
     fn note_incarnation(&mut self, broker: BrokerIndex) {
         if let Some(moved) = self.presence.note_incarnation(&self.mesh, broker) {
             self.interest.end_incarnation(&mut self.mesh, &self.presence, broker);
-            self.moved(moved);
+            self.on_presence_changes(moved);
         }
     }
 
     /// Updates the followed interest after the presence of brokers has changed.
-    fn moved(&mut self, changes: impl IntoIterator<Item = PresenceChange>) {
+    fn on_presence_changes(&mut self, changes: impl IntoIterator<Item = PresenceChange>) {
         for change in changes {
-            self.interest.moved(&mut self.mesh, &self.presence, change);
+            self.interest.on_presence_change(&mut self.mesh, &self.presence, change);
         }
     }
 
@@ -529,16 +529,16 @@ impl Control {
     }
 
     /// Advances the clock.
-    pub fn at(&mut self, now: Time) {
+    pub fn advance_clock(&mut self, now: Time) {
         self.mesh.now = self.mesh.now.max(now);
     }
 
     /// Advances the clock and does all work that is due.
     pub fn tick(&mut self, now: Time) {
-        self.at(now);
+        self.advance_clock(now);
         self.presence.announce_unsubscribed(&self.mesh);
-        let rerouted = self.routing.stop_missing(&mut self.mesh);
-        self.rerouted(rerouted);
+        let rerouted = self.routing.expire_missing_brokers(&mut self.mesh);
+        self.on_rerouted(rerouted);
         self.presence.compare(&mut self.mesh);
         self.announce_due_inboxes();
         self.interest.tick(&mut self.mesh, &self.presence);
@@ -553,11 +553,11 @@ impl Control {
         if self.mesh.topology.take_changed() {
             self.note_incarnations();
             let rerouted = self.routing.recompute(&mut self.mesh);
-            self.rerouted(rerouted);
+            self.on_rerouted(rerouted);
         }
         let changed_exclusions = self.presence.take_exclusions_changed();
-        let rerouted = self.routing.replace(&mut self.mesh, &self.presence, changed_exclusions);
-        self.rerouted(rerouted);
+        let rerouted = self.routing.reassign(&mut self.mesh, &self.presence, changed_exclusions);
+        self.on_rerouted(rerouted);
     }
 
     /// Computes the routes of all tenants, after an edge of this node has changed its state or its tenants.
@@ -567,13 +567,13 @@ impl Control {
         self.note_incarnations();
         self.presence.take_exclusions_changed();
         let rerouted = self.routing.renew(&mut self.mesh, &self.presence);
-        self.rerouted(rerouted);
+        self.on_rerouted(rerouted);
         self.refresh_followed();
     }
 
-    fn rerouted(&mut self, tenants: Vec<TenantKey>) {
+    fn on_rerouted(&mut self, tenants: Vec<TenantKey>) {
         for tenant in tenants {
-            self.interest.rerouted(&mut self.mesh, &self.presence, tenant);
+            self.interest.on_rerouted(&mut self.mesh, &self.presence, tenant);
             self.rerouted.insert(tenant);
         }
     }
@@ -602,7 +602,7 @@ impl Control {
     }
 
     /// Returns the messages for brokers of the mesh. Call this after the tables are published.
-    pub fn routed(&mut self) -> Vec<RoutedControl> {
+    pub fn take_routed(&mut self) -> Vec<RoutedControl> {
         self.interest.take_routed(&mut self.mesh, &self.presence)
     }
 

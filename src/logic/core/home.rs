@@ -102,7 +102,7 @@ pub fn is_request(name: &str) -> bool {
 /// Returns true if only a session's broker may publish to a subject. A client that gave itself credit or a window could
 /// fill its session's queue, and block its whole tenant on its broker.
 #[must_use]
-pub fn is_of_broker(name: RawName<'_>) -> bool {
+pub fn is_broker_only(name: RawName<'_>) -> bool {
     matches!(&*home_form(name.as_str()), CREDIT_SUBJECT | LISTEN_SUBJECT | LEAVE_SUBJECT)
 }
 
@@ -134,23 +134,23 @@ pub fn escapes_wildcard(text: &str) -> bool {
 
 /// Returns true if a stream's subject captures messages that are published to `name`.
 #[must_use]
-pub fn subject_takes(subject: &RawFilter, name: RawName<'_>) -> bool {
-    subject.matches(name) && !leaves_out(subject, name.as_str())
+pub fn subject_captures(subject: &RawFilter, name: RawName<'_>) -> bool {
+    subject.matches(name) && !wildcard_excludes(subject, name.as_str())
 }
 
 /// Returns true if a stream's subject captures any subject that a filter matches.
 #[must_use]
 pub fn subject_overlaps(subject: &RawFilter, filter: &RawFilter) -> bool {
-    subject.overlaps(filter) && !leaves_out(subject, filter.as_str())
+    subject.overlaps(filter) && !wildcard_excludes(subject, filter.as_str())
 }
 
 /// Returns true if two subjects of streams can capture the same message.
 #[must_use]
 pub fn subjects_collide(one: &RawFilter, other: &RawFilter) -> bool {
-    subject_overlaps(one, other) && !leaves_out(other, one.as_str())
+    subject_overlaps(one, other) && !wildcard_excludes(other, one.as_str())
 }
 
-fn leaves_out(subject: &RawFilter, text: &str) -> bool {
+fn wildcard_excludes(subject: &RawFilter, text: &str) -> bool {
     subject.tokens().next() == Some("*") && escapes_wildcard(text)
 }
 

@@ -37,7 +37,7 @@ pub const SYNC_KEY: &str = "glocal.sync";
 
 /// Returns true if a stream or consumer may have this name: one token of a subject, without wildcards and slashes.
 #[must_use]
-pub fn is_name(text: &str) -> bool {
+pub fn is_valid_name(text: &str) -> bool {
     let is_forbidden = |c: char| c.is_whitespace() || c.is_control() || ".*>/\\".contains(c);
     !text.is_empty() && text.len() <= STREAM_NAME_BYTES_MAX && !text.contains(is_forbidden)
 }

@@ -125,7 +125,7 @@ pub const TENANT_RESERVED_BYTES_MIN: usize = 256 * 1024;
 pub const SESSION_RESERVED_BYTES: usize = 40 * 1024;
 /// Divisor of a tenant's reservable memory. Optional reservations, which only make sessions faster, are refused above
 /// that part.
-pub const SPARE_RESERVED_PARTS: usize = 4;
+pub const SPARE_RESERVED_DIVISOR: usize = 4;
 /// Memory reserved for one subscription beside the text of its filter and id, in bytes: its entries in the tables of
 /// its session, its tenant and the tenant's interest.
 pub const SUBSCRIPTION_RESERVED_BYTES: usize = 512;
@@ -133,13 +133,13 @@ pub const SUBSCRIPTION_RESERVED_BYTES: usize = 512;
 /// idle session costs about as much, and light traffic touches no shared counters.
 pub const MEMORY_STEP_BYTES: usize = 16 * 1024;
 /// Divisor of a tenant's memory: its sessions use at most that part for large messages that they read.
-pub const READING_TENANT_PARTS: usize = 2;
+pub const READING_TENANT_DIVISOR: usize = 2;
 /// Divisor of the node's memory: the sessions of all tenants use at most that part for large messages that they read.
-pub const READING_NODE_PARTS: usize = 4;
+pub const READING_NODE_DIVISOR: usize = 4;
 /// Bytes charged against lane limits for every queued frame beside its length: the bookkeeping of a small frame.
 pub const QUEUED_FRAME_OVERHEAD_BYTES: usize = 128;
 /// Maximum total size of the responses that share one frame of a queue, in bytes.
-pub const ANSWERS_TOGETHER_BYTES_MAX: usize = 1024;
+pub const RESPONSES_PER_FRAME_BYTES_MAX: usize = 1024;
 /// Limit for queued control frames (acks, pongs, refusals) of one session, in bytes. A client that exceeds it has
 /// stopped reading.
 pub const SESSION_CONTROL_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -185,7 +185,7 @@ pub const HANDSHAKE_CANDIDATES_MAX: usize = 64;
 /// Number of file descriptors that clients cannot use: they are for files, name lookups, and [`OPS_CONNECTIONS_MAX`].
 pub const DESCRIPTORS_SPARE: usize = 128;
 /// Number of sessions that a tenant may hold for each free slot. So a single busy tenant can use nearly all slots.
-pub const SESSIONS_PER_FREE_PLACE: usize = 8;
+pub const SESSIONS_PER_FREE_SLOT: usize = 8;
 /// Number of session slots that a broker reserves for each of its tenants. A tenant's guaranteed memory suffices for
 /// this number of sessions.
 pub const TENANT_SESSIONS_KEPT: usize = 6;
@@ -301,7 +301,7 @@ pub const SEND_WINDOW_BYTES_INITIAL: u64 = 128 * 1024;
 pub const SEND_WINDOW_BYTES_BASE: u64 = 4 * 1024 * 1024;
 /// Longest pause of a session between batches that are lost in full lanes, in milliseconds. A flood still publishes 2
 /// MB/s.
-pub const FLOOD_REST_MS_MAX: u64 = 32;
+pub const FLOOD_PAUSE_MS_MAX: u64 = 32;
 /// Longest burst of acknowledgements that is added to a send window, in microseconds of the rate: a time slice of a
 /// busy machine.
 pub const SEND_BURST_MICROS_MAX: u64 = 5_000;
@@ -405,7 +405,7 @@ pub const CONNECTION_LOGS_PER_SECOND: u32 = 50;
 pub const LOG_SUMMARY_MS: u64 = 10_000;
 /// Maximum number of log lines about withheld messages in one interval, for all tenants together. The counters include
 /// every withheld message.
-pub const WAITING_LINES_MAX: usize = 64;
+pub const WITHHELD_LOG_LINES_MAX: usize = 64;
 /// Longest field written to a log line, in bytes. Longer fields are truncated.
 pub const LOG_FIELD_BYTES_MAX: usize = 128;
 /// Number of subscriptions of a closed session that are removed at once: about one turn of the control task.

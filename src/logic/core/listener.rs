@@ -145,7 +145,7 @@ impl Ports {
 
     /// Returns the port of a listener, or 0 if the listener is closed. So 0 always means that no port is known in
     /// advance.
-    pub fn number(self, listener: Listener) -> u16 {
+    pub fn port_or_zero(self, listener: Listener) -> u16 {
         self.get(listener).unwrap_or(0)
     }
 
@@ -166,7 +166,7 @@ impl Ports {
 
     /// Returns the first earlier listener with the same transport and the same fixed port.
     pub fn conflict(self, listener: Listener) -> Option<Listener> {
-        let wanted = (listener.transport(), self.number(listener));
+        let wanted = (listener.transport(), self.port_or_zero(listener));
         let (first, _) = self.fixed().find(|(other, port)| (other.transport(), *port) == wanted)?;
         if first == listener { None } else { Some(first) }
     }

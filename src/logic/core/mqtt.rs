@@ -33,7 +33,7 @@ pub const PAGE_REQUEST: &str = "$JS.API.GLOCAL.MQTT.PAGE";
 pub const PAGE_FILTERS: usize = 2;
 
 /// Prefix of the reply subjects on which a store responds to an MQTT session. They need no subscription.
-pub const ANSWER_PREFIX: &str = "$MQTT.answer.";
+pub const REPLY_PREFIX: &str = "$MQTT.answer.";
 
 /// Header of a retained message with the name of its response topic. Streams do not store reply subjects.
 pub const RESPONSE_HEADER: &str = "Glocal-Mqtt-Response";
@@ -52,7 +52,7 @@ pub const EXPIRY_HEADER: &str = "Glocal-Mqtt-Expiry";
 pub const ESCAPED_DOLLAR: &str = "%24";
 
 /// First token of MQTT's internal subjects. It is also the token below an agent's inbox in a [`session_name`].
-const TOKEN: &str = "$MQTT";
+const MQTT_TOKEN: &str = "$MQTT";
 
 /// Returns the class in which a delivery with this QoS is counted.
 #[must_use]
@@ -63,15 +63,15 @@ pub const fn class_of(qos: u8) -> Class {
 /// Returns the name against which access rules are matched: without `RETAINED_PREFIX`.
 #[inline]
 #[must_use]
-pub fn ruled_name(name: &str) -> &str {
+pub fn name_for_rules(name: &str) -> &str {
     name.strip_prefix(RETAINED_PREFIX).unwrap_or(name)
 }
 
 /// Returns the filter against which access rules are matched. A filter for retained messages loses its prefix, unless
 /// the rest begins with `$`, which the subject of a topic never does.
 #[must_use]
-pub fn ruled_filter(filter: &RawFilter) -> Cow<'_, RawFilter> {
-    if filter.tokens().next() == Some(TOKEN)
+pub fn filter_for_rules(filter: &RawFilter) -> Cow<'_, RawFilter> {
+    if filter.tokens().next() == Some(MQTT_TOKEN)
         && let Some(names) = retained_names(filter)
         && !names.as_str().starts_with('$')
     {
@@ -85,8 +85,8 @@ pub fn ruled_filter(filter: &RawFilter) -> Cow<'_, RawFilter> {
 pub fn retained_names(filter: &RawFilter) -> Option<RawFilter> {
     let mut tokens = filter.as_str().splitn(3, '.');
     let rest = match (tokens.next()?, tokens.next(), tokens.next()) {
-        (">", ..) | (TOKEN | "*", Some(">"), _) => ">",
-        (TOKEN | "*", Some("retained" | "*"), Some(rest)) => rest,
+        (">", ..) | (MQTT_TOKEN | "*", Some(">"), _) => ">",
+        (MQTT_TOKEN | "*", Some("retained" | "*"), Some(rest)) => rest,
         _ => return None,
     };
     // A rest that begins with the token `T` is not a valid raw filter. The reader then needs permission for all
@@ -97,7 +97,7 @@ pub fn retained_names(filter: &RawFilter) -> Option<RawFilter> {
 /// Returns the name on which the sessions of one agent and client id find each other across brokers.
 #[must_use]
 pub fn session_name(region: &Label, agent: &Label, client_id: &str) -> String {
-    format!("{INBOX_TOKEN}.{region}.{agent}.{TOKEN}.{:016x}", fnv1a(client_id.bytes()))
+    format!("{INBOX_TOKEN}.{region}.{agent}.{MQTT_TOKEN}.{:016x}", fnv1a(client_id.bytes()))
 }
 
 /// Returns true for a [`session_name`]. Its owner may read it regardless of the tenant's rules.
@@ -108,7 +108,7 @@ pub fn is_session_name(name: &str) -> bool {
     tokens.next() == Some(INBOX_TOKEN)
         && is_literal(tokens.next())
         && is_literal(tokens.next())
-        && tokens.next() == Some(TOKEN)
+        && tokens.next() == Some(MQTT_TOKEN)
         && is_literal(tokens.next())
         && tokens.next().is_none()
 }
@@ -161,14 +161,14 @@ impl<'m> Retained<'m> {
 
 /// Range of sequences in [`RETAINED_STREAM`] that a reader has yet to see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unread {
+pub struct UnreadRange {
     /// First sequence.
     pub first: u64,
     /// Last sequence. Later messages reach the reader's subscription.
     pub last: u64,
 }
 
-impl Unread {
+impl UnreadRange {
     /// Range of the first request.
     pub const ALL: Self = Self { first: 1, last: u64::MAX };
 
@@ -195,7 +195,7 @@ impl Unread {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageRequest<'r> {
     /// Sequences to search.
-    pub unread: Unread,
+    pub unread: UnreadRange,
     /// One or two filters without [`RETAINED_PREFIX`], separated by a space.
     pub filters: &'r str,
 }
@@ -209,7 +209,7 @@ impl<'r> PageRequest<'r> {
     /// Reads the payload of a request.
     #[must_use]
     pub fn decode(payload: &'r [u8]) -> Option<Self> {
-        let (unread, filters) = Unread::decode(payload)?;
+        let (unread, filters) = UnreadRange::decode(payload)?;
         Some(Self { unread, filters: std::str::from_utf8(filters).ok()? })
     }
 }
@@ -218,7 +218,7 @@ impl<'r> PageRequest<'r> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Page<'p> {
     /// Range for the next request.
-    pub unread: Unread,
+    pub unread: UnreadRange,
     /// Concatenated messages, see [`Retained::take`].
     pub messages: &'p [u8],
 }
@@ -232,7 +232,7 @@ impl<'p> Page<'p> {
     /// Parses the payload of a response. Returns `None` for an error response.
     #[must_use]
     pub fn decode(payload: &'p [u8]) -> Option<Self> {
-        Unread::decode(payload).map(|(unread, messages)| Self { unread, messages })
+        UnreadRange::decode(payload).map(|(unread, messages)| Self { unread, messages })
     }
 }
 
@@ -261,7 +261,7 @@ mod tests {
         let message = Retained { name: "a.b", headers: b"h", payload: b"42", age_seconds: 7 };
         let mut messages = Vec::new();
         message.encode_into(&mut messages);
-        let page = Page { unread: Unread { first: 3, last: 9 }, messages: &messages };
+        let page = Page { unread: UnreadRange { first: 3, last: 9 }, messages: &messages };
         assert_eq!(page.encode().len(), message.page_bytes());
         assert_eq!(Page::decode(&page.encode()), Some(page));
         assert_eq!(Retained::take(&mut &messages[..]), Some(message));

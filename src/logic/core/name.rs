@@ -82,17 +82,21 @@ pub enum NameError {
 
 /// Checks the grammar shared by raw names and raw filters and returns it as text.
 pub(crate) fn check_raw(bytes: &[u8]) -> Result<&str, NameError> {
-    if is_common(bytes) { std::str::from_utf8(bytes).map_err(|_| NameError::BadCharacter) } else { check_bytes(bytes) }
+    if passes_fast_check(bytes) {
+        std::str::from_utf8(bytes).map_err(|_| NameError::BadCharacter)
+    } else {
+        check_bytes(bytes)
+    }
 }
 
 /// Like [`check_raw`], but for text that is known to be UTF-8.
 pub(crate) fn check_raw_text(text: &str) -> Result<&str, NameError> {
-    if is_common(text.as_bytes()) { Ok(text) } else { check_bytes(text.as_bytes()) }
+    if passes_fast_check(text.as_bytes()) { Ok(text) } else { check_bytes(text.as_bytes()) }
 }
 
 /// Fast path of the grammar check. Returns true for most valid names, and never for an invalid one.
 #[inline]
-fn is_common(bytes: &[u8]) -> bool {
+fn passes_fast_check(bytes: &[u8]) -> bool {
     // A name below this length cannot have too many tokens.
     const { assert!(2 * NAME_TOKENS_MAX <= RAW_BYTES_MAX) };
     bytes.len() < 2 * NAME_TOKENS_MAX && words::is_plain(bytes)

@@ -12,7 +12,7 @@
 use std::fmt;
 
 use crate::home::{DEAD_SUBJECT_HEADER, PATH_HEADER};
-use crate::jetstream::is_name;
+use crate::jetstream::is_valid_name;
 use crate::name::{RawName, SiteName};
 
 /// Name of the header.
@@ -35,20 +35,20 @@ pub struct Stamp<'a> {
 
 impl<'a> Stamp<'a> {
     /// Returns the stamp that a store has given to the message with these headers.
-    pub fn among(headers: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
+    pub fn from_headers(headers: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
         Self::before_path(headers.take_while(|(name, _)| *name != DEAD_SUBJECT_HEADER))
     }
 
     /// Returns the stamp that a store has given to the message with this header block.
     #[must_use]
-    pub fn of(block: &'a [u8]) -> Option<Self> {
-        Self::among(lines(block))
+    pub fn from_block(block: &'a [u8]) -> Option<Self> {
+        Self::from_headers(glocal_headers(block))
     }
 
     /// Returns true if a block has a store's stamp, either for the message itself or for the original of a dead letter.
     #[must_use]
     pub fn is_in(block: &'a [u8]) -> bool {
-        Self::before_path(lines(block)).is_some()
+        Self::before_path(glocal_headers(block)).is_some()
     }
 
     /// Returns the stamp in the first `Glocal-Origin` header, if that header precedes `Glocal-Path`.
@@ -62,7 +62,7 @@ impl<'a> Stamp<'a> {
         let mut words = value.splitn(4, ' ');
         let ns = words.next()?.parse().ok()?;
         let seq = words.next()?.parse().ok()?;
-        let (stream, store) = split_place(words.next()?)?;
+        let (stream, store) = split_stream_at_store(words.next()?)?;
         let subject = RawName::parse(words.next()?.as_bytes()).ok()?.as_str();
         Some(Self { ns, seq, stream, store, subject })
     }
@@ -77,12 +77,12 @@ impl fmt::Display for Stamp<'_> {
 
 /// Returns the two names in `<stream>@<site>`, if they are valid.
 #[must_use]
-pub fn split_place(place: &str) -> Option<(&str, &str)> {
-    place.rsplit_once('@').filter(|(stream, store)| is_name(stream) && SiteName::is_store(store))
+pub fn split_stream_at_store(place: &str) -> Option<(&str, &str)> {
+    place.rsplit_once('@').filter(|(stream, store)| is_valid_name(stream) && SiteName::is_valid_store_name(store))
 }
 
 /// Returns the names and values of the lines that a store may have written.
-pub fn lines(block: &[u8]) -> impl Iterator<Item = (&str, &str)> {
+pub fn glocal_headers(block: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     let lines = block.split(|byte| *byte == b'\n').skip(1).filter(|line| line.starts_with(b"Glocal-"));
     let pairs = lines.filter_map(|line| str::from_utf8(line).ok()?.split_once(':'));
     pairs.map(|(name, value)| (name, value.trim_ascii()))
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn a_stamp_is_read_as_it_was_written() {
         let block = block(&["Nats-TTL: 5", STAMP, "Nats-Stream-Source: R", PATH, LETTER]);
-        let stamp = Stamp::of(&block).unwrap();
+        let stamp = Stamp::from_block(&block).unwrap();
         assert_eq!(stamp, Stamp { ns: 9, seq: 7, stream: "a@b", store: "plant", subject: "r.x" });
         assert_eq!(format!("{ORIGIN_HEADER}: {stamp}"), STAMP);
     }
@@ -114,14 +114,14 @@ mod tests {
             assert!(!Stamp::is_in(&block(lines)), "{lines:?}");
         }
         let letter = block(&[LETTER, STAMP, PATH]);
-        assert_eq!((Stamp::of(&letter), Stamp::is_in(&letter)), (None, true));
+        assert_eq!((Stamp::from_block(&letter), Stamp::is_in(&letter)), (None, true));
     }
 
     #[test]
     fn a_malformed_value_is_no_stamp() {
         for value in ["", "9 7 R@plant", "-9 7 R@plant r", "9 7 R r", "9 7 R\0@plant r", "9 7 R@ r", "9 7 R@plant r x"]
         {
-            assert_eq!(Stamp::of(&block(&[&format!("{ORIGIN_HEADER}: {value}"), PATH])), None, "{value:?}");
+            assert_eq!(Stamp::from_block(&block(&[&format!("{ORIGIN_HEADER}: {value}"), PATH])), None, "{value:?}");
         }
     }
 }

@@ -18,24 +18,24 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 
-use crate::access::bundle::{Filled, Region, Section, ruled};
+use crate::access::bundle::{Filled, Region, Section, subject_for_rules};
 use crate::access::identity::{Principal, Role};
 use crate::access::naming::{Naming, Translated};
 use crate::access::sink::Sink;
-use crate::call::is_answer;
+use crate::call::is_reply_subject;
 use crate::deny::{Access, Deny, Escaped};
 use crate::guard::{Guard, off};
-use crate::home::{is_for_home, is_of_broker};
+use crate::home::{is_broker_only, is_for_home};
 use crate::inquiry::is_inquiry;
 use crate::limits::SINK_BYTES_PER_WORK;
 use crate::mesh::edge::Edge;
-use crate::mqtt::{RETAINED_PREFIX, is_session_name, ruled_filter};
+use crate::mqtt::{RETAINED_PREFIX, filter_for_rules, is_session_name};
 use crate::name::{
     Class, ClassSet, Destination, Filter, Label, NameForm, REPLY_TOKEN, RawFilter, RawName, TenantId, TenantPattern,
     flat_inbox, qualified_rest,
 };
 use crate::outcome::Outcome;
-use crate::site::{Addressed, home_form, is_of_copy};
+use crate::site::{Addressed, home_form, is_replication_subject};
 use crate::tenant::{Tenant, Tenants};
 use crate::time::Time;
 
@@ -218,13 +218,13 @@ impl Policy {
 
     /// Sets the names that clients may write.
     #[must_use]
-    pub fn naming(self, naming: Naming) -> Self {
+    pub fn with_naming(self, naming: Naming) -> Self {
         Self { naming, ..self }
     }
 
     /// Sets the permissions on names of other tenants that this broker adds to the grants of the bundle.
     #[must_use]
-    pub fn sinks(self, sinks: Vec<Sink>) -> Self {
+    pub fn with_sinks(self, sinks: Vec<Sink>) -> Self {
         Self { sinks, ..self }
     }
 
@@ -268,7 +268,7 @@ impl Policy {
     /// names of this other tenant. The result does not depend on whether the tenant exists.
     fn qualify_foreign_name(&self, principal: &Principal, class: Option<Class>, text: &[u8]) -> Option<String> {
         let name = std::str::from_utf8(text).ok()?;
-        if !self.naming.knows_flat_names() {
+        if !self.naming.recognises_flat_names() {
             return None;
         }
 
@@ -306,7 +306,7 @@ impl Policy {
     /// # Errors
     /// The reason for refusing.
     pub fn authorize<O: Operation>(&self, principal: &Arc<Principal>, object: O) -> Result<Permit<O>, Deny> {
-        let permit = self.authorize_entered(principal, object)?;
+        let permit = self.authorize_in_mesh(principal, object)?;
         if matches!(permit.rule, Rule::Grant(_)) || (O::IS_TRAFFIC && principal.role() == Role::Superuser) {
             self.check_confinement(&permit)?;
         }
@@ -319,7 +319,7 @@ impl Policy {
     /// # Errors
     /// The reason for refusing.
     #[inline]
-    pub fn authorize_entered<O: Operation>(&self, principal: &Arc<Principal>, object: O) -> Result<Permit<O>, Deny> {
+    pub fn authorize_in_mesh<O: Operation>(&self, principal: &Arc<Principal>, object: O) -> Result<Permit<O>, Deny> {
         let (scope, rule) = object.decide(self, principal)?;
         Ok(Permit { scope, rule, object, principal: Arc::clone(principal), epoch: self.epoch })
     }
@@ -346,7 +346,7 @@ impl Policy {
             return Ok(());
         }
         let reply = RawName::parse(&translated.text)?;
-        if is_of_copy(reply.as_str()) && *rule != Rule::Internal {
+        if is_replication_subject(reply.as_str()) && *rule != Rule::Internal {
             return Err(Deny::HomeOnly);
         }
 
@@ -355,13 +355,13 @@ impl Policy {
             // As for the name itself, the rules of a tenant and of flat names hold for role `Tenant` only.
             Rule::Own if principal.role() != Role::Tenant => Ok(()),
             // A responder passes another tenant's request on. No agent owns this name.
-            Rule::Own if is_answer(reply.as_str()) => Ok(()),
+            Rule::Own if is_reply_subject(reply.as_str()) => Ok(()),
             Rule::Own if reply.tokens().next() == Some(REPLY_TOKEN) => {
                 section.check_reply_owner(principal, reply.tokens())
             }
             Rule::Own => {
                 let at_home = home_form(reply.as_str());
-                let name = ruled(RawName::parse(at_home.as_bytes())?)?;
+                let name = subject_for_rules(RawName::parse(at_home.as_bytes())?)?;
                 self.naming.check_flat(principal, Access::Write, name.as_str())?;
                 section.check_rules(principal, true, |filter| filter.matches(name))?;
                 check_site_form(&section, principal, reply)
@@ -370,7 +370,7 @@ impl Policy {
             // responder's home.
             Rule::Grant(_) if is_ungrantable(reply) => Err(Deny::CrossTenant),
             Rule::Grant(_) => {
-                let granted = self.granted(principal, tenant.id().as_str(), Names::Write(class, reply));
+                let granted = self.find_grant(principal, tenant.id().as_str(), Names::Write(class, reply));
                 granted.map(|_| ()).ok_or(Deny::CrossTenant)
             }
             // A responder of another tenant would publish to a name of its own tenant.
@@ -406,7 +406,7 @@ impl Policy {
             Role::Superuser | Role::Unchecked if own => Rule::Own,
             Role::Superuser => Rule::Superuser,
             // The tenant's rules do not apply to the subject on which a client's MQTT sessions find each other.
-            Role::Tenant if own && names.are_of_session() => {
+            Role::Tenant if own && names.is_session_subject() => {
                 if let Names::Read(_, filter) = names {
                     tenant?.section().check_owners(principal, filter)?;
                 }
@@ -418,7 +418,7 @@ impl Policy {
             }
             // The refusal does not reveal whether a foreign tenant exists.
             Role::Tenant | Role::Unchecked => {
-                let rule = match self.granted(principal, id, names) {
+                let rule = match self.find_grant(principal, id, names) {
                     Some(name) => Rule::Grant(name),
                     None if off(Guard::CrossTenant) => Rule::Own,
                     None => return Err(Deny::CrossTenant),
@@ -456,24 +456,24 @@ impl Policy {
         if let Names::Read(_, filter) = names {
             section.check_owners(principal, filter)?;
         }
-        match section.check_rules(principal, names.is_write(), |filter| names.are_in(filter)) {
+        match section.check_rules(principal, names.is_write(), |filter| names.is_covered_by(filter)) {
             // An agent needs no allow rule to ask why its allow rules refuse a name.
             Err(Deny::NotInAllowList) if is_inquiry(names.raw()) => Ok(()),
-            Err(Deny::NotInAllowList) if names.are_for_answers(section, principal) => Ok(()),
+            Err(Deny::NotInAllowList) if names.is_generated_inbox(section, principal) => Ok(()),
             checked => checked,
         }
     }
 
     /// Returns the name of a grant in the bundle, or of a sink of this broker, that gives a principal these names of
     /// the tenant `id`. Without a permission, the running time does not depend on whether the tenant exists.
-    fn granted(&self, principal: &Principal, id: &str, names: Names<'_>) -> Option<Box<str>> {
+    fn find_grant(&self, principal: &Principal, id: &str, names: Names<'_>) -> Option<Box<str>> {
         let caller = principal.tenant();
         let write = names.is_write();
 
         // The caller's own index is consulted first, so that a tenant without a grant for it is never looked up.
         if self.grantors.get(caller).is_some_and(|grantors| grantors.contains(id))
             && let Some(grantor) = self.tenants.by_id(id)
-            && let Some(grant) = grantor.section().grant(caller, write, |filter| names.are_in(filter.into()))
+            && let Some(grant) = grantor.section().grant(caller, write, |filter| names.is_covered_by(filter.into()))
         {
             return Some(Box::from(grant.name.as_str()));
         }
@@ -481,8 +481,8 @@ impl Policy {
         let mut sinks = self.sinks.iter().filter(|sink| sink.allows(caller.as_str(), write)).peekable();
         // Return before the texts are allocated if no sink applies to the caller.
         sinks.peek()?;
-        let texts = names.texts(id, self.naming.knows_flat_names());
-        let fits = |sink: &&Sink, text: &String| if write { sink.names(text) } else { sink.covers(text) };
+        let texts = names.sink_texts(id, self.naming.recognises_flat_names());
+        let fits = |sink: &&Sink, text: &String| if write { sink.matches(text) } else { sink.covers(text) };
         sinks.find(|sink| texts.iter().any(|text| fits(sink, text))).map(|sink| sink.to_string().into())
     }
 }
@@ -509,13 +509,13 @@ impl<'n> Names<'n> {
     }
 
     /// Returns true if an MQTT session subscribes to its own name.
-    fn are_of_session(self) -> bool {
+    fn is_session_subject(self) -> bool {
         matches!(self, Self::Read(_, filter) if is_session_name(filter.as_str()))
     }
 
     /// Returns true if a client subscribes to an inbox that its library has generated, and may get its responses there.
-    fn are_for_answers(self, section: &Section, principal: &Principal) -> bool {
-        matches!(self, Self::Read(_, filter) if section.may_await_answers(principal, filter))
+    fn is_generated_inbox(self, section: &Section, principal: &Principal) -> bool {
+        matches!(self, Self::Read(_, filter) if section.may_await_responses(principal, filter))
     }
 
     fn raw(self) -> &'n str {
@@ -526,7 +526,7 @@ impl<'n> Names<'n> {
     }
 
     /// Returns true if the filter of a rule or grant covers all these names.
-    fn are_in(self, filter: Filled<'_>) -> bool {
+    fn is_covered_by(self, filter: Filled<'_>) -> bool {
         match self {
             Self::Write(_, name) => filter.matches(name),
             Self::Read(_, names) => filter.covers(names),
@@ -536,7 +536,7 @@ impl<'n> Names<'n> {
     /// Returns the names as a sink may write them: with a class, without one, and flat. A text that would have another
     /// meaning is left out: `T.beta.live.x` is a name in class `live`, and a flat name belongs to the tenant in its
     /// first token.
-    fn texts(self, tenant: &str, is_flat: bool) -> Vec<String> {
+    fn sink_texts(self, tenant: &str, is_flat: bool) -> Vec<String> {
         let raw = self.raw();
         let class = match self {
             Self::Write(class, _) => class.as_str(),
@@ -578,7 +578,7 @@ impl Operation for Write<'_> {
             return Err(Deny::HomeOnly);
         }
 
-        let names = Names::Write(class, ruled(name)?);
+        let names = Names::Write(class, subject_for_rules(name)?);
         let decision = policy.decide(principal, destination.tenant(), destination.is_qualified(), names)?;
         let (scope, rule) = &decision;
         if let Scope::One(tenant) = scope
@@ -612,7 +612,7 @@ fn check_reserved_write(destination: &Destination<'_>, principal: &Principal) ->
     if !is_own && is_ungrantable(raw) && !may_inquire {
         return Err(Deny::CrossTenant);
     }
-    if is_of_broker(raw) || (is_of_copy(raw.as_str()) && principal.role() != Role::Internal) {
+    if is_broker_only(raw) || (is_replication_subject(raw.as_str()) && principal.role() != Role::Internal) {
         return Err(Deny::HomeOnly);
     }
     Ok(())
@@ -646,7 +646,7 @@ impl Operation for Read {
         if is_for_home(filter.raw().as_str()) {
             return Err(Deny::HomeOnly);
         }
-        let ruled = ruled_filter(filter.raw());
+        let ruled = filter_for_rules(filter.raw());
         // A grant on a name gives no permission on its retained message.
         let raw = if id == principal.tenant() { &*ruled } else { filter.raw() };
         policy.decide(principal, id.as_str(), filter.form().has_tenant(), Names::Read(filter.classes(), raw))
@@ -705,7 +705,7 @@ impl DenyLine<'_> {
     /// Records the refusal in the tenant, for its list of problems and the dashboard. Returns the line to log, or
     /// `None` if the tenant has exceeded its rate of log lines.
     #[must_use]
-    pub fn within_limit(&self, tenant: &Tenant, now: Time) -> Option<String> {
+    pub fn record(&self, tenant: &Tenant, now: Time) -> Option<String> {
         if Outcome::of_denial(self.reason) != Outcome::Expected {
             tenant.note_refused(self.principal, self.reason, false, now);
         }

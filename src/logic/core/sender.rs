@@ -53,13 +53,13 @@ pub fn is_claimed(block: &[u8]) -> bool {
 #[inline(never)]
 fn has_claim(block: &[u8]) -> bool {
     let is_hidden = !block.starts_with(b"NATS/1.0\r\n") && lines(block).next().is_some_and(hides_claim);
-    let is_claimed = is_hidden || claims(block);
+    let is_claimed = is_hidden || any_line_is_claim(block);
     is_claimed && !off(Guard::Sender)
 }
 
 /// Returns true if each claim in a block has the form that brokers write, and names a client of a confined region.
 #[must_use]
-pub fn names_only(region: Region<'_>, block: &[u8]) -> bool {
+pub fn claims_only_region(region: Region<'_>, block: &[u8]) -> bool {
     claims_only(block, |sender| region.has_sender(sender))
 }
 
@@ -88,10 +88,10 @@ pub fn without(block: &[u8]) -> Option<Vec<u8>> {
 #[cold]
 fn remove_claims(block: &[u8]) -> Vec<u8> {
     let mut out = match lines(block).next() {
-        Some(first) if !hides_claim(first) && !claims(first) => first.to_vec(),
+        Some(first) if !hides_claim(first) && !any_line_is_claim(first) => first.to_vec(),
         _ => [VERSION, b"\r\n"].concat(),
     };
-    for line in lines(block).skip(1).filter(|line| !claims(line)) {
+    for line in lines(block).skip(1).filter(|line| !any_line_is_claim(line)) {
         out.extend_from_slice(line);
     }
     if out.trim_ascii_end() == VERSION {
@@ -115,7 +115,7 @@ pub fn with(block: &[u8], sender: &str) -> Option<Vec<u8>> {
         _ => VERSION,
     };
     let mut out = [first, b"\r\n", SENDER_HEADER.as_bytes(), b": ", sender.as_bytes(), b"\r\n"].concat();
-    for line in lines(block).skip(1).filter(|line| is_header_line(line) && !claims(line)) {
+    for line in lines(block).skip(1).filter(|line| is_header_line(line) && !any_line_is_claim(line)) {
         out.extend_from_slice(line);
     }
     out.extend_from_slice(b"\r\n");
@@ -137,7 +137,7 @@ fn lines(block: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Returns true if any line of `text` is a claim. A lone carriage return begins a line, too.
-fn claims(text: &[u8]) -> bool {
+fn any_line_is_claim(text: &[u8]) -> bool {
     let mut later = memchr::memchr2_iter(b'\r', b'\n', text).filter_map(|end| text.get(end + 1..));
     begins_with_claim(text) || later.any(begins_with_claim)
 }
@@ -224,7 +224,7 @@ mod tests {
             prop_assert!(!is_claimed(&cleaned) && read(&cleaned).is_none());
             let stamped = with(block.as_bytes(), "a/b/c").unwrap();
             prop_assert_eq!(read(&stamped), Some("a/b/c"));
-            prop_assert_eq!(lines(&stamped).filter(|line| claims(line)).count(), 1);
+            prop_assert_eq!(lines(&stamped).filter(|line| any_line_is_claim(line)).count(), 1);
         }
     }
 }

@@ -72,12 +72,12 @@ impl<'n> Addressed<'n> {
                 let (_account, rest) = split(rest)?;
                 Self { store, prefix: ACK_PREFIX, rest }
             }
-            (_, ("API", rest)) if is_of_bucket(rest) => Self { store, prefix: "", rest },
+            (_, ("API", rest)) if is_bucket_subject(rest) => Self { store, prefix: "", rest },
             (_, ("API", rest)) => Self { store, prefix: API_PREFIX, rest },
             (_, ("FC", rest)) => Self { store, prefix: FLOW_PREFIX, rest },
             _ => return None,
         };
-        if SiteName::is_store(addressed.store) { Some(addressed) } else { None }
+        if SiteName::is_valid_store_name(addressed.store) { Some(addressed) } else { None }
     }
 
     /// Returns the home's form of the name.
@@ -109,7 +109,7 @@ impl<'n> Addressed<'n> {
 /// home.
 #[inline]
 #[must_use]
-pub fn is_of_bucket(name: &str) -> bool {
+pub fn is_bucket_subject(name: &str) -> bool {
     name.starts_with("$KV.") || name.starts_with("$O.")
 }
 
@@ -146,18 +146,18 @@ pub fn api_prefix(store: &str) -> String {
 #[must_use]
 pub fn store_of_api(api: &str) -> Option<&str> {
     let store = api.strip_prefix(STREAMS_PREFIX)?.strip_suffix(".API")?;
-    if store == ALL_SITES || SiteName::is_store(store) { Some(store) } else { None }
+    if store == ALL_SITES || SiteName::is_valid_store_name(store) { Some(store) } else { None }
 }
 
 /// Returns the subject of the requests that replicate a stream from `store`.
 #[must_use]
-pub fn copy_subject(store: &str, stream: &str) -> String {
+pub fn replication_subject(store: &str, stream: &str) -> String {
     site_form(store, &format!("{COPY_PREFIX}{stream}"))
 }
 
 /// Returns true for replication requests and their reply subjects, in either form. Only stores may use them.
 #[must_use]
-pub fn is_of_copy(name: &str) -> bool {
+pub fn is_replication_subject(name: &str) -> bool {
     match Addressed::parse(name) {
         Some(addressed) => addressed.starts_with(COPY_PREFIX) || addressed.starts_with(COPY_INBOX_PREFIX),
         None => name.starts_with(COPY_PREFIX) || name.starts_with(COPY_INBOX_PREFIX),
@@ -209,11 +209,13 @@ mod tests {
 
     #[test]
     fn names_of_copies_are_known_in_both_forms() {
-        assert_eq!(copy_subject("plant", "S"), "$JS.plant.API.GLOCAL.COPY.S");
+        assert_eq!(replication_subject("plant", "S"), "$JS.plant.API.GLOCAL.COPY.S");
         for name in ["$JS.plant.API.GLOCAL.COPY.S", "$JS.API.GLOCAL.COPY.S", "$JS.FC.COPY.1", "$JS.home.FC.COPY.1"] {
-            assert!(is_of_copy(name), "{name}");
+            assert!(is_replication_subject(name), "{name}");
         }
-        assert!(!is_of_copy("$JS.plant.API.$KV.GLOCAL.COPY.S") && !is_of_copy("$JS.plant.API.INFO"));
+        assert!(
+            !is_replication_subject("$JS.plant.API.$KV.GLOCAL.COPY.S") && !is_replication_subject("$JS.plant.API.INFO")
+        );
         let stores = ["$JS.a.API", "$JS.*.API", "$JS.home.API", "$JS.API", "$JS.a.b.API"].map(store_of_api);
         assert_eq!(stores, [Some("a"), Some("*"), Some("home"), None, None]);
     }

@@ -122,7 +122,7 @@ impl Table {
                 visit(filter, !sub.is_observer())?;
             }
             for interest in leaf.remotes_after(None) {
-                let is_current = interest.broker != REMEMBERED && interest.list == self.list(interest.broker);
+                let is_current = interest.broker != REMEMBERED && interest.list == self.current_list(interest.broker);
                 visit(filter, !interest.observer && is_current)?;
             }
             ControlFlow::Continue(())
@@ -141,7 +141,7 @@ impl Table {
     }
 
     /// Returns the number of the current list of interest of an origin.
-    pub(crate) fn list(&self, origin: BrokerIndex) -> u8 {
+    pub(crate) fn current_list(&self, origin: BrokerIndex) -> u8 {
         self.lists.get(&origin).copied().unwrap_or_default()
     }
 
@@ -251,10 +251,10 @@ impl Table {
         session: u64,
         found: impl FnMut(&'t Arc<Subscription>) -> ControlFlow<()>,
     ) -> u32 {
-        let mut search = OwnSearch { session, found, left: OWN_SEARCH_NODES_MAX };
+        let mut search = OwnSearch { session, found, visits_left: OWN_SEARCH_NODES_MAX };
         // The bookmark is not needed, because this search is never continued.
         let _ = self.trie.search(name, false, Bookmark::default(), &mut search);
-        OWN_SEARCH_NODES_MAX - search.left
+        OWN_SEARCH_NODES_MAX - search.visits_left
     }
 
     /// Returns all subscribers to `raw` in `class`, as sessions, queue groups and next hops. Advisories match only
@@ -313,14 +313,14 @@ struct OwnSearch<F> {
     /// Callback for each subscription that has not ended.
     found: F,
     /// Number of nodes and subscriptions that it may still visit.
-    left: u32,
+    visits_left: u32,
 }
 
 impl<F> OwnSearch<F> {
     /// Counts one visit. Breaks if the budget is spent.
     fn spend(&mut self) -> ControlFlow<()> {
-        let Some(left) = self.left.checked_sub(1) else { return ControlFlow::Break(()) };
-        self.left = left;
+        let Some(left) = self.visits_left.checked_sub(1) else { return ControlFlow::Break(()) };
+        self.visits_left = left;
         ControlFlow::Continue(())
     }
 }
@@ -333,7 +333,7 @@ impl<'t, F: FnMut(&'t Arc<Subscription>) -> ControlFlow<()>> Visitor<'t> for Own
     fn leaf(&mut self, leaf: &'t Leaf, _: bool) -> ControlFlow<()> {
         for sub in leaf.of_session(self.session) {
             self.spend()?;
-            if !sub.is_over() {
+            if !sub.has_reached_max() {
                 (self.found)(sub)?;
             }
         }

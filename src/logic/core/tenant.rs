@@ -24,9 +24,9 @@ use crate::limits::TENANT_KEYS_MAX;
 use crate::mqtt::stored::StoreState;
 use crate::name::{Class, NodeId, RawName, TenantId};
 use crate::queue::claims::Claims;
-use crate::quota::memory::{Account, MemoryBounds, Pool};
-use crate::quota::places::Places;
-use crate::quota::rate::{Ingress, RateBounds, TenantCommands, TenantLines, WaitingLines};
+use crate::quota::memory::{Account, MemoryLimits, Pool};
+use crate::quota::places::ConnectionLimits;
+use crate::quota::rate::{Ingress, RateCeilings, TenantCommands, TenantLines, WaitingLines};
 use crate::seal::{Seal, TenantSecret};
 use crate::table::{Table, Withholding};
 use crate::time::{Time, UnixTime};
@@ -55,7 +55,7 @@ pub struct TenantState {
     usage: Tally,
     replies: ReplyRoutes,
     sessions: AtomicU32,
-    returns: AtomicU32,
+    readditions: AtomicU32,
     /// Number of a [`StoreState`].
     session_store: AtomicU8,
     ingress: Arc<Ingress>,
@@ -76,7 +76,7 @@ pub struct Sweeps {
     pub replies: Sweep,
     /// Log lines that the node has not written yet: about withheld messages, frames with a missing or wrong seal, and
     /// confined brokers.
-    pub withheld: WaitingLines,
+    pub pending_lines: WaitingLines,
 }
 
 /// Number of times that a periodic sweep must still run.
@@ -107,8 +107,8 @@ impl Tenant {
     #[must_use]
     pub fn new(key: TenantKey, section: Arc<Section>, pool: &Arc<Pool>, sweeps: &Arc<Sweeps>) -> Self {
         let memory = pool.open(key);
-        memory.set_own(section.memory_bytes);
-        memory.set_limits_names(section.mqtt().is_some());
+        memory.set_own_max(section.memory_bytes);
+        memory.set_limits_identities(section.mqtt().is_some());
         let replies = ReplyRoutes::charged_to(Arc::clone(&memory));
         let state = TenantState {
             id: section.tenant.clone(),
@@ -124,15 +124,15 @@ impl Tenant {
             usage: Tally::default(),
             replies,
             sessions: AtomicU32::new(0),
-            returns: AtomicU32::new(0),
+            readditions: AtomicU32::new(0),
             session_store: AtomicU8::new(StoreState::Off as u8),
             lines: OnceLock::new(),
             sweeps: Arc::clone(sweeps),
         };
-        Self::of(key, Arc::new(state))
+        Self::with_state(key, Arc::new(state))
     }
 
-    fn of(key: TenantKey, state: Arc<TenantState>) -> Self {
+    fn with_state(key: TenantKey, state: Arc<TenantState>) -> Self {
         Self { key, state, loss_reports: LossReports::default(), granted: OnceLock::new() }
     }
 
@@ -151,7 +151,7 @@ impl Tenant {
         if self.key.is_granted() {
             return self;
         }
-        self.granted.get_or_init(|| Arc::new(Self::of(self.key.granted(), Arc::clone(&self.state))))
+        self.granted.get_or_init(|| Arc::new(Self::with_state(self.key.granted(), Arc::clone(&self.state))))
     }
 
     /// Returns this handle, and the one for granted messages if there were any.
@@ -215,8 +215,8 @@ impl TenantState {
 
     /// Returns how often the tenant was removed from the bundle and added again. It has lost its subscriptions each
     /// time.
-    pub fn returns(&self) -> u32 {
-        self.returns.load(Ordering::Acquire)
+    pub fn readditions(&self) -> u32 {
+        self.readditions.load(Ordering::Acquire)
     }
 
     /// Returns the state of the tenant's store of MQTT sessions on this node.
@@ -245,7 +245,7 @@ impl TenantState {
     /// if the remaining slots are reserved for other `tenants`. `limits` has the number of the node's slots, of which
     /// `open` are taken.
     #[must_use]
-    pub fn enter(&self, limits: Places, open: usize, tenants: &Tenants) -> bool {
+    pub fn enter(&self, limits: ConnectionLimits, open: usize, tenants: &Tenants) -> bool {
         let max = self.section.load().sessions_max;
         let is_unlimited = max == 0;
         let increment = |held: u32| {
@@ -307,7 +307,7 @@ impl TenantState {
             if matches!(reason, Deny::DenyList | Deny::NotInAllowList) && self.lines().withheld.allow(now) {
                 let name = Escaped(name.as_str().as_bytes());
                 let text = reason.template();
-                self.sweeps.withheld.push(format!("withheld '{name}' from {subscriber} : {text} ({reason})"));
+                self.sweeps.pending_lines.push(format!("withheld '{name}' from {subscriber} : {text} ({reason})"));
             }
         }
     }
@@ -315,7 +315,7 @@ impl TenantState {
     /// Counts a frame with a missing or wrong seal that arrived from the neighbour `peer`, and logs it at a limited
     /// rate.
     #[cold]
-    pub fn note_unopened(&self, class: Class, reason: DropReason, peer: &NodeId, now: Time) {
+    pub fn note_seal_failure(&self, class: Class, reason: DropReason, peer: &NodeId, now: Time) {
         self.counters.class(class).dropped(reason, 1);
         let cause = match reason {
             DropReason::NoKey | DropReason::Unsealed => "brokers on its way have different bundles",
@@ -324,7 +324,7 @@ impl TenantState {
         };
         if self.lines().seals.allow(now) {
             let line = format!("dropped a message of '{}' that came over {peer} ({}): {cause}", self.id, reason.code());
-            self.sweeps.withheld.push(line);
+            self.sweeps.pending_lines.push(line);
         }
     }
 
@@ -334,7 +334,7 @@ impl TenantState {
         if self.lines().seals.allow(now) {
             let what = Escaped(what.as_bytes());
             self.sweeps
-                .withheld
+                .pending_lines
                 .push(format!("dropped '{what}' from {origin}: its region of '{}' is confined", self.id));
         }
     }
@@ -360,7 +360,7 @@ pub struct Tenants {
     /// Tenants that have left the bundle.
     removed: BTreeMap<TenantId, TenantKey>,
     /// Limits of this broker for the rate of every tenant.
-    bounds: RateBounds,
+    rate_ceilings: RateCeilings,
     /// Memory of all sessions together.
     pool: Arc<Pool>,
     /// Sweeps that any of the tenants has requested.
@@ -384,7 +384,7 @@ impl Tenants {
             .map(|(section, key)| Arc::new(Tenant::new(TenantKey(key), section, &pool, &sweeps)))
             .collect();
         let by_id = by_key.iter().map(|tenant| (tenant.id().clone(), Arc::clone(tenant))).collect();
-        Self { by_id, by_key, removed: BTreeMap::new(), bounds: RateBounds::default(), pool, sweeps }
+        Self { by_id, by_key, removed: BTreeMap::new(), rate_ceilings: RateCeilings::default(), pool, sweeps }
     }
 
     /// Returns the tenants of a newer bundle. Known tenants keep their number, table and counters, and their new
@@ -398,7 +398,7 @@ impl Tenants {
         let mut by_id = BTreeMap::new();
         let mut renewed = Vec::new();
         for section in sections {
-            let known = self.ever(section.tenant.as_str());
+            let known = self.by_id_with_removed(section.tenant.as_str());
             let tenant = match known {
                 Some(tenant) => {
                     renewed.push((Arc::clone(tenant), section));
@@ -420,10 +420,10 @@ impl Tenants {
         // Known tenants are shared with the old set, so they change only after the last step that can fail.
         for (tenant, section) in renewed {
             if self.removed.contains_key(tenant.id()) {
-                tenant.returns.fetch_add(1, Ordering::Release);
+                tenant.readditions.fetch_add(1, Ordering::Release);
             }
-            tenant.memory.set_own(section.memory_bytes);
-            tenant.memory.set_limits_names(section.mqtt().is_some());
+            tenant.memory.set_own_max(section.memory_bytes);
+            tenant.memory.set_limits_identities(section.mqtt().is_some());
             tenant.seal.renew(&section);
             tenant.section.store(section);
         }
@@ -434,12 +434,12 @@ impl Tenants {
             by_id,
             by_key,
             removed,
-            bounds: self.bounds,
+            rate_ceilings: self.rate_ceilings,
             pool: Arc::clone(&self.pool),
             sweeps: Arc::clone(&self.sweeps),
         };
         // This also applies the rate limits of the new sections.
-        Ok(tenants.bounded(self.bounds))
+        Ok(tenants.with_rate_ceilings(self.rate_ceilings))
     }
 
     /// Gives the broker `own` the keys of the sealed tenants of which it is a member. `unwrap` decrypts its copy of a
@@ -458,11 +458,11 @@ impl Tenants {
     /// Limits the rate of every tenant to this broker's maximums. This affects existing sessions too, and is kept by
     /// [`Self::renew`].
     #[must_use]
-    pub fn bounded(self, bounds: RateBounds) -> Self {
+    pub fn with_rate_ceilings(self, bounds: RateCeilings) -> Self {
         for tenant in self.by_id.values() {
             tenant.ingress.set(tenant.section.load().limits.within(&bounds));
         }
-        Self { bounds, ..self }
+        Self { rate_ceilings: bounds, ..self }
     }
 
     /// Returns the memory pool of all sessions.
@@ -472,7 +472,7 @@ impl Tenants {
 
     /// Sets the memory limits, for existing sessions too.
     #[must_use]
-    pub fn holding(self, bounds: MemoryBounds) -> Self {
+    pub fn with_memory_limits(self, bounds: MemoryLimits) -> Self {
         self.pool.set(bounds);
         self
     }
@@ -492,20 +492,20 @@ impl Tenants {
 
     /// Returns the tenant with this id, even if it has left the bundle, for messages that are still in flight.
     #[must_use]
-    pub fn ever(&self, id: &str) -> Option<&Arc<Tenant>> {
+    pub fn by_id_with_removed(&self, id: &str) -> Option<&Arc<Tenant>> {
         self.by_id.get(id).or_else(|| self.by_key(*self.removed.get(id)?))
     }
 
     /// Returns the time at which the next grant expires; `None` if no grant has an expiry.
     #[must_use]
-    pub fn next_grant_end(&self) -> Option<UnixTime> {
+    pub fn next_grant_expiry(&self) -> Option<UnixTime> {
         self.iter()
             .filter_map(|tenant| tenant.section.load().grants.iter().filter_map(|grant| grant.expires).min())
             .min()
     }
 
     /// Returns every tenant since the node's start, including those that have left the bundle.
-    pub fn iter_ever(&self) -> impl Iterator<Item = &Arc<Tenant>> {
+    pub fn iter_with_removed(&self) -> impl Iterator<Item = &Arc<Tenant>> {
         self.by_key.iter()
     }
 

@@ -73,7 +73,7 @@ impl fmt::Display for UnixTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let days = self.0.div_euclid(SECONDS_PER_DAY);
         let seconds = self.0.rem_euclid(SECONDS_PER_DAY);
-        let (year, month, day) = civil(days);
+        let (year, month, day) = civil_date(days);
         let hour = seconds / 3600;
         let minute = seconds / 60 % 60;
         let second = seconds % 60;
@@ -82,14 +82,14 @@ impl fmt::Display for UnixTime {
 }
 
 /// Returns year, month and day of a number of days since 1970, in the Gregorian calendar.
-pub(crate) fn civil(days: i64) -> (i64, i64, i64) {
+pub(crate) fn civil_date(days: i64) -> (i64, i64, i64) {
     let day_of_era = i32::try_from(days.rem_euclid(ERA_DAYS)).unwrap_or_default();
     let date = Date::from_julian_day(JULIAN_DAY_OF_1970 + day_of_era).unwrap_or(Date::MIN);
     let (year, month, day) = date.to_calendar_date();
     (i64::from(year) + days.div_euclid(ERA_DAYS) * ERA_YEARS, u8::from(month).into(), day.into())
 }
 
-/// Reverses [`civil`]. Returns `None` if the calendar has no such day.
+/// Reverses [`civil_date`]. Returns `None` if the calendar has no such day.
 pub(crate) fn days_since_1970(year: u16, month: u8, day: u8) -> Option<i64> {
     let year = i64::from(year);
     let year_of_era = i32::try_from(year % ERA_YEARS).ok()?;

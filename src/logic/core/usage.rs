@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub use calendar::Calendar;
 pub use day::Day;
 pub use record::{Heading, Record, RecordEnd, RecordError, Row, split_records};
-pub use summary::{By, Gap, GapKind, Sum, Summary};
+pub use summary::{Gap, GapKind, GroupBy, Sum, Summary};
 
 use crate::home::is_request;
 

@@ -39,8 +39,8 @@ mod sweep;
 
 pub use change::{Change, NewIncarnation, Renewal};
 
-/// Interval in milliseconds at which [`Driver::follow`] must be called.
-pub const FOLLOW_MS: u64 = 100;
+/// Interval in milliseconds at which [`Driver::fast_tick`] must be called.
+pub const FAST_TICK_MS: u64 = 100;
 
 /// Interval in milliseconds at which edges drop messages of tenants above their memory limit. Sessions use the same
 /// interval.
@@ -159,8 +159,8 @@ pub enum Command {
         /// Tenant.
         tenant: TenantKey,
     },
-    /// A publisher is about to send its first reply to another broker. It must wait until [`Control::knows_inboxes`]
-    /// returns true.
+    /// A publisher is about to send its first reply to another broker. It must wait until
+    /// [`Control::are_inboxes_ready`] returns true.
     ReplyFrom {
         /// Tenant.
         tenant: TenantKey,
@@ -216,7 +216,7 @@ impl Command {
     }
 
     /// Returns the tenant for which another broker has sent this command. Returns `None` for all other commands.
-    pub fn cause(&self) -> Option<TenantKey> {
+    pub fn sending_tenant(&self) -> Option<TenantKey> {
         match self {
             Self::Record { tenant, .. } => Some(*tenant),
             Self::RoutedControl(routed) => Some(routed.tenant.key()),
@@ -236,7 +236,7 @@ pub enum Outcome {
     Lists(u32),
     /// After [`Command::PublishFrom`]: the session must wait until [`Control::is_ready`] returns true.
     Awaits(TenantKey),
-    /// After [`Command::ReplyFrom`]: the arguments for [`Control::knows_inboxes`].
+    /// After [`Command::ReplyFrom`]: the arguments for [`Control::are_inboxes_ready`].
     AwaitsInboxes(TenantKey, u64),
     /// After [`Command::AwaitInterest`]: the arguments for [`Control::is_home_known`].
     AwaitsInterest(TenantKey, Time),
@@ -302,7 +302,7 @@ impl Driver {
     /// soon.
     pub fn is_waiting(&self) -> bool {
         !self.pending.is_empty()
-            || self.shared.links().iter().any(|link| self.control.topology().is_waiting(link.edge().key()))
+            || self.shared.links().iter().any(|link| self.control.topology().has_messages(link.edge().key()))
     }
 
     /// Does periodic work. Must be called about once a second, before [`Driver::commit`]. `unix_ms` is the wall clock
@@ -338,12 +338,12 @@ impl Driver {
             Command::EdgeReady { edge, lists } => self.control.edge_ready(edge, lists),
             Command::EdgeDown { edge } => self.edge_down(edge),
             Command::Record { edge, tenant, origin, incarnation, record } => {
-                if let Err(error) = self.control.record(edge, tenant, origin, incarnation, record) {
+                if let Err(error) = self.control.on_record(edge, tenant, origin, incarnation, record) {
                     return Outcome::RecordRefused(error);
                 }
             }
             Command::LinkState { edge, message } => {
-                if let Err(error) = self.control.link_message(edge, message) {
+                if let Err(error) = self.control.on_link_message(edge, message) {
                     return Outcome::LinkRefused(error);
                 }
             }
@@ -398,7 +398,7 @@ impl Driver {
     pub fn is_ready(&self, outcome: Outcome) -> bool {
         match outcome {
             Outcome::Awaits(tenant) => self.control.is_ready(tenant),
-            Outcome::AwaitsInboxes(tenant, wait_ms) => self.control.knows_inboxes(tenant, wait_ms),
+            Outcome::AwaitsInboxes(tenant, wait_ms) => self.control.are_inboxes_ready(tenant, wait_ms),
             Outcome::AwaitsInterest(tenant, until) => self.control.is_home_known(tenant, until),
             _ => true,
         }
@@ -413,12 +413,12 @@ impl Driver {
         match &routed.control {
             wire::Control::InterestPull(body) => {
                 // The control half counts a refused pull itself.
-                let _ = self.control.pull(tenant, origin, incarnation, interest::pull(body));
+                let _ = self.control.pull(tenant, origin, incarnation, interest::decode_pull(body));
                 if routed.tenant.table().is_unopened() {
                     self.shared.reliable.home.note_wanted(tenant.own());
                 }
             }
-            wire::Control::InterestUpdate(body) => match interest::update(body) {
+            wire::Control::InterestUpdate(body) => match interest::decode_update(body) {
                 Some(update) => self.control.update(tenant, origin, incarnation, update),
                 None => self.control.count_drop(tenant, Class::Ctrl, DropReason::Malformed),
             },
@@ -427,8 +427,8 @@ impl Driver {
     }
 
     /// Requests missing interest again, retransmits unacknowledged interest, and sheds queued messages above the memory
-    /// limits. Must be called about every [`FOLLOW_MS`] milliseconds, before [`Self::commit`].
-    pub fn follow(&mut self, now: Time) {
+    /// limits. Must be called about every [`FAST_TICK_MS`] milliseconds, before [`Self::commit`].
+    pub fn fast_tick(&mut self, now: Time) {
         self.control.tick(now);
         if now >= self.shed_at {
             self.shed_at = now.plus_millis(SHED_MS);
@@ -474,12 +474,12 @@ impl Driver {
 
     /// Publishes the changes, then sends the records, then the responses.
     pub fn commit(&mut self, now: Time) {
-        self.control.at(now);
+        self.control.advance_clock(now);
         self.control.follow_topology();
         for (broker, incarnation) in self.control.take_incarnations() {
             // These must be updated before any table or record that names the new incarnation is published.
-            reliable::incarnations(&self.shared, broker, incarnation);
-            loss_report::incarnations(&self.shared, broker, incarnation);
+            reliable::set_incarnation(&self.shared, broker, incarnation);
+            loss_report::forget_later_incarnations(&self.shared, broker, incarnation);
         }
 
         let outgoing = self.control.commit();
@@ -497,14 +497,15 @@ impl Driver {
         }
 
         self.queue_records(outgoing);
-        for routed in self.control.routed() {
+        for routed in self.control.take_routed() {
             let tenants = self.shared.tenants();
             let Some(tenant) = tenants.by_key(routed.tenant) else { continue };
             // A lost message is counted. The broker that misses the response retransmits its request.
-            let _sent = routed::send(&self.shared, tenant, routed.target, &interest::body(&routed.message), now);
+            let _sent =
+                routed::send(&self.shared, tenant, routed.target, &interest::encode_message(&routed.message), now);
         }
-        self.pump(now);
-        self.pump_link_state();
+        self.send_pending(now);
+        self.send_link_state();
 
         // Only now may a client read that it is subscribed. Its next message then follows its interest on every edge.
         for (session, answer) in self.answers.drain(..) {
@@ -520,14 +521,14 @@ impl Driver {
     }
 
     /// Passes link-state messages for neighbours to the control streams.
-    fn pump_link_state(&mut self) {
+    fn send_link_state(&mut self) {
         let topology = self.control.topology_mut();
         for link in self.shared.links().iter() {
-            if !topology.is_waiting(link.edge().key()) {
+            if !topology.has_messages(link.edge().key()) {
                 continue;
             }
             let _ = link.outbox().push_batch(|outbox| {
-                for message in topology.take(link.edge().key(), outbox.room()) {
+                for message in topology.take_messages(link.edge().key(), outbox.free_capacity()) {
                     outbox.push(message);
                 }
             });
@@ -536,14 +537,14 @@ impl Driver {
 
     /// Sends pending records as far as the lanes accept them. Returns true if some are left. The driver must then be
     /// called again soon.
-    pub fn pump(&mut self, now: Time) -> bool {
+    pub fn send_pending(&mut self, now: Time) -> bool {
         let shared = &self.shared;
         let mut overflowed = Vec::new();
         self.pending.retain(|(edge, tenant), queue| {
             let Some(link) = shared.link(*edge).filter(|link| link.edge().may_send(*tenant)) else { return false };
             let sent = link.inbox().push_batch(|lanes| {
                 while let Some(record) = queue.front() {
-                    let (frame, handles) = interest::frame(record);
+                    let (frame, handles) = interest::encode_record(record);
                     let frame = QueuedFrame::new(frame.freeze()).pinned_as(Placement::Leading);
                     let pushed = lanes.push(*tenant, Class::Ctrl, frame, &handles, &shared.brokers(), now);
                     if pushed == Pushed::DroppedNewest {

@@ -2,7 +2,7 @@
 //! route of a message. `docs/reference/protocol.md` describes their JSON.
 //!
 //! A broker responds only from its local state, and queries no other broker. The requester queries the brokers one by
-//! one, and merges the responses. Each broker decides independently what the requester may see ([`Asker`]).
+//! one, and merges the responses. Each broker decides independently what the requester may see ([`InquiryRequester`]).
 
 pub mod reach;
 pub mod stored;
@@ -83,14 +83,14 @@ pub enum Rank {
 
 /// Sender of an inquiry about one tenant.
 #[derive(Clone, Debug)]
-pub struct Asker {
+pub struct InquiryRequester {
     /// Principal in the tenant, with its role on this broker.
     pub principal: Arc<Principal>,
     /// Permission level.
     pub rank: Rank,
 }
 
-impl Asker {
+impl InquiryRequester {
     /// Returns the operator of this broker. No rule of the tenant applies to it.
     #[must_use]
     pub fn operator(tenant: &Tenant) -> Self {
@@ -109,7 +109,7 @@ impl Asker {
             _ if tenant.section().is_administrator(sender) => Rank::Administrator,
             _ => Rank::Agent,
         };
-        Some(Self { principal: Arc::new(sender.clone().in_role(role)), rank })
+        Some(Self { principal: Arc::new(sender.clone().with_role(role)), rank })
     }
 
     /// Returns true if the requester may make this inquiry.

@@ -77,7 +77,7 @@ impl<'m> Message<'m> {
     }
 
     /// Returns a message with the fields that all plain messages of one sender to one destination share.
-    pub(crate) const fn pattern(
+    pub(crate) const fn template(
         tenant: &'m Arc<Tenant>,
         destination: Destination<'m>,
         sender: &'m Arc<Sender>,
@@ -109,16 +109,16 @@ impl<'m> Message<'m> {
     }
 
     /// Returns true if the message counts in the usage. Of a store's responses, only stored messages do.
-    pub(crate) fn is_counted(&self) -> bool {
+    pub(crate) fn counts_as_usage(&self) -> bool {
         let name = self.destination.raw().as_str();
         match self.shown {
             Some(subject) => !subject.is_empty(),
-            None => is_counted(name) && !self.is_of_broker(),
+            None => is_counted(name) && !self.is_broker_generated(),
         }
     }
 
     /// Returns true for an advisory, and for a broker's response to an inquiry or to an administrator.
-    fn is_of_broker(&self) -> bool {
+    fn is_broker_generated(&self) -> bool {
         if !self.sender.is_nameless() {
             return false;
         }

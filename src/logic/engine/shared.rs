@@ -43,7 +43,7 @@ use crate::shared::inquiries::Inquiries;
 use crate::shared::lines::Lines;
 use crate::shared::link::Link;
 use crate::shared::numbers::Numbers;
-use crate::shared::repeats::Repeats;
+use crate::shared::repeats::UnackedPublishes;
 use crate::shared::session_registry::SessionRegistry;
 use crate::shared::transit::Transit;
 
@@ -81,7 +81,7 @@ pub struct Shared {
     pub(crate) calls: Calls,
     /// MQTT sessions.
     pub(crate) devices: Devices,
-    pub(crate) repeats: Repeats,
+    pub(crate) repeats: UnackedPublishes,
     /// Brokers to and from which messages are delayed.
     pub(crate) transit: Transit,
     /// Topics that devices of a site publish for streams of the home.
@@ -125,7 +125,7 @@ impl Shared {
             session_registry: SessionRegistry::default(),
             calls: Calls::default(),
             devices: Devices::default(),
-            repeats: Repeats::default(),
+            repeats: UnackedPublishes::default(),
             transit: Transit::default(),
             far_topics: FarTopics::default(),
             inquiries: Inquiries::default(),
@@ -151,13 +151,13 @@ impl Shared {
     }
 
     /// Passes an event of a session store to its MQTT session.
-    pub fn tell_device(&self, attachment: Attachment, event: Event) {
-        self.devices.tell(attachment, event);
+    pub fn notify_device(&self, attachment: Attachment, event: Event) {
+        self.devices.notify(attachment, event);
     }
 
     /// Notifies a session of any protocol that the session store has committed its publish.
-    pub fn tell_publisher(&self, to: &Address, queued: Enqueued) {
-        self.devices.tell_queued(home_queues::token(to.token, self.incarnation()), &to.inbox, queued);
+    pub fn notify_publisher(&self, to: &Address, queued: Enqueued) {
+        self.devices.notify_queued(home_queues::token(to.token, self.incarnation()), &to.inbox, queued);
     }
 
     /// Returns the current incarnation of this node.

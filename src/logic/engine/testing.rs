@@ -159,7 +159,7 @@ impl Node {
         let tenants = self.shared.tenants();
         let policy = self.shared.policy();
         let regions = NODES.iter().map(|name| node(name).region().clone());
-        let next = Policy::new(policy.epoch() + 1, tenants).naming(Naming::new(mode, [], regions));
+        let next = Policy::new(policy.epoch() + 1, tenants).with_naming(Naming::new(mode, [], regions));
         let brokers = self.shared.brokers();
         let links = self.shared.links();
         self.shared.renew(self.shared.bundle(), Arc::new(next), Arc::clone(&brokers), links.to_vec());

@@ -32,7 +32,7 @@ pub fn extension(controller: &HostPort, region: &Label) -> Vec<u8> {
 
 /// Returns the controller that a certificate names, or `None` if it names no controller.
 #[must_use]
-pub fn of(certificate: &[u8]) -> Option<HostPort> {
+pub fn from_certificate(certificate: &[u8]) -> Option<HostPort> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let access = certificate.extensions().iter().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityInfoAccess(access) => Some(access),

@@ -76,10 +76,10 @@ impl Roots {
             let key = key_id(&spki_for_anchor(&anchor));
             roots.push(Root { key, dates: (facts.not_before, facts.not_after), anchor });
         }
-        Self::of(roots).ok_or(Deny::NoCertificate)
+        Self::from_list(roots).ok_or(Deny::NoCertificate)
     }
 
-    fn of(roots: Vec<Root>) -> Option<Self> {
+    fn from_list(roots: Vec<Root>) -> Option<Self> {
         if roots.is_empty() {
             return None;
         }
@@ -100,7 +100,7 @@ impl Roots {
     /// Returns the roots with a key in `keys`, or `None` if there is none.
     #[must_use]
     pub fn listed_in(&self, keys: &[KeyId]) -> Option<Self> {
-        Self::of(self.roots.iter().filter(|root| keys.contains(&root.key)).cloned().collect())
+        Self::from_list(self.roots.iter().filter(|root| keys.contains(&root.key)).cloned().collect())
     }
 
     /// Returns the dates of the root with this key. If it has several certificates, the range covers all of them.
@@ -110,7 +110,7 @@ impl Roots {
     }
 }
 
-/// Names and keys of a verified chain. They are valid while [`VerifiedChain::holds`] returns true.
+/// Names and keys of a verified chain. They are valid while [`VerifiedChain::is_valid`] returns true.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedChain {
     /// Names in the leaf. `not_after` is the earliest end of validity on the path.
@@ -136,7 +136,7 @@ enum Anchor {
 impl VerifiedChain {
     /// Returns true if the chain's root is one of `roots` and all certificates of the path are valid now.
     #[must_use]
-    pub fn holds(&self, roots: &Roots, now: UnixTime) -> bool {
+    pub fn is_valid(&self, roots: &Roots, now: UnixTime) -> bool {
         roots.keys().any(|key| self.anchor == Anchor::Root(key)) && self.is_valid_at(now)
     }
 
@@ -195,12 +195,12 @@ impl<'c> Path<'c> {
         if chain.len() > CHAIN_CERTIFICATES_MAX || is_large {
             return Err(Deny::Limit);
         }
-        let certificate = EndEntityCert::try_from(leaf).map_err(deny_of)?;
+        let certificate = EndEntityCert::try_from(leaf).map_err(deny_reason)?;
         let seconds = Duration::from_secs(u64::try_from(now.0).unwrap_or_default());
         let time = rustls_pki_types::UnixTime::since_unix_epoch(seconds);
         let path = certificate
             .verify_for_usage(ALL_VERIFICATION_ALGS, &roots.anchors, intermediates, time, usage, None, None)
-            .map_err(deny_of)?;
+            .map_err(deny_reason)?;
         // webpki does not check the dates of trust anchors, and does not return the dates of a path.
         let root = key_id(&spki_for_anchor(path.anchor()));
         let (mut not_before, mut not_after) = roots.dates_of(root).ok_or(Deny::CertUntrusted)?;
@@ -220,7 +220,7 @@ impl<'c> Path<'c> {
     }
 }
 
-fn deny_of(error: webpki::Error) -> Deny {
+fn deny_reason(error: webpki::Error) -> Deny {
     use webpki::Error;
     match error {
         Error::CertExpired { .. } => Deny::CertExpired,

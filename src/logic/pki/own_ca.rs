@@ -96,12 +96,12 @@ impl VerifiedChain {
         matches!(self.anchor, Anchor::OwnCas(_))
     }
 
-    /// Like [`VerifiedChain::holds`], for a result of [`verify_client`]. For a chain from an own CA, returns false
+    /// Like [`VerifiedChain::is_valid`], for a result of [`verify_client`]. For a chain from an own CA, returns false
     /// after any change to the tenant's own CAs.
     #[must_use]
-    pub fn holds_for_client(&self, roots: &Roots, bundle: &Bundle, now: UnixTime) -> bool {
+    pub fn is_valid_for_client(&self, roots: &Roots, bundle: &Bundle, now: UnixTime) -> bool {
         if !self.is_by_own_ca() {
-            return self.holds(roots, now);
+            return self.is_valid(roots, now);
         }
         let current = bundle.section(self.leaf.tenant.as_str()).and_then(anchor_of);
         current == Some(self.anchor) && self.is_valid_at(now)

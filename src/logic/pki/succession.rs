@@ -17,13 +17,13 @@ use crate::{Roots, key_of};
 /// that trusts it was offline.
 #[must_use]
 pub fn succession(roots: &Roots, offered: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
-    let candidates = offered.iter().filter(|certificate| is_of_root(certificate)).take(PEM_CERTIFICATES_MAX);
+    let candidates = offered.iter().filter(|certificate| is_root_or_link(certificate)).take(PEM_CERTIFICATES_MAX);
     let (self_signed, links): (Vec<_>, Vec<_>) = candidates.partition(|certificate| is_self_signed(certificate));
     let mut signers = roots.clone();
     let mut found = Vec::new();
     for link in links {
         if signers.has_issued(link) {
-            signers = signers.with(std::slice::from_ref(link));
+            signers = signers.with_certificates(std::slice::from_ref(link));
             found.push(link.clone().into_owned());
         }
     }
@@ -41,7 +41,7 @@ pub fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
 
 /// Returns true if a certificate is a root or a link.
 #[must_use]
-pub fn is_of_root(certificate: &CertificateDer<'_>) -> bool {
+pub fn is_root_or_link(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
     let constraints = parsed.basic_constraints().ok().flatten();
     constraints.is_some_and(|found| found.value.ca && found.value.path_len_constraint.is_some_and(|below| below > 0))
@@ -53,20 +53,20 @@ impl Roots {
     pub fn with_successors(&self, offered: &[CertificateDer<'_>]) -> Self {
         let mut successors = succession(self, offered);
         successors.retain(is_self_signed);
-        self.with(&successors)
+        self.with_certificates(&successors)
     }
 
     /// Returns these roots, plus the roots of `other` whose keys are new.
     #[must_use]
-    pub fn and(&self, other: &Self) -> Self {
+    pub fn union(&self, other: &Self) -> Self {
         let additional = other.roots.iter().filter(|root| self.keys().all(|key| key != root.key));
-        Self::of(self.roots.iter().chain(additional).cloned().collect()).unwrap_or_else(|| self.clone())
+        Self::from_list(self.roots.iter().chain(additional).cloned().collect()).unwrap_or_else(|| self.clone())
     }
 
     /// Returns these roots plus the `certificates`. If one of them is not a CA certificate, adds none.
-    fn with(&self, certificates: &[CertificateDer<'_>]) -> Self {
+    fn with_certificates(&self, certificates: &[CertificateDer<'_>]) -> Self {
         match Self::new(certificates) {
-            Ok(other) => self.and(&other),
+            Ok(other) => self.union(&other),
             Err(_) => self.clone(),
         }
     }

@@ -21,14 +21,14 @@ pub struct At<'a, T = ()> {
 
 /// Reason why a value is refused.
 #[derive(Debug)]
-pub enum Wrong {
+pub enum ValueError {
     /// The value has another type, or is out of range.
     Type,
     /// The value has the right type. The reason continues a sentence that begins with the value.
     Value(String),
 }
 
-impl From<UnitError> for Wrong {
+impl From<UnitError> for ValueError {
     fn from(error: UnitError) -> Self {
         match error {
             UnitError::Malformed => Self::Type,
@@ -49,7 +49,7 @@ impl<'a, T> At<'a, T> {
     }
 
     /// Returns the line of the file, the variable or the override.
-    pub fn place(&self) -> Location {
+    pub fn location(&self) -> Location {
         self.source.cloned().unwrap_or_else(|| Location::line(self.findings.file(), self.line))
     }
 
@@ -60,7 +60,7 @@ impl<'a, T> At<'a, T> {
 
     /// Returns a message with this position.
     pub fn problem(&self, text: impl Into<String>) -> Problem {
-        Problem::new(self.place(), self.path.clone(), text)
+        Problem::new(self.location(), self.path.clone(), text)
     }
 
     /// Reports an error at this position.
@@ -97,7 +97,11 @@ impl<'a, T> At<'a, T> {
 
 impl<'a> At<'a, &'a RawValue> {
     /// Converts the value. On failure, reports an error in which `wanted` describes the valid values.
-    pub fn convert<U>(self, wanted: &str, convert: impl FnOnce(&'a RawValue) -> Result<U, Wrong>) -> Option<At<'a, U>> {
+    pub fn convert<U>(
+        self,
+        wanted: &str,
+        convert: impl FnOnce(&'a RawValue) -> Result<U, ValueError>,
+    ) -> Option<At<'a, U>> {
         self.convert_as(None, wanted, convert)
     }
 
@@ -106,14 +110,14 @@ impl<'a> At<'a, &'a RawValue> {
         self,
         noun: &str,
         wanted: &str,
-        convert: impl FnOnce(&'a RawValue) -> Result<U, Wrong>,
+        convert: impl FnOnce(&'a RawValue) -> Result<U, ValueError>,
     ) -> Option<At<'a, U>> {
         self.convert_as(Some(noun), wanted, convert)
     }
 
     /// Warns about a quantity whose decimal point could be a thousands separator. This is not an error, because a
     /// broker must still start with its stored files.
-    pub fn warn_of_grouping(&self) {
+    pub fn warn_if_ambiguous_separator(&self) {
         let Some(text) = self.value.text() else { return };
         if let Err(UnitError::Ambiguous(reason)) = crate::units::check_grouping(text) {
             self.warn(format!("\"{}\" counts as a fraction, but {reason}", crate::shown(text)));
@@ -122,14 +126,14 @@ impl<'a> At<'a, &'a RawValue> {
 
     /// Returns the value as a string. Reports an error for any other type.
     pub fn string(self) -> Option<At<'a, String>> {
-        self.convert("a string", |value| value.text().map(str::to_owned).ok_or(Wrong::Type))
+        self.convert("a string", |value| value.text().map(str::to_owned).ok_or(ValueError::Type))
     }
 
     /// Returns the entries of a list, each with its own position. Reports an error for any other type.
     pub fn list(self, wanted: &str) -> Option<Vec<Self>> {
         let list = self.convert(wanted, |value| match value {
             RawValue::List(items) => Ok(items),
-            _ => Err(Wrong::Type),
+            _ => Err(ValueError::Type),
         })?;
         let mut items = Vec::with_capacity(list.value.len());
         for (index, Raw { line, value }) in list.value.iter().enumerate() {
@@ -142,14 +146,14 @@ impl<'a> At<'a, &'a RawValue> {
         self,
         secret: Option<&str>,
         wanted: &str,
-        convert: impl FnOnce(&'a RawValue) -> Result<U, Wrong>,
+        convert: impl FnOnce(&'a RawValue) -> Result<U, ValueError>,
     ) -> Option<At<'a, U>> {
         self.parse(|value| {
             convert(value).map_err(|wrong| {
                 let found = value.describe(secret.is_some());
                 match wrong {
-                    Wrong::Type => format!("expected {wanted}, found {found}"),
-                    Wrong::Value(reason) => format!("{} {reason}", secret.unwrap_or(&found)),
+                    ValueError::Type => format!("expected {wanted}, found {found}"),
+                    ValueError::Value(reason) => format!("{} {reason}", secret.unwrap_or(&found)),
                 }
             })
         })

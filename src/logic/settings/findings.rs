@@ -14,8 +14,8 @@ pub struct Findings<'f> {
     pub(crate) warnings: RefCell<Vec<Problem>>,
     /// Errors in references between tables.
     pub(crate) references: RefCell<Vec<Problem>>,
-    /// True if a table was skipped; see [`Self::note_lost_declaration`].
-    lacks_declaration: Cell<bool>,
+    /// True if a table was skipped; see [`Self::note_skipped_table`].
+    has_skipped_table: Cell<bool>,
     /// Invalid names that are reported already.
     invalid_names: RefCell<BTreeSet<String>>,
     /// Keys of the finished tables, by their paths. Only builds with debug assertions record them.
@@ -30,7 +30,7 @@ impl<'f> Findings<'f> {
             errors: RefCell::new(errors),
             warnings: RefCell::default(),
             references: RefCell::default(),
-            lacks_declaration: Cell::default(),
+            has_skipped_table: Cell::default(),
             invalid_names: RefCell::default(),
             finished: RefCell::default(),
         }
@@ -59,8 +59,8 @@ impl<'f> Findings<'f> {
 
     /// Records that a table was skipped because its name is invalid. Errors in references may be mere consequences of
     /// that, so they are suppressed.
-    pub fn note_lost_declaration(&self) {
-        self.lacks_declaration.set(true);
+    pub fn note_skipped_table(&self) {
+        self.has_skipped_table.set(true);
     }
 
     /// Removes and returns the warnings, in the order of the file.
@@ -73,7 +73,7 @@ impl<'f> Findings<'f> {
     /// Removes and returns the errors.
     pub fn take_errors(&self) -> Vec<Problem> {
         let mut errors = self.errors.take();
-        if !self.lacks_declaration.get() {
+        if !self.has_skipped_table.get() {
             errors.extend(self.references.take());
         }
         errors

@@ -9,7 +9,7 @@ use crate::{ConfigErrors, Entry, Location, Problem};
 
 const KEY: &str = "format";
 /// Highest version of configurations, plans and contexts that this release reads.
-const KNOWN: u64 = FIRST;
+const SUPPORTED_VERSION: u64 = FIRST;
 
 /// Removes the `format` key from the entries of a file, and reports a value that is not a version.
 ///
@@ -20,11 +20,11 @@ pub(crate) fn take(entries: &mut Vec<Entry>, file: &Path, problems: &mut Vec<Pro
     let Some(index) = entries.iter().position(|entry| entry.key == KEY) else { return Ok(()) };
     let raw = entries.remove(index).raw;
     let Some(version) = raw.value.integer(&(FIRST..=u64::MAX)) else {
-        let message = format!("expected a version such as {KNOWN}, found {}", raw.value.describe(false));
+        let message = format!("expected a version such as {SUPPORTED_VERSION}, found {}", raw.value.describe(false));
         problems.push(Problem::new(Location::line(file, raw.line), KEY, message));
         return Ok(());
     };
-    format::check(version, KNOWN).map_err(|newer| ConfigErrors::one(Problem::newer_format(file, newer)))
+    format::check(version, SUPPORTED_VERSION).map_err(|newer| ConfigErrors::one(Problem::newer_format(file, newer)))
 }
 
 #[cfg(test)]

@@ -6,17 +6,17 @@ use crate::units::{DAY, SECOND, check_grouping, parse_duration, parse_size};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Units of time with their nanoseconds, in rising order.
-const TIMES: [(&str, u64); 5] = [
+const DURATION_UNITS: [(&str, u64); 5] = [
     ("ms", SECOND_NS / 1000),
     ("s", SECOND_NS),
     ("m", 60 * SECOND_NS),
     ("h", 3600 * SECOND_NS),
     ("d", 86_400 * SECOND_NS),
 ];
-const SIZES: [(&str, u64); 4] = [(" B", 1), (" KiB", 1 << 10), (" MiB", 1 << 20), (" GiB", 1 << 30)];
+const SIZE_UNITS: [(&str, u64); 4] = [(" B", 1), (" KiB", 1 << 10), (" MiB", 1 << 20), (" GiB", 1 << 30)];
 /// Longest duration in nanoseconds: a century. The API's times are 63 bits of nanoseconds since 1970, so a much longer
 /// duration would overflow them.
-pub const CENTURY: u64 = 36_500 * 86_400 * SECOND_NS;
+pub const DURATION_NS_MAX: u64 = 36_500 * 86_400 * SECOND_NS;
 
 /// Parses a duration of at most `max`. A number alone means seconds.
 pub fn duration(text: &str, max: Duration) -> Result<Duration, String> {
@@ -38,13 +38,13 @@ pub fn size(text: &str) -> Result<u64, String> {
 
 /// Parses a duration into nanoseconds. A number without a unit means seconds, as in all other commands.
 pub fn duration_ns(text: &str) -> Result<u64, String> {
-    let duration = duration(text, Duration::from_nanos(CENTURY))?;
-    Ok(u64::try_from(duration.as_nanos()).unwrap_or(CENTURY))
+    let duration = duration(text, Duration::from_nanos(DURATION_NS_MAX))?;
+    Ok(u64::try_from(duration.as_nanos()).unwrap_or(DURATION_NS_MAX))
 }
 
 /// Formats nanoseconds in the largest unit that fits.
 pub fn show_duration(ns: u64) -> String {
-    scaled(ns, &TIMES).unwrap_or_else(|| "0s".to_owned())
+    format_scaled(ns, &DURATION_UNITS).unwrap_or_else(|| "0s".to_owned())
 }
 
 /// Formats a duration in the largest unit that fits.
@@ -54,11 +54,11 @@ pub fn show_period(period: Duration) -> String {
 
 /// Formats bytes in the largest unit that fits.
 pub fn show_size(bytes: u64) -> String {
-    scaled(bytes, &SIZES).unwrap_or_else(|| "0 B".to_owned())
+    format_scaled(bytes, &SIZE_UNITS).unwrap_or_else(|| "0 B".to_owned())
 }
 
 /// Formats an amount with at most one decimal, in the largest unit that it reaches. Returns `None` if it reaches none.
-fn scaled(amount: u64, units: &[(&str, u64)]) -> Option<String> {
+fn format_scaled(amount: u64, units: &[(&str, u64)]) -> Option<String> {
     let (unit, factor) = units.iter().rfind(|(_, factor)| amount >= *factor)?;
     Some(format!("{}{unit}", (amount as f64 * 10.0 / *factor as f64).round() / 10.0))
 }

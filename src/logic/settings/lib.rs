@@ -21,7 +21,7 @@ use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
 
-pub use at::{At, Wrong};
+pub use at::{At, ValueError};
 pub use encoding::decode;
 pub use findings::Findings;
 pub use pairs::{has_pairs, parse_pairs};
@@ -172,11 +172,11 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
         if !is_duplicate {
             has_syntax_error = true;
             problems.push(syntax_error(lines.text_at(text, span.start), error.message(), place));
-        } else if let Some(problem) = mixed_forms(text, &lines, &positions, span.start, &place) {
+        } else if let Some(problem) = mixed_forms_problem(text, &lines, &positions, span.start, &place) {
             // The parser adds the keys of this table to another one, so all further errors would mislead.
             return Err(ConfigErrors::one(problem));
         } else {
-            problems.push(duplicate(text, &lines, &positions, span, place));
+            problems.push(duplicate_key_problem(text, &lines, &positions, span, place));
         }
     }
     if has_syntax_error { Err(ConfigErrors::sorted(problems)) } else { Ok(Parsed { entries, problems }) }
@@ -184,7 +184,7 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
 
 /// Describes a syntax error in a line. A known cause replaces the parser's `message`.
 fn syntax_error(line: &str, message: &str, place: Location) -> Problem {
-    let cause = match pasted(line) {
+    let cause = match paste_mistake(line) {
         Some(cause) => cause.to_owned(),
         None => message.replace('\n', "; "),
     };
@@ -192,7 +192,7 @@ fn syntax_error(line: &str, message: &str, place: Location) -> Problem {
 }
 
 /// Names the cause of a syntax error in a line that was pasted from a web page or a word processor.
-fn pasted(line: &str) -> Option<&'static str> {
+fn paste_mistake(line: &str) -> Option<&'static str> {
     if line.starts_with("```") {
         return Some("this line is the fence of a code block in Markdown; remove it");
     }
@@ -222,7 +222,7 @@ struct KeyPosition {
 type Positions = Vec<KeyPosition>;
 
 /// Describes a duplicate key, by reference to the nearest earlier key with the same name.
-fn duplicate(
+fn duplicate_key_problem(
     text: &str,
     lines: &Lines,
     positions: &Positions,
@@ -252,7 +252,13 @@ fn duplicate(
 }
 
 /// Describes a header `[[key]]` at `offset`, if an earlier line has given the same key as `key = […]` or `[key]`.
-fn mixed_forms(text: &str, lines: &Lines, positions: &Positions, offset: usize, place: &Location) -> Option<Problem> {
+fn mixed_forms_problem(
+    text: &str,
+    lines: &Lines,
+    positions: &Positions,
+    offset: usize,
+    place: &Location,
+) -> Option<Problem> {
     let line_at = |offset| lines.text_at(text, offset).trim_start();
     let (header, _) = line_at(offset).strip_prefix("[[")?.split_once("]]")?;
     let names: Vec<&str> = header.split('.').map(|name| name.trim().trim_matches(['"', '\''])).collect();

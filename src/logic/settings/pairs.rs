@@ -14,7 +14,7 @@ use std::path::Path;
 use crate::{ConfigErrors, Entry, Location, Parsed, Problem, Raw, RawValue, shown};
 
 /// Section whose keys are settings of the node, in any letter case. Keys before the first section belong to it, too.
-const SECTION: &str = "general";
+const GENERAL_SECTION: &str = "general";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Dialect {
@@ -63,7 +63,7 @@ pub fn parse_pairs(text: &str, file: &Path, is_ignored: impl Fn(&str) -> bool) -
             parser.report(number, "", message);
         }
         if let Some(section) = section(&text) {
-            is_in_general = section.eq_ignore_ascii_case(SECTION);
+            is_in_general = section.eq_ignore_ascii_case(GENERAL_SECTION);
             if !is_in_general {
                 parser.parsed.entries.push(entry(section, number, RawValue::Table(Vec::new())));
             }

@@ -58,7 +58,7 @@ impl fmt::Display for Location {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// Source of the value.
-    pub place: Location,
+    pub location: Location,
     /// Path of the key, such as `edges[0].peer`; empty for the whole file.
     pub path: String,
     /// Text of the message, without secrets.
@@ -72,8 +72,8 @@ pub struct Problem {
 impl Problem {
     /// Creates a message.
     #[must_use]
-    pub fn new(place: Location, path: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { place, path: path.into(), message: message.into(), is_newer_format: false, is_unsupported: false }
+    pub fn new(location: Location, path: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { location, path: path.into(), message: message.into(), is_newer_format: false, is_unsupported: false }
     }
 
     /// Marks the problem as a value that is valid, but that this release does not implement.
@@ -96,13 +96,13 @@ impl Problem {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The location of an override already shows its key.
-        let location_shows_key = matches!(&self.place, Location::Override(name) if *name == self.path);
+        let location_shows_key = matches!(&self.location, Location::Override(name) if *name == self.path);
         if self.is_newer_format {
-            write!(f, "{} {}", self.place, self.message)
+            write!(f, "{} {}", self.location, self.message)
         } else if self.path.is_empty() || location_shows_key {
-            write!(f, "{}: {}", self.place, self.message)
+            write!(f, "{}: {}", self.location, self.message)
         } else {
-            write!(f, "{}: {}: {}", self.place, self.path, self.message)
+            write!(f, "{}: {}: {}", self.location, self.path, self.message)
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use glocal_core::time::UnixTime;
 
 use crate::units::{parse_bit_rate, parse_duration_in, parse_size, parse_size_per_second, parse_time};
-use crate::{At, Entry, Findings, Location, Raw, RawValue, Wrong, join, shown, suggest};
+use crate::{At, Entry, Findings, Location, Raw, RawValue, ValueError, join, shown, suggest};
 
 /// Largest number of keys that the message about an unknown key lists.
 const LISTED_KEYS_MAX: usize = 40;
@@ -25,30 +25,30 @@ pub struct Reader<'a> {
     /// Position of the table, also for missing keys.
     pub at: At<'a>,
     entries: &'a [Entry],
-    known: RefCell<BTreeSet<&'static str>>,
+    requested: RefCell<BTreeSet<&'static str>>,
 }
 
 impl<'a> Reader<'a> {
     /// Returns the reader of the file's top-level table.
     pub fn root(entries: &'a [Entry], findings: &'a Findings<'a>) -> Self {
         let at = At { value: (), line: 1, path: String::new(), source: None, findings };
-        Self { at, entries, known: RefCell::default() }
+        Self { at, entries, requested: RefCell::default() }
     }
 
     /// Returns the reader of one key from a variable or an override.
-    pub fn outside(entry: &'a Entry, source: &'a Location, findings: &'a Findings<'a>) -> Self {
+    pub fn for_override(entry: &'a Entry, source: &'a Location, findings: &'a Findings<'a>) -> Self {
         let mut reader = Self::root(std::slice::from_ref(entry), findings);
         reader.at.source = Some(source);
         reader
     }
 
     /// Returns a reader for a value that is a table. Reports an error for any other type.
-    pub fn of(value: At<'a, &'a RawValue>, wanted: &str) -> Option<Self> {
+    pub fn from_value(value: At<'a, &'a RawValue>, wanted: &str) -> Option<Self> {
         let table = value.convert(wanted, |value| match value {
             RawValue::Table(entries) => Ok(entries.as_slice()),
-            _ => Err(Wrong::Type),
+            _ => Err(ValueError::Type),
         })?;
-        Some(Self { at: table.with(()), entries: table.value, known: RefCell::default() })
+        Some(Self { at: table.with(()), entries: table.value, requested: RefCell::default() })
     }
 
     /// Returns an unchecked value, or `None` if the key is missing.
@@ -58,7 +58,7 @@ impl<'a> Reader<'a> {
             "{} is not a key",
             join(&self.at.path, key)
         );
-        self.known.borrow_mut().insert(key);
+        self.requested.borrow_mut().insert(key);
         let Raw { line, value } = &self.entries.iter().find(|entry| entry.key == key)?.raw;
         Some(At { line: *line, path: join(&self.at.path, key), ..self.at.with(value) })
     }
@@ -90,13 +90,13 @@ impl<'a> Reader<'a> {
         let (min, max) = range.into_inner();
         let wanted = format!("an integer from {min} to {max}");
         let range: RangeInclusive<u64> = min.into()..=max.into();
-        let number = self.value(key)?.convert(&wanted, |value| value.integer(&range).ok_or(Wrong::Type))?;
+        let number = self.value(key)?.convert(&wanted, |value| value.integer(&range).ok_or(ValueError::Type))?;
         number.value.try_into().ok()
     }
 
     /// Returns a boolean.
     pub fn flag(&self, key: &'static str) -> Option<bool> {
-        self.value(key)?.convert("true or false", |value| value.boolean().ok_or(Wrong::Type)).map(|at| at.value)
+        self.value(key)?.convert("true or false", |value| value.boolean().ok_or(ValueError::Type)).map(|at| at.value)
     }
 
     /// Returns a size in bytes, from a number or a text such as `"1.5 MiB"` or `"10 GB"`. A rate may end in `/s`.
@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
         let is_rate = key.ends_with("_per_s") || self.at.path.ends_with("_per_s");
         let parse = if is_rate { parse_size_per_second } else { parse_size };
         let value = self.value(key)?;
-        value.warn_of_grouping();
+        value.warn_if_ambiguous_separator();
         let size = value.convert(&wanted, |value| Ok(value.quantity(&range, parse)?))?;
         Some(size.value)
     }
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
     pub fn bit_rate(&self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
         let wanted = format!("a rate from {} to {} bits per second, such as \"2 Mbit/s\"", range.start(), range.end());
         let value = self.value(key)?;
-        value.warn_of_grouping();
+        value.warn_if_ambiguous_separator();
         let rate = value.convert(&wanted, |value| Ok(value.quantity(&range, parse_bit_rate)?))?;
         Some(rate.value)
     }
@@ -127,7 +127,7 @@ impl<'a> Reader<'a> {
         let range = (*range.start()).into()..=(*range.end()).into();
         let wanted = format!("an integer from {} to {}, or as much time with a unit", range.start(), range.end());
         let value = self.value(key)?;
-        value.warn_of_grouping();
+        value.warn_if_ambiguous_separator();
         let count =
             value.convert(&wanted, |value| Ok(value.quantity(&range, |text| parse_duration_in(text, unit))?))?;
         count.value.try_into().ok()
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
     pub fn time(&self, key: &'static str) -> Option<At<'a, UnixTime>> {
         let time = |value: &RawValue| match value {
             RawValue::Text(text) | RawValue::Datetime(text) => Ok(UnixTime(parse_time(text)?.unix_timestamp())),
-            _ => Err(Wrong::Type),
+            _ => Err(ValueError::Type),
         };
         self.value(key)?.convert("a date such as 2026-05-01 or a time such as 2026-05-01T08:00:00Z", time)
     }
@@ -155,19 +155,19 @@ impl<'a> Reader<'a> {
 
     /// Returns the table of `key`, inline or separate, or `None` if the key is missing.
     pub fn table(&self, key: &'static str) -> Option<Self> {
-        Self::of(self.value(key)?, "a table")
+        Self::from_value(self.value(key)?, "a table")
     }
 
     /// Returns the tables of `[[key]]`, or an empty list.
     pub fn tables(&self, key: &'static str) -> Vec<Self> {
         let wanted = format!("tables written as [[{key}]]");
         let list = self.value(key).and_then(|value| value.list(&wanted));
-        list.into_iter().flatten().filter_map(|item| Self::of(item, &wanted)).collect()
+        list.into_iter().flatten().filter_map(|item| Self::from_value(item, &wanted)).collect()
     }
 
     /// Returns the entries whose keys the caller has not requested.
     pub fn unknown(&self) -> Vec<At<'a, &'a Entry>> {
-        let known = self.known.borrow();
+        let known = self.requested.borrow();
         let mut unknown = Vec::new();
         for entry in self.entries {
             if !known.contains(entry.key.as_str()) {
@@ -179,7 +179,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the error message for an unknown key. It suggests a similar key, or lists all valid keys.
     pub fn describe_unknown(&self, key: &str) -> String {
-        let known = Vec::from_iter(self.known.borrow().iter().copied());
+        let known = Vec::from_iter(self.requested.borrow().iter().copied());
         match suggest(key, known.iter().copied()) {
             Some(near) => format!("unknown key; did you mean {near}?"),
             None if known.len() <= LISTED_KEYS_MAX => format!("unknown key; the keys here are: {}", known.join(", ")),
@@ -201,7 +201,7 @@ impl<'a> Reader<'a> {
             }
         }
         if cfg!(debug_assertions) {
-            self.at.findings.finished.borrow_mut().insert(self.at.path.clone(), self.known.borrow().clone());
+            self.at.findings.finished.borrow_mut().insert(self.at.path.clone(), self.requested.borrow().clone());
         }
     }
 

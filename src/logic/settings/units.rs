@@ -76,9 +76,9 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
     let (number, unit) = number_and_unit(text)?;
     let lower = unit.to_ascii_lowercase();
     if ["", "b", "byte", "bytes"].contains(&lower.as_str()) {
-        return scaled(number, 1);
+        return multiply_decimal(number, 1);
     }
-    let (power, rest) = prefixed(&lower).ok_or(UnitError::Malformed)?;
+    let (power, rest) = split_prefix(&lower).ok_or(UnitError::Malformed)?;
     let prefix = unit.get(..1).unwrap_or_default().to_ascii_uppercase();
     let ambiguous = |meanings: &str| {
         let choice = format!("write {number} {prefix}B for powers of 1000, or {number} {prefix}iB for powers of 1024");
@@ -87,8 +87,8 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
     match rest {
         "" => ambiguous("can mean a decimal or a binary unit"),
         "b" if unit.ends_with('b') && unit != lower => ambiguous("can mean bits or bytes"),
-        "b" => scaled(number, 1000u64.pow(power)),
-        "i" | "ib" => scaled(number, 1024u64.pow(power)),
+        "b" => multiply_decimal(number, 1000u64.pow(power)),
+        "i" | "ib" => multiply_decimal(number, 1024u64.pow(power)),
         _ => Err(UnitError::Malformed),
     }
 }
@@ -108,14 +108,14 @@ pub fn parse_size_per_second(text: &str) -> Result<u64, UnitError> {
 pub fn parse_bit_rate(text: &str) -> Result<u64, UnitError> {
     let (number, unit) = number_and_unit(text)?;
     let lower = unit.to_ascii_lowercase();
-    let (power, rest) = prefixed(&lower).unwrap_or((0, &lower));
+    let (power, rest) = split_prefix(&lower).unwrap_or((0, &lower));
     // `MBps` means bytes.
     let is_bits = unit.is_empty() || rest == "bit/s" || (rest == "bps" && unit.ends_with("bps"));
-    if is_bits { scaled(number, 1000u64.pow(power)) } else { Err(UnitError::Malformed) }
+    if is_bits { multiply_decimal(number, 1000u64.pow(power)) } else { Err(UnitError::Malformed) }
 }
 
 /// Returns the power of a unit's prefix, and the rest of the unit.
-fn prefixed(unit: &str) -> Option<(u32, &str)> {
+fn split_prefix(unit: &str) -> Option<(u32, &str)> {
     PREFIXES.chars().zip(1..).find_map(|(prefix, power)| Some((power, unit.strip_prefix(prefix)?)))
 }
 
@@ -135,7 +135,7 @@ fn number_and_unit(text: &str) -> Result<(&str, &str), UnitError> {
 }
 
 /// Multiplies a decimal number exactly. A fraction needs a factor above 1.
-fn scaled(number: &str, factor: u64) -> Result<u64, UnitError> {
+fn multiply_decimal(number: &str, factor: u64) -> Result<u64, UnitError> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if factor <= 1 && !fraction.is_empty() {
         return Err(UnitError::Malformed);
@@ -166,12 +166,12 @@ const TIME_UNITS: &[(Duration, &[&str])] = &[
 pub fn parse_duration(text: &str, bare_unit: Duration) -> Result<Duration, UnitError> {
     let text = text.trim();
     if text.parse::<f64>().is_ok() {
-        return multiple(text, bare_unit);
+        return scale_duration(text, bare_unit);
     }
     // A single number with a unit may have a sign or an exponent, like a number without a unit.
     let number = text.trim_end_matches(char::is_alphabetic);
     if number.trim_end().parse::<f64>().is_ok() {
-        return multiple(number.trim_end(), time_unit(text.get(number.len()..).unwrap_or_default())?);
+        return scale_duration(number.trim_end(), time_unit(text.get(number.len()..).unwrap_or_default())?);
     }
 
     // Otherwise the text is a sum of terms, such as `1h 30m`.
@@ -180,7 +180,7 @@ pub fn parse_duration(text: &str, bare_unit: Duration) -> Result<Duration, UnitE
     loop {
         let (number, tail) = number_and_unit(rest)?;
         let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len()));
-        sum = sum.checked_add(multiple(number, time_unit(unit)?)?).ok_or(UnitError::Malformed)?;
+        sum = sum.checked_add(scale_duration(number, time_unit(unit)?)?).ok_or(UnitError::Malformed)?;
         if tail.is_empty() {
             return Ok(sum);
         }
@@ -213,7 +213,7 @@ fn time_unit(name: &str) -> Result<Duration, UnitError> {
     found.map(|(length, _)| *length).ok_or(UnitError::Malformed)
 }
 
-fn multiple(number: &str, unit: Duration) -> Result<Duration, UnitError> {
+fn scale_duration(number: &str, unit: Duration) -> Result<Duration, UnitError> {
     let count: f64 = number.parse().map_err(|_| UnitError::Malformed)?;
     Duration::try_from_secs_f64(count * unit.as_nanos() as f64 / 1e9).map_err(|_| UnitError::Malformed)
 }
@@ -228,7 +228,7 @@ pub fn parse_time(text: &str) -> Result<OffsetDateTime, UnitError> {
         return Ok(time);
     }
     let zoned = with_rfc3339_zone(text);
-    let Ok(Datetime { date: Some(date), time, offset }) = zoned.parse() else { return Err(other_date(text)) };
+    let Ok(Datetime { date: Some(date), time, offset }) = zoned.parse() else { return Err(date_error(text)) };
     let complete = match (time, offset) {
         (None, _) => format!("{date}T00:00:00Z"),
         (Some(time), None) => {
@@ -264,7 +264,7 @@ fn with_rfc3339_zone(text: &str) -> String {
 }
 
 /// Returns the error for a text that is not an RFC 3339 date. Ambiguous forms such as `01/02/2026` get an explanation.
-fn other_date(text: &str) -> UnitError {
+fn date_error(text: &str) -> UnitError {
     let parts: Vec<&str> = text.split([' ', 'T']).next().unwrap_or_default().split(['/', '.', '-']).collect();
     match parts.as_slice() {
         [first, _, _] if first.len() <= 2 && parts.iter().all(|part| part.parse::<u16>().is_ok()) => {

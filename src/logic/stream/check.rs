@@ -30,7 +30,7 @@ pub const UNREADABLE: &[u8] = &[0xff];
 /// Damaged or missing row, described by the stream name and sequence that its tenant knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// Kind of the row, see [`Kind::name`].
+    /// Kind of the row, see [`Kind::gap_finding`].
     pub kind: &'static str,
     /// Name of its stream, if that is known.
     pub stream: Option<String>,
@@ -51,13 +51,13 @@ impl Checker {
     /// Returns a finding if a row is damaged. `value` is `None` if it does not decrypt.
     pub fn check(&mut self, key: Key, value: Option<&Bytes>) -> Option<Finding> {
         self.row_counter.note(key, value);
-        let is_sound = value.is_some_and(|value| self.decodes(key, value));
+        let is_sound = value.is_some_and(|value| self.try_decode(key, value));
         if is_sound { None } else { Some(self.finding(key)) }
     }
 
     /// Returns the finding for the key range of a damaged page. It names a stream only if all rows belong to that
     /// stream.
-    pub fn lose(&self, KeyRange { start, end, .. }: KeyRange) -> Finding {
+    pub fn damaged_page_finding(&self, KeyRange { start, end, .. }: KeyRange) -> Finding {
         let is_single_stream = (start.kind, start.stream) == (end.kind, end.stream);
         let stream = if is_single_stream { self.names.get(&start.stream).cloned() } else { None };
         Finding { kind: "page", stream, sequence: None, missing: 0 }
@@ -69,7 +69,7 @@ impl Checker {
     }
 
     /// Returns the finding for missing rows.
-    pub fn name(&self, gap: Gap) -> Finding {
+    pub fn gap_finding(&self, gap: Gap) -> Finding {
         match gap {
             Gap::Row(key) => Finding { missing: 1, ..self.finding(key) },
             Gap::Count { kind, stream, rows } => {
@@ -92,7 +92,7 @@ impl Checker {
     }
 
     /// Returns true if the value decodes as a row of its kind. Records the name of a stream as a side effect.
-    fn decodes(&mut self, key: Key, value: &Bytes) -> bool {
+    fn try_decode(&mut self, key: Key, value: &Bytes) -> bool {
         match key.kind {
             Kind::Tenant => TenantRow::decode(value).is_some(),
             Kind::Stream => {

@@ -27,7 +27,7 @@ pub struct Now {
 pub(crate) struct Clock {
     /// Nanoseconds since 1970 at `updated_at`.
     pub(crate) ns: u64,
-    at: Time,
+    updated_at: Time,
     /// Time of this clock at its start, or after its last jump back.
     since_ns: u64,
 }
@@ -35,15 +35,15 @@ pub(crate) struct Clock {
 impl Clock {
     /// Continues a stored clock.
     pub(crate) const fn restore(ns: u64, now: Now) -> Self {
-        Self { ns, at: now.time, since_ns: ns }
+        Self { ns, updated_at: now.time, since_ns: ns }
     }
 
     /// Moves the clock forwards to the present. Returns the time that it would show without a jump of the wall clock.
     pub(crate) fn advance(&mut self, now: Now) -> u64 {
-        let passed_ns = now.time.micros_since(self.at).saturating_mul(NANOS_PER_MICRO);
+        let passed_ns = now.time.micros_since(self.updated_at).saturating_mul(NANOS_PER_MICRO);
         let expected_ns = self.ns.saturating_add(passed_ns);
         self.ns = now.unix_ns.max(expected_ns);
-        self.at = now.time;
+        self.updated_at = now.time;
         // The clock of a new tenant has no start time until its first advance.
         if self.since_ns == 0 {
             self.since_ns = self.ns;
@@ -52,7 +52,7 @@ impl Clock {
     }
 
     /// Sets the clock back to a plausible wall clock if it is far ahead. Returns true if it has jumped.
-    pub(crate) const fn go_back(&mut self, now: Now) -> bool {
+    pub(crate) const fn rewind_if_ahead(&mut self, now: Now) -> bool {
         let jumps = now.unix_ns >= CLOCK_TRUSTED_NS_MIN && self.ns.saturating_sub(now.unix_ns) > CLOCK_AHEAD_NS_MAX;
         if jumps {
             *self = Self::restore(now.unix_ns, now);
@@ -62,15 +62,15 @@ impl Clock {
 
     /// Returns the time from which the age of a message counts. A timestamp in the future predates a backward jump of
     /// the clock, so it counts from that jump.
-    pub(crate) const fn past(&self, ns: u64) -> u64 {
+    pub(crate) const fn age_start_ns(&self, ns: u64) -> u64 {
         if ns > self.ns { self.since_ns } else { ns }
     }
 
     /// Returns the time of this clock at a monotonic instant.
     pub(crate) const fn ns_at(&self, time: Time) -> u64 {
         // `micros_since` saturates, so at least one of the two is zero.
-        let ahead_ns = time.micros_since(self.at).saturating_mul(NANOS_PER_MICRO);
-        let behind_ns = self.at.micros_since(time).saturating_mul(NANOS_PER_MICRO);
+        let ahead_ns = time.micros_since(self.updated_at).saturating_mul(NANOS_PER_MICRO);
+        let behind_ns = self.updated_at.micros_since(time).saturating_mul(NANOS_PER_MICRO);
         self.ns.saturating_add(ahead_ns).saturating_sub(behind_ns)
     }
 
@@ -78,7 +78,7 @@ impl Clock {
     /// the past.
     pub(crate) const fn time_at(&self, ns: u64) -> Time {
         // Rounding down would wake the keeper before the work is due.
-        self.at.plus_micros(ns.saturating_sub(self.ns).div_ceil(NANOS_PER_MICRO))
+        self.updated_at.plus_micros(ns.saturating_sub(self.ns).div_ceil(NANOS_PER_MICRO))
     }
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn earliest<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
 }
 
 /// Returns a time in nanoseconds since 1970 in RFC 3339. Zero is the year 1, as in Go's JSON.
-pub(crate) fn text_of(ns: u64) -> String {
+pub(crate) fn format_rfc3339(ns: u64) -> String {
     if ns == 0 {
         return "0001-01-01T00:00:00Z".to_owned();
     }
@@ -132,8 +132,8 @@ mod tests {
 
     #[test]
     fn times_are_written_as_clients_read_them() {
-        assert_eq!(text_of(0), "0001-01-01T00:00:00Z");
-        let text = text_of(1_777_593_600_123_456_789);
+        assert_eq!(format_rfc3339(0), "0001-01-01T00:00:00Z");
+        let text = format_rfc3339(1_777_593_600_123_456_789);
         assert_eq!(text, "2026-05-01T00:00:00.123456789Z");
         assert_eq!(parse(&text), Some(1_777_593_600_123_456_789));
         assert_eq!(parse("2026-05-01T02:00:00+02:00"), Some(1_777_593_600_000_000_000));

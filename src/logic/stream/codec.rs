@@ -75,7 +75,7 @@ impl<'a> Read<'a> {
         matches!(last, Some((1.., 0)))
     }
 
-    pub(crate) fn small(&mut self) -> Option<u32> {
+    pub(crate) fn number_u32(&mut self) -> Option<u32> {
         self.number()?.try_into().ok()
     }
 
@@ -90,7 +90,7 @@ impl<'a> Read<'a> {
         std::str::from_utf8(self.bytes()?).ok()
     }
 
-    pub(crate) const fn is_over(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
@@ -109,7 +109,7 @@ mod tests {
         out.bytes(b"text").bytes(b"");
         let mut read = Read(&out);
         assert_eq!(numbers.map(|_| read.number().unwrap()), numbers);
-        assert_eq!((read.text(), read.text(), read.is_over()), (Some("text"), Some(""), true));
+        assert_eq!((read.text(), read.text(), read.is_empty()), (Some("text"), Some(""), true));
         assert_eq!(read.number(), None);
         for end in 0..out.len() {
             let mut read = Read(&out[..end]);

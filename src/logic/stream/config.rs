@@ -12,9 +12,9 @@ mod stream;
 mod transform;
 
 pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
-pub(crate) use consumer::{Synced, is_group_name};
+pub(crate) use consumer::{SyncPolicy, is_group_name};
 pub use ignored::find_mistake;
-pub(crate) use ignored::{name_ignored, unknown_metadata, unknown_settings};
+pub(crate) use ignored::{list_ignored, unknown_metadata, unknown_settings};
 pub(crate) use mapping::Mappings;
 pub(crate) use origin::{External, Origin};
 pub(crate) use stream::limit;
@@ -76,7 +76,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// Parses the subject of a stored message. Returns `None` if it has a wildcard, because permissions could not be
 /// checked for it.
-pub(crate) fn literal(text: &str) -> Option<RawName<'_>> {
+pub(crate) fn parse_literal_subject(text: &str) -> Option<RawName<'_>> {
     RawName::parse_text(text).ok().filter(|name| name.tokens().all(|token| token != "*" && token != ">"))
 }
 

@@ -13,7 +13,7 @@ const HOUR_SECONDS: u32 = 60 * MINUTE_SECONDS;
 const DAY_SECONDS: u32 = 24 * HOUR_SECONDS;
 /// Maximum number of days that a search examines. The longest gap between two leap days is eight years, and a day on
 /// which the UTC offset changes counts twice.
-const DAYS_SEARCHED: usize = 8 * 370;
+const SEARCHED_DAYS_MAX: usize = 8 * 370;
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
@@ -78,7 +78,7 @@ impl Cron {
     /// Searches each period in which the zone has one offset. Times are in seconds. Adds the examined days to `days`.
     fn search(self, from: u64, zone: &TimeZone, days: &mut usize) -> Option<i64> {
         let mut from = Timestamp::from_second(from.try_into().ok()?).ok()?;
-        while *days < DAYS_SEARCHED {
+        while *days < SEARCHED_DAYS_MAX {
             let offset = i64::from(zone.to_offset(from).seconds());
             let change = zone.following(from).next().map(|change| change.timestamp());
             let end = match change {
@@ -99,9 +99,9 @@ impl Cron {
         let mut date = start.date();
         let mut midnight = date.midnight().assume_utc().unix_timestamp();
         let mut from_second = u32::try_from(range.start - midnight).ok()?;
-        while midnight < range.end && *days < DAYS_SEARCHED {
+        while midnight < range.end && *days < SEARCHED_DAYS_MAX {
             *days += 1;
-            if self.has_day(date)
+            if self.matches_day(date)
                 && let Some(second) = self.first_second(from_second)
             {
                 let time = midnight + i64::from(second);
@@ -114,24 +114,24 @@ impl Cron {
         None
     }
 
-    fn has_day(self, date: Date) -> bool {
-        let of_month = self.days.has(date.day().into());
-        let of_week = self.weekdays.has(date.weekday().number_days_from_sunday().into());
+    fn matches_day(self, date: Date) -> bool {
+        let of_month = self.days.contains(date.day().into());
+        let of_week = self.weekdays.contains(date.weekday().number_days_from_sunday().into());
         // As in every cron, if both the day of the month and the day of the week are restricted, a match of either is
         // enough.
         let is_day = if self.days.is_any || self.weekdays.is_any { of_month && of_week } else { of_month || of_week };
-        is_day && self.months.has(u8::from(date.month()).into())
+        is_day && self.months.contains(u8::from(date.month()).into())
     }
 
     /// Returns the first matching second of a day, starting at `second`.
     fn first_second(self, mut second: u32) -> Option<u32> {
         while second < DAY_SECONDS {
             // Skip to the start of the next hour, minute or second, whichever field fails first.
-            if !self.hours.has(second / HOUR_SECONDS) {
+            if !self.hours.contains(second / HOUR_SECONDS) {
                 second = (second / HOUR_SECONDS + 1) * HOUR_SECONDS;
-            } else if !self.minutes.has(second % HOUR_SECONDS / MINUTE_SECONDS) {
+            } else if !self.minutes.contains(second % HOUR_SECONDS / MINUTE_SECONDS) {
                 second = (second / MINUTE_SECONDS + 1) * MINUTE_SECONDS;
-            } else if !self.seconds.has(second % MINUTE_SECONDS) {
+            } else if !self.seconds.contains(second % MINUTE_SECONDS) {
                 second += 1;
             } else {
                 return Some(second);
@@ -172,7 +172,7 @@ impl Field {
         Some(field)
     }
 
-    const fn has(self, value: u32) -> bool {
+    const fn contains(self, value: u32) -> bool {
         self.values >> value & 1 == 1
     }
 }
@@ -180,7 +180,7 @@ impl Field {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::{parse, text_of};
+    use crate::clock::{format_rfc3339, parse};
 
     #[test]
     fn the_next_time_is_the_first_one_that_all_fields_match() {
@@ -197,7 +197,7 @@ mod tests {
             ("0 0 0 30 2 *", None),
         ] {
             assert_eq!(
-                Cron::parse(pattern).unwrap().next_after(now, &TimeZone::UTC).0.map(text_of).as_deref(),
+                Cron::parse(pattern).unwrap().next_after(now, &TimeZone::UTC).0.map(format_rfc3339).as_deref(),
                 next,
                 "{pattern}"
             );
@@ -229,8 +229,8 @@ mod tests {
         ] {
             let (found, days) =
                 Cron::parse(pattern).unwrap().next_after(parse(now).unwrap(), &zone_named(zone).unwrap());
-            assert_eq!(found.map(text_of).as_deref(), next, "{pattern} in {zone} after {now}");
-            assert!(days <= DAYS_SEARCHED);
+            assert_eq!(found.map(format_rfc3339).as_deref(), next, "{pattern} in {zone} after {now}");
+            assert!(days <= SEARCHED_DAYS_MAX);
         }
         for name in ["Local", "Etc/Unknown", "../zoneinfo/UTC", "+02:00"] {
             assert_eq!(zone_named(name), None, "{name}");

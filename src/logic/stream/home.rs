@@ -41,7 +41,7 @@ use crate::limits::{
     COMMIT_QUANTUM_BYTES, HOME_SHARED_TURN_BYTES_MAX, HOME_TURN_BYTES_MAX, SPARSE_BYTES_MAX, STREAM_RETRY_MS,
     UNSYNCED_MS_MAX,
 };
-use crate::store::{CommitError, DiskUse, KeyRange, OwnError, ReadError, Row, Rows, Term, report};
+use crate::store::{CommitError, DiskUse, KeyRange, OwnError, ReadError, Row, Rows, Term, error_chain};
 
 mod cycle;
 mod member;
@@ -120,7 +120,7 @@ pub struct Home {
     woken: BTreeSet<TenantKey>,
     timers: Timers<TenantKey>,
     /// Tenants with a pending [`Action::Own`] or [`Action::Read`].
-    asked: BTreeSet<TenantKey>,
+    awaiting_store: BTreeSet<TenantKey>,
     tracks: Tracks,
     throttle: Throttle,
     /// Time until which the cycles of backlogs are [short](Cycle::is_short).
@@ -137,7 +137,7 @@ pub struct Home {
 
 /// Result of a tenant's turn.
 #[derive(Clone, Copy, Debug, Default)]
-struct Spent {
+struct TurnCost {
     weight: u32,
     cost: u64,
 }
@@ -149,7 +149,7 @@ impl Default for Home {
             turns: Turns::new(1),
             woken: BTreeSet::new(),
             timers: Timers::default(),
-            asked: BTreeSet::new(),
+            awaiting_store: BTreeSet::new(),
             tracks: Tracks::default(),
             throttle: Throttle::default(),
             shared_until: Time::default(),
@@ -178,7 +178,7 @@ impl Home {
     /// Sets the rates for the work that a tenant causes without a publish, such as redeliveries. By default there are
     /// none.
     pub fn set_rates(&mut self, tenant: TenantKey, limits: RateLimits) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.set_rates(limits);
         }
     }
@@ -187,14 +187,14 @@ impl Home {
     /// behalf it works. Without them, the store refuses the work of sources, mirrors, `subject_transform` and
     /// `republish`, and refuses new schedules and dead letters when they are due.
     pub fn set_permissions(&mut self, tenant: TenantKey, store: Arc<dyn Permissions>) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.set_permissions(store);
         }
     }
 
     /// Sets which of a tenant's stores this is, and which sites the tenant has. The default is the home, without sites.
     pub fn set_sites(&mut self, tenant: TenantKey, sites: Sites) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.set_sites(sites);
         }
     }
@@ -202,12 +202,12 @@ impl Home {
     /// Sets the terms on which a tenant's store keeps MQTT sessions. By default it keeps none. Returns true if the
     /// caller must [reopen](Self::reopen) the tenant.
     pub fn set_mqtt(&mut self, tenant: TenantKey, terms: Option<MqttTerms>) -> bool {
-        self.member(tenant).is_some_and(|member| member.keeper.set_mqtt(terms))
+        self.wake_member(tenant).is_some_and(|member| member.keeper.set_mqtt(terms))
     }
 
     /// Sets the limits of a tenant's retained messages for the time in which its store keeps no sessions.
     pub fn set_retained(&mut self, tenant: TenantKey, terms: RetainedTerms) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.set_retained(terms);
         }
     }
@@ -215,7 +215,7 @@ impl Home {
     /// Sets whether a tenant's site, or its home for `None`, is reachable. The default is true. Each call with `true`
     /// makes the streams that replicate from that store send a request at once.
     pub fn set_reachable(&mut self, tenant: TenantKey, site: Option<&SiteName>, is_reachable: bool) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.set_reachable(site, is_reachable);
         }
     }
@@ -223,7 +223,7 @@ impl Home {
     /// Sets the pace of the first edge on the route to a tenant's site, or to its home for `None`. It takes effect with
     /// the next replication requests.
     pub fn set_pace(&mut self, tenant: TenantKey, site: Option<&SiteName>, pace: Pace) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.set_pace(site, pace);
         }
     }
@@ -231,8 +231,15 @@ impl Home {
     /// Handles the response to a request for a [`crate::keeper::Target::Store`]. `key` identifies the request. The
     /// caller must have checked that the store `from` sent the response. It need not check for capacity, because the
     /// keeper drops any data that it cannot hold, and requests it again.
-    pub fn copied(&mut self, tenant: TenantKey, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
-        if let Some(member) = self.member(tenant) {
+    pub fn on_replication_response(
+        &mut self,
+        tenant: TenantKey,
+        from: Option<&SiteName>,
+        key: &str,
+        headers: &[u8],
+        payload: Bytes,
+    ) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.copied(from, key, headers, payload);
         }
     }
@@ -247,7 +254,7 @@ impl Home {
 
     /// Reloads a tenant's rows under a new term, because they were changed externally. Its pulls are cancelled.
     pub fn reopen(&mut self, tenant: TenantKey) {
-        let Some(member) = self.member(tenant) else { return };
+        let Some(member) = self.wake_member(tenant) else { return };
         let mut statuses = member.restart(Vec::new(), Vec::new(), Time::IMMEDIATELY);
         statuses.extend(member.keeper.close());
         member.refusal = None;
@@ -278,7 +285,7 @@ impl Home {
 
     /// Sets whether a tenant's store is about to be removed. If so, none of its changes is deferred.
     pub fn set_draining(&mut self, tenant: TenantKey, is_draining: bool) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.is_draining = is_draining;
         }
     }
@@ -287,7 +294,7 @@ impl Home {
     /// throttled, and the others continue.
     pub fn set_behind(&mut self, is_behind: bool) {
         if is_behind {
-            self.throttle.apply();
+            self.throttle.enable();
         } else {
             self.woken.extend(self.throttle.release());
         }
@@ -302,7 +309,7 @@ impl Home {
     /// Adds an operation to the queue of its tenant.
     pub fn offer(&mut self, tenant: TenantKey, operation: Operation) {
         let polled_at = self.polled_at;
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             let arrival = member.backlog_since.unwrap_or(polled_at).min(polled_at);
             member.push(arrival, operation);
         }
@@ -311,7 +318,7 @@ impl Home {
     /// Records the arrival time of a tenant's oldest request or acknowledgement that has not been offered yet. Leases
     /// that end after this time do not expire, because their acknowledgements may be waiting.
     pub fn set_backlog(&mut self, tenant: TenantKey, since: Option<Time>) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.backlog_since = since;
         }
     }
@@ -319,7 +326,7 @@ impl Home {
     /// Sets whether a tenant's backlog of operations that have not been offered is so large that its timed work must
     /// wait.
     pub fn set_overfull(&mut self, tenant: TenantKey, is_overfull: bool) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.prefers_operations = is_overfull;
         }
     }
@@ -328,7 +335,7 @@ impl Home {
     /// step while that size is above its limit.
     pub fn set_unsent(&mut self, tenant: TenantKey, bytes: usize) {
         if let Some(member) = self.members.get_mut(&tenant)
-            && member.unsent.set_outside(bytes as u64)
+            && member.unsent.set_at_caller(bytes as u64)
         {
             self.woken.insert(tenant);
         }
@@ -343,29 +350,29 @@ impl Home {
     /// Cancels the pulls of a requester that has not received a response. If the response was a message, `reply` is its
     /// reply subject. The message's lease is then cancelled, and the delivery does not count.
     pub fn undelivered(&mut self, tenant: TenantKey, to: &Address, reply: &str) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.undelivered(to, reply);
         }
     }
 
     /// Stops or resumes a tenant's deliveries to the pulls from one broker.
     pub fn set_congested(&mut self, tenant: TenantKey, origin: BrokerIndex, is_congested: bool) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.set_congested(origin, is_congested);
         }
     }
 
     /// Cancels a tenant's pulls from a broker that has become unreachable or has restarted.
     pub fn lose_origin(&mut self, tenant: TenantKey, origin: BrokerIndex) {
-        if let Some(member) = self.member(tenant) {
+        if let Some(member) = self.wake_member(tenant) {
             member.keeper.lose_origin(origin);
         }
     }
 
     /// Takes the result of [`Action::Own`].
     pub fn owned(&mut self, tenant: TenantKey, result: Result<Term, OwnError>, now: Now) {
-        self.asked.remove(&tenant);
-        let Some(member) = self.member(tenant) else { return };
+        self.awaiting_store.remove(&tenant);
+        let Some(member) = self.wake_member(tenant) else { return };
         // The result is stale if the tenant has restarted in the meantime.
         if member.access != Access::Asked {
             return;
@@ -377,7 +384,7 @@ impl Home {
                 if matches!(error, OwnError::Damaged(_)) && member.refusal.is_none() {
                     self.faults.damaged += 1;
                 }
-                self.refuse(tenant, report(&error), now);
+                self.refuse(tenant, error_chain(&error), now);
             }
         }
     }
@@ -387,7 +394,7 @@ impl Home {
     ///
     /// Must be called before [`Self::owned`]. `rows` are all rows of the tenant, and the home keeps them in memory.
     pub fn audit_from(&mut self, tenant: TenantKey, rows: BTreeMap<Key, Bytes>) {
-        if let Some(member) = self.member(tenant)
+        if let Some(member) = self.wake_member(tenant)
             && member.access == Access::Asked
         {
             member.audited = Some(Box::new(Audited::new(rows)));
@@ -396,8 +403,8 @@ impl Home {
 
     /// Takes the result of [`Action::Read`].
     pub fn read(&mut self, tenant: TenantKey, result: Result<Rows, ReadError>, now: Now) {
-        self.asked.remove(&tenant);
-        let Some(member) = self.member(tenant) else { return };
+        self.awaiting_store.remove(&tenant);
+        let Some(member) = self.wake_member(tenant) else { return };
         let Access::Reading(term, range) = member.access else { return };
         member.access = Access::Owned(term);
         match member.keeper.give(range, result) {
@@ -411,7 +418,7 @@ impl Home {
                     }
                     ReadError::Lost(_) | ReadError::Corrupted(_) | ReadError::Unavailable(_) => {}
                 }
-                self.refuse(tenant, report(&error), now);
+                self.refuse(tenant, error_chain(&error), now);
             }
         }
     }
@@ -423,7 +430,7 @@ impl Home {
         }
         for (tenant, Unconfirmed { operations, answers, .. }) in std::mem::take(&mut self.tracks.of_mut(track).running)
         {
-            let answers = match (self.member(tenant), result) {
+            let answers = match (self.wake_member(tenant), result) {
                 (Some(member), Ok(())) => {
                     member.keeper.committed();
                     member.was_deposed = false;
@@ -434,12 +441,12 @@ impl Home {
                 // The tenant was removed during the commit, but its changes are stored.
                 (None, Ok(())) => answers,
                 (None, Err(CommitError::Unknown(_))) => continue,
-                (None, Err(_)) => operations.iter().filter_map(|operation| self.turn_away(operation)).collect(),
+                (None, Err(_)) => operations.iter().filter_map(|operation| self.refuse_unserved(operation)).collect(),
             };
             send(&mut self.actions, tenant, answers);
         }
         if let Err(error) = result {
-            self.actions.push(Action::Report(None, report(error)));
+            self.actions.push(Action::Report(None, error_chain(error)));
         }
     }
 
@@ -464,7 +471,7 @@ impl Home {
                 *next = Cycle::default();
             } else if ready_at.is_some_and(|time| time <= now.time) {
                 next.ready_since.get_or_insert(now.time);
-                if self.tracks.gives_way_until(track) <= now.time {
+                if self.tracks.yields_until(track) <= now.time {
                     self.begin_commit(track, now.time);
                 }
             }
@@ -480,7 +487,7 @@ impl Home {
 
     /// Refuses an operation without reading any rows. Returns the refusal, or counts the operation as lost if its
     /// sender cannot be sent one.
-    pub fn turn_away(&mut self, operation: &Operation) -> Option<Answer> {
+    pub fn refuse_unserved(&mut self, operation: &Operation) -> Option<Answer> {
         let refusal = operation.refusal(&ApiError::unavailable(), "");
         if refusal.is_none() && operation.is_counted_if_lost() {
             self.faults.lost.count_unavailable(operation);
@@ -524,7 +531,7 @@ impl Home {
     }
 
     /// Returns a tenant's state for modification, and schedules a visit in the next call of [`Self::poll`].
-    fn member(&mut self, tenant: TenantKey) -> Option<&mut Member> {
+    fn wake_member(&mut self, tenant: TenantKey) -> Option<&mut Member> {
         self.woken.insert(tenant);
         self.members.get_mut(&tenant).map(Box::as_mut)
     }
@@ -552,14 +559,14 @@ impl Home {
     /// Lets a tenant that was idle and has little work make its steps at once, for the sparse track.
     fn serve_sparse(&mut self, tenant: TenantKey, now: Now) {
         // More work would only lengthen the wait for a slow disk.
-        if self.tracks.backlog.has(tenant) || self.tracks.is_slow(now.time) {
+        if self.tracks.backlog.contains(tenant) || self.tracks.is_slow(now.time) {
             return;
         }
         let has_capacity =
             |cycle: &Cycle| !cycle.is_full() && cycle.costs.get(&tenant).is_none_or(|cost| *cost < SPARSE_BYTES_MAX);
         while has_capacity(&self.tracks.sparse.next)
             && self.members.get(&tenant).is_some_and(|member| member.is_sparse(now.time))
-            && let Some(Spent { weight, cost }) = self.turn(tenant, Track::Sparse, now)
+            && let Some(TurnCost { weight, cost }) = self.turn(tenant, Track::Sparse, now)
         {
             *self.tracks.sparse.next.costs.entry(tenant).or_default() += cost;
             self.turns.charge(Usage { payer: Some(tenant), weight, nanos: cost });
@@ -581,9 +588,9 @@ impl Home {
             && let Some(tenant) = self.turns.admit()
         {
             if let Some(member) = self.members.get_mut(&tenant) {
-                member.has_turn = false;
+                member.awaits_turn = false;
             }
-            let Spent { weight, cost } = self.turn(tenant, Track::Backlog, now).unwrap_or_default();
+            let TurnCost { weight, cost } = self.turn(tenant, Track::Backlog, now).unwrap_or_default();
             left = left.saturating_sub(cost);
             self.visit(tenant, Track::Backlog, now.time);
             self.turns.finish(Some(tenant), Usage { payer: Some(tenant), weight, nanos: cost }, None);
@@ -592,7 +599,7 @@ impl Home {
     }
 
     /// Lets a tenant make steps for one quantum. Returns `None` if it cannot use its rows now.
-    fn turn(&mut self, tenant: TenantKey, track: Track, now: Now) -> Option<Spent> {
+    fn turn(&mut self, tenant: TenantKey, track: Track, now: Now) -> Option<TurnCost> {
         if self.rests_until(tenant, now.time).is_some() {
             return None;
         }
@@ -607,7 +614,7 @@ impl Home {
         }
         let cycle = &mut self.tracks.of_mut(track).next;
         let began = cycle.cost;
-        while cycle.cost - began < COMMIT_QUANTUM_BYTES && !cycle.is_full() && !member.is_held() {
+        while cycle.cost - began < COMMIT_QUANTUM_BYTES && !cycle.is_full() && !member.is_backpressured() {
             let cell_bytes = if member.keeper.quota.is_replicated { member.first_bytes() } else { 0 };
             let is_large = member.begins_with_large_publish();
             let step = member.step(now);
@@ -623,7 +630,7 @@ impl Home {
                 Step::Idle => break,
                 Step::Missing(range) => {
                     member.access = Access::Reading(term, range);
-                    self.asked.insert(tenant);
+                    self.awaiting_store.insert(tenant);
                     self.actions.push(Action::Read(tenant, member.plan_read(range)));
                     break;
                 }
@@ -631,7 +638,7 @@ impl Home {
         }
         let cost = cycle.cost - began;
         member.changes_cost += cost;
-        Some(Spent { weight: member.weight, cost })
+        Some(TurnCost { weight: member.weight, cost })
     }
 
     /// Returns the latest end of a tenant's [rest](cycle), or `None` if it does not rest.
@@ -648,15 +655,15 @@ impl Home {
         let rests_until = self.rests_until(tenant, now);
         let Some(member) = self.members.get_mut(&tenant) else { return };
         refuse_overdue(&mut self.actions, tenant, member, is_slow, now);
-        member.account();
-        pass_on(&mut self.actions, &mut self.faults, tenant, member, now);
+        member.reserve_memory();
+        emit_uncommitted_output(&mut self.actions, &mut self.faults, tenant, member, now);
 
         let deferred_until = member.review_deferral(self.is_leaving || self.is_full, now);
         member.changed_at = member.keeper.needs_commit().then(|| member.changed_at.unwrap_or(now));
         if member.changed_at.is_none() {
             member.changes_cost = 0;
         }
-        if may_answer(member, running, self.is_leaving, now) {
+        if may_respond(member, running, self.is_leaving, now) {
             member.decided = Vec::new();
             member.unsent.remove(&member.keeper.output.answers);
             send(&mut self.actions, tenant, std::mem::take(&mut member.keeper.output.answers));
@@ -682,18 +689,18 @@ impl Home {
         let mut next = None;
         match member.access {
             // A new term would depose the tenant's running commit, and an old result could be mistaken for the new one.
-            Access::Wanted(_) if is_running || self.asked.contains(&tenant) => {}
+            Access::Wanted(_) if is_running || self.awaiting_store.contains(&tenant) => {}
             Access::Wanted(from) if from > now => next = Some(from),
             Access::Wanted(_) => {
                 member.access = Access::Asked;
-                self.asked.insert(tenant);
+                self.awaiting_store.insert(tenant);
                 self.actions.push(Action::Own(tenant));
             }
             Access::Owned(_) if rests_until.is_some() => next = rests_until,
-            Access::Owned(_) if !member.has_turn && !self.throttle.holds(tenant) && !member.is_held() => {
+            Access::Owned(_) if !member.awaits_turn && !self.throttle.holds(tenant) && !member.is_backpressured() => {
                 match member.wakes_at() {
                     Some(time) if time <= now => {
-                        member.has_turn = true;
+                        member.awaits_turn = true;
                         self.turns.wait(Some(tenant), tenant);
                     }
                     later => next = later,
@@ -718,7 +725,7 @@ impl Home {
 
     /// Same as [`Self::ready_at`], but includes the time for which the commit yields to the other track.
     fn commit_at(&self, track: Track) -> Option<Time> {
-        Some(self.ready_at(track)?.max(self.tracks.gives_way_until(track)))
+        Some(self.ready_at(track)?.max(self.tracks.yields_until(track)))
     }
 
     fn begin_commit(&mut self, track: Track, now: Time) {
@@ -754,7 +761,7 @@ impl Home {
             return;
         }
         commits.began = now;
-        self.tracks.move_pace(&cycle, now);
+        self.tracks.advance_pace(&cycle, now);
         if track == Track::Sparse && !self.tracks.backlog.is_idle() {
             self.shared_until = now.plus_millis(SHARING_MS);
             self.tracks.note_sharing(now);
@@ -791,7 +798,7 @@ fn join_next_commit(tracks: &mut Tracks, tenant: TenantKey, track: Track, member
 
 /// Returns true if a tenant's responses can be sent without a further commit. `running` is the tenant's share of a
 /// running commit.
-fn may_answer(member: &Member, running: Option<&Unconfirmed>, is_leaving: bool, now: Time) -> bool {
+fn may_respond(member: &Member, running: Option<&Unconfirmed>, is_leaving: bool, now: Time) -> bool {
     if member.keeper.has_awaited_changes() || running.is_some_and(|share| share.is_awaited) {
         return false;
     }
@@ -801,7 +808,13 @@ fn may_answer(member: &Member, running: Option<&Unconfirmed>, is_leaving: bool, 
 }
 
 /// Emits the results of a tenant that do not depend on a commit.
-fn pass_on(actions: &mut Vec<Action>, faults: &mut Faults, tenant: TenantKey, member: &mut Member, now: Time) {
+fn emit_uncommitted_output(
+    actions: &mut Vec<Action>,
+    faults: &mut Faults,
+    tenant: TenantKey,
+    member: &mut Member,
+    now: Time,
+) {
     if let Some(line) = member.report_lost(now) {
         actions.push(Action::Report(Some(tenant), line));
     }
@@ -812,7 +825,7 @@ fn pass_on(actions: &mut Vec<Action>, faults: &mut Faults, tenant: TenantKey, me
 
     let keeper = &mut member.keeper;
     send(actions, tenant, std::mem::take(&mut keeper.output.heartbeats));
-    if let Some(line) = keeper.output.jump.take() {
+    if let Some(line) = keeper.output.clock_jump.take() {
         actions.push(Action::Report(Some(tenant), line));
     }
     if keeper.output.filters_changed {

@@ -69,11 +69,11 @@ mod writers;
 
 use bounds::backlog::Backlogs;
 use bounds::budget::Budget;
-use bounds::capacity::Measured;
+use bounds::capacity::DiskMeasurement;
 use bounds::ledger::Ledger;
 pub use bounds::refusals::RefusalReport;
 use bounds::refusals::Refusals;
-use bounds::rolling::Rolled;
+use bounds::rolling::RollCount;
 pub use bounds::survey::{Backlog, Queue, QueueState, Storage, StreamReport};
 pub use bounds::usage::{DropCounts, Totals};
 use consuming::flow::Flow;
@@ -99,7 +99,7 @@ use requests::advisory::Advisories;
 pub use requests::removal::{Removal, RemovalKind};
 use sessions::Sessions;
 pub use sessions::{HolderReport, Receiver, SessionReport, SessionsReport};
-pub(crate) use state::audit::{AuditPace, apply_changes};
+pub(crate) use state::audit::{AuditPacer, apply_changes};
 use state::cache::Cache;
 pub(crate) use state::cache::Deadline;
 use state::catalog::Catalog;
@@ -149,7 +149,7 @@ pub(crate) struct Output {
     /// True if [`Keeper::filters`] has changed.
     pub(crate) filters_changed: bool,
     /// Line for the log about the latest jump of the clock.
-    pub(crate) jump: Option<String>,
+    pub(crate) clock_jump: Option<String>,
     /// Damaged rows that steps have found. The same row can be listed repeatedly.
     pub(crate) damaged: Vec<Key>,
 }
@@ -177,7 +177,7 @@ pub struct Quota {
 /// Delivery that was acknowledged. It is remembered because a client that misses the response retransmits the
 /// acknowledgement.
 #[derive(Clone, Copy, Debug)]
-struct Finished {
+struct AcknowledgedDelivery {
     consumer: ConsumerId,
     /// Time until which a retransmitted acknowledgement is confirmed.
     until: Time,
@@ -185,7 +185,7 @@ struct Finished {
 
 /// Numbers of API requests since the start.
 #[derive(Clone, Copy, Debug, Default)]
-struct Requests {
+struct RequestCounts {
     total: u64,
     refused: u64,
 }
@@ -218,8 +218,8 @@ pub(crate) struct Keeper {
     ledger: Ledger,
     backlogs: Backlogs,
     /// Last disk measurement of a site, if the store has reported one.
-    measured: Option<Measured>,
-    rolled: Rolled,
+    disk_measurement: Option<DiskMeasurement>,
+    rolled: RollCount,
     refusals: Refusals,
     writers: Writers,
     cache: Cache,
@@ -235,9 +235,9 @@ pub(crate) struct Keeper {
     aside: Aside,
     rescan: Option<Box<Rescan>>,
     /// Keys that the running read of the store fetches ahead, besides the missing range. They are sorted.
-    ahead: Vec<Key>,
+    read_ahead: Vec<Key>,
     /// Acknowledged deliveries by number.
-    finished: BTreeMap<u64, Finished>,
+    finished: BTreeMap<u64, AcknowledgedDelivery>,
     flow: Flow,
     gate: Gate,
     budget: Budget,
@@ -252,7 +252,7 @@ pub(crate) struct Keeper {
     stored_ns: u64,
     listeners: Listeners,
     rebuilds: VecDeque<Rebuild>,
-    requests: Requests,
+    requests: RequestCounts,
     /// Volume of stored messages in the responses to the current request, for usage records.
     fetched: Volume,
 }
@@ -275,8 +275,8 @@ impl Keeper {
             sessions: None,
             ledger: Ledger::default(),
             backlogs: Backlogs::default(),
-            measured: None,
-            rolled: Rolled::default(),
+            disk_measurement: None,
+            rolled: RollCount::default(),
             refusals: Refusals::default(),
             writers: Writers::default(),
             cache: Cache::default(),
@@ -289,7 +289,7 @@ impl Keeper {
             job: None,
             aside: Aside::default(),
             rescan: None,
-            ahead: Vec::new(),
+            read_ahead: Vec::new(),
             finished: BTreeMap::new(),
             flow: Flow::default(),
             gate: Gate::default(),
@@ -303,7 +303,7 @@ impl Keeper {
             stored_ns: 0,
             listeners: Listeners::default(),
             rebuilds: VecDeque::new(),
-            requests: Requests::default(),
+            requests: RequestCounts::default(),
             fetched: Volume::default(),
         }
     }
@@ -322,7 +322,7 @@ impl Keeper {
         self.held_gets.release(now.time, &mut self.output.answers);
 
         if self.prefers_operations {
-            self.agenda.give_way();
+            self.agenda.yield_to_operation();
         }
         // An operation that has begun relies on its earlier steps, so nothing else may run until it completes or is set
         // aside.
@@ -353,7 +353,7 @@ impl Keeper {
 
     /// Returns the time of the next work that needs no operation.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
-        let has_work = self.opening.is_some() || !self.rebuilds.is_empty() || self.flow.ends_pulls();
+        let has_work = self.opening.is_some() || !self.rebuilds.is_empty() || self.flow.has_pulls_to_cancel();
         if has_work { Some(Time::IMMEDIATELY) } else { earliest(self.agenda.wakes_at(), self.held_gets.wakes_at()) }
     }
 
@@ -523,7 +523,7 @@ impl Keeper {
         }
         self.cache.evict();
         self.cache.shrink();
-        self.drop_useless_rescan();
+        self.cancel_stale_rescan();
         self.gate.free_memory();
         while let Some(oldest) = self.finished.first_entry()
             && oldest.get().until <= self.now

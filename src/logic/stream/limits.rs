@@ -81,10 +81,10 @@ pub const COPY_CREATOR_BYTES_MAX: usize = 4096;
 pub const COPY_PAUSE_MS_MIN: u64 = 250;
 /// Interval at which a full source or mirror polls for free capacity, in milliseconds. A poll reads no row and sends
 /// nothing.
-pub const COPY_WAIT_MS: u64 = 200;
+pub const COPY_CAPACITY_POLL_MS: u64 = 200;
 /// Time between two requests of a full source or mirror, in milliseconds. The requests keep its lag up to date, and
 /// each costs the link one window.
-pub const COPY_FULL_MS: u64 = 30_000;
+pub const COPY_FULL_REQUEST_INTERVAL_MS: u64 = 30_000;
 /// Maximum number of a tenant's purges of mirrors that wait for their origins. One more purge cancels the oldest wait.
 pub const MIRROR_PURGES_MAX: usize = 256;
 /// Maximum number of streams that the home has requested but a site lacks, which the site remembers for `glocal
@@ -216,7 +216,7 @@ pub const HELD_GETS_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// republish refuse new messages.
 pub const OUTBOX_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Interval at which a source, mirror or redrive polls for capacity in the outbox, in milliseconds.
-pub const OUTBOX_WAIT_MS: u64 = 200;
+pub const OUTBOX_POLL_MS: u64 = 200;
 /// Number of restarts and imports for which a stream remembers the sequence at which it resumed. Each takes 16 bytes.
 pub const RESUMPTIONS_MAX: usize = 8;
 /// Number of earlier restarts and imports (*lives*) that a stream remembers for its sources and mirrors: one a day for

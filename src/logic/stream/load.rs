@@ -9,7 +9,7 @@ use crate::store::{KeyRange, Row};
 /// Size from which the value of a message goes to a segment of the embedded store, in bytes.
 pub const LARGE_VALUE_BYTES: usize = 512;
 /// Total size of the large values in one commit from which they bypass the write-ahead log, in bytes.
-pub const SEPARATED_BYTES: usize = 64 * 1024;
+pub const LOG_BYPASS_BYTES_MIN: usize = 64 * 1024;
 
 /// Checkpoint work for some changes. A memtable is full when either number reaches its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Load {
 impl Load {
     /// Returns this load plus that of the given changes, assuming that they replace nothing.
     #[must_use]
-    pub fn with(mut self, deleted: &[KeyRange], written: &[Row]) -> Self {
+    pub fn with_changes(mut self, deleted: &[KeyRange], written: &[Row]) -> Self {
         for range in deleted.iter().filter(|range| range.start < range.end) {
             self += Self::of_range(*range);
         }

@@ -41,7 +41,7 @@
 //! batch within `COPY_IDLE_MS`. The empty batch shows that the origin is alive, and reveals a loss of the previous
 //! batch. While nothing changes, the position stays the same, and neither side writes a row.
 //!
-//! **Metered edges.** A run with [`Request::METERED`] waits for `METERED_REST_MS` instead, while all its batches are
+//! **Metered edges.** A run with [`Request::METERED`] waits for `METERED_REFRESH_MS` instead, while all its batches are
 //! confirmed and the copy has no lag. A retransmitted request still gets its batch within `COPY_IDLE_MS`. New messages
 //! for a source are sent at most every `METERED_LINGER_MS`, unless they fill a batch. Messages for a mirror are never
 //! delayed.
@@ -131,7 +131,7 @@ pub use migration::MigrationBatch;
 pub(crate) use origin_state::OriginState;
 pub use packed::Packed;
 pub(crate) use packed::Packer;
-pub(crate) use parts::refusal;
+pub(crate) use parts::parse_refusal;
 pub use parts::{Assembly, Reply};
 pub use position::Position;
 pub(crate) use position::{Erased, HistoryEpoch, Horizon, Lives, MatchCount, Report};
@@ -154,12 +154,16 @@ pub fn consumer_name(store: &str, stream: &str, copy: u64) -> String {
 }
 
 /// Returns a reader for the bytes after the version, or `None` if the version is unknown.
-fn open(encoded: &[u8]) -> Option<Read<'_>> {
+fn read_versioned(encoded: &[u8]) -> Option<Read<'_>> {
     encoded.strip_prefix(&[VERSION]).map(Read)
 }
 
 /// Reads a count, followed by that many items. Returns `None` if the count exceeds `max`.
-fn list<'a, T>(read: &mut Read<'a>, max: usize, mut item: impl FnMut(&mut Read<'a>) -> Option<T>) -> Option<Vec<T>> {
+fn read_list<'a, T>(
+    read: &mut Read<'a>,
+    max: usize,
+    mut item: impl FnMut(&mut Read<'a>) -> Option<T>,
+) -> Option<Vec<T>> {
     let count = usize::try_from(read.number()?).ok().filter(|count| *count <= max)?;
     (0..count).map(|_| item(read)).collect()
 }
@@ -175,6 +179,6 @@ fn write_position(out: &mut Vec<u8>, position: Option<&Position>) {
 }
 
 /// Reads length-prefixed bytes without copying them. `read` must be a part of `whole`.
-fn shared(read: &mut Read<'_>, whole: &Bytes) -> Option<Bytes> {
+fn read_shared(read: &mut Read<'_>, whole: &Bytes) -> Option<Bytes> {
     read.bytes().map(|bytes| whole.slice_ref(bytes))
 }

@@ -73,7 +73,7 @@ macro_rules! numbers {
             pub(crate) fn decode(value: &[u8]) -> Option<Self> {
                 let mut read = Read(value);
                 let row = Self { $($field: read.number()?.try_into().ok()?,)* };
-                if read.is_over() { Some(row) } else { None }
+                if read.is_empty() { Some(row) } else { None }
             }
         }
     };
@@ -400,8 +400,8 @@ pub(crate) fn encode_pending(consumers: impl Iterator<Item = (u32, Pending)>) ->
 pub(crate) fn decode_pending(value: &[u8]) -> Option<Vec<(u32, Pending)>> {
     let mut read = Read(value.strip_prefix(&[PENDING_PREFIX])?);
     let mut consumers = Vec::new();
-    while !read.is_over() {
-        consumers.push((read.small()?, Pending { messages: read.number()?, from: read.number()? }));
+    while !read.is_empty() {
+        consumers.push((read.number_u32()?, Pending { messages: read.number()?, from: read.number()? }));
     }
     Some(consumers)
 }
@@ -473,11 +473,11 @@ pub(crate) fn decode_open(value: &[u8], clock: &Clock, lease: impl Fn(u32) -> Ti
     let mut open = Vec::new();
     let mut seq = 0_u64;
     let mut delivery = 0_u64;
-    while !read.is_over() {
+    while !read.is_empty() {
         seq = seq.checked_add(read.number()?)?;
         let head = read.number()?;
         let step = read.number()?;
-        let order = read.small()?;
+        let order = read.number_u32()?;
         let deliveries = u32::try_from(head >> PHASE_BITS).ok()?;
         delivery = delivery.wrapping_add_signed(unzigzag(step));
         let phase = match head & PHASE_MASK {
@@ -535,7 +535,7 @@ pub(crate) fn decode_block(value: &[u8]) -> Option<Vec<Entry>> {
     let mut read = Read(value);
     let mut entries = Vec::new();
     let none = Entry::default();
-    while !read.is_over() {
+    while !read.is_empty() {
         let last = entries.last().unwrap_or(&none);
         let seq = last.seq.checked_add(read.number()?)?;
         let ns = last.ns.wrapping_add(read.number()?);
@@ -578,7 +578,7 @@ impl SubjectRow {
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {
         let mut read = Read(value);
         let mut row = Self { messages: read.number()?, from: read.number()?, newest: Vec::new() };
-        while !read.is_over() {
+        while !read.is_empty() {
             let last = row.newest.last().copied().unwrap_or(0);
             row.newest.push(last.checked_add(read.number()?)?);
         }

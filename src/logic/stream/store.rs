@@ -146,9 +146,9 @@ pub struct TenantChanges {
 pub type Source = Arc<dyn Error + Send + Sync>;
 
 /// Returns the text of an error and of its sources, for an operator.
-pub fn report(error: &dyn Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     match error.source() {
-        Some(source) => format!("{error}: {}", report(source)),
+        Some(source) => format!("{error}: {}", error_chain(source)),
         None => error.to_string(),
     }
 }

@@ -35,7 +35,7 @@ pub(crate) const SPAN: u64 = 1024;
 const BLOOM_BITS_PER_TEXT: usize = 10;
 const BLOOM_PROBES: u64 = 7;
 /// Pseudo-position under which a Bloom filter stores whole subjects. No token has this position.
-const WHOLE: usize = usize::MAX;
+const WHOLE_SUBJECT: usize = usize::MAX;
 
 /// Bits of a varint's byte that hold its value.
 const VARINT_VALUE_MASK: u8 = 0x7f;
@@ -92,7 +92,7 @@ impl<'e> SpanSubjects<'e> {
         // The positions with the fewest tokens get tables first. Filters on these positions match in most spans, so a
         // Bloom filter would not save a scan, but counts do.
         for &position in blanks.iter().rev() {
-            let column: Vec<_> = groups.values().map(|group| table(group.iter().copied(), position)).collect();
+            let column: Vec<_> = groups.values().map(|group| encode_table(group.iter().copied(), position)).collect();
             match free_bytes.checked_sub(column.iter().map(Vec::len).sum()) {
                 Some(left_bytes) => {
                     free_bytes = left_bytes;
@@ -105,7 +105,7 @@ impl<'e> SpanSubjects<'e> {
         }
         // Whole subjects rule out literal filters that the tables alone cannot decide.
         if blanks.len() > 1 || !hashed.is_empty() {
-            hashed.extend(self.subjects.iter().map(|subject| (WHOLE, subject.text)));
+            hashed.extend(self.subjects.iter().map(|subject| (WHOLE_SUBJECT, subject.text)));
         }
 
         let mut out = Vec::new();
@@ -187,7 +187,7 @@ fn tokens_at<'c>(subjects: impl IntoIterator<Item = &'c Subject<'c>>, position: 
 
 /// Encodes the tokens at a position with front coding: each token omits the prefix that it shares with the previous
 /// one.
-fn table<'c>(subjects: impl Iterator<Item = &'c Subject<'c>>, position: usize) -> Vec<u8> {
+fn encode_table<'c>(subjects: impl Iterator<Item = &'c Subject<'c>>, position: usize) -> Vec<u8> {
     let mut out = Vec::new();
     let mut before: &[u8] = &[];
     for (token, messages) in tokens_at(subjects, position) {
@@ -246,7 +246,8 @@ struct Group<'v> {
     tables: Read<'v>,
 }
 
-/// Message count in a summary, with the memory address of its encoding, so that [`without`] can update it in place.
+/// Message count in a summary, with the memory address of its encoding, so that [`without_message`] can update it in
+/// place.
 #[derive(Clone, Copy, Debug)]
 struct Counter {
     value: u64,
@@ -258,7 +259,7 @@ impl<'v> Summary<'v> {
         let mut read = Read(value);
         let mut summary =
             Self { latest_ns: read.number()?, bloom: read.bytes()?, groups: read, messages: 0, group_count: 0 };
-        while !read.is_over() {
+        while !read.is_empty() {
             summary.messages = summary.messages.checked_add(Group::read(&mut read)?.messages.value)?;
             summary.group_count += 1;
         }
@@ -274,10 +275,10 @@ impl<'v> Summary<'v> {
         let mut sum = 0_u64;
         for filter in filters.iter().map(|filter| filter.as_str().as_bytes()) {
             let is_literal = !tokens(filter).any(is_wildcard);
-            if is_literal && !self.may_have(WHOLE, filter, hasher) {
+            if is_literal && !self.may_have(WHOLE_SUBJECT, filter, hasher) {
                 continue;
             }
-            for group in self.groups().filter(|group| group.messages.value > 0 && group.fits(filter)) {
+            for group in self.groups().filter(|group| group.messages.value > 0 && group.may_match(filter)) {
                 sum = sum.checked_add(self.count_in(&group, filter, hasher)?)?;
             }
         }
@@ -315,9 +316,9 @@ impl<'v> Summary<'v> {
 }
 
 /// Returns the encoded summary with one message of `subject` subtracted, or `None` if it counts no such message.
-pub(crate) fn without(value: &[u8], subject: &str) -> Option<Vec<u8>> {
+pub(crate) fn without_message(value: &[u8], subject: &str) -> Option<Vec<u8>> {
     let subject = subject.as_bytes();
-    let group = Summary::decode(value)?.groups().find(|group| group.fits(subject))?;
+    let group = Summary::decode(value)?.groups().find(|group| group.may_match(subject))?;
     let mut out = value.to_vec();
     let mut lower = |counter: Counter| {
         if counter.value == 0 {
@@ -354,7 +355,7 @@ impl<'v> Group<'v> {
     }
 
     /// Returns true if a filter matches the group's subjects, apart from their blank positions.
-    fn fits(&self, filter: &[u8]) -> bool {
+    fn may_match(&self, filter: &[u8]) -> bool {
         let mut pattern = tokens(self.pattern);
         let mut wanted = tokens(filter);
         loop {

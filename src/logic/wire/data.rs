@@ -13,7 +13,7 @@
 
 use bytes::BytesMut;
 use glocal_core::limits::{EXT_BYTES_MAX, HEADERS_BYTES_MAX, MAX_PAYLOAD_BYTES_CEILING, QUALIFIED_BYTES_MAX};
-use glocal_core::mqtt::message::mark_at;
+use glocal_core::mqtt::message::mark_offset;
 use glocal_core::name::Class;
 
 use crate::ext::{ExtBlock, entry_lengths};
@@ -84,10 +84,10 @@ impl Prefix {
             return Err(FrameError::BadHops);
         }
         let frame_bytes = (u32::from_le_bytes([l0, l1, l2, l3]) as usize).saturating_add(LEN_BYTES);
-        let name_bytes = part("name", [n0, n1], kind.name_bytes_max())?;
-        let reply_bytes = part("reply", [r0, r1], QUALIFIED_BYTES_MAX)?;
-        let headers_bytes = part("headers", [h0, h1], HEADERS_BYTES_MAX)?;
-        let ext_bytes = part("ext", [e0, e1], EXT_BYTES_MAX)?;
+        let name_bytes = decode_length("name", [n0, n1], kind.name_bytes_max())?;
+        let reply_bytes = decode_length("reply", [r0, r1], QUALIFIED_BYTES_MAX)?;
+        let headers_bytes = decode_length("headers", [h0, h1], HEADERS_BYTES_MAX)?;
+        let ext_bytes = decode_length("ext", [e0, e1], EXT_BYTES_MAX)?;
         // The payload has no length field: it is the rest of the frame. The sum cannot overflow, as each part has 16
         // bits.
         let before_payload = head_bytes(flags) + ext_bytes + name_bytes + reply_bytes + headers_bytes;
@@ -134,7 +134,7 @@ impl Prefix {
 
         let headers_at = name_at + self.name_bytes + self.reply_bytes;
         let headers = head.get(headers_at..headers_at + self.headers_bytes).unwrap_or_default();
-        let mark = mark_at(headers).and_then(|at| headers.get(at..)).unwrap_or_default();
+        let mark = mark_offset(headers).and_then(|at| headers.get(at..)).unwrap_or_default();
         lengths.extend([self.name_bytes, self.reply_bytes, self.headers_bytes - mark.len()]);
         lengths.extend(mark.chunks(MARK_FIELD_BYTES).map(<[u8]>::len));
         lengths
@@ -150,7 +150,7 @@ const fn head_bytes(flags: u8) -> usize {
 
 /// Decodes the length of a part, and checks it against `max`.
 #[inline]
-fn part(part: &'static str, len: [u8; 2], max: usize) -> Result<usize, FrameError> {
+fn decode_length(part: &'static str, len: [u8; 2], max: usize) -> Result<usize, FrameError> {
     let bytes = usize::from(u16::from_le_bytes(len));
     if bytes > max { Err(FrameError::PartTooLong { part, bytes, max }) } else { Ok(bytes) }
 }
@@ -364,10 +364,10 @@ impl DataHead {
         }
         // Only debug builds check this, because it would parse the extensions of every frame once more.
         debug_assert!(ExtBlock::parse(self.kind, ext).is_ok(), "extensions that the receiver would refuse");
-        let name = length("name", tail.name, self.kind.name_bytes_max())?;
-        let reply = length("reply", tail.reply, QUALIFIED_BYTES_MAX)?;
-        let headers = length("headers", tail.headers, HEADERS_BYTES_MAX)?;
-        let ext_len = length("ext", ext.len(), EXT_BYTES_MAX)?;
+        let name = encode_length("name", tail.name, self.kind.name_bytes_max())?;
+        let reply = encode_length("reply", tail.reply, QUALIFIED_BYTES_MAX)?;
+        let headers = encode_length("headers", tail.headers, HEADERS_BYTES_MAX)?;
+        let ext_len = encode_length("ext", ext.len(), EXT_BYTES_MAX)?;
         if tail.payload > MAX_PAYLOAD_BYTES_CEILING as usize {
             return Err(EncodeError::PartTooLong { part: "payload", bytes: tail.payload });
         }
@@ -395,7 +395,7 @@ impl DataHead {
 
 /// Returns the length field of a part, after checking it against `max`.
 #[inline]
-fn length(part: &'static str, bytes: usize, max: usize) -> Result<u16, EncodeError> {
+fn encode_length(part: &'static str, bytes: usize, max: usize) -> Result<u16, EncodeError> {
     match u16::try_from(bytes) {
         Ok(len) if bytes <= max => Ok(len),
         _ => Err(EncodeError::PartTooLong { part, bytes }),

@@ -103,10 +103,14 @@ impl<'a> ExtBlock<'a> {
     #[inline]
     pub fn parse(kind: DataKind, bytes: &'a [u8]) -> Result<Self, FrameError> {
         // Most publishes have no extensions.
-        if bytes.is_empty() { Ok(Self { bytes, fields: ExtFields::default() }) } else { Self::parse_some(kind, bytes) }
+        if bytes.is_empty() {
+            Ok(Self { bytes, fields: ExtFields::default() })
+        } else {
+            Self::parse_entries(kind, bytes)
+        }
     }
 
-    fn parse_some(kind: DataKind, bytes: &'a [u8]) -> Result<Self, FrameError> {
+    fn parse_entries(kind: DataKind, bytes: &'a [u8]) -> Result<Self, FrameError> {
         let mut fields = ExtFields::default();
         let allowed = allowed(kind);
         let mut seen = TypeSet::default();
@@ -219,8 +223,10 @@ impl<'a> ExtFields<'a> {
             (INCARNATIONS, DataKind::Relay) => {
                 self.incarnations = Some(U64List::parse(value).ok_or(FrameError::BadExt(ext))?);
             }
-            (SHOWN, _) => self.shown = Some(shown(kind, value)?),
-            (REQUESTER, DataKind::Relay) => self.requester = Some(sender_text(value).ok_or(FrameError::BadExt(ext))?),
+            (SHOWN, _) => self.shown = Some(parse_shown(kind, value)?),
+            (REQUESTER, DataKind::Relay) => {
+                self.requester = Some(parse_sender_text(value).ok_or(FrameError::BadExt(ext))?)
+            }
             _ => {}
         }
         Ok(())
@@ -240,14 +246,14 @@ impl<'a> ExtFields<'a> {
             GROUPS_ONLY => self.groups_only = flag_of(value).ok_or(bad)?,
             SEAL if !value.is_empty() => self.seal = Some(value),
             SUBS => self.subs = Some(U32List::parse(value).ok_or(bad)?),
-            SENDER_TEXT => self.sender_text = Some(sender_text(value).ok_or(bad)?),
+            SENDER_TEXT => self.sender_text = Some(parse_sender_text(value).ok_or(bad)?),
             _ => return Err(bad),
         }
         Ok(())
     }
 }
 
-fn shown(kind: DataKind, value: &[u8]) -> Result<&str, FrameError> {
+fn parse_shown(kind: DataKind, value: &[u8]) -> Result<&str, FrameError> {
     match (kind, value) {
         (DataKind::Publish, _) => Err(FrameError::MisplacedExt(SHOWN)),
         // Between brokers, the extension marks a response of a home, even one without a subject.
@@ -271,7 +277,7 @@ const fn flag_of(value: &[u8]) -> Option<bool> {
     }
 }
 
-fn sender_text(value: &[u8]) -> Option<&str> {
+fn parse_sender_text(value: &[u8]) -> Option<&str> {
     if value.is_empty() || value.len() > NODE_ID_BYTES_MAX || !value.iter().all(u8::is_ascii_graphic) {
         return None;
     }

@@ -63,7 +63,7 @@ pub fn next_frame<'a>(buffer: &'a [u8], limits: &FrameLimits) -> Result<Next<'a>
 ///
 /// # Errors
 /// [`FrameError`] as soon as the received bytes show it.
-pub fn peek(buffer: &[u8], limits: &FrameLimits) -> Result<usize, FrameError> {
+pub fn needed_bytes(buffer: &[u8], limits: &FrameLimits) -> Result<usize, FrameError> {
     Ok(match head(buffer, limits)? {
         FrameHead::Need(bytes) => bytes,
         FrameHead::Control { frame_bytes, .. } => frame_bytes,

@@ -30,7 +30,7 @@ fn text(text: &str) -> String {
     text.to_owned()
 }
 
-fn some(text: &str) -> Option<String> {
+fn some_text(text: &str) -> Option<String> {
     Some(text.to_owned())
 }
 
@@ -43,8 +43,8 @@ fn native_controls() -> Vec<(&'static str, Control)> {
         session: 7,
         tenant: text("tenantA"),
         role: text("TENANT"),
-        region: some("region-a"),
-        agent: some("agent-1"),
+        region: some_text("region-a"),
+        agent: some_text("agent-1"),
         uid: text("0123456789abcdef"),
         max_payload: 1_048_576,
         inbox: text("_INBOX.x1."),
@@ -65,7 +65,10 @@ fn native_controls() -> Vec<(&'static str, Control)> {
         ),
         ("welcome", welcome.into()),
         ("welcome-nameless", nameless.into()),
-        ("subscribe", Subscribe { sid: 1, filter: text("a.*.>"), queue: some("workers"), local_only: false }.into()),
+        (
+            "subscribe",
+            Subscribe { sid: 1, filter: text("a.*.>"), queue: some_text("workers"), local_only: false }.into(),
+        ),
         ("subscribe-inbox", Subscribe { sid: 2, filter: text("_INBOX.x1.t.*"), queue: None, local_only: true }.into()),
         ("subscribed", Subscribed { sid: 1 }.into()),
         ("unsubscribe", Unsubscribe { sid: 1, max: None }.into()),
@@ -117,8 +120,8 @@ fn bridge_controls() -> Vec<(&'static str, Control)> {
         handle: 9,
         session: 7,
         tenant: text("tenantA"),
-        region: some("region-a"),
-        agent: some("agent-1"),
+        region: some_text("region-a"),
+        agent: some_text("agent-1"),
         uid: text("0123456789abcdef"),
     };
     let attach = TenantAttach {
@@ -203,8 +206,13 @@ fn bundle_controls() -> Vec<(&'static str, Control)> {
 /// Returns one or two samples of every body about presence and interest.
 fn interest_controls() -> Vec<(&'static str, Control)> {
     let sum = InterestSum { digest: u64::MAX, count: 2 };
-    let change =
-        InterestChange { add: true, filter: text("a.>"), classes: 0b1111, queue: some("workers"), observer: false };
+    let change = InterestChange {
+        add: true,
+        filter: text("a.>"),
+        classes: 0b1111,
+        queue: some_text("workers"),
+        observer: false,
+    };
     let gone = InterestChange { add: false, classes: 1, queue: None, observer: true, ..change.clone() };
     let update = InterestUpdate { stream: 9, number: 0, start: 1, changes: vec![change, gone], complete: Some(sum) };
     vec![
@@ -356,7 +364,7 @@ fn slices() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Returns all golden lines, encoded again.
-fn lines() -> Vec<(String, Vec<u8>)> {
+fn encoded_samples() -> Vec<(String, Vec<u8>)> {
     let controls = controls().into_iter().map(|(name, control)| (format!("control-{name}"), control_bytes(&control)));
     let data = data_frames().into_iter().map(|(name, bytes)| (format!("data-{name}"), bytes));
     let slices = slices().into_iter().map(|(name, bytes)| (name.to_owned(), bytes));
@@ -368,14 +376,14 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 /// Returns the lines of the golden file, each as its name and its bytes.
-fn stored() -> Vec<(&'static str, Vec<u8>)> {
+fn golden_lines() -> Vec<(&'static str, Vec<u8>)> {
     let lines = FILE.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     lines.map(|line| line.split_once(' ').map(|(name, hex)| (name, unhex(hex))).expect("name hex")).collect()
 }
 
 #[test]
 fn encoding_gives_the_golden_bytes() {
-    let made: Vec<_> = lines().into_iter().map(|(name, bytes)| format!("{name} {}", hex(&bytes))).collect();
+    let made: Vec<_> = encoded_samples().into_iter().map(|(name, bytes)| format!("{name} {}", hex(&bytes))).collect();
     if std::env::var_os("GLOCAL_GOLDEN_WRITE").is_some() {
         let file = format!("# Bytes of protocol version 1. Lines are only ever added.\n{}\n", made.join("\n"));
         std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1.txt"), file).expect("the file is writable");
@@ -387,7 +395,7 @@ fn encoding_gives_the_golden_bytes() {
 
 #[test]
 fn golden_control_frames_decode_to_their_values() {
-    let stored = stored();
+    let stored = golden_lines();
     for (name, control) in controls() {
         let (_, bytes) = stored.iter().find(|(stored, _)| *stored == format!("control-{name}")).expect(name);
         let Ok(Next::Control { kind, body, frame_bytes }) = next_frame(bytes, &LIMITS) else { panic!("{name}") };
@@ -398,7 +406,7 @@ fn golden_control_frames_decode_to_their_values() {
 
 #[test]
 fn golden_data_frames_decode_and_encode() {
-    for (name, bytes) in stored().iter().filter(|(name, _)| name.starts_with("data-")) {
+    for (name, bytes) in golden_lines().iter().filter(|(name, _)| name.starts_with("data-")) {
         let Ok(Next::Data { frame, .. }) = next_frame(bytes, &LIMITS) else { panic!("{name}") };
         assert_eq!(DataFrame::decode(bytes), Ok(frame));
         let mut again = BytesMut::new();
@@ -416,7 +424,7 @@ fn golden_data_frames_decode_and_encode() {
 
 #[test]
 fn the_golden_relay_has_every_extension() {
-    let stored = stored();
+    let stored = golden_lines();
     let (_, bytes) = stored.iter().find(|(name, _)| *name == "data-relay").expect("a relay");
     let frame = DataFrame::decode(bytes).expect("golden");
     let fields = frame.ext.fields();
@@ -437,7 +445,7 @@ fn the_golden_relay_has_every_extension() {
 
 #[test]
 fn golden_slices_read_as_events() {
-    let stored = stored().into_iter().filter(|(name, _)| name.starts_with("slice-"));
+    let stored = golden_lines().into_iter().filter(|(name, _)| name.starts_with("slice-"));
     let mut stream = Bytes::from(stored.flat_map(|(_, bytes)| bytes).collect::<Vec<_>>());
     let mut reader = SliceReader::new();
     let expected = [

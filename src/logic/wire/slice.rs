@@ -16,7 +16,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use glocal_core::limits::{LABEL_BYTES_MAX, SLICE_BYTES_MAX};
 use glocal_core::name::Class;
 
-use crate::frame::peek;
+use crate::frame::needed_bytes;
 use crate::layout::FrameLimits;
 use crate::{EncodeError, FrameError};
 
@@ -43,7 +43,7 @@ const FLAGS_OPEN_GRANTED: u8 = FLAG_OPEN | FLAG_GRANTED;
 /// Length of a probe's number.
 const PROBE_BYTES: usize = 8;
 /// Size of the reader's scratch buffer. It fits the longest header that must be buffered before it can be decoded.
-const SCRATCH_BYTES: usize = delta::ENCODED_ROOM_BYTES;
+const SCRATCH_BYTES: usize = delta::ENCODED_BYTES_MAX;
 const _: () = assert!(OPEN_HEADER_BYTES_MAX <= SCRATCH_BYTES);
 
 /// Kind of a slice.
@@ -111,10 +111,10 @@ impl SliceHeader {
         if (z0 | z1 | z2) != 0 {
             return Err(FrameError::Reserved);
         }
-        if !header.has_good_lane() {
+        if !header.has_valid_lane() {
             return Err(FrameError::LaneZero);
         }
-        if header.has_good_length() { Ok(header) } else { Err(FrameError::BadSliceLength(header.len)) }
+        if header.has_valid_length() { Ok(header) } else { Err(FrameError::BadSliceLength(header.len)) }
     }
 
     /// Appends the header.
@@ -122,7 +122,7 @@ impl SliceHeader {
     /// # Errors
     /// [`EncodeError::BadSlice`] if the lane or length does not match the kind.
     pub fn encode_into(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
-        if !self.has_good_lane() || !self.has_good_length() {
+        if !self.has_valid_lane() || !self.has_valid_length() {
             return Err(EncodeError::BadSlice);
         }
         let [a0, a1, a2, a3] = self.lane.to_le_bytes();
@@ -131,11 +131,11 @@ impl SliceHeader {
         Ok(())
     }
 
-    fn has_good_lane(&self) -> bool {
+    fn has_valid_lane(&self) -> bool {
         (self.lane == 0) == (self.kind == SliceKind::Probe)
     }
 
-    fn has_good_length(&self) -> bool {
+    fn has_valid_length(&self) -> bool {
         let shortest = match self.kind {
             SliceKind::Data | SliceKind::Delta => 1,
             // A tenant id has at least one byte.
@@ -172,7 +172,7 @@ impl<'a> OpenHeader<'a> {
         let (&[class, len], rest) = bytes.split_first_chunk::<OPEN_FIXED_BYTES>().ok_or(FrameError::Truncated)?;
         let (tenant, rest) = rest.split_at_checked(usize::from(len)).ok_or(FrameError::Truncated)?;
         let class = Class::from_code(class).ok_or(FrameError::BadClass(class))?;
-        let tenant = tenant_form(tenant).ok_or(FrameError::BadLaneTenant)?;
+        let tenant = parse_tenant_id(tenant).ok_or(FrameError::BadLaneTenant)?;
         Ok((Self { class, tenant }, rest))
     }
 
@@ -186,7 +186,7 @@ impl<'a> OpenHeader<'a> {
     /// # Errors
     /// [`EncodeError::BadSlice`] for a malformed tenant id.
     pub fn encode_into(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
-        let tenant = tenant_form(self.tenant.as_bytes()).ok_or(EncodeError::BadSlice)?;
+        let tenant = parse_tenant_id(self.tenant.as_bytes()).ok_or(EncodeError::BadSlice)?;
         let len = u8::try_from(tenant.len()).map_err(|_| EncodeError::BadSlice)?;
         out.extend_from_slice(&[self.class.code(), len]);
         out.extend_from_slice(self.tenant.as_bytes());
@@ -195,7 +195,7 @@ impl<'a> OpenHeader<'a> {
 }
 
 /// Returns the text if it is a well-formed tenant id, plain or opaque. The bridge checks if the tenant exists.
-fn tenant_form(bytes: &[u8]) -> Option<&str> {
+fn parse_tenant_id(bytes: &[u8]) -> Option<&str> {
     let is_valid = bytes.len() <= LABEL_BYTES_MAX
         && bytes.first().is_some_and(u8::is_ascii_alphanumeric)
         && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
@@ -417,14 +417,14 @@ impl LaneBuffer {
             if chunk.is_empty() {
                 return Ok(None);
             }
-            let frame_bytes = peek(chunk, &self.limits)?;
+            let frame_bytes = needed_bytes(chunk, &self.limits)?;
             if frame_bytes <= chunk.len() {
                 return Ok(Some(chunk.split_to(frame_bytes)));
             }
         }
         loop {
             // `peek` returns the header's length first and then the frame's, so no byte of the next frame is copied.
-            match peek(&self.partial, &self.limits)?.saturating_sub(self.partial.len()) {
+            match needed_bytes(&self.partial, &self.limits)?.saturating_sub(self.partial.len()) {
                 0 => return Ok(Some(std::mem::take(&mut self.partial).freeze())),
                 _ if chunk.is_empty() => return Ok(None),
                 missing => self.append(chunk, missing),

@@ -1,7 +1,7 @@
 //! Checks that all simulated brokers end with the newest bundle once changes have stopped, and that each connection
 //! carries exactly the allowed tenants.
 
-use super::{World, key};
+use super::{World, tenant_key};
 use crate::oracle::{Violation, ensure};
 
 impl World {
@@ -14,7 +14,7 @@ impl World {
             let awaited: Vec<_> = holding.awaited().collect();
             ensure!(!all_have_own_file || awaited.is_empty(), "broker {node} awaits {awaited:?}");
         }
-        let newest = self.listed();
+        let newest = self.newest_sections();
         for edge in &self.edges {
             for (number, tenant) in self.tenants.iter().enumerate() {
                 let bundle_at = |side: usize| self.holdings.get(edge.node(side));
@@ -25,7 +25,7 @@ impl World {
                     && piece.section.edges.contains(&edge.name)
                 {
                     let [a, b] =
-                        [0, 1].map(|side| bundle_at(side).is_some_and(|held| held.piece(&piece.digest).is_some()));
+                        [0, 1].map(|side| bundle_at(side).is_some_and(|held| held.section(&piece.digest).is_some()));
                     ensure!(a == b, "{}: one end lacks the section of {tenant}", edge.name);
                     ensure!(a || !all_have_own_file, "{}: both ends lack the section of {tenant}", edge.name);
                 }
@@ -33,8 +33,8 @@ impl World {
                     |side| bundle_at(side).is_some_and(|held| held.bundle().edge_allows(&edge.name, tenant.as_str()));
                 let truth = configured && allows(0) && allows(1);
                 for end in &edge.bridge {
-                    let sends = end.sends.contains(key(number));
-                    let accepts = end.accepts.contains(key(number));
+                    let sends = end.sends.contains(tenant_key(number));
+                    let accepts = end.accepts.contains(tenant_key(number));
                     ensure!(sends == truth, "{}: sends {tenant}: {sends}, should be {truth}", edge.name);
                     ensure!(accepts == truth, "{}: accepts {tenant}: {accepts}, should be {truth}", edge.name);
                 }

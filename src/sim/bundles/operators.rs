@@ -10,19 +10,19 @@ use super::World;
 impl World {
     /// Installs the newest bundle on broker `node`, from the file for broker `owner`. The file has the sections of that
     /// broker's edges.
-    pub(super) fn hand(&mut self, node: usize, owner: usize) {
+    pub(super) fn install_file(&mut self, node: usize, owner: usize) {
         let edges: BTreeSet<Label> =
             self.edges.iter().filter(|edge| edge.ends.contains(&owner)).map(|edge| edge.name.clone()).collect();
         let is_in_file = |piece: &EncodedSection| piece.section.edges.iter().any(|edge| edges.contains(edge));
-        let pieces = self.listed().into_iter().filter(is_in_file).collect();
+        let pieces = self.newest_sections().into_iter().filter(is_in_file).collect();
         self.offer(node, self.newest.clone(), pieces, node == owner);
     }
 
     /// Installs a file on a random broker: its own, or by mistake that of another broker.
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn install_random_file(&mut self) {
         let node = self.random.below(self.nodes.len());
         let owner = if self.random.chance(75) { node } else { self.random.below(self.nodes.len()) };
-        self.hand(node, owner);
+        self.install_file(node, owner);
     }
 
     /// Changes the configuration of one end.
@@ -44,10 +44,10 @@ impl World {
         if !set.remove(&tenant) {
             set.insert(tenant);
         }
-        edge.bridge[side].gossip.reconsider();
+        edge.bridge[side].gossip.retry_declined();
         self.revisions[node] += 1;
         for edge in 0..self.edges.len() {
-            self.look(edge, node);
+            self.update_end(edge, node);
         }
     }
 

@@ -9,7 +9,7 @@ use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;
 use glocal_wire::bundle::{encode_head, encode_section};
 
-use super::{World, digest, name, signature};
+use super::{World, digest, edge_name, signature};
 use crate::fabric;
 
 impl World {
@@ -20,13 +20,13 @@ impl World {
         version: u64,
         pieces: &[EncodedSection],
     ) -> Option<SignedHead> {
-        let edges = ends.iter().enumerate().map(|(number, ends)| (name(number), *ends));
+        let edges = ends.iter().enumerate().map(|(number, ends)| (edge_name(number), *ends));
         let mut head = fabric::head("sim", nodes, edges)?;
         head.version = version;
         head.expires = UnixTime(1_000_000);
         head.roots = vec![KeyId([2; 32])];
         head.nodes.iter_mut().for_each(|node| node.issuers.push(KeyId([1; 32])));
-        head.list(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
+        head.set_sections(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
         let bytes = Bytes::from(encode_head(&head).ok()?);
         let digest = digest(&bytes);
         let signature = signature(&bytes);
@@ -34,8 +34,8 @@ impl World {
     }
 
     /// Returns the newest sections.
-    pub(super) fn listed(&self) -> Vec<EncodedSection> {
-        self.newest.head.sections.iter().filter_map(|entry| self.pieces.get(&entry.digest).cloned()).collect()
+    pub(super) fn newest_sections(&self) -> Vec<EncodedSection> {
+        self.newest.head.sections.iter().filter_map(|entry| self.sections.get(&entry.digest).cloned()).collect()
     }
 
     /// Signs the next version, in which some tenants have other edges. With `twin`, signs a second head with the last
@@ -44,7 +44,7 @@ impl World {
         let ends: Vec<[usize; 2]> = self.edges.iter().map(|edge| edge.ends).collect();
         let last = self.newest.clone();
         if self.sign_for(&ends).is_some() && twin {
-            let pieces = self.listed();
+            let pieces = self.newest_sections();
             let version = last.head.version;
             // Only the second head is kept. The next version is signed later.
             self.heads.remove(&self.newest.digest);
@@ -57,7 +57,7 @@ impl World {
 
     /// Signs the next version for the edges `ends`. Each tenant randomly leaves, keeps its section or gets a new one.
     pub(super) fn sign_for(&mut self, ends: &[[usize; 2]]) -> Option<()> {
-        let old = self.listed();
+        let old = self.newest_sections();
         let mut pieces = Vec::new();
         for (number, tenant) in self.tenants.clone().into_iter().enumerate() {
             let known = old.iter().find(|piece| piece.section.tenant == tenant);
@@ -76,11 +76,11 @@ impl World {
             let nonce = digest(tenant.as_str().as_bytes());
             let mut section = Section::new(tenant, nonce);
             section.weight = 1 + u32::from(self.random.byte());
-            section.edges = (0..ends.len()).filter(|_| is_steady || self.random.chance(60)).map(name).collect();
-            self.named.entry(number).or_default().extend(section.edges.iter().cloned());
+            section.edges = (0..ends.len()).filter(|_| is_steady || self.random.chance(60)).map(edge_name).collect();
+            self.named_edges.entry(number).or_default().extend(section.edges.iter().cloned());
             let bytes = Bytes::from(encode_section(&section).ok()?);
             let piece = EncodedSection { section: Arc::new(section), digest: digest(&bytes), bytes };
-            self.pieces.insert(piece.digest, piece.clone());
+            self.sections.insert(piece.digest, piece.clone());
             pieces.push(piece);
         }
         self.newest = Self::head(&self.nodes, ends, self.newest.head.version + 1, &pieces)?;

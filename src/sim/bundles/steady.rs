@@ -11,7 +11,7 @@ use glocal_core::access::bundle::{Head, HeldBundle};
 use glocal_core::limits::BUNDLE_AWAIT_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 
-use super::{World, key};
+use super::{World, tenant_key};
 use crate::oracle::{Violation, ensure};
 
 /// Tracks the brokers that still use an outdated section.
@@ -20,34 +20,34 @@ pub(super) struct Outdated {
     /// Unix time in seconds at which the section became outdated, by broker and tenant.
     since: BTreeMap<(usize, usize), i64>,
     /// First violation that `check_next_bundle` found. `check_steady` reports it.
-    broken: Option<Violation>,
+    violation: Option<Violation>,
 }
 
 impl World {
     /// Returns the current time of the brokers' wall clocks.
     pub(super) fn date(&self) -> UnixTime {
-        UnixTime(i64::try_from(self.now.as_millis() / 1000).unwrap_or(i64::MAX) + self.jumped.unwrap_or(0))
+        UnixTime(i64::try_from(self.now.as_millis() / 1000).unwrap_or(i64::MAX) + self.clock_jump_s.unwrap_or(0))
     }
 
     /// Advances the wall clocks by up to about 11 hours, if this simulation has clock jumps.
-    pub(super) fn jump(&mut self) {
+    pub(super) fn jump_clocks(&mut self) {
         let seconds = self.random.between(1, 40_000) as i64;
-        self.jumped = self.jumped.map(|jumped| jumped + seconds);
+        self.clock_jump_s = self.clock_jump_s.map(|jumped| jumped + seconds);
     }
 
     /// Checks the bundle that a broker is about to use. `complete` is true if it comes from the broker's own file.
-    pub(super) fn watch(&mut self, node: usize, next: &HeldBundle, complete: bool) {
+    pub(super) fn check_next_bundle(&mut self, node: usize, next: &HeldBundle, complete: bool) {
         let (now, held) = (self.date().0, &self.holdings[node]);
         for (number, tenant) in self.tenants.iter().enumerate() {
             let had_section = held.bundle().section(tenant.as_str()).is_some();
             let digest = next.bundle().section_digest(tenant.as_str());
-            let listed = self.listed_by(&next.signed().head, number);
+            let listed = self.listed_digest(&next.signed().head, number);
             let since = self.outdated.since.get(&(node, number)).copied();
             let has_timed_out = since.is_some_and(|since| now - since >= BUNDLE_AWAIT_SECONDS_MAX);
             if had_section && digest.is_none() && listed.is_some() && !complete && !has_timed_out {
                 let text =
                     format!("{tenant} leaves the mesh at broker {node}, which awaits its section since {since:?}");
-                self.outdated.broken.get_or_insert(Violation(text));
+                self.outdated.violation.get_or_insert(Violation(text));
             }
             if digest.is_none() || digest == listed {
                 self.outdated.since.remove(&(node, number));
@@ -58,15 +58,15 @@ impl World {
     }
 
     /// Returns the digest of the section that a head lists for a tenant.
-    fn listed_by(&self, head: &Head, tenant: usize) -> Option<[u8; 32]> {
+    fn listed_digest(&self, head: &Head, tenant: usize) -> Option<[u8; 32]> {
         let name = self.tenants.get(tenant)?;
         let digests = head.sections.iter().map(|entry| entry.digest);
-        digests.into_iter().find(|d| self.pieces.get(d).is_some_and(|piece| piece.section.tenant == *name))
+        digests.into_iter().find(|d| self.sections.get(d).is_some_and(|piece| piece.section.tenant == *name))
     }
 
     /// Checks the invariants that hold at every moment.
     pub(super) fn check_steady(&mut self) -> Result<(), Violation> {
-        if let Some(violation) = self.outdated.broken.take() {
+        if let Some(violation) = self.outdated.violation.take() {
             return Err(violation);
         }
         let now = self.date().0;
@@ -77,12 +77,13 @@ impl World {
             );
         }
         // After a clock jump, a broker may legitimately drop a tenant whose section is overdue.
-        if self.jumped.is_some() {
+        if self.clock_jump_s.is_some() {
             return Ok(());
         }
         // The first tenant is on every edge in every version, so every edge always carries it.
         for edge in &self.edges {
-            let carried = edge.bridge.iter().all(|end| end.sends.contains(key(0)) && end.accepts.contains(key(0)));
+            let carried =
+                edge.bridge.iter().all(|end| end.sends.contains(tenant_key(0)) && end.accepts.contains(tenant_key(0)));
             ensure!(carried, "{} does not carry the steady tenant", edge.name);
         }
         Ok(())

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
-use glocal_engine::driver::{Command, FOLLOW_MS};
+use glocal_engine::driver::{Command, FAST_TICK_MS};
 
 use super::site::{Site, sites};
 use super::wires::Wires;
-use super::{Gauge, each};
+use super::{Gauge, growth_per_item};
 use crate::graph;
 use crate::oracle::{Violation, ensure};
 use crate::random::Random;
@@ -25,7 +25,7 @@ const ORIGINS: usize = 10;
 /// Maximum time until the mesh is idle, in simulated milliseconds.
 const TIMEOUT_MS: u64 = 120_000;
 /// Number of brokers without subscribers.
-const QUIET: usize = 2;
+const BROKERS_WITHOUT_SUBSCRIBERS: usize = 2;
 
 /// Traffic between brokers after one event.
 #[derive(Clone, Copy, Debug, Default)]
@@ -103,7 +103,7 @@ impl Mesh {
 
     /// Returns the brokers at which a tenant has subscribers: consecutive ones, never the last two.
     fn origins(&self, tenant: usize) -> impl Iterator<Item = usize> + use<> {
-        let candidates = self.sites.len() - QUIET;
+        let candidates = self.sites.len() - BROKERS_WITHOUT_SUBSCRIBERS;
         (0..ORIGINS.min(candidates)).map(move |offset| (tenant + offset) % candidates)
     }
 
@@ -113,8 +113,8 @@ impl Mesh {
     }
 
     /// Returns the broker without sessions.
-    const fn silent(&self) -> usize {
-        self.sites.len() - QUIET
+    const fn sessionless_broker(&self) -> usize {
+        self.sites.len() - BROKERS_WITHOUT_SUBSCRIBERS
     }
 
     /// Subscribes every tenant to `filters_per_broker` filters at each of its brokers, and returns the total. Nothing
@@ -124,7 +124,7 @@ impl Mesh {
         for tenant in 0..self.tenants {
             for node in self.origins(tenant) {
                 let site = &mut self.sites[node];
-                let Some(handle) = site.session(tenant) else { continue };
+                let Some(handle) = site.open_session(tenant) else { continue };
                 for (sid, number) in (0u32..).zip(0..filters_per_broker) {
                     site.subscribe(&handle, sid, filters + number, self.now)?;
                 }
@@ -154,7 +154,7 @@ impl Mesh {
         let now = self.now;
         let site = &mut self.sites[node];
         for number in 0..tenants {
-            let Some((handle, tenant)) = site.session(number).zip(site.tenant(number)) else { continue };
+            let Some((handle, tenant)) = site.open_session(number).zip(site.tenant(number)) else { continue };
             site.driver.apply(Command::PublishFrom { session: handle.id(), tenant: tenant.key() });
         }
         site.commit(now);
@@ -164,7 +164,7 @@ impl Mesh {
     /// Connects a publisher to the broker that must have no sessions.
     #[cfg(test)]
     pub(super) fn publish_at_the_silent(&mut self) {
-        self.publish_from(self.silent(), 1);
+        self.publish_from(self.sessionless_broker(), 1);
     }
 
     fn commit_all(&mut self) {
@@ -178,8 +178,8 @@ impl Mesh {
     fn run_until_idle(&mut self) -> Result<Time, Violation> {
         let begun = self.now;
         let mut last = begun;
-        while self.wires.next().is_some() || !self.sites.iter().all(Site::is_quiet) {
-            ensure!(millis(begun, self.now) < TIMEOUT_MS, "still not quiet after {TIMEOUT_MS} ms");
+        while self.wires.next_arrival().is_some() || !self.sites.iter().all(Site::is_quiet) {
+            ensure!(millis_between(begun, self.now) < TIMEOUT_MS, "still not quiet after {TIMEOUT_MS} ms");
             if self.step()? {
                 last = self.now;
             }
@@ -189,11 +189,11 @@ impl Mesh {
 
     /// Advances to the next arrival or timer. Returns true if something arrived.
     fn step(&mut self) -> Result<bool, Violation> {
-        self.now = self.wires.next().map_or(self.next_tick, |next| next.min(self.next_tick));
+        self.now = self.wires.next_arrival().map_or(self.next_tick, |next| next.min(self.next_tick));
         if self.now >= self.next_tick {
-            self.next_tick = self.now.plus_millis(FOLLOW_MS);
+            self.next_tick = self.now.plus_millis(FAST_TICK_MS);
             for site in &mut self.sites {
-                site.driver.follow(self.now);
+                site.driver.fast_tick(self.now);
             }
             self.commit_all();
         }
@@ -210,11 +210,12 @@ impl Mesh {
     fn traffic_of(&mut self, event: impl FnOnce(&mut Self) -> Result<(), Violation>) -> Result<Traffic, Violation> {
         let puller = self.puller();
         let begun = self.now;
-        let before = self.wires.wrote();
+        let before = self.wires.written_bytes();
         let arrived = self.wires.sent_to(puller);
         event(self)?;
-        let millis = millis(begun, self.run_until_idle()?);
-        let grown: Vec<u64> = self.wires.wrote().iter().zip(&before).map(|(now, before)| now - before).collect();
+        let millis = millis_between(begun, self.run_until_idle()?);
+        let grown: Vec<u64> =
+            self.wires.written_bytes().iter().zip(&before).map(|(now, before)| now - before).collect();
         let hops = grown.iter().filter(|bytes| **bytes > 0).count() as u64;
         Ok(Traffic { bytes: grown.iter().sum(), hops, arrived: self.wires.sent_to(puller) - arrived, millis })
     }
@@ -246,13 +247,16 @@ impl Mesh {
             for tenant in 0..self.tenants {
                 let Some(handle) = site.tenant(tenant) else { continue };
                 let control = site.driver.control();
-                let far = control.interest().remote_filters(handle.key());
+                let far = control.interest().remote_filter_count(handle.key());
                 ensure!(
                     far == 0 && !control.interest().is_following(handle.key()),
                     "broker {node} holds {far} of tenant {tenant}"
                 );
-                let held = site.held(tenant);
-                ensure!(node != self.silent() || held == 0, "broker {node} has {held} filters of tenant {tenant}");
+                let held = site.filter_count(tenant);
+                ensure!(
+                    node != self.sessionless_broker() || held == 0,
+                    "broker {node} has {held} filters of tenant {tenant}"
+                );
             }
         }
         Ok(())
@@ -266,10 +270,10 @@ impl Mesh {
         let traffic = self.traffic_of(|mesh| {
             mesh.publish_from(mesh.puller(), tenants);
             while synced.is_none() {
-                ensure!(millis(begun, mesh.now) < TIMEOUT_MS, "not in sync after {TIMEOUT_MS} ms");
+                ensure!(millis_between(begun, mesh.now) < TIMEOUT_MS, "not in sync after {TIMEOUT_MS} ms");
                 mesh.step()?;
-                if mesh.knows_all(tenants) {
-                    synced = Some(millis(begun, mesh.now));
+                if mesh.is_in_sync(tenants) {
+                    synced = Some(millis_between(begun, mesh.now));
                 }
             }
             Ok(())
@@ -279,7 +283,7 @@ impl Mesh {
         for number in 0..tenants {
             let site = self.sites.last().and_then(|site| Some((site, site.tenant(number)?)));
             let Some((site, tenant)) = site else { continue };
-            let held = site.driver.control().interest().remote_filters(tenant.key()) as u64;
+            let held = site.driver.control().interest().remote_filter_count(tenant.key()) as u64;
             ensure!(held == expected, "{held} filters of tenant {number} are known, not {expected}");
             pulled += held;
         }
@@ -288,13 +292,13 @@ impl Mesh {
     }
 
     /// Returns true if the broker with publishers is in sync for the first `tenants` tenants.
-    fn knows_all(&self, tenants: usize) -> bool {
+    fn is_in_sync(&self, tenants: usize) -> bool {
         let Some(site) = self.sites.last() else { return false };
         (0..tenants).all(|number| site.tenant(number).is_some_and(|tenant| tenant.table().in_sync()))
     }
 }
 
-fn millis(from: Time, to: Time) -> u64 {
+fn millis_between(from: Time, to: Time) -> u64 {
     to.micros_since(from) / 1_000
 }
 
@@ -309,7 +313,7 @@ pub fn figures(
     filters: u64,
     seed: u64,
 ) -> Result<Figures, Violation> {
-    ensure!(brokers > QUIET, "a mesh has at least {} brokers", QUIET + 1);
+    ensure!(brokers > BROKERS_WITHOUT_SUBSCRIBERS, "a mesh has at least {} brokers", BROKERS_WITHOUT_SUBSCRIBERS + 1);
     let mut mesh = Mesh::new(brokers, tenants, seed)?;
     let pairs = (tenants * mesh.origins(0).count()) as u64;
     let filters_per_broker = (filters / pairs).max(1);
@@ -320,16 +324,16 @@ pub fn figures(
     let announced = gauge.resident_bytes();
     let Pull { traffic: pull, in_sync_millis, filters: pulled } =
         mesh.pull(publishing.min(tenants), filters_per_broker)?;
-    let puller_bytes_each = each(announced, gauge.resident_bytes(), pulled);
+    let puller_bytes_each = growth_per_item(announced, gauge.resident_bytes(), pulled);
     let sid = u32::try_from(filters_per_broker).unwrap_or(u32::MAX);
     let added = mesh.traffic_of(|mesh| mesh.add_one(filters, sid))?;
     mesh.check_presence_only()?;
     Ok(Figures {
         filters,
         pairs,
-        origin_bytes_each: each(empty, full, filters),
+        origin_bytes_each: growth_per_item(empty, full, filters),
         presence,
-        presence_bytes_each: each(full, announced, pairs * brokers as u64),
+        presence_bytes_each: growth_per_item(full, announced, pairs * brokers as u64),
         pulled,
         puller_bytes_each,
         pull,
@@ -343,7 +347,7 @@ pub fn figures(
 /// # Errors
 /// Fails in the same cases as [`figures`].
 pub fn presence_of_few(brokers: usize, tenants: usize, seed: u64) -> Result<Traffic, Violation> {
-    ensure!(brokers > QUIET, "a mesh has at least {} brokers", QUIET + 1);
+    ensure!(brokers > BROKERS_WITHOUT_SUBSCRIBERS, "a mesh has at least {} brokers", BROKERS_WITHOUT_SUBSCRIBERS + 1);
     let mut mesh = Mesh::new(brokers, tenants, seed)?;
     mesh.subscribe(1)?;
     mesh.learn_presence()

@@ -8,7 +8,7 @@ use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 
 use super::site::{Site, sites};
-use super::{Gauge, Hits, KINDS, each, quantiles};
+use super::{Gauge, Hits, KINDS, growth_per_item, quantiles};
 use crate::oracle::{Violation, ensure};
 use crate::random::Random;
 
@@ -17,7 +17,7 @@ const SESSION_FILTERS: u64 = glocal_core::limits::SESSION_SUBSCRIPTIONS_MAX as u
 /// Number of names matched for one result.
 const MATCHES: usize = 20_000;
 /// Number of tenants in one memory measurement. One tenant alone would be too small to measure.
-const PROBES: usize = 20;
+const MEASURED_TENANTS: usize = 20;
 /// Number of measuring rounds. The brokers take turns.
 const ROUNDS: usize = 9;
 
@@ -64,7 +64,7 @@ impl Subscribers {
     /// Opens enough sessions of `tenant` for `filters` filters.
     pub(crate) fn join(&mut self, tenant: usize, filters: u64) {
         let sessions = filters.div_ceil(SESSION_FILTERS);
-        let handles = (0..sessions).filter_map(|_| self.site.session(tenant)).collect();
+        let handles = (0..sessions).filter_map(|_| self.site.open_session(tenant)).collect();
         self.tenants.push((tenant, filters, handles));
     }
 
@@ -73,7 +73,7 @@ impl Subscribers {
     pub(crate) fn subscribe(&mut self, from: u64, to: u64) -> Result<(), Violation> {
         for number in from..to {
             for (tenant, filters, handles) in self.tenants.iter().filter(|(_, filters, _)| number < *filters) {
-                let Some((handle, sid)) = place(handles, number) else { continue };
+                let Some((handle, sid)) = session_and_sid(handles, number) else { continue };
                 self.site.subscribe(handle, sid, *tenant as u64 * *filters + number, Time::default())?;
             }
         }
@@ -86,7 +86,7 @@ impl Subscribers {
         let most = self.tenants.iter().map(|(_, filters, _)| *filters).max().unwrap_or(0);
         for number in 0..most {
             for (_, _, handles) in self.tenants.iter().filter(|(_, filters, _)| number < *filters) {
-                let Some((handle, sid)) = place(handles, number) else { continue };
+                let Some((handle, sid)) = session_and_sid(handles, number) else { continue };
                 self.site.unsubscribe(handle, sid, Time::default());
             }
         }
@@ -95,7 +95,7 @@ impl Subscribers {
 
     /// Measures the matching time for names of random tenants, or with `only_first` of the first tenant. Returns the
     /// median and the 99th percentile in nanoseconds. Fails if a name matches a wrong number of filters.
-    pub(crate) fn matches(
+    pub(crate) fn measure_matches(
         &self,
         gauge: &impl Gauge,
         random: &mut Random,
@@ -123,7 +123,7 @@ impl Subscribers {
 }
 
 /// Returns the session of filter `number` of a tenant, and the subscription's number in it.
-fn place(handles: &[Arc<SessionHandle>], number: u64) -> Option<(&Arc<SessionHandle>, u32)> {
+fn session_and_sid(handles: &[Arc<SessionHandle>], number: u64) -> Option<(&Arc<SessionHandle>, u32)> {
     let handle = handles.get(usize::try_from(number / SESSION_FILTERS).ok()?)?;
     Some((handle, u32::try_from(number % SESSION_FILTERS).ok()?))
 }
@@ -151,22 +151,22 @@ pub fn load(gauge: &impl Gauge, tenants: usize, filters: u64) -> Result<Load, Vi
     let mut load = Load {
         filters,
         per_second: per_second(filters, ended - begun),
-        bytes_each: each(empty, full, filters),
+        bytes_each: growth_per_item(empty, full, filters),
         second_half_percent: (ended - half) * 100 / (half - begun).max(1),
         ..Load::default()
     };
     let mut random = Random::new(filters);
     for ((hits, figure), own) in Hits::ALL.into_iter().zip(&mut load.matches).zip(&mut load.own_matches) {
         for (result, only_first) in [(figure, false), (own, true)] {
-            *result = subscribers.matches(gauge, &mut random, hits, only_first)?;
+            *result = subscribers.measure_matches(gauge, &mut random, hits, only_first)?;
         }
     }
     let begun = gauge.cpu_nanos();
     subscribers.unsubscribe();
     load.ended_per_second = per_second(filters, gauge.cpu_nanos() - begun);
-    load.left_each = each(empty, gauge.resident_bytes(), filters);
+    load.left_each = growth_per_item(empty, gauge.resident_bytes(), filters);
     subscribers.site.check_held(tenants, 0)?;
-    ensure!(subscribers.site.driver.control().subscriptions() == 0, "subscriptions are left");
+    ensure!(subscribers.site.driver.control().subscription_count() == 0, "subscriptions are left");
     subscribers.subscribe(0, per_tenant)?;
     load.again_percent = gauge.resident_bytes().saturating_sub(empty) * 100 / full.saturating_sub(empty).max(1);
     Ok(load)
@@ -205,19 +205,19 @@ pub fn beside(gauge: &impl Gauge, tenants: usize, own: u64, large: u64) -> Resul
     let mut measured = Vec::new();
     let others: [Vec<u64>; 3] = [Vec::new(), vec![own; tenants], vec![large]];
     for (others, figure) in others.into_iter().zip(&mut beside.bytes_each) {
-        let mut neighbours = Subscribers::new(tenants + PROBES)?;
+        let mut neighbours = Subscribers::new(tenants + MEASURED_TENANTS)?;
         for (index, filters) in others.iter().enumerate() {
-            neighbours.join(index + PROBES, *filters);
+            neighbours.join(index + MEASURED_TENANTS, *filters);
         }
         neighbours.subscribe(0, others.iter().copied().max().unwrap_or(0))?;
         // The measured tenants subscribe last, so that nothing else changes the memory from here on.
         let mut subscribers = Subscribers { site: neighbours.site, tenants: Vec::new() };
-        for tenant in 0..PROBES {
+        for tenant in 0..MEASURED_TENANTS {
             subscribers.join(tenant, own);
         }
         let before = gauge.resident_bytes();
         subscribers.subscribe(0, own)?;
-        *figure = each(before, gauge.resident_bytes(), own * PROBES as u64);
+        *figure = growth_per_item(before, gauge.resident_bytes(), own * MEASURED_TENANTS as u64);
         measured.push((subscribers, neighbours.tenants));
     }
     let mut random = Random::new(own);
@@ -225,7 +225,7 @@ pub fn beside(gauge: &impl Gauge, tenants: usize, own: u64, large: u64) -> Resul
     for _ in 0..ROUNDS {
         for ((subscribers, _), medians) in measured.iter().zip(&mut medians) {
             let only_first = true;
-            let [median, _] = subscribers.matches(gauge, &mut random, Hits::Several, only_first)?;
+            let [median, _] = subscribers.measure_matches(gauge, &mut random, Hits::Several, only_first)?;
             medians.push(median);
         }
     }

@@ -23,7 +23,7 @@ use crate::oracle::{Violation, ensure};
 
 /// Number of commands between two commits. A node's control task processes as many subscriptions with deep filters in
 /// one round.
-pub(crate) const COMMANDS: usize = 128;
+pub(crate) const COMMANDS_PER_COMMIT: usize = 128;
 
 /// Returns `nodes` brokers joined by `edges`, which carry all tenants.
 pub(crate) fn sites(nodes: usize, edges: &[Ends], tenants: usize) -> Result<Vec<Site>, Violation> {
@@ -75,12 +75,12 @@ impl Site {
     }
 
     /// Opens a session of a tenant.
-    pub(crate) fn session(&mut self, tenant: usize) -> Option<Arc<SessionHandle>> {
+    pub(crate) fn open_session(&mut self, tenant: usize) -> Option<Arc<SessionHandle>> {
         let number = u32::try_from(self.handles.len()).ok()?;
         let id = TenantId::parse(&format!("tenant{tenant:06}")).ok()?;
         let principal = client_principal(&id, &self.shared.node, number, Role::Tenant)?;
         let inbox = Inbox::new(SessionLanes::default());
-        let handle = Arc::new(SessionHandle::new(self.shared.numbers.session(&id), principal, false, inbox));
+        let handle = Arc::new(SessionHandle::new(self.shared.numbers.next_session(&id), principal, false, inbox));
         self.handles.push(Arc::clone(&handle));
         Some(handle)
     }
@@ -100,26 +100,26 @@ impl Site {
         let command =
             Command::Subscribe { session: handle, sid, tag: Box::default(), permit, queue, local_only: false };
         self.driver.apply(command);
-        self.count(now);
+        self.count_and_commit_if_due(now);
         Ok(())
     }
 
     /// Removes one subscription. Commits if enough commands have accumulated.
     pub(crate) fn unsubscribe(&mut self, handle: &SessionHandle, sid: u32, now: Time) {
         self.driver.apply(Command::Unsubscribe { session: handle.id(), sid, max: None });
-        self.count(now);
+        self.count_and_commit_if_due(now);
     }
 
-    fn count(&mut self, now: Time) {
-        if self.counts(1) {
+    fn count_and_commit_if_due(&mut self, now: Time) {
+        if self.add_work(1) {
             self.commit(now);
         }
     }
 
     /// Counts a command that costs as much as `subscriptions` subscription commands. Returns true if a commit is due.
-    pub(crate) const fn counts(&mut self, subscriptions: usize) -> bool {
+    pub(crate) const fn add_work(&mut self, subscriptions: usize) -> bool {
         self.uncommitted += subscriptions;
-        self.uncommitted >= COMMANDS
+        self.uncommitted >= COMMANDS_PER_COMMIT
     }
 
     /// Publishes the changed routing tables, and drains the responses that are queued for the clients.
@@ -139,14 +139,14 @@ impl Site {
     }
 
     /// Returns the number of filters in the table of a tenant.
-    pub(crate) fn held(&self, tenant: usize) -> usize {
+    pub(crate) fn filter_count(&self, tenant: usize) -> usize {
         self.tenant(tenant).map_or(0, |tenant| tenant.table().filters())
     }
 
     /// Checks that each tenant holds `filters` filters.
     pub(crate) fn check_held(&self, tenants: usize, filters: usize) -> Result<(), Violation> {
         for tenant in 0..tenants {
-            let held = self.held(tenant);
+            let held = self.filter_count(tenant);
             ensure!(held == filters, "tenant {tenant} holds {held} filters, not {filters}");
         }
         Ok(())

@@ -13,7 +13,7 @@ use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link_state;
 
-use super::site::{COMMANDS, Site};
+use super::site::{COMMANDS_PER_COMMIT, Site};
 use crate::broker::{incoming, link_message};
 use crate::graph::{Ends, pair};
 use crate::meter::{Kind, Meter};
@@ -32,10 +32,10 @@ struct End {
     writer: LaneWriter,
     readers: Vec<LaneReader>,
     /// Bytes in transit to this end, by stream, with their arrival times.
-    coming: Vec<VecDeque<(Time, Bytes)>>,
+    in_transit: Vec<VecDeque<(Time, Bytes)>>,
     control: VecDeque<(Time, Bytes)>,
     /// Bytes of lanes that this end wrote.
-    wrote: u64,
+    written_bytes: u64,
 }
 
 /// All bridges, in the order of the fabric's edges.
@@ -54,7 +54,7 @@ impl Wires {
     pub(crate) fn new(edges: &[Ends], sites: &mut [Site], random: &mut Random) -> Result<Self, Violation> {
         let mut wires = Self { bridges: Vec::new(), due: BinaryHeap::new(), piece_bytes_max: usize::MAX };
         for (number, ends) in edges.iter().enumerate() {
-            let bridge = ends.map(|node| sites.get(node).and_then(|site| end(site, node, number)));
+            let bridge = ends.map(|node| sites.get(node).and_then(|site| new_end(site, node, number)));
             let [Some(a), Some(b)] = bridge else { return Err(Violation(format!("edge {number} has no ends"))) };
             wires.bridges.push(([a, b], random.between(1, DELAY_MS) as u64));
         }
@@ -72,18 +72,18 @@ impl Wires {
     }
 
     /// Sets the maximum size of arriving pieces, in bytes. Real packets split the stream in the same way.
-    pub(crate) fn cut(&mut self, piece_bytes_max: usize) {
+    pub(crate) fn set_piece_bytes_max(&mut self, piece_bytes_max: usize) {
         self.piece_bytes_max = piece_bytes_max.max(1);
     }
 
     /// Returns the time of the next arrival.
-    pub(crate) fn next(&self) -> Option<Time> {
+    pub(crate) fn next_arrival(&self) -> Option<Time> {
         self.due.peek().map(|Reverse((time, ..))| *time)
     }
 
     /// Returns the bytes of lanes written so far, for each end of each edge.
-    pub(crate) fn wrote(&self) -> Vec<u64> {
-        self.bridges.iter().flat_map(|(ends, _)| ends.iter().map(|end| end.wrote)).collect()
+    pub(crate) fn written_bytes(&self) -> Vec<u64> {
+        self.bridges.iter().flat_map(|(ends, _)| ends.iter().map(|end| end.written_bytes)).collect()
     }
 
     /// Returns the bytes of lanes sent to a broker so far.
@@ -91,10 +91,10 @@ impl Wires {
         let mut bytes = 0;
         for ([a, b], _) in &self.bridges {
             if b.node == node {
-                bytes += a.wrote;
+                bytes += a.written_bytes;
             }
             if a.node == node {
-                bytes += b.wrote;
+                bytes += b.written_bytes;
             }
         }
         bytes
@@ -112,9 +112,9 @@ impl Wires {
             let frames = link.outbox().with(link_state::Outbox::take);
             let has_written = !writes.is_empty() || !frames.is_empty();
             for write in writes {
-                let stream = &mut to.coming[write.stream];
+                let stream = &mut to.in_transit[write.stream];
                 for mut part in write.parts {
-                    from.wrote += part.len() as u64;
+                    from.written_bytes += part.len() as u64;
                     while part.len() > self.piece_bytes_max {
                         stream.push_back((arrival, part.split_to(self.piece_bytes_max)));
                     }
@@ -147,8 +147,8 @@ impl Wires {
             self.due.pop();
             let end = &mut self.bridges[edge].0[side];
             let site = &mut sites[end.node];
-            hear(end, site, edge, now)?;
-            for (reader, stream) in end.readers.iter_mut().zip(&mut end.coming) {
+            read_control(end, site, edge, now)?;
+            for (reader, stream) in end.readers.iter_mut().zip(&mut end.in_transit) {
                 read_stream(reader, stream, site, end.node, now, meter)?;
             }
             touched.push(end.node);
@@ -173,7 +173,7 @@ fn read_stream(
     while has_arrived(stream, now) || reader.is_behind() || arrivals.batch.is_behind() {
         let mut read = Ok(());
         meter(Kind::Lane, &mut || {
-            let mut chunks = std::iter::from_fn(|| arrived(stream, now)).take(ROUND_PIECES);
+            let mut chunks = std::iter::from_fn(|| take_arrived(stream, now)).take(ROUND_PIECES);
             read = chunks.try_for_each(|bytes| reader.on_chunk(bytes, round, &mut arrivals));
             arrivals.batch.work.units()
         });
@@ -206,8 +206,8 @@ fn apply_command(
     now: Time,
     meter: &mut Meter<'_>,
 ) -> Result<(), Violation> {
-    let cost = if matches!(command, Command::RoutedControl(_)) { COMMANDS / 2 } else { 1 };
-    let is_commit_due = site.counts(cost);
+    let cost = if matches!(command, Command::RoutedControl(_)) { COMMANDS_PER_COMMIT / 2 } else { 1 };
+    let is_commit_due = site.add_work(cost);
 
     // The meter takes an `FnMut`, which cannot consume the command directly.
     let mut command = Some(command);
@@ -228,16 +228,16 @@ fn apply_command(
     Ok(())
 }
 
-fn end(site: &Site, node: usize, edge: usize) -> Option<End> {
+fn new_end(site: &Site, node: usize, edge: usize) -> Option<End> {
     let link = site.shared.link(site.key(edge)?)?;
     let incoming = incoming(&site.shared, &link)?;
     Some(End {
         node,
         writer: LaneWriter::default(),
         readers: (0..BRIDGE_STREAMS).map(|_| LaneReader::new(Arc::clone(&incoming))).collect(),
-        coming: (0..BRIDGE_STREAMS).map(|_| VecDeque::new()).collect(),
+        in_transit: (0..BRIDGE_STREAMS).map(|_| VecDeque::new()).collect(),
         control: VecDeque::new(),
-        wrote: 0,
+        written_bytes: 0,
     })
 }
 
@@ -245,7 +245,7 @@ fn has_arrived(coming: &VecDeque<(Time, Bytes)>, now: Time) -> bool {
     coming.front().is_some_and(|(time, _)| *time <= now)
 }
 
-fn arrived(coming: &mut VecDeque<(Time, Bytes)>, now: Time) -> Option<Bytes> {
+fn take_arrived(coming: &mut VecDeque<(Time, Bytes)>, now: Time) -> Option<Bytes> {
     if !has_arrived(coming, now) {
         return None;
     }
@@ -253,9 +253,9 @@ fn arrived(coming: &mut VecDeque<(Time, Bytes)>, now: Time) -> Option<Bytes> {
 }
 
 /// Processes frames from the control stream of a bridge.
-fn hear(end: &mut End, site: &mut Site, edge: usize, now: Time) -> Result<(), Violation> {
+fn read_control(end: &mut End, site: &mut Site, edge: usize, now: Time) -> Result<(), Violation> {
     let Some(edge) = site.key(edge) else { return Ok(()) };
-    while let Some(frame) = arrived(&mut end.control, now) {
+    while let Some(frame) = take_arrived(&mut end.control, now) {
         let message = link_message(&frame);
         let message = message.ok_or_else(|| Violation(format!("broker {} cannot read {frame:?}", end.node)))?;
         site.driver.apply(Command::LinkState { edge, message });

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use glocal_core::queue::sched::Drops;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
-use glocal_engine::driver::FOLLOW_MS;
+use glocal_engine::driver::FAST_TICK_MS;
 use glocal_engine::session::native::Effects;
 
 use super::peer::Peer;
@@ -17,7 +17,7 @@ use crate::random::Random;
 /// Size of the pieces for a bridge's reader, in bytes: the payload of a common packet.
 const PIECE_BYTES: usize = 1_400;
 /// Maximum number of rounds until all brokers are idle.
-const ROUNDS: usize = 200;
+const ROUNDS_MAX: usize = 200;
 /// Number of bytes taken from a session's lanes for one write, as in a node.
 const WRITE_BYTES: usize = 64 * 1024;
 
@@ -38,7 +38,7 @@ impl Net {
     pub(super) fn new(count: usize, edges: Vec<Ends>, tenants: usize) -> Result<Self, Violation> {
         let mut sites = sites(count, &edges, tenants)?;
         let mut wires = Wires::new(&edges, &mut sites, &mut Random::new(1))?;
-        wires.cut(PIECE_BYTES);
+        wires.set_piece_bytes_max(PIECE_BYTES);
         let now = Time::from_millis(1);
         let effects = Effects::default();
         let mut net = Self { sites, wires, now, effects, parts: Vec::new() };
@@ -60,14 +60,14 @@ impl Net {
     }
 
     /// Returns the last read bytes in one piece.
-    pub(super) fn text(&self) -> Vec<u8> {
+    pub(super) fn last_read_bytes(&self) -> Vec<u8> {
         self.parts.iter().flat_map(|part| part.iter().copied()).collect()
     }
 
     /// Passes bytes to a session until it has consumed them all, as a node does.
     pub(super) fn feed(&mut self, peer: &mut Peer, at: usize, bytes: &Bytes) -> Result<(), Violation> {
         let mut rest = bytes.clone();
-        let mut rounds = ROUNDS;
+        let mut rounds = ROUNDS_MAX;
         while rounds > 0 {
             let used = peer.on_bytes(&rest, self.now, &mut self.effects)?;
             let _ = rest.split_to(used);
@@ -94,15 +94,15 @@ impl Net {
     }
 
     pub(super) fn run_until_idle(&mut self) -> Result<(), Violation> {
-        for _ in 0..ROUNDS {
-            self.now = self.now.plus_millis(FOLLOW_MS);
+        for _ in 0..ROUNDS_MAX {
+            self.now = self.now.plus_millis(FAST_TICK_MS);
             for (node, site) in self.sites.iter_mut().enumerate() {
-                site.driver.follow(self.now);
+                site.driver.fast_tick(self.now);
                 site.commit(self.now);
                 self.wires.write(site, node, self.now);
             }
-            self.cross()?;
-            if self.sites.iter().all(Site::is_quiet) && self.wires.next().is_none() {
+            self.deliver_in_transit()?;
+            if self.sites.iter().all(Site::is_quiet) && self.wires.next_arrival().is_none() {
                 return Ok(());
             }
         }
@@ -110,8 +110,8 @@ impl Net {
     }
 
     /// Delivers everything in transit, and the traffic that follows from it.
-    pub(super) fn cross(&mut self) -> Result<(), Violation> {
-        while let Some(next) = self.wires.next() {
+    pub(super) fn deliver_in_transit(&mut self) -> Result<(), Violation> {
+        while let Some(next) = self.wires.next_arrival() {
             self.now = self.now.max(next);
             for node in self.wires.read(&mut self.sites, self.now)? {
                 let site = &mut self.sites[node];

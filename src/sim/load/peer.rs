@@ -23,11 +23,11 @@ use crate::filters::site::Site;
 use crate::oracle::Violation;
 
 /// First agent number, so that all agent names have the same length.
-const AGENT: usize = 1_000_000;
+const AGENT_NUMBER_MIN: usize = 1_000_000;
 
 /// Returns the name of the agent with this number.
 pub(super) fn agent_name(number: usize) -> String {
-    format!("agent{}", AGENT + number)
+    format!("agent{}", AGENT_NUMBER_MIN + number)
 }
 
 /// Protocol of a session.
@@ -47,7 +47,7 @@ impl Protocol {
             Self::Native => {
                 let versions = vec![PROTOCOL_VERSION];
                 let hello = Hello { versions, features: 0, client: "load".into(), default_class: 0, echo: true };
-                Control::from(hello).encode_into(&mut out).map_err(unwritten)?;
+                Control::from(hello).encode_into(&mut out).map_err(encode_violation)?;
             }
             // Client libraries disable `verbose`, so that the broker does not acknowledge each publish.
             Self::Nats => {
@@ -63,9 +63,9 @@ impl Protocol {
         match self {
             Self::Native => {
                 let subscribe = Subscribe { sid: 1, filter: filter.into(), queue: None, local_only: false };
-                Control::from(subscribe).encode_into(&mut out).map_err(unwritten)?;
+                Control::from(subscribe).encode_into(&mut out).map_err(encode_violation)?;
             }
-            Self::Nats => client::encode_sub_into(&mut out, filter.as_bytes(), b"", b"1").map_err(unwritten)?,
+            Self::Nats => client::encode_sub_into(&mut out, filter.as_bytes(), b"", b"1").map_err(encode_violation)?,
         }
         Ok(out.freeze())
     }
@@ -79,9 +79,9 @@ impl Protocol {
             match self {
                 Self::Native => {
                     let head = DataHead::new(DataKind::Publish, None);
-                    head.encode_into(&mut out, &[], name, b"", b"", &payload).map_err(unwritten)?;
+                    head.encode_into(&mut out, &[], name, b"", b"", &payload).map_err(encode_violation)?;
                 }
-                Self::Nats => client::encode_pub_into(&mut out, name, b"", &payload).map_err(unwritten)?,
+                Self::Nats => client::encode_pub_into(&mut out, name, b"", &payload).map_err(encode_violation)?,
             }
         }
         Ok(out.freeze())
@@ -95,15 +95,15 @@ impl Protocol {
         let is_whole = |payload: &[u8]| payload.len() == payload_bytes && payload.iter().all(|byte| *byte == b'x');
         while !bytes.is_empty() {
             let (used, whole) = match self {
-                Self::Native => match next_frame(bytes, &limits).map_err(garbled)? {
+                Self::Native => match next_frame(bytes, &limits).map_err(decode_violation)? {
                     Next::Data { frame, frame_bytes } => (frame_bytes, is_whole(frame.payload)),
                     Next::Control { frame_bytes, .. } => (frame_bytes, false),
-                    Next::Need(_) => return Err(garbled("half a frame")),
+                    Next::Need(_) => return Err(decode_violation("half a frame")),
                 },
-                Self::Nats => match client::next_server_op(bytes, &limits_nats).map_err(garbled)? {
+                Self::Nats => match client::next_server_op(bytes, &limits_nats).map_err(decode_violation)? {
                     ServerNext::Op { op: ServerOp::Msg { payload, .. }, bytes } => (bytes, is_whole(payload)),
                     ServerNext::Op { bytes, .. } => (bytes, false),
-                    ServerNext::Need(_) => return Err(garbled("half an operation")),
+                    ServerNext::Need(_) => return Err(decode_violation("half an operation")),
                 },
             };
             count += usize::from(whole);
@@ -113,11 +113,11 @@ impl Protocol {
     }
 }
 
-fn unwritten(error: impl std::fmt::Display) -> Violation {
+fn encode_violation(error: impl std::fmt::Display) -> Violation {
     Violation(format!("the load cannot be written: {error}"))
 }
 
-fn garbled(what: impl std::fmt::Display) -> Violation {
+fn decode_violation(what: impl std::fmt::Display) -> Violation {
     Violation(format!("a client was sent garbage: {what}"))
 }
 
@@ -143,8 +143,9 @@ impl Peer {
         agent: usize,
     ) -> Option<Self> {
         let id = TenantId::parse(&format!("tenant{tenant:06}")).ok()?;
-        let number = u32::try_from(AGENT + number).ok()?;
-        let principal = client_principal(&id, &site.shared.node, u32::try_from(AGENT + agent).ok()?, Role::Tenant)?;
+        let number = u32::try_from(AGENT_NUMBER_MIN + number).ok()?;
+        let principal =
+            client_principal(&id, &site.shared.node, u32::try_from(AGENT_NUMBER_MIN + agent).ok()?, Role::Tenant)?;
         let shared = Arc::clone(&site.shared);
         Some(match protocol {
             Protocol::Native => Self::Native(Box::new(NativeSession::new(shared, principal, u64::from(number), None))),
@@ -167,12 +168,12 @@ impl Peer {
     /// Processes the complete operations at the front of `buffer`. Returns their size in bytes.
     pub(super) fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, Violation> {
         match self {
-            Self::Native(session) => session.on_bytes(buffer, now, effects).map_err(|end| refused(&end)),
-            Self::Nats(session) => session.on_bytes(buffer, now, effects).map_err(|end| refused(&end)),
+            Self::Native(session) => session.on_bytes(buffer, now, effects).map_err(|end| session_ended(&end)),
+            Self::Nats(session) => session.on_bytes(buffer, now, effects).map_err(|end| session_ended(&end)),
         }
     }
 }
 
-fn refused(end: &dyn std::fmt::Display) -> Violation {
+fn session_ended(end: &dyn std::fmt::Display) -> Violation {
     Violation(format!("a session has ended: {end}"))
 }

@@ -35,7 +35,7 @@ fn unrelated_tenants_and_subscriptions_do_not_affect_deliveries() {
             world.carry().unwrap();
             world.change().unwrap();
         }
-        let sites = [0, usize::from(far)].map(|site| world.net.sites[site].held(world.tenant()));
+        let sites = [0, usize::from(far)].map(|site| world.net.sites[site].filter_count(world.tenant()));
         assert_eq!(sites, [1_007; 2], "every subscription that passed has gone");
         if !far {
             assert_eq!(world.delivery_bytes(), alone);

@@ -9,37 +9,37 @@ use std::collections::BTreeMap;
 use glocal_core::limits::{PUBLISHER_IDLE_MS, SUBSCRIPTIONS_ENDED_MAX};
 use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
-use glocal_engine::driver::{Command, FOLLOW_MS, Outcome};
+use glocal_engine::driver::{Command, FAST_TICK_MS, Outcome};
 
 use super::net::Net;
 use super::peer::Peer;
-use crate::filters::site::COMMANDS;
+use crate::filters::site::COMMANDS_PER_COMMIT;
 use crate::oracle::Violation;
 
 mod input;
 pub mod store;
 
 use crate::meter::{Kind, Meter};
-pub use input::{Input, Who};
+pub use input::{Input, SessionName};
 use input::{Step, Verb};
 
 /// Number of bytes that a session gets at once, unless one operation is larger. Also the maximum size of one write to
 /// its client.
 const SESSION_BYTES: usize = 64 * 1024;
 /// Maximum number of session turns for one input.
-const TURNS: usize = 3_000;
+const TURNS_MAX: usize = 3_000;
 /// Maximum number of waits in one step. Each wait lasts a few milliseconds.
-const WAITS: usize = 300;
+const WAITS_MAX: usize = 300;
 
 struct Session {
     peer: Peer,
-    reads: bool,
+    is_reading: bool,
 }
 
 /// State of the measurement of one input.
 struct Run<'r, 'm> {
     net: Net,
-    sessions: BTreeMap<Who, Session>,
+    sessions: BTreeMap<SessionName, Session>,
     follow_at: Time,
     turns: usize,
     meter: &'r mut Meter<'m>,
@@ -63,14 +63,14 @@ impl Run<'_, '_> {
             let number = self.sessions.len();
             let peer = self.net.sites.get(who.broker).and_then(|site| Peer::new(who.protocol(), site, 0, number));
             let peer = peer.ok_or_else(|| Violation("a session cannot be opened".to_owned()))?;
-            self.sessions.insert(who, Session { peer, reads: true });
+            self.sessions.insert(who, Session { peer, is_reading: true });
             self.feed(who, &who.protocol().hello()?)?;
         }
         let has = |verb| step.ops.iter().any(|op| op.verb == verb);
         if let Some(session) = self.sessions.get_mut(&who)
             && has(Verb::Deaf)
         {
-            session.reads = false;
+            session.is_reading = false;
         }
         self.feed(who, &step.bytes())?;
         if has(Verb::Idle) {
@@ -80,10 +80,10 @@ impl Run<'_, '_> {
     }
 
     /// Passes bytes to a session until it has consumed them all, as a node does.
-    fn feed(&mut self, who: Who, mut rest: &[u8]) -> Result<(), Violation> {
+    fn feed(&mut self, who: SessionName, mut rest: &[u8]) -> Result<(), Violation> {
         let mut offered_bytes = SESSION_BYTES;
         let mut waits = 0;
-        while waits < WAITS && self.turns < TURNS {
+        while waits < WAITS_MAX && self.turns < TURNS_MAX {
             self.turns += 1;
             let bytes = rest.get(..offered_bytes).unwrap_or(rest);
             let (Some(session), Some(site)) = (self.sessions.get_mut(&who), self.net.sites.get(who.broker)) else {
@@ -111,8 +111,8 @@ impl Run<'_, '_> {
             let until = effects.until;
             let commands = std::mem::take(&mut effects.commands);
             let had_commands = !commands.is_empty();
-            self.command(who.broker, commands)?;
-            self.pass()?;
+            self.run_commands(who.broker, commands)?;
+            self.advance()?;
             let Ok(used) = used else { return self.close(who) };
             rest = rest.get(used..).unwrap_or_default();
             if is_waiting {
@@ -131,16 +131,16 @@ impl Run<'_, '_> {
         Ok(())
     }
 
-    fn close(&mut self, who: Who) -> Result<(), Violation> {
+    fn close(&mut self, who: SessionName) -> Result<(), Violation> {
         let session = self.sessions.remove(&who);
         let Some(handle) = session.as_ref().and_then(|session| session.peer.handle()) else { return Ok(()) };
-        self.command(who.broker, vec![Command::CloseSession { session: handle.id() }])?;
+        self.run_commands(who.broker, vec![Command::CloseSession { session: handle.id() }])?;
         handle.inbox().close();
-        self.pass()
+        self.advance()
     }
 
     /// Runs commands of a session in the control plane of a broker, and waits until they have taken effect.
-    fn command(&mut self, broker: usize, mut commands: Vec<Command>) -> Result<(), Violation> {
+    fn run_commands(&mut self, broker: usize, mut commands: Vec<Command>) -> Result<(), Violation> {
         let mut awaited = None;
         let mut uncommitted = 0;
         commands.reverse();
@@ -160,7 +160,7 @@ impl Run<'_, '_> {
                 Outcome::Awaits(tenant) => awaited = Some(tenant),
                 _ => {}
             }
-            if uncommitted >= COMMANDS {
+            if uncommitted >= COMMANDS_PER_COMMIT {
                 uncommitted = 0;
                 self.commit(broker);
             }
@@ -170,11 +170,11 @@ impl Run<'_, '_> {
             let site = run.net.sites.get(broker);
             awaited.zip(site).is_none_or(|(tenant, site)| site.driver.control().is_ready(tenant))
         };
-        for _ in 0..WAITS {
+        for _ in 0..WAITS_MAX {
             if is_ready(self) {
                 break;
             }
-            self.pass()?;
+            self.advance()?;
         }
         Ok(())
     }
@@ -189,7 +189,7 @@ impl Run<'_, '_> {
                 0
             });
         }
-        self.pass()
+        self.advance()
     }
 
     fn commit(&mut self, broker: usize) {
@@ -202,10 +202,10 @@ impl Run<'_, '_> {
     }
 
     /// Advances the time by a millisecond: clients read their messages, and brokers exchange traffic.
-    fn pass(&mut self) -> Result<(), Violation> {
+    fn advance(&mut self) -> Result<(), Violation> {
         let net = &mut self.net;
         net.now = net.now.plus_millis(1);
-        for session in self.sessions.values().filter(|session| session.reads) {
+        for session in self.sessions.values().filter(|session| session.is_reading) {
             let Some(handle) = session.peer.handle() else { continue };
             let mut filled = 1;
             while filled > 0 {
@@ -219,10 +219,10 @@ impl Run<'_, '_> {
             }
         }
         if net.now >= self.follow_at {
-            self.follow_at = net.now.plus_millis(FOLLOW_MS);
+            self.follow_at = net.now.plus_millis(FAST_TICK_MS);
             for site in &mut net.sites {
                 (self.meter)(Kind::Commit, &mut || {
-                    site.driver.follow(net.now);
+                    site.driver.fast_tick(net.now);
                     site.commit(net.now);
                     0
                 });
@@ -231,7 +231,7 @@ impl Run<'_, '_> {
         for (node, site) in net.sites.iter().enumerate() {
             net.wires.write(site, node, net.now);
         }
-        while let Some(next) = self.net.wires.next() {
+        while let Some(next) = self.net.wires.next_arrival() {
             let net = &mut self.net;
             net.now = net.now.max(next);
             for node in net.wires.read_in_turns(&mut net.sites, net.now, self.meter)? {

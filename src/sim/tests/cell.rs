@@ -13,7 +13,7 @@ use glocal_engine::driver::Command;
 use glocal_engine::session::home_port::Port;
 use glocal_engine::shared::home_queues::Arrival;
 
-use crate::broker::Todo;
+use crate::broker::QueuedCommand;
 use crate::client::Publish;
 use crate::graph;
 use crate::oracle::{Violation, ensure};
@@ -96,7 +96,7 @@ impl Cell {
     }
 
     fn command(&mut self, node: usize, commands: impl IntoIterator<Item = Command>) {
-        self.world.brokers[node].as_mut().unwrap().todo.extend(commands.into_iter().map(Todo::Reader));
+        self.world.brokers[node].as_mut().unwrap().commands.extend(commands.into_iter().map(QueuedCommand::Reader));
     }
 
     /// Lets a broker take the database. It subscribes to the subjects of the stream, and announces its term.
@@ -205,7 +205,7 @@ impl Cell {
 pub(super) fn reached(plan: &Plan, from: usize, without: Option<usize>) -> BTreeSet<usize> {
     let avoids = |ends: &[usize; 2]| without.is_none_or(|node| !ends.contains(&node));
     let edges = plan.edges.iter().filter(|edge| edge.effective().contains(&TENANT) && avoids(&edge.ends));
-    let ways = graph::ways(plan.nodes.len(), from, edges.map(|edge| (edge.ends, edge.cost())));
+    let ways = graph::path_costs(plan.nodes.len(), from, edges.map(|edge| (edge.ends, edge.cost())));
     ways.iter().enumerate().filter(|(node, way)| way.is_some() || *node == from).map(|(node, _)| node).collect()
 }
 

@@ -17,7 +17,7 @@ use glocal_engine::shared::home_queues::Arrival;
 
 use super::cell::reached;
 use crate::act::subscription;
-use crate::broker::Todo;
+use crate::broker::QueuedCommand;
 use crate::client::Publish;
 use crate::oracle::{MessageId, Violation, ensure};
 use crate::plan::Plan;
@@ -85,7 +85,7 @@ impl Books {
         let broker = world.brokers[home].as_mut().unwrap();
         let mut port = Port::open(&broker.shared, broker.shared.tenant(world.plan.tenants[TENANT].as_str()).unwrap());
         let commands = port.subscribe(&broker.shared, Some(&[RawFilter::parse(b"a.job.>").unwrap()]));
-        broker.todo.extend(commands.into_iter().map(Todo::Reader));
+        broker.commands.extend(commands.into_iter().map(QueuedCommand::Reader));
         world.rest()?;
         world.sleep(world.now.plus_millis(2 * PUBLISHER_IDLE_MS));
         world.rest()?;
@@ -149,7 +149,7 @@ impl Books {
     /// Returns the number of other brokers whose subscriber has not got a message, and true if it has missed its
     /// stream.
     fn missing(&self, sent: &Sent) -> (usize, bool) {
-        let got = &self.world.oracle.messages[&sent.id].got;
+        let got = &self.world.oracle.messages[&sent.id].deliveries;
         let others = self.clients.values().filter(|client| **client != sent.client);
         let subscribers = others.filter(|client| !got.iter().any(|(has, _)| has == *client)).count();
         (subscribers, sent.is_job && !self.stored.contains(&sent.name))

@@ -210,7 +210,7 @@ impl Sealed {
         }
         self.world.rest()?;
         self.world.check()?;
-        let kept = self.world.oracle.check_kept(&self.world.incarnations)?;
+        let kept = self.world.oracle.check_none_lost(&self.world.incarnations)?;
         self.world.oracle.rest();
         Ok(kept)
     }

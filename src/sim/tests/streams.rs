@@ -11,7 +11,7 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::Notice;
 use glocal_core::name::{RawFilter, RawName};
-use glocal_core::quota::memory::{MemoryBounds, Pool};
+use glocal_core::quota::memory::{MemoryLimits, Pool};
 use glocal_core::time::{Time, UnixTime};
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home, Track};

@@ -27,22 +27,22 @@ const STEPS_TO_READ: usize = 200;
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     requests: BTreeMap<MessageId, Request>,
-    answers: BTreeMap<MessageId, Answer>,
+    responses: BTreeMap<MessageId, Response>,
     /// True if the grants have been revoked.
-    have_ended: bool,
+    are_grants_revoked: bool,
 }
 
 #[derive(Debug)]
 struct Request {
     inbox: String,
     has_responder: bool,
-    answer: Option<MessageId>,
+    response: Option<MessageId>,
     /// Subscriptions of the caller that have received the response.
     answered: BTreeSet<u32>,
 }
 
 #[derive(Debug)]
-struct Answer {
+struct Response {
     request: MessageId,
     is_granted: bool,
 }
@@ -53,7 +53,7 @@ impl World {
         let Some(view) = self.oracle.clients.get(&number).filter(|view| !view.superuser) else { return };
         let Some(client) = self.clients.get(&number).filter(|client| !client.inbox.is_empty()) else { return };
         let owner = self.plan.grantor(view.tenant);
-        if self.calls.have_ended {
+        if self.calls.are_grants_revoked {
             return;
         }
         let id = &self.plan.tenants[owner];
@@ -65,7 +65,7 @@ impl World {
         let Some(request) = self.publish_without_notice(number, &publish, owner, raw) else { return };
         self.calls
             .requests
-            .insert(request, Request { inbox, has_responder: false, answer: None, answered: BTreeSet::new() });
+            .insert(request, Request { inbox, has_responder: false, response: None, answered: BTreeSet::new() });
     }
 
     /// Publishes a message for which the publisher expects no no-responders notice.
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// Responds to a delivery if it is a call. Returns false for any other message.
-    pub(crate) fn answer_call(&mut self, number: u32, id: MessageId, got: &Delivered) -> Result<bool, Violation> {
+    pub(crate) fn respond_to_call(&mut self, number: u32, id: MessageId, got: &Delivered) -> Result<bool, Violation> {
         let Some(request) = self.calls.requests.get_mut(&id) else { return Ok(false) };
         ensure!(got.reply != request.inbox, "isolation: client {number} has seen the reply subject of call {id:?}");
         request.has_responder = true;
@@ -90,19 +90,19 @@ impl World {
         let class = self.random.pick(&Class::ALL).copied().unwrap_or(Class::Live);
         let publish = Publish { name: &got.reply, class, reply: "_INBOX.trap", payload_bytes: 20, numbered: false };
         let Some(answer) = self.publish_without_notice(number, &publish, tenant, &got.reply) else { return Ok(true) };
-        self.calls.answers.insert(answer, Answer { request: id, is_granted: !self.calls.have_ended });
+        self.calls.responses.insert(answer, Response { request: id, is_granted: !self.calls.are_grants_revoked });
         Ok(true)
     }
 
     /// Checks a delivery if it is a response to a caller outside the owner's tenant. Returns false for other
     /// deliveries.
-    pub(crate) fn receive_answer(&mut self, number: u32, id: MessageId, got: &Delivered) -> Result<bool, Violation> {
+    pub(crate) fn receive_response(&mut self, number: u32, id: MessageId, got: &Delivered) -> Result<bool, Violation> {
         let Some(view) = self.oracle.clients.get(&number).filter(|view| !view.superuser) else { return Ok(false) };
         let is_foreign = self.oracle.messages.get(&id).is_some_and(|message| message.tenant != view.tenant);
         if !is_foreign {
             return Ok(false);
         }
-        let Some(answer) = self.calls.answers.get(&id) else { return Ok(false) };
+        let Some(answer) = self.calls.responses.get(&id) else { return Ok(false) };
         let call = answer.request;
         let Some(request) = self.calls.requests.get_mut(&call) else { return Ok(false) };
         let raw = got.name.strip_prefix("T.").and_then(|rest| rest.splitn(3, '.').nth(2)).unwrap_or(&got.name);
@@ -110,7 +110,7 @@ impl World {
         ensure!(got.reply.is_empty(), "isolation: the answer to {call:?} has the reply subject '{}'", got.reply);
         ensure!(answer.is_granted, "isolation: call {call:?} was answered after the end of its grant");
         let is_first =
-            *request.answer.get_or_insert(id) == id && got.sids.iter().all(|sid| request.answered.insert(*sid));
+            *request.response.get_or_insert(id) == id && got.sids.iter().all(|sid| request.answered.insert(*sid));
         ensure!(is_first, "isolation: call {call:?} got a second answer");
         self.stats.answered += 1;
         *self.received.entry((view.tenant, got.class.code())).or_default() += 1;
@@ -125,15 +125,15 @@ impl World {
         for _ in 0..STEPS_TO_READ {
             let mut unread = self.clients.values().flat_map(|client| &client.unread);
             if !unread.any(|(_, id)| self.calls.requests.contains_key(id)) {
-                return self.withdraw_grants();
+                return self.revoke_grants();
             }
             self.pump(false)?;
         }
         Ok(())
     }
 
-    fn withdraw_grants(&mut self) -> Result<(), Violation> {
-        self.calls.have_ended = true;
+    fn revoke_grants(&mut self) -> Result<(), Violation> {
+        self.calls.are_grants_revoked = true;
         let mut sections = self.plan.sections();
         for section in &mut sections {
             Arc::<Section>::make_mut(section).grants.retain(|grant| grant.access != GrantAccess::Request);
@@ -148,7 +148,7 @@ impl World {
 impl Calls {
     /// Checks that each request with a responder has its response, after a phase without changes and faults.
     pub(crate) fn check_answered(&self) -> Result<(), Violation> {
-        let unanswered = self.requests.iter().find(|(_, request)| request.has_responder && request.answer.is_none());
+        let unanswered = self.requests.iter().find(|(_, request)| request.has_responder && request.response.is_none());
         ensure!(unanswered.is_none(), "a call has a responder, but no answer: {unanswered:?}");
         Ok(())
     }
@@ -156,6 +156,6 @@ impl Calls {
     /// Forgets all calls when the simulation is at rest.
     pub(crate) fn rest(&mut self) {
         self.requests.clear();
-        self.answers.clear();
+        self.responses.clear();
     }
 }

@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use glocal_core::limits::KEEP_ALIVE_MS;
 use glocal_core::time::Time;
-use glocal_engine::bridge::liveness::{Liveness, Pulse};
+use glocal_engine::bridge::liveness::{Liveness, PeerState};
 use glocal_engine::driver::Command;
 
 use crate::bandwidth::{Bandwidth, KBITS_MIN, draw_kbits};
 use crate::bridge::Stage;
-use crate::broker::Todo;
+use crate::broker::QueuedCommand;
 use crate::plan::Plan;
 use crate::world::World;
 
@@ -25,7 +25,7 @@ const PACES_MICROS: [usize; 3] = [PACE_MICROS, 12_000, 50_000];
 #[derive(Debug)]
 pub(crate) struct ActiveFaults {
     /// For each edge, true if nothing arrives at its first and at its second end.
-    dark: Vec<[bool; 2]>,
+    silenced: Vec<[bool; 2]>,
     /// For each broker, the time until which it is frozen.
     frozen: Vec<Time>,
     /// Maximum time from one round to the next, in microseconds.
@@ -34,14 +34,14 @@ pub(crate) struct ActiveFaults {
 
 impl ActiveFaults {
     /// Returns a state without faults.
-    pub(crate) fn fair(plan: &Plan) -> Self {
+    pub(crate) fn none(plan: &Plan) -> Self {
         let frozen = vec![Time(0); plan.nodes.len()];
-        Self { dark: vec![[false; 2]; plan.edges.len()], frozen, pace_micros: PACE_MICROS }
+        Self { silenced: vec![[false; 2]; plan.edges.len()], frozen, pace_micros: PACE_MICROS }
     }
 
     /// Returns true if nothing arrives at one end of an edge.
-    pub(crate) fn is_dark(&self, edge: usize, side: usize) -> bool {
-        self.dark[edge][side]
+    pub(crate) fn is_silenced(&self, edge: usize, side: usize) -> bool {
+        self.silenced[edge][side]
     }
 
     /// Returns true if a broker is frozen.
@@ -52,7 +52,7 @@ impl ActiveFaults {
 
 impl World {
     /// Causes one random fault.
-    pub(crate) fn go_wrong(&mut self) {
+    pub(crate) fn cause_random_fault(&mut self) {
         let edge = self.random.below(self.bridges.len());
         let node = self.random.below(self.brokers.len());
         match self.random.below(8) {
@@ -94,7 +94,7 @@ impl World {
     pub(crate) fn silence_edge(&mut self, edge: usize, sides: [bool; 2]) {
         self.faulted = true;
         self.stats.silences += 1;
-        self.active_faults.dark[edge] = sides;
+        self.active_faults.silenced[edge] = sides;
         self.log_event(|| format!("edge {edge} falls silent towards its ends: {sides:?}"));
     }
 
@@ -119,7 +119,7 @@ impl World {
 
     /// Ends the silence of an edge.
     pub(crate) fn restore_edge(&mut self, edge: usize) {
-        if std::mem::take(&mut self.active_faults.dark[edge]) == [false; 2] {
+        if std::mem::take(&mut self.active_faults.silenced[edge]) == [false; 2] {
             return;
         }
         self.log_event(|| format!("edge {edge} is heard again"));
@@ -135,12 +135,12 @@ impl World {
         for edge in 0..self.bridges.len() {
             self.restore_edge(edge);
         }
-        self.active_faults = ActiveFaults::fair(&self.plan);
+        self.active_faults = ActiveFaults::none(&self.plan);
     }
 
     /// Closes a bridge at one end, which considers its peer dead.
-    pub(crate) fn give_up(&mut self, edge: usize, side: usize) {
-        let is_peer_notified = !self.active_faults.is_dark(edge, 1 - side);
+    pub(crate) fn close_as_dead(&mut self, edge: usize, side: usize) {
+        let is_peer_notified = !self.active_faults.is_silenced(edge, 1 - side);
         let soon = self.now.plus_millis(self.random.between(1, 50) as u64);
         let now = self.now;
         let Some(bridge) = self.bridges[edge].as_mut() else { return };
@@ -157,7 +157,7 @@ impl World {
 
     /// Closes the bridge if the peer was silent for too long. Sends a keep-alive, which is an empty frame, if one is
     /// due.
-    pub(crate) fn watch(&mut self, edge: usize, side: usize) {
+    pub(crate) fn check_liveness(&mut self, edge: usize, side: usize) {
         let now = self.now;
         let delay = self.delay(edge);
         let rtt_micros = 2 * self.plan.edges[edge].delay_micros;
@@ -167,10 +167,10 @@ impl World {
         if end.stage != Stage::Up {
             return;
         }
-        let Some(liveness) = end.incarnation.as_mut() else { return };
-        let peer = liveness.check(end.received, rtt_micros, now);
-        if peer == Pulse::Dead {
-            return self.give_up(edge, side);
+        let Some(liveness) = end.liveness.as_mut() else { return };
+        let peer = liveness.check(end.control_frames_received, rtt_micros, now);
+        if peer == PeerState::Dead {
+            return self.close_as_dead(edge, side);
         }
         if now >= end.keep_alive_at {
             end.keep_alive_at = now.plus_millis(KEEP_ALIVE_MS);
@@ -178,7 +178,7 @@ impl World {
                 enqueue(&mut other.control, now, delay, Bytes::new());
             }
         }
-        let is_silent = peer == Pulse::Silent;
+        let is_silent = peer == PeerState::Silent;
         if std::mem::replace(&mut end.is_silent, is_silent) != is_silent {
             self.report_silence(edge, side, is_silent);
         }
@@ -189,7 +189,7 @@ impl World {
         let node = self.plan.edges[edge].ends[side];
         let Some(broker) = self.brokers[node].as_mut() else { return };
         let Some(edge) = broker.key(edge) else { return };
-        broker.todo.push_back(Todo::Reader(Command::Silence { edge, is_silent }));
+        broker.commands.push_back(QueuedCommand::Reader(Command::Silence { edge, is_silent }));
     }
 
     /// Advances the time. Only keep-alives arrive meanwhile.
@@ -197,8 +197,8 @@ impl World {
         self.now = self.now.max(until);
         let ends = self.bridges.iter_mut().flatten().flat_map(|bridge| &mut bridge.ends);
         for end in ends {
-            if end.incarnation.is_some() {
-                end.incarnation = Some(Liveness::new(end.received, self.now));
+            if end.liveness.is_some() {
+                end.liveness = Some(Liveness::new(end.control_frames_received, self.now));
             }
         }
     }
@@ -226,7 +226,7 @@ pub(crate) fn enqueue(queue: &mut VecDeque<(Time, Bytes)>, now: Time, delay_micr
 pub(crate) fn next_arrival(world: &World) -> Option<Time> {
     let ends = world.bridges.iter().flatten().flat_map(|bridge| &bridge.ends);
     let times = ends.flat_map(|end| {
-        let streams = end.coming.iter().filter_map(|stream| stream.front().map(|(time, _)| *time));
+        let streams = end.in_transit.iter().filter_map(|stream| stream.front().map(|(time, _)| *time));
         let ready = end.ready.map(|(time, _)| time);
         let turn = match end.stage {
             Stage::Opening(time) | Stage::Losing(time) => Some(time),

@@ -8,7 +8,7 @@ use glocal_core::mesh::cost::PathReport;
 use glocal_engine::driver::Command;
 
 use crate::bridge::Stage;
-use crate::broker::Todo;
+use crate::broker::QueuedCommand;
 use crate::world::World;
 
 /// Interval between two reports, in milliseconds.
@@ -45,7 +45,7 @@ impl World {
         let Some(broker) = self.brokers[self.plan.edges[edge].ends[side]].as_mut() else { return };
         let Some(edge) = broker.key(edge) else { return };
         let report = PathReport { rtt_micros, fastest_micros, sent_packets, lost_packets };
-        broker.todo.push_back(Todo::Reader(Command::Measured { edge, report }));
+        broker.commands.push_back(QueuedCommand::Reader(Command::Measured { edge, report }));
     }
 
     fn draw_losses(&mut self, edge: usize, packets: u64) -> u64 {

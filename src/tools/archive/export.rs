@@ -54,28 +54,28 @@ impl<'s> Exporter<'s> {
         let name = &info.config.name;
         let files = self.layout.make_files(name)?;
         let mut description = match files.description()? {
-            Some(earlier) if is_of(&earlier, info) => earlier,
+            Some(earlier) if describes(&earlier, info) => earlier,
             Some(_) => {
                 let cause = "the directory has another stream with this name; export it into a new one";
                 return Err(ArchiveError::Conflict(cause.to_owned()));
             }
-            None => self.describe(&files, info).await?,
+            None => self.write_initial_description(&files, info).await?,
         };
         let count = match description.count {
-            Some(count) => self.keep(&files, name, count)?,
-            None => self.fill(&files, name, &mut description).await?,
+            Some(count) => self.verify_earlier_export(&files, name, count)?,
+            None => self.export_contents(&files, name, &mut description).await?,
         };
-        check_copies(info)?;
+        check_replication(info)?;
         Ok(Exported { count, left_behind: description.left_behind })
     }
 
     /// Writes the description of an unfinished export. The consumers' positions are recorded before any message is
     /// exported, so that no consumer skips a message after an import.
-    async fn describe(&self, files: &Files, info: &StreamInfo) -> Result<Description> {
+    async fn write_initial_description(&self, files: &Files, info: &StreamInfo) -> Result<Description> {
         let name = &info.config.name;
         let response =
-            self.store.ask(name, &format!("STREAM.INFO.{name}"), json!({ "glocal_foreign_seq": true })).await?;
-        let config = part(info, "config");
+            self.store.api_request(name, &format!("STREAM.INFO.{name}"), json!({ "glocal_foreign_seq": true })).await?;
+        let config = info_field(info, "config");
         let mut left_behind = Vec::from_iter(lost_origins(&config).map(str::to_owned));
         if response.pointer("/state/glocal_quarantine").is_some() {
             left_behind
@@ -83,8 +83,8 @@ impl<'s> Exporter<'s> {
         }
         let description = Description {
             config,
-            created: part(info, "created").as_str().unwrap_or_default().to_owned(),
-            state: part(info, "state"),
+            created: info_field(info, "created").as_str().unwrap_or_default().to_owned(),
+            state: info_field(info, "state"),
             consumers: consumers::export(&self.store, files, name, &mut left_behind).await?,
             count: None,
             foreign_seq: response.pointer("/state/glocal_foreign_seq").and_then(Value::as_u64),
@@ -96,7 +96,7 @@ impl<'s> Exporter<'s> {
     }
 
     /// Verifies a stream that an earlier run has exported, and returns its count.
-    fn keep(&self, files: &Files, name: &str, count: u64) -> Result<u64> {
+    fn verify_earlier_export(&self, files: &Files, name: &str, count: u64) -> Result<u64> {
         if Kind::of(name).0 != Kind::Objects
             && let Err(error) = files.read(List::Messages).and_then(|file| Lines::new(file).check(count))
         {
@@ -107,7 +107,7 @@ impl<'s> Exporter<'s> {
     }
 
     /// Exports the stream's contents, and then marks its description as complete. Returns the count.
-    async fn fill(&self, files: &Files, name: &str, description: &mut Description) -> Result<u64> {
+    async fn export_contents(&self, files: &Files, name: &str, description: &mut Description) -> Result<u64> {
         let kind = Kind::of(name).0;
         let count = match kind {
             Kind::Objects => objects::export(&self.store, files, name, description).await?,
@@ -122,13 +122,14 @@ impl<'s> Exporter<'s> {
     }
 }
 
-fn part(info: &StreamInfo, key: &str) -> Value {
+fn info_field(info: &StreamInfo, key: &str) -> Value {
     info.json().get(key).cloned().unwrap_or_default()
 }
 
 /// Returns true if the description is of this stream, and not of an earlier one with the same name.
-fn is_of(description: &Description, info: &StreamInfo) -> bool {
-    description.config.get("name") == part(info, "config").get("name") && part(info, "created") == *description.created
+fn describes(description: &Description, info: &StreamInfo) -> bool {
+    description.config.get("name") == info_field(info, "config").get("name")
+        && info_field(info, "created") == *description.created
 }
 
 /// Describes the replication or placement that a stream with this configuration loses in an import, if any.
@@ -145,7 +146,7 @@ pub(crate) fn lost_origins(config: &Value) -> Option<&'static str> {
 }
 
 /// Fails if the export lacks messages that still wait for replication at an origin.
-fn check_copies(info: &StreamInfo) -> Result<()> {
+fn check_replication(info: &StreamInfo) -> Result<()> {
     // A source for all sites also lists the sites that lack the stream. A complete mirror is meant to be read during an
     // outage.
     let stopped = info.sources.iter().filter(|copy| copy.cause.is_some() && copy.state != "missing");

@@ -48,7 +48,7 @@ impl Folder {
     /// Opens a directory in this one. Returns `None` if it is missing.
     pub(crate) fn folder(&self, name: &str) -> Result<Option<Self>> {
         let path = self.path_of(name);
-        let directory = missing_is_none(self.entry(name, OFlags::RDONLY)).map_err(ArchiveError::reading(&path))?;
+        let directory = missing_is_none(self.open_entry(name, OFlags::RDONLY)).map_err(ArchiveError::reading(&path))?;
         let Some(directory) = directory else { return Ok(None) };
         if !directory.metadata().is_ok_and(|of| of.is_dir()) {
             return Err(ArchiveError::damaged(&path, "it is no directory"));
@@ -69,13 +69,14 @@ impl Folder {
 
     /// Opens a file for reading. Returns `None` if it is missing.
     pub(crate) fn read(&self, name: &str) -> Result<Option<OpenFile>> {
-        missing_is_none(self.plain(name, OFlags::RDONLY)).map_err(ArchiveError::reading(&self.path_of(name)))
+        missing_is_none(self.open_regular_file(name, OFlags::RDONLY))
+            .map_err(ArchiveError::reading(&self.path_of(name)))
     }
 
     /// Opens a file for reading and appending, and creates it if it is missing.
     pub(crate) fn append(&self, name: &str) -> Result<OpenFile> {
         let open = || {
-            let opened = self.plain(name, OFlags::RDWR | OFlags::APPEND | OFlags::CREATE)?;
+            let opened = self.open_regular_file(name, OFlags::RDWR | OFlags::APPEND | OFlags::CREATE)?;
             if opened.file.metadata()?.nlink() > 1 {
                 return Err(io::Error::other("it has a hard link, which would change, too"));
             }
@@ -87,7 +88,7 @@ impl Folder {
     /// Creates an empty file, replacing any entry with this name.
     pub(crate) fn create(&self, name: &str) -> Result<OpenFile> {
         self.remove(name)?;
-        self.plain(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)
+        self.open_regular_file(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)
             .map_err(ArchiveError::writing(&self.path_of(name)))
     }
 
@@ -140,8 +141,8 @@ impl Folder {
         }
     }
 
-    fn plain(&self, name: &str, flags: OFlags) -> io::Result<OpenFile> {
-        let file = self.entry(name, flags)?;
+    fn open_regular_file(&self, name: &str, flags: OFlags) -> io::Result<OpenFile> {
+        let file = self.open_entry(name, flags)?;
         let metadata = file.metadata()?;
         if !metadata.is_file() {
             return Err(io::Error::other("it is no plain file"));
@@ -149,7 +150,7 @@ impl Folder {
         Ok(OpenFile { file, path: self.path_of(name), bytes: metadata.len() })
     }
 
-    fn entry(&self, name: &str, flags: OFlags) -> io::Result<File> {
+    fn open_entry(&self, name: &str, flags: OFlags) -> io::Result<File> {
         if name.contains('/') || matches!(name, "." | "..") {
             return Err(ErrorKind::InvalidFilename.into());
         }

@@ -21,7 +21,7 @@ use crate::records::{Description, is_at_sites};
 use crate::store::Store;
 
 /// Settings with which a stream replicates other streams.
-const COPYING: [&str; 3] = ["sources", "mirror", "mirror_direct"];
+const REPLICATION_SETTINGS: [&str; 3] = ["sources", "mirror", "mirror_direct"];
 
 /// A running import.
 pub struct Importer<'s> {
@@ -60,7 +60,7 @@ impl<'s> Importer<'s> {
     /// # Errors
     /// [`ArchiveError::Directory`].
     pub fn check_complete(&self, stream: &str) -> Result<()> {
-        match self.layout.finished(stream) {
+        match self.layout.open_complete_stream(stream) {
             Err(error @ ArchiveError::Directory { .. }) => Err(error),
             _ => Ok(()),
         }
@@ -70,7 +70,8 @@ impl<'s> Importer<'s> {
     /// contains the stream's messages.
     #[must_use]
     pub fn comes_from_home(&self, stream: &str) -> bool {
-        self.is_at_site() && self.layout.finished(stream).is_ok_and(|(_, description)| is_at_sites(&description.config))
+        self.is_at_site()
+            && self.layout.open_complete_stream(stream).is_ok_and(|(_, description)| is_at_sites(&description.config))
     }
 
     fn is_at_site(&self) -> bool {
@@ -83,7 +84,7 @@ impl<'s> Importer<'s> {
     /// [`ArchiveError`]. Clients do not see a stream until its import is complete.
     pub async fn import(&self, name: &str) -> Result<u64> {
         self.check_not_overwritten(name)?;
-        let (files, description) = self.layout.finished(name)?;
+        let (files, description) = self.layout.open_complete_stream(name)?;
         if name == RETAINED_STREAM && self.is_at_site() {
             self.store.note("a site gets its retained values from the home, so import them there");
             return Ok(0);
@@ -112,9 +113,9 @@ impl<'s> Importer<'s> {
         }
         let names = self.layout.names();
         let bucket_files = Files::main_names(names, bucket);
-        let mut lines = Lines::new(self.layout.finished(NAMELESS_BUCKET)?.0.read(List::Messages)?);
+        let mut lines = Lines::new(self.layout.open_complete_stream(NAMELESS_BUCKET)?.0.read(List::Messages)?);
         while let Some((message, _)) = lines.next_message()? {
-            if bucket_files.contains(&names.of(key_of(&message.subject))) {
+            if bucket_files.contains(&names.file_name(key_of(&message.subject))) {
                 return Err(lines
                     .damaged("the export has written this message over the bucket's files; export the bucket again"));
             }
@@ -126,13 +127,13 @@ impl<'s> Importer<'s> {
 impl Job<'_> {
     /// Returns the stream's configuration without replication and without its mark for sites. The import already stores
     /// the messages, so replication would duplicate them.
-    fn settled_config(&self) -> Value {
+    fn config_to_import(&self) -> Value {
         let mut settled = self.description.config.clone();
         if let Some(metadata) = settled.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove(AT_SITES_KEY);
         }
         if let Some(fields) = settled.as_object_mut() {
-            fields.retain(|key, _| !COPYING.contains(&key.as_str()));
+            fields.retain(|key, _| !REPLICATION_SETTINGS.contains(&key.as_str()));
         }
         settled
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use glocal_core::format;
-use glocal_core::jetstream::is_name;
+use glocal_core::jetstream::is_valid_name;
 use serde_json::Value;
 
 use crate::error::{ArchiveError, Result};
@@ -13,13 +13,13 @@ use crate::limits::EXPORT_CONFIG_BYTES_MAX;
 use crate::names::{Kind, Names};
 use crate::records::{Contents, Description, Facts};
 
-const CONTENTS: &str = "export.json";
+const CONTENTS_FILE: &str = "export.json";
 /// Version of the layout. Version 2 added `origin` to the messages, which release 0.8.0 refuses.
 const VERSION: u64 = 2;
 /// A stream that version 1 mistook for a bucket with an empty name. Its keys were written among the files of the other
 /// buckets.
 pub(crate) const NAMELESS_BUCKET: &str = "KV_";
-const NEW_DIRECTORY: &str = "choose a new or empty directory";
+const NEW_DIRECTORY_HINT: &str = "choose a new or empty directory";
 
 /// An open export directory, with its table of contents.
 pub(crate) struct Layout {
@@ -50,7 +50,7 @@ pub(crate) struct Values {
 }
 
 /// Directory with the metadata file ([`Facts`]) of each object.
-pub(crate) struct AllFacts(Values);
+pub(crate) struct FactsDirectory(Values);
 
 impl Layout {
     /// Creates the directory, or extends an export of the same store. The directory stays locked until the result is
@@ -66,31 +66,35 @@ impl Layout {
         let earlier = if is_empty {
             None
         } else {
-            let other_files = |_| unusable(format!("'{name}' has other files than an export"), NEW_DIRECTORY);
+            let other_files = |_| unusable(format!("'{name}' has other files than an export"), NEW_DIRECTORY_HINT);
             Some(Self::open(directory).map_err(other_files)?)
         };
 
         let mut contents = Contents { format: VERSION, source, streams, ignores_case: root.ignores_case()? };
         if let Some(earlier) = earlier {
             if earlier.contents.source != contents.source {
-                return Err(unusable(format!("'{name}' has an export of {}", earlier.contents.source), NEW_DIRECTORY));
+                return Err(unusable(
+                    format!("'{name}' has an export of {}", earlier.contents.source),
+                    NEW_DIRECTORY_HINT,
+                ));
             }
             if earlier.has_nameless_bucket() || (contents.ignores_case && !earlier.contents.ignores_case) {
-                return Err(unusable(format!("two names may share a file in '{name}'"), NEW_DIRECTORY));
+                return Err(unusable(format!("two names may share a file in '{name}'"), NEW_DIRECTORY_HINT));
             }
             contents.ignores_case = earlier.contents.ignores_case;
-            let finished = earlier.contents.streams.iter().filter(|stream| earlier.finished(stream).is_ok());
+            let finished =
+                earlier.contents.streams.iter().filter(|stream| earlier.open_complete_stream(stream).is_ok());
             contents.streams.extend(finished.cloned());
         }
         contents.streams.sort_unstable();
         contents.streams.dedup();
-        json::write(&root, CONTENTS, &contents)?;
+        json::write(&root, CONTENTS_FILE, &contents)?;
         Ok(Self { root, contents })
     }
 
     /// Opens an existing export. Refuses one whose format is newer than [`VERSION`].
     pub(crate) fn open(directory: &Path) -> Result<Self> {
-        let file = directory.join(CONTENTS);
+        let file = directory.join(CONTENTS_FILE);
         let hint =
             "name the directory that 'glocal export' has written; an operator's export needs 'glocal stream import'";
         let missing = || unusable(format!("'{}' does not exist", file.display()), hint);
@@ -98,13 +102,13 @@ impl Layout {
             std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory => missing(),
             _ => ArchiveError::reading(directory)(error),
         })?;
-        let found: Value = json::read(&root, CONTENTS)?.ok_or_else(missing)?;
+        let found: Value = json::read(&root, CONTENTS_FILE)?.ok_or_else(missing)?;
         let version = found.get("format").and_then(Value::as_u64).unwrap_or(format::FIRST);
         format::check(version, VERSION)
             .map_err(|newer| unusable(format!("'{}' {newer}", file.display()), format::UPGRADE_HINT))?;
         let contents: Contents = serde_json::from_value(found).map_err(|error| ArchiveError::damaged(&file, error))?;
         // Stream names become part of request subjects, so they must be validated.
-        if let Some(position) = contents.streams.iter().position(|name| !is_name(name)) {
+        if let Some(position) = contents.streams.iter().position(|name| !is_valid_name(name)) {
             return Err(ArchiveError::damaged(&file, format!("its stream number {} has no valid name", position + 1)));
         }
         Ok(Self { root, contents })
@@ -126,7 +130,7 @@ impl Layout {
     }
 
     /// Returns the files and the description of a stream whose export is complete.
-    pub(crate) fn finished(&self, stream: &str) -> Result<(Files, Description)> {
+    pub(crate) fn open_complete_stream(&self, stream: &str) -> Result<(Files, Description)> {
         let is_nameless = stream == NAMELESS_BUCKET && self.has_nameless_bucket();
         let (kind, name) = if is_nameless { (Kind::Keys, "") } else { Kind::of(stream) };
         let hint = "nothing was changed; run 'glocal export' again, or choose others with --stream and --bucket";
@@ -141,7 +145,7 @@ impl Layout {
     }
 
     fn files_in(&self, folder: Folder, name: &str) -> Files {
-        Files { folder, stem: self.names().of(name), names: self.names() }
+        Files { folder, stem: self.names().file_name(name), names: self.names() }
     }
 }
 
@@ -157,7 +161,7 @@ impl List {
 impl Files {
     /// Returns the names of the two files that the import of a key-value bucket requires.
     pub(crate) fn main_names(names: Names, bucket: &str) -> [String; 2] {
-        [".json", List::Messages.suffix()].map(|suffix| names.of(bucket) + suffix)
+        [".json", List::Messages.suffix()].map(|suffix| names.file_name(bucket) + suffix)
     }
 
     /// Reads the stream's description. Returns `None` if the file is missing.
@@ -202,12 +206,12 @@ impl Files {
     }
 
     /// Returns `None` if the directory is missing.
-    pub(crate) fn facts(&self) -> Result<Option<AllFacts>> {
-        Ok(self.folder.folder(&self.name(".facts"))?.map(|folder| AllFacts(Values { folder, names: self.names })))
+    pub(crate) fn facts(&self) -> Result<Option<FactsDirectory>> {
+        Ok(self.folder.folder(&self.name(".facts"))?.map(|folder| FactsDirectory(Values { folder, names: self.names })))
     }
 
-    pub(crate) fn make_facts(&self) -> Result<AllFacts> {
-        Ok(AllFacts(Values { folder: self.folder.make_folder(&self.name(".facts"))?, names: self.names }))
+    pub(crate) fn make_facts(&self) -> Result<FactsDirectory> {
+        Ok(FactsDirectory(Values { folder: self.folder.make_folder(&self.name(".facts"))?, names: self.names }))
     }
 
     /// Returns the path of a file with this suffix, for errors.
@@ -222,13 +226,13 @@ impl Files {
 
 impl Values {
     pub(crate) fn read(&self, name: &str) -> Result<OpenFile> {
-        let name = self.names.of(name);
+        let name = self.names.file_name(name);
         self.folder.read(&name)?.ok_or_else(|| missing(&self.folder.path_of(&name)))
     }
 
     /// Creates a file that is durable only after [`Self::sync`].
     pub(crate) fn create(&self, name: &str) -> Result<OpenFile> {
-        self.folder.create(&self.names.of(name))
+        self.folder.create(&self.names.file_name(name))
     }
 
     pub(crate) fn sync(&self) -> Result<()> {
@@ -237,25 +241,25 @@ impl Values {
 
     /// Creates a temporary file, which [`Self::finish`] renames.
     pub(crate) fn draft(&self, name: &str) -> Result<OpenFile> {
-        self.folder.draft(&self.names.of(name))
+        self.folder.draft(&self.names.file_name(name))
     }
 
     pub(crate) fn finish(&self, draft: &OpenFile, name: &str) -> Result<()> {
-        self.folder.finish(draft, &self.names.of(name))
+        self.folder.finish(draft, &self.names.file_name(name))
     }
 
     pub(crate) fn remove(&self, name: &str) -> Result<()> {
-        self.folder.remove(&self.names.of(name))
+        self.folder.remove(&self.names.file_name(name))
     }
 }
 
-impl AllFacts {
+impl FactsDirectory {
     pub(crate) fn of(&self, name: &str) -> Result<Option<Facts>> {
-        json::read(&self.0.folder, &(self.0.names.of(name) + ".json"))
+        json::read(&self.0.folder, &(self.0.names.file_name(name) + ".json"))
     }
 
     pub(crate) fn write(&self, facts: &Facts) -> Result<()> {
-        json::write(&self.0.folder, &(self.0.names.of(&facts.name) + ".json"), facts)
+        json::write(&self.0.folder, &(self.0.names.file_name(&facts.name) + ".json"), facts)
     }
 
     /// Returns the facts of all objects, in arbitrary order.

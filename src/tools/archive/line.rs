@@ -57,7 +57,7 @@ pub(crate) struct Chunk {
 impl Line {
     pub(crate) fn new(message: &StoredMessage, payload_in: Option<Chunk>) -> Self {
         let headers = Vec::from_iter(message.headers.iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
-        let is_reproducible = block_of(&headers).is_some_and(|block| block == message.header_block);
+        let is_reproducible = encode_headers(&headers).is_some_and(|block| block == message.header_block);
         let headers_base64 = if is_reproducible { None } else { Some(BASE64_STANDARD.encode(&message.header_block)) };
         // Exactly one of the three payload fields is set.
         let (payload, payload_base64) = if payload_in.is_some() {
@@ -91,7 +91,7 @@ impl Line {
         };
         let headers = match headers_base64 {
             Some(encoded) => decode("headers_base64", encoded)?,
-            None => block_of(&headers).ok_or("a header has a line break, or a colon in its name")?,
+            None => encode_headers(&headers).ok_or("a header has a line break, or a colon in its name")?,
         };
         let ns = parse_unix_ns(&time).ok_or("the time is not one like 2026-11-30T12:00:00Z")?;
         Ok((Message { seq, ns, subject: subject.into(), headers: headers.into(), payload: payload.into() }, payload_in))
@@ -105,7 +105,7 @@ fn parse_unix_ns(text: &str) -> Option<u64> {
 }
 
 /// Encodes headers as a NATS header block. Returns `None` if a header has a line break, or a colon in its name.
-fn block_of(headers: &[(String, String)]) -> Option<Vec<u8>> {
+fn encode_headers(headers: &[(String, String)]) -> Option<Vec<u8>> {
     let is_one_line = |(name, value): &(String, String)| !name.contains([':', '\n']) && !value.contains('\n');
     if !headers.iter().all(is_one_line) {
         return None;
@@ -127,12 +127,20 @@ pub(crate) struct Lines {
     /// Sequence of the last message.
     pub(crate) last_seq: u64,
     /// File offset of the end of the last message's line.
-    pub(crate) bytes: u64,
+    pub(crate) last_message_end: u64,
 }
 
 impl Lines {
     pub(crate) fn new(OpenFile { file, path, .. }: OpenFile) -> Self {
-        Self { path, reader: BufReader::new(file), number: 0, read_bytes: 0, count: 0, last_seq: 0, bytes: 0 }
+        Self {
+            path,
+            reader: BufReader::new(file),
+            number: 0,
+            read_bytes: 0,
+            count: 0,
+            last_seq: 0,
+            last_message_end: 0,
+        }
     }
 
     /// Reads the whole file, and checks that it has `count` messages.
@@ -155,7 +163,7 @@ impl Lines {
         }
         self.count += 1;
         self.last_seq = message.seq;
-        self.bytes = self.read_bytes;
+        self.last_message_end = self.read_bytes;
         Ok(Some((message, chunk)))
     }
 

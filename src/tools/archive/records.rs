@@ -58,12 +58,12 @@ pub(crate) struct Consumer {
     pub(crate) next_seq: u64,
     /// Exact position; `None` if the store did not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<ExactPosition>,
 }
 
 /// Exact position of a consumer.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct ExactPosition {
     /// The consumer's `next_seq` at the time of the export. If a user edits [`Consumer::next_seq`], the two differ, and
     /// the import ignores this position.
     pub(crate) next_seq: u64,
@@ -103,7 +103,7 @@ pub(crate) fn is_at_sites(config: &Value) -> bool {
 
 /// Returns true for the configuration of a consumer through which a source or a mirror replicates. In another fabric,
 /// this consumer would retain messages that nothing reads. Release 0.8.0 exported these consumers.
-pub(crate) fn is_of_copy(config: &Value) -> bool {
+pub(crate) fn is_replication_consumer(config: &Value) -> bool {
     config.pointer("/metadata/glocal.copy").is_some()
 }
 

@@ -38,7 +38,7 @@ pub struct Store<'s> {
 impl Store<'_> {
     /// Sends a request, and retries it for as long as the host chooses to wait out an outage. An error names `about`,
     /// the stream or object of the request.
-    pub(crate) async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> Result<T>
+    pub(crate) async fn with_retries<T, F>(&self, about: &str, request: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, StreamError>>,
     {
@@ -55,8 +55,8 @@ impl Store<'_> {
     }
 
     /// Sends a request of the JetStream API.
-    pub(crate) async fn ask(&self, about: &str, request: &str, body: Value) -> Result<Value> {
-        self.repeat(about, || self.streams.api(request, body.clone())).await
+    pub(crate) async fn api_request(&self, about: &str, request: &str, body: Value) -> Result<Value> {
+        self.with_retries(about, || self.streams.api(request, body.clone())).await
     }
 
     pub(crate) fn note(&self, line: &str) {

@@ -51,9 +51,9 @@ impl<W: Write> Write for ChunkWriter<W> {
 pub(crate) struct ChunkReader<R> {
     input: R,
     /// Unread bytes of the current chunk.
-    rest: u64,
+    unread_bytes: u64,
     /// The part's terminator, once it has been read.
-    end: Option<u32>,
+    terminator: Option<u32>,
 }
 
 impl<R: Read> ChunkReader<R> {
@@ -63,38 +63,38 @@ impl<R: Read> ChunkReader<R> {
         input.read_exact(&mut length)?;
         let mut name = vec![0; usize::from(u8::from_be_bytes(length))];
         input.read_exact(&mut name)?;
-        Ok((name.escape_ascii().to_string(), Self { input, rest: 0, end: None }))
+        Ok((name.escape_ascii().to_string(), Self { input, unread_bytes: 0, terminator: None }))
     }
 
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.end == Some(ABANDONED)
+        self.terminator == Some(ABANDONED)
     }
 }
 
 impl<R: Read> Read for ChunkReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.rest == 0 && self.end.is_none() {
+        if self.unread_bytes == 0 && self.terminator.is_none() {
             let mut length = [0; 4];
-            self.input.read_exact(&mut length).map_err(cut_off)?;
+            self.input.read_exact(&mut length).map_err(explain_truncation)?;
             match u32::from_be_bytes(length) {
-                end @ (END | ABANDONED) => self.end = Some(end),
-                length => self.rest = length.into(),
+                end @ (END | ABANDONED) => self.terminator = Some(end),
+                length => self.unread_bytes = length.into(),
             }
         }
         if self.is_abandoned() {
             return Err(io::Error::other("the part was abandoned"));
         }
-        if self.end.is_some() || buffer.is_empty() {
+        if self.terminator.is_some() || buffer.is_empty() {
             return Ok(0);
         }
-        let count = (&mut self.input).take(self.rest).read(buffer)?;
-        self.rest -= count as u64;
-        if count == 0 { Err(cut_off(ErrorKind::UnexpectedEof.into())) } else { Ok(count) }
+        let count = (&mut self.input).take(self.unread_bytes).read(buffer)?;
+        self.unread_bytes -= count as u64;
+        if count == 0 { Err(explain_truncation(ErrorKind::UnexpectedEof.into())) } else { Ok(count) }
     }
 }
 
 /// Replaces an unexpected end of file with an error message for users.
-pub(crate) fn cut_off(error: io::Error) -> io::Error {
+pub(crate) fn explain_truncation(error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof => io::Error::other("it is incomplete, and ends before its list"),
         _ => error,

@@ -22,7 +22,7 @@ use crate::service::Service;
 use crate::stays_below;
 
 /// Name of the part.
-pub(crate) const FILES: &str = "broker.files";
+pub(crate) const FILES_PART: &str = "broker.files";
 const MAGIC: [u8; 16] = *b"glocal-broker--1";
 
 /// Location of a file. A relative path stays below its directory.
@@ -81,7 +81,7 @@ impl Contents {
     }
 
     /// Returns the location that a setting names.
-    pub(crate) fn place_of(&self, key: &str) -> Option<&Location> {
+    pub(crate) fn location_of(&self, key: &str) -> Option<&Location> {
         self.paths.iter().find(|(known, _)| known == key).map(|(_, place)| place)
     }
 
@@ -105,14 +105,14 @@ impl Contents {
     /// Reads, decrypts and decodes the part.
     pub(crate) fn read(input: &mut dyn Read, key: &Keys) -> Result<Self> {
         let bytes = glocal_files::read_start(input, BACKUP_FILES_BYTES_MAX + START_BYTES as u64)?;
-        let damaged = || BackupError::PartDamaged(FILES);
+        let damaged = || BackupError::PartDamaged(FILES_PART);
         let (start, sealed) = bytes.split_at_checked(START_BYTES).ok_or_else(damaged)?;
         let id = hex(start.strip_prefix(&MAGIC).ok_or_else(damaged)?);
-        if !key.knows(sealed) {
-            return Err(BackupError::PartWithOtherKey(FILES));
+        if !key.has_key_for(sealed) {
+            return Err(BackupError::PartWithOtherKey(FILES_PART));
         }
         let plain = key.open(start, sealed).ok_or_else(damaged)?;
-        let contents = Self::decode(plain.into()).ok_or(BackupError::PartMalformed(FILES))?;
+        let contents = Self::decode(plain.into()).ok_or(BackupError::PartMalformed(FILES_PART))?;
         Ok(Self { id, ..contents })
     }
 

@@ -11,7 +11,7 @@ use crate::as_owner;
 use crate::error::{BackupError, Result};
 
 /// File in `state_dir` with the mount point of the last backup.
-const LAST_DISK: &str = "last-backup-disk";
+const LAST_DISK_FILE: &str = "last-backup-disk";
 
 /// Fails if `directory` is below a mount point whose disk is not mounted. Mount points are taken from `/etc/fstab` and
 /// from the last backup.
@@ -19,8 +19,8 @@ const LAST_DISK: &str = "last-backup-disk";
 /// # Errors
 /// [`BackupError::NotMounted`].
 pub fn check_disk(directory: &Path, state: &Path) -> Result<()> {
-    let directory = real(directory);
-    let remembered = as_owner(state, || Ok(std::fs::read_to_string(state.join(LAST_DISK)).ok()))?;
+    let directory = resolve_existing_prefix(directory);
+    let remembered = as_owner(state, || Ok(std::fs::read_to_string(state.join(LAST_DISK_FILE)).ok()))?;
     let remembered = remembered.map(|text| PathBuf::from(text.trim_end_matches('\n')));
     let mounted = mount_points("/proc/self/mounts");
     // The list of mounts may be unreadable, so a directory at which the device changes also counts as mounted.
@@ -31,7 +31,7 @@ pub fn check_disk(directory: &Path, state: &Path) -> Result<()> {
     let listed = if mounted.is_empty() { Vec::new() } else { mount_points("/etc/fstab") };
     let (point, remedy) = match (listed.iter().find(is_missing), remembered.iter().find(is_missing)) {
         (Some(point), _) => (point, "take it out of /etc/fstab".to_owned()),
-        (None, Some(point)) => (point, format!("delete {}", quoted_path(&state.join(LAST_DISK)))),
+        (None, Some(point)) => (point, format!("delete {}", quoted_path(&state.join(LAST_DISK_FILE)))),
         (None, None) => return Ok(()),
     };
     Err(BackupError::NotMounted { point: point.clone(), other_way: remedy })
@@ -39,9 +39,11 @@ pub fn check_disk(directory: &Path, state: &Path) -> Result<()> {
 
 /// Records the mount point of a finished backup.
 pub(crate) fn remember(directory: &Path, state: &Path) -> Result<()> {
-    let Some(point) = device_root(&real(directory)).filter(|point| point.parent().is_some()) else { return Ok(()) };
+    let Some(point) = device_root(&resolve_existing_prefix(directory)).filter(|point| point.parent().is_some()) else {
+        return Ok(());
+    };
     let text = format!("{}\n", point.display());
-    as_owner(state, || Ok(glocal_files::replace(&state.join(LAST_DISK), text.as_bytes(), SECRET)?))
+    as_owner(state, || Ok(glocal_files::replace(&state.join(LAST_DISK_FILE), text.as_bytes(), SECRET)?))
 }
 
 /// Returns the highest directory on the same device as `path`.
@@ -52,7 +54,7 @@ fn device_root(path: &Path) -> Option<PathBuf> {
 }
 
 /// Returns an absolute path in which the longest existing prefix is canonicalised.
-fn real(path: &Path) -> PathBuf {
+fn resolve_existing_prefix(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.clone())

@@ -20,7 +20,7 @@ use rustls_pki_types::CertificateDer;
 use crate::contents::{Contents, Location, SavedFile};
 use crate::error::{At as _, BackupError, Result};
 use crate::host::Host;
-use crate::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES_MAX};
+use crate::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_UNCONFIGURED_FILE_BYTES_MAX};
 use crate::list::LIST;
 use crate::{RESTORED, proxies, root_key};
 
@@ -30,7 +30,7 @@ const USAGE_BACKUP_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const WORLD_READABLE: u32 = 0o004;
 
 /// Setting that names the file with the store's master key.
-pub(crate) const MASTER_KEY: &str = "stream_key_file";
+pub(crate) const MASTER_KEY_SETTING: &str = "stream_key_file";
 /// Default name of that file in `state_dir`.
 pub(crate) const MASTER_KEY_FILE: &str = "stream-key";
 /// Files of the store. They are excluded, because the streams are saved as exports.
@@ -46,7 +46,7 @@ pub(crate) fn gather(
     let mut found = GatheredFiles::new(inventory, backup_key, host)?;
     // The controller's directory is locked, because a change of the fabric writes several files.
     let directory = found.fabric.clone().map(|fabric| Directory::new(fabric, found.state.clone()));
-    let _turn = directory.as_ref().map(Directory::turn).transpose().map_err(BackupError::other)?;
+    let _turn = directory.as_ref().map(Directory::lock_for_change).transpose().map_err(BackupError::other)?;
     found.roots = match (&directory, path_of(inventory, "fabric_root")) {
         (Some(directory), _) => directory.all_roots().map_err(BackupError::other)?,
         (None, Some(file)) => read_certificates(file).map_err(BackupError::other)?,
@@ -113,7 +113,7 @@ impl<'h> GatheredFiles<'h> {
         let real = |path: &Path| path.canonicalize().at(BackupError::File, path);
         let config = resolved(&inventory.config);
         let mut left_out = vec![config.clone()];
-        let others = [backup_key, path_of(inventory, MASTER_KEY), path_of(inventory, "ready_file")];
+        let others = [backup_key, path_of(inventory, MASTER_KEY_SETTING), path_of(inventory, "ready_file")];
         left_out.extend(others.into_iter().flatten().map(resolved));
         Ok(Self {
             host,
@@ -129,7 +129,7 @@ impl<'h> GatheredFiles<'h> {
 
     /// Returns the location of a file in the backup. If both `state_dir` and the controller's directory contain it, the
     /// inner one decides. After `fabric adopt`, either can contain the other.
-    fn place(&self, path: &Path) -> Location {
+    fn location_of(&self, path: &Path) -> Location {
         let below = |directory: &Path| path.strip_prefix(directory).ok();
         let of_state = below(&self.state);
         let of_fabric = self.fabric.as_deref().and_then(below);
@@ -151,7 +151,7 @@ impl<'h> GatheredFiles<'h> {
                 "state_dir" => Location::State(PathBuf::new()),
                 "fabric_dir" => Location::State(FABRIC.into()),
                 // A restored store gets a new master key.
-                MASTER_KEY if inventory.database.is_none() => self.place(&resolved(path)),
+                MASTER_KEY_SETTING if inventory.database.is_none() => self.location_of(&resolved(path)),
                 _ => self.add(&resolved(path)).map_err(|source| BackupError::SaveNamed {
                     key: key.clone(),
                     path: path.clone(),
@@ -160,7 +160,7 @@ impl<'h> GatheredFiles<'h> {
             };
             paths.push((key.clone(), location));
         }
-        if inventory.database.is_some() && path_of(inventory, MASTER_KEY).is_none() {
+        if inventory.database.is_some() && path_of(inventory, MASTER_KEY_SETTING).is_none() {
             self.add(&self.state.join(MASTER_KEY_FILE)).map_err(BackupError::SaveMasterKey)?;
         }
         Ok(paths)
@@ -168,7 +168,7 @@ impl<'h> GatheredFiles<'h> {
 
     fn add(&mut self, path: &Path) -> std::io::Result<Location> {
         let (public, bytes) = read(path)?;
-        let place = self.place(path);
+        let place = self.location_of(path);
         self.insert(place.clone(), public, bytes);
         Ok(place)
     }
@@ -180,10 +180,10 @@ impl<'h> GatheredFiles<'h> {
 
     /// Adds the files of a directory. With a `depth`, also descends that many levels into subdirectories.
     fn walk(&mut self, directory: &Path, depth: Option<usize>) -> Result<()> {
-        let Some(entries) = unless_gone(directory.read_dir(), directory)? else { return Ok(()) };
+        let Some(entries) = unless_deleted(directory.read_dir(), directory)? else { return Ok(()) };
         for entry in entries {
             let path = entry.at(BackupError::File, directory)?.path();
-            let Some(metadata) = unless_gone(path.metadata(), &path)? else { continue };
+            let Some(metadata) = unless_deleted(path.metadata(), &path)? else { continue };
             if metadata.is_dir() {
                 let Some(depth) = depth else { continue };
                 if !self.belongs_to_fabric(&path) {
@@ -194,7 +194,7 @@ impl<'h> GatheredFiles<'h> {
                 }
                 self.walk(&path, Some(depth - 1))?;
             } else if metadata.is_file() && !is_transient(&path, depth.is_none()) && !self.left_out.contains(&path) {
-                self.add_found(&path, metadata.len())?;
+                self.add_unconfigured(&path, metadata.len())?;
             }
         }
         Ok(())
@@ -214,7 +214,7 @@ impl<'h> GatheredFiles<'h> {
             self.insert(Location::State(proxy.record.0), true, proxy.record.1.into());
             for (file, place) in proxy.files {
                 match read(&file) {
-                    Ok((_, bytes)) if root_key::is_in(&file, &bytes, &self.roots) => {}
+                    Ok((_, bytes)) if root_key::is_in_file(&file, &bytes, &self.roots) => {}
                     Ok((_, bytes)) => self.insert(Location::State(place), false, bytes),
                     Err(error) => self.host.warn(&format!(
                         "the proxy {} is saved without {}: {error}",
@@ -235,9 +235,9 @@ impl<'h> GatheredFiles<'h> {
         let mut files = Vec::new();
         let mut directories = vec![self.state.join(glocal_node::usage::DIRECTORY)];
         while let Some(directory) = directories.pop() {
-            for entry in unless_gone(directory.read_dir(), &directory)?.into_iter().flatten() {
+            for entry in unless_deleted(directory.read_dir(), &directory)?.into_iter().flatten() {
                 let entry = entry.at(BackupError::File, &directory)?;
-                let Some(metadata) = unless_gone(entry.metadata(), &entry.path())? else { continue };
+                let Some(metadata) = unless_deleted(entry.metadata(), &entry.path())? else { continue };
                 if metadata.is_dir() {
                     directories.push(entry.path());
                 } else if !is_transient(&entry.path(), false) {
@@ -255,7 +255,7 @@ impl<'h> GatheredFiles<'h> {
                 ));
                 break;
             }
-            self.add_found(&path, length)?;
+            self.add_unconfigured(&path, length)?;
         }
         Ok(())
     }
@@ -271,18 +271,18 @@ impl<'h> GatheredFiles<'h> {
     }
 
     /// Adds a file that no setting names, unless it is too large or holds a root's private key.
-    fn add_found(&mut self, path: &Path, length: u64) -> Result<()> {
-        if length > BACKUP_FOUND_BYTES_MAX {
+    fn add_unconfigured(&mut self, path: &Path, length: u64) -> Result<()> {
+        if length > BACKUP_UNCONFIGURED_FILE_BYTES_MAX {
             self.host.warn(&format!("{} is left out: it is too large for a file of a broker", path.display()));
             return Ok(());
         }
-        let Some((public, bytes)) = unless_gone(read(path), path)? else { return Ok(()) };
-        let place = self.place(path);
+        let Some((public, bytes)) = unless_deleted(read(path), path)? else { return Ok(()) };
+        let place = self.location_of(path);
         let is_beside_root =
             matches!(&place, Location::State(path) if path.starts_with(Path::new(FABRIC).join("root")));
         // A key in the root's directory may belong to the next root of a rekey.
         let is_key = || String::from_utf8_lossy(&bytes).contains("PRIVATE KEY");
-        if root_key::is_in(path, &bytes, &self.roots) || (is_beside_root && is_key()) {
+        if root_key::is_in_file(path, &bytes, &self.roots) || (is_beside_root && is_key()) {
             if !path.ends_with(ROOT_KEY) {
                 self.host.note(&format!("{} is left out: a root's key belongs offline", path.display()));
             }
@@ -315,7 +315,7 @@ fn read(path: &Path) -> std::io::Result<(bool, Bytes)> {
 }
 
 /// Returns `None` for a file that the running broker has deleted meanwhile.
-fn unless_gone<T>(result: std::io::Result<T>, path: &Path) -> Result<Option<T>> {
+fn unless_deleted<T>(result: std::io::Result<T>, path: &Path) -> Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some).at(BackupError::Save, path),

@@ -13,7 +13,7 @@ use toml_edit::{DocumentMut, Item, TableLike};
 
 use crate::contents::{Contents, Location, SavedFile};
 use crate::error::{BackupError, Result};
-use crate::gather::{MASTER_KEY, MASTER_KEY_FILE};
+use crate::gather::{MASTER_KEY_FILE, MASTER_KEY_SETTING};
 
 /// Subdirectory for the configuration's files, if the configuration is in `state_dir`. Both may have a `bundle.glocal`.
 const CONFIG_FILES: &str = "config";
@@ -63,7 +63,7 @@ impl<'c> Layout<'c> {
         let restored = contents.paths.iter().map(|(key, place)| (key.clone(), path_of(place)));
         let moved: BTreeMap<_, _> = restored.filter(|(key, path)| configured.get(key) != Some(path)).collect();
         let config = set_paths(&contents.config, &config_file, config_directory, &moved)?;
-        let master_key = match contents.place_of(MASTER_KEY) {
+        let master_key = match contents.location_of(MASTER_KEY_SETTING) {
             Some(place) => path_of(place),
             None => state.join(MASTER_KEY_FILE),
         };
@@ -106,7 +106,7 @@ fn unique_name(path: &Path) -> String {
 }
 
 /// For a setting `NAME_file`, returns the setting `NAME`, if that exists. A configuration may have only one of the two.
-fn other_name(key: &str) -> Option<&'static str> {
+fn inline_setting_of(key: &str) -> Option<&'static str> {
     KEYS.iter().map(|known| known.name).find(|name| key.strip_suffix("_file") == Some(name))
 }
 
@@ -123,7 +123,7 @@ fn set_in_toml(text: &str, key: &str, value: &str) -> Option<String> {
         };
     }
     let table: &mut dyn TableLike = item.as_table_like_mut()?;
-    if let Some(other) = other_name(key) {
+    if let Some(other) = inline_setting_of(key) {
         table.remove(other);
     }
     // An assignment keeps the comment above the key.
@@ -136,7 +136,7 @@ fn set_in_toml(text: &str, key: &str, value: &str) -> Option<String> {
 fn set_in_pairs(text: &str, key: &str, value: &str) -> Option<String> {
     let is_of_key = |line: &str| {
         let name = line.trim_start().split(['=', ':', ' ', '\t']).next();
-        name == Some(key) || name == other_name(key)
+        name == Some(key) || name == inline_setting_of(key)
     };
     if value.contains(['\n', '\\', '"']) {
         return None;

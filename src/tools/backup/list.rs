@@ -59,7 +59,7 @@ pub(crate) struct Part {
 
 impl List {
     /// Returns true if the backup has every message that the broker should have had.
-    pub const fn is_whole(&self) -> bool {
+    pub const fn is_complete(&self) -> bool {
         self.lacking.is_empty() && self.flaws.is_empty()
     }
 
@@ -116,7 +116,7 @@ impl List {
         let list = text.strip_prefix(MAGIC).and_then(|json| serde_json::from_str::<Self>(json).ok());
         let (list, seal) = list.zip(parse_hex(seal)).ok_or_else(damaged)?;
         // The list is not encrypted, so the error for a wrong key can name the broker and the fabric.
-        if !key.knows(&seal) {
+        if !key.has_key_for(&seal) {
             return Err(BackupError::OtherKey { broker: list.broker, fabric: list.fabric });
         }
         key.open(text.as_bytes(), &seal).ok_or_else(damaged)?;
@@ -146,7 +146,7 @@ impl<'p, F> Meter<'p, F> {
         Part { name: name.to_owned(), bytes: self.bytes, start: hex(&self.start) }
     }
 
-    fn note(&mut self, buffer: &[u8], count: usize) {
+    fn record(&mut self, buffer: &[u8], count: usize) {
         self.start.extend(buffer.iter().take(count.min(START_BYTES - self.start.len())));
         self.bytes += count as u64;
         self.progress.advance(count as u64);
@@ -156,7 +156,7 @@ impl<'p, F> Meter<'p, F> {
 impl<F: Read> Read for Meter<'_, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
-        self.note(buffer, count);
+        self.record(buffer, count);
         Ok(count)
     }
 }
@@ -164,7 +164,7 @@ impl<F: Read> Read for Meter<'_, F> {
 impl<F: Write> Write for Meter<'_, F> {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         let count = self.file.write(buffer)?;
-        self.note(buffer, count);
+        self.record(buffer, count);
         Ok(count)
     }
 

@@ -20,24 +20,24 @@ pub(crate) fn last_order(state: &Path) -> Option<i64> {
 }
 
 /// Records the [`List::order`] of a backup, so that the next backup gets a higher one.
-pub(crate) fn note_order(state: &Path, list: &List, host: &dyn Host) {
+pub(crate) fn record_order(state: &Path, list: &List, host: &dyn Host) {
     write(state, LAST_ORDER, &list.order.unwrap_or(list.created).to_string(), host);
 }
 
 /// Records the time of a complete backup for the broker.
-pub(crate) fn note_whole(state: &Path, list: &List, host: &dyn Host) {
+pub(crate) fn record_complete(state: &Path, list: &List, host: &dyn Host) {
     write(state, LAST_BACKUP_FILE, &list.created.to_string(), host);
 }
 
 /// Records the id of a backup that was written to a pipe, for [`confirm`].
-pub(crate) fn note_unconfirmed(state: &Path, list: &List, host: &dyn Host) {
+pub(crate) fn record_unconfirmed(state: &Path, list: &List, host: &dyn Host) {
     write(state, UNCONFIRMED, list.id(), host);
 }
 
 /// Records a verified backup as complete, if it is the last backup that this broker wrote to a pipe.
 pub fn confirm(state: &Path, list: &List, host: &dyn Host) {
-    if list.is_whole() && read(state, UNCONFIRMED).as_deref() == Some(list.id()) && last_order(state) == list.order {
-        note_whole(state, list, host);
+    if list.is_complete() && read(state, UNCONFIRMED).as_deref() == Some(list.id()) && last_order(state) == list.order {
+        record_complete(state, list, host);
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Saved {
 pub(crate) fn all(state: &Path) -> Vec<Result<Saved, String>> {
     let save =
         |found: proxies::RecordFile| found.record.and_then(|record| save(state, &found.name, record)).ok_or(found.name);
-    proxies::below(state).into_iter().map(save).collect()
+    proxies::records_in(state).into_iter().map(save).collect()
 }
 
 /// Lists one proxy's files, and rewrites its record for their restored paths.
@@ -60,7 +60,7 @@ fn device_files(devices: &Path) -> Option<Vec<PathBuf>> {
 /// Returns the commands that start the restored proxies of a broker.
 #[must_use]
 pub fn proxy_commands(state: &Path) -> Vec<String> {
-    proxies::below(state)
+    proxies::records_in(state)
         .into_iter()
         .filter_map(|found| found.record)
         .map(|record| start_command(state, record))

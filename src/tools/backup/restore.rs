@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_node::context::home::Keys;
 use glocal_node::ops::backup::OfflineStore;
 
@@ -34,7 +34,7 @@ pub struct Restored {
     /// List of the backup.
     pub list: List,
     /// Number of the controller's unused tokens that the restore has revoked.
-    pub ended_tokens: usize,
+    pub revoked_tokens: usize,
 }
 
 impl<'a> Backup<'a> {
@@ -95,7 +95,7 @@ impl<'a> Backup<'a> {
         match Target::begin(dir, &contents, layout, create)? {
             Some(target) => self.fill(target, &mut source, dir, layout),
             // The previous restore was interrupted after its last write.
-            None => Ok(Restored { list: self.verify_exports(&mut source)?, ended_tokens: 0 }),
+            None => Ok(Restored { list: self.verify_exports(&mut source)?, revoked_tokens: 0 }),
         }
     }
 
@@ -117,8 +117,8 @@ impl<'a> Backup<'a> {
         })?;
         match imported {
             Ok(list) => {
-                let ended_tokens = target.finish(&list).map_err(|error| BackupError::Unfinished(error.into()))?;
-                Ok(Restored { list, ended_tokens })
+                let revoked_tokens = target.finish(&list).map_err(|error| BackupError::Unfinished(error.into()))?;
+                Ok(Restored { list, revoked_tokens })
             }
             Err(error) => {
                 if let Err(failure) = target.undo() {
@@ -137,7 +137,7 @@ impl<'a> Backup<'a> {
             as_owner(dir, || store.import(stored, key, input).map_err(BackupError::other))
         });
         let list = list.map_err(|error| BackupError::NotRestored(self.name(), error.into()))?;
-        self.check_lacking(&list)?;
+        self.check_no_tenant_missing(&list)?;
         let lacking: BTreeSet<_> = list.lacking.iter().collect();
         let mut saved = source.contents.tenants.iter().filter(|stored| !lacking.contains(&stored.tenant));
         as_owner(dir, || saved.try_for_each(|stored| store.complete(stored)).map_err(BackupError::other))?;
@@ -155,15 +155,15 @@ impl<'a> Backup<'a> {
 
     fn verify_exports(&self, source: &mut Source<'_>) -> Result<List> {
         let list = source.verify().map_err(|error| self.refused(error))?;
-        self.check_lacking(&list)?;
+        self.check_no_tenant_missing(&list)?;
         Ok(list)
     }
 
-    fn check_lacking(&self, list: &List) -> Result<()> {
+    fn check_no_tenant_missing(&self, list: &List) -> Result<()> {
         if list.lacking.is_empty() || self.takes_partial {
             return Ok(());
         }
-        Err(BackupError::LacksTenants { backup: self.name(), tenants: some(list.lacking.iter()) })
+        Err(BackupError::LacksTenants { backup: self.name(), tenants: join_first_few(list.lacking.iter()) })
     }
 
     fn refused(&self, error: BackupError) -> BackupError {

@@ -34,7 +34,7 @@ impl Review {
         let directory = controller_in(dir);
         as_owner(dir, || {
             let roots = directory.all_roots().unwrap_or_default();
-            let with_key = layout.files.iter().filter(|(path, file)| root_key::is_in(path, &file.bytes, &roots));
+            let with_key = layout.files.iter().filter(|(path, file)| root_key::is_in_file(path, &file.bytes, &roots));
             Ok(Self {
                 problems: problems(&directory, &layout.config_file, flag),
                 root_keys: with_key.map(|(path, _)| path.clone()).collect(),

@@ -11,18 +11,18 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 const BEGIN: &str = "-----BEGIN ";
 const KEY_LABEL: &str = "PRIVATE KEY-----";
 /// Maximum size of a file that is tested as a DER-encoded P-256 key, in bytes.
-const DER_KEY_BYTES: usize = 512;
+const DER_KEY_BYTES_MAX: usize = 512;
 
 /// Returns true if a file contains the private key of one of `roots`, in PEM or DER, even among other contents.
 ///
 /// Also returns true for an encrypted key, and for a file named like the root's key, without comparing them. A broker
 /// never reads these files.
-pub(crate) fn is_in(path: &Path, bytes: &[u8], roots: &[CertificateDer<'_>]) -> bool {
+pub(crate) fn is_in_file(path: &Path, bytes: &[u8], roots: &[CertificateDer<'_>]) -> bool {
     if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("root.key")) {
         return true;
     }
-    let fits = |der: PrivateKeyDer<'_>| roots.iter().any(|root| pki::der_fits(&der, root));
-    if bytes.len() <= DER_KEY_BYTES && PrivateKeyDer::try_from(bytes).is_ok_and(fits) {
+    let fits = |der: PrivateKeyDer<'_>| roots.iter().any(|root| pki::der_key_matches(&der, root));
+    if bytes.len() <= DER_KEY_BYTES_MAX && PrivateKeyDer::try_from(bytes).is_ok_and(fits) {
         return true;
     }
     let text = match decode(bytes) {
@@ -52,8 +52,8 @@ mod tests {
         let wide: Vec<u8> = [0xfeff].into_iter().chain(pem.encode_utf16()).flat_map(u16::to_le_bytes).collect();
         let archived = [b"\xff\0\0".as_slice(), other.as_bytes(), b"\0\0", pem.as_bytes(), b"\0"].concat();
         for bytes in [pem.as_bytes(), pem.replace('\n', "\r\n  ").as_bytes(), &key.serialize_der(), &wide, &archived] {
-            assert!(is_in(Path::new("notes"), bytes, &roots), "{}", String::from_utf8_lossy(bytes));
+            assert!(is_in_file(Path::new("notes"), bytes, &roots), "{}", String::from_utf8_lossy(bytes));
         }
-        assert!(!is_in(Path::new("node.key"), other.as_bytes(), &roots));
+        assert!(!is_in_file(Path::new("node.key"), other.as_bytes(), &roots));
     }
 }

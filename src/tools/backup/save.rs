@@ -12,7 +12,7 @@ use glocal_node::context::home::Keys;
 use glocal_protocol::backup::Inventory;
 use glocal_protocol::streams::Exported;
 
-use crate::contents::FILES;
+use crate::contents::FILES_PART;
 use crate::error::{At as _, BackupError, Result};
 use crate::gather::{gather, resolved};
 use crate::host::{Broker, Host, Progress};
@@ -24,9 +24,9 @@ use crate::source::Source;
 use crate::{as_owner, disk, marks};
 
 /// Number of attempts for a tenant's export. An export can fall behind a burst of publishes, or collide with another.
-const ATTEMPTS: u32 = 3;
+const EXPORT_ATTEMPTS: u32 = 3;
 /// Pause between two attempts.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval at which a backup checks whether the name for the current second is free.
 const NAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -88,13 +88,13 @@ impl Job<'_> {
             let _ = shelf.discard_draft();
         }
         let list = written?;
-        if list.is_whole() {
-            marks::note_whole(self.state, &list, self.host);
+        if list.is_complete() {
+            marks::record_complete(self.state, &list, self.host);
         }
         if let Err(error) = disk::remember(shelf.path(), self.state) {
             self.host.warn(&format!("the next backup cannot check that its disk is mounted: {error}"));
         }
-        marks::note_order(self.state, &list, self.host);
+        marks::record_order(self.state, &list, self.host);
         Ok((list, path))
     }
 
@@ -107,13 +107,13 @@ impl Job<'_> {
         let sink = Sink::stdout()?;
         let is_durable = sink.is_durable();
         let list = self.write(sink, now(), last_order)?;
-        let awaits_confirmation = list.is_whole() && !is_durable;
+        let awaits_confirmation = list.is_complete() && !is_durable;
         if awaits_confirmation {
-            marks::note_unconfirmed(self.state, &list, self.host);
-        } else if list.is_whole() {
-            marks::note_whole(self.state, &list, self.host);
+            marks::record_unconfirmed(self.state, &list, self.host);
+        } else if list.is_complete() {
+            marks::record_complete(self.state, &list, self.host);
         }
-        marks::note_order(self.state, &list, self.host);
+        marks::record_order(self.state, &list, self.host);
         Ok(Piped { list, awaits_confirmation })
     }
 
@@ -121,12 +121,12 @@ impl Job<'_> {
     fn write(&self, mut sink: Sink, created: UnixTime, last_order: Option<i64>) -> Result<List> {
         let Self { inventory, state, key, host, .. } = *self;
         let progress = &*host.progress(None);
-        progress.describe(format!("saving {FILES}"));
+        progress.describe(format!("saving {FILES_PART}"));
         // The files are read as the broker's user, because root would follow that user's symbolic links to any file.
         let key_file = self.key_file.map(resolved);
         let mut contents = as_owner(state, || gather(inventory, created.0, key_file.as_deref(), host))?;
         contents.service = if self.is_service { Some(Service::gather(host)?) } else { None };
-        let (files, ()) = sink.write(FILES, progress, |out| contents.write(out, key))?;
+        let (files, ()) = sink.write(FILES_PART, progress, |out| contents.write(out, key))?;
         drop(contents);
         let mut list = List {
             broker: inventory.node.clone(),
@@ -176,9 +176,9 @@ impl Job<'_> {
         let name = format!("{tenant}{EXPORT_SUFFIX}");
         progress.describe(format!("saving {name}"));
         let fill = |out: &mut dyn Write| self.broker.export(tenant, self.key, out);
-        for _ in 1..ATTEMPTS {
+        for _ in 1..EXPORT_ATTEMPTS {
             match sink.write(&name, progress, fill) {
-                Err(BackupError::Declined(_)) => std::thread::sleep(PAUSE),
+                Err(BackupError::Declined(_)) => std::thread::sleep(RETRY_PAUSE),
                 result => return result,
             }
         }

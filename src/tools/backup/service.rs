@@ -21,14 +21,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{At as _, BackupError, Result};
 use crate::host::Host;
-use crate::limits::{BACKUP_DEPTH_MAX, BACKUP_FOUND_BYTES_MAX};
+use crate::limits::{BACKUP_DEPTH_MAX, BACKUP_UNCONFIGURED_FILE_BYTES_MAX};
 use crate::{as_owner, stays_below};
 
 const TIMER: &str = "glocal-backup.timer";
 const TIMER_KEY: &str = "/etc/glocal/backup.key";
 /// Directory with the contexts of all forwards.
 pub const CONTEXTS: &str = "/var/lib/glocal-forward";
-const UNITS: &str = "/etc/systemd/system";
+const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 const FORWARD: Template = Template { command: "forward", plural: "forwards", directory: CONTEXTS };
 const PROXY: Template = Template { command: "proxy", plural: "proxies", directory: SERVICE_PROXY_DIRECTORY };
 
@@ -76,7 +76,7 @@ impl Service {
         warn_of_outside_files(host);
         Ok(Self {
             has_timer: is_enabled("timers.target.wants", TIMER) || Path::new(TIMER_KEY).exists(),
-            is_timer_edited: Path::new(UNITS).join("glocal-backup.service.d").exists(),
+            is_timer_edited: Path::new(UNIT_DIRECTORY).join("glocal-backup.service.d").exists(),
             forwards: FORWARD.instances()?,
             contexts: FORWARD.files()?,
             proxies: PROXY.instances()?,
@@ -91,7 +91,7 @@ impl Service {
     }
 
     /// Returns a warning for a machine without the package.
-    fn left_out(&self) -> Option<String> {
+    fn missing_package_warning(&self) -> Option<String> {
         let mut kinds = Vec::new();
         for (template, instances) in [(FORWARD, &self.forwards), (PROXY, &self.proxies)] {
             let names = join(instances.keys().map(|name| name.escape_debug()));
@@ -134,7 +134,7 @@ impl Units {
     pub(crate) fn restore(saved: Option<Service>, is_service: bool, key: &Keys, host: &dyn Host) -> Self {
         let service = saved.unwrap_or_else(Service::unknown);
         if !is_service {
-            return Self { lines: Vec::new(), warnings: Vec::from_iter(service.left_out()) };
+            return Self { lines: Vec::new(), warnings: Vec::from_iter(service.missing_package_warning()) };
         }
         let mut units = Self::default();
         for (what, result) in [
@@ -155,7 +155,7 @@ impl Units {
 }
 
 impl Template {
-    fn options(self) -> PathBuf {
+    fn options_directory(self) -> PathBuf {
         Path::new("/etc/glocal").join(self.command)
     }
 
@@ -172,7 +172,7 @@ impl Template {
                 Instance { options, is_enabled: is_enabled("multi-user.target.wants", &self.unit(name)) },
             ))
         };
-        Ok(texts_below(&self.options(), 0)?.into_iter().filter_map(instance).collect())
+        Ok(texts_below(&self.options_directory(), 0)?.into_iter().filter_map(instance).collect())
     }
 
     fn files(self) -> Result<Texts> {
@@ -190,8 +190,9 @@ impl Template {
             if !is_plain {
                 return Err(BackupError::UnitName { command: self.command, name: name.clone() });
             }
-            make_directory(&self.options(), PUBLIC_DIRECTORY).at(BackupError::File, &self.options())?;
-            write_missing(&self.options().join(format!("{name}.conf")), options, PUBLIC)?;
+            make_directory(&self.options_directory(), PUBLIC_DIRECTORY)
+                .at(BackupError::File, &self.options_directory())?;
+            write_missing(&self.options_directory().join(format!("{name}.conf")), options, PUBLIC)?;
             if *is_enabled {
                 host.run("systemctl", &["enable", "--now", "--quiet", "--no-block", &self.unit(name)])?;
                 started.push(name);
@@ -229,14 +230,14 @@ impl Template {
 }
 
 fn is_enabled(target: &str, unit: &str) -> bool {
-    Path::new(UNITS).join(target).join(unit).is_symlink()
+    Path::new(UNIT_DIRECTORY).join(target).join(unit).is_symlink()
 }
 
 /// Warns about proxy files outside the package's directory. A proxy is exposed to untrusted clients, so a backup never
 /// reads a file only because a proxy's record names it.
 fn warn_of_outside_files(host: &dyn Host) {
     let directory = Path::new(SERVICE_PROXY_DIRECTORY);
-    for record in proxies::below(directory).into_iter().filter_map(|found| found.record) {
+    for record in proxies::records_in(directory).into_iter().filter_map(|found| found.record) {
         let files = [record.logins, record.devices].into_iter().chain(record.tls.into_iter().flat_map(<[_; 2]>::from));
         for file in files.filter(|file| !file.starts_with(directory)) {
             host.warn(&format!("{} of a proxy is left out; move it into {SERVICE_PROXY_DIRECTORY}", file.display()));
@@ -271,7 +272,7 @@ fn texts_below(directory: &Path, depth: usize) -> Result<Texts> {
         }
         if path.is_dir() && depth > 0 {
             texts.extend(texts_below(&path, depth - 1)?.into_iter().map(|(below, text)| (name.join(below), text)));
-        } else if path.metadata().is_ok_and(|file| file.is_file() && file.len() <= BACKUP_FOUND_BYTES_MAX) {
+        } else if path.metadata().is_ok_and(|file| file.is_file() && file.len() <= BACKUP_UNCONFIGURED_FILE_BYTES_MAX) {
             let bytes = std::fs::read(&path).at(BackupError::Save, &path)?;
             texts.insert(name, String::from_utf8_lossy(&bytes).into_owned());
         }

@@ -18,7 +18,7 @@ use crate::host::Host;
 use crate::list::{LIST, List};
 
 /// Format of the time in a backup's name, with a zero for each digit.
-const TIME: &str = "-00000000T000000Z";
+const TIME_PATTERN: &str = "-00000000T000000Z";
 
 /// The backups of one broker in a directory. A lock file admits only one command at a time.
 pub struct BackupDirectory {
@@ -85,7 +85,7 @@ impl BackupDirectory {
 
     /// Returns the highest order among the broker's backups.
     pub(crate) fn last_order(&self, key: &Keys) -> Result<Option<i64>> {
-        let ranked = last_made_first(self.backups()?, key).into_iter().filter(|backup| backup.list.is_ok());
+        let ranked = rank_latest_first(self.backups()?, key).into_iter().filter(|backup| backup.list.is_ok());
         Ok(ranked.map(|backup| backup.order).max())
     }
 
@@ -96,10 +96,10 @@ impl BackupDirectory {
     pub fn prune(&self, newest: &Path, list: &List, key: &Keys, keep: usize, host: &dyn Host) -> Result<Vec<PathBuf>> {
         let mut kept = Retention::default();
         // Count the newest backup first.
-        kept.admits(list.is_whole(), keep);
+        kept.count_and_keep(list.is_complete(), keep);
         let mut deleted = Vec::new();
         let others = self.backups()?.into_iter().filter(|path| path != newest).collect();
-        for Ranked { path, list: older, .. } in last_made_first(others, key) {
+        for Ranked { path, list: older, .. } in rank_latest_first(others, key) {
             let older = match older {
                 Ok(older) => older,
                 Err(error) => {
@@ -107,12 +107,12 @@ impl BackupDirectory {
                     continue;
                 }
             };
-            let is_complete = older.is_whole() && List::of_directory(&path, key).is_ok();
+            let is_complete = older.is_complete() && List::of_directory(&path, key).is_ok();
             // Brokers with similar names, or from another fabric, can have the same prefix.
             if (&older.broker, &older.fabric) != (&list.broker, &list.fabric) {
                 continue;
             }
-            let is_kept = kept.admits(is_complete, keep);
+            let is_kept = kept.count_and_keep(is_complete, keep);
             if is_kept {
                 continue;
             }
@@ -134,7 +134,7 @@ pub(crate) struct Ranked {
 
 /// Sorts backups by [`List::order`], latest first. A backup without an order is ranked by its date, or last if that
 /// date is in the future.
-pub(crate) fn last_made_first(paths: Vec<PathBuf>, key: &Keys) -> Vec<Ranked> {
+pub(crate) fn rank_latest_first(paths: Vec<PathBuf>, key: &Keys) -> Vec<Ranked> {
     let latest = now().0.saturating_add(BACKUP_AHEAD_SECONDS_MAX);
     let rank = |path: PathBuf| {
         let list =
@@ -169,16 +169,16 @@ fn date_of(path: &Path) -> Option<i64> {
 #[derive(Default)]
 struct Retention {
     all: usize,
-    whole: usize,
+    complete: usize,
 }
 
 impl Retention {
     /// Counts the next older backup, and returns true if it must be kept. Incomplete backups never displace a complete
     /// one.
-    fn admits(&mut self, is_whole: bool, keep: usize) -> bool {
-        let newer = if is_whole { self.whole } else { self.all };
+    fn count_and_keep(&mut self, is_whole: bool, keep: usize) -> bool {
+        let newer = if is_whole { self.complete } else { self.all };
         self.all += 1;
-        self.whole += usize::from(is_whole);
+        self.complete += usize::from(is_whole);
         newer < keep
     }
 }
@@ -202,8 +202,8 @@ pub(crate) fn backups_in(directory: &Path) -> Result<Vec<(String, PathBuf)>> {
 
 /// Returns a backup's name without its time, or `None` if the name does not end with a time.
 fn without_time(name: &str) -> Option<&str> {
-    let (prefix, time) = name.split_at_checked(name.len().checked_sub(TIME.len())?)?;
-    if time.replace(|c: char| c.is_ascii_digit(), "0") == TIME { Some(prefix) } else { None }
+    let (prefix, time) = name.split_at_checked(name.len().checked_sub(TIME_PATTERN.len())?)?;
+    if time.replace(|c: char| c.is_ascii_digit(), "0") == TIME_PATTERN { Some(prefix) } else { None }
 }
 
 #[cfg(test)]
@@ -214,7 +214,7 @@ mod tests {
     fn backups_of_a_damaged_store_displace_only_each_other() {
         let stays = |are_whole: &[bool]| {
             let mut kept = Retention::default();
-            are_whole.iter().map(|is_whole| kept.admits(*is_whole, 2)).collect::<Vec<_>>()
+            are_whole.iter().map(|is_whole| kept.count_and_keep(*is_whole, 2)).collect::<Vec<_>>()
         };
         assert_eq!(stays(&[true, true, true]), [true, true, false]);
         assert_eq!(stays(&[false, false, false, true, true, true]), [true, true, false, true, true, false]);

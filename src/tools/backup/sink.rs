@@ -51,8 +51,8 @@ impl Sink {
             Self::Directory { path, shares_disk } => {
                 let file = path.join(name);
                 let draft = Draft::begin(&file, SECRET).at(BackupError::Write, &file)?;
-                let watched = if *shares_disk { Some(draft.file()) } else { None };
-                let mut out = Sparing { out: Paced::uncached(draft.file()), watched };
+                let file_on_store_disk = if *shares_disk { Some(draft.file()) } else { None };
+                let mut out = FreeSpaceGuard { out: Paced::uncached(draft.file()), file_on_store_disk };
                 let filled = metered(&mut out)?;
                 out.flush().at(BackupError::Write, &file)?;
                 draft.create().at(BackupError::Write, &file)?;
@@ -85,15 +85,15 @@ impl Sink {
 }
 
 /// Writer that fails before it uses the free space that a store on the same disk needs.
-struct Sparing<'f> {
+struct FreeSpaceGuard<'f> {
     out: Paced<'f>,
     /// The file, if it is on the store's disk.
-    watched: Option<&'f File>,
+    file_on_store_disk: Option<&'f File>,
 }
 
-impl Write for Sparing<'_> {
+impl Write for FreeSpaceGuard<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.watched.is_some_and(is_nearly_full) {
+        if self.file_on_store_disk.is_some_and(is_nearly_full) {
             return Err(io::Error::other(format!(
                 "the disk is {BACKUP_DISK_PERCENT_MAX} % full, and the broker's store on it would soon refuse messages; make room, or \
                  back up to another disk"

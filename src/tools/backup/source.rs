@@ -11,12 +11,12 @@ use glocal_node::ops::backup::verify_export;
 use glocal_protocol::backup::StoredTenant;
 
 use crate::PIPE;
-use crate::chunks::{ChunkReader, cut_off};
-use crate::contents::{Contents, FILES};
+use crate::chunks::{ChunkReader, explain_truncation};
+use crate::contents::{Contents, FILES_PART};
 use crate::error::{BackupError, Result};
 use crate::host::{Host, Progress};
 use crate::list::{EXPORT_SUFFIX, LIST, List, MAGIC, Meter, Part, check_version};
-use crate::shelf::{backups_in, last_made_first};
+use crate::shelf::{backups_in, rank_latest_first};
 
 /// Bytes of one part.
 pub(crate) type Input<'a> = &'a mut (dyn Read + Send);
@@ -54,7 +54,7 @@ enum Step<T> {
 
 /// Returns the backup at `path`. If `path` is a directory with several backups, returns the latest.
 pub(crate) fn choose(path: &Path, key: &Keys, host: &dyn Host) -> Result<PathBuf> {
-    if path == Path::new(PIPE) || !path.is_dir() || path.join(LIST).exists() || path.join(FILES).exists() {
+    if path == Path::new(PIPE) || !path.is_dir() || path.join(LIST).exists() || path.join(FILES_PART).exists() {
         return Ok(path.to_owned());
     }
     let backups = backups_in(path)?;
@@ -66,7 +66,7 @@ pub(crate) fn choose(path: &Path, key: &Keys, host: &dyn Host) -> Result<PathBuf
         let (path, brokers, example) = (path.to_owned(), brokers.join(", "), first.clone());
         return Err(BackupError::SeveralBrokers { path, brokers, example });
     }
-    let mut ranked = last_made_first(backups.into_iter().map(|(_, path)| path).collect(), key).into_iter();
+    let mut ranked = rank_latest_first(backups.into_iter().map(|(_, path)| path).collect(), key).into_iter();
     let last = ranked.next().ok_or_else(|| BackupError::NoBackup(path.to_owned()))?;
     // A name contains the date, so a greater name with a lower rank is suspicious.
     for other in ranked.filter(|other| other.path > last.path) {
@@ -90,13 +90,13 @@ impl<'k> Source<'k> {
             (open_stream(Box::new(File::open(path)?))?, bytes)
         };
         let mut reader = Reader { key, medium, parts: Vec::new(), progress: host.progress(total_bytes), verb };
-        let first = reader.step(|name, input| {
-            if name != FILES {
-                return Err(BackupError::WrongFirstPart(FILES));
+        let first = reader.read_next(|name, input| {
+            if name != FILES_PART {
+                return Err(BackupError::WrongFirstPart(FILES_PART));
             }
             Contents::read(input, key)
         })?;
-        let Step::Part(contents) = first else { return Err(BackupError::Abandoned(FILES)) };
+        let Step::Part(contents) = first else { return Err(BackupError::Abandoned(FILES_PART)) };
         Ok(Self { contents, reader })
     }
 
@@ -109,7 +109,7 @@ impl<'k> Source<'k> {
         // Exports are in the order of the tenants, and a failed export may be followed by its retry.
         let mut tenants = self.contents.tenants.iter().peekable();
         loop {
-            let step = self.reader.step(|name, input| {
+            let step = self.reader.read_next(|name, input| {
                 let id = name.strip_suffix(EXPORT_SUFFIX);
                 while tenants.next_if(|stored| Some(stored.tenant.as_str()) != id).is_some() {}
                 let stored = tenants.peek().ok_or_else(|| BackupError::UnknownPart(name.to_owned()))?;
@@ -135,7 +135,7 @@ impl<'k> Source<'k> {
 
 impl Reader<'_> {
     /// Passes the next part to `visit`, or returns the list after the last part.
-    fn step<T>(&mut self, visit: impl FnOnce(&str, Input<'_>) -> Result<T>) -> Result<Step<T>> {
+    fn read_next<T>(&mut self, visit: impl FnOnce(&str, Input<'_>) -> Result<T>) -> Result<Step<T>> {
         let Self { key, medium, parts, progress, verb } = self;
         let position = parts.len();
         let metered = |name: &str, input: Input<'_>| -> Result<Step<T>> {
@@ -155,7 +155,7 @@ impl Reader<'_> {
                 metered(name, &mut BufReader::new(file))
             }
             Medium::Stream(input) => {
-                let (name, mut part) = ChunkReader::begin(input).map_err(cut_off)?;
+                let (name, mut part) = ChunkReader::begin(input).map_err(explain_truncation)?;
                 if name == LIST {
                     return List::read(part, key).map(Step::List);
                 }

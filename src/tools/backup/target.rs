@@ -74,7 +74,7 @@ fn occupied(dir: &Path, contents: &Contents, layout: &Layout<'_>, obstacle: &Pat
     let Ok(config) = Config::load(&layout.config_file, &[], []).map(|loaded| loaded.config) else {
         return BackupError::Exists(obstacle.to_owned());
     };
-    let root = contents.place_of("fabric_root").and_then(|place| contents.file(place));
+    let root = contents.location_of("fabric_root").and_then(|place| contents.file(place));
     let has_other_root =
         config.fabric_root.exists() && root.is_some_and(|root| !has_bytes(&config.fabric_root, &root.bytes));
     let whose = if has_other_root { " of another fabric, or with another root" } else { "" };
@@ -97,7 +97,7 @@ pub(crate) struct Target<'a> {
     contents: &'a Contents,
     layout: &'a Layout<'a>,
     /// Entries of the directory before this command. `None` if the command continues an interrupted restore.
-    earlier: Option<BTreeSet<PathBuf>>,
+    entries_before: Option<BTreeSet<PathBuf>>,
     is_new_directory: bool,
     _lock: StateLock,
 }
@@ -119,27 +119,27 @@ impl<'a> Target<'a> {
         let lock = as_owner(dir, || state_dir::prepare(dir).map_err(BackupError::other));
         let lock = lock.map_err(|error| BackupError::Lock(error.into()))?;
         // Another restore may have run meanwhile.
-        let earlier = match examine(dir, contents, layout)? {
+        let entries_before = match examine(dir, contents, layout)? {
             DirectoryState::Finished => return Ok(None),
             DirectoryState::Begun => None,
-            DirectoryState::Empty => Some(names_in(dir)?),
+            DirectoryState::Empty => Some(paths_in(dir)?),
         };
         let marked =
             as_owner(dir, || Ok(glocal_files::replace(&dir.join(RESTORING), marker(contents).as_bytes(), SECRET)?));
         marked.at(BackupError::WriteInto, dir)?;
-        Ok(Some(Self { dir, contents, layout, earlier, is_new_directory, _lock: lock }))
+        Ok(Some(Self { dir, contents, layout, entries_before, is_new_directory, _lock: lock }))
     }
 
     /// Rolls back this command's writes, before [`Self::finish`]. The files of an earlier command are kept.
     pub(crate) fn undo(self) -> Result<()> {
-        let Some(earlier) = &self.earlier else { return Ok(()) };
+        let Some(earlier) = &self.entries_before else { return Ok(()) };
         let dir = self.dir;
         as_owner(dir, || {
             let is_of_store = |path: &&PathBuf| {
                 **path == self.layout.master_key
                     || path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("streams."))
             };
-            for path in names_in(dir)?.difference(earlier).filter(is_of_store) {
+            for path in paths_in(dir)?.difference(earlier).filter(is_of_store) {
                 if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }?;
             }
             Ok(glocal_files::remove(&dir.join(RESTORING))?)
@@ -166,7 +166,7 @@ impl<'a> Target<'a> {
             // clock is wrong.
             let end = now().min(UnixTime(contents.created));
             let directory = controller_in(dir);
-            if directory.exists() { tokens::end_open(&directory, end).map_err(BackupError::other) } else { Ok(0) }
+            if directory.exists() { tokens::expire_unused(&directory, end).map_err(BackupError::other) } else { Ok(0) }
         })?;
         for (path, file) in outside {
             write_for_broker(dir, path, &file.bytes, file.public)?;
@@ -184,7 +184,7 @@ fn record_backup(dir: &Path, list: &List) -> Result<()> {
         let lacking = list.lacking.iter().filter_map(|tenant| TenantId::parse(tenant).ok());
         missing_streams::note_lacking(dir, lacking).at(BackupError::Write, dir)?;
     }
-    if list.is_whole() {
+    if list.is_complete() {
         glocal_files::replace(&dir.join(LAST_BACKUP_FILE), format!("{}\n", list.created).as_bytes(), SECRET)?;
     }
     let order = list.order.unwrap_or(now().0.min(list.created));
@@ -192,7 +192,7 @@ fn record_backup(dir: &Path, list: &List) -> Result<()> {
     Ok(())
 }
 
-fn names_in(directory: &Path) -> std::io::Result<BTreeSet<PathBuf>> {
+fn paths_in(directory: &Path) -> std::io::Result<BTreeSet<PathBuf>> {
     directory.read_dir()?.map(|entry| Ok(entry?.path())).collect()
 }
 

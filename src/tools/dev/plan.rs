@@ -149,7 +149,7 @@ mod tests {
             let broker = &plan.nodes[0];
             let ports = [Listener::Native, Listener::Nats, Listener::Mqtt, Listener::Http];
             let expected = if is_fixed { [32010, 4443, 8883, 8443] } else { [0; 4] };
-            assert_eq!(ports.map(|listener| broker.ports.number(listener)), expected, "{listen}");
+            assert_eq!(ports.map(|listener| broker.ports.port_or_zero(listener)), expected, "{listen}");
             assert_eq!(broker.ops_listen.ends_with(":32080"), is_fixed, "{listen}");
         }
     }

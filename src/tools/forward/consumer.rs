@@ -18,12 +18,12 @@ use serde_json::Value;
 
 use crate::host::Problem;
 use crate::losses::Survey;
-use crate::queue::{ANSWER_WAIT, LEASE};
+use crate::queue::{LEASE, RESPONSE_TIMEOUT};
 use crate::route::{FabricTenant, Prefix};
 
 /// Description of a consumer whose forward has never opened its table. The URL may be wrong, so any forward may take
 /// the consumer over.
-const RESERVED: &str = "reserved for a forward that has not reached its database yet";
+const RESERVED_DESCRIPTION: &str = "reserved for a forward that has not reached its database yet";
 /// Metadata key for the schema of the consumer's table, as an SQL identifier.
 const SCHEMA_KEY: &str = "forward_schema";
 /// Metadata key for the sequence up to which a forward has counted the deleted messages. The value is that sequence, a
@@ -31,7 +31,7 @@ const SCHEMA_KEY: &str = "forward_schema";
 const COUNTED_KEY: &str = "forward_counted";
 
 /// The tenant that receives the messages, or `None` for a table.
-pub(crate) type To<'t> = Option<&'t FabricTenant>;
+pub(crate) type ReceivingTenant<'t> = Option<&'t FabricTenant>;
 
 /// The consumer that the command line specifies.
 pub(crate) struct ConsumerSpec {
@@ -49,9 +49,9 @@ pub(crate) struct ConsumerSpec {
     /// True if `--update` was given, and has not been applied yet.
     pub(crate) may_update: bool,
     /// Creation time of the stream in which the command has last used the consumer.
-    pub(crate) used_in: Option<SystemTime>,
+    pub(crate) last_stream_created: Option<SystemTime>,
     /// A filter that was given in MQTT syntax, probably by mistake.
-    pub(crate) mistaken: Option<String>,
+    pub(crate) mqtt_style_filter: Option<String>,
     /// Schema of the table, once the table is open.
     pub(crate) schema: Option<String>,
 }
@@ -74,7 +74,7 @@ pub(crate) struct Consumer {
 
 impl Consumer {
     /// Returns true if an acknowledgement deletes the message.
-    pub(crate) fn is_of_queue(&self) -> bool {
+    pub(crate) fn is_on_work_queue(&self) -> bool {
         self.stream.config.retention == Retention::WorkQueue
     }
 
@@ -89,7 +89,7 @@ impl Consumer {
 
     /// Returns true if gaps in the sequence indicate lost messages. They do not for a filtered consumer of a queue
     /// without limits, because other consumers cause gaps by finishing their jobs.
-    pub(crate) fn shows_losses(&self) -> bool {
+    pub(crate) fn gaps_are_losses(&self) -> bool {
         let has_limits = ["max_age", "max_msgs", "max_bytes"].iter().any(|key| self.limit(key).is_some());
         !self.is_filtered() || self.stream.config.retention == Retention::Limits || has_limits
     }
@@ -110,7 +110,7 @@ impl Consumer {
     fn position(&self) -> u64 {
         let (state, delivered) = (&self.stream.state, self.info.delivered);
         // After a restore, the recorded sequence can be ahead of the stream.
-        let Some((counted, delivery)) = self.noted().filter(|(seq, _)| *seq <= state.last_seq) else {
+        let Some((counted, delivery)) = self.recorded_count().filter(|(seq, _)| *seq <= state.last_seq) else {
             // A forward of 0.7.0 did not record where its consumer began.
             let before_first = if delivered.consumer_seq == 0 { state.first_seq.saturating_sub(1) } else { 0 };
             return delivered.stream_seq.max(before_first);
@@ -127,16 +127,16 @@ impl Consumer {
     }
 
     /// Returns the sequence and the delivery number that are stored under [`COUNTED_KEY`].
-    fn noted(&self) -> Option<(u64, u64)> {
+    fn recorded_count(&self) -> Option<(u64, u64)> {
         let (seq, delivery) = self.info.config.metadata.get(COUNTED_KEY)?.split_once(' ')?;
         seq.parse().ok().zip(delivery.parse().ok())
     }
 
     /// Records the sequence up to which losses are counted, so that the next run does not count them again. A failure
     /// is ignored; the next run then counts them twice.
-    pub(crate) async fn note_counted(&self, streams: &Streams, seq: u64) {
+    pub(crate) async fn record_counted(&self, streams: &Streams, seq: u64) {
         let note = (seq, self.info.delivered.consumer_seq);
-        if self.noted() != Some(note) && !is_declared(&self.info.config) {
+        if self.recorded_count() != Some(note) && !is_declared(&self.info.config) {
             let config = self.info.config.clone().metadata(COUNTED_KEY, format!("{} {}", note.0, note.1));
             let _ = streams.update_consumer(&self.info.stream_name, &config).await;
         }
@@ -172,7 +172,7 @@ impl ConsumerSpec {
             Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => return Ok(History::default()),
             result => result?,
         };
-        let had_table = !is_declared(&info.config) && info.config.description != RESERVED;
+        let had_table = !is_declared(&info.config) && info.config.description != RESERVED_DESCRIPTION;
         let schema = info.config.metadata.get(SCHEMA_KEY).cloned();
         Ok(History { is_used: had_table || info.delivered.consumer_seq > 0, schema })
     }
@@ -182,11 +182,14 @@ impl ConsumerSpec {
     pub(crate) async fn reserve(&self, streams: &Streams) -> Result<bool, StallReason> {
         let stream = streams.stream_info(&self.stream).await?;
         match streams.consumer_info(&self.stream, &self.name).await {
-            Ok(old) => Ok(old.config.description == RESERVED || self.difference(&old.config, &stream, None).is_none()),
+            Ok(old) => {
+                Ok(old.config.description == RESERVED_DESCRIPTION
+                    || self.difference(&old.config, &stream, None).is_none())
+            }
             Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => {
                 self.check_filters(&stream)?;
-                let config = self.new_config(&stream, None).description(RESERVED);
-                streams.create_consumer(&self.stream, &config).await.map_err(|error| self.trouble(error))?;
+                let config = self.new_config(&stream, None).description(RESERVED_DESCRIPTION);
+                streams.create_consumer(&self.stream, &config).await.map_err(|error| self.classify_error(error))?;
                 Ok(true)
             }
             Err(error) => Err(error.into()),
@@ -194,7 +197,7 @@ impl ConsumerSpec {
     }
 
     /// Finds, creates or updates the consumer.
-    pub(crate) async fn ensure(&mut self, streams: &Streams, to: To<'_>) -> Result<Consumer, StallReason> {
+    pub(crate) async fn ensure(&mut self, streams: &Streams, to: ReceivingTenant<'_>) -> Result<Consumer, StallReason> {
         let stream = streams.stream_info(&self.stream).await?;
         if to.is_some() {
             self.check_subjects(&stream).map_err(StallReason::Lasting)?;
@@ -202,7 +205,7 @@ impl ConsumerSpec {
         let response = match streams.consumer_info(&self.stream, &self.name).await {
             Ok(old) => match self.difference(&old.config, &stream, to) {
                 None => Ok(self.record_schema(streams, old).await),
-                Some(_) if self.may_update || old.config.description == RESERVED => {
+                Some(_) if self.may_update || old.config.description == RESERVED_DESCRIPTION => {
                     self.check_filters(&stream)?;
                     streams.update_consumer(&self.stream, &self.config(old.config, &stream, to)).await
                 }
@@ -219,7 +222,7 @@ impl ConsumerSpec {
             }
             Err(error) => Err(error),
         };
-        let info = response.map_err(|error| self.trouble(error))?;
+        let info = response.map_err(|error| self.classify_error(error))?;
         if !is_safe(&info.config, &stream, to) {
             let cause = format!("the consumer {} of {} could lose messages", self.name, self.title());
             return Err(StallReason::Lasting(Problem::new(cause, "give this forward its own with --consumer NAME")));
@@ -227,7 +230,7 @@ impl ConsumerSpec {
         // `--update` applies only once. Two running forwards with different filters would otherwise change the consumer
         // back and forth for ever.
         self.may_update = false;
-        self.used_in = Some(stream.created);
+        self.last_stream_created = Some(stream.created);
         Ok(Consumer { info, stream })
     }
 
@@ -257,7 +260,7 @@ impl ConsumerSpec {
         if let Some(prefix) = &self.prefix
             && !subjects.iter().any(|subject| prefix.may_apply(subject))
             && !has_others
-            && self.used_in.is_none()
+            && self.last_stream_created.is_none()
         {
             return Err(Problem::new(
                 format!("--prefix {prefix} changes no name of {}", self.title()),
@@ -273,18 +276,23 @@ impl ConsumerSpec {
         if has_slashes {
             return Ok(());
         }
-        let Some(filter) = &self.mistaken else { return Ok(()) };
+        let Some(filter) = &self.mqtt_style_filter else { return Ok(()) };
         let hint = format!("nothing was changed; write --topic {}", shell_word(filter));
         Err(StallReason::Lasting(Problem::usage(format!("--filter '{filter}' has the form of MQTT"), hint)))
     }
 
     /// Refuses a new consumer that would send the receiver all messages once more.
-    async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: To<'_>) -> Result<(), StallReason> {
+    async fn check_new(
+        &self,
+        streams: &Streams,
+        stream: &StreamInfo,
+        to: ReceivingTenant<'_>,
+    ) -> Result<(), StallReason> {
         // A table drops every duplicate, however late it arrives.
         if to.is_none() {
             return Ok(());
         }
-        if self.used_in == Some(stream.created) {
+        if self.last_stream_created == Some(stream.created) {
             let cause = format!("its consumer {} was deleted", self.name);
             let hint = "end this command; when it is started again, it begins with the oldest message";
             return Err(StallReason::Held(Problem::new(cause, hint)));
@@ -303,13 +311,13 @@ impl ConsumerSpec {
         Err(StallReason::Lasting(Problem::new(cause, hint)))
     }
 
-    fn new_config(&self, stream: &StreamInfo, to: To<'_>) -> ConsumerConfig {
+    fn new_config(&self, stream: &StreamInfo, to: ReceivingTenant<'_>) -> ConsumerConfig {
         let config = self.config(ConsumerConfig::durable(&self.name), stream, to);
         config.metadata(COUNTED_KEY, format!("{} 0", stream.state.first_seq.saturating_sub(1)))
     }
 
     /// Returns the settings of a forward, on top of `base`.
-    fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> ConsumerConfig {
+    fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: ReceivingTenant<'_>) -> ConsumerConfig {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
         // Without a dead-letter subject, giving up on a message would count as its acknowledgement. If no stream stores
         // this subject, the dead letter stays in its own stream.
@@ -317,7 +325,7 @@ impl ConsumerSpec {
             Some(subject) => subject.to_owned(),
             None => format!("{}-dead", self.stream),
         };
-        let base = if needs_letters(stream, to) { base.dead_letter(dead_letter_subject) } else { base };
+        let base = if needs_dead_letters(stream, to) { base.dead_letter(dead_letter_subject) } else { base };
         let root = match to.and_then(|to| to.all_roots().last()) {
             Some(root) => hex(&root.0),
             None => "none".to_owned(),
@@ -352,7 +360,7 @@ impl ConsumerSpec {
     }
 
     /// Describes how an existing consumer differs from the specified one. Returns `None` if it is suitable.
-    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> Option<String> {
+    fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo, to: ReceivingTenant<'_>) -> Option<String> {
         let mut wanted = self.filters(stream);
         let mut found: Vec<_> = old.filters().collect();
         wanted.sort_unstable();
@@ -386,7 +394,7 @@ impl ConsumerSpec {
     }
 
     /// Classifies an error as a mistake of the user, with a hint, or as transient.
-    fn trouble(&self, error: StreamError) -> StallReason {
+    fn classify_error(&self, error: StreamError) -> StallReason {
         let hint = match error.kind() {
             Some(ErrorKind::FilterOutside) => {
                 "each --filter must match subjects of the stream; 'glocal stream info' shows them"
@@ -405,7 +413,7 @@ impl ConsumerSpec {
 
 /// Returns access to the store of the forward's stream.
 pub(crate) fn streams_at(client: &Client, site: Option<&str>) -> Result<Streams, StreamError> {
-    let streams = client.streams(ANSWER_WAIT).patient();
+    let streams = client.streams(RESPONSE_TIMEOUT).patient();
     Ok(site.map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams))
 }
 
@@ -421,16 +429,16 @@ fn is_declared(config: &ConsumerConfig) -> bool {
 
 /// Returns true if a message that is given up needs a dead letter. A forward from a log to a table needs none: the log
 /// keeps the message, and after a seek the table drops the duplicates of the other messages.
-fn needs_letters(stream: &StreamInfo, to: To<'_>) -> bool {
+fn needs_dead_letters(stream: &StreamInfo, to: ReceivingTenant<'_>) -> bool {
     to.is_some() || stream.config.retention != Retention::Limits
 }
 
 /// Returns true if the configuration cannot lose messages: each is delivered in full, and stays until it is
 /// acknowledged or explicitly given up.
-fn is_safe(config: &ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> bool {
+fn is_safe(config: &ConsumerConfig, stream: &StreamInfo, to: ReceivingTenant<'_>) -> bool {
     config.ack_policy == AckPolicy::Explicit
         && config.max_deliver.is_none()
-        && (config.dead_letter_subject().is_some() || !needs_letters(stream, to))
+        && (config.dead_letter_subject().is_some() || !needs_dead_letters(stream, to))
         && !config.headers_only
         && config.backoff.is_empty()
         && config.ack_wait >= Some(LEASE)

@@ -27,16 +27,16 @@ use self::failure::{Failure, Scope};
 pub(crate) use self::table::table_in;
 use self::table::{Inserted, TABLE, Table};
 use crate::consumer::{Consumer, History};
-use crate::end::Pauses;
+use crate::end::RetryBackoff;
 use crate::host::Problem;
 use crate::log::{Log, Notice, Side, shortened};
-use crate::queue::{HOLD, IDLE, Queue};
+use crate::queue::{HOLD_TIME_MAX, IDLE_TIMEOUT, Queue};
 use crate::undecided::Refused;
 
 /// Maximum number of rows in one statement.
 const BATCH_ROWS_MAX: usize = limits::CLIENT_IN_FLIGHT_DEFAULT;
 /// Time without a response after which the user is warned.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENCE_WARNING_DELAY: Duration = Duration::from_secs(5);
 /// Lowest estimate for the duration of a retry. It limits the errors in the database's log to about 100 per second.
 const RETRY_COST_MIN: Duration = Duration::from_micros(2500);
 /// Maximum clock skew. A row that is further in the future has a wrong time, so no partition is expected for it.
@@ -46,13 +46,13 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
 pub(crate) struct Writer<'f> {
     session: Arc<Session>,
     /// Hosts and name of the database.
-    place: String,
+    address: String,
     queue: &'f Queue,
     log: &'f Log<'f>,
     notice: Notice<'f>,
     history: RefCell<History>,
     /// Signals that `history` has been set.
-    begun: Notify,
+    history_set: Notify,
     /// Schema of the table, once the table has been opened. If the table is missing later, a restore may be running, so
     /// it is not created again.
     schema: RefCell<Option<String>>,
@@ -60,7 +60,7 @@ pub(crate) struct Writer<'f> {
     /// Latest time of a row that the table has accepted, in nanoseconds.
     newest_ns: Cell<u64>,
     /// True if this process has created the table. [`Self::warn_of_earlier_rows`] resets it.
-    is_new: Cell<bool>,
+    is_table_new: Cell<bool>,
 }
 
 /// A running insert of one batch.
@@ -83,32 +83,32 @@ impl<'f> Writer<'f> {
             (database.tls)().map_err(Problem::plain)?;
         }
         database.password().map_err(|error| Problem::of(&error))?;
-        let place = database.url.place();
+        let place = database.url.location();
         Ok(Self {
             session: Arc::new(Session::new(database.clone())),
             notice: log.notice(Side::Receiver, format!("the database {place} can be written")),
-            place,
+            address: place,
             queue,
             log,
             history: RefCell::default(),
-            begun: Notify::new(),
+            history_set: Notify::new(),
             schema: RefCell::default(),
             first_outcome: Notify::new(),
             newest_ns: Cell::new(0),
-            is_new: Cell::new(false),
+            is_table_new: Cell::new(false),
         })
     }
 
     /// Returns a description of the receiver for the user. The text is also part of the consumer's description, and so
     /// must not change.
     pub(crate) fn title(&self) -> String {
-        format!("the database {}", self.place)
+        format!("the database {}", self.address)
     }
 
     /// Sets the consumer's history, and lets the writer start looking for its table.
     pub(crate) fn begin(&self, history: History) {
         self.history.replace(history);
-        self.begun.notify_one();
+        self.history_set.notify_one();
     }
 
     /// Returns the schema of the table, once the table has been opened.
@@ -124,7 +124,7 @@ impl<'f> Writer<'f> {
     /// Warns if a new table gets a consumer that has already delivered messages, for example to another database.
     pub(crate) fn warn_of_earlier_rows(&self, consumer: &Consumer) {
         let (info, first_seq) = (&consumer.info, consumer.stream.state.first_seq);
-        if self.is_new.take() && info.delivered.consumer_seq > 0 {
+        if self.is_table_new.take() && info.delivered.consumer_seq > 0 {
             let [stream, name] = [&info.stream_name, &info.name].map(shell_word);
             self.log.warn(&format!(
                 "the table {TABLE} is new, but the consumer has delivered messages before; 'glocal stream seek {stream} \
@@ -135,10 +135,10 @@ impl<'f> Writer<'f> {
 
     /// Opens the table and writes to it. After each failure, pauses and opens the table again.
     pub(crate) async fn run(&self) -> Infallible {
-        self.begun.notified().await;
-        let mut pauses = Pauses::default();
+        self.history_set.notified().await;
+        let mut pauses = RetryBackoff::default();
         loop {
-            self.queue.abandon_after(HOLD);
+            self.queue.abandon_after(HOLD_TIME_MAX);
             let failure = match self.open().await {
                 Ok(table) => self.write_all(&Arc::new(table), &mut pauses).await,
                 Err(failure) => failure,
@@ -146,7 +146,7 @@ impl<'f> Writer<'f> {
             self.queue.set_window(0);
             // An insert from before this failure is no evidence about the database's state after it.
             self.queue.undecided.take();
-            self.waits(&failure);
+            self.report_failure(&failure);
             pauses.pause().await;
         }
     }
@@ -156,15 +156,15 @@ impl<'f> Writer<'f> {
         // Attempts at several unresponsive hosts take long. Do not warn about that if a failure is already reported.
         let on_silence = if self.notice.is_waiting() { OnSilence::KeepWaiting } else { OnSilence::Warn };
         if let Some(schema) = self.schema() {
-            return self.answer(spawn_blocking(move || Table::reopen(session, schema)), on_silence).await;
+            return self.await_operation(spawn_blocking(move || Table::reopen(session, schema)), on_silence).await;
         }
         let history = self.history.borrow().clone();
-        let table = self.answer(spawn_blocking(move || Table::open(session, &history)), on_silence).await?;
+        let table = self.await_operation(spawn_blocking(move || Table::open(session, &history)), on_silence).await?;
         self.schema.replace(Some(table.schema.clone()));
-        self.is_new.set(table.is_new);
+        self.is_table_new.set(table.is_new);
         self.first_outcome.notify_one();
         // Every later outage begins with a failed insert, so only the first successful open clears the warning.
-        self.end_wait();
+        self.clear_failure();
         for warning in &table.warnings {
             self.log.warn(warning);
         }
@@ -172,7 +172,7 @@ impl<'f> Writer<'f> {
     }
 
     /// Inserts batches until the database itself fails. The messages of that batch stay in the queue.
-    async fn write_all(&self, table: &Arc<Table>, pauses: &mut Pauses) -> Failure {
+    async fn write_all(&self, table: &Arc<Table>, pauses: &mut RetryBackoff) -> Failure {
         self.queue.set_window(BATCH_ROWS_MAX);
         let mut rows_max = BATCH_ROWS_MAX;
         let mut next = None;
@@ -186,7 +186,7 @@ impl<'f> Writer<'f> {
                 self.await_messages().await;
                 continue;
             };
-            match self.answer(outcome, OnSilence::Warn).await {
+            match self.await_operation(outcome, OnSilence::Warn).await {
                 Ok(inserted) => {
                     pauses.reset();
                     rows_max = (2 * rows_max).min(BATCH_ROWS_MAX);
@@ -209,8 +209,8 @@ impl<'f> Writer<'f> {
         if self.log.note().is_none() {
             return self.queue.added().await;
         }
-        if timeout(IDLE, self.queue.added()).await.is_err() {
-            self.end_wait();
+        if timeout(IDLE_TIMEOUT, self.queue.added()).await.is_err() {
+            self.clear_failure();
         }
     }
 
@@ -224,15 +224,19 @@ impl<'f> Writer<'f> {
         Some(Insert { rows: batch.len(), outcome: spawn_blocking(move || table.insert(&batch)) })
     }
 
-    /// Waits for a database operation. It counts as silent if it takes longer than [`SILENCE`].
-    async fn answer<T>(&self, mut work: JoinHandle<Result<T, Failure>>, on_silence: OnSilence) -> Result<T, Failure> {
+    /// Waits for a database operation. It counts as silent if it takes longer than [`SILENCE_WARNING_DELAY`].
+    async fn await_operation<T>(
+        &self,
+        mut work: JoinHandle<Result<T, Failure>>,
+        on_silence: OnSilence,
+    ) -> Result<T, Failure> {
         loop {
-            match timeout(SILENCE, &mut work).await {
+            match timeout(SILENCE_WARNING_DELAY, &mut work).await {
                 Ok(result) => {
                     return result.map_err(|error| Failure::of_database(Cause::Unreachable, Problem::of(&error)))?;
                 }
                 Err(_) if on_silence == OnSilence::KeepWaiting => {}
-                Err(_) => self.waits(&Failure::of_database(
+                Err(_) => self.report_failure(&Failure::of_database(
                     Cause::Unreachable,
                     Problem::new(
                         "it does not answer",
@@ -249,17 +253,17 @@ impl<'f> Writer<'f> {
         self.queue.undecided.borrow_mut().record_write(added > 0, Instant::now());
         self.newest_ns.set(self.newest_ns.get().max(newest_ns));
         for (position, entry) in (0..rows).zip(std::iter::from_fn(|| self.queue.remove(0))) {
-            self.queue.decide(&entry.lease);
+            self.queue.remove_undecided(&entry.lease);
             if discarded.contains(&position) {
                 entry.lease.give_up("a trigger or a rule of the table has discarded its row", self.log).await;
                 continue;
             }
             // The database reports only the number of new rows, so the remaining messages count as duplicates.
-            self.log.forwarded(added == 0);
+            self.log.count_forwarded(added == 0);
             added = added.saturating_sub(1);
-            entry.lease.finish().await;
+            entry.lease.acknowledge().await;
         }
-        self.end_wait();
+        self.clear_failure();
     }
 
     /// Gives up on the first message if it is at fault, and otherwise returns it to its stream for a retry.
@@ -267,40 +271,40 @@ impl<'f> Writer<'f> {
         let Some(entry) = self.queue.remove(0) else { return };
         let refused = Refused { sqlstate: failure.note.sqlstate, cost, ..entry.refused() };
         let time_ns = entry.lease.pulled.origin().map_or(0, |origin| origin.time_ns);
-        let awaits_partition = failure.scope == Scope::Partition && self.is_current(time_ns);
-        let is_at_fault = !awaits_partition && self.queue.undecided.borrow().blames(&refused);
+        let awaits_partition = failure.scope == Scope::Partition && self.may_be_current_time(time_ns);
+        let is_at_fault = !awaits_partition && self.queue.undecided.borrow().proves_message_at_fault(&refused);
         if is_at_fault {
             entry.lease.give_up(&shortened(&format!("the table refuses it: {}", failure.problem)), self.log).await;
-            self.queue.decide(&entry.lease);
-            return self.end_wait();
+            self.queue.remove_undecided(&entry.lease);
+            return self.clear_failure();
         }
         let delay = self.queue.undecided.borrow_mut().defer(&refused, Instant::now());
         self.log.set_note(Some(failure.note));
-        self.notice.waits(&format!("{} refuses rows, which stay pending", self.title()), &failure.problem);
+        self.notice.report_wait(&format!("{} refuses rows, which stay pending", self.title()), &failure.problem);
         entry.lease.retry(delay).await;
     }
 
     /// Returns true if a row's time may be the current time: it is later than all accepted rows, and not far in the
     /// future. Accepted rows in older partitions then do not prove that the row is at fault.
-    fn is_current(&self, time_ns: u64) -> bool {
+    fn may_be_current_time(&self, time_ns: u64) -> bool {
         let time = SystemTime::UNIX_EPOCH + Duration::from_nanos(time_ns);
         time_ns > self.newest_ns.get() && time < SystemTime::now() + CLOCK_SKEW_MAX
     }
 
     /// Reports that the database cannot be written.
-    fn waits(&self, failure: &Failure) {
+    fn report_failure(&self, failure: &Failure) {
         if self.log.note().is_none() {
             self.first_outcome.notify_one();
         }
         self.log.set_note(Some(failure.note));
-        self.notice.waits(&format!("{} cannot be written", self.title()), &failure.problem);
+        self.notice.report_wait(&format!("{} cannot be written", self.title()), &failure.problem);
     }
 
     /// Clears the reported failure, unless a refused row still waits for its retry.
-    fn end_wait(&self) {
+    fn clear_failure(&self) {
         if self.queue.undecided.borrow().is_empty() {
             self.log.set_note(None);
-            self.notice.ends();
+            self.notice.report_resumed();
         }
     }
 }

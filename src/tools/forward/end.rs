@@ -22,9 +22,9 @@ use crate::route::FabricTenant;
 /// Size of the buffer of one pull. A pull requests half of it, which must hold the largest message with its headers.
 const PULL_BUFFER_BYTES: usize = MAX_PAYLOAD_BYTES_CEILING as usize * 17 / 8;
 /// Idle time after which the source's broker is pinged. A healthy broker responds to each pull sooner.
-const SOURCE_SILENCE: Duration = Duration::from_secs(5);
+const SOURCE_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a connection looks for a renewed certificate.
-const RENEWAL_CHECK: Duration = Duration::from_secs(30);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Pauses between two attempts.
 const BACKOFF: Backoff<Duration> =
     Backoff { first: Duration::from_millis(CLIENT_REDIAL_MS_MIN), longest: Duration::from_secs(2) };
@@ -38,7 +38,7 @@ pub(crate) struct End<'l> {
     side: Side,
     /// Tenant under whose grant the context publishes.
     into: Option<TenantId>,
-    place: RefCell<FabricTenant>,
+    fabric_tenant: RefCell<FabricTenant>,
     client: RefCell<Option<Client>>,
     notice: Notice<'l>,
     host: &'l dyn Host,
@@ -46,7 +46,7 @@ pub(crate) struct End<'l> {
 
 /// Pauses between attempts, which grow until one succeeds.
 #[derive(Default)]
-pub(crate) struct Pauses(Duration);
+pub(crate) struct RetryBackoff(Duration);
 
 impl<'l> End<'l> {
     pub(crate) fn source(context: &str, log: &'l Log<'l>) -> Result<Self, Problem> {
@@ -59,25 +59,33 @@ impl<'l> End<'l> {
 
     fn new(context: &str, side: Side, into: Option<TenantId>, log: &'l Log<'l>) -> Result<Self, Problem> {
         let options = load(log.host, context, side)?;
-        let place = place_of(&options, into.as_ref()).map_err(|problem| {
+        let fabric_tenant = read_fabric_tenant(&options, into.as_ref()).map_err(|problem| {
             Problem::new(
                 format!("context '{context}': {problem}"),
                 format!("'glocal context show {context}' names its files"),
             )
         });
-        let place = RefCell::new(place?);
+        let fabric_tenant = RefCell::new(fabric_tenant?);
         let notice = log.notice(side, format!("context '{context}' is connected"));
-        Ok(Self { context: context.to_owned(), side, into, place, client: RefCell::new(None), notice, host: log.host })
+        Ok(Self {
+            context: context.to_owned(),
+            side,
+            into,
+            fabric_tenant,
+            client: RefCell::new(None),
+            notice,
+            host: log.host,
+        })
     }
 
     /// Returns the fabric and the tenant whose stream is at this end.
-    pub(crate) fn place(&self) -> Ref<'_, FabricTenant> {
-        self.place.borrow()
+    pub(crate) fn fabric_tenant(&self) -> Ref<'_, FabricTenant> {
+        self.fabric_tenant.borrow()
     }
 
     /// Returns a description of this end for the user.
     pub(crate) fn title(&self) -> String {
-        format!("tenant {} (context '{}')", self.place().tenant, self.context)
+        format!("tenant {} (context '{}')", self.fabric_tenant().tenant, self.context)
     }
 
     /// Renews the certificate for as long as the runtime lasts.
@@ -96,22 +104,22 @@ impl<'l> End<'l> {
         if let Some(client) = self.connected() {
             return client;
         }
-        let mut pauses = Pauses::default();
+        let mut pauses = RetryBackoff::default();
         loop {
             match Box::pin(self.connect()).await {
                 Ok(client) => {
-                    self.notice.ends();
+                    self.notice.report_resumed();
                     self.client.replace(Some(client.clone()));
                     return client;
                 }
-                Err(error) => self.notice.waits(&format!("context '{}' cannot connect", self.context), &error),
+                Err(error) => self.notice.report_wait(&format!("context '{}' cannot connect", self.context), &error),
             }
             pauses.pause().await;
         }
     }
 
     /// Closes the connection once the broker has received all sent data, or after `patience`.
-    pub(crate) async fn leave(&self, patience: Duration) {
+    pub(crate) async fn disconnect(&self, patience: Duration) {
         let Some(client) = self.client.take() else { return };
         // A timeout is harmless: an unacknowledged message is sent again, and the receiver drops the duplicate by its
         // id.
@@ -120,13 +128,13 @@ impl<'l> End<'l> {
 
     async fn connect(&self) -> Result<Client, Problem> {
         let options = load(self.host, &self.context, self.side)?;
-        let place = place_of(&options, self.into.as_ref())?;
-        let expected = self.place().tenant.clone();
+        let place = read_fabric_tenant(&options, self.into.as_ref())?;
+        let expected = self.fabric_tenant().tenant.clone();
         if place.tenant != expected {
             let cause = format!("it belongs to tenant {} now, and no longer to {expected}", place.tenant);
             return Err(Problem::new(cause, "restore the context, or start the command again"));
         }
-        self.place.replace(place);
+        self.fabric_tenant.replace(place);
         let certificate = certificate_of(&options);
         match Client::connect(options.clone()).await {
             Ok(client) => {
@@ -138,7 +146,7 @@ impl<'l> End<'l> {
     }
 }
 
-impl Pauses {
+impl RetryBackoff {
     pub(crate) async fn pause(&mut self) {
         self.0 = BACKOFF.after(self.0);
         tokio::time::sleep(self.0).await;
@@ -152,7 +160,7 @@ impl Pauses {
 /// Closes a connection once its certificate is renewed, so that the next connection uses the new certificate. Otherwise
 /// the broker would warn about the old certificate for weeks.
 async fn close_after_renewal(client: Client, options: ConnectOptions, used: Option<Vec<u8>>) {
-    while tokio::time::timeout(RENEWAL_CHECK, client.closed()).await.is_err() {
+    while tokio::time::timeout(RENEWAL_CHECK_INTERVAL, client.closed()).await.is_err() {
         let current = certificate_of(&options);
         if current.is_some() && current != used {
             client.close().await;
@@ -172,7 +180,7 @@ fn load(host: &dyn Host, context: &str, side: Side) -> Result<ConnectOptions, Pr
     match side {
         Side::Source => {
             options.buffering.bytes_max = PULL_BUFFER_BYTES;
-            options.timeouts.silence = SOURCE_SILENCE;
+            options.timeouts.silence = SOURCE_IDLE_TIMEOUT;
         }
         Side::Receiver => options.timeouts.publish = NO_DEADLINE,
     }
@@ -180,7 +188,7 @@ fn load(host: &dyn Host, context: &str, side: Side) -> Result<ConnectOptions, Pr
 }
 
 /// Reads the fabric and the tenant from the files of a context, so that they are known without a connection.
-fn place_of(options: &ConnectOptions, into: Option<&TenantId>) -> Result<FabricTenant, Problem> {
+fn read_fabric_tenant(options: &ConnectOptions, into: Option<&TenantId>) -> Result<FabricTenant, Problem> {
     options.check().map_err(|error| Problem::of(&error))?;
     let identity = options.identity.as_ref().ok_or_else(|| Problem::plain("it has no certificate"))?;
     let chain = identity.chain().map_err(|error| Problem::of(&error))?;

@@ -55,7 +55,7 @@ use self::source::{Destination, Source};
 use self::target::Target;
 
 /// Timeout for each step of a shutdown, such as waiting for pending confirmations, or flushing the acknowledgements.
-const FAREWELL: Duration = Duration::from_secs(2);
+const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Options of a forward.
 #[derive(Debug)]
@@ -125,7 +125,7 @@ impl Forward {
         };
         from.keep_renewed()?;
         let route = self.route();
-        let spec = self.wanted(&route, destination, log.warn_of_topics(&self.filters));
+        let spec = self.consumer_spec(&route, destination, log.warn_of_topics(&self.filters));
         let notes = Notes::new(&from, &spec, &log);
         let mut source = Source::new(&from, destination, &route, spec, &queue, &notes, &log);
 
@@ -138,13 +138,13 @@ impl Forward {
         };
         // Shut down gracefully: let the receiver confirm the queued messages, then withdraw the note and disconnect.
         tokio::select! {
-            _ = tokio::time::timeout(FAREWELL, queue.emptied()) => {}
+            _ = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, queue.emptied()) => {}
             never = &mut sending => match never {},
         }
-        let _ = tokio::time::timeout(FAREWELL, notes.refresh()).await;
-        tokio::join!(from.leave(FAREWELL), destination.leave(FAREWELL));
+        let _ = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, notes.refresh()).await;
+        tokio::join!(from.disconnect(SHUTDOWN_STEP_TIMEOUT), destination.disconnect(SHUTDOWN_STEP_TIMEOUT));
         let is_finished = is_finished?;
-        log.stopped(queue.len(), queue.undecided.borrow().len());
+        log.report_stopped(queue.len(), queue.undecided.borrow().len());
         Ok(!self.until_empty || (is_finished && !log.has_losses()))
     }
 
@@ -157,7 +157,7 @@ impl Forward {
     }
 
     /// Describes the consumer of this forward. `mistaken` is the first filter that has MQTT syntax.
-    fn wanted(&self, route: &Route, destination: Destination<'_>, mistaken: Option<String>) -> ConsumerSpec {
+    fn consumer_spec(&self, route: &Route, destination: Destination<'_>, mistaken: Option<String>) -> ConsumerSpec {
         let parts = match &self.receiver {
             Receiver::Tenant { context, into, .. } => [context.as_deref(), into.as_ref().map(TenantId::as_str)],
             Receiver::Database(_) => [Some("sql"), None],
@@ -165,7 +165,7 @@ impl Forward {
         let default_name = std::iter::once("forward").chain(parts.into_iter().flatten()).collect::<Vec<_>>().join("-");
         let renaming = route.prefix.as_ref().map(|prefix| format!(" with the prefix {prefix}")).unwrap_or_default();
         let purpose = match destination {
-            Destination::Tenant(to) => format!("forwards to tenant {}{renaming}", to.place().tenant),
+            Destination::Tenant(to) => format!("forwards to tenant {}{renaming}", to.fabric_tenant().tenant),
             Destination::Table(writer) => format!("forwards to {}", writer.title()),
         };
         ConsumerSpec {
@@ -174,9 +174,9 @@ impl Forward {
             name: self.consumer.clone().unwrap_or(default_name),
             is_named: self.consumer.is_some(),
             prefix: route.prefix.clone(),
-            used_in: None,
+            last_stream_created: None,
             schema: None,
-            mistaken,
+            mqtt_style_filter: mistaken,
             filters: route.filters.iter().map(|filter| filter.as_str().to_owned()).collect(),
             purpose,
             may_update: self.may_update,
@@ -186,11 +186,11 @@ impl Forward {
 
 /// Refuses a forward that would put the messages back into their stream.
 fn check_ends(from: &End<'_>, to: &End<'_>, prefix: Option<&Prefix>) -> Result<(), Problem> {
-    if prefix.is_some() || !from.place().is_same(&to.place()) {
+    if prefix.is_some() || !from.fabric_tenant().is_same(&to.fabric_tenant()) {
         return Ok(());
     }
     Err(Problem::usage(
-        format!("the receiver is the stream's own tenant, {}", from.place().tenant),
+        format!("the receiver is the stream's own tenant, {}", from.fabric_tenant().tenant),
         "check --from, --to and --into; within a tenant, 'glocal stream create --source' copies a stream",
     ))
 }

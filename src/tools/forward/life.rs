@@ -27,12 +27,12 @@ impl Lifetime {
         self.ttl.is_some()
     }
 
-    pub(crate) fn is_over(self, age_ms: u64) -> bool {
+    pub(crate) fn has_expired(self, age_ms: u64) -> bool {
         [self.expiry, self.ttl].into_iter().flatten().any(|seconds| expiry::has_expired(seconds, age_ms))
     }
 
     /// Adds a header with the remaining time of each limit at the age `age_ms`.
-    pub(crate) fn add_rest(self, headers: &mut Headers, age_ms: u64, with_ttl: bool) {
+    pub(crate) fn add_remaining(self, headers: &mut Headers, age_ms: u64, with_ttl: bool) {
         let ttl = if with_ttl { self.ttl } else { None };
         for (name, seconds) in [(EXPIRY_HEADER, self.expiry), (TTL_HEADER, ttl)] {
             let Some(seconds) = seconds else { continue };
@@ -50,9 +50,9 @@ mod tests {
     fn a_message_crosses_with_the_rest_of_its_life() {
         let life = Lifetime::of(&Headers::decode(b"NATS/1.0\r\nGlocal-Mqtt-Expiry: 60\r\nNats-TTL: 2m\r\n\r\n"));
         let mut headers = Headers::new();
-        life.add_rest(&mut headers, 20_000, true);
+        life.add_remaining(&mut headers, 20_000, true);
         assert_eq!(headers.iter().collect::<Vec<_>>(), [(EXPIRY_HEADER, "40"), (TTL_HEADER, "100")]);
-        assert_eq!([59_999, 60_000].map(|age_ms| life.is_over(age_ms)), [false, true]);
+        assert_eq!([59_999, 60_000].map(|age_ms| life.has_expired(age_ms)), [false, true]);
         assert_eq!(Lifetime::of(&Headers::decode(b"NATS/1.0\r\nNats-TTL: never\r\n\r\n")), Lifetime::default());
     }
 }

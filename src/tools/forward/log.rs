@@ -17,7 +17,7 @@ use crate::host::{Host, Problem};
 use crate::losses::LossCounts;
 
 /// Interval between progress lines during a backlog.
-const PROGRESS: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Rate limit of a notice: the average interval between two printed causes.
 const CAUSE_INTERVAL: Duration = Duration::from_secs(10);
 /// Burst allowance of that rate limit, expressed as a time.
@@ -25,7 +25,7 @@ const CAUSE_BURST: Duration = Duration::from_secs(100);
 /// Maximum size of the headers that the first forward and the receiver's broker add to a message, in bytes.
 const ADDED_BYTES: u64 = 256;
 /// Length at which a cause is truncated, in characters.
-const CAUSE_CHARS: usize = 500;
+const CAUSE_CHARS_MAX: usize = 500;
 
 /// End of a forward that an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(crate) enum Side {
 pub(crate) struct Log<'h> {
     pub(crate) host: &'h dyn Host,
     /// True if the consumer has no dead-letter subject. A message that is given up then stays in its log.
-    lacks_letters: Cell<bool>,
+    lacks_dead_letters: Cell<bool>,
     /// Reason for the current wait, for the store.
     note: Cell<Option<Note>>,
     note_changed: Notify,
@@ -51,7 +51,7 @@ pub(crate) struct Log<'h> {
     missed: Cell<u64>,
     maybe_missed: Cell<u64>,
     /// Earliest time at which the next loss is reported in a separate line.
-    tells_loss_at: Cell<Option<Instant>>,
+    next_loss_report: Cell<Option<Instant>>,
     /// Size of the largest message that the stream can hold, in bytes. It is cleared after the comparison with
     /// `receiver_bytes`, so that the user is warned only once.
     largest_bytes: Cell<Option<u64>>,
@@ -68,18 +68,18 @@ pub(crate) struct Notice<'l> {
     log: &'l Log<'l>,
     side: Side,
     /// Line for the end of the wait.
-    relief: String,
+    resume_line: String,
     /// Event that was last reported; `None` if no wait is reported.
-    told: RefCell<Option<Value>>,
+    last_reported: RefCell<Option<Value>>,
     /// State of the rate limit. Each printed cause advances this time by [`CAUSE_INTERVAL`].
-    paid_at: Cell<Instant>,
+    rate_limit_time: Cell<Instant>,
 }
 
 impl<'h> Log<'h> {
     pub(crate) fn new(host: &'h dyn Host) -> Self {
         Self {
             host,
-            lacks_letters: Cell::default(),
+            lacks_dead_letters: Cell::default(),
             note: Cell::default(),
             note_changed: Notify::new(),
             undecided: Cell::default(),
@@ -89,7 +89,7 @@ impl<'h> Log<'h> {
             dead: Cell::default(),
             missed: Cell::default(),
             maybe_missed: Cell::default(),
-            tells_loss_at: Cell::default(),
+            next_loss_report: Cell::default(),
             largest_bytes: Cell::default(),
             receiver_bytes: Cell::default(),
             backlog: Cell::default(),
@@ -98,8 +98,14 @@ impl<'h> Log<'h> {
     }
 
     /// Creates a reporter for the waits of one side. It prints `relief` when a wait ends.
-    pub(crate) fn notice(&self, side: Side, relief: String) -> Notice<'_> {
-        Notice { log: self, side, relief, told: RefCell::new(None), paid_at: Cell::new(Instant::now()) }
+    pub(crate) fn notice(&self, side: Side, resume_line: String) -> Notice<'_> {
+        Notice {
+            log: self,
+            side,
+            resume_line,
+            last_reported: RefCell::new(None),
+            rate_limit_time: Cell::new(Instant::now()),
+        }
     }
 
     pub(crate) const fn note(&self) -> Option<Note> {
@@ -130,7 +136,7 @@ impl<'h> Log<'h> {
 
     /// Records the maximum message size of the source or of the receiver. Once both are known, warns if the source's
     /// largest message would exceed the receiver's limit.
-    pub(crate) fn note_size_limit(&self, side: Side, bytes: u64) {
+    pub(crate) fn record_size_limit(&self, side: Side, bytes: u64) {
         match side {
             Side::Source => self.largest_bytes.set(Some(bytes)),
             Side::Receiver => self.receiver_bytes.set(Some(bytes)),
@@ -156,14 +162,14 @@ impl<'h> Log<'h> {
     }
 
     /// Counts messages that the stream deleted before they were forwarded.
-    pub(crate) fn lost(&self, lost: LossCounts) {
+    pub(crate) fn count_losses(&self, lost: LossCounts) {
         self.missed.set(self.missed.get() + lost.missed);
         self.maybe_missed.set(self.maybe_missed.get() + lost.maybe_missed);
         let now = Instant::now();
-        if lost == LossCounts::default() || self.tells_loss_at.get().is_some_and(|time| now < time) {
+        if lost == LossCounts::default() || self.next_loss_report.get().is_some_and(|time| now < time) {
             return;
         }
-        self.tells_loss_at.set(Some(now + PROGRESS));
+        self.next_loss_report.set(Some(now + PROGRESS_INTERVAL));
         let line = format!("the stream has deleted messages before they crossed: {}", self.losses().join(", "));
         self.emit("warning", &line, self.counters("missed"));
     }
@@ -183,7 +189,14 @@ impl<'h> Log<'h> {
     }
 
     /// Reports that the consumer is ready. `stream` and `receiver` are descriptions for the user.
-    pub(crate) fn started(&self, stream: &str, consumer: &str, receiver: &str, table: Option<&str>, backlog: u64) {
+    pub(crate) fn report_started(
+        &self,
+        stream: &str,
+        consumer: &str,
+        receiver: &str,
+        table: Option<&str>,
+        backlog: u64,
+    ) {
         self.backlog.set(backlog);
         let waiting = counted(backlog, "message");
         let into = table.map(|table| format!(", table {table}")).unwrap_or_default();
@@ -195,21 +208,21 @@ impl<'h> Log<'h> {
         );
     }
 
-    pub(crate) fn set_lacks_letters(&self, lacks_letters: bool) {
-        self.lacks_letters.set(lacks_letters);
+    pub(crate) fn set_lacks_dead_letters(&self, lacks_letters: bool) {
+        self.lacks_dead_letters.set(lacks_letters);
     }
 
     pub(crate) fn set_backlog(&self, backlog: u64) {
         self.backlog.set(backlog);
     }
 
-    pub(crate) fn forwarded(&self, is_duplicate: bool) {
+    pub(crate) fn count_forwarded(&self, is_duplicate: bool) {
         let counter = if is_duplicate { &self.duplicates } else { &self.forwarded };
         counter.set(counter.get() + 1);
     }
 
     /// Counts a message that is not forwarded, and reports the first one for each reason.
-    pub(crate) fn skipped(&self, seq: u64, reason: &'static str) {
+    pub(crate) fn count_skipped(&self, seq: u64, reason: &'static str) {
         self.skipped.set(self.skipped.get() + 1);
         if self.explained.borrow().contains(&reason) {
             return;
@@ -219,9 +232,10 @@ impl<'h> Log<'h> {
         self.emit("note", &line, json!({ "event": "skipped", "seq": seq, "reason": reason }));
     }
 
-    pub(crate) fn dead(&self, seq: u64, reason: &str) {
+    pub(crate) fn count_dead(&self, seq: u64, reason: &str) {
         self.dead.set(self.dead.get() + 1);
-        let fate = if self.lacks_letters.get() { "is left out, and stays in its stream" } else { "is a dead letter" };
+        let fate =
+            if self.lacks_dead_letters.get() { "is left out, and stays in its stream" } else { "is a dead letter" };
         let line = format!("message {seq} {fate}: {reason}");
         self.emit("warning", &line, json!({ "event": "dead", "seq": seq, "reason": reason }));
     }
@@ -230,7 +244,7 @@ impl<'h> Log<'h> {
     pub(crate) async fn show_progress(&self) -> Infallible {
         loop {
             let before = self.forwarded.get();
-            tokio::time::sleep(PROGRESS).await;
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
             if self.backlog.get() > 0 && self.forwarded.get() > before {
                 let line = format!("{}; {} more wait", self.summary(), self.backlog.get());
                 self.emit("note", &line, self.counters("progress"));
@@ -240,7 +254,7 @@ impl<'h> Log<'h> {
 
     /// Reports the final counters. The `unconfirmed` and `undecided` messages were delivered, and remain pending for
     /// the next run.
-    pub(crate) fn stopped(&self, unconfirmed: usize, undecided: usize) {
+    pub(crate) fn report_stopped(&self, unconfirmed: usize, undecided: usize) {
         self.undecided.set(undecided as u64);
         self.backlog.set(self.backlog.get() + (unconfirmed + undecided) as u64);
         let mut event = self.counters("stopped");
@@ -252,7 +266,7 @@ impl<'h> Log<'h> {
 
     fn summary(&self) -> String {
         let mut line = format!("forwarded {}", counted(self.forwarded.get(), "message"));
-        let dead = if self.lacks_letters.get() { "refusal" } else { "dead letter" };
+        let dead = if self.lacks_dead_letters.get() { "refusal" } else { "dead letter" };
         for (counter, noun) in [(&self.duplicates, "duplicate"), (&self.skipped, "skip"), (&self.dead, dead)] {
             if counter.get() > 0 {
                 line = format!("{line}, {}", counted(counter.get(), noun));
@@ -282,27 +296,27 @@ impl<'h> Log<'h> {
 impl Notice<'_> {
     /// Reports the cause of a wait, unless it is already reported. The caller retries, so a cause that the rate limit
     /// suppresses is printed later.
-    pub(crate) fn waits(&self, about: &str, problem: &Problem) {
+    pub(crate) fn report_wait(&self, about: &str, problem: &Problem) {
         let cause = shortened(&format!("{about}: {problem}"));
         let event = json!({ "event": "waiting", "side": self.side.name(), "cause": cause, "hint": problem.hint });
         let now = Instant::now();
-        if self.told.borrow().as_ref() == Some(&event) || self.paid_at.get() > now + CAUSE_BURST {
+        if self.last_reported.borrow().as_ref() == Some(&event) || self.rate_limit_time.get() > now + CAUSE_BURST {
             return;
         }
-        self.paid_at.set(self.paid_at.get().max(now) + CAUSE_INTERVAL);
-        self.told.replace(Some(event.clone()));
+        self.rate_limit_time.set(self.rate_limit_time.get().max(now) + CAUSE_INTERVAL);
+        self.last_reported.replace(Some(event.clone()));
         self.log.emit("waiting", &cause, event);
     }
 
     /// Returns true if a wait is currently reported.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.told.borrow().is_some()
+        self.last_reported.borrow().is_some()
     }
 
     /// Reports that the wait is over, if the wait was reported.
-    pub(crate) fn ends(&self) {
-        if self.told.take().is_some() {
-            self.log.emit("note", &self.relief, json!({ "event": "continuing", "side": self.side.name() }));
+    pub(crate) fn report_resumed(&self) {
+        if self.last_reported.take().is_some() {
+            self.log.emit("note", &self.resume_line, json!({ "event": "continuing", "side": self.side.name() }));
         }
     }
 }
@@ -323,7 +337,7 @@ fn counted(count: u64, noun: &str) -> String {
 
 /// Truncates a text that may contain the receiver's error message.
 pub(crate) fn shortened(text: &str) -> String {
-    match text.char_indices().nth(CAUSE_CHARS).and_then(|(end, _)| text.get(..end)) {
+    match text.char_indices().nth(CAUSE_CHARS_MAX).and_then(|(end, _)| text.get(..end)) {
         Some(beginning) => format!("{beginning}…"),
         None => text.to_owned(),
     }

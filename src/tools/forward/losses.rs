@@ -36,7 +36,7 @@ pub(crate) struct Losses {
     delivery: u64,
     /// With filters: sequences that deliveries have skipped. They are counted once the stream's first sequence is
     /// known.
-    passed: Vec<Range<u64>>,
+    skipped_ranges: Vec<Range<u64>>,
     /// Sequences that this process received and then dropped unsent. The stream redelivers them, if it still has them.
     abandoned: BTreeSet<u64>,
     lost: LossCounts,
@@ -69,7 +69,7 @@ impl Losses {
         if !is_next || gap.is_empty() {
             return;
         }
-        if self.is_filtered { self.passed.push(gap) } else { self.lost.missed += gap.end - gap.start }
+        if self.is_filtered { self.skipped_ranges.push(gap) } else { self.lost.missed += gap.end - gap.start }
     }
 
     pub(crate) fn note_abandoned(&mut self, seqs: Vec<u64>) {
@@ -77,13 +77,13 @@ impl Losses {
     }
 
     /// Returns true if [`Self::note_first_seq`] must follow the last deliveries.
-    pub(crate) const fn has_passed_some(&self) -> bool {
-        !self.passed.is_empty()
+    pub(crate) const fn has_skipped_ranges(&self) -> bool {
+        !self.skipped_ranges.is_empty()
     }
 
     /// Counts the skipped sequences before the stream's first sequence as maybe missed.
     pub(crate) fn note_first_seq(&mut self, first_seq: u64) {
-        let deleted = self.passed.drain(..).map(|gap| gap.end.min(first_seq).saturating_sub(gap.start));
+        let deleted = self.skipped_ranges.drain(..).map(|gap| gap.end.min(first_seq).saturating_sub(gap.start));
         self.lost.maybe_missed += deleted.sum::<u64>();
     }
 

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use glocal_client::{Class, Client, Publish};
-use glocal_core::jetstream::forward::{Cause, NO_NOTE, NOTE_HEADER, NOTE_LIFE_MS, Note};
+use glocal_core::jetstream::forward::{Cause, NO_NOTE, NOTE_HEADER, NOTE_LIFETIME_MS, Note};
 use tokio::time::{sleep, timeout};
 
 use crate::consumer::{ConsumerSpec, is_tracked, streams_at};
@@ -14,9 +14,9 @@ use crate::end::End;
 use crate::log::Log;
 
 /// Interval at which a note is repeated, so that it does not expire.
-const REPEAT: Duration = Duration::from_millis(NOTE_LIFE_MS / 4);
+const RESEND_INTERVAL: Duration = Duration::from_millis(NOTE_LIFETIME_MS / 4);
 /// Shortest interval between two notes.
-const PAUSE: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Sender of the notes for one consumer. Losing a note is harmless, because the store's alarms do not depend on it.
 pub(crate) struct Notes<'f> {
@@ -59,9 +59,9 @@ impl<'f> Notes<'f> {
     /// Sends each change, and repeats the note while the forward waits. A healthy forward sends nothing.
     pub(crate) async fn run(&self) -> Infallible {
         loop {
-            let _ = timeout(REPEAT, self.log.note_changed()).await;
+            let _ = timeout(RESEND_INTERVAL, self.log.note_changed()).await;
             self.refresh().await;
-            sleep(PAUSE).await;
+            sleep(INTERVAL_MIN).await;
         }
     }
 

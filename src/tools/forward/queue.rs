@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_client::{Acknowledgement, Class, Client, Publish, Pulled};
-use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
+use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, REPLICATION_WINDOW_BYTES_MAX};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -25,16 +25,16 @@ pub(crate) const LEASE: Duration = Duration::from_secs(5);
 pub(crate) const PULL_WAIT: Duration = Duration::from_secs(2);
 /// Age of the oldest message at which the source stops pulling. A pull that starts earlier completes within that
 /// message's lease.
-const PULL_AGE: Duration = Duration::from_secs(2);
+const PULL_AGE_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a response from the source's store.
-pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which messages stay in memory while the receiver accepts none. They are then pulled again, because their
 /// owner may have deleted them, or another running forward may have sent them.
-pub(crate) const HOLD: Duration = Duration::from_secs(30);
+pub(crate) const HOLD_TIME_MAX: Duration = Duration::from_secs(30);
 /// Idle time after which a forward stops reporting a wait for its receiver. Leased messages are redelivered sooner.
-pub(crate) const IDLE: Duration = Duration::from_secs(15);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Number of confirmed messages that are remembered. It exceeds the number of acknowledgements that can be in transit.
-const REMEMBERED: usize = 4 * CLIENT_IN_FLIGHT_DEFAULT;
+const CONFIRMED_MAX: usize = 4 * CLIENT_IN_FLIGHT_DEFAULT;
 
 /// A delivery, with the connection on which it is acknowledged.
 pub(crate) struct Lease {
@@ -78,16 +78,16 @@ pub(crate) struct Queue {
 
 impl Lease {
     /// Acknowledges the message, and does not wait for the commit.
-    pub(crate) async fn finish(&self) {
-        self.answer(Bytes::from_static(b"+ACK")).await;
+    pub(crate) async fn acknowledge(&self) {
+        self.respond(Bytes::from_static(b"+ACK")).await;
     }
 
     /// Returns the message to its stream, which delivers it again after the delay.
     pub(crate) async fn retry(&self, delay: Duration) {
-        self.answer(format!("-NAK {}ms", delay.as_millis()).into()).await;
+        self.respond(format!("-NAK {}ms", delay.as_millis()).into()).await;
     }
 
-    async fn answer(&self, body: Bytes) {
+    async fn respond(&self, body: Bytes) {
         let subject = self.pulled.message.reply().unwrap_or_default();
         let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, body) };
         if self.client.publish_with(publish).await.is_err() {
@@ -98,9 +98,9 @@ impl Lease {
 
     /// Makes the message a dead letter. If that fails, the message is redelivered and fails in the same way again.
     pub(crate) async fn give_up(&self, reason: &str, log: &Log<'_>) {
-        let streams = self.client.streams(ANSWER_WAIT).patient();
+        let streams = self.client.streams(RESPONSE_TIMEOUT).patient();
         match streams.acknowledge(&self.pulled, Acknowledgement::Terminate(reason)).await {
-            Ok(()) => log.dead(self.pulled.seq, reason),
+            Ok(()) => log.count_dead(self.pulled.seq, reason),
             Err(error) if error.is_outage() => self.client.close().await,
             Err(_) => {}
         }
@@ -130,7 +130,7 @@ impl Queue {
     }
 
     /// Waits for capacity, and returns the number of messages to pull. Returns `None` once after a gap.
-    pub(crate) async fn room(&self) -> Option<usize> {
+    pub(crate) async fn wait_for_capacity(&self) -> Option<usize> {
         loop {
             if self.has_gap.take() {
                 return None;
@@ -138,9 +138,9 @@ impl Queue {
             let window = self.window.get();
             // One window is in flight while the next one is pulled.
             let free = (2 * window).saturating_sub(self.entries.borrow().len());
-            let is_fresh = self.age().is_none_or(|age| age < PULL_AGE);
+            let is_fresh = self.oldest_age().is_none_or(|age| age < PULL_AGE_MAX);
             // Wait until more than half a window is free, so that pulls are not tiny.
-            if free > window / 2 && self.bytes.get() < 2 * COPY_WINDOW_BYTES_MAX && is_fresh {
+            if free > window / 2 && self.bytes.get() < 2 * REPLICATION_WINDOW_BYTES_MAX && is_fresh {
                 return Some(free);
             }
             self.freed.notified().await;
@@ -210,7 +210,7 @@ impl Queue {
         let entries = self.entries.borrow();
         let entry = entries.get(index)?;
         let mut publish = entry.publish.clone()?;
-        entry.lease.life.add_rest(&mut publish.headers, entry.age_ms(), with_ttl);
+        entry.lease.life.add_remaining(&mut publish.headers, entry.age_ms(), with_ttl);
         Some((publish, entry.bytes, with_ttl && entry.lease.life.has_ttl()))
     }
 
@@ -229,7 +229,7 @@ impl Queue {
         let mut batch = Vec::new();
         let mut bytes = 0;
         for entry in self.entries.borrow().iter().skip(first).take(count) {
-            if bytes >= COPY_WINDOW_BYTES_MAX {
+            if bytes >= REPLICATION_WINDOW_BYTES_MAX {
                 break;
             }
             bytes += entry.bytes;
@@ -253,7 +253,7 @@ impl Queue {
     }
 
     /// Records that a message was stored or given up. Returns true if it was undecided.
-    pub(crate) fn decide(&self, lease: &Lease) -> bool {
+    pub(crate) fn remove_undecided(&self, lease: &Lease) -> bool {
         let mut undecided = self.undecided.borrow_mut();
         !undecided.is_empty() && undecided.remove(lease.pulled.message.subject(), lease.pulled.seq)
     }
@@ -261,7 +261,7 @@ impl Queue {
     pub(crate) fn note_confirmed(&self, lease: &Lease) {
         let mut confirmed = self.confirmed.borrow_mut();
         confirmed.insert(lease.key());
-        if confirmed.len() > REMEMBERED {
+        if confirmed.len() > CONFIRMED_MAX {
             confirmed.pop_first();
         }
     }
@@ -278,8 +278,8 @@ impl Queue {
     /// Drops all queued messages if the first one has waited longer than `patience`, or if one has expired. Their
     /// stream delivers them again. None may be in flight.
     pub(crate) fn abandon_after(&self, patience: Duration) {
-        let has_expired = self.entries.borrow().iter().any(|entry| entry.lease.life.is_over(entry.age_ms()));
-        if has_expired || self.age().is_some_and(|age| age > patience) {
+        let has_expired = self.entries.borrow().iter().any(|entry| entry.lease.life.has_expired(entry.age_ms()));
+        if has_expired || self.oldest_age().is_some_and(|age| age > patience) {
             self.abandon();
         }
     }
@@ -293,7 +293,7 @@ impl Queue {
         self.freed.notify_one();
     }
 
-    fn age(&self) -> Option<Duration> {
+    fn oldest_age(&self) -> Option<Duration> {
         self.entries.borrow().front().map(|entry| entry.pulled_at.elapsed())
     }
 }

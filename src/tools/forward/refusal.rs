@@ -12,18 +12,18 @@ use crate::host::{Host, Problem};
 use crate::log::shortened;
 
 /// Refusals that no change of rules, grants or quotas can resolve.
-const FAULTS: [Deny; 4] =
+const PERMANENT_REFUSALS: [Deny; 4] =
     [Deny::PayloadTooLarge, Deny::HeadersTooLarge, Deny::MalformedName, Deny::CompositeDestination];
 
 /// Refusals by rules and grants, which may allow other subjects.
-const OF_SUBJECT: [Deny; 6] =
+const SUBJECT_REFUSALS: [Deny; 6] =
     [Deny::DenyList, Deny::NotInAllowList, Deny::CrossTenant, Deny::OutsideTenant, Deny::FlatName, Deny::SharedClass];
 
-const NO_STREAM: &str =
+const NO_STREAM_HINT: &str =
     "the receiver needs a stream that stores this name, and its home must be up; --prefix changes the name";
 
 /// Returns the reason for a dead letter, if the message itself has caused the error.
-pub(crate) fn fault(error: &StreamError) -> Option<String> {
+pub(crate) fn dead_letter_reason(error: &StreamError) -> Option<String> {
     if !is_fault_of_message(error) {
         return None;
     }
@@ -37,7 +37,9 @@ pub(crate) fn fault(error: &StreamError) -> Option<String> {
 fn is_fault_of_message(error: &StreamError) -> bool {
     match error {
         StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. } | PublishError::Malformed(_))) => true,
-        StreamError::Request(RequestError::Denied(denied)) => FAULTS.iter().any(|fault| fault.code() == denied.code),
+        StreamError::Request(RequestError::Denied(denied)) => {
+            PERMANENT_REFUSALS.iter().any(|fault| fault.code() == denied.code)
+        }
         _ => error.kind() == Some(ErrorKind::MessageTooLarge),
     }
 }
@@ -55,27 +57,29 @@ fn exceeded_limit(error: &StreamError) -> Option<&'static str> {
 }
 
 /// Returns the cause of a wait, with a hint. With [`Cause::Refused`], the receiver may still store other subjects.
-pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &StreamError) -> (Cause, Problem) {
+pub(crate) fn explain_wait(host: &dyn Host, client: &Client, subject: &str, error: &StreamError) -> (Cause, Problem) {
     let (text, hint) = match error {
         StreamError::Request(RequestError::NoResponders(_)) => match client.take_cut_of_last_request() {
             Some(cut) => {
                 let hint = "the receiver's operator finds the cause with 'glocal edges'";
                 return (Cause::Unreachable, Problem::new(cut.cause(), hint));
             }
-            None => ("no stream answers".to_owned(), NO_STREAM.to_owned()),
+            None => ("no stream answers".to_owned(), NO_STREAM_HINT.to_owned()),
         },
-        StreamError::Request(RequestError::Timeout) => ("no confirmation in time".to_owned(), NO_STREAM.to_owned()),
+        StreamError::Request(RequestError::Timeout) => {
+            ("no confirmation in time".to_owned(), NO_STREAM_HINT.to_owned())
+        }
         // The retry delay is omitted, because it varies, and the same cause would be reported again each time.
         StreamError::Request(RequestError::Denied(denied)) => {
-            (format!("{} ({})", denied.text, denied.code), after_denial(host, subject, denied))
+            (format!("{} ({})", denied.text, denied.code), hint_for_denial(host, subject, denied))
         }
-        _ => (error.to_string(), after_refusal(error).to_owned()),
+        _ => (error.to_string(), hint_for_store_error(error).to_owned()),
     };
-    (kind_of(error), Problem::new(text, hint))
+    (classify(error), Problem::new(text, hint))
 }
 
 /// Distinguishes a refusal that may concern one subject from an outage, and from a receiver that stores nothing.
-fn kind_of(error: &StreamError) -> Cause {
+fn classify(error: &StreamError) -> Cause {
     let temporary = [
         ErrorKind::StreamFull,
         ErrorKind::ResourceLimits,
@@ -86,7 +90,7 @@ fn kind_of(error: &StreamError) -> Cause {
     match error {
         StreamError::Request(RequestError::NoResponders(_)) | StreamError::Malformed => Cause::Refused,
         StreamError::Request(RequestError::Denied(denied))
-            if OF_SUBJECT.iter().any(|reason| reason.code() == denied.code) =>
+            if SUBJECT_REFUSALS.iter().any(|reason| reason.code() == denied.code) =>
         {
             Cause::Refused
         }
@@ -99,7 +103,7 @@ fn kind_of(error: &StreamError) -> Cause {
     }
 }
 
-fn after_denial(host: &dyn Host, subject: &str, denied: &Denied) -> String {
+fn hint_for_denial(host: &dyn Host, subject: &str, denied: &Denied) -> String {
     let transient = [Deny::Rate, Deny::Congested, Deny::Unreachable, Deny::Memory, Deny::OpenRequests];
     let general = if transient.iter().any(|reason| reason.code() == denied.code) {
         "the receiver takes less than you send; ask its operator if this lasts"
@@ -109,7 +113,7 @@ fn after_denial(host: &dyn Host, subject: &str, denied: &Denied) -> String {
     host.advice_on_grant(subject, denied).unwrap_or_else(|| general.to_owned())
 }
 
-fn after_refusal(error: &StreamError) -> &'static str {
+fn hint_for_store_error(error: &StreamError) -> &'static str {
     match error.kind() {
         Some(ErrorKind::StreamFull | ErrorKind::ResourceLimits | ErrorKind::NoStorage) => {
             "the receiver must delete messages, or raise its limit"
@@ -133,7 +137,7 @@ mod tests {
     #[test]
     fn only_faults_of_the_message_make_dead_letters() {
         let refused = |kind: &&ErrorKind| {
-            fault(&StreamError::Refused { err_code: kind.number(), description: "x".repeat(100_000) })
+            dead_letter_reason(&StreamError::Refused { err_code: kind.number(), description: "x".repeat(100_000) })
                 .inspect(|reason| assert!(reason.len() < 1_000))
                 .is_some()
         };
@@ -142,9 +146,12 @@ mod tests {
             let code = reason.code().to_owned();
             let denied =
                 Denied { access: Access::Write, subject: "a".into(), code, text: "b".into(), retry_after: None };
-            assert_eq!(fault(&RequestError::Denied(denied).into()).is_some(), FAULTS.contains(reason));
+            assert_eq!(
+                dead_letter_reason(&RequestError::Denied(denied).into()).is_some(),
+                PERMANENT_REFUSALS.contains(reason)
+            );
         }
-        assert_eq!(fault(&StreamError::Malformed), None);
-        assert_eq!(fault(&RequestError::Timeout.into()), None);
+        assert_eq!(dead_letter_reason(&StreamError::Malformed), None);
+        assert_eq!(dead_letter_reason(&RequestError::Timeout.into()), None);
     }
 }

@@ -20,24 +20,24 @@ use crate::queue::{LEASE, PULL_WAIT};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of consecutive pulls without a redelivery after which the source gives up. The remaining messages have
 /// expired, or another running forward has them.
-const VAIN_PULLS: u32 = 5;
+const FRUITLESS_PULLS_MAX: u32 = 5;
 /// Number of consecutive redeliveries for which a pull grows by one message.
 const STREAK_PER_MESSAGE: u64 = 4;
 
 /// Messages that must be redelivered before any new message may be forwarded.
 #[derive(Debug, Default)]
-pub(crate) struct Repeats {
+pub(crate) struct Redeliveries {
     /// Number of outstanding redeliveries.
-    owed: u64,
+    outstanding: u64,
     /// Highest sequence that was delivered before the interruption.
     frontier: u64,
     /// Number of redeliveries since the last pause.
     streak: u64,
-    vain_pulls: u32,
+    fruitless_pulls: u32,
     /// True if the current pull has returned a redelivery.
     has_progress: bool,
     /// True if the current pull has returned a new message too early.
-    is_paced: bool,
+    is_overtaken_in_pull: bool,
     /// True if any pull has returned a new message too early.
     was_overtaken: bool,
 }
@@ -55,7 +55,7 @@ pub(crate) enum Step {
     },
 }
 
-impl Repeats {
+impl Redeliveries {
     /// Waits until a consumer's current leases have expired. It polls the consumer, because a restart of the store
     /// restarts the leases.
     pub(crate) async fn await_leases(streams: &Streams, first: &ConsumerInfo) -> Result<Self, StreamError> {
@@ -69,7 +69,11 @@ impl Repeats {
             let has_leases = info.num_ack_pending > 0 && now < leases_end;
             let may_get_leases = info.num_waiting > 0 && now < old_pull_ends;
             if !has_leases && !may_get_leases {
-                return Ok(Self { owed: info.num_ack_pending, frontier: info.delivered.stream_seq, ..Self::default() });
+                return Ok(Self {
+                    outstanding: info.num_ack_pending,
+                    frontier: info.delivered.stream_seq,
+                    ..Self::default()
+                });
             }
             sleep(POLL_INTERVAL).await;
             let delivered = info.delivered;
@@ -86,22 +90,22 @@ impl Repeats {
     }
 
     /// Returns the size of the next pull, or `None` if no redeliveries are outstanding.
-    pub(crate) fn batch(&self) -> Option<usize> {
-        let batch = (self.streak / STREAK_PER_MESSAGE).max(1).min(self.owed);
+    pub(crate) fn pull_size(&self) -> Option<usize> {
+        let batch = (self.streak / STREAK_PER_MESSAGE).max(1).min(self.outstanding);
         usize::try_from(batch).ok().filter(|batch| *batch > 0)
     }
 
     /// Records a delivery, and returns true if the message may be forwarded now.
-    pub(crate) fn admits(&mut self, seq: u64) -> bool {
-        if self.owed == 0 {
+    pub(crate) fn record_delivery(&mut self, seq: u64) -> bool {
+        if self.outstanding == 0 {
             return !self.was_overtaken;
         }
         if seq > self.frontier {
-            self.is_paced = true;
+            self.is_overtaken_in_pull = true;
             self.was_overtaken = true;
             return false;
         }
-        self.owed -= 1;
+        self.outstanding -= 1;
         self.streak += 1;
         self.has_progress = true;
         true
@@ -110,13 +114,13 @@ impl Repeats {
     /// Returns the next step after a pull has completed.
     pub(crate) fn after_pull(&mut self) -> Step {
         let has_progress = std::mem::take(&mut self.has_progress);
-        let is_paced = std::mem::take(&mut self.is_paced);
-        self.vain_pulls = if has_progress || self.owed == 0 { 0 } else { self.vain_pulls + 1 };
-        let was_in_vain = self.vain_pulls >= VAIN_PULLS;
+        let is_paced = std::mem::take(&mut self.is_overtaken_in_pull);
+        self.fruitless_pulls = if has_progress || self.outstanding == 0 { 0 } else { self.fruitless_pulls + 1 };
+        let was_in_vain = self.fruitless_pulls >= FRUITLESS_PULLS_MAX;
         if was_in_vain {
-            self.owed = 0;
+            self.outstanding = 0;
         }
-        if self.owed == 0 {
+        if self.outstanding == 0 {
             return if self.was_overtaken { Step::Again { was_in_vain } } else { Step::Pull };
         }
         if has_progress && !is_paced {
@@ -133,23 +137,23 @@ mod tests {
 
     #[test]
     fn no_new_message_passes_a_repeat_or_one_that_came_too_early() {
-        let mut repeats = Repeats { owed: 2, frontier: 5, ..Repeats::default() };
-        assert_eq!((repeats.admits(4), repeats.after_pull()), (true, Step::Pull));
-        assert_eq!((repeats.admits(6), repeats.after_pull()), (false, Step::Pause));
-        assert_eq!((repeats.admits(5), repeats.admits(7)), (true, false));
+        let mut repeats = Redeliveries { outstanding: 2, frontier: 5, ..Redeliveries::default() };
+        assert_eq!((repeats.record_delivery(4), repeats.after_pull()), (true, Step::Pull));
+        assert_eq!((repeats.record_delivery(6), repeats.after_pull()), (false, Step::Pause));
+        assert_eq!((repeats.record_delivery(5), repeats.record_delivery(7)), (true, false));
         assert_eq!(repeats.after_pull(), Step::Again { was_in_vain: false });
     }
 
     #[test]
     fn repeats_that_never_come_are_given_up() {
         for (is_idle, last) in [(true, Step::Pull), (false, Step::Again { was_in_vain: true })] {
-            let mut repeats = Repeats { owed: 1, frontier: 5, ..Repeats::default() };
-            for _ in 1..VAIN_PULLS {
-                assert!(is_idle || !repeats.admits(6));
+            let mut repeats = Redeliveries { outstanding: 1, frontier: 5, ..Redeliveries::default() };
+            for _ in 1..FRUITLESS_PULLS_MAX {
+                assert!(is_idle || !repeats.record_delivery(6));
                 assert_eq!(repeats.after_pull(), Step::Pause);
             }
             assert_eq!(repeats.after_pull(), last);
-            assert_eq!(repeats.batch(), None);
+            assert_eq!(repeats.pull_size(), None);
         }
     }
 }

@@ -18,18 +18,19 @@ use glocal_pki::sha256;
 /// Header with the marks of a message. Commas separate the forwards, and `+` the marks of a fabric with several roots.
 const MARKS_HEADER: &str = "Glocal-Forwarded";
 /// Prefixes of the headers that stores, brokers and client libraries act on or trust. They are not forwarded.
-const RESERVED: [&str; 2] = ["Nats-", "Glocal-"];
+const RESERVED_PREFIXES: [&str; 2] = ["Nats-", "Glocal-"];
 /// Reserved headers that only describe the payload. Publishers of MQTT set them.
-const DESCRIPTIVE: [&str; 3] = ["Glocal-Mqtt-Content-Type", "Glocal-Mqtt-Payload-Format", "Glocal-Mqtt-Correlation"];
+const DESCRIPTIVE_HEADERS: [&str; 3] =
+    ["Glocal-Mqtt-Content-Type", "Glocal-Mqtt-Payload-Format", "Glocal-Mqtt-Correlation"];
 /// Length of the hash in a message id, in bytes.
 const ID_BYTES: usize = 16;
 /// Length of the hash in a mark, in bytes.
 const MARK_BYTES: usize = 8;
 
-const SPECIAL: &str = "names that begin with '$', inboxes and advisories never cross";
-const SCHEDULE: &str = "it is a schedule, and only the messages that it makes cross";
-const MARKER: &str = "it only marks the end of another message";
-const LOOP: &str = "it has come from the receiver, or has left under this name before";
+const REASON_SPECIAL: &str = "names that begin with '$', inboxes and advisories never cross";
+const REASON_SCHEDULE: &str = "it is a schedule, and only the messages that it makes cross";
+const REASON_MARKER: &str = "it only marks the end of another message";
+const REASON_LOOP: &str = "it has come from the receiver, or has left under this name before";
 
 /// A tenant in a fabric.
 #[derive(Clone, Debug)]
@@ -69,7 +70,7 @@ pub(crate) struct Original<'m> {
 
 /// Reason why a message is not forwarded.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Stays {
+pub(crate) enum NotForwarded {
     /// The message is outside the filters, so the consumer must have been changed.
     Unwanted,
     /// The message is not meant for the receiver.
@@ -80,24 +81,24 @@ pub(crate) enum Stays {
 
 impl Route {
     /// Returns the message that the receiver gets.
-    pub(crate) fn cross(
+    pub(crate) fn to_publish(
         &self,
         original: Original<'_>,
         from: &FabricTenant,
         to: &FabricTenant,
-    ) -> Result<Publish, Stays> {
+    ) -> Result<Publish, NotForwarded> {
         let Original { seq, stored_ns, subject, headers, payload } = original;
         if RawName::parse(subject.as_bytes()).is_err() || !self.wants(subject) {
-            return Err(Stays::Unwanted);
+            return Err(NotForwarded::Unwanted);
         }
         if is_special(subject) {
-            return Err(Stays::Skipped(SPECIAL));
+            return Err(NotForwarded::Skipped(REASON_SPECIAL));
         }
         if headers.value("Nats-Schedule").is_some_and(|pattern| !pattern.is_empty()) {
-            return Err(Stays::Skipped(SCHEDULE));
+            return Err(NotForwarded::Skipped(REASON_SCHEDULE));
         }
         if payload.is_empty() && headers.value("Nats-Marker-Reason").is_some() {
-            return Err(Stays::Skipped(MARKER));
+            return Err(NotForwarded::Skipped(REASON_MARKER));
         }
         let renamed = self.rename(subject)?;
         let marks = marks(headers.value(MARKS_HEADER), (from, subject), (to, &renamed))?;
@@ -109,7 +110,7 @@ impl Route {
         let subject = if to.is_granted { format!("T.{}.bulk.{renamed}", to.tenant) } else { renamed };
         let mut publish = Publish::new(subject, payload);
         for (name, value) in added_headers.into_iter().chain(headers.iter().filter(|(name, _)| is_kept(name))) {
-            publish.headers.add(name, value).map_err(|error| Stays::Faulty(error.to_string()))?;
+            publish.headers.add(name, value).map_err(|error| NotForwarded::Faulty(error.to_string()))?;
         }
         Ok(publish)
     }
@@ -120,12 +121,12 @@ impl Route {
         self.filters.is_empty() || RawName::parse(subject.as_bytes()).is_ok_and(is_matched)
     }
 
-    fn rename(&self, subject: &str) -> Result<String, Stays> {
+    fn rename(&self, subject: &str) -> Result<String, NotForwarded> {
         let Some(renamed) = self.prefix.as_ref().and_then(|prefix| prefix.apply(subject)) else {
             return Ok(subject.to_owned());
         };
         // Without its prefix, a name may begin with '$JS', or be the qualified name of a third tenant.
-        check_name(&renamed).map_err(|cause| Stays::Faulty(format!("its new name cannot be used: {cause}")))?;
+        check_name(&renamed).map_err(|cause| NotForwarded::Faulty(format!("its new name cannot be used: {cause}")))?;
         Ok(renamed)
     }
 }
@@ -199,32 +200,38 @@ impl fmt::Display for Prefix {
 /// A message for the user that describes the mistake.
 pub fn filter(text: &str) -> Result<RawFilter, String> {
     if is_special(text) {
-        return Err(SPECIAL.to_owned());
+        return Err(REASON_SPECIAL.to_owned());
     }
     RawFilter::parse(text.as_bytes()).map_err(|error| error.to_string())
 }
 
 fn check_name(text: &str) -> Result<(), String> {
     RawName::parse(text.as_bytes()).map_err(|error| error.to_string())?;
-    if is_special(text) { Err(SPECIAL.to_owned()) } else { Ok(()) }
+    if is_special(text) { Err(REASON_SPECIAL.to_owned()) } else { Ok(()) }
 }
 
 /// Returns the marks of a message after this forward.
-fn marks(earlier: Option<&str>, from: (&FabricTenant, &str), to: (&FabricTenant, &str)) -> Result<String, Stays> {
+fn marks(
+    earlier: Option<&str>,
+    from: (&FabricTenant, &str),
+    to: (&FabricTenant, &str),
+) -> Result<String, NotForwarded> {
     let (source, source_subject) = from;
     let (receiver, receiver_subject) = to;
     let added: Vec<String> = source.roots.iter().map(|root| source.mark(root, source_subject)).collect();
     if source_subject == receiver_subject && source.is_same(receiver) {
-        return Err(Stays::Skipped(LOOP));
+        return Err(NotForwarded::Skipped(REASON_LOOP));
     }
     let Some(earlier) = earlier else { return Ok(added.join("+")) };
     // The source's mark is checked, too. This stops a loop in which a receiver changes the subjects itself.
     let mut loop_marks = receiver.all_marks(receiver_subject).chain(source.all_marks(source_subject));
     if loop_marks.any(|mark| earlier.split([',', '+']).any(|known| known == mark)) {
-        return Err(Stays::Skipped(LOOP));
+        return Err(NotForwarded::Skipped(REASON_LOOP));
     }
     if earlier.split(',').count() >= COPY_PATH_MAX {
-        return Err(Stays::Faulty(format!("it was forwarded {COPY_PATH_MAX} times, so prefixes may form a loop")));
+        return Err(NotForwarded::Faulty(format!(
+            "it was forwarded {COPY_PATH_MAX} times, so prefixes may form a loop"
+        )));
     }
     Ok(format!("{earlier},{}", added.join("+")))
 }
@@ -232,7 +239,7 @@ fn marks(earlier: Option<&str>, from: (&FabricTenant, &str), to: (&FabricTenant,
 /// Returns true if a header is forwarded. Reserved prefixes match in any case, because some readers ignore case.
 fn is_kept(name: &str) -> bool {
     let begins_with = |start: &&str| name.get(..start.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(start));
-    !RESERVED.iter().any(begins_with) || DESCRIPTIVE.contains(&name)
+    !RESERVED_PREFIXES.iter().any(begins_with) || DESCRIPTIVE_HEADERS.contains(&name)
 }
 
 /// Returns the first bytes of a hash as hex digits.
@@ -253,12 +260,18 @@ mod tests {
     fn a_message_from_before_a_rekey_does_not_return() {
         let sent = marks(None, (&place(&[1], "beta"), "a"), (&place(&[2], "acme"), "a")).unwrap();
         let rekeyed = FabricTenant { retired: vec![KeyId([1; 32])], ..place(&[3], "beta") };
-        assert_eq!(marks(Some(&sent), (&place(&[2], "acme"), "a"), (&rekeyed, "a")), Err(Stays::Skipped(LOOP)));
+        assert_eq!(
+            marks(Some(&sent), (&place(&[2], "acme"), "a"), (&rekeyed, "a")),
+            Err(NotForwarded::Skipped(REASON_LOOP))
+        );
     }
 
     #[test]
     fn the_marker_of_an_expired_message_stays() {
-        assert_eq!(cross(&route(""), "a", "Nats-Marker-Reason: MaxAge").err(), Some(Stays::Skipped(MARKER)));
+        assert_eq!(
+            cross(&route(""), "a", "Nats-Marker-Reason: MaxAge").err(),
+            Some(NotForwarded::Skipped(REASON_MARKER))
+        );
     }
 
     fn route(prefix: &str) -> Route {
@@ -269,16 +282,16 @@ mod tests {
         Original { seq: 7, stored_ns: 1, subject, headers: headers.clone(), payload: Bytes::new() }
     }
 
-    fn cross(route: &Route, subject: &str, headers: &str) -> Result<Publish, Stays> {
+    fn cross(route: &Route, subject: &str, headers: &str) -> Result<Publish, NotForwarded> {
         let headers = Headers::decode(format!("NATS/1.0\r\n{headers}\r\n\r\n").as_bytes());
-        route.cross(original(subject, &headers), &place(&[1], "acme"), &place(&[2], "acme"))
+        route.to_publish(original(subject, &headers), &place(&[1], "acme"), &place(&[2], "acme"))
     }
 
     /// Forwards a message from place to place, and returns the number of steps with the reason for the end.
-    fn travel(route: &Route, steps: &[(&FabricTenant, &FabricTenant)]) -> (usize, Stays) {
+    fn travel(route: &Route, steps: &[(&FabricTenant, &FabricTenant)]) -> (usize, NotForwarded) {
         let mut message = Publish::new("orders.new", "");
         for (count, (from, to)) in steps.iter().cycle().take(100).enumerate() {
-            match route.cross(original(&message.subject, &message.headers), from, to) {
+            match route.to_publish(original(&message.subject, &message.headers), from, to) {
                 Ok(next) => message = next,
                 Err(stays) => return (count, stays),
             }
@@ -305,15 +318,21 @@ mod tests {
     #[test]
     fn no_name_of_a_broker_or_a_third_tenant_crosses() {
         for name in ["$JS.API.STREAM.DELETE.a", "$MQTT.retained.a", "$KV.a.b", "_INBOX.a", "inbox.hq.anna"] {
-            assert_eq!(cross(&route("=in"), name, "").unwrap_err(), Stays::Skipped(SPECIAL));
-            assert!(matches!(cross(&route("out="), &format!("out.{name}"), ""), Err(Stays::Faulty(_))), "{name}");
+            assert_eq!(cross(&route("=in"), name, "").unwrap_err(), NotForwarded::Skipped(REASON_SPECIAL));
+            assert!(
+                matches!(cross(&route("out="), &format!("out.{name}"), ""), Err(NotForwarded::Faulty(_))),
+                "{name}"
+            );
         }
         for name in ["out.T.third.bulk.a", "out"] {
-            assert!(matches!(cross(&route("out="), name, ""), Err(Stays::Faulty(_))), "{name}");
+            assert!(matches!(cross(&route("out="), name, ""), Err(NotForwarded::Faulty(_))), "{name}");
         }
         let narrow = Route { filters: vec![filter("orders.beta.>").unwrap()], ..route("") };
-        assert_eq!(cross(&narrow, "orders.gamma.1", "").unwrap_err(), Stays::Unwanted);
-        assert_eq!(cross(&route(""), "later.1", "Nats-Schedule: @every 1s").unwrap_err(), Stays::Skipped(SCHEDULE));
+        assert_eq!(cross(&narrow, "orders.gamma.1", "").unwrap_err(), NotForwarded::Unwanted);
+        assert_eq!(
+            cross(&route(""), "later.1", "Nats-Schedule: @every 1s").unwrap_err(),
+            NotForwarded::Skipped(REASON_SCHEDULE)
+        );
     }
 
     #[test]
@@ -324,14 +343,14 @@ mod tests {
         let names: Vec<_> = headers.iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["Nats-Msg-Id", MARKS_HEADER, "Trace", "Trace", "Glocal-Mqtt-Content-Type"]);
         assert_ne!(headers.value("Nats-Msg-Id"), Some("mine"));
-        assert!(matches!(cross(&route(""), "a", "A: b\rNats-Rollup: all"), Err(Stays::Faulty(_))));
+        assert!(matches!(cross(&route(""), "a", "A: b\rNats-Rollup: all"), Err(NotForwarded::Faulty(_))));
     }
 
     #[test]
     fn an_id_stays_with_its_message_and_differs_in_another_life() {
         let id = |seq, stored_ns, roots: &[u8]| {
             let original = Original { seq, stored_ns, ..original("a", &Headers::new()) };
-            let publish = route("").cross(original, &place(roots, "acme"), &place(&[9], "beta")).unwrap();
+            let publish = route("").to_publish(original, &place(roots, "acme"), &place(&[9], "beta")).unwrap();
             publish.headers.value("Nats-Msg-Id").unwrap().to_owned()
         };
         // Copies of two releases must agree on it.
@@ -344,20 +363,20 @@ mod tests {
     #[test]
     fn every_circle_ends() {
         let [a, b, c] = [1, 2, 3].map(|root| place(&[root], "acme"));
-        let skipped = |count| (count, Stays::Skipped(LOOP));
+        let skipped = |count| (count, NotForwarded::Skipped(REASON_LOOP));
         assert_eq!(travel(&route(""), &[(&a, &b), (&b, &a)]), skipped(1));
         assert_eq!(travel(&route(""), &[(&a, &b), (&b, &c), (&c, &a)]), skipped(2));
         assert_eq!(travel(&route("other=name"), &[(&a, &a)]), skipped(0));
         // One side knows a new root of 'a' beside the old one, or in its place.
         assert_eq!(travel(&route(""), &[(&place(&[1, 4], "acme"), &b), (&b, &place(&[4], "acme"))]), skipped(1));
         assert_eq!(travel(&route(""), &[(&a, &b), (&b, &place(&[4], "acme"))]), skipped(2));
-        assert!(matches!(travel(&route("=more"), &[(&a, &b), (&b, &a)]), (COPY_PATH_MAX, Stays::Faulty(_))));
+        assert!(matches!(travel(&route("=more"), &[(&a, &b), (&b, &a)]), (COPY_PATH_MAX, NotForwarded::Faulty(_))));
     }
 
     #[test]
     fn an_answer_with_the_headers_of_its_request_goes_back() {
         let request = cross(&route(""), "orders.new", "").unwrap();
         let answer = original("orders.accepted", &request.headers);
-        assert!(route("").cross(answer, &place(&[2], "acme"), &place(&[1], "acme")).is_ok());
+        assert!(route("").to_publish(answer, &place(&[2], "acme"), &place(&[1], "acme")).is_ok());
     }
 }

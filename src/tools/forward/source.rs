@@ -9,18 +9,18 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::consumer::{Consumer, ConsumerSpec, StallReason, streams_at};
 use crate::database::{Writer, table_in};
-use crate::end::{End, Pauses};
+use crate::end::{End, RetryBackoff};
 use crate::host::{Host, Problem};
 use crate::life::Lifetime;
 use crate::log::{Log, Notice, Side};
 use crate::losses::{LossCounts, Losses};
 use crate::notes::Notes;
 use crate::queue::{LEASE, Lease, PULL_WAIT, Queue};
-use crate::repeats::{Repeats, Step};
-use crate::route::{FabricTenant, Original, Route, Stays};
+use crate::repeats::{Redeliveries, Step};
+use crate::route::{FabricTenant, NotForwarded, Original, Route};
 
 /// Wait of a pull with `--until-empty`.
-const LAST_WAIT: Duration = Duration::from_millis(25);
+const DRAIN_PULL_WAIT: Duration = Duration::from_millis(25);
 /// Pause after which a tenant's rate limit allows further redeliveries. It equals the default burst.
 const RATE_PAUSE: Duration = Duration::from_secs(1);
 /// Longest time without progress in a pull. Pings and the broker find a dead link or store sooner.
@@ -28,11 +28,11 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Transfer time of a pull above which the next pull is smaller, so that no lease expires on a slow link.
 const SLOW_PULL: Duration = Duration::from_secs(1);
 /// Minimum size of a pull. The broker would silently retry a pull of one message, and so hide a lost delivery.
-const SMALL_PULL: usize = 2;
+const PULL_SIZE_MIN: usize = 2;
 /// Interval at which a forward looks for deleted messages, and reads the clock of the store.
-const SURVEY: Duration = Duration::from_secs(10);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 
-const EXPIRED: &str = "its expiry or its time to live is over";
+const REASON_EXPIRED: &str = "its expiry or its time to live is over";
 /// Number of leading tokens of an acknowledgement's subject that an error shows. They name the stream and the consumer.
 const ACK_TOKENS_SHOWN: usize = 4;
 
@@ -48,20 +48,20 @@ pub(crate) struct Source<'f> {
     from: &'f End<'f>,
     to: Destination<'f>,
     route: &'f Route,
-    wanted: ConsumerSpec,
+    spec: ConsumerSpec,
     queue: &'f Queue,
     notes: &'f Notes<'f>,
     log: &'f Log<'f>,
     notice: Notice<'f>,
-    pauses: Pauses,
+    pauses: RetryBackoff,
     /// Creation time of the consumer that was last announced to the user.
     announced: Option<SystemTime>,
     /// True if the last run waited for redeliveries that never arrived. The next run then does not wait for them: two
     /// forwards on one consumer could otherwise wait for each other's redeliveries forever.
-    skips_repeats: bool,
+    skips_redeliveries: bool,
     losses: Losses,
     /// True if losses were counted since the position was last recorded in the consumer's metadata.
-    has_unnoted: bool,
+    has_unrecorded_losses: bool,
 }
 
 /// State of one uninterrupted use of the consumer.
@@ -69,11 +69,11 @@ struct Run {
     client: Client,
     streams: Streams,
     events: broadcast::Receiver<Event>,
-    is_of_queue: bool,
+    is_on_work_queue: bool,
     /// Maximum number of messages in the next pull.
-    batch: usize,
-    repeats: Repeats,
-    shows_losses: bool,
+    pull_size_max: usize,
+    redeliveries: Redeliveries,
+    gaps_are_losses: bool,
     /// Time of the last survey, by the local clock and by the store's clock.
     surveyed: (Instant, SystemTime),
 }
@@ -87,15 +87,15 @@ enum StopReason {
 }
 
 impl Destination<'_> {
-    pub(crate) async fn leave(self, patience: Duration) {
+    pub(crate) async fn disconnect(self, patience: Duration) {
         if let Self::Tenant(end) = self {
-            end.leave(patience).await;
+            end.disconnect(patience).await;
         }
     }
 
     fn tenant(self) -> Option<FabricTenant> {
         match self {
-            Self::Tenant(end) => Some(end.place().clone()),
+            Self::Tenant(end) => Some(end.fabric_tenant().clone()),
             Self::Table(_) => None,
         }
     }
@@ -113,26 +113,26 @@ impl<'f> Source<'f> {
         from: &'f End<'f>,
         to: Destination<'f>,
         route: &'f Route,
-        wanted: ConsumerSpec,
+        spec: ConsumerSpec,
         queue: &'f Queue,
         notes: &'f Notes<'f>,
         log: &'f Log<'f>,
     ) -> Self {
-        let notice = log.notice(Side::Source, format!("{} can be read", wanted.title()));
+        let notice = log.notice(Side::Source, format!("{} can be read", spec.title()));
         Self {
             from,
             to,
             route,
-            wanted,
+            spec,
             queue,
             notes,
             log,
             notice,
-            pauses: Pauses::default(),
+            pauses: RetryBackoff::default(),
             announced: None,
-            skips_repeats: false,
+            skips_redeliveries: false,
             losses: Losses::default(),
-            has_unnoted: false,
+            has_unrecorded_losses: false,
         }
     }
 
@@ -150,55 +150,56 @@ impl<'f> Source<'f> {
                     if self.notes.set_unreadable(is_refusal(&error)) {
                         self.notes.refresh().await;
                     }
-                    self.waits(&cause(self.log.host, &client, error));
+                    self.report_wait(&explain_wait(self.log.host, &client, error));
                 }
-                Err(StallReason::Held(error)) => self.waits(&error),
+                Err(StallReason::Held(error)) => self.report_wait(&error),
             }
             self.pauses.pause().await;
         }
     }
 
-    fn waits(&self, cause: &Problem) {
-        let about = format!("{} of {} cannot be read", self.wanted.title(), self.from.title());
-        self.notice.waits(&about, cause);
+    fn report_wait(&self, cause: &Problem) {
+        let about = format!("{} of {} cannot be read", self.spec.title(), self.from.title());
+        self.notice.report_wait(&about, cause);
     }
 
     /// Prepares the consumer for a run.
     async fn begin(&mut self, client: &Client) -> Result<Run, StallReason> {
-        let streams = streams_at(client, self.wanted.site.as_deref())?;
+        let streams = streams_at(client, self.spec.site.as_deref())?;
         let table = match self.to {
             Destination::Table(writer) => Some(self.await_table(writer, client, &streams).await?),
             Destination::Tenant(_) => None,
         };
         self.queue.emptied().await;
         let to = self.to.tenant();
-        let consumer = self.wanted.ensure(&streams, to.as_ref()).await?;
+        let consumer = self.spec.ensure(&streams, to.as_ref()).await?;
         self.notes.send(client).await;
         let info = &consumer.info;
-        self.log.set_lacks_letters(info.config.dead_letter_subject().is_none());
+        self.log.set_lacks_dead_letters(info.config.dead_letter_subject().is_none());
         if self.announced.replace(info.created) != Some(info.created) {
             self.announce(client, &consumer, table.as_deref());
         }
         self.losses.resume(&consumer.survey());
         let surveyed = self.count_losses(&consumer);
-        consumer.note_counted(&streams, self.losses.position()).await;
+        consumer.record_counted(&streams, self.losses.position()).await;
         if info.pause_remaining.is_some() {
             let cause = format!("its consumer {} is paused", info.name);
             return Err(StallReason::Held(Problem::new(cause, "'glocal stream pause --resume' ends the pause")));
         }
         // A table has no order to keep.
-        let mut repeats = if to.is_some() { Repeats::await_leases(&streams, info).await? } else { Repeats::default() };
-        if std::mem::take(&mut self.skips_repeats) {
-            repeats = Repeats::default();
+        let mut redeliveries =
+            if to.is_some() { Redeliveries::await_leases(&streams, info).await? } else { Redeliveries::default() };
+        if std::mem::take(&mut self.skips_redeliveries) {
+            redeliveries = Redeliveries::default();
         }
         Ok(Run {
             client: client.clone(),
             streams,
             events: client.events(),
-            is_of_queue: consumer.is_of_queue(),
-            batch: SMALL_PULL,
-            repeats,
-            shows_losses: consumer.shows_losses(),
+            is_on_work_queue: consumer.is_on_work_queue(),
+            pull_size_max: PULL_SIZE_MIN,
+            redeliveries,
+            gaps_are_losses: consumer.gaps_are_losses(),
             surveyed,
         })
     }
@@ -206,11 +207,11 @@ impl<'f> Source<'f> {
     /// Reports a consumer that this process uses for the first time, and restarts the count of losses for it.
     fn announce(&mut self, client: &Client, consumer: &Consumer, table: Option<&str>) {
         let info = &consumer.info;
-        self.notice.ends();
+        self.notice.report_resumed();
         let backlog = info.num_pending + info.num_ack_pending;
-        self.log.started(&self.wanted.title(), &info.name, &self.to.title(), table, backlog);
+        self.log.report_started(&self.spec.title(), &info.name, &self.to.title(), table, backlog);
         let max_payload = u64::from(client.whoami().max_payload);
-        self.log.note_size_limit(Side::Source, consumer.limit("max_msg_size").unwrap_or(u64::MAX).min(max_payload));
+        self.log.record_size_limit(Side::Source, consumer.limit("max_msg_size").unwrap_or(u64::MAX).min(max_payload));
         self.losses = Losses::new(consumer.is_filtered());
         if let Destination::Table(writer) = self.to {
             writer.warn_of_earlier_rows(consumer);
@@ -225,25 +226,25 @@ impl<'f> Source<'f> {
         streams: &Streams,
     ) -> Result<String, StallReason> {
         if writer.schema().is_none() {
-            writer.begin(self.wanted.history(streams).await?);
+            writer.begin(self.spec.history(streams).await?);
         }
         loop {
             if let Some(schema) = writer.schema() {
                 let name = table_in(&schema);
-                self.wanted.schema = Some(schema);
+                self.spec.schema = Some(schema);
                 return Ok(name);
             }
-            if self.log.note().is_some() && self.wanted.reserve(streams).await? {
+            if self.log.note().is_some() && self.spec.reserve(streams).await? {
                 self.notes.send(client).await;
             }
-            let _ = timeout(SURVEY, writer.first_outcome()).await;
+            let _ = timeout(SURVEY_INTERVAL, writer.first_outcome()).await;
         }
     }
 
     /// Reads the state of the stream and the consumer, and counts the messages that the stream has deleted.
     async fn survey(&mut self, run: &mut Run) -> Result<Consumer, StreamError> {
-        let stream = run.streams.stream_info(&self.wanted.stream).await?;
-        let info = run.streams.consumer_info(&self.wanted.stream, &self.wanted.name).await?;
+        let stream = run.streams.stream_info(&self.spec.stream).await?;
+        let info = run.streams.consumer_info(&self.spec.stream, &self.spec.name).await?;
         let consumer = Consumer { info, stream };
         run.surveyed = self.count_losses(&consumer);
         Ok(consumer)
@@ -253,15 +254,15 @@ impl<'f> Source<'f> {
     fn count_losses(&mut self, consumer: &Consumer) -> (Instant, SystemTime) {
         self.losses.note_abandoned(self.queue.take_abandoned());
         self.losses.note_survey(&consumer.survey());
-        self.tell_losses(consumer.shows_losses());
+        self.report_losses(consumer.gaps_are_losses());
         (Instant::now(), consumer.info.ts.unwrap_or_else(SystemTime::now))
     }
 
-    fn tell_losses(&mut self, are_real: bool) {
+    fn report_losses(&mut self, are_real: bool) {
         let lost = self.losses.take();
         if are_real {
-            self.has_unnoted |= lost != LossCounts::default();
-            self.log.lost(lost);
+            self.has_unrecorded_losses |= lost != LossCounts::default();
+            self.log.count_losses(lost);
         }
     }
 
@@ -270,38 +271,38 @@ impl<'f> Source<'f> {
         let mut run = self.begin(client).await?;
         loop {
             let capacity = tokio::select! {
-            capacity = self.queue.room() => capacity,
+            capacity = self.queue.wait_for_capacity() => capacity,
             () = client.closed() => return Err(StreamError::from(RequestError::Disconnected).into()),
             };
             let Some(capacity) = capacity else { return Ok(StopReason::Gap) };
-            let wait = if until_empty { LAST_WAIT } else { PULL_WAIT };
+            let wait = if until_empty { DRAIN_PULL_WAIT } else { PULL_WAIT };
             let Some(count) = self.pull(&mut run, capacity, wait).await? else { return Ok(StopReason::Gap) };
             run.check_acknowledgements()?;
-            if self.losses.has_passed_some() && run.shows_losses {
-                self.losses.note_first_seq(run.streams.stream_info(&self.wanted.stream).await?.state.first_seq);
+            if self.losses.has_skipped_ranges() && run.gaps_are_losses {
+                self.losses.note_first_seq(run.streams.stream_info(&self.spec.stream).await?.state.first_seq);
             }
-            self.tell_losses(run.shows_losses);
+            self.report_losses(run.gaps_are_losses);
             // The pull has succeeded, so withdraw any report that the stream cannot be read.
-            self.notice.ends();
+            self.notice.report_resumed();
             if self.notes.set_unreadable(false) {
                 self.notes.send(client).await;
             }
             self.pauses.reset();
-            match run.repeats.after_pull() {
+            match run.redeliveries.after_pull() {
                 Step::Pull => {}
                 Step::Pause => sleep(RATE_PAUSE).await,
                 Step::Again { was_in_vain } => {
-                    self.skips_repeats = was_in_vain;
+                    self.skips_redeliveries = was_in_vain;
                     return Ok(StopReason::Gap);
                 }
             }
             if until_empty && count == 0 && self.is_done(&mut run).await? {
                 return Ok(StopReason::Empty);
             }
-            if run.surveyed.0.elapsed() > SURVEY {
+            if run.surveyed.0.elapsed() > SURVEY_INTERVAL {
                 let consumer = self.survey(&mut run).await?;
-                if std::mem::take(&mut self.has_unnoted) {
-                    consumer.note_counted(&run.streams, self.losses.position()).await;
+                if std::mem::take(&mut self.has_unrecorded_losses) {
+                    consumer.record_counted(&run.streams, self.losses.position()).await;
                 }
             }
         }
@@ -309,12 +310,12 @@ impl<'f> Source<'f> {
 
     /// Makes one pull, and returns the number of its messages. Returns `None` if the consumer has changed.
     async fn pull(&mut self, run: &mut Run, capacity: usize, wait: Duration) -> Result<Option<usize>, StreamError> {
-        let mut batch = capacity.min(run.batch).max(SMALL_PULL);
-        if let Some(redeliveries) = run.repeats.batch() {
+        let mut batch = capacity.min(run.pull_size_max).max(PULL_SIZE_MIN);
+        if let Some(redeliveries) = run.redeliveries.pull_size() {
             batch = batch.min(redeliveries);
         }
         let streams = run.streams.with_timeout(PULL_TIMEOUT);
-        let mut pull = streams.pull(&self.wanted.stream, &self.wanted.name, batch, wait).await?;
+        let mut pull = streams.pull(&self.spec.stream, &self.spec.name, batch, wait).await?;
         let mut count = 0;
         let mut first_at = None;
         let asked_at = Instant::now();
@@ -322,7 +323,7 @@ impl<'f> Source<'f> {
             first_at.get_or_insert_with(Instant::now);
             count += 1;
             self.losses.note_delivery(pulled.seq, pulled.delivery().unwrap_or(0));
-            if run.repeats.admits(pulled.seq) && !self.take(run, pulled).await? {
+            if run.redeliveries.record_delivery(pulled.seq) && !self.handle_delivery(run, pulled).await? {
                 return Ok(None);
             }
         }
@@ -331,9 +332,9 @@ impl<'f> Source<'f> {
         }
         // Halve the next pull after a slow transfer, and otherwise let it double.
         if first_at.is_some_and(|time| time.elapsed() > SLOW_PULL) {
-            run.batch = count / 2;
+            run.pull_size_max = count / 2;
         } else {
-            run.batch = run.batch.max(2 * count);
+            run.pull_size_max = run.pull_size_max.max(2 * count);
         }
         if asked_at.elapsed() > PULL_WAIT + SLOW_PULL {
             // The leases may have expired in transit, and the next pull would fetch the same messages again.
@@ -344,38 +345,38 @@ impl<'f> Source<'f> {
 
     /// Queues a message, or settles one that is not forwarded. Returns false if the consumer should not have delivered
     /// it.
-    async fn take(&self, run: &Run, pulled: Pulled) -> Result<bool, StreamError> {
+    async fn handle_delivery(&self, run: &Run, pulled: Pulled) -> Result<bool, StreamError> {
         let stored_ns = pulled.stored_ns().ok_or(StreamError::Malformed)?;
         self.log.set_backlog(pulled.pending().unwrap_or(0));
         let Destination::Tenant(to) = self.to else {
-            return Ok(self.take_as_it_is(run, pulled, stored_ns).await);
+            return Ok(self.handle_delivery_for_table(run, pulled, stored_ns).await);
         };
         let headers = pulled.message.headers();
         let life = Lifetime::of(&headers);
         let lease = Lease { pulled, stored_ns, client: run.client.clone(), life, age_ms: run.age_ms(stored_ns) };
         if self.queue.is_confirmed(&lease) {
-            lease.finish().await;
+            lease.acknowledge().await;
             return Ok(true);
         }
         let Pulled { message, seq, .. } = &lease.pulled;
         let (subject, payload) = (message.subject(), message.payload_shared());
         let original = Original { seq: *seq, stored_ns, subject, headers, payload };
-        let crossing = self.route.cross(original, &self.from.place(), &to.place());
+        let crossing = self.route.to_publish(original, &self.from.fabric_tenant(), &to.fabric_tenant());
         match crossing {
-            Ok(_) if life.is_over(lease.age_ms) => self.skip(run, &lease, EXPIRED).await,
+            Ok(_) if life.has_expired(lease.age_ms) => self.skip(run, &lease, REASON_EXPIRED).await,
             Ok(publish) => self.queue.push(lease, Some(publish)),
-            Err(Stays::Unwanted) => return Ok(self.pass_unwanted(run, &lease).await),
-            Err(Stays::Skipped(reason)) => self.skip(run, &lease, reason).await,
-            Err(Stays::Faulty(reason)) => lease.give_up(&reason, self.log).await,
+            Err(NotForwarded::Unwanted) => return Ok(self.handle_unwanted(run, &lease).await),
+            Err(NotForwarded::Skipped(reason)) => self.skip(run, &lease, reason).await,
+            Err(NotForwarded::Faulty(reason)) => lease.give_up(&reason, self.log).await,
         }
         Ok(true)
     }
 
-    /// Does the same as [`Self::take`] for a table, which records every message, even an expired one.
-    async fn take_as_it_is(&self, run: &Run, pulled: Pulled, stored_ns: u64) -> bool {
+    /// Does the same as [`Self::handle_delivery`] for a table, which records every message, even an expired one.
+    async fn handle_delivery_for_table(&self, run: &Run, pulled: Pulled, stored_ns: u64) -> bool {
         let lease = Lease { pulled, stored_ns, client: run.client.clone(), life: Lifetime::default(), age_ms: 0 };
         if !self.route.wants(lease.pulled.message.subject()) {
-            return self.pass_unwanted(run, &lease).await;
+            return self.handle_unwanted(run, &lease).await;
         }
         self.queue.push(lease, None);
         true
@@ -383,7 +384,7 @@ impl<'f> Source<'f> {
 
     /// Handles a message outside the filters. A redelivery dates from before a change of the filters, and is skipped.
     /// Returns false for a first delivery, which means that the consumer has been changed.
-    async fn pass_unwanted(&self, run: &Run, lease: &Lease) -> bool {
+    async fn handle_unwanted(&self, run: &Run, lease: &Lease) -> bool {
         let is_earlier = lease.pulled.deliveries > 1;
         if is_earlier {
             self.skip(run, lease, "it is outside the filters").await;
@@ -393,11 +394,11 @@ impl<'f> Source<'f> {
 
     async fn skip(&self, run: &Run, lease: &Lease, reason: &'static str) {
         // In a work queue, an acknowledgement would delete a job that was never processed.
-        if run.is_of_queue {
+        if run.is_on_work_queue {
             return lease.give_up(reason, self.log).await;
         }
-        self.log.skipped(lease.pulled.seq, reason);
-        lease.finish().await;
+        self.log.count_skipped(lease.pulled.seq, reason);
+        lease.acknowledge().await;
     }
 
     /// Returns true if the consumer has finished all its messages, except refused ones that can no longer be decided.
@@ -406,7 +407,7 @@ impl<'f> Source<'f> {
             return Ok(false);
         }
         let consumer = self.survey(run).await?;
-        consumer.note_counted(&run.streams, self.losses.position()).await;
+        consumer.record_counted(&run.streams, self.losses.position()).await;
         let undecided = self.queue.undecided.borrow();
         // Undecided messages can fill the consumer's `max_ack_pending`, and then no later one is delivered.
         let is_blocked = !undecided.is_empty() && undecided.unchanged_for(Instant::now()) > LEASE;
@@ -442,7 +443,7 @@ fn is_refusal(error: &StreamError) -> bool {
 }
 
 /// Returns the cause of a wait, with a hint.
-fn cause(host: &dyn Host, client: &Client, error: StreamError) -> Problem {
+fn explain_wait(host: &dyn Host, client: &Client, error: StreamError) -> Problem {
     if error.is_outage() {
         let cause = match client.take_cut_of_last_request() {
             Some(outage) => outage.cause(),

@@ -13,23 +13,23 @@ use std::time::Duration;
 
 use glocal_client::{Client, ErrorKind, RequestError, Stored, Storing, StreamError, Streams};
 use glocal_core::jetstream::forward::Cause;
-use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
+use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, REPLICATION_WINDOW_BYTES_MAX};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::bypass::Bypass;
-use crate::end::{End, NO_DEADLINE, Pauses};
+use crate::end::{End, NO_DEADLINE, RetryBackoff};
 use crate::log::{Log, Notice, Side};
-use crate::queue::{HOLD, IDLE, LEASE, Queue};
+use crate::queue::{HOLD_TIME_MAX, IDLE_TIMEOUT, LEASE, Queue};
 use crate::refusal;
 
-/// Timeout for a response, excluding the transfer time of the message. See [`time_for`].
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// Timeout for a response, excluding the transfer time of the message. See [`response_timeout`].
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Slowest link on which a large message gets its confirmation in time if the broker reports no progress, in bytes per
 /// second.
-const SLOW_LINK: usize = 16 * 1024;
+const SLOW_LINK_BYTES_PER_S: usize = 16 * 1024;
 /// Delay of a confirmation, beyond two round trips, at which the target stops sending. A store that has lost messages
 /// in a crash must not get later ones after its restart.
-const LATE: Duration = Duration::from_millis(200);
+const CONFIRMATION_DELAY_MAX: Duration = Duration::from_millis(200);
 /// Interval at which the queue is checked for old messages while the receiver is not connected.
 const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,10 +39,10 @@ pub(crate) struct Target<'f> {
     queue: &'f Queue,
     log: &'f Log<'f>,
     notice: Notice<'f>,
-    pauses: Pauses,
+    pauses: RetryBackoff,
     bypass: Bypass<'f>,
     /// True if the receiver's stream accepts a time to live; `None` until it has responded to a message with one.
-    takes_ttl: Option<bool>,
+    accepts_ttl: Option<bool>,
 }
 
 /// The publishes in flight. They correspond to the first messages of the queue, in order.
@@ -72,19 +72,27 @@ struct Sent {
 impl<'f> Target<'f> {
     pub(crate) fn new(end: &'f End<'f>, queue: &'f Queue, log: &'f Log<'f>) -> Self {
         let notice = log.notice(Side::Receiver, format!("{} stores messages again", end.title()));
-        Self { end, queue, log, notice, pauses: Pauses::default(), bypass: Bypass::new(queue, log), takes_ttl: None }
+        Self {
+            end,
+            queue,
+            log,
+            notice,
+            pauses: RetryBackoff::default(),
+            bypass: Bypass::new(queue, log),
+            accepts_ttl: None,
+        }
     }
 
     /// Publishes the queued messages. After each failure, pauses and starts again with a window of one message.
     pub(crate) async fn run(mut self) -> Infallible {
         loop {
             let client = self.connect().await;
-            self.log.note_size_limit(Side::Receiver, client.whoami().max_payload.into());
+            self.log.record_size_limit(Side::Receiver, client.whoami().max_payload.into());
             let mut flight = Flight::new(&client);
             self.queue.set_window(1);
             let error = self.send_all(&client, &mut flight).await;
             self.queue.set_window(0);
-            self.collect(flight).await;
+            self.collect_responses(flight).await;
             if error == StreamError::Request(RequestError::Timeout) {
                 // The connection may be dead, and must not deliver its messages between later ones.
                 client.close().await;
@@ -98,7 +106,7 @@ impl<'f> Target<'f> {
         let began = Instant::now();
         let abandon = async {
             loop {
-                self.queue.abandon_after(HOLD);
+                self.queue.abandon_after(HOLD_TIME_MAX);
                 sleep(OUTAGE_CHECK_INTERVAL).await;
                 if began.elapsed() >= LEASE {
                     self.log.set_note(Some(Cause::Unreachable.into()));
@@ -120,14 +128,14 @@ impl<'f> Target<'f> {
                 self.bypass.prepare().await;
             }
             if !self.bypass.must_rewind() {
-                flight.fill(client, self.queue, self.takes_ttl).await;
+                flight.fill(client, self.queue, self.accepts_ttl).await;
             }
             // With a message in flight, the timer is its timeout. Without one, it withdraws a reported wait.
             let awaited = flight.awaited();
             let overdue = async {
                 match awaited {
                     Some((since, timeout)) => client.stalled(since, timeout).await,
-                    None if self.log.note().is_some() => sleep(IDLE).await,
+                    None if self.log.note().is_some() => sleep(IDLE_TIMEOUT).await,
                     None => std::future::pending().await,
                 }
             };
@@ -138,18 +146,18 @@ impl<'f> Target<'f> {
                 () = client.closed() => Err(RequestError::Disconnected.into()),
                 () = overdue => {
                     if awaited.is_none() {
-                        self.end_wait();
+                        self.clear_failure();
                         continue;
                     }
                     Err(RequestError::Timeout.into())
                 }
             };
             if answer.is_ok() && flight.sent.front().is_some_and(|first| first.is_probe) {
-                self.takes_ttl = Some(true);
+                self.accepts_ttl = Some(true);
             }
             flight.pop();
             if let Err(error) = self.settle(0, answer).await
-                && !self.pass_first(client, &error).await
+                && !self.handle_first_failure(client, &error).await
             {
                 return error;
             }
@@ -160,9 +168,9 @@ impl<'f> Target<'f> {
 
     /// Reports the failure of the first message. Returns true if it has left the queue, so that later ones can be
     /// tried.
-    async fn pass_first(&mut self, client: &Client, error: &StreamError) -> bool {
+    async fn handle_first_failure(&mut self, client: &Client, error: &StreamError) -> bool {
         if error.kind() == Some(ErrorKind::NoTtl) {
-            self.takes_ttl = Some(false);
+            self.accepts_ttl = Some(false);
             self.log.warn_of_lost_ttl();
             return false;
         }
@@ -172,30 +180,30 @@ impl<'f> Target<'f> {
             return false;
         }
         let subject = self.queue.first_subject();
-        let (cause, problem) = refusal::cause(self.log.host, client, &subject, error);
-        self.notice.waits(&format!("{} does not store '{subject}'", self.end.title()), &problem);
+        let (cause, problem) = refusal::explain_wait(self.log.host, client, &subject, error);
+        self.notice.report_wait(&format!("{} does not store '{subject}'", self.end.title()), &problem);
         self.log.set_note(Some(cause.into()));
         if cause == Cause::Unreachable {
             self.bypass.record_outage();
         }
-        let has_left = cause == Cause::Refused && self.bypass.pass_first(&problem).await;
+        let has_left = cause == Cause::Refused && self.bypass.remove_refused_first(&problem).await;
         if has_left {
-            self.end_wait();
+            self.clear_failure();
         }
         has_left
     }
 
-    fn end_wait(&self) {
+    fn clear_failure(&self) {
         if !self.bypass.has_undecided() {
             self.log.set_note(None);
-            self.notice.ends();
+            self.notice.report_resumed();
         }
     }
 
     /// Collects the responses to the messages after a failed one. Messages that were stored must be acknowledged now,
     /// because a retry after the duplicate window would store them twice.
-    async fn collect(&mut self, flight: Flight) {
-        let deadline = Instant::now() + flight.patience();
+    async fn collect_responses(&mut self, flight: Flight) {
+        let deadline = Instant::now() + flight.late_after();
         // The failed message stays at the front of the queue, and so does each further one that fails.
         let mut index = 1;
         for mut sent in flight.sent {
@@ -210,22 +218,22 @@ impl<'f> Target<'f> {
     async fn settle(&mut self, index: usize, answer: Result<Stored, StreamError>) -> Result<(), StreamError> {
         let outcome = match answer {
             Ok(stored) => Ok(stored),
-            Err(error) => match refusal::fault(&error) {
+            Err(error) => match refusal::dead_letter_reason(&error) {
                 Some(fault) => Err(fault),
                 None => return Err(error),
             },
         };
         let Some(entry) = self.queue.remove(index) else { return Ok(()) };
-        let was_undecided = self.queue.decide(&entry.lease);
+        let was_undecided = self.queue.remove_undecided(&entry.lease);
         match outcome {
             Ok(stored) => {
                 self.bypass.record_stored(!stored.duplicate, was_undecided);
                 if index == 0 {
-                    self.end_wait();
+                    self.clear_failure();
                 }
-                self.log.forwarded(stored.duplicate);
+                self.log.count_forwarded(stored.duplicate);
                 self.queue.note_confirmed(&entry.lease);
-                entry.lease.finish().await;
+                entry.lease.acknowledge().await;
             }
             Err(fault) => entry.lease.give_up(&fault, self.log).await,
         }
@@ -254,7 +262,7 @@ impl Flight {
             let storing = tokio::select! {
                 biased;
                 storing = self.streams.send(publish) => storing,
-                () = client.stalled(at, time_for(self.bytes)) => Err(RequestError::Timeout.into()),
+                () = client.stalled(at, response_timeout(self.bytes)) => Err(RequestError::Timeout.into()),
             };
             self.sent.push_back(Sent { storing, bytes, at, is_alone, is_probe: has_ttl && takes_ttl.is_none() });
         }
@@ -262,18 +270,18 @@ impl Flight {
 
     fn has_capacity(&self, window: usize) -> bool {
         let (Some(first), Some(last)) = (self.sent.front(), self.sent.back()) else { return true };
-        let is_full = self.sent.len() >= window || self.bytes >= COPY_WINDOW_BYTES_MAX;
-        !is_full && !last.is_probe && !last.is_alone && last.storing.is_ok() && first.at.elapsed() < self.patience()
+        let is_full = self.sent.len() >= window || self.bytes >= REPLICATION_WINDOW_BYTES_MAX;
+        !is_full && !last.is_probe && !last.is_alone && last.storing.is_ok() && first.at.elapsed() < self.late_after()
     }
 
     /// Returns the time after which a confirmation is late.
-    fn patience(&self) -> Duration {
-        LATE + 2 * self.round_trip.unwrap_or_default()
+    fn late_after(&self) -> Duration {
+        CONFIRMATION_DELAY_MAX + 2 * self.round_trip.unwrap_or_default()
     }
 
     /// Returns the start of the wait for the first message's response, and its longest time without progress.
     fn awaited(&self) -> Option<(Instant, Duration)> {
-        self.sent.front().map(|first| (first.at.max(self.answered_at), time_for(first.bytes)))
+        self.sent.front().map(|first| (first.at.max(self.answered_at), response_timeout(first.bytes)))
     }
 
     /// Waits for the response to the first message. Never completes if no message is in flight.
@@ -289,7 +297,7 @@ impl Flight {
         self.bytes -= first.bytes;
         self.answered_at = Instant::now();
         let taken = self.answered_at - first.at;
-        if first.storing.is_ok() && taken < ANSWER_WAIT {
+        if first.storing.is_ok() && taken < RESPONSE_TIMEOUT {
             self.round_trip = Some(self.round_trip.map_or(taken, |known| known.min(taken)));
         }
     }
@@ -302,6 +310,6 @@ impl Sent {
 }
 
 /// Returns the time in which the receiver must receive `bytes` bytes, and respond.
-fn time_for(bytes: usize) -> Duration {
-    ANSWER_WAIT + Duration::from_secs((bytes / SLOW_LINK) as u64)
+fn response_timeout(bytes: usize) -> Duration {
+    RESPONSE_TIMEOUT + Duration::from_secs((bytes / SLOW_LINK_BYTES_PER_S) as u64)
 }

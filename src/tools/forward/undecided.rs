@@ -19,9 +19,9 @@ const RETRY_TIME_PARTS: u32 = 4;
 /// Upper limit for the delay that follows from [`RETRY_TIME_PARTS`].
 const DELAY_MAX: Duration = Duration::from_secs(300);
 /// Time after which an overdue message is forgotten. It was deleted, or another running forward has it.
-const OVERDUE: Duration = Duration::from_secs(30);
+const OVERDUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Shortest interval between two searches for overdue messages.
-const SWEEP: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The undecided messages. The consumer's `max_ack_pending` limits their number.
 #[derive(Debug, Default)]
@@ -91,7 +91,7 @@ impl Undecided {
     }
 
     /// Returns true if this refusal shows that the message itself is at fault.
-    pub(crate) fn blames(&self, refused: &Refused<'_>) -> bool {
+    pub(crate) fn proves_message_at_fault(&self, refused: &Refused<'_>) -> bool {
         let earlier = self.messages.get(&(refused.subject.to_owned(), refused.seq));
         earlier.is_some_and(|earlier| earlier.writes < self.writes && earlier.sqlstate == refused.sqlstate)
     }
@@ -125,12 +125,12 @@ impl Undecided {
 
     /// Forgets the messages that the stream has not delivered again. Returns true if there were any.
     pub(crate) fn forget_overdue(&mut self, now: Instant) -> bool {
-        if self.swept_at.is_some_and(|time| now < time + SWEEP) {
+        if self.swept_at.is_some_and(|time| now < time + SWEEP_INTERVAL) {
             return false;
         }
         self.swept_at = Some(now);
         let before = self.len();
-        self.messages.retain(|_, suspect| now < suspect.due + OVERDUE);
+        self.messages.retain(|_, suspect| now < suspect.due + OVERDUE_TIMEOUT);
         self.bytes = self.messages.values().map(|suspect| suspect.bytes).sum();
         self.len() < before
     }
@@ -160,13 +160,16 @@ mod tests {
         let mut undecided = Undecided::default();
         let row = refused(1, "54000");
         undecided.record_write(true, now);
-        assert!(!undecided.blames(&row));
+        assert!(!undecided.proves_message_at_fault(&row));
         undecided.defer(&row, now);
         undecided.record_write(false, now);
-        assert!(!undecided.blames(&row) && !undecided.can_decide());
+        assert!(!undecided.proves_message_at_fault(&row) && !undecided.can_decide());
         undecided.record_write(true, now);
-        assert!(undecided.blames(&row) && undecided.can_decide());
-        assert!(!undecided.blames(&refused(1, "2200H")) && !undecided.blames(&refused(2, "54000")));
+        assert!(undecided.proves_message_at_fault(&row) && undecided.can_decide());
+        assert!(
+            !undecided.proves_message_at_fault(&refused(1, "2200H"))
+                && !undecided.proves_message_at_fault(&refused(2, "54000"))
+        );
     }
 
     #[test]
@@ -175,8 +178,8 @@ mod tests {
         let mut undecided = Undecided::default();
         let delays: Vec<_> = (0..=1000).map(|seq| undecided.defer(&refused(seq, "54000"), now).as_secs()).collect();
         assert_eq!((delays[0], delays[1000]), (1, 40));
-        assert!(!undecided.forget_overdue(now + OVERDUE));
-        assert!(undecided.forget_overdue(now + OVERDUE + Duration::from_millis(39_990)));
+        assert!(!undecided.forget_overdue(now + OVERDUE_TIMEOUT));
+        assert!(undecided.forget_overdue(now + OVERDUE_TIMEOUT + Duration::from_millis(39_990)));
         assert_eq!((undecided.first_of("a"), undecided.first_of(""), undecided.bytes()), (Some(1000), None, 10));
     }
 }

@@ -22,14 +22,14 @@ impl Cpu {
     pub fn read(brokers: &[(String, u32)]) -> Self {
         let mut processes = vec![("load".to_owned(), std::process::id())];
         processes.extend_from_slice(brokers);
-        let seconds = processes.iter().map(|(_, pid)| used(*pid)).collect();
+        let seconds = processes.iter().map(|(_, pid)| cpu_seconds(*pid)).collect();
         Self { processes, seconds }
     }
 
     /// Returns the CPU seconds that each process has used since [`Self::read`]. This process is first.
     pub fn since(&self) -> Vec<(String, f64)> {
         let used_since =
-            self.processes.iter().zip(&self.seconds).map(|((name, pid), before)| (name, used(*pid) - before));
+            self.processes.iter().zip(&self.seconds).map(|((name, pid), before)| (name, cpu_seconds(*pid) - before));
         used_since.map(|(name, seconds)| (name.clone(), seconds)).collect()
     }
 
@@ -40,7 +40,7 @@ impl Cpu {
 }
 
 /// Returns the CPU time of all threads in seconds. It is more precise than the clock ticks in `/proc/<pid>/stat`.
-fn used(pid: u32) -> f64 {
+fn cpu_seconds(pid: u32) -> f64 {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let nanos = threads.filter_map(|thread| {
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;

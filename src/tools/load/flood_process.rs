@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 pub struct FloodProcess {
     child: Child,
     requests: Option<ChildStdin>,
-    answers: BufReader<ChildStdout>,
+    responses: BufReader<ChildStdout>,
 }
 
 /// Totals of a flood at one moment.
@@ -40,33 +40,33 @@ impl FloodProcess {
             .context("the flood's process")?;
         let requests = child.stdin.take();
         let answers = child.stdout.take().context("its output")?;
-        let mut process = Self { child, requests, answers: BufReader::new(answers) };
-        let answer = process.line()?;
+        let mut process = Self { child, requests, responses: BufReader::new(answers) };
+        let answer = process.read_line()?;
         ensure!(answer == "ready", "the flood says '{answer}'");
         Ok(process)
     }
 
     /// Starts to flood.
     pub fn begin(&mut self) -> Result<()> {
-        self.ask("go")
+        self.send_command("go")
     }
 
     /// Returns the totals so far.
     pub fn read(&mut self) -> Result<Reading> {
-        self.ask("read")?;
-        let line: Value = serde_json::from_str(&self.line()?)?;
+        self.send_command("read")?;
+        let line: Value = serde_json::from_str(&self.read_line()?)?;
         let total = |name: &str| line.get(name).and_then(Value::as_u64).with_context(|| format!("{name} of {line}"));
         Ok(Reading { at: Instant::now(), published: total("published")?, delivered: total("delivered")? })
     }
 
-    fn ask(&mut self, command: &str) -> Result<()> {
+    fn send_command(&mut self, command: &str) -> Result<()> {
         let requests = self.requests.as_mut().context("the flood has ended")?;
         writeln!(requests, "{command}").and_then(|()| requests.flush()).context("the flood has ended")
     }
 
-    fn line(&mut self) -> Result<String> {
+    fn read_line(&mut self) -> Result<String> {
         let mut line = String::new();
-        ensure!(self.answers.read_line(&mut line)? > 0, "the flood has ended");
+        ensure!(self.responses.read_line(&mut line)? > 0, "the flood has ended");
         Ok(line.trim_end().to_owned())
     }
 }
@@ -85,7 +85,7 @@ const INTERVAL_SECONDS_MIN: f64 = 1e-6;
 
 impl Reading {
     /// Returns the rates between this reading and a later one. `size` is the payload size.
-    pub fn until(&self, later: &Self, size: usize) -> Value {
+    pub fn rates_until(&self, later: &Self, size: usize) -> Value {
         let seconds = later.at.saturating_duration_since(self.at).as_secs_f64().max(INTERVAL_SECONDS_MIN);
         let bytes_per_s = |before: u64, after: u64| after.saturating_sub(before) as f64 * size as f64 / seconds;
         json!({
@@ -108,7 +108,7 @@ pub struct Totals {
 /// Runs the child's side of the protocol, once its messages arrive. Calls `begin` on `go`. Returns when the parent
 /// closes the input.
 pub fn serve(totals: &Totals, begin: impl FnOnce()) -> Result<()> {
-    say("ready")?;
+    print_line("ready")?;
     let mut begin = Some(begin);
     for line in std::io::stdin().lock().lines() {
         match line?.as_str() {
@@ -118,7 +118,9 @@ pub fn serve(totals: &Totals, begin: impl FnOnce()) -> Result<()> {
             }
             "read" => {
                 let of = |total: &AtomicU64| total.load(Ordering::Relaxed);
-                say(&json!({ "published": of(&totals.published), "delivered": of(&totals.delivered) }).to_string())?;
+                print_line(
+                    &json!({ "published": of(&totals.published), "delivered": of(&totals.delivered) }).to_string(),
+                )?;
             }
             other => bail!("'{other}' is not known"),
         }
@@ -126,7 +128,7 @@ pub fn serve(totals: &Totals, begin: impl FnOnce()) -> Result<()> {
     Ok(())
 }
 
-fn say(line: &str) -> Result<()> {
+fn print_line(line: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
     Ok(out.flush()?)

@@ -67,7 +67,7 @@ pub struct FlowCount {
     /// Numbers that arrived at least once.
     pub arrived: u64,
     /// Number of duplicates.
-    pub doubled: u64,
+    pub duplicates: u64,
     /// Number of messages that arrived after one with a greater number, excluding duplicates.
     pub misordered: u64,
     least: Option<u32>,
@@ -87,7 +87,7 @@ impl FlowCount {
         }
         let Some(word) = self.seen.get_mut(word) else { return false };
         if *word & bit != 0 {
-            self.doubled += 1;
+            self.duplicates += 1;
             return false;
         }
         *word |= bit;
@@ -129,7 +129,7 @@ pub struct Flows {
 
 impl Flows {
     /// Returns empty totals that track the numbers and latencies of `flow` only.
-    pub fn of(flow: u16) -> Self {
+    pub fn for_flow(flow: u16) -> Self {
         Self { only: Some(flow), ..Self::default() }
     }
 
@@ -179,7 +179,7 @@ mod tests {
         let mut count = FlowCount::default();
         let new: Vec<bool> = [0, 1, 1, 5, 3, 3, 200].into_iter().map(|number| count.add(number)).collect();
         assert_eq!(new, [true, true, false, true, true, false, true]);
-        assert_eq!((count.arrived, count.doubled, count.misordered), (5, 2, 1));
+        assert_eq!((count.arrived, count.duplicates, count.misordered), (5, 2, 1));
         assert_eq!((count.lost(300), count.lost(0)), (295, 0));
         assert_eq!((count.gaps(), FlowCount::default().gaps()), (196, 0));
         assert!(!count.add(BENCH_FLOW_MESSAGES_MAX) && count.add(BENCH_FLOW_MESSAGES_MAX - 1));
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn one_flow_is_counted_with_latencies_from_when_a_message_was_due() {
-        let mut flows = Flows::of(7);
+        let mut flows = Flows::for_flow(7);
         let mut payload = [0; HEAD_BYTES];
         for (flow, number, due, now) in [(7, 0, 1_000, 2_500), (8, 1, 0, 9_000), (7, 0, 1_000, 50_000)] {
             Head { flow, number, due }.write(&mut payload);
@@ -195,7 +195,7 @@ mod tests {
         }
         flows.add(b"another's", 5);
         assert_eq!((flows.messages, flows.unnumbered), (4, 1));
-        assert_eq!((flows.sum(|count| count.arrived), flows.sum(|count| count.doubled)), (1, 1));
+        assert_eq!((flows.sum(|count| count.arrived), flows.sum(|count| count.duplicates)), (1, 1));
         assert_eq!((flows.latency.count(), flows.latency.max_ns()), (1, 1_500));
     }
 
@@ -211,7 +211,7 @@ mod tests {
         flows.add(b"hello", 30);
         assert_eq!((flows.publishers(), flows.unnumbered), (BENCH_FLOWS_MAX, 3));
         assert_eq!((flows.messages, flows.bytes), (BENCH_FLOWS_MAX as u64 + 5, 20 * (BENCH_FLOWS_MAX as u64 + 4) + 5));
-        assert_eq!((flows.sum(FlowCount::gaps), flows.sum(|count| count.doubled)), (1, 1));
+        assert_eq!((flows.sum(FlowCount::gaps), flows.sum(|count| count.duplicates)), (1, 1));
         assert_eq!((flows.latency.count(), flows.latency.max_ns()), (BENCH_FLOWS_MAX as u64 + 1, 20));
     }
 }

@@ -10,7 +10,7 @@ const DIGITS: u8 = 3;
 /// Largest latency that is distinguished, in nanoseconds: an hour.
 const GREATEST_NS: u64 = 3_600_000_000_000;
 /// Characters of the longest bar of a plot.
-const BAR: u64 = 40;
+const BAR_CHARS_MAX: u64 = 40;
 /// Eighths of a character, from one to seven.
 const EIGHTHS: [char; 7] = ['▏', '▎', '▍', '▌', '▋', '▊', '▉'];
 
@@ -85,7 +85,7 @@ impl Latency {
         if self.count() == 0 {
             return "nothing arrived".to_owned();
         }
-        self.quantiles().map(|(name, _, ns)| format!("{name} {}", shown(ns))).join("  ")
+        self.quantiles().map(|(name, _, ns)| format!("{name} {}", format_ns(ns))).join("  ")
     }
 
     /// Returns the distribution, a line for each octave of durations: its lower end, a bar, the count.
@@ -103,7 +103,7 @@ impl Latency {
         let most = octaves.iter().map(|(_, count)| *count).max().unwrap_or(1);
         let line = |octave| {
             let count = octaves.iter().find(|(o, _)| *o == octave).map_or(0, |(_, count)| *count);
-            let from = shown(1u64.checked_shl(octave).unwrap_or(u64::MAX));
+            let from = format_ns(1u64.checked_shl(octave).unwrap_or(u64::MAX));
             format!("{from:>9} {} {count}", bar(count, most)).trim_end().to_owned()
         };
         (*first..=*last).map(line).collect()
@@ -112,7 +112,7 @@ impl Latency {
 
 /// Returns a bar for `count`, where `most` gives the longest one. It is empty only for zero.
 fn bar(count: u64, most: u64) -> String {
-    let eighths = u128::from(count) * u128::from(BAR) * 8 / u128::from(most.max(1));
+    let eighths = u128::from(count) * u128::from(BAR_CHARS_MAX) * 8 / u128::from(most.max(1));
     let eighths = usize::try_from(eighths).unwrap_or(0).max(usize::from(count > 0));
     let mut text = "█".repeat(eighths / 8);
     text.extend((eighths % 8).checked_sub(1).and_then(|part| EIGHTHS.get(part)));
@@ -125,7 +125,7 @@ pub fn micros(ns: u64) -> f64 {
 }
 
 /// Formats nanoseconds with three digits and a suitable unit.
-pub fn shown(ns: u64) -> String {
+pub fn format_ns(ns: u64) -> String {
     let (value, unit) = match ns {
         0..1_000 => return format!("{ns} ns"),
         1_000..1_000_000 => (ns as f64 / 1e3, "µs"),
@@ -201,8 +201,8 @@ mod tests {
     #[test]
     fn durations_are_shown_with_three_digits() {
         for (ns, text) in [(999, "999 ns"), (1_500, "1.50 µs"), (15_000, "15.0 µs"), (150_400, "150 µs")] {
-            assert_eq!(shown(ns), text);
+            assert_eq!(format_ns(ns), text);
         }
-        assert_eq!((shown(4_349_000_000), shown(12_340_000)), ("4.35 s".to_owned(), "12.3 ms".to_owned()));
+        assert_eq!((format_ns(4_349_000_000), format_ns(12_340_000)), ("4.35 s".to_owned(), "12.3 ms".to_owned()));
     }
 }

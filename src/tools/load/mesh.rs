@@ -18,7 +18,9 @@ use glocal_client::{Client, ConnectOptions, Message, Publish, Subscribe, Subscri
 use glocal_core::limits::CLIENT_IN_FLIGHT_DEFAULT;
 use glocal_core::name::Class;
 
-pub use self::ends::{FIRST, LoadError, first, fits, same_tenant, silent};
+pub use self::ends::{
+    FIRST_MESSAGE_TIMEOUT, LoadError, await_first_message, check_payload_size, check_same_tenant, nothing_arrived,
+};
 use self::nats::{Item, NatsFeed, NatsLink};
 use crate::Progress;
 use crate::latency::Latency;
@@ -56,7 +58,7 @@ pub struct ConnectionPurpose {
 
 impl ConnectionPurpose {
     /// Returns settings without reconnects, so that a lost connection aborts the measurement.
-    pub const fn once(class: Class) -> Self {
+    pub const fn without_reconnect(class: Class) -> Self {
         Self { class, reconnect: false, window: CLIENT_IN_FLIGHT_DEFAULT }
     }
 }
@@ -147,7 +149,7 @@ impl Outcomes {
     }
 
     /// Returns the number of operations that have succeeded or failed.
-    pub fn ended(&self) -> u64 {
+    pub fn completed(&self) -> u64 {
         self.latency.count() + self.failed
     }
 }
@@ -214,7 +216,7 @@ impl Link {
     }
 
     /// Responds to a request by echoing its payload.
-    pub async fn answer(&self, request: Arrived) -> anyhow::Result<()> {
+    pub async fn echo(&self, request: Arrived) -> anyhow::Result<()> {
         match (self, request) {
             (Self::Native(client), Arrived::Native(message)) => {
                 let Some(reply) = message.reply() else { return Ok(()) };
@@ -321,7 +323,7 @@ impl Feed {
 }
 
 /// Runs a future, and periodically reports the counter `done`, which the future increments.
-pub async fn watching<T>(
+pub async fn with_progress<T>(
     progress: Progress<'_>,
     text: &str,
     (done, all): (&AtomicU64, u64),

@@ -81,7 +81,7 @@ impl Schedule {
     }
 
     /// Returns the number of messages that are due before `duration` is over.
-    pub fn within(&self, duration: Duration) -> u64 {
+    pub fn count_within(&self, duration: Duration) -> u64 {
         let messages = (duration.as_secs_f64() * self.rate).ceil().min(f64::from(BENCH_FLOW_MESSAGES_MAX));
         // The value is not negative, and fits.
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
@@ -112,10 +112,10 @@ mod tests {
     #[test]
     fn a_duration_includes_messages_due_before_its_end() {
         let schedule = Schedule::new(Instant::now(), 100.0);
-        assert_eq!(schedule.within(Duration::from_secs(10)), 1_000);
-        assert_eq!(schedule.within(Duration::from_millis(1)), 1);
+        assert_eq!(schedule.count_within(Duration::from_secs(10)), 1_000);
+        assert_eq!(schedule.count_within(Duration::from_millis(1)), 1);
         assert_eq!(
-            Schedule::new(Instant::now(), 1e9).within(Duration::from_secs(100)),
+            Schedule::new(Instant::now(), 1e9).count_within(Duration::from_secs(100)),
             u64::from(BENCH_FLOW_MESSAGES_MAX)
         );
     }

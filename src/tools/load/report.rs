@@ -10,13 +10,13 @@ use crate::cpu::Cpu;
 
 /// Measurement of time and CPU. Threads must still exist at its end to be counted.
 #[derive(Debug)]
-pub struct Measured {
+pub struct Measurement {
     protocol: String,
     cpu: Cpu,
     began: Instant,
 }
 
-impl Measured {
+impl Measurement {
     /// Starts the measurement. `brokers` are processes on this machine.
     pub fn begin(protocol: &str, brokers: &[(String, u32)]) -> Self {
         Self { protocol: protocol.to_owned(), cpu: Cpu::read(brokers), began: Instant::now() }

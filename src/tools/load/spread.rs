@@ -15,7 +15,7 @@ pub fn median(values: &[f64]) -> f64 {
 }
 
 /// Returns the least and the greatest value, or zeros for an empty list.
-pub fn ends(values: &[f64]) -> (f64, f64) {
+pub fn min_and_max(values: &[f64]) -> (f64, f64) {
     let least = values.iter().copied().reduce(f64::min).unwrap_or_default();
     let greatest = values.iter().copied().reduce(f64::max).unwrap_or_default();
     (least, greatest)
@@ -23,13 +23,13 @@ pub fn ends(values: &[f64]) -> (f64, f64) {
 
 /// Returns median, least and greatest for a line of text.
 pub fn spread(values: &[f64], digits: usize) -> String {
-    let (least, greatest) = ends(values);
+    let (least, greatest) = min_and_max(values);
     format!("{:.digits$} ({least:.digits$}–{greatest:.digits$})", median(values))
 }
 
 /// Returns the values of several rounds as a JSON object.
 pub fn rounds_json(values: &[f64]) -> Value {
-    let (least, greatest) = ends(values);
+    let (least, greatest) = min_and_max(values);
     json!({ "median": median(values), "min": least, "max": greatest, "rounds": values })
 }
 

@@ -16,14 +16,14 @@ use crate::flood_process::{FloodProcess, Reading};
 use crate::head::{Flows, HEAD_BYTES, Head};
 use crate::latency::{Latency, micros};
 use crate::pace::{Clock, Schedule};
-use crate::watch::{Watch, late_line, starved};
+use crate::watch::{Watch, is_starved, late_line};
 
 /// Time between two checks for arrivals.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Longest time until the first message arrives.
-const FIRST: Duration = Duration::from_secs(20);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Flow of messages that are not counted; those of the phases begin at 1.
-const WARM_UP: u16 = 0;
+const WARM_UP_FLOW: u16 = 0;
 /// Rate of the messages that probe whether the subscriber is reachable, per second.
 const PROBE_RATE: f64 = 20.0;
 /// Number of probes between two checks for an arrival. The wait for the second one paces the checks.
@@ -98,18 +98,18 @@ impl<'a> Victim<'a> {
     pub fn new(trickle: Trickle, arrivals: &'a Arrivals, publish: Publish<'a>) -> Result<Self> {
         ensure!(trickle.size >= HEAD_BYTES, "--size {} has no room for a time: at least {HEAD_BYTES}", trickle.size);
         ensure!(trickle.rate > 0.0 && !trickle.duration.is_zero(), "--rate and --duration must be positive");
-        Ok(Self { trickle, arrivals, publish, watch: Watch::start(), flow: WARM_UP })
+        Ok(Self { trickle, arrivals, publish, watch: Watch::start(), flow: WARM_UP_FLOW })
     }
 
     /// Publishes until something arrives, since interest must first cross the mesh. Returns false if nothing arrives in
     /// time.
-    pub fn reaches(&mut self, patience: Duration) -> Result<bool> {
+    pub fn await_first_arrival(&mut self, patience: Duration) -> Result<bool> {
         let deadline = Instant::now() + patience;
         while self.arrivals.flows().messages == 0 {
             if Instant::now() > deadline {
                 return Ok(false);
             }
-            self.publish_all(WARM_UP, Schedule::new(Instant::now(), PROBE_RATE), PROBES_PER_CHECK, &mut |_| {})?;
+            self.publish_all(WARM_UP_FLOW, Schedule::new(Instant::now(), PROBE_RATE), PROBES_PER_CHECK, &mut |_| {})?;
         }
         Ok(true)
     }
@@ -152,13 +152,13 @@ impl<'a> Victim<'a> {
         let Trickle { rate, duration, warm_up, grace, .. } = self.trickle;
         progress("warming up", 0, 1);
         let schedule = Schedule::new(Instant::now(), rate);
-        self.publish_all(WARM_UP, schedule, schedule.within(warm_up), &mut |_| {})?;
+        self.publish_all(WARM_UP_FLOW, schedule, schedule.count_within(warm_up), &mut |_| {})?;
         self.flow += 1;
-        *self.arrivals.flows() = Flows::of(self.flow);
+        *self.arrivals.flows() = Flows::for_flow(self.flow);
         self.watch.take();
         on_boundary()?;
         let schedule = Schedule::new(Instant::now(), rate);
-        let published = schedule.within(duration);
+        let published = schedule.count_within(duration);
         let ticks_late =
             self.publish_all(self.flow, schedule, published, &mut |done| progress(name, done, published))?;
         on_boundary()?;
@@ -174,7 +174,7 @@ impl<'a> Victim<'a> {
         }
         // Wait once more, because a duplicate arrives after the original.
         std::thread::sleep(POLL_INTERVAL);
-        let flows = std::mem::replace(&mut *self.arrivals.flows(), Flows::of(WARM_UP));
+        let flows = std::mem::replace(&mut *self.arrivals.flows(), Flows::for_flow(WARM_UP_FLOW));
         Ok(Phase { published, flows, ticks_late, tool_late })
     }
 }
@@ -187,7 +187,7 @@ impl Phase {
 
     /// Returns true if the load generator was too slow for useful latencies.
     pub fn is_starved(&self) -> bool {
-        starved(&self.tool_late, &self.flows.latency) || starved(&self.ticks_late, &self.flows.latency)
+        is_starved(&self.tool_late, &self.flows.latency) || is_starved(&self.ticks_late, &self.flows.latency)
     }
 
     /// Returns the results as a JSON object.
@@ -197,7 +197,7 @@ impl Phase {
             ("published", self.published),
             ("arrived", self.flows.sum(|count| count.arrived)),
             ("lost", self.lost()),
-            ("doubled", self.flows.sum(|count| count.doubled)),
+            ("doubled", self.flows.sum(|count| count.duplicates)),
             ("misordered", self.flows.sum(|count| count.misordered)),
         ] {
             object.insert(key.to_owned(), value.into());
@@ -226,7 +226,11 @@ pub fn measure(
     flood: impl FnOnce() -> Result<FloodProcess>,
 ) -> Result<Map<String, Value>> {
     let mut victim = Victim::new(trickle, arrivals, publish)?;
-    ensure!(victim.reaches(FIRST)?, "nothing arrives within {} s, without any flood", FIRST.as_secs());
+    ensure!(
+        victim.await_first_arrival(FIRST_MESSAGE_TIMEOUT)?,
+        "nothing arrives within {} s, without any flood",
+        FIRST_MESSAGE_TIMEOUT.as_secs()
+    );
     let mut flood = flood()?;
     let alone = victim.phase("alone", &mut |_, _, _| {}, &mut || Ok(()))?;
     flood.begin()?;
@@ -239,7 +243,7 @@ pub fn measure(
     report.insert("alone".to_owned(), alone.json().into());
     report.insert("beside".to_owned(), beside.json().into());
     if let [before, after] = readings.as_slice() {
-        report.insert("flood".to_owned(), before.until(after, flood_size));
+        report.insert("flood".to_owned(), before.rates_until(after, flood_size));
     }
     Ok(report)
 }

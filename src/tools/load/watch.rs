@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::latency::{Latency, shown};
+use super::latency::{Latency, format_ns};
 
 /// Time between two wakes.
 const PERIOD: Duration = Duration::from_millis(1);
 /// Delay that the timer alone can cause, in nanoseconds.
-const USUAL_NS: u64 = 500_000;
+const TIMER_DELAY_NS: u64 = 500_000;
 
 /// Handle of the measuring thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Watch {
     late: Arc<Mutex<Latency>>,
-    going: Arc<AtomicBool>,
+    is_running: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -25,19 +25,19 @@ impl Watch {
     /// Starts watching.
     pub fn start() -> Self {
         let late = Arc::<Mutex<Latency>>::default();
-        let going = Arc::new(AtomicBool::new(true));
+        let is_running = Arc::new(AtomicBool::new(true));
         let thread = {
             let late = Arc::clone(&late);
-            let going = Arc::clone(&going);
+            let is_running = Arc::clone(&is_running);
             std::thread::spawn(move || {
-                while going.load(Ordering::Relaxed) {
+                while is_running.load(Ordering::Relaxed) {
                     let wanted = Instant::now() + PERIOD;
                     std::thread::sleep(PERIOD);
                     late.lock().unwrap_or_else(PoisonError::into_inner).record_duration(wanted.elapsed());
                 }
             })
         };
-        Self { late, going, thread: Some(thread) }
+        Self { late, is_running, thread: Some(thread) }
     }
 
     /// Returns the delays since the last call.
@@ -48,7 +48,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.going.store(false, Ordering::Relaxed);
+        self.is_running.store(false, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // The thread does not panic.
             let _ = thread.join();
@@ -58,17 +58,17 @@ impl Drop for Watch {
 
 /// Returns true if `late`, the delay of the load generator itself, exceeds both the timer's own delay and a quarter of
 /// the `measured` latency. Compares the 99th percentiles.
-pub fn starved(late: &Latency, measured: &Latency) -> bool {
+pub fn is_starved(late: &Latency, measured: &Latency) -> bool {
     let late = late.quantile_ns(0.99);
-    late > USUAL_NS && late > measured.quantile_ns(0.99) / 4
+    late > TIMER_DELAY_NS && late > measured.quantile_ns(0.99) / 4
 }
 
 /// Returns a line about the delays of a load generator: of its publishing thread, and of any thread.
 pub fn late_line(place: &str, ticks_late: &Latency, tool_late: &Latency, is_starved: bool) -> String {
     format!(
         "  this tool woke late by p99 {} {place} and p99 {} elsewhere{}",
-        shown(ticks_late.quantile_ns(0.99)),
-        shown(tool_late.quantile_ns(0.99)),
+        format_ns(ticks_late.quantile_ns(0.99)),
+        format_ns(tool_late.quantile_ns(0.99)),
         if is_starved { ": it was STARVED, the latencies are partly its own" } else { "" }
     )
 }
@@ -85,9 +85,9 @@ mod tests {
 
     #[test]
     fn a_tool_is_starved_when_its_own_lateness_dominates_the_result() {
-        assert!(starved(&of(1_000_000), &of(2_000_000)));
-        assert!(!starved(&of(1_000_000), &of(20_000_000)));
-        assert!(!starved(&of(100_000), &of(150_000)), "a timer is never exact");
+        assert!(is_starved(&of(1_000_000), &of(2_000_000)));
+        assert!(!is_starved(&of(1_000_000), &of(20_000_000)));
+        assert!(!is_starved(&of(100_000), &of(150_000)), "a timer is never exact");
     }
 
     #[test]

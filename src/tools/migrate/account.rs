@@ -20,7 +20,7 @@ const MIGRATION_LIST_ITEMS_MAX: usize = 100_000;
 const MIGRATION_NAMES_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of the information about all consumers of a stream, in bytes. A typical consumer takes 640.
 const MIGRATION_CONSUMERS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Lower limit for the size of one read, in bytes. [`Account::read_less`] reduces the size down to this limit.
+/// Lower limit for the size of one read, in bytes. [`Account::reduce_read_size`] reduces the size down to this limit.
 const MIGRATION_READ_BYTES_MIN: u64 = 64 * 1024;
 /// Divisor by which the size of a read shrinks after a lost connection.
 const READ_SHRINK_DIVISOR: u64 = 4;
@@ -69,7 +69,7 @@ impl Account {
 
     /// Reduces the size of later reads. A server closes a connection whose backlog exceeds its `max_pending`, and does
     /// not announce that limit.
-    pub(crate) fn read_less(&mut self) {
+    pub(crate) fn reduce_read_size(&mut self) {
         self.read_bytes = (self.read_bytes / READ_SHRINK_DIVISOR).max(MIGRATION_READ_BYTES_MIN);
     }
 
@@ -101,19 +101,23 @@ impl Account {
     }
 
     /// Sends one API request, and parses its response.
-    pub(crate) async fn ask<T: DeserializeOwned>(&mut self, request: &str, body: &Value) -> Result<T, MigrateError> {
+    pub(crate) async fn request<T: DeserializeOwned>(
+        &mut self,
+        request: &str,
+        body: &Value,
+    ) -> Result<T, MigrateError> {
         let answer = self.exchange(request, body).await?;
         check_size("an answer", answer.payload.len(), MIGRATION_INFO_BYTES_MAX)?;
-        read_answer(request, &answer)
+        parse_response(request, &answer)
     }
 
     /// Sends all requests at once, and returns their responses in the same order.
-    pub(crate) async fn ask_all(&mut self, requests: &[(String, Value)]) -> Result<Vec<Delivery>, MigrateError> {
+    pub(crate) async fn request_all(&mut self, requests: &[(String, Value)]) -> Result<Vec<Delivery>, MigrateError> {
         let mut open = Vec::new();
         for (request, body) in requests {
             let subject = self.subject(request);
             let body = if body.is_null() { String::new() } else { body.to_string() };
-            open.push(Some(self.link().await?.ask(&subject, &body)?));
+            open.push(Some(self.link().await?.queue_request(&subject, &body)?));
         }
         let link = self.link().await?;
         let mut answers = BTreeMap::new();
@@ -130,8 +134,8 @@ impl Account {
     }
 
     pub(crate) async fn stream(&mut self, name: &str) -> Result<Stream, MigrateError> {
-        let stream: Stream = self.ask(&format!("STREAM.INFO.{name}"), &Value::Null).await?;
-        Ok(stream.seen_from(&self.link().await?.greeting))
+        let stream: Stream = self.request(&format!("STREAM.INFO.{name}"), &Value::Null).await?;
+        Ok(stream.with_link_limit(&self.link().await?.greeting))
     }
 
     /// Returns the consumers that are migrated with a stream, sorted by name.
@@ -160,10 +164,10 @@ impl Account {
         for names in names.chunks(MIGRATION_INFOS_IN_FLIGHT_MAX) {
             let requests: Vec<_> =
                 names.iter().map(|name| (format!("CONSUMER.INFO.{stream}.{name}"), Value::Null)).collect();
-            for ((request, _), answer) in requests.iter().zip(self.ask_all(&requests).await?) {
+            for ((request, _), answer) in requests.iter().zip(self.request_all(&requests).await?) {
                 bytes += answer.payload.len();
                 check_size("a list", bytes, MIGRATION_CONSUMERS_BYTES_MAX)?;
-                match read_answer(request, &answer) {
+                match parse_response(request, &answer) {
                     Ok(consumer) => consumers.push(consumer),
                     Err(MigrateError::Api { kind: Some(ErrorKind::ConsumerNotFound), .. }) => {}
                     Err(error) => return Err(error),
@@ -181,7 +185,7 @@ impl Account {
             let answer = self.exchange(request, &json!({ "offset": items.len() })).await?;
             bytes += answer.payload.len();
             check_size("a list", bytes, bytes_max)?;
-            let Page { items: page, total, missing } = read_answer::<Page<T>>(request, &answer)?;
+            let Page { items: page, total, missing } = parse_response::<Page<T>>(request, &answer)?;
             // A cluster omits the entries that have no leader, so the list would be incomplete.
             if missing.is_some_and(|missing| !missing.is_empty()) {
                 return Err(MigrateError::Interrupted("has streams or consumers that are offline"));
@@ -199,7 +203,7 @@ impl Account {
     }
 
     async fn exchange(&mut self, request: &str, body: &Value) -> Result<Delivery, MigrateError> {
-        let mut answers = self.ask_all(&[(request.to_owned(), body.clone())]).await?;
+        let mut answers = self.request_all(&[(request.to_owned(), body.clone())]).await?;
         answers.pop().ok_or(MigrateError::Malformed("an answer"))
     }
 }
@@ -209,7 +213,7 @@ const fn check_size(what: &'static str, bytes: usize, limit: usize) -> Result<()
 }
 
 /// Parses an API response, or returns the error that it contains.
-pub(crate) fn read_answer<T: DeserializeOwned>(request: &str, answer: &Delivery) -> Result<T, MigrateError> {
+pub(crate) fn parse_response<T: DeserializeOwned>(request: &str, answer: &Delivery) -> Result<T, MigrateError> {
     if answer.status().is_some() {
         return Err(MigrateError::NoJetStream);
     }

@@ -103,8 +103,12 @@ impl Import {
         position: Option<&Value>,
     ) -> Result<(), MigrateError> {
         let name = config.get("durable_name").and_then(Value::as_str).unwrap_or_default();
-        self.ask_about(name, "CONSUMER", json!({ "consumer": config, "start_seq": start_seq, "position": position }))
-            .await
+        self.request_for_consumer(
+            name,
+            "CONSUMER",
+            json!({ "consumer": config, "start_seq": start_seq, "position": position }),
+        )
+        .await
     }
 
     /// Restores unfinished messages of a consumer that was created with a position.
@@ -112,12 +116,12 @@ impl Import {
     /// # Errors
     /// [`MigrateError`].
     pub async fn add_unfinished(&self, consumer: &str, unfinished: &[Value]) -> Result<(), MigrateError> {
-        self.ask_about(consumer, "UNFINISHED", json!({ "name": consumer, "unfinished": unfinished })).await
+        self.request_for_consumer(consumer, "UNFINISHED", json!({ "name": consumer, "unfinished": unfinished })).await
     }
 
-    async fn ask_about(&self, consumer: &str, action: &str, body: Value) -> Result<(), MigrateError> {
+    async fn request_for_consumer(&self, consumer: &str, action: &str, body: Value) -> Result<(), MigrateError> {
         let request = format!("MIGRATE.{action}.{}", self.stream.name());
-        self.target.ask::<Value>(&format!("consumer {consumer}"), &request, body).await.map(drop)
+        self.target.request::<Value>(&format!("consumer {consumer}"), &request, body).await.map(drop)
     }
 
     /// Opens the stream to clients.

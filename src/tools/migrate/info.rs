@@ -50,12 +50,12 @@ impl Stream {
     }
 
     /// Returns true if a message stays only while some consumer needs it.
-    pub(crate) fn is_by_interest(&self) -> bool {
+    pub(crate) fn has_interest_retention(&self) -> bool {
         text(&self.config, "retention") == "interest"
     }
 
     /// Returns true if a setting is present, and is neither false nor zero.
-    pub(crate) fn has(&self, setting: &str) -> bool {
+    pub(crate) fn is_enabled(&self, setting: &str) -> bool {
         self.config.get(setting).is_some_and(|value| *value != false && *value != 0)
     }
 
@@ -70,7 +70,7 @@ impl Stream {
 
     /// Sets `link_bytes_max` if the stream is remote from the dialled server. A client cannot distinguish a gateway
     /// from a leaf node's link, so only the dialled server and its cluster count as near.
-    pub(crate) fn seen_from(self, dialled: &DialledInfo) -> Self {
+    pub(crate) fn with_link_limit(self, dialled: &DialledInfo) -> Self {
         let is_in_cluster = |cluster: &Cluster| {
             cluster.leader == dialled.server_name || (!cluster.name.is_empty() && cluster.name == dialled.cluster)
         };
@@ -195,7 +195,7 @@ impl Consumer {
     }
 
     /// Returns true if a worker waits for messages.
-    pub(crate) const fn is_attended(&self) -> bool {
+    pub(crate) const fn has_waiting_worker(&self) -> bool {
         self.num_waiting > 0 || self.push_bound
     }
 
@@ -306,7 +306,7 @@ pub(crate) mod tests {
         let link = |dialled: Value, domain: &str, cluster: Option<(&str, &str)>| {
             let cluster = cluster.map(|(name, leader)| Cluster { name: name.to_owned(), leader: leader.to_owned() });
             let stream = Stream { domain: domain.to_owned(), cluster, ..stream(&json!({}), 0, 0) };
-            stream.seen_from(&serde_json::from_value(dialled).unwrap()).link_bytes_max
+            stream.with_link_limit(&serde_json::from_value(dialled).unwrap()).link_bytes_max
         };
         let hub =
             || json!({ "server_name": "a", "cluster": "hub", "jetstream": true, "domain": "d", "max_payload": 9 });

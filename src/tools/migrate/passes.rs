@@ -26,9 +26,9 @@ use crate::target::Target;
 use crate::writers::{count_published, stores_events};
 
 /// Time in which no client may use a stream before it is opened.
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// Number of passes after which a stream that still changes counts as being in use.
-const LAST_PASSES: usize = 4;
+const FINAL_PASSES_MAX: usize = 4;
 /// A copy may exceed the server's number of messages by `1 / SURPLUS_DIVISOR` before a pass searches for deletions.
 const SURPLUS_DIVISOR: u64 = 4;
 /// Streams in which nats-server keeps the sessions and messages of its MQTT clients, in a form that only it reads.
@@ -101,7 +101,7 @@ pub struct MovedConsumer {
 }
 
 /// Stream whose closed copy has exactly the same messages.
-struct Equal {
+struct VerifiedCopy {
     stream: Stream,
     consumers: Vec<Consumer>,
     cancelled_schedules: u64,
@@ -198,10 +198,10 @@ impl Migration {
 
         // Give clients that still run the time to show themselves.
         if !verified.is_empty() {
-            tokio::time::sleep(QUIET).await;
+            tokio::time::sleep(QUIET_PERIOD).await;
         }
         for copy in &verified {
-            if self.is_used(copy).await? {
+            if self.is_in_use(copy).await? {
                 in_use.push(copy.stream.name().to_owned());
             }
         }
@@ -211,7 +211,7 @@ impl Migration {
 
         // Open the streams only when all of them have their consumers.
         for copy in &verified {
-            results.push(self.place_consumers(copy).await?);
+            results.push(self.create_consumers(copy).await?);
         }
         for copy in &verified {
             self.target.open(&copy.stream).await?;
@@ -258,9 +258,9 @@ impl Migration {
     }
 
     /// Returns the stream once both sides are equal, or `None` if it keeps changing.
-    async fn make_equal(&mut self, earlier: &Stream) -> Result<Option<Equal>, MigrateError> {
+    async fn make_equal(&mut self, earlier: &Stream) -> Result<Option<VerifiedCopy>, MigrateError> {
         let mut schedules = Schedules::new(earlier);
-        let has_schedules = earlier.has("allow_msg_schedules");
+        let has_schedules = earlier.is_enabled("allow_msg_schedules");
         if has_schedules {
             self.scan(earlier, earlier.state.sequences(), |message| schedules.add(message)).await?;
         }
@@ -269,14 +269,14 @@ impl Migration {
         // A client may have cancelled another schedule since the scan.
         let quiet_after = if has_schedules { earlier.state.last_seq } else { stream.state.last_seq };
         let consumers = self.account.consumers(&stream).await?;
-        Ok(Some(Equal { stream, consumers, cancelled_schedules: cancelled.len() as u64, quiet_after }))
+        Ok(Some(VerifiedCopy { stream, consumers, cancelled_schedules: cancelled.len() as u64, quiet_after }))
     }
 
     /// Makes passes until the copy has the server's messages, except those in `cancelled`. Returns the server's stream
     /// at that moment, without the cancelled messages, or `None` if the stream keeps changing.
     async fn equalize(&mut self, name: &str, cancelled: &[u64]) -> Result<Option<Stream>, MigrateError> {
         let mut before: Option<StreamState> = None;
-        for pass in 1..=LAST_PASSES {
+        for pass in 1..=FINAL_PASSES_MAX {
             let stream = self.account.stream(name).await?;
             let last_before = self.target.begin(&stream).await?.state.last_seq;
             let copied_before = self.copied;
@@ -296,7 +296,7 @@ impl Migration {
             }
             // Messages with a time to live keep expiring anywhere in the stream. The store expires the surplus itself
             // when it opens the stream.
-            let only_expires = before.is_some() && stream.has("allow_msg_ttl") && here.messages > wanted;
+            let only_expires = before.is_some() && stream.is_enabled("allow_msg_ttl") && here.messages > wanted;
             let has_changed = before.as_ref() != Some(there);
             if copied == 0 && only_expires && has_changed {
                 return Ok(Some(stream));
@@ -307,7 +307,7 @@ impl Migration {
             // Each request of this command adds an event to a stream that stores events, and a tight limit then deletes
             // one that is not copied yet. So the last pass accepts the copy. With schedules it must not: one that runs
             // after the last copied message would be deleted without its result.
-            if pass == LAST_PASSES && stores_events(&stream) && !stream.has("allow_msg_schedules") {
+            if pass == FINAL_PASSES_MAX && stores_events(&stream) && !stream.is_enabled("allow_msg_schedules") {
                 self.delete_surplus(&stream, here, 0).await?;
                 let here = self.target.begin(&stream).await?.state;
                 return Ok(Some(with_contents(stream, &here)));
@@ -408,26 +408,29 @@ impl Migration {
     }
 
     /// Returns true if a client has published or consumed since both sides were equal, or waits for messages.
-    async fn is_used(&mut self, Equal { stream, consumers, quiet_after, .. }: &Equal) -> Result<bool, MigrateError> {
+    async fn is_in_use(
+        &mut self,
+        VerifiedCopy { stream, consumers, quiet_after, .. }: &VerifiedCopy,
+    ) -> Result<bool, MigrateError> {
         let now = self.account.stream(stream.name()).await?;
         let consumers_now = self.account.consumers(&now).await?;
         let has_publishers = count_published(&mut self.account, &now, *quiet_after).await? > 0;
         let has_workers = !consumers.iter().map(Consumer::progress).eq(consumers_now.iter().map(Consumer::progress));
         Ok(has_publishers
             || has_workers
-            || consumers_now.iter().any(Consumer::is_attended)
+            || consumers_now.iter().any(Consumer::has_waiting_worker)
             || now.created != stream.created
             || now.config != stream.config)
     }
 
-    async fn place_consumers(&self, equal: &Equal) -> Result<StreamResult, MigrateError> {
-        let Equal { stream, consumers, cancelled_schedules, .. } = equal;
+    async fn create_consumers(&self, equal: &VerifiedCopy) -> Result<StreamResult, MigrateError> {
+        let VerifiedCopy { stream, consumers, cancelled_schedules, .. } = equal;
         let mut moved = StreamResult {
             cancelled_schedules: *cancelled_schedules,
             ..StreamResult::of(stream.name().to_owned(), &stream.state)
         };
         for consumer in consumers {
-            let pending = self.target.place(stream, consumer).await?;
+            let pending = self.target.create_consumer(stream, consumer).await?;
             let unfinished = consumer.num_pending.saturating_add(consumer.num_ack_pending);
             moved.consumers.push(MovedConsumer { consumer: consumer.name.clone(), unfinished, pending });
         }

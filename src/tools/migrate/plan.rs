@@ -1,7 +1,7 @@
 //! Makes a dry run of a migration, which lists the settings that would be refused or changed, and the quota that is
 //! needed.
 
-use glocal_core::jetstream::is_name;
+use glocal_core::jetstream::is_valid_name;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -117,7 +117,7 @@ impl Migration {
             streams.push(self.plan_stream(&stream).await?);
         }
 
-        let Usage { mut used, limits } = self.target.ask("the tenant's usage", "USAGE", Value::Null).await?;
+        let Usage { mut used, limits } = self.target.request("the tenant's usage", "USAGE", Value::Null).await?;
         for stream in streams.iter().filter(|stream| stream.stage != Stage::Open) {
             used.bytes = used.bytes.saturating_sub(stream.stored_bytes).saturating_add(stream.bytes);
             used.streams += u64::from(stream.stage == Stage::New);
@@ -149,7 +149,7 @@ impl Migration {
             notes: Vec::new(),
             stored_bytes: 0,
         };
-        if !is_name(stream.name()) {
+        if !is_valid_name(stream.name()) {
             plan.refused.push("no stream of Glocal can have this name".to_owned());
             return Ok(plan);
         }

@@ -11,7 +11,7 @@ use glocal_stream::protocol::Message;
 
 use self::gets::Gets;
 use self::pulls::Pulls;
-use self::ways::{ReadMethod, ways};
+use self::ways::{ReadMethod, read_methods};
 use crate::MigrateError;
 use crate::account::Account;
 use crate::info::Stream;
@@ -38,7 +38,7 @@ pub(crate) struct Reader<'s> {
     stream: &'s Stream,
     /// Sequences that have not been read yet.
     unread: RangeInclusive<u64>,
-    source: Method,
+    method: Method,
 }
 
 impl<'s> Reader<'s> {
@@ -50,9 +50,9 @@ impl<'s> Reader<'s> {
         wanted: MessageParts,
     ) -> Result<Self, MigrateError> {
         if unread.is_empty() {
-            return Ok(Self { stream, unread, source: Method::Nothing });
+            return Ok(Self { stream, unread, method: Method::Nothing });
         }
-        for method in ways(stream, unread.end() - unread.start(), account.message_bytes_max()) {
+        for method in read_methods(stream, unread.end() - unread.start(), account.message_bytes_max()) {
             let source = match method {
                 ReadMethod::Gets(kind) => Method::Gets(Gets::new(kind)),
                 ReadMethod::Consumer => match Pulls::open(account, stream, *unread.start(), wanted).await {
@@ -65,20 +65,20 @@ impl<'s> Reader<'s> {
                     Err(error) => return Err(error),
                 },
             };
-            return Ok(Self { stream, unread, source });
+            return Ok(Self { stream, unread, method: source });
         }
         Err(too_large_for_link(stream))
     }
 
     /// Returns the next messages, with increasing sequences. Returns an empty list at the end.
     pub(crate) async fn next(&mut self, account: &mut Account) -> Result<Vec<Message>, MigrateError> {
-        let read = match &mut self.source {
+        let read = match &mut self.method {
             Method::Pulls(pulls) if !self.unread.is_empty() => pulls.next(account, self.stream, &self.unread).await,
             Method::Gets(gets) if !self.unread.is_empty() => gets.next(account, self.stream, &self.unread).await,
             _ => return Ok(Vec::new()),
         };
         if matches!(read, Err(MigrateError::Connection(_))) {
-            account.read_less();
+            account.reduce_read_size();
         }
         let mut messages = read?;
         let is_ordered = messages.is_sorted_by(|one, other| one.seq < other.seq);
@@ -98,7 +98,7 @@ impl<'s> Reader<'s> {
 
     /// Deletes the consumer that the reader has created, if any.
     pub(crate) async fn close(self, account: &mut Account) -> Result<(), MigrateError> {
-        match self.source {
+        match self.method {
             Method::Pulls(pulls) => pulls.close(account, self.stream).await,
             Method::Nothing | Method::Gets(_) => Ok(()),
         }
@@ -107,7 +107,7 @@ impl<'s> Reader<'s> {
 
 /// Refuses a stream that no read method supports.
 pub(crate) fn check_readable(account: &Account, stream: &Stream) -> Result<(), MigrateError> {
-    let has_method = !ways(stream, stream.state.messages, account.message_bytes_max()).is_empty();
+    let has_method = !read_methods(stream, stream.state.messages, account.message_bytes_max()).is_empty();
     if has_method || stream.state.messages == 0 { Ok(()) } else { Err(too_large_for_link(stream)) }
 }
 

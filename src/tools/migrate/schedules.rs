@@ -19,7 +19,7 @@ use crate::info::{Stream, time_ns};
 const MIGRATION_SCHEDULES_MAX: usize = 4_000_000;
 
 /// Tolerance for a healthy server's delay and clock skew, in nanoseconds.
-const LATE_NS: u64 = 10_000_000_000;
+const OVERDUE_TOLERANCE_NS: u64 = 10_000_000_000;
 
 /// Schedules of one stream, as its messages show them.
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub(crate) struct Schedules {
     waiting: BTreeMap<Arc<str>, Schedule>,
     cancelled: Vec<u64>,
     /// Sequence of the last message that was added.
-    seen: u64,
+    last_added_seq: u64,
     /// Highest sequence before the last added one whose message is deleted, or 0.
-    deleted: u64,
+    last_deleted_seq: u64,
     last_seq: u64,
     max_age_ns: Option<u64>,
     /// True if new messages can push old ones out of the stream.
@@ -41,7 +41,7 @@ pub(crate) struct Schedules {
 struct Schedule {
     seq: u64,
     /// Sequence of the last message that shows that the schedule is active: the schedule itself, or its latest result.
-    alive_at: u64,
+    alive_seq: u64,
     /// Time of a schedule that runs once.
     at_ns: Option<u64>,
     /// True if a limit or a time to live can delete the schedule on the server.
@@ -65,8 +65,8 @@ impl Schedules {
         Self {
             waiting: BTreeMap::new(),
             cancelled: Vec::new(),
-            seen: 0,
-            deleted: 0,
+            last_added_seq: 0,
+            last_deleted_seq: 0,
             last_seq: stream.state.last_seq,
             max_age_ns: stream.limit("max_age"),
             is_bounded: stream.limit("max_msgs").is_some() || stream.limit("max_bytes").is_some(),
@@ -75,19 +75,19 @@ impl Schedules {
 
     /// Processes the stream's next message.
     pub(crate) fn add(&mut self, message: &Message) -> Result<(), MigrateError> {
-        if message.seq.saturating_sub(self.seen) > 1 {
-            self.deleted = message.seq - 1;
+        if message.seq.saturating_sub(self.last_added_seq) > 1 {
+            self.last_deleted_seq = message.seq - 1;
         }
-        self.seen = message.seq;
+        self.last_added_seq = message.seq;
         let headers = Headers::decode(&message.headers);
         let value = |name| headers.value(name).filter(|value| !value.is_empty());
         let replaced = if let Some(pattern) = value("Nats-Schedule") {
-            let schedule = self.schedule(message, pattern, value("Nats-TTL"));
+            let schedule = self.parse_schedule(message, pattern, value("Nats-TTL"));
             self.waiting.insert(Arc::clone(&message.subject), schedule)
         } else if let Some(scheduler) = value("Nats-Scheduler") {
             // The result of one schedule does not cancel another one.
             if let Some(schedule) = self.waiting.get_mut(scheduler) {
-                schedule.alive_at = message.seq;
+                schedule.alive_seq = message.seq;
             }
             None
         } else {
@@ -111,25 +111,25 @@ impl Schedules {
     /// Returns the counts. Call this after the stream's last message has been added.
     pub(crate) fn counts(&self, now_ns: u64) -> Counts {
         // Sequences after the last added message are deleted, too.
-        let deleted = if self.seen < self.last_seq { self.last_seq } else { self.deleted };
+        let deleted = if self.last_added_seq < self.last_seq { self.last_seq } else { self.last_deleted_seq };
         let mut counts = Counts { cancelled: self.cancelled.len() as u64, ..Counts::default() };
         for schedule in self.waiting.values() {
-            let is_overdue = schedule.at_ns.is_some_and(|ns| ns.saturating_add(LATE_NS) < now_ns);
+            let is_overdue = schedule.at_ns.is_some_and(|ns| ns.saturating_add(OVERDUE_TOLERANCE_NS) < now_ns);
             counts.limited += u64::from(schedule.can_end_early);
             counts.overdue += u64::from(is_overdue);
-            counts.doubtful += u64::from(!is_overdue && schedule.alive_at < deleted);
+            counts.doubtful += u64::from(!is_overdue && schedule.alive_seq < deleted);
         }
         counts
     }
 
-    fn schedule(&self, message: &Message, pattern: &str, ttl: Option<&str>) -> Schedule {
+    fn parse_schedule(&self, message: &Message, pattern: &str, ttl: Option<&str>) -> Schedule {
         let at_ns = pattern.strip_prefix("@at ").and_then(time_ns);
         let outlives = |age_ns: u64| at_ns.is_none_or(|ns| ns >= message.ns.saturating_add(age_ns));
         let expires = match ttl {
             Some(ttl) => !ttl.eq_ignore_ascii_case("never"),
             None => self.max_age_ns.is_some_and(outlives),
         };
-        Schedule { seq: message.seq, alive_at: message.seq, at_ns, can_end_early: expires || self.is_bounded }
+        Schedule { seq: message.seq, alive_seq: message.seq, at_ns, can_end_early: expires || self.is_bounded }
     }
 }
 

@@ -45,7 +45,7 @@ pub struct Server {
     /// Timeout for a connection or a response.
     pub timeout: Duration,
     /// True if `timeout` starts again while a large response keeps arriving.
-    pub is_patient: bool,
+    pub extends_timeout: bool,
 }
 
 impl Server {
@@ -76,7 +76,7 @@ impl Server {
             domain: None,
             message_bytes_max: None,
             timeout,
-            is_patient: false,
+            extends_timeout: false,
         })
     }
 }

@@ -70,7 +70,7 @@ impl Migration {
     async fn survey_stream(&mut self, stream: &Stream) -> Result<Vec<Note>, MigrateError> {
         let consumers = self.account.all_consumers(stream).await?;
         let mut counts = ConsumerCounts::new(stream, &consumers);
-        let mut schedules = if stream.has("allow_msg_schedules") { Some(Schedules::new(stream)) } else { None };
+        let mut schedules = if stream.is_enabled("allow_msg_schedules") { Some(Schedules::new(stream)) } else { None };
         let unread = if schedules.is_some() { stream.state.sequences() } else { counts.sequences() };
         self.scan(stream, unread, |message| {
             counts.add(message);

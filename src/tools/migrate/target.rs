@@ -48,7 +48,7 @@ pub(crate) struct Findings {
 }
 
 #[derive(Deserialize)]
-struct Placed {
+struct ConsumerCreated {
     num_pending: u64,
 }
 
@@ -58,20 +58,20 @@ pub(crate) struct Target {
     streams: Streams,
     /// Like `streams`, but not bound to a site. It therefore adds no header to a publish, so a payload may have the
     /// maximum size.
-    anywhere: Streams,
+    without_site: Streams,
     /// Largest message of the fabric, in bytes.
     payload_bytes_max: usize,
 }
 
 impl Target {
     pub(crate) fn new(client: &Client, streams: Streams, timeout: Duration) -> Self {
-        let anywhere = client.streams(timeout);
-        let anywhere = if streams.is_patient() { anywhere.patient() } else { anywhere };
-        Self { streams, anywhere, payload_bytes_max: client.whoami().max_payload as usize }
+        let without_site = client.streams(timeout);
+        let without_site = if streams.is_patient() { without_site.patient() } else { without_site };
+        Self { streams, without_site, payload_bytes_max: client.whoami().max_payload as usize }
     }
 
     /// Sends an API request, and parses its response. An error names `about`.
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         about: &str,
         request: &str,
@@ -88,7 +88,7 @@ impl Target {
         body: Value,
     ) -> Result<T, MigrateError> {
         let name = stream.name();
-        self.ask(&format!("stream {name}"), &format!("MIGRATE.{action}.{name}"), body).await
+        self.request(&format!("stream {name}"), &format!("MIGRATE.{action}.{name}"), body).await
     }
 
     /// Asks the store what it would refuse or change in a stream, or in one of its consumers.
@@ -108,11 +108,12 @@ impl Target {
     }
 
     /// Creates a consumer at its position. Returns the number of its pending messages.
-    pub(crate) async fn place(&self, stream: &Stream, consumer: &Consumer) -> Result<u64, MigrateError> {
+    pub(crate) async fn create_consumer(&self, stream: &Stream, consumer: &Consumer) -> Result<u64, MigrateError> {
         let (start_seq, start_time) = consumer.start();
         let body = json!({ "consumer": consumer.named_config(), "start_seq": start_seq, "start_time": start_time });
         let about = format!("consumer {} of stream {}", consumer.name, stream.name());
-        let placed: Placed = self.ask(&about, &format!("MIGRATE.CONSUMER.{}", stream.name()), body).await?;
+        let placed: ConsumerCreated =
+            self.request(&about, &format!("MIGRATE.CONSUMER.{}", stream.name()), body).await?;
         Ok(placed.num_pending)
     }
 
@@ -153,13 +154,14 @@ impl Sender<'_> {
         let mut bytes = 0;
         for mut message in messages {
             self.check(&message)?;
-            let is_full = bytes + message.bytes() > self.room() || batch.messages.len() == MIGRATION_BATCH_ITEMS_MAX;
+            let is_full =
+                bytes + message.bytes() > self.batch_capacity() || batch.messages.len() == MIGRATION_BATCH_ITEMS_MAX;
             if is_full && !batch.messages.is_empty() {
                 self.send_batch(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
             // A payload that fits no batch is sent ahead. The batch refers to it by its checksum.
-            if message.bytes() > self.room() {
+            if message.bytes() > self.batch_capacity() {
                 batch.held = MigrationBatch::checksum(&message.payload);
                 self.send("HOLD", std::mem::take(&mut message.payload)).await?;
             }
@@ -170,7 +172,9 @@ impl Sender<'_> {
     }
 
     pub(crate) async fn delete(&mut self, ranges: &[RangeInclusive<u64>]) -> Result<(), MigrateError> {
-        for ranges in ranges.chunks((self.room() / MigrationBatch::RANGE_BYTES).clamp(1, MIGRATION_BATCH_ITEMS_MAX)) {
+        for ranges in
+            ranges.chunks((self.batch_capacity() / MigrationBatch::RANGE_BYTES).clamp(1, MIGRATION_BATCH_ITEMS_MAX))
+        {
             self.send_batch(MigrationBatch { deleted: ranges.to_vec(), ..MigrationBatch::default() }).await?;
         }
         Ok(())
@@ -178,11 +182,11 @@ impl Sender<'_> {
 
     /// Waits until all changes are stored.
     pub(crate) async fn flush(&mut self) -> Result<(), MigrateError> {
-        self.await_answers(0).await
+        self.await_responses(0).await
     }
 
     /// Returns the capacity of one batch, in bytes.
-    fn room(&self) -> usize {
+    fn batch_capacity(&self) -> usize {
         let request_bytes = self.target.payload_bytes_max.min(MIGRATION_BATCH_BYTES);
         request_bytes.saturating_sub(MigrationBatch::EMPTY_BYTES)
     }
@@ -210,16 +214,16 @@ impl Sender<'_> {
     }
 
     async fn send(&mut self, action: &str, body: Bytes) -> Result<(), MigrateError> {
-        self.await_answers(MIGRATION_BATCHES_IN_FLIGHT_MAX - 1).await?;
+        self.await_responses(MIGRATION_BATCHES_IN_FLIGHT_MAX - 1).await?;
         let streams = &self.target.streams;
         let publish = Publish::new(streams.api_subject(&format!("MIGRATE.{action}.{}", self.stream)), body);
-        let storing = self.target.anywhere.send(publish).await.map_err(|source| self.failure(source))?;
+        let storing = self.target.without_site.send(publish).await.map_err(|source| self.failure(source))?;
         self.unanswered.push_back(storing);
         Ok(())
     }
 
     /// Waits until at most `left` requests are in flight.
-    async fn await_answers(&mut self, left: usize) -> Result<(), MigrateError> {
+    async fn await_responses(&mut self, left: usize) -> Result<(), MigrateError> {
         while self.unanswered.len() > left
             && let Some(storing) = self.unanswered.pop_front()
         {

@@ -17,8 +17,9 @@ pub(crate) async fn count_published(account: &mut Account, stream: &Stream, afte
     if stores_events(stream) && stream.subjects().all(is_event) {
         return Ok(0);
     }
-    let writes_itself =
-        stores_events(stream) || stream.has("allow_msg_schedules") || stream.has("subject_delete_marker_ttl");
+    let writes_itself = stores_events(stream)
+        || stream.is_enabled("allow_msg_schedules")
+        || stream.is_enabled("subject_delete_marker_ttl");
     let mut reader = match Reader::open(account, stream, stream.state.unread_after(after), MessageParts::Headers).await
     {
         Err(MigrateError::TooLargeForLink { .. }) => return Ok(all),

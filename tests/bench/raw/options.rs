@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use glocal_load::cpu::named_process;
-use glocal_load::report::Measured;
+use glocal_load::report::Measurement;
 use glocal_load::victim::Trickle;
 
 use crate::queue::{Background, CreateStreams, Queue, Rates, Searches};
@@ -77,8 +77,8 @@ pub(crate) struct Target {
 
 impl Target {
     /// Starts to measure time and CPU.
-    pub(crate) fn measure(&self) -> Measured {
-        Measured::begin(&self.protocol.name(), &self.brokers)
+    pub(crate) fn measure(&self) -> Measurement {
+        Measurement::begin(&self.protocol.name(), &self.brokers)
     }
 }
 

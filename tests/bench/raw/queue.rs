@@ -23,7 +23,7 @@ use clap::Args;
 use glocal_load::cpu::named_process;
 use glocal_load::latency::{Latency, micros};
 use glocal_load::pace::Schedule;
-use glocal_load::report::Measured;
+use glocal_load::report::Measurement;
 pub(crate) use jetstream::{CreateStreams, create_streams};
 use link::Tenants;
 pub(crate) use rates::{Rates, rates};
@@ -130,7 +130,7 @@ pub(crate) async fn run(options: Queue) -> Result<()> {
         };
         prepared.push((link, ledger));
     }
-    let measured = Measured::begin(options.protocol(), &options.brokers);
+    let measured = Measurement::begin(options.protocol(), &options.brokers);
     for (mut link, ledger) in prepared {
         publishers.spawn_local(async move {
             if ledger.options.postgres {

@@ -68,8 +68,8 @@ fn check_rows(rows: &Model) {
     for discrepancy in checker.discrepancies() {
         let ranges = discrepancy.ranges();
         let wanted = rows.iter().filter(|(key, _)| ranges.iter().any(|range| range.contains(key)));
-        for gap in discrepancy.settle(&wanted.map(|(key, value)| (*key, Some(value.clone()))).collect()) {
-            checker.name(gap);
+        for gap in discrepancy.confirm(&wanted.map(|(key, value)| (*key, Some(value.clone()))).collect()) {
+            checker.gap_finding(gap);
         }
     }
 }

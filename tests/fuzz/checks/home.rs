@@ -7,7 +7,7 @@ use bytes::Bytes;
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName};
-use glocal_core::quota::memory::{MemoryBounds, Pool};
+use glocal_core::quota::memory::{MemoryLimits, Pool};
 use glocal_core::time::Time;
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Home};
@@ -78,7 +78,7 @@ struct Site {
 
 impl Site {
     fn new(rows: Model) -> Self {
-        let memory = Arc::new(Pool::new(MemoryBounds::of_node(1 << 30)));
+        let memory = Arc::new(Pool::new(MemoryLimits::of_node(1 << 30)));
         let quota = Quota {
             bytes: 1 << 26,
             streams: 20,

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use glocal_wire::control::Control;
 use glocal_wire::data::{DataFrame, PlainPublish, PlainRelay};
 use glocal_wire::ext::Seal;
-use glocal_wire::frame::{CONTROL_HEAD_BYTES, FrameLimits, Next, next_frame, peek};
+use glocal_wire::frame::{CONTROL_HEAD_BYTES, FrameLimits, Next, needed_bytes, next_frame};
 
 /// This limit is small, so that mutations can reach it.
 const PAYLOAD: u32 = 300;
@@ -40,7 +40,7 @@ fn check_stream(mut rest: &[u8], limits: &FrameLimits) -> usize {
                 frame_bytes
             }
         };
-        assert_eq!(peek(rest, limits), Ok(frame_bytes));
+        assert_eq!(needed_bytes(rest, limits), Ok(frame_bytes));
         for cut in [frame_bytes / 2, frame_bytes - 1] {
             let wanted = next_frame(&rest[..cut], limits);
             assert!(matches!(wanted, Ok(Next::Need(bytes)) if bytes <= frame_bytes), "{wanted:?} after {cut} bytes");

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use glocal_core::name::Class;
 use glocal_wire::FrameError;
-use glocal_wire::frame::{FrameLimits, peek};
+use glocal_wire::frame::{FrameLimits, needed_bytes};
 use glocal_wire::slice::{LaneBuffer, SliceEvent, SliceReader};
 
 const LIMITS: FrameLimits = FrameLimits::open(300);
@@ -74,7 +74,7 @@ impl Stream {
         assert!(lane != 0 && !data.is_empty());
         let buffer = self.lanes.entry(lane).or_insert_with(|| LaneBuffer::new(LIMITS));
         while let Some(bytes) = buffer.next_frame(&mut data)? {
-            assert_eq!(peek(&bytes, &LIMITS), Ok(bytes.len()));
+            assert_eq!(needed_bytes(&bytes, &LIMITS), Ok(bytes.len()));
             self.seen.push(Seen::Frame { lane, bytes });
         }
         assert!(data.is_empty());

@@ -71,7 +71,7 @@ fn a_section_of_the_first_layout_stays_in_force_until_its_successor_arrives() {
     assert_eq!(with_head.awaited().count(), 3);
     assert_eq!(with_head.bundle().section("acme"), held.bundle().section("acme"));
 
-    let complete = with_head.with(next.pieces).unwrap();
+    let complete = with_head.with_sections(next.pieces).unwrap();
     assert_eq!(complete.awaited().count(), 0);
     let mut successor = complete.bundle().section("acme").unwrap().clone();
     successor.nonce[16..].fill(0);

@@ -31,7 +31,7 @@ fn state_files_keep_their_numbers() {
     for sample in Sample::all() {
         let state_dir = sample.path("nodes/global-hub/state");
         let signed = sample.bundle_file("nodes/global-hub/state/bundle.glocal").signed.head;
-        assert_eq!(state_dir::version_set_aside(&state_dir).unwrap(), (1, signed.version));
+        assert_eq!(state_dir::reserved_version(&state_dir).unwrap(), (1, signed.version));
         let stored: u64 = std::fs::read_to_string(state_dir.join("incarnation")).unwrap().trim().parse().unwrap();
         assert!(state_dir::next_incarnation(&state_dir).unwrap() > stored);
     }

@@ -10,7 +10,7 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::STREAM_READ_BYTES;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, RawName, TenantId};
-use glocal_core::quota::memory::{MemoryBounds, Pool};
+use glocal_core::quota::memory::{MemoryLimits, Pool};
 use glocal_core::time::Time;
 use glocal_store::{Import, ImportTarget, Keys, Local};
 use glocal_stream::Now;
@@ -91,7 +91,7 @@ impl Site {
         let state_dir = sample.path(state_dir);
         let store = Local::new(&state_dir, state_dir.join("stream-key"));
         store.set_generation(&tenant(id), 1);
-        let memory = Arc::new(Pool::new(MemoryBounds { node_bytes: 1 << 30, tenant_bytes: 1 << 30 }));
+        let memory = Arc::new(Pool::new(MemoryLimits { node_bytes: 1 << 30, tenant_bytes: 1 << 30 }));
         let quota = Quota {
             bytes: 1 << 26,
             streams: 20,

@@ -26,7 +26,7 @@ use super::{Directory, lock, tokens, write};
 const RECIPIENTS: &str = "recipients";
 /// Time by which a new leaf must outlast the stored one to replace it, in seconds. An agent that renews in a loop must
 /// not keep the disk busy.
-pub(crate) const GAIN_SECONDS: i64 = 60;
+pub(crate) const LIFETIME_GAIN_SECONDS_MIN: i64 = 60;
 /// Size of the buffer for the first line of a file, in bytes.
 const FIRST_LINE_BYTES: usize = 256;
 const JOINED: &str = "joined";
@@ -104,7 +104,7 @@ pub(crate) fn planned_key(directory: &Directory, tenant: &TenantId, agent: &Node
 }
 
 /// Stores a certificate. If the agent has too many keys, drops the key whose certificate expires first.
-pub(crate) fn note(
+pub(crate) fn store_certificate(
     directory: &Directory,
     tenant: &TenantId,
     agent: &NodeId,
@@ -121,11 +121,12 @@ pub(crate) fn note(
     let is_as_good = |old: &Chain| {
         new.certificates().get(1).is_none_or(|ca| pki::is_signed_by(old.leaf(), ca))
             && new.controller() == old.controller()
-            && new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS
-            && old.name().not_before.0 - new.name().not_before.0 < GAIN_SECONDS
+            && new.name().not_after.0 - old.name().not_after.0 < LIFETIME_GAIN_SECONDS_MIN
+            && old.name().not_before.0 - new.name().not_before.0 < LIFETIME_GAIN_SECONDS_MIN
     };
     // The list of agents must show the first renewal, and any renewal that shortens the lifetime.
-    let is_listed = |latest: Latest| latest.is_renewal && latest.not_after.0 - new.name().not_after.0 < GAIN_SECONDS;
+    let is_listed =
+        |latest: Latest| latest.is_renewal && latest.not_after.0 - new.name().not_after.0 < LIFETIME_GAIN_SECONDS_MIN;
     let must_update_list = is_renewal && !Latest::read(&path).is_some_and(is_listed);
     if !must_update_list && leaves.iter().any(|old| old.key() == new.key() && is_as_good(old)) {
         return Ok(());
@@ -149,11 +150,13 @@ pub fn short_lived(directory: &Directory, plan: &Plan, now: UnixTime) -> Result<
     let bundle = directory.bundle()?;
     let mut found = Vec::new();
     for tenant in &plan.tenants {
-        for agent in tenant.regions.iter().flat_map(|region| noted(directory, &tenant.id, region)) {
+        for agent in tenant.regions.iter().flat_map(|region| with_stored_certificate(directory, &tenant.id, region)) {
             let revoked_before = bundle.revoked_before(&tenant.id, agent.region(), agent.agent(), false);
             let is_short = |leaf: &Chain| {
                 let LeafName { not_before, not_after, .. } = *leaf.name();
-                not_after > now && Some(not_before) >= revoked_before && away.outlasts(not_before, not_after)
+                not_after > now
+                    && Some(not_before) >= revoked_before
+                    && away.can_expire_during_partition(not_before, not_after)
             };
             if read(&path(directory, &tenant.id, &agent))?.iter().any(is_short) {
                 found.push(format!("{}/{agent}", tenant.id));
@@ -165,7 +168,7 @@ pub fn short_lived(directory: &Directory, plan: &Plan, now: UnixTime) -> Result<
 }
 
 /// Returns the agents of a region that have a file.
-pub(crate) fn noted(directory: &Directory, tenant: &TenantId, region: &Label) -> Vec<NodeId> {
+pub(crate) fn with_stored_certificate(directory: &Directory, tenant: &TenantId, region: &Label) -> Vec<NodeId> {
     let entries = std::fs::read_dir(directory.path(format!("{RECIPIENTS}/{tenant}/{region}")));
     let agent = |entry: DirEntry| Label::parse(entry.file_name().to_str()?.strip_suffix(".pem")?).ok();
     entries.into_iter().flatten().flatten().filter_map(agent).map(|name| NodeId::new(region.clone(), name)).collect()
@@ -173,7 +176,11 @@ pub(crate) fn noted(directory: &Directory, tenant: &TenantId, region: &Label) ->
 
 /// Returns the agents of these regions that have [`leaves`]. It lists the tenant's planned agents once, however many
 /// regions there are.
-pub(super) fn known(directory: &Directory, tenant: &TenantId, regions: &BTreeSet<&Label>) -> BTreeSet<NodeId> {
+pub(super) fn with_any_certificate(
+    directory: &Directory,
+    tenant: &TenantId,
+    regions: &BTreeSet<&Label>,
+) -> BTreeSet<NodeId> {
     if regions.is_empty() {
         return BTreeSet::new();
     }
@@ -185,7 +192,7 @@ pub(super) fn known(directory: &Directory, tenant: &TenantId, regions: &BTreeSet
     let entries = std::fs::read_dir(directory.path(format!("agents/{tenant}")));
     let planned = entries.into_iter().flatten().flatten().filter_map(place_of);
     let mut known: BTreeSet<_> = planned.filter(|place| regions.contains(place.region())).collect();
-    known.extend(regions.iter().flat_map(|region| noted(directory, tenant, region)));
+    known.extend(regions.iter().flat_map(|region| with_stored_certificate(directory, tenant, region)));
     known
 }
 

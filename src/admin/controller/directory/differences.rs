@@ -19,7 +19,7 @@ type Tables = BTreeMap<String, BTreeMap<String, String>>;
 impl Directory {
     /// Returns an item for each effect of a change. It must be called before the change.
     pub(super) fn describe(&self, plan: &str, revocations: &Revocations, rotate: &[TenantId]) -> Vec<String> {
-        let mut items = of_plans(&self.text(APPLIED_PLAN).unwrap_or_default(), plan);
+        let mut items = plan_differences(&self.text(APPLIED_PLAN).unwrap_or_default(), plan);
         items.extend(self.describe_revocations(revocations));
         items.extend(rotate.iter().map(|tenant| format!("gave the sealed tenant {tenant} a new key")));
         items
@@ -27,7 +27,7 @@ impl Directory {
 
     /// Returns a line for each setting that a plan changes, and that the difference of two bundles does not show.
     #[must_use]
-    pub fn changes_beside_bundle(&self, plan: &str) -> Vec<String> {
+    pub fn changes_outside_bundle(&self, plan: &str) -> Vec<String> {
         let (old, new) = (tables(&self.text(APPLIED_PLAN).unwrap_or_default()), tables(plan));
         let mut lines = Vec::new();
         for (title, before, after) in new.iter().filter_map(|(title, after)| Some((title, old.get(title)?, after))) {
@@ -48,7 +48,7 @@ impl Directory {
             // Each CRL also lists all earlier revocations, so skip those that the bundle already has.
             let section = bundle.as_ref().and_then(|bundle| bundle.section(tenant.as_str()));
             let new: Vec<&Revocation> = match section {
-                Some(section) => section.lacking(listed).collect(),
+                Some(section) => section.missing_revocations(listed).collect(),
                 None => listed.iter().collect(),
             };
             items.extend(new.into_iter().map(|revocation| format!("revoked in {tenant}: {revocation}")));
@@ -58,7 +58,7 @@ impl Directory {
 }
 
 /// Returns an audit log item for each difference between the texts of two plans.
-fn of_plans(old: &str, new: &str) -> Vec<String> {
+fn plan_differences(old: &str, new: &str) -> Vec<String> {
     if old == new {
         return Vec::new();
     }
@@ -170,7 +170,9 @@ mod tests {
         let old = "leaf_days = 90\n[[tenant]]\nid = 'a'\nweight = 1\n[[tenant.site]]\nname = 'p'\nbroker = 'p/1'\n\
                    [[tenant]]\nid = 'b'\n[[rule]]\ntenant = 'a'\nfilter = 'x'\n\
                    [[agent]]\nname = 'n'\ntenant = 'a'\n[[agent]]\nname = 'n'\ntenant = 'b'\n";
-        assert!(of_plans(old, &old.replace("weight = 1", "weight   = 1 # heavy").replace('\'', "\"")).is_empty());
+        assert!(
+            plan_differences(old, &old.replace("weight = 1", "weight   = 1 # heavy").replace('\'', "\"")).is_empty()
+        );
         let new = "[[rule]]\nfilter = 'y'\ntenant = 'a'\n[[tenant]]\nid = 'c'\nregions = [\n'hq', # first\n]\n\
                    [[tenant]]\nid = 'a'\nweight = 2\nmqtt.stored = true\n[[tenant.site]]\nname = 'p'\nbroker = 'p/2'\n\
                    [[agent]]\nname = 'n'\ntenant = 'b'\n";
@@ -185,6 +187,6 @@ mod tests {
             "plan: changed mqtt of tenant a from not set to { stored = true }",
             r#"plan: added tenant c: regions = ["hq"]"#,
         ];
-        assert_eq!(of_plans(old, new), expected);
+        assert_eq!(plan_differences(old, new), expected);
     }
 }

@@ -126,8 +126,8 @@ impl<'d> PlanApply<'d> {
         if list_removals(self.directory, &self.plan)? != self.removals {
             return Err(PlanApplyError::ConcurrentChange);
         }
-        let beside_bundle = self.directory.changes_beside_bundle(&self.text);
-        Ok(Baseline { bundle: self.directory.bundle().ok(), beside_bundle })
+        let outside_bundle = self.directory.changes_outside_bundle(&self.text);
+        Ok(Baseline { bundle: self.directory.bundle().ok(), outside_bundle })
     }
 }
 
@@ -136,13 +136,13 @@ struct Baseline {
     /// The current bundle. `None` if the first apply was interrupted before it signed a bundle.
     bundle: Option<Bundle>,
     /// Changes of the plan that no bundle shows, in words.
-    beside_bundle: Vec<String>,
+    outside_bundle: Vec<String>,
 }
 
 impl Baseline {
     fn differences(self, after: &Bundle) -> Vec<String> {
         let in_bundle = self.bundle.map(|before| diff(&before, after));
-        [in_bundle.unwrap_or_default(), self.beside_bundle].concat()
+        [in_bundle.unwrap_or_default(), self.outside_bundle].concat()
     }
 
     fn restart_warning(&self, after: &Bundle) -> Option<String> {

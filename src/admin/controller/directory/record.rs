@@ -20,11 +20,11 @@ use super::{Directory, write};
 
 /// Maximum number of lines in a second that the controller logs for local commands. They must not fill the queue of the
 /// log.
-const CHANGE_LINES_PER_SECOND: usize = 1_000;
+const CHANGE_LINES_PER_SECOND_MAX: usize = 1_000;
 
 const CHANGES: &str = "changes";
-const DONE: &str = "json";
-const BEGUN: &str = "begun";
+const DONE_EXTENSION: &str = "json";
+const BEGUN_EXTENSION: &str = "begun";
 
 /// Author of the changes that are made through a [`Directory`].
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ impl Directory {
     /// [`FileError`] if a local command cannot leave the record for the controller.
     pub fn record(&self, what: &str) -> Result<(), FileError> {
         match &self.author {
-            Author::User => self.leave(vec![what.to_owned()], DONE).map(drop),
+            Author::User => self.write_record(vec![what.to_owned()], DONE_EXTENSION).map(drop),
             Author::Named(by) => {
                 audit::log_now(by, what.to_owned());
                 Ok(())
@@ -82,13 +82,13 @@ impl Directory {
     pub(super) fn begin_record(&self, items: Vec<String>) -> Result<PendingRecord, FileError> {
         Ok(match &self.author {
             _ if items.is_empty() => PendingRecord::Empty,
-            Author::User => PendingRecord::File(self.leave(items, BEGUN)?),
+            Author::User => PendingRecord::File(self.write_record(items, BEGUN_EXTENSION)?),
             Author::Named(by) => PendingRecord::Lines { by: by.clone(), items },
         })
     }
 
     /// Writes a record file for the controller to log later. The file names sort by creation time.
-    fn leave(&self, items: Vec<String>, extension: &str) -> Result<PathBuf, FileError> {
+    fn write_record(&self, items: Vec<String>, extension: &str) -> Result<PathBuf, FileError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let nanos = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         let name = format!("{nanos:020}-{}-{}.{extension}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
@@ -103,8 +103,8 @@ impl Directory {
     pub(crate) fn log_records(&self) -> Result<(), FileError> {
         let mut paths = self.waiting_records()?;
         // No apply runs while the lock is held, so any remaining `.begun` file belongs to an interrupted apply.
-        let _turn = if paths.iter().any(|path| has_extension(path, BEGUN)) {
-            let turn = self.turn()?;
+        let _turn = if paths.iter().any(|path| has_extension(path, BEGUN_EXTENSION)) {
+            let turn = self.lock_for_change()?;
             paths = self.waiting_records()?;
             Some(turn)
         } else {
@@ -117,7 +117,7 @@ impl Directory {
                 Ok(entry) => lines += audit::log(&entry.by, UnixTime(entry.at), &entry.items),
                 Err(error) => result = result.and(Err(error)),
             }
-            if lines >= CHANGE_LINES_PER_SECOND {
+            if lines >= CHANGE_LINES_PER_SECOND_MAX {
                 break;
             }
         }
@@ -126,7 +126,7 @@ impl Directory {
 
     fn waiting_records(&self) -> Result<Vec<PathBuf>, FileError> {
         let mut paths = super::tokens::entries(&self.state.join(CHANGES))?;
-        paths.retain(|path| has_extension(path, DONE) || has_extension(path, BEGUN));
+        paths.retain(|path| has_extension(path, DONE_EXTENSION) || has_extension(path, BEGUN_EXTENSION));
         paths.sort();
         Ok(paths)
     }
@@ -138,7 +138,7 @@ impl PendingRecord {
         match self {
             Self::Empty => {}
             Self::File(path) => {
-                glocal_files::rename(&path, &path.with_extension(DONE)).map_err(FileError::at(&path))?;
+                glocal_files::rename(&path, &path.with_extension(DONE_EXTENSION)).map_err(FileError::at(&path))?;
             }
             Self::Lines { by, items } => drop(audit::log(&by, now(), &items)),
         }
@@ -155,7 +155,7 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 fn take(path: &Path) -> Result<Entry, FileError> {
     let bytes = std::fs::read(path).map_err(FileError::at(path))?;
     let mut entry: Entry = super::tokens::decode(path, &bytes)?;
-    if has_extension(path, BEGUN) {
+    if has_extension(path, BEGUN_EXTENSION) {
         for item in &mut entry.items {
             item.insert_str(0, "interrupted, and perhaps not in force: ");
         }

@@ -42,7 +42,7 @@ impl Directory {
 
     /// Returns true if the directory was restored, and has not been compared with the bundles of other brokers.
     pub fn is_unchecked_copy(&self) -> bool {
-        self.applied().is_ok_and(|plan| self.is_copy(&plan))
+        self.applied().is_ok_and(|plan| self.is_unchecked_copy_for(&plan))
     }
 
     /// Returns true if this directory is still in the overlap of a rekey that the `newest` bundle has finished.
@@ -57,8 +57,8 @@ impl Directory {
     }
 
     /// Returns how far the holder of `key` has switched to the new CAs.
-    pub(crate) fn followed(&self, rekey: &Rekey, key: KeyId) -> RekeyProgress {
-        match std::fs::read(self.follower_path(rekey, key)) {
+    pub(crate) fn rekey_progress(&self, rekey: &Rekey, key: KeyId) -> RekeyProgress {
+        match std::fs::read(self.progress_path(rekey, key)) {
             Ok(text) if text == WITH_ROOT => RekeyProgress::CertificateAndRoot,
             Ok(_) => RekeyProgress::Certificate,
             Err(_) => RekeyProgress::Nothing,
@@ -66,17 +66,22 @@ impl Directory {
     }
 
     /// Stores the progress of a holder, unless it has already got further.
-    pub(crate) fn note_followed(&self, rekey: &Rekey, key: KeyId, followed: RekeyProgress) -> Result<(), FileError> {
-        if self.followed(rekey, key) >= followed {
+    pub(crate) fn record_rekey_progress(
+        &self,
+        rekey: &Rekey,
+        key: KeyId,
+        followed: RekeyProgress,
+    ) -> Result<(), FileError> {
+        if self.rekey_progress(rekey, key) >= followed {
             return Ok(());
         }
         write(
-            &self.follower_path(rekey, key),
+            &self.progress_path(rekey, key),
             if followed == RekeyProgress::CertificateAndRoot { WITH_ROOT } else { &[] },
         )
     }
 
-    fn follower_path(&self, rekey: &Rekey, key: KeyId) -> PathBuf {
+    fn progress_path(&self, rekey: &Rekey, key: KeyId) -> PathBuf {
         self.path(format!("{REKEYED}/{}/{}", rekey.epoch, hex(&key.0)))
     }
 }
@@ -109,7 +114,7 @@ impl DirectoryLock<'_> {
     pub fn replace_keys(&self) -> Result<(), ChangeError> {
         let directory = self.directory;
         let Some(begun) = directory.rekey()?.filter(|last| last.phase == Phase::Begun) else { return Ok(()) };
-        let _tokens = tokens::turn(directory)?;
+        let _tokens = tokens::lock_tokens(directory)?;
         tokens::list(directory)?.iter().try_for_each(tokens::Record::mark_ended)?;
         directory.write(UNFINISHED, "")?;
         Ok(rekey::replace_keys(&directory.fabric, &begun, &directory.bundle()?, now())?)
@@ -164,7 +169,7 @@ impl DirectoryLock<'_> {
             };
             let first = tokens::first_leaf(directory, key);
             let is_recorded = first.is_some_and(|first| first.node.as_ref() == Some(&node.id));
-            if !is_recorded && directory.followed(rekey, key) == RekeyProgress::Nothing {
+            if !is_recorded && directory.rekey_progress(rekey, key) == RekeyProgress::Nothing {
                 glocal_files::remove(&file).map_err(FileError::at(&file))?;
             }
         }
@@ -175,6 +180,6 @@ impl DirectoryLock<'_> {
 /// Returns the change for one step of a rekey. It accepts all hazards, because they were checked when the rekey began,
 /// and a started rekey must be able to finish.
 fn step_of_rekey() -> Change {
-    let consent = glocal_fabric::safeguard::Consent { is_complete: true, ..Default::default() };
+    let consent = glocal_fabric::safeguard::Consent { is_already_checked: true, ..Default::default() };
     Change { is_rekey: true, consent, ..Change::default() }
 }

@@ -77,14 +77,14 @@ impl Membership {
 
 /// Returns the state of a broker other than the controller.
 #[must_use]
-pub fn standing(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &NodePlan) -> Membership {
+pub fn membership(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &NodePlan) -> Membership {
     if let Some(report) = read(directory, &node.id) {
         return Membership::Reported(report.version);
     }
     let revoked_before = bundle.revoked_before(&plan.operator, node.id.region(), node.id.agent(), true);
     // A join fetches the first bundle, and so presents the broker's certificate. The first report follows only when the
     // broker runs.
-    let has_joined = shown_start(directory, &node.id).is_some_and(|start| Some(start) >= revoked_before);
+    let has_joined = presented_start(directory, &node.id).is_some_and(|start| Some(start) >= revoked_before);
     if has_joined || is_unknown(directory, node) {
         Membership::Silent
     } else if revoked_before.is_some() {
@@ -110,14 +110,14 @@ pub(crate) fn has_revoked_certificate(directory: &Directory, bundle: &Bundle, no
 }
 
 /// Returns the start of validity of the last certificate that a broker has presented.
-pub(crate) fn shown_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
+pub(crate) fn presented_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
     let chain = read_certificates(&directory.path(shown_certificate(node))).ok()?;
     Some(certificate_facts(chain.first()?).ok()?.not_before)
 }
 
 /// Returns true if a broker may have written its configuration in a join. A revocation leaves that file as it is.
 pub(super) fn may_have_joined(directory: &Directory, node: &NodePlan) -> bool {
-    node.join && (shown_start(directory, &node.id).is_some() || is_unknown(directory, node))
+    node.join && (presented_start(directory, &node.id).is_some() || is_unknown(directory, node))
 }
 
 /// Returns true if a broker without a report may have joined after the backup from which the directory was restored.
@@ -136,12 +136,12 @@ fn unknown_path(directory: &Directory, node: &NodeId) -> PathBuf {
 }
 
 /// Stores a report.
-pub(crate) fn note(directory: &Directory, node: &NodeId, report: &Report) -> Result<(), FileError> {
+pub(crate) fn store(directory: &Directory, node: &NodeId, report: &Report) -> Result<(), FileError> {
     super::write(&path(directory, node), &serde_json::to_vec(report).unwrap_or_default())
 }
 
 /// Stores the leaf that a broker has presented, unless a newer one is stored. Returns true if the leaf's key is new.
-pub(crate) fn note_certificate(
+pub(crate) fn store_certificate(
     directory: &Directory,
     node: &NodeId,
     leaf: &CertificateDer<'_>,
@@ -182,7 +182,7 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
     // Administrators add rules for fleets without the plan. A first apply that was interrupted has left no bundle.
     let bundle = directory.bundle().ok();
     let section = |tenant: &TenantPlan| bundle.as_ref()?.section(tenant.id.as_str());
-    let had_fleets = |tenant: &TenantPlan| section(tenant).is_some_and(|section| section.has_fleets());
+    let had_fleets = |tenant: &TenantPlan| section(tenant).is_some_and(|section| section.has_fleets_extension());
     let has_fleets = |tenant: &TenantPlan| {
         let keeps_part = section(tenant).is_some_and(|section| section.administrators.revision > 0);
         new.has_fleet_rules(&tenant.id) || (had_fleets(tenant) && keeps_part && !tenant.administrators.is_empty())
@@ -198,8 +198,14 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
     for node in new.nodes.iter().filter(|node| !node.is_controller()) {
         let report = read(directory, &node.id);
         for (kind, had_extension, has_extension, description) in kinds {
-            let is_new = || !extended(new, &node.id, has_extension).is_subset(&extended(old, &node.id, had_extension));
-            if !knows(node, report.as_ref(), kind) && is_new() {
+            let is_new = || {
+                !tenants_with_extension(new, &node.id, has_extension).is_subset(&tenants_with_extension(
+                    old,
+                    &node.id,
+                    had_extension,
+                ))
+            };
+            if !supports(node, report.as_ref(), kind) && is_new() {
                 return Err(ChangeError::OldBroker(node.id.clone(), description));
             }
         }
@@ -217,13 +223,14 @@ fn check_confinement(
     let is_confined = |tenant: &TenantPlan| {
         let section = bundle.and_then(|bundle| bundle.section(tenant.id.as_str()));
         tenant.confines_sites
-            || section
-                .is_some_and(|section| section.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confining))
+            || section.is_some_and(|section| {
+                section.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confinement_marker)
+            })
     };
     for tenant in new.tenants.iter().filter(|tenant| is_confined(tenant)) {
         let before = old.tenant(tenant.id.as_str()).filter(|tenant| is_confined(tenant));
         let known = before.map(|tenant| guards(old, tenant)).unwrap_or_default();
-        if let Some(node) = unable_guard(directory, new, guards(new, tenant).difference(&known).copied()) {
+        if let Some(node) = unsupporting_guard(directory, new, guards(new, tenant).difference(&known).copied()) {
             return Err(ChangeError::OldBroker(node, "a tenant with confined sites"));
         }
     }
@@ -248,18 +255,18 @@ fn guards<'p>(plan: &'p Plan, tenant: &'p TenantPlan) -> BTreeSet<&'p NodeId> {
 }
 
 /// Returns the first of the `guards` that may not support confined sites.
-fn unable_guard<'p>(
+fn unsupporting_guard<'p>(
     directory: &Directory,
     plan: &Plan,
     guards: impl IntoIterator<Item = &'p NodeId>,
 ) -> Option<NodeId> {
     let mut others = guards.into_iter().filter_map(|id| plan.node(id)).filter(|node| !node.is_controller());
-    others.find(|node| !knows(node, read(directory, &node.id).as_ref(), CONFINED_SITES)).map(|node| node.id.clone())
+    others.find(|node| !supports(node, read(directory, &node.id).as_ref(), CONFINED_SITES)).map(|node| node.id.clone())
 }
 
 /// Returns true if a broker supports an extension type. A broker that has not joined yet counts as supporting it: it
 /// holds no section, and could not start with an old release.
-pub(super) fn knows(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool {
+pub(super) fn supports(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool {
     report.map_or(node.join, |report| report.extensions.contains(&kind))
 }
 
@@ -267,7 +274,7 @@ pub(super) fn knows(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool
 type HasExtension<'f> = &'f dyn Fn(&TenantPlan) -> bool;
 
 /// Returns a broker's tenants that have an extension.
-fn extended(plan: &Plan, node: &NodeId, has_it: HasExtension<'_>) -> BTreeSet<TenantId> {
+fn tenants_with_extension(plan: &Plan, node: &NodeId, has_it: HasExtension<'_>) -> BTreeSet<TenantId> {
     let held: BTreeSet<_> = tenants_of(plan, node).into_iter().collect();
     let all = plan.tenants.iter().filter(|tenant| has_it(tenant)).map(|tenant| tenant.id.clone());
     all.filter(|tenant| held.contains(tenant)).collect()
@@ -284,14 +291,14 @@ impl Records for Directory {
 
     fn without_confinement(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {
         let plan = self.applied().map_err(|_| "the controller cannot read its plan; ask the operator")?;
-        Ok(plan.tenant(tenant.as_str()).and_then(|tenant| unable_guard(self, &plan, guards(&plan, tenant))))
+        Ok(plan.tenant(tenant.as_str()).and_then(|tenant| unsupporting_guard(self, &plan, guards(&plan, tenant))))
     }
 
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {
         // The original error is dropped, because it could name other tenants.
         let plan = self.applied().map_err(|_| "the controller cannot read its plan; ask the operator")?;
         let others = plan.nodes.iter().filter(|node| !node.is_controller());
-        let mut old = others.filter(|node| !knows(node, read(self, &node.id).as_ref(), FLEETS));
+        let mut old = others.filter(|node| !supports(node, read(self, &node.id).as_ref(), FLEETS));
         Ok(old.find(|node| tenants_of(&plan, &node.id).contains(tenant)).map(|node| node.id.clone()))
     }
 }
@@ -301,5 +308,5 @@ pub fn forget(directory: &Directory, node: &NodeId) {
     // Errors are ignored, because a leftover report only makes commands wait.
     let _ = std::fs::remove_file(path(directory, node));
     let _ = std::fs::remove_file(unknown_path(directory, node));
-    directory.note_heard(node);
+    directory.clear_unheard(node);
 }

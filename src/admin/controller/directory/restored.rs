@@ -49,7 +49,7 @@ impl DirectoryLock<'_> {
     pub fn recover(&self, further: Option<&Path>) -> Result<Recovery, ChangeError> {
         let directory = self.directory;
         let applied = directory.applied()?;
-        if further.is_none() && directory.is_copy(&applied) {
+        if further.is_none() && directory.is_unchecked_copy_for(&applied) {
             return Err(ChangeError::Copied);
         }
         let unheard = directory.unheard(&applied).map(|node| node.id.to_string()).collect();
@@ -87,7 +87,7 @@ impl Directory {
     }
 
     /// Returns true if the directory was copied since it was last stamped, and other brokers may have a newer bundle.
-    pub(super) fn is_copy(&self, plan: &Plan) -> bool {
+    pub(super) fn is_unchecked_copy_for(&self, plan: &Plan) -> bool {
         let has_others = plan.nodes.iter().any(|node| node.join || reports::read(self, &node.id).is_some());
         has_others && !self.is_stamped()
     }
@@ -127,7 +127,7 @@ impl Directory {
         }
         let own = read_bundle(&file)?;
         let mut others = Vec::new();
-        for path in self.in_force().as_deref().into_iter().chain(further) {
+        for path in self.in_force_file().as_deref().into_iter().chain(further) {
             others.push(read_bundle(path)?);
         }
         let newest = others.into_iter().max_by_key(|bundle| (bundle.head().version, bundle.sections().len()));

@@ -11,7 +11,7 @@ use glocal_fabric::apply::now;
 use glocal_fabric::bundle::{self, BundleFileError, Revocations};
 use glocal_fabric::pki::PkiError;
 use glocal_fabric::safeguard::Consent;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_fabric::{Applied, ApplyError, FileError, Plan};
 use glocal_files::PUBLIC;
 use glocal_node::trust::head_signed_under;
@@ -48,7 +48,7 @@ impl DirectoryLock<'_> {
         if !amendment.set_back.is_empty() {
             warnings.push(format!(
                 "no broker has brought the newest rules of {}, so older ones are in force again; check them",
-                some(amendment.set_back.iter())
+                join_first_few(amendment.set_back.iter())
             ));
         }
         if amendment.is_changed() {
@@ -64,13 +64,13 @@ impl DirectoryLock<'_> {
     ///
     /// # Errors
     /// [`ChangeError`].
-    pub(crate) fn keep_revocations(&self, returned: Option<&[u8]>) -> Result<bool, ChangeError> {
+    pub(crate) fn restore_lost_revocations(&self, returned: Option<&[u8]>) -> Result<bool, ChangeError> {
         let directory = self.directory;
         let returned = match returned {
             Some(file) => directory.verify_returned(file)?,
             None => None,
         };
-        let in_force = directory.in_force().map(|file| read_bundle(&file)).transpose()?;
+        let in_force = directory.in_force_file().map(|file| read_bundle(&file)).transpose()?;
         let signed = read_bundle(&directory.path(BUNDLE))?;
         // The controller is about to load the bundle of the last apply, and then adds the administrators' changes
         // itself.
@@ -141,7 +141,7 @@ impl Directory {
     fn verify_returned(&self, file: &[u8]) -> Result<Option<Bundle>, ChangeError> {
         let own = read_bundle(&self.path(BUNDLE))?;
         // During a rekey, the key of the previous epoch is still trusted.
-        let overlap = u64::from(self.rekey()?.is_some_and(|last| last.is_open()));
+        let overlap = u64::from(self.rekey()?.is_some_and(|last| last.is_in_progress()));
         let epochs = own.head().epoch.saturating_sub(overlap)..=own.head().epoch;
         let head = head_signed_under(&self.roots()?, file, now());
         if !head.is_some_and(|head| head.fabric == own.head().fabric && epochs.contains(&head.epoch)) {
@@ -158,7 +158,7 @@ impl Directory {
 /// Returns a broker's bundle in force as a file, with the chosen sections.
 pub(crate) fn envelope_of(holding: &HeldBundle, is_chosen: impl Fn(&EncodedSection) -> bool) -> Envelope {
     let signed = holding.signed();
-    let sections = holding.pieces().filter(|piece| is_chosen(piece)).map(|piece| piece.bytes.to_vec()).collect();
+    let sections = holding.sections().filter(|piece| is_chosen(piece)).map(|piece| piece.bytes.to_vec()).collect();
     Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections)
 }
 

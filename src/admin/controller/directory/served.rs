@@ -24,7 +24,7 @@ pub(crate) struct Served(BTreeMap<String, Option<Day>>);
 
 /// Returns the tenants whose sections a broker currently gets. After a restore, the bundle can list more tenants than
 /// the plan.
-pub(crate) fn given(plan: &Plan, bundle: &Bundle, node: &NodeId) -> BTreeSet<String> {
+pub(crate) fn current_tenants(plan: &Plan, bundle: &Bundle, node: &NodeId) -> BTreeSet<String> {
     let edges: Vec<_> = bundle.edges_of(node).map(|edge| &edge.name).collect();
     let carried = bundle.sections().filter(|section| section.edges.iter().any(|edge| edges.contains(&edge)));
     tenants_of(plan, node).iter().chain(carried.map(|section| &section.tenant)).map(ToString::to_string).collect()
@@ -32,7 +32,7 @@ pub(crate) fn given(plan: &Plan, bundle: &Bundle, node: &NodeId) -> BTreeSet<Str
 
 impl Served {
     /// Returns true if the broker may have served a tenant on a day.
-    pub(crate) fn has(&self, tenant: &str, day: Day) -> bool {
+    pub(crate) fn includes(&self, tenant: &str, day: Day) -> bool {
         self.0.get(tenant).is_some_and(|last| last.is_none_or(|last| day <= last))
     }
 
@@ -101,12 +101,12 @@ mod tests {
         let mut served = Served::default();
         served.renew(only("acme"), Some(day(1)));
         served.renew(only("beta"), None);
-        assert!(served.has("acme", Day::of(day(50))) && !served.has("other", Day::of(day(1))));
+        assert!(served.includes("acme", Day::of(day(50))) && !served.includes("other", Day::of(day(1))));
 
         served.renew(only("beta"), Some(day(20)));
         served.renew(only("beta"), Some(day(30)));
         let served = Served::parse(&served.text());
-        assert_eq!([21, 22].map(|number| served.has("acme", Day::of(day(number)))), [true, false]);
-        assert!(served.has("beta", Day::of(day(99))));
+        assert_eq!([21, 22].map(|number| served.includes("acme", Day::of(day(number)))), [true, false]);
+        assert!(served.includes("beta", Day::of(day(99))));
     }
 }

@@ -12,14 +12,14 @@ use glocal_fabric::Plan;
 use glocal_fabric::bundle::Revocations;
 use glocal_fabric::removed::Removed;
 
-use super::agents::{self, GAIN_SECONDS};
+use super::agents::{self, LIFETIME_GAIN_SECONDS_MIN};
 use super::{Directory, reports};
 
 /// Returns a revocation of all certificates that were issued to `place`, up to the end of the current second.
 pub(crate) fn revocation_of(place: &NodeId, latest_start: Option<UnixTime>, now: UnixTime) -> Revocation {
-    // Renewals within `GAIN_SECONDS` of the known certificate were not stored, and must be covered too.
+    // Renewals within `LIFETIME_GAIN_SECONDS_MIN` of the known certificate were not stored, and must be covered too.
     let last = match latest_start {
-        Some(start) if start > now => start.0 + GAIN_SECONDS,
+        Some(start) if start > now => start.0 + LIFETIME_GAIN_SECONDS_MIN,
         _ => now.0,
     };
     let (region, agent) = (place.region().clone(), Some(place.agent().clone()));
@@ -48,7 +48,7 @@ impl Directory {
             };
             *end = (*end).max(*before);
         }
-        let mut named = agents::known(self, tenant, &region_ends.keys().copied().collect());
+        let mut named = agents::with_any_certificate(self, tenant, &region_ends.keys().copied().collect());
         named.extend(agent_ends.keys().cloned());
         let further = |place: &NodeId| {
             let end = agent_ends.get(place).max(region_ends.get(place.region()))?;
@@ -61,7 +61,13 @@ impl Directory {
     /// Returns revocations for the tenants and brokers that `new` adds again, if the date of their removal does not
     /// cover all of their certificates. Only at this point is it certain that all known certificates predate the
     /// removal.
-    pub(super) fn missed_by_removals(&self, removed: &Removed, old: &Plan, new: &Plan, now: UnixTime) -> Revocations {
+    pub(super) fn revocations_for_readded(
+        &self,
+        removed: &Removed,
+        old: &Plan,
+        new: &Plan,
+        now: UnixTime,
+    ) -> Revocations {
         let mut missed = Revocations::default();
         for tenant in new.tenants.iter().filter(|tenant| old.tenant(tenant.id.as_str()).is_none()) {
             let Some(&before) = removed.times().get(tenant.id.as_str()) else { continue };
@@ -72,7 +78,7 @@ impl Directory {
         }
         for node in new.nodes.iter().filter(|node| old.node(&node.id).is_none()) {
             let Some(before) = removed.times().get(&node.id.to_string()) else { continue };
-            let start = reports::shown_start(self, &node.id).filter(|start| start >= before);
+            let start = reports::presented_start(self, &node.id).filter(|start| start >= before);
             missed.of_brokers.extend(start.map(|start| revocation_of(&node.id, Some(start), now)));
         }
         missed

@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use super::{Directory, lock, write};
 
 const TOKENS: &str = "tokens";
-const TERMS: &str = "token.json";
+const SETTINGS_FILE: &str = "token.json";
 const USE: &str = "use";
 const DAYS: &str = "days";
 const EXPOSED: &str = "exposed";
@@ -115,7 +115,7 @@ impl TokenSettings {
     /// Returns true if the owner was removed after the token was created. The token is not valid for a new owner of the
     /// same name.
     pub(crate) fn is_removed(&self, removed: &Removed) -> bool {
-        removed.is_since(self.owner(), UnixTime(self.created))
+        removed.was_removed_after(self.owner(), UnixTime(self.created))
     }
 }
 
@@ -138,19 +138,19 @@ pub struct Record {
     /// SHA-256 of the secret, in hex digits.
     pub digest: String,
     /// The token's settings.
-    pub terms: TokenSettings,
+    pub settings: TokenSettings,
     path: PathBuf,
 }
 
 /// Takes the token lock. Waits until no other process or thread uses, creates or deletes a token.
-pub(crate) fn turn(directory: &Directory) -> Result<File, FileError> {
+pub(crate) fn lock_tokens(directory: &Directory) -> Result<File, FileError> {
     lock(&directory.path(TOKENS), ".lock")
 }
 
 /// Returns the token with this digest.
 pub(crate) fn find(directory: &Directory, digest: &str) -> Result<Option<Record>, FileError> {
     let path = directory.path(TOKENS).join(digest);
-    Ok(read(&path.join(TERMS))?.map(|terms| Record { digest: digest.to_owned(), terms, path }))
+    Ok(read(&path.join(SETTINGS_FILE))?.map(|settings| Record { digest: digest.to_owned(), settings, path }))
 }
 
 /// Returns all tokens, oldest first. A damaged one is logged and left out, so that it does not hide the others.
@@ -166,7 +166,7 @@ pub fn list(directory: &Directory) -> Result<Vec<Record>, FileError> {
             Err(error) => tracing::warn!("{error}"),
         }
     }
-    records.sort_by(|a, b| a.terms.created.cmp(&b.terms.created).then_with(|| a.digest.cmp(&b.digest)));
+    records.sort_by(|a, b| a.settings.created.cmp(&b.settings.created).then_with(|| a.digest.cmp(&b.digest)));
     Ok(records)
 }
 
@@ -175,12 +175,12 @@ pub fn list(directory: &Directory) -> Result<Vec<Record>, FileError> {
 ///
 /// # Errors
 /// [`FileError`].
-pub fn end_open(directory: &Directory, end: UnixTime) -> Result<usize, FileError> {
-    let _turn = turn(directory)?;
+pub fn expire_unused(directory: &Directory, end: UnixTime) -> Result<usize, FileError> {
+    let _turn = lock_tokens(directory)?;
     let mut ended = 0;
     for mut record in list(directory)? {
-        if record.terms.expires > end.0 && record.count()? < record.terms.uses as usize {
-            record.set_terms(TokenSettings { expires: end.0, ..record.terms.clone() })?;
+        if record.settings.expires > end.0 && record.use_count()? < record.settings.uses as usize {
+            record.set_settings(TokenSettings { expires: end.0, ..record.settings.clone() })?;
             ended += 1;
         }
     }
@@ -188,10 +188,10 @@ pub fn end_open(directory: &Directory, end: UnixTime) -> Result<usize, FileError
 }
 
 /// Stores a new token.
-pub(crate) fn create(directory: &Directory, digest: String, terms: TokenSettings) -> Result<Record, FileError> {
+pub(crate) fn create(directory: &Directory, digest: String, settings: TokenSettings) -> Result<Record, FileError> {
     let path = directory.path(TOKENS).join(&digest);
-    store(&path.join(TERMS), &terms)?;
-    Ok(Record { digest, terms, path })
+    store(&path.join(SETTINGS_FILE), &settings)?;
+    Ok(Record { digest, settings, path })
 }
 
 /// Returns true if a key has been certified under any token.
@@ -299,7 +299,7 @@ impl Record {
     }
 
     /// Returns the number of uses.
-    pub(crate) fn count(&self) -> Result<usize, FileError> {
+    pub(crate) fn use_count(&self) -> Result<usize, FileError> {
         Ok(self.use_paths()?.len())
     }
 
@@ -308,7 +308,7 @@ impl Record {
         self.path.join(USED).exists()
     }
 
-    /// Marks the token as used up, once all its uses are stored. The caller must hold the lock from [`turn`].
+    /// Marks the token as used up, once all its uses are stored. The caller must hold the lock from [`lock_tokens`].
     pub(crate) fn mark_used(&self) {
         // The error is ignored: without the mark, the uses are counted again.
         let _ = write(&self.path.join(USED), &[]);
@@ -320,7 +320,7 @@ impl Record {
         self.path.join(ENDED).exists()
     }
 
-    /// Invalidates the token permanently. The caller must hold the lock from [`turn`].
+    /// Invalidates the token permanently. The caller must hold the lock from [`lock_tokens`].
     pub(crate) fn mark_ended(&self) -> Result<(), FileError> {
         write(&self.path.join(ENDED), &[])
     }
@@ -352,22 +352,22 @@ impl Record {
         }
     }
 
-    /// Stores a use. The caller must hold the lock from [`turn`].
+    /// Stores a use. The caller must hold the lock from [`lock_tokens`].
     pub(crate) fn add_use(&self, key: KeyId, used: &Use) -> Result<(), FileError> {
         store(&self.use_path(key), used)
     }
 
-    /// Replaces the settings. The caller must hold the lock from [`turn`].
-    pub(crate) fn set_terms(&mut self, terms: TokenSettings) -> Result<(), FileError> {
-        store(&self.path.join(TERMS), &terms)?;
-        self.terms = terms;
+    /// Replaces the settings. The caller must hold the lock from [`lock_tokens`].
+    pub(crate) fn set_settings(&mut self, terms: TokenSettings) -> Result<(), FileError> {
+        store(&self.path.join(SETTINGS_FILE), &terms)?;
+        self.settings = terms;
         Ok(())
     }
 
-    /// Deletes the token with its uses. The caller must hold the lock from [`turn`].
+    /// Deletes the token with its uses. The caller must hold the lock from [`lock_tokens`].
     pub(crate) fn delete(&self) -> Result<(), FileError> {
         // Delete the settings first. If a crash left the settings without the uses, the token would be usable again.
-        let terms = self.path.join(TERMS);
+        let terms = self.path.join(SETTINGS_FILE);
         glocal_files::remove(&terms).map_err(FileError::at(&terms))?;
         std::fs::remove_dir_all(&self.path).map_err(FileError::at(&self.path))
     }

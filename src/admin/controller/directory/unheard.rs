@@ -19,7 +19,7 @@ const RESTORED: &str = "restored";
 
 impl Directory {
     /// Marks all brokers that can contact the controller, if the directory was restored and has not been checked since.
-    pub(crate) fn note_restore(&self, plan: &Plan) -> Result<(), FileError> {
+    pub(crate) fn record_restore(&self, plan: &Plan) -> Result<(), FileError> {
         if !self.is_restored() {
             return Ok(());
         }
@@ -44,7 +44,7 @@ impl Directory {
 
     /// Returns true if other brokers may have changes that the directory lacks.
     pub(super) fn is_in_doubt(&self, plan: &Plan) -> bool {
-        self.is_copy(plan) || self.unheard(plan).next().is_some()
+        self.is_unchecked_copy_for(plan) || self.unheard(plan).next().is_some()
     }
 
     pub(super) fn mark_unheard(&self, node: &NodeId) -> Result<(), FileError> {
@@ -52,7 +52,7 @@ impl Directory {
     }
 
     /// Removes the mark of a broker.
-    pub(crate) fn note_heard(&self, node: &NodeId) {
+    pub(crate) fn clear_unheard(&self, node: &NodeId) {
         // The error is ignored: a leftover mark only keeps the directory in doubt, which is the safe state.
         let _ = std::fs::remove_file(self.unheard_path(node));
     }

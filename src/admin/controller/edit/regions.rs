@@ -1,7 +1,7 @@
 //! Removes a region from the *plan*, the file that describes a fabric.
 
 use glocal_core::name::{Label, NodeId};
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use toml_edit::Item;
 
 use super::{Draft, EditError, tables};
@@ -14,7 +14,7 @@ impl Draft {
     /// [`EditError`] for an unknown region, and for one with the controller, a home or a member of a sealed tenant.
     pub fn remove_region(&mut self, region: &Label) -> Result<(), EditError> {
         if !self.before.regions.contains(region) {
-            let known = some(self.before.regions.iter());
+            let known = join_first_few(self.before.regions.iter());
             return Err(EditError(format!("there is no region '{region}'; the regions are: {known}")));
         }
         let brokers = self.before.nodes.iter().map(|node| node.id.clone()).filter(|id| id.region() == region);

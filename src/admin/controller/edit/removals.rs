@@ -8,7 +8,7 @@ use glocal_core::name::TenantId;
 use glocal_fabric::diff::grant_text;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::plan::{CaPlan, TenantPlan};
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_fabric::{Plan, own_ca};
 
 /// Returns a description of each item that the `old` plan has and the `new` plan lacks.
@@ -53,7 +53,7 @@ fn from_tenants(old: &Plan, tenants: &Remaining<'_>) -> Vec<String> {
             lost.push(format!("administrator {administrator} of tenant {id}, with its tokens"));
         }
         if let Some(terms) = &tenant.streams
-            && next.streams.as_ref().is_none_or(|next| !next.home.has_store_of(&terms.home))
+            && next.streams.as_ref().is_none_or(|next| !next.home.shares_store_with(&terms.home))
         {
             lost.push(format!("home {} of tenant {id}", terms.home));
         }
@@ -78,7 +78,7 @@ fn from_brokers(old: &Plan, new: &Plan, tenants: &Remaining<'_>) -> Vec<String> 
             let stays = tenants.get(&tenant.id).filter(|tenant| tenant.regions.contains(node.id.region()));
             node.is_site_of(tenant) && stays.is_some_and(|tenant| !new.serves(next, tenant))
         };
-        let dropped = some(old.tenants.iter().filter(is_dropped).map(|tenant| &tenant.id));
+        let dropped = join_first_few(old.tenants.iter().filter(is_dropped).map(|tenant| &tenant.id));
         if !dropped.is_empty() {
             lost.push(format!("{dropped} from broker {}", node.id));
         }
@@ -98,7 +98,8 @@ fn from_edges(old: &Plan, new: &Plan, tenants: &Remaining<'_>) -> Vec<String> {
             continue;
         };
         let carried: BTreeSet<_> = next.tenants.iter().collect();
-        let dropped = some(edge.tenants.iter().filter(|id| tenants.contains_key(id) && !carried.contains(id)));
+        let dropped =
+            join_first_few(edge.tenants.iter().filter(|id| tenants.contains_key(id) && !carried.contains(id)));
         if !dropped.is_empty() {
             lost.push(format!("{dropped} from edge {}", edge.name));
         }

@@ -8,20 +8,20 @@ use glocal_fabric::plan::NodePlan;
 
 use super::{Draft, EditError, NewTenant, extend};
 
-const KEY: &str = "tenants";
+const TENANTS_KEY: &str = "tenants";
 
 impl Draft {
     /// Adds tenants to a broker's list. A broker without a list serves all tenants of its region anyway.
     pub(super) fn serve(&mut self, node: &NodeId, tenants: &[TenantId]) {
         let Some(listed) = self.before.node(node).and_then(|node| node.tenants.clone()) else { return };
         if let Some(table) = self.find("node", "name", &node.to_string()) {
-            extend(table, KEY, tenants.iter().filter(|id| !listed.contains(*id)).map(TenantId::as_str));
+            extend(table, TENANTS_KEY, tenants.iter().filter(|id| !listed.contains(*id)).map(TenantId::as_str));
         }
     }
 
     /// Prevents a region's brokers from serving a tenant that is being added to the region, except for the `chosen`
     /// brokers and the controller. Each affected broker without a `tenants` list gets a list of its current tenants.
-    pub(super) fn keep_away(&mut self, region: &Label, chosen: &BTreeSet<NodeId>) {
+    pub(super) fn exclude_other_brokers(&mut self, region: &Label, chosen: &BTreeSet<NodeId>) {
         let serves_all =
             |node: &&NodePlan| node.id.region() == region && node.tenants.is_none() && !node.is_controller();
         let affected = self.before.nodes.iter().filter(serves_all).filter(|node| !chosen.contains(&node.id));
@@ -35,7 +35,7 @@ impl Draft {
             .collect();
         for name in names {
             if let Some(table) = self.find("node", "name", &name) {
-                extend(table, KEY, present.iter().map(TenantId::as_str));
+                extend(table, TENANTS_KEY, present.iter().map(TenantId::as_str));
             }
         }
     }
@@ -70,7 +70,7 @@ impl Draft {
         let served = |node: &&NodePlan| known.as_ref().is_some_and(|known| self.before.serves(node, known));
         chosen.extend(self.before.nodes.iter().filter(served).map(|node| node.id.clone()));
         for region in tenant.regions.iter().filter(|region| !had_region(region)) {
-            self.keep_away(region, &chosen);
+            self.exclude_other_brokers(region, &chosen);
         }
         Ok(chosen)
     }

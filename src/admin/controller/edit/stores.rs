@@ -4,12 +4,12 @@
 use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_fabric::plan::TenantPlan;
 use glocal_fabric::plan::exact_size;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use toml_edit::{ArrayOfTables, Item, Table, value};
 
 use super::{Draft, EditError, has, set_value};
 
-const KEY: &str = "site";
+const SITES_KEY: &str = "site";
 
 /// A site for a plan. A quota that is not given keeps its value, or has its default.
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ impl Draft {
     pub fn remove_site(&mut self, tenant: &TenantId, name: &SiteName) -> Result<(), EditError> {
         let planned = self.planned(tenant)?;
         if planned.site(name).is_none() {
-            let known = some(planned.sites.iter().map(|site| &site.name));
+            let known = join_first_few(planned.sites.iter().map(|site| &site.name));
             let others = if known.is_empty() { "it has none".to_owned() } else { format!("its sites are: {known}") };
             return Err(EditError(format!("'{tenant}' has no site '{name}'; {others}")));
         }
@@ -93,11 +93,11 @@ impl Draft {
     /// Returns the tables of a tenant's sites. An inline array is first converted to an array of tables.
     fn sites_of(&mut self, tenant: &TenantId) -> Option<&mut ArrayOfTables> {
         let table = self.find("tenant", "id", tenant.as_str())?;
-        if !table.get(KEY).is_some_and(Item::is_array_of_tables) {
-            let listed = table.remove(KEY).and_then(|list| list.into_array_of_tables().ok());
-            table.insert(KEY, Item::ArrayOfTables(listed.unwrap_or_default()));
+        if !table.get(SITES_KEY).is_some_and(Item::is_array_of_tables) {
+            let listed = table.remove(SITES_KEY).and_then(|list| list.into_array_of_tables().ok());
+            table.insert(SITES_KEY, Item::ArrayOfTables(listed.unwrap_or_default()));
         }
-        table.get_mut(KEY)?.as_array_of_tables_mut()
+        table.get_mut(SITES_KEY)?.as_array_of_tables_mut()
     }
 }
 

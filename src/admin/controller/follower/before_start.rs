@@ -18,12 +18,14 @@ use glocal_node::state_dir::with_reserve;
 use glocal_node::trust::{BundleFileError, Roots, head_signed_under, read_bundle_file};
 use glocal_os::clock::unix_now;
 
-use super::credentials::{self, credentials, first_roots, new_certificate, of_file, store_successors, take_waiting};
+use super::credentials::{
+    self, credentials, file_error, new_certificate, roots_before_start, store_successors, take_waiting,
+};
 use super::{PAUSE_MAX, POLL_INTERVAL, bundle_of, store_files};
 use crate::directory::write;
 
 /// Timeout of the controller call at a broker's first start.
-const FIRST_CALL: Duration = Duration::from_secs(5);
+const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reason why a broker waits for its controller before its start.
 #[derive(Debug, Default)]
@@ -78,7 +80,7 @@ pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bo
                     unix_now()
                 )
             }
-            Err(error) if error.is_transient() || may_pass(&error) => error.to_string(),
+            Err(error) if error.is_transient() || may_resolve_itself(&error) => error.to_string(),
             Err(error) => return Err(error),
         };
         tracing::warn!("{failure}; trying again in {} s", pause.as_secs());
@@ -97,7 +99,7 @@ pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
     }
     let Some(controller) = controller_of_store(config) else { return };
     wait.replace(Wait { cause: "it asks if it has stored streams before".to_owned(), failure: None });
-    let failure = match tokio::time::timeout(FIRST_CALL, controller.get::<NodeFiles>(api::NODE)).await {
+    let failure = match tokio::time::timeout(FIRST_CALL_TIMEOUT, controller.get::<NodeFiles>(api::NODE)).await {
         Ok(Ok(files)) if files.has_run => {
             missing_streams::note_earlier_run(&config.state_dir).err().map(|error| error.to_string())
         }
@@ -117,7 +119,7 @@ pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
 /// the start reports them later.
 fn controller_of_store(config: &Config) -> Option<Controller> {
     let now = unix_now();
-    let roots = first_roots(config)?;
+    let roots = roots_before_start(config)?;
     let file = read_bundle_file(&config.bundle, &roots, 0, now).ok()?;
     file.pieces.iter().find_map(|piece| piece.section.store_at(&config.node))?;
     credentials::controller(config, &credentials(config, &roots).ok()?).ok()
@@ -125,7 +127,7 @@ fn controller_of_store(config: &Config) -> Option<Controller> {
 
 /// Returns true for other errors that may resolve themselves: the controller may renew its own certificate, or an
 /// operator may set a clock or stop a duplicate of this broker.
-const fn may_pass(error: &EnrollError) -> bool {
+const fn may_resolve_itself(error: &EnrollError) -> bool {
     matches!(error, EnrollError::Untrusted { .. } | EnrollError::NotValidYet { .. } | EnrollError::Duplicate(_))
 }
 
@@ -142,7 +144,7 @@ enum Files {
 /// Replaces the certificate and the bundle if they are invalid, and calls the controller only if that is needed.
 async fn replace_invalid_files(config: &Config, wait: &RefCell<Wait>) -> Result<Files, EnrollError> {
     // The start itself reports files that cannot be read.
-    let Some(roots) = first_roots(config) else { return Ok(Files::Valid) };
+    let Some(roots) = roots_before_start(config) else { return Ok(Files::Valid) };
     let Ok(options) = credentials(config, &roots) else { return Ok(Files::Valid) };
     let Some(chain) = Chain::of(&options).ok().filter(|chain| chain.controller().is_some()) else {
         return Ok(Files::Valid);
@@ -166,7 +168,7 @@ async fn fetch_files(config: &Config, old_options: &ConnectOptions, old_roots: R
     // There may have been a rekey while the broker was off.
     let authorities = Authorities::fetch(&credentials::controller(config, old_options)?, old_options).await?;
     store_successors(config, old_options, &authorities)?;
-    let roots = first_roots(config).unwrap_or(old_roots);
+    let roots = roots_before_start(config).unwrap_or(old_roots);
     let mut options = credentials(config, &roots)?;
     let mut chain = Chain::of(&options)?;
     if certificate_defect(&chain, &roots).is_some() || !authorities.has_issued(&chain) {
@@ -228,7 +230,7 @@ async fn replace_bundle(config: &Config, roots: &Roots, controller: &Controller)
         return Err(bad("its bundle is signed with a key that a rekey has retired"));
     }
     with_reserve(&config.state_dir, || {
-        write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(of_file)?;
+        write(&config.state_dir.join("bundle.glocal"), &bundle).map_err(file_error)?;
         store_files(config, &files, &bundle).map(drop)
     })
 }

@@ -22,7 +22,7 @@ use crate::directory::write;
 /// impersonate the controller.
 pub(super) fn credentials(config: &Config, roots: &Roots) -> Result<ConnectOptions, EnrollError> {
     let key = config.node_key.read().map_err(|error| EnrollError::Key(error.to_string()))?;
-    let mut trusted = read_certificates(&config.fabric_root).map_err(of_file)?;
+    let mut trusted = read_certificates(&config.fabric_root).map_err(file_error)?;
     trusted.extend(successors::read(&config.state_dir).into_iter().filter(is_self_signed));
     trusted.retain(|root| roots.keys().any(|key| glocal_pki::key_of(root) == Some(key)));
     let options = ConnectOptions::new(Vec::new(), PemSource::Text(pki::all_to_pem(&trusted)));
@@ -32,7 +32,7 @@ pub(super) fn credentials(config: &Config, roots: &Roots) -> Result<ConnectOptio
 }
 
 /// Returns the options for the calls of a running broker.
-pub(super) fn running(context: &Context) -> Result<ConnectOptions, EnrollError> {
+pub(super) fn running_options(context: &Context) -> Result<ConnectOptions, EnrollError> {
     credentials(&context.config(), &context.trust().signers())
 }
 
@@ -50,11 +50,11 @@ pub(super) fn controller(config: &Config, options: &ConnectOptions) -> Result<Co
 pub(super) fn resigner_at(context: &Context, address: HostPort) -> Result<Controller, EnrollError> {
     let resigner = context.trust().bundle().head().resigner.clone();
     let resigner = resigner.ok_or_else(|| EnrollError::BadAnswer("the bundle names no controller".to_owned()))?;
-    Controller::expecting(Some(&resigner), address, &running(context)?)
+    Controller::expecting(Some(&resigner), address, &running_options(context)?)
 }
 
 /// Waits until the running broker has another certificate.
-pub(super) async fn replaced(context: &Context) {
+pub(super) async fn await_new_certificate(context: &Context) {
     let mut changes = context.changes.subscribe();
     let first = context.trust().identity().chain().to_vec();
     while context.trust().identity().chain() == first {
@@ -64,14 +64,14 @@ pub(super) async fn replaced(context: &Context) {
 }
 
 /// Returns the roots of a broker that does not run yet, or `None` if their file cannot be read.
-pub(super) fn first_roots(config: &Config) -> Option<Roots> {
+pub(super) fn roots_before_start(config: &Config) -> Option<Roots> {
     let configured = read_roots(&config.fabric_root).ok()?.with_successors(&successors::read(&config.state_dir));
     Some(signers(config, &configured, unix_now()))
 }
 
 /// Stores the controller's new roots, and renews the broker's certificate if its CA has changed.
 pub(super) async fn follow_rekey(context: &Context) -> Result<(), EnrollError> {
-    let options = running(context)?;
+    let options = running_options(context)?;
     let authorities = Authorities::fetch(&controller(&context.config(), &options)?, &options).await?;
     if store_successors(&context.config(), &options, &authorities)? {
         context.reloader.reload(context).await;
@@ -93,19 +93,19 @@ pub(super) fn store_successors(
     }
     let pem = pki::all_to_pem(&[known, new].concat());
     let file = config.state_dir.join(successors::FILE);
-    with_reserve(&config.state_dir, || write(&file, pem.as_bytes()).map_err(of_file))?;
+    with_reserve(&config.state_dir, || write(&file, pem.as_bytes()).map_err(file_error))?;
     tracing::info!("the fabric has a new root, which its predecessor has signed");
     Ok(true)
 }
 
 /// Renews the running broker's certificate at its usual controller.
 pub(super) async fn renew(context: &Context) -> Result<(), EnrollError> {
-    renew_at(context, &controller(&context.config(), &running(context)?)?).await
+    renew_at(context, &controller(&context.config(), &running_options(context)?)?).await
 }
 
 /// Renews the running broker's certificate at `controller`.
 pub(super) async fn renew_at(context: &Context, controller: &Controller) -> Result<(), EnrollError> {
-    let chain = new_certificate(&context.config(), controller, &running(context)?).await?;
+    let chain = new_certificate(&context.config(), controller, &running_options(context)?).await?;
     put_into_force(context, &chain).await;
     Ok(())
 }
@@ -160,12 +160,12 @@ pub(super) async fn new_certificate(
 fn store_certificate(config: &Config, chain: &Chain) -> Result<(), EnrollError> {
     let pem = chain.to_pem();
     if replace_file(&config.node_certificate, pem.as_bytes()).is_err() {
-        write(&config.state_dir.join(RENEWED_CERTIFICATE), pem.as_bytes()).map_err(of_file)?;
+        write(&config.state_dir.join(RENEWED_CERTIFICATE), pem.as_bytes()).map_err(file_error)?;
     }
     waiting(config).discard();
     Ok(())
 }
 
-pub(super) fn of_file(error: FileError) -> EnrollError {
+pub(super) fn file_error(error: FileError) -> EnrollError {
     EnrollError::File { path: error.path, cause: std::io::Error::other(error.text) }
 }

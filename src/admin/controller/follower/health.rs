@@ -40,13 +40,13 @@ struct Draft {
 
 /// Records the result of a request for the bundle. The response shows whether the controller accepts reports, and
 /// whether it has restarted.
-pub(super) fn note_answer(context: &Context, answer: &Result<Option<NodeFiles>, EnrollError>) {
+pub(super) fn record_response(context: &Context, answer: &Result<Option<NodeFiles>, EnrollError>) {
     let receiver = match answer {
         Ok(None) => return,
         Ok(Some(files)) => files.health_to.unwrap_or(NO_RECEIVER),
         Err(_) => NO_RECEIVER,
     };
-    context.controller.enrolment.health_to.store(receiver, Ordering::Relaxed);
+    context.controller.enrolment.controller_incarnation.store(receiver, Ordering::Relaxed);
 }
 
 /// Sends reports for ever.
@@ -55,7 +55,7 @@ pub(super) async fn keep_reporting(context: &Context) {
     let mut pause = super::POLL_INTERVAL;
     loop {
         tokio::time::sleep(pause).await;
-        let receiver = context.controller.enrolment.health_to.load(Ordering::Relaxed);
+        let receiver = context.controller.enrolment.controller_incarnation.load(Ordering::Relaxed);
         let began = Instant::now();
         let report = if receiver == NO_RECEIVER { None } else { problems::report(context).await };
         let Some(report) = report else {
@@ -65,7 +65,7 @@ pub(super) async fn keep_reporting(context: &Context) {
         };
         let usual = (began.elapsed() * PAUSE_FACTOR).clamp(POLL_INTERVAL, PAUSE_MAX);
         let draft = Draft { report, receiver, made: context.clock.now() };
-        if sent.as_ref().is_some_and(|sent| !draft.is_news_after(sent)) {
+        if sent.as_ref().is_some_and(|sent| !draft.is_due_after(sent)) {
             pause = usual;
             continue;
         }
@@ -79,13 +79,13 @@ pub(super) async fn keep_reporting(context: &Context) {
 
 impl Draft {
     /// Returns true if this report differs enough from the `sent` one to be sent now.
-    fn is_news_after(&self, sent: &Self) -> bool {
+    fn is_due_after(&self, sent: &Self) -> bool {
         let (new, old) = (&self.report, &sent.report);
         let has_waited = |millis| self.made >= sent.made.plus_millis(millis);
         let has_other_words = new.health.problems != old.health.problems || new.health.omitted != old.health.omitted;
         self.receiver != sent.receiver
             || new.backup != old.backup
-            || subjects(&new.health) != subjects(&old.health)
+            || problem_kinds(&new.health) != problem_kinds(&old.health)
             || (!new.names.is_subset(&old.names) && has_waited(HEALTH_RENAMING_MS_MIN))
             || (has_other_words && has_waited(HEALTH_REWORDING_MS_MIN))
     }
@@ -93,7 +93,7 @@ impl Draft {
 
 /// Returns the severity, reason and tenant of each problem, sorted, so that reports can be compared regardless of their
 /// texts.
-fn subjects(health: &Health) -> Vec<(bool, Reason, Option<&str>)> {
+fn problem_kinds(health: &Health) -> Vec<(bool, Reason, Option<&str>)> {
     let each =
         health.problems.iter().map(|Problem { critical, reason, tenant, .. }| (*critical, *reason, tenant.as_deref()));
     let mut subjects = Vec::from_iter(each);
@@ -122,13 +122,13 @@ mod tests {
     #[test]
     fn a_growing_age_is_no_news_and_other_words_wait() {
         let sent = draft(Reason::QueueDrops, "1 dropped", 0);
-        assert!(!draft(Reason::QueueDrops, "1 dropped", 9 * HEALTH_REWORDING_MS_MIN).is_news_after(&sent));
-        assert!(!draft(Reason::QueueDrops, "2 dropped", HEALTH_REWORDING_MS_MIN - 1).is_news_after(&sent));
-        assert!(draft(Reason::QueueDrops, "2 dropped", HEALTH_REWORDING_MS_MIN).is_news_after(&sent));
-        assert!(draft(Reason::DiskLow, "1 dropped", 1).is_news_after(&sent));
-        assert!(Draft { receiver: 2, ..sent.clone() }.is_news_after(&sent));
+        assert!(!draft(Reason::QueueDrops, "1 dropped", 9 * HEALTH_REWORDING_MS_MIN).is_due_after(&sent));
+        assert!(!draft(Reason::QueueDrops, "2 dropped", HEALTH_REWORDING_MS_MIN - 1).is_due_after(&sent));
+        assert!(draft(Reason::QueueDrops, "2 dropped", HEALTH_REWORDING_MS_MIN).is_due_after(&sent));
+        assert!(draft(Reason::DiskLow, "1 dropped", 1).is_due_after(&sent));
+        assert!(Draft { receiver: 2, ..sent.clone() }.is_due_after(&sent));
         let with_backup = Report { backup: Some(1), ..sent.report.clone() };
-        assert!(Draft { report: with_backup, ..sent.clone() }.is_news_after(&sent));
+        assert!(Draft { report: with_backup, ..sent.clone() }.is_due_after(&sent));
     }
 
     #[test]
@@ -136,11 +136,11 @@ mod tests {
         let sent = draft(Reason::QuotaFull, "full", 0);
         let mut of_beta = draft(Reason::QuotaFull, "full", 1);
         of_beta.report.health.problems[0].tenant = Some("beta".to_owned());
-        assert!(of_beta.is_news_after(&sent));
+        assert!(of_beta.is_due_after(&sent));
         let with_client = |millis| {
             let mut draft = draft(Reason::QuotaFull, "full", millis);
             draft.report.names.insert("acme plant/press".to_owned());
-            draft.is_news_after(&sent)
+            draft.is_due_after(&sent)
         };
         assert_eq!([HEALTH_RENAMING_MS_MIN - 1, HEALTH_RENAMING_MS_MIN].map(with_client), [false, true]);
     }

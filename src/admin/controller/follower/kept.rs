@@ -6,13 +6,13 @@ use glocal_node::context::Context;
 use tokio::sync::watch;
 
 /// The reused connection, which is opened by the first call.
-pub(super) struct Kept {
+pub(super) struct ReusedConnection {
     connection: KeptConnection,
     /// Changes of bundle, certificate and configuration.
     changes: watch::Receiver<u64>,
 }
 
-impl Kept {
+impl ReusedConnection {
     pub(super) fn new(context: &Context) -> Self {
         Self { connection: KeptConnection::default(), changes: context.changes.subscribe() }
     }

@@ -16,7 +16,7 @@ pub(super) type Move = watch::Sender<Option<HostPort>>;
 
 /// Records the new address that a response announces. Until that address is verified, the edges to the controller must
 /// not use it, so their addresses in `files` are replaced by the current ones.
-pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
+pub(super) fn record_announcement(context: &Context, pending: &Move, files: &mut NodeFiles) {
     let moved_to = files.moved_to.as_deref().and_then(|address| HostPort::parse(address).ok());
     let config = context.config();
     // A broker that has missed a move calls the configured `hub_address`. The current address of its edges no longer

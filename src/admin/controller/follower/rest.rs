@@ -22,13 +22,13 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Returns true if the broker may rest: the last fetched bundle is in force, and the mesh reaches the same incarnation
 /// of the controller.
 pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
-    fetched.version == context.trust().bundle().head().version && has_way(context, fetched).await
+    fetched.version == context.trust().bundle().head().version && reaches_controller(context, fetched).await
 }
 
 /// Returns true if a metered edge is up, and the mesh reaches the incarnation of the controller that responded last.
-pub(super) async fn has_way(context: &Context, fetched: &Fetched) -> bool {
+pub(super) async fn reaches_controller(context: &Context, fetched: &Fetched) -> bool {
     let is_metered = context.edges.list().iter().any(|status| status.edge().is_up() && status.edge().is_metered());
-    let controller = context.controller.enrolment.health_to.load(Ordering::Relaxed);
+    let controller = context.controller.enrolment.controller_incarnation.load(Ordering::Relaxed);
     if !is_metered || fetched.tag.is_empty() || fetched.lacks_rekey || controller == super::health::NO_RECEIVER {
         return false;
     }
@@ -52,7 +52,7 @@ pub(super) fn retry_max(context: &Context) -> Duration {
 }
 
 /// Waits until [`is_possible`] returns `wanted`.
-pub(super) async fn until(context: &Context, fetched: &Fetched, wanted: bool) {
+pub(super) async fn wait_until_possible_is(context: &Context, fetched: &Fetched, wanted: bool) {
     while is_possible(context, fetched).await != wanted {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -60,11 +60,11 @@ pub(super) async fn until(context: &Context, fetched: &Fetched, wanted: bool) {
 
 /// Rests until the broker has a reason to call the controller: the bundle, certificate or configuration changes, the
 /// controller becomes unreachable or requests a call, or the polling interval elapses.
-pub(super) async fn take(context: &Context, fetched: &Fetched, changes: &mut watch::Receiver<u64>) {
+pub(super) async fn rest(context: &Context, fetched: &Fetched, changes: &mut watch::Receiver<u64>) {
     tokio::select! {
         _ = changes.changed() => {}
         () = context.controller.enrolment.wake.notified() => {}
-        () = until(context, fetched, false) => {}
+        () = wait_until_possible_is(context, fetched, false) => {}
         () = tokio::time::sleep(Duration::from_secs(METERED_CALL_SECONDS)) => {}
     }
     // The bridge delivers the sections after their head. Without them, the controller would send the whole bundle file.

@@ -34,7 +34,11 @@ pub(super) fn keep_witness(context: &Context) {
 
 /// Sends the witness and the bundle in force to the controller, if they contain data that the bundle in `answer` lacks.
 /// Returns true if the controller has gained data, so that the bundle must be fetched again.
-pub(super) async fn give_back(context: &Context, controller: &Controller, answer: &[u8]) -> Result<bool, EnrollError> {
+pub(super) async fn return_lost_data(
+    context: &Context,
+    controller: &Controller,
+    answer: &[u8],
+) -> Result<bool, EnrollError> {
     let Ok(envelope) = Envelope::decode(answer) else { return Ok(false) };
     let Ok(offered) = bundle::unverified(&envelope) else { return Ok(false) };
     let mut has_gained = false;

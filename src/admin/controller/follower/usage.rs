@@ -16,7 +16,7 @@ use glocal_node::context::Context;
 use glocal_node::usage::RecordDirectory;
 
 use super::health::NO_RECEIVER;
-use super::kept::Kept;
+use super::kept::ReusedConnection;
 use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
 
 /// Average rate at which a broker resends the record of the current day, in bytes per second.
@@ -50,11 +50,11 @@ struct Upload {
 /// Sends records for ever.
 pub(super) async fn keep_sending(context: &Context) {
     let mut sent = Sent::default();
-    let mut kept = Kept::new(context);
+    let mut kept = ReusedConnection::new(context);
     let (mut last_receiver, mut pause, mut due) = (NO_RECEIVER, POLL_INTERVAL, Instant::now());
     loop {
         tokio::time::sleep(super::POLL_INTERVAL).await;
-        let current_receiver = context.controller.enrolment.health_to.load(Ordering::Relaxed);
+        let current_receiver = context.controller.enrolment.controller_incarnation.load(Ordering::Relaxed);
         let is_metered = context.edges.list().iter().any(|status| status.edge().is_metered());
         if current_receiver != NO_RECEIVER && current_receiver != last_receiver {
             // The controller has restarted. It may have been restored from a backup, or upgraded.
@@ -81,7 +81,12 @@ pub(super) async fn keep_sending(context: &Context) {
 }
 
 /// Uploads the records that the controller lacks, if there are any, and updates `sent`.
-async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: bool) -> Result<(), EnrollError> {
+async fn send(
+    context: &Context,
+    sent: &mut Sent,
+    kept: &mut ReusedConnection,
+    is_metered: bool,
+) -> Result<(), EnrollError> {
     let state_dir = context.config().state_dir.clone();
     let of_files = |cause| EnrollError::File { path: state_dir.clone(), cause };
     let shelf = RecordDirectory::own(&state_dir);

@@ -70,7 +70,7 @@ impl Issuer<'_> {
         let mut found = Vec::new();
         for node in self.plan.nodes.iter().filter(|node| !node.is_controller()) {
             // No broker has the highest version, so this is true for every broker that can still get a bundle.
-            let may_run = reports::standing(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX);
+            let may_run = reports::membership(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX);
             let shown = read_certificates(&self.directory.path(shown_certificate(&node.id))).ok().and_then(Chain::new);
             if may_run && let Some(address) = shown.as_ref().and_then(address_in) {
                 found.push(Dependant { is_agent: false, name: node.id.to_string(), address });
@@ -99,17 +99,17 @@ impl Dependant {
     /// Describes holders for a message: the number of brokers and of clients, and the first few names of each.
     #[must_use]
     pub fn describe(all: &[Self]) -> String {
-        use glocal_fabric::words::{counted, some};
+        use glocal_fabric::words::{counted, join_first_few};
         let group = |is_agent: bool, noun: &str| {
             let names =
                 Vec::from_iter(all.iter().filter(|holder| holder.is_agent == is_agent).map(|holder| &holder.name));
             if names.is_empty() {
                 return None;
             }
-            Some(format!("{} ({})", counted(names.len(), noun), some(names.iter())))
+            Some(format!("{} ({})", counted(names.len(), noun), join_first_few(names.iter())))
         };
         let groups = Vec::from_iter(group(false, "broker").into_iter().chain(group(true, "client")));
         let addresses: BTreeSet<_> = all.iter().map(|holder| holder.address.to_string()).collect();
-        format!("{} is still named in the certificates of {}", some(addresses.iter()), groups.join(" and "))
+        format!("{} is still named in the certificates of {}", join_first_few(addresses.iter()), groups.join(" and "))
     }
 }

@@ -1,6 +1,6 @@
 //! Lists the clients to which the controller has issued a certificate, for one tenant or for all tenants.
 
-use glocal_core::access::identity::{LeafName, ends_soon};
+use glocal_core::access::identity::{LeafName, expires_soon};
 use glocal_core::name::{Label, TenantId};
 use glocal_enroll::Chain;
 use glocal_enroll::api::{ClientInfo, EarlierKey};
@@ -28,7 +28,7 @@ impl Issuer<'_> {
             for region in &tenant.regions {
                 of_tenant.extend(self.clients_in(&tenant.id, region, &removed)?);
             }
-            self.note_confinement(&tenant.id, &mut of_tenant);
+            self.mark_unconfined(&tenant.id, &mut of_tenant);
             clients.append(&mut of_tenant);
         }
         clients.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -37,7 +37,7 @@ impl Issuer<'_> {
 
     /// Returns the clients of a tenant in one region.
     fn clients_in(&self, tenant: &TenantId, region: &Label, removed: &Removed) -> Result<Vec<ClientInfo>, Refusal> {
-        let noted = agents::noted(self.directory, tenant, region);
+        let noted = agents::with_stored_certificate(self.directory, tenant, region);
         if noted.is_empty() {
             return Ok(Vec::new());
         }
@@ -58,7 +58,7 @@ impl Issuer<'_> {
                 clients.push(ClientInfo::unreadable(format!("{tenant}/{agent}")));
                 continue;
             };
-            if removed.is_since(tenant.as_str(), latest.not_before) {
+            if removed.was_removed_after(tenant.as_str(), latest.not_before) {
                 continue;
             }
             let leaf = LeafName {
@@ -77,7 +77,8 @@ impl Issuer<'_> {
                 None => "unknown",
             };
             let earlier = agents::earlier_leaves(self.directory, tenant, &agent);
-            let earlier = earlier.iter().filter(|leaf| !removed.is_since(tenant.as_str(), leaf.name().not_before));
+            let earlier =
+                earlier.iter().filter(|leaf| !removed.was_removed_after(tenant.as_str(), leaf.name().not_before));
             let earlier_keys = if is_trusted == Some(true) {
                 earlier.filter_map(|leaf| self.earlier_key(leaf, &cas)).collect()
             } else {
@@ -120,7 +121,7 @@ impl Issuer<'_> {
             "future"
         } else if self.now > leaf.not_after {
             "expired"
-        } else if ends_soon(leaf.not_before, leaf.not_after, self.now) {
+        } else if expires_soon(leaf.not_before, leaf.not_after, self.now) {
             "ending"
         } else {
             "valid"

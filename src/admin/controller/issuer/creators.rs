@@ -17,19 +17,20 @@ impl Issuer<'_> {
     ///
     /// # Errors
     /// [`Refusal::File`].
-    pub fn end_orphaned_tokens(&self) -> Result<Vec<TokenInfo>, Refusal> {
+    pub fn revoke_orphaned_tokens(&self) -> Result<Vec<TokenInfo>, Refusal> {
         let removed = self.directory.removed()?;
         let mut ended = Vec::new();
         for record in tokens::list(self.directory)? {
-            let (Some(by), Ok(Holder::Agent(tenant, _))) = (&record.terms.by, holder_of(&record.terms.purpose)) else {
+            let (Some(by), Ok(Holder::Agent(tenant, _))) = (&record.settings.by, holder_of(&record.settings.purpose))
+            else {
                 continue;
             };
             // A missing section may still arrive. If the tenant was removed, all of its agents are already revoked.
-            let is_known = self.bundle.section(tenant.as_str()).is_some() && !record.terms.is_removed(&removed);
+            let is_known = self.bundle.section(tenant.as_str()).is_some() && !record.settings.is_removed(&removed);
             if !is_known || record.is_marked_ended() || self.has_permissions(&tenant, by) {
                 continue;
             }
-            let turn = tokens::turn(self.directory)?;
+            let turn = tokens::lock_tokens(self.directory)?;
             // The token may have been deleted before the lock was taken.
             if tokens::find(self.directory, &record.digest)?.is_none() {
                 continue;
@@ -37,7 +38,7 @@ impl Issuer<'_> {
             record.mark_ended()?;
             drop(turn);
             let info = self.info(&record, &removed)?;
-            if self.now.0 < record.terms.expires || !info.enrolled.is_empty() {
+            if self.now.0 < record.settings.expires || !info.enrolled.is_empty() {
                 ended.push(info);
             }
         }

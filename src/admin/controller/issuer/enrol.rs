@@ -21,7 +21,7 @@ impl Issuer<'_> {
     /// # Errors
     /// [`Refusal::UnknownToken`].
     pub fn purpose(&self, secret: &Secret) -> Result<Purpose, Refusal> {
-        Ok(self.record(secret)?.terms.purpose)
+        Ok(self.find_token(secret)?.settings.purpose)
     }
 
     /// Refuses a token that is no longer valid, unless this key has already used it. Takes no lock, and counts the uses
@@ -29,19 +29,19 @@ impl Issuer<'_> {
     ///
     /// # Errors
     /// [`Refusal`].
-    pub fn screen(&self, secret: &Secret, key: &PublicKey) -> Result<String, Refusal> {
-        let record = self.record(secret)?;
+    pub fn precheck(&self, secret: &Secret, key: &PublicKey) -> Result<String, Refusal> {
+        let record = self.find_token(secret)?;
         // Counting the uses of a larger token is left to the enrolment, which holds the lock.
-        let count = match record.terms.uses {
+        let count = match record.settings.uses {
             uses if record.is_marked_used() => uses as usize,
-            1 => record.count()?,
+            1 => record.use_count()?,
             _ => 0,
         };
         // The use is read after the count, because a concurrent request with this key may be storing the last use.
         if record.use_by(key.id())?.is_none() {
-            self.require_open(&record, count)?;
+            self.check_usable(&record, count)?;
         }
-        Ok(record.terms.owner().to_owned())
+        Ok(record.settings.owner().to_owned())
     }
 
     /// Uses a token for a key. The same token with the same key returns the same certificate.
@@ -68,15 +68,15 @@ impl Issuer<'_> {
         chosen: Option<&Label>,
     ) -> Result<(String, Chain), Refusal> {
         // This check comes before the lock, so a sender without a valid token cannot make others wait.
-        self.screen(secret, key)?;
-        let _turn = tokens::turn(self.directory)?;
-        let record = self.record(secret)?;
+        self.precheck(secret, key)?;
+        let _turn = tokens::lock_tokens(self.directory)?;
+        let record = self.find_token(secret)?;
         let used = match record.use_by(key.id())? {
             Some(used) => used,
             None => self.first_use(&record, region, key, from, chosen)?,
         };
-        tokens::mark_issued(self.directory, key.id(), &used.certificate, Some(&record.terms.enroller()))?;
-        if let Some(days) = record.terms.extras.days {
+        tokens::mark_issued(self.directory, key.id(), &used.certificate, Some(&record.settings.enroller()))?;
+        if let Some(days) = record.settings.extras.days {
             tokens::set_days(self.directory, key.id(), days)?;
         }
 
@@ -85,7 +85,7 @@ impl Issuer<'_> {
         // An old use may have been revoked since. If it has only expired, its holder can renew it.
         let name = glocal_core::access::identity::LeafName { not_after: self.now, ..chain.name().clone() };
         self.admit(&name, issuer)?;
-        self.note(&chain, false);
+        self.store_for_lookup(&chain, false);
         Ok((used.name, chain))
     }
 
@@ -98,9 +98,9 @@ impl Issuer<'_> {
         old: &CertificateDer<'static>,
         key: &PublicKey,
     ) -> Result<(Holder, Chain), Refusal> {
-        let record = self.record(secret)?;
-        self.require_open(&record, record.count()?)?;
-        let holder = self.chosen_holder(&record.terms, name)?;
+        let record = self.find_token(secret)?;
+        self.check_usable(&record, record.use_count()?)?;
+        let holder = self.chosen_holder(&record.settings, name)?;
         let leaf = glocal_core::access::identity::leaf_name(old).map_err(Refusal::of_certificate)?;
         let is_of_tenant = matches!(&holder, Holder::Agent(tenant, _) if *tenant == leaf.tenant);
         if !is_of_tenant || leaf.node.is_some() || leaf.agent.as_ref() != Some(name) {
@@ -120,12 +120,12 @@ impl Issuer<'_> {
         chosen: Option<&Label>,
     ) -> Result<Use, Refusal> {
         let forbidden = |text: String| Err(Refusal::Forbidden(text));
-        let uses = record.terms.uses as usize;
-        let count = record.count()?;
+        let uses = record.settings.uses as usize;
+        let count = record.use_count()?;
         if count >= uses {
             record.mark_used();
         }
-        self.require_open(record, count)?;
+        self.check_usable(record, count)?;
         // A key is certified only once. A stolen key would otherwise become valid again with its owner's next token.
         let ids = key.ids_of_all_encodings().ok_or_else(|| Refusal::Invalid(UNUSUAL_ENCODING.to_owned()))?;
         if ids.into_iter().any(|id| tokens::is_issued(self.directory, id)) {
@@ -134,13 +134,13 @@ impl Issuer<'_> {
             );
         }
         let holder = match chosen {
-            Some(name) => self.chosen_holder(&record.terms, name)?,
-            None => holder_of(&record.terms.purpose)?,
+            Some(name) => self.chosen_holder(&record.settings, name)?,
+            None => holder_of(&record.settings.purpose)?,
         };
         if holder.place().region() != region {
             return forbidden(format!("the token is for region '{}'", holder.place().region()));
         }
-        let chain = self.issue(&holder, key, record.terms.extras.days)?;
+        let chain = self.issue(&holder, key, record.settings.extras.days)?;
         let used = Use { name: holder.to_string(), at: self.now.0, from: from.to_owned(), certificate: chain.to_pem() };
         record.add_use(key.id(), &used)?;
         let directory = self.directory.on_behalf_of(format!("the token's holder at {from}"));
@@ -170,7 +170,7 @@ impl Issuer<'_> {
             // A normal revocation covers certificates up to the end of the current second. If this one reaches further,
             // a new token would not help, and `check` reports how long to wait.
             if revoked.is_some_and(|before| before.0 > self.now.0 + 1) {
-                self.check(&holder)?;
+                self.check_holder(&holder)?;
             }
             if revoked.is_some_and(|before| terms.created < before.0) {
                 return forbidden(format!("{holder} was revoked after the token was made; ask for a new one"));
@@ -180,23 +180,23 @@ impl Issuer<'_> {
     }
 
     /// Refuses a token with `count` uses that can enrol no further key.
-    fn require_open(&self, record: &Record, count: usize) -> Result<(), Refusal> {
+    fn check_usable(&self, record: &Record, count: usize) -> Result<(), Refusal> {
         let text = match self.state(record, count, &self.directory.removed()?)? {
             TokenState::Open => return Ok(()),
-            TokenState::Used => used_up(record)?,
-            TokenState::Expired => format!("the token expired at {}", UnixTime(record.terms.expires)),
+            TokenState::Used => used_up_text(record)?,
+            TokenState::Expired => format!("the token expired at {}", UnixTime(record.settings.expires)),
             TokenState::Revoked => "the token has ended with a revocation; ask for a new one".to_owned(),
         };
         Err(Refusal::Forbidden(text))
     }
 
-    fn record(&self, secret: &Secret) -> Result<Record, Refusal> {
+    fn find_token(&self, secret: &Secret) -> Result<Record, Refusal> {
         tokens::find(self.directory, &secret.digest())?.ok_or(Refusal::UnknownToken)
     }
 }
 
-fn used_up(record: &Record) -> Result<String, Refusal> {
-    let only_use = if record.terms.uses == 1 { record.any_use()? } else { None };
+fn used_up_text(record: &Record) -> Result<String, Refusal> {
+    let only_use = if record.settings.uses == 1 { record.any_use()? } else { None };
     Ok(match only_use {
         Some(used) => format!(
             "the token was used with another key at {} from {}; if that was not you, have {} revoked",
@@ -204,6 +204,6 @@ fn used_up(record: &Record) -> Result<String, Refusal> {
             used.from,
             used.name
         ),
-        None => format!("the token was already used {} times", record.terms.uses),
+        None => format!("the token was already used {} times", record.settings.uses),
     })
 }

@@ -26,7 +26,7 @@ struct Key {
     /// The certificate that was issued at enrolment.
     first: Option<LeafName>,
     /// The key's newest certificates.
-    noted: Vec<LeafName>,
+    latest: Vec<LeafName>,
 }
 
 type Keys = BTreeMap<(NodeId, KeyId), Key>;
@@ -47,7 +47,9 @@ impl Issuer<'_> {
         let Some(by) = by else { return Ok(enrolled) };
         let wanted = Enroller::Administrator(by.to_string());
         let (mut names, mut unknown) = (BTreeSet::new(), BTreeSet::new());
-        for ((place, _), key) in self.keys(tenant)?.into_iter().filter(|((place, _), key)| self.is_live(place, key)) {
+        for ((place, _), key) in
+            self.keys(tenant)?.into_iter().filter(|((place, _), key)| self.is_unrevoked(place, key))
+        {
             match &key.enroller {
                 Some(enroller) if *enroller == wanted => {
                     names.insert(place);
@@ -66,8 +68,8 @@ impl Issuer<'_> {
 
     /// Writes a token's creator into the records of its keys, before the token is deleted. Records from release 0.8.0
     /// lack the creator.
-    pub(super) fn keep_enroller(&self, record: &Record) -> Result<(), Refusal> {
-        let enroller = record.terms.enroller();
+    pub(super) fn preserve_enroller(&self, record: &Record) -> Result<(), Refusal> {
+        let enroller = record.settings.enroller();
         for chain in record.chains()? {
             let Some(key) = chain.key() else { continue };
             tokens::mark_issued(self.directory, key, &chain.to_pem(), Some(&enroller))?;
@@ -87,23 +89,23 @@ impl Issuer<'_> {
         let mut keys = Keys::new();
         let mut add_first = |chain: &Chain, enroller: Option<Enroller>| {
             if let Some(id) = id_of(chain) {
-                keys.insert(id, Key { enroller, first: Some(chain.name().clone()), noted: Vec::new() });
+                keys.insert(id, Key { enroller, first: Some(chain.name().clone()), latest: Vec::new() });
             }
         };
         tokens::all_issued(self.directory)?.for_each(|issued| add_first(&issued.chain, issued.enroller));
-        for record in tokens::list(self.directory)?.iter().filter(|record| record.terms.owner() == tenant.as_str()) {
-            record.chains()?.iter().for_each(|chain| add_first(chain, Some(record.terms.enroller())));
+        for record in tokens::list(self.directory)?.iter().filter(|record| record.settings.owner() == tenant.as_str()) {
+            record.chains()?.iter().for_each(|chain| add_first(chain, Some(record.settings.enroller())));
         }
 
         // A key that joined between a backup and its restore appears here only after its next renewal.
         for region in self.plan.tenant(tenant.as_str()).into_iter().flat_map(|tenant| &tenant.regions) {
-            for place in agents::noted(self.directory, tenant, region) {
+            for place in agents::with_stored_certificate(self.directory, tenant, region) {
                 let planned = agents::planned_key(self.directory, tenant, &place);
                 // A damaged file must not prevent a revocation. The key's first certificate still counts.
                 let leaves = agents::leaves(self.directory, tenant, &place).unwrap_or_default();
                 for (id, leaf) in leaves.iter().filter_map(|leaf| Some((id_of(leaf)?, leaf))) {
                     if Some(id.1) != planned {
-                        keys.entry(id).or_default().noted.push(leaf.name().clone());
+                        keys.entry(id).or_default().latest.push(leaf.name().clone());
                     }
                 }
             }
@@ -113,7 +115,7 @@ impl Issuer<'_> {
 
     /// Returns true unless the key is revoked. The revocation of one serial number does not cover the key's other
     /// certificates.
-    fn is_live(&self, place: &NodeId, key: &Key) -> bool {
+    fn is_unrevoked(&self, place: &NodeId, key: &Key) -> bool {
         let is_unrevoked = |leaf: &LeafName| {
             Some(leaf.not_before) >= self.bundle.revoked_before(&leaf.tenant, place.region(), place.agent(), false)
         };
@@ -121,12 +123,12 @@ impl Issuer<'_> {
             let section = self.bundle.section(leaf.tenant.as_str());
             section.is_none_or(|section| section.issuers.iter().any(|issuer| issuer.regions.contains(place.region())))
         };
-        key.first.iter().chain(&key.noted).any(|leaf| is_unrevoked(leaf) && has_region(leaf))
+        key.first.iter().chain(&key.latest).any(|leaf| is_unrevoked(leaf) && has_region(leaf))
     }
 
     /// Returns true if the key's newest certificate expired too long ago for a renewal.
     fn has_lapsed(&self, key: &Key) -> bool {
-        let end = key.noted.iter().map(|leaf| leaf.not_after).max();
+        let end = key.latest.iter().map(|leaf| leaf.not_after).max();
         end.is_some_and(|end| self.now.0 - end.0 > RENEWAL_GRACE_SECONDS)
     }
 

@@ -7,7 +7,7 @@ use glocal_core::access::bundle::{AgentRule, Section};
 use glocal_core::mesh::exposure::Exposure;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_enroll::api::ClientInfo;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 
 use super::{Issuer, Refusal};
 use crate::directory::agents;
@@ -25,7 +25,7 @@ impl Issuer<'_> {
         let selects = |rule: &&AgentRule| rule.selects(Some(place.region().as_str()), Some(agent));
         let client_rules: Vec<_> = section.rules.iter().filter(selects).collect();
         let mut warnings = Vec::new();
-        if let Some(accesses) = open_accesses(section, &client_rules)
+        if let Some(accesses) = unrestricted_accesses(section, &client_rules)
             && !self.is_administrator(tenant, place)
         {
             warnings.push(format!(
@@ -34,7 +34,7 @@ impl Issuer<'_> {
             ));
         }
         if client_rules.iter().any(|rule| rule.ignores_region()) && !agent.ends_with('*') {
-            let regions = some(self.other_regions(tenant, place)?.into_iter());
+            let regions = join_first_few(self.other_regions(tenant, place)?.into_iter());
             if !regions.is_empty() {
                 warnings.push(format!(
                     "the name '{agent}' is also used in {regions}, and {{agent}} gives both clients the same names; choose \
@@ -54,7 +54,7 @@ impl Issuer<'_> {
 
     /// Marks the clients that the tenant's fleet rules do not confine, or cannot distinguish. `clients` must be all
     /// clients of the tenant. Administrators are unconfined on purpose, and are not marked as such.
-    pub(super) fn note_confinement(&self, tenant: &TenantId, clients: &mut [ClientInfo]) {
+    pub(super) fn mark_unconfined(&self, tenant: &TenantId, clients: &mut [ClientInfo]) {
         let section = self.bundle.section(tenant.as_str());
         let Some(section) = section.filter(|section| section.rules.iter().any(AgentRule::is_for_fleet)) else { return };
         let administrators = Vec::from_iter(section.administrators.agents.iter().map(|id| format!("{tenant}/{id}")));
@@ -67,7 +67,7 @@ impl Issuer<'_> {
                 namesakes.entry(agent.unwrap_or_default().to_owned()).or_default().push(position);
             }
             if !administrators.contains(&client.name) {
-                client.unconfined = open_accesses(section, &client_rules).map(str::to_owned);
+                client.unconfined = unrestricted_accesses(section, &client_rules).map(str::to_owned);
             }
         }
         // Each client that shares its name with others points to the next one of its group.
@@ -84,7 +84,7 @@ impl Issuer<'_> {
     /// Returns the other regions in which an agent of this name has an open token, or a certificate that is not
     /// revoked.
     fn other_regions(&self, tenant: &TenantId, place: &NodeId) -> Result<Vec<&Label>, Refusal> {
-        let tokens = self.open_names(tenant)?;
+        let tokens = self.names_of_usable_tokens(tenant)?;
         let regions = self.plan.tenant(tenant.as_str()).into_iter().flat_map(|tenant| &tenant.regions);
         let mut found = Vec::new();
         for region in regions.filter(|region| *region != place.region()) {
@@ -103,7 +103,7 @@ impl Issuer<'_> {
 
 /// Returns the kinds of access that are unrestricted for a client with the rules `own`, although the tenant confines
 /// its fleets.
-fn open_accesses(section: &Section, own: &[&AgentRule]) -> Option<&'static str> {
+fn unrestricted_accesses(section: &Section, own: &[&AgentRule]) -> Option<&'static str> {
     let is_member = own.iter().any(|rule| rule.is_for_fleet());
     let is_unrestricted = |write: bool| {
         let confines = |rule: &AgentRule| !rule.deny && rule.write == write;

@@ -18,7 +18,7 @@ impl Issuer<'_> {
     /// # Errors
     /// [`Refusal::NotFound`] if there is none.
     pub fn certificates_of(&self, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Chain>, Refusal> {
-        self.known_region(agent.region())?;
+        self.check_region_exists(agent.region())?;
         let roots = read_roots(&self.directory.path("root/root.pem"))?;
         let mut authority = read_certificates(&self.directory.path(format!("regions/{}/ca.pem", agent.region())))?;
         // During a rekey, brokers still accept one retired CA.
@@ -51,11 +51,12 @@ impl Issuer<'_> {
     }
 
     /// Stores an agent's certificate for lookups. A full disk must not prevent a renewal, so a failure is only logged.
-    pub(super) fn note(&self, chain: &Chain, is_renewal: bool) {
+    pub(super) fn store_for_lookup(&self, chain: &Chain, is_renewal: bool) {
         let name = chain.name();
         let (Some(region), Some(agent), None) = (&name.region, &name.agent, &name.node) else { return };
         let agent = NodeId::new(region.clone(), agent.clone());
-        if let Err(error) = agents::note(self.directory, &name.tenant, &agent, chain, is_renewal, self.now) {
+        if let Err(error) = agents::store_certificate(self.directory, &name.tenant, &agent, chain, is_renewal, self.now)
+        {
             tracing::warn!(
                 "'glocal clients' and senders of sealed messages may not find {agent} until its next renewal: {error}"
             );

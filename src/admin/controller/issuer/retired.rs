@@ -22,7 +22,7 @@ use crate::directory::{agents, tokens};
 use crate::names::Holder;
 
 /// Maximum time between the creation of the root and the enrolment of the administrator in `glocal init`, in seconds.
-const FIRST_CONTEXT_SECONDS: i64 = 10;
+const INIT_ENROLMENT_SECONDS_MAX: i64 = 10;
 
 /// The controller's record of the origin of a certificate's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Issuer<'_> {
         if let Some(days) = days {
             tokens::set_days(self.directory, key.id(), days)?;
         }
-        self.note(&chain, false);
+        self.store_for_lookup(&chain, false);
         Ok(Some(chain))
     }
 
@@ -124,7 +124,7 @@ impl Issuer<'_> {
 
         let has_key_here = planned_file.is_some_and(|file| file.with_extension("key").exists());
         Ok(match (of_token, of_plan) {
-            (Some(first), _) if tokens::is_exposed(self.directory, key) || self.is_of_init(&first) => {
+            (Some(first), _) if tokens::is_exposed(self.directory, key) || self.is_initial_administrator(&first) => {
                 Provenance::Exposed
             }
             (Some(_), _) => Provenance::Recorded,
@@ -152,14 +152,14 @@ impl Issuer<'_> {
     }
 
     /// Returns true for the administrator that `glocal init` has enrolled. Release 0.6.0 has not marked its key.
-    fn is_of_init(&self, first: &LeafName) -> bool {
+    fn is_initial_administrator(&self, first: &LeafName) -> bool {
         let is_first_tenant = self.plan.tenants.first().is_some_and(|tenant| tenant.id == first.tenant);
         if !is_first_tenant || first.agent.as_ref().is_none_or(|agent| agent.as_str() != "admin") {
             return false;
         }
         let Ok(roots) = self.directory.all_roots() else { return true };
         let made = roots.first().and_then(|root| glocal_core::access::identity::certificate_facts(root).ok());
-        let is_early = made.is_some_and(|root| first.not_before.0 - root.not_before.0 < FIRST_CONTEXT_SECONDS);
+        let is_early = made.is_some_and(|root| first.not_before.0 - root.not_before.0 < INIT_ENROLMENT_SECONDS_MAX);
         is_early && self.plan.controller().is_some_and(|node| first.region.as_ref() == Some(node.id.region()))
     }
 }

@@ -21,7 +21,7 @@ impl Issuer<'_> {
     pub fn revocation_of(&self, holder: &Holder) -> Revocation {
         let place = holder.place();
         let latest_start = match holder {
-            Holder::Broker(_) => reports::shown_start(self.directory, place),
+            Holder::Broker(_) => reports::presented_start(self.directory, place),
             Holder::Agent(tenant, _) => self.directory.latest_start(tenant, place),
         };
         starts::revocation_of(place, latest_start, self.now)

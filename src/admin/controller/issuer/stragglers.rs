@@ -39,7 +39,7 @@ pub struct Straggler {
     /// `<region>/<name>` of a broker, or `<tenant>/<region>/<name>` of an agent.
     pub name: String,
     /// The holder's next step.
-    pub lack: MissingStep,
+    pub missing_step: MissingStep,
     /// Time of the last call that the controller has recorded.
     pub last_seen: Option<UnixTime>,
 }
@@ -63,27 +63,27 @@ impl Issuer<'_> {
                 continue;
             };
             let full_name = format!("{}/{place}", name.tenant);
-            if leaf.key().is_some_and(|key| self.directory.followed(rekey, key) > RekeyProgress::Nothing) {
+            if leaf.key().is_some_and(|key| self.directory.rekey_progress(rekey, key) > RekeyProgress::Nothing) {
                 followers.insert(full_name.clone());
             }
-            let lack = if keys.insert(leaf.key()) { self.lack(rekey, &leaf)? } else { None };
-            let Some(lack) = lack else { continue };
+            let missing_step = if keys.insert(leaf.key()) { self.missing_step(rekey, &leaf)? } else { None };
+            let Some(missing_step) = missing_step else { continue };
             let latest = agents::latest(self.directory, &name.tenant, &place).ok().flatten();
             found.insert(Straggler {
                 is_agent: true,
                 name: full_name,
-                lack,
+                missing_step,
                 last_seen: latest.map(|latest| latest.at),
             });
         }
         // A client that has joined again no longer needs its unrecorded key.
-        found.retain(|straggler| straggler.lack != MissingStep::Token || !followers.contains(&straggler.name));
+        found.retain(|straggler| straggler.missing_step != MissingStep::Token || !followers.contains(&straggler.name));
         Ok(found.into_iter().collect())
     }
 
     /// Records that a holder has a leaf from the current CA. `roots` lists the roots that the holder trusts. After a
     /// failure, the holder merely stays listed as a straggler.
-    pub(crate) fn note_follower(&self, leaf: &CertificateDer<'_>, roots: Option<&str>) {
+    pub(crate) fn record_rekey_progress(&self, leaf: &CertificateDer<'_>, roots: Option<&str>) {
         if let Err(error) = self.try_record_rekey_progress(leaf, roots) {
             tracing::warn!("'glocal fabric rekey --status' may list a holder that has caught up: {error}");
         }
@@ -99,28 +99,33 @@ impl Issuer<'_> {
         let newest_name = newest.and_then(|root| glocal_pki::key_of(&root)).map(root_name);
         let has_root = roots.unwrap_or_default().split(',').any(|name| Some(name) == newest_name.as_deref());
         let progress = if has_root { RekeyProgress::CertificateAndRoot } else { RekeyProgress::Certificate };
-        Ok(self.directory.note_followed(&rekey, key, progress)?)
+        Ok(self.directory.record_rekey_progress(&rekey, key, progress)?)
     }
 
     fn straggling_broker(&self, rekey: &Rekey, node: &NodePlan) -> Result<Option<Straggler>, Refusal> {
         // No broker has the highest version, so this skips only the brokers that can get no bundle.
-        if !reports::standing(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX) {
+        if !reports::membership(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX) {
             return Ok(None);
         }
         let shown = read_certificates(&self.directory.path(shown_certificate(&node.id))).ok().and_then(Chain::new);
-        let lack = match shown {
-            Some(leaf) => self.lack(rekey, &leaf)?,
+        let missing_step = match shown {
+            Some(leaf) => self.missing_step(rekey, &leaf)?,
             None if node.join => Some(MissingStep::Renewal),
             None => Some(MissingStep::Files),
         };
         let last_seen = reports::last_seen(self.directory, &node.id);
-        Ok(lack.map(|lack| Straggler { is_agent: false, name: node.id.to_string(), lack, last_seen }))
+        Ok(missing_step.map(|missing_step| Straggler {
+            is_agent: false,
+            name: node.id.to_string(),
+            missing_step,
+            last_seen,
+        }))
     }
 
     /// Returns the step that the holder of a leaf still lacks, or `None` if it needs none.
-    fn lack(&self, rekey: &Rekey, leaf: &Chain) -> Result<Option<MissingStep>, Refusal> {
+    fn missing_step(&self, rekey: &Rekey, leaf: &Chain) -> Result<Option<MissingStep>, Refusal> {
         let Some(key) = leaf.key() else { return Ok(None) };
-        let followed = self.directory.followed(rekey, key);
+        let followed = self.directory.rekey_progress(rekey, key);
         if followed == RekeyProgress::CertificateAndRoot
             || (followed == RekeyProgress::Certificate && !rekey.replaces_root)
         {
@@ -142,7 +147,10 @@ impl Issuer<'_> {
     pub(super) fn leaves_of_agents(&self) -> Result<Vec<Chain>, Refusal> {
         let mut names = BTreeSet::new();
         for tenant in &self.plan.tenants {
-            let noted = tenant.regions.iter().flat_map(|region| agents::noted(self.directory, &tenant.id, region));
+            let noted = tenant
+                .regions
+                .iter()
+                .flat_map(|region| agents::with_stored_certificate(self.directory, &tenant.id, region));
             names.extend(noted.map(|place| (&tenant.id, place)));
         }
         let planned = self.plan.agents.iter();

@@ -13,7 +13,7 @@ use glocal_fabric::inspect::date;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, PkiError};
 use glocal_fabric::removed::Removed;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 
 use super::{Issuer, Refusal};
 use crate::directory::tokens::{self, Creator, Record, TokenSettings};
@@ -46,7 +46,7 @@ impl Issuer<'_> {
     ///
     /// # Errors
     /// [`Refusal::Invalid`].
-    pub fn check_terms(purpose: &Purpose, uses: u32, ttl_s: u64) -> Result<(), Refusal> {
+    pub fn check_settings(purpose: &Purpose, uses: u32, ttl_s: u64) -> Result<(), Refusal> {
         let invalid = |text: String| Err(Refusal::Invalid(text));
         if !(1..=TOKEN_SECONDS_MAX.unsigned_abs()).contains(&ttl_s) {
             return invalid(format!("a token lasts from 1 second to {} days", TOKEN_SECONDS_MAX / 86_400));
@@ -75,11 +75,11 @@ impl Issuer<'_> {
         extras: Extras,
         by: Option<Creator>,
     ) -> Result<CreatedToken, Refusal> {
-        Self::check_terms(&purpose, uses, ttl_s)?;
+        Self::check_settings(&purpose, uses, ttl_s)?;
         self.check_extras(&purpose, extras)?;
         let holder = holder_of(&purpose)?;
         self.check_region(&holder, by.is_none())?;
-        self.check(&holder)?;
+        self.check_holder(&holder)?;
         let removed = self.directory.removed()?;
         let mut expires = self.now.0.saturating_add_unsigned(ttl_s);
         if let (Some(by), Holder::Agent(tenant, place)) = (&by, &holder) {
@@ -102,7 +102,7 @@ impl Issuer<'_> {
         let terms = TokenSettings { purpose, uses, created: self.now.0, expires, by, extras };
         let record = tokens::create(self.directory, secret.digest(), terms)?;
         // If logging fails, the secret is never returned. Every usable token therefore has an entry in the audit log.
-        self.directory.record(&creation(&record))?;
+        self.directory.record(&describe_creation(&record))?;
         Ok(CreatedToken { token: token.to_string(), info: self.info(&record, &removed)?, warnings })
     }
 
@@ -117,12 +117,12 @@ impl Issuer<'_> {
     }
 
     /// Returns the names of a tenant's open tokens for single agents.
-    pub(super) fn open_names(&self, tenant: &TenantId) -> Result<Vec<String>, Refusal> {
+    pub(super) fn names_of_usable_tokens(&self, tenant: &TenantId) -> Result<Vec<String>, Refusal> {
         let removed = self.directory.removed()?;
         let mut names = Vec::new();
-        for record in self.records(Some(tenant), &removed)?.into_iter().filter(|record| record.terms.uses == 1) {
-            if self.state(&record, record.count()?, &removed)? == TokenState::Open {
-                names.push(record.terms.purpose.name);
+        for record in self.records(Some(tenant), &removed)?.into_iter().filter(|record| record.settings.uses == 1) {
+            if self.state(&record, record.use_count()?, &removed)? == TokenState::Open {
+                names.push(record.settings.purpose.name);
             }
         }
         Ok(names)
@@ -137,24 +137,27 @@ impl Issuer<'_> {
         let removed = self.directory.removed()?;
         let record = self.records(tenant, &removed)?.into_iter().find(|record| record.id() == id);
         let mut record = record.ok_or_else(|| Refusal::NotFound("there is no token with this id".to_owned()))?;
-        let turn = tokens::turn(self.directory)?;
+        let turn = tokens::lock_tokens(self.directory)?;
         // An attacker with an administrator's key must not be able to hide the agents that the token has enrolled.
-        record.set_terms(TokenSettings { expires: record.terms.expires.min(self.now.0), ..record.terms.clone() })?;
-        if record.count()? == 0 {
+        record.set_settings(TokenSettings {
+            expires: record.settings.expires.min(self.now.0),
+            ..record.settings.clone()
+        })?;
+        if record.use_count()? == 0 {
             record.delete()?;
         }
         // The enrolments of other tenants must not wait while thousands of uses are read.
         drop(turn);
-        self.directory.record(&format!("revoked token {} for {}", record.id(), record.terms.purpose.name))?;
+        self.directory.record(&format!("revoked token {} for {}", record.id(), record.settings.purpose.name))?;
         self.info(&record, &removed)
     }
 
     /// Deletes the records of tokens that expired long ago.
     pub(crate) fn sweep_tokens(&self) -> Result<(), Refusal> {
         for record in tokens::list(self.directory)? {
-            if self.now.0 - record.terms.expires > TOKEN_RECORD_SECONDS {
-                self.keep_enroller(&record)?;
-                let _turn = tokens::turn(self.directory)?;
+            if self.now.0 - record.settings.expires > TOKEN_RECORD_SECONDS {
+                self.preserve_enroller(&record)?;
+                let _turn = tokens::lock_tokens(self.directory)?;
                 record.delete()?;
             }
         }
@@ -168,7 +171,7 @@ impl Issuer<'_> {
 
     /// Returns the state of a token that has `count` uses.
     pub(super) fn state(&self, record: &Record, count: usize, removed: &Removed) -> Result<TokenState, Refusal> {
-        let terms = &record.terms;
+        let terms = &record.settings;
         Ok(if count >= terms.uses as usize {
             TokenState::Used
         } else if self.now.0 >= terms.expires {
@@ -224,14 +227,14 @@ impl Issuer<'_> {
         let Some(tenant) = self.plan.tenant(id.as_str()).filter(|tenant| !tenant.regions.contains(region)) else {
             return Ok(());
         };
-        let mistake = match some(tenant.regions.iter()) {
+        let mistake = match join_first_few(tenant.regions.iter()) {
             regions if regions.is_empty() => format!("'{id}' has no regions"),
             regions => format!("'{id}' has no region '{region}', only {regions}"),
         };
         let advice = match (is_operator, self.plan.regions.contains(region)) {
             (false, _) => "the operator adds regions".to_owned(),
             (true, true) => format!("'glocal fabric add tenant {id} --regions {region}' adds it"),
-            (true, false) => format!("the fabric's regions are {}", some(self.plan.regions.iter())),
+            (true, false) => format!("the fabric's regions are {}", join_first_few(self.plan.regions.iter())),
         };
         Err(Refusal::Forbidden(format!("{mistake}; {advice}")))
     }
@@ -239,8 +242,8 @@ impl Issuer<'_> {
     /// Refuses a further token with `uses` uses if a tenant's administrators would exceed their limits.
     fn check_capacity(&self, tenant: &TenantId, uses: u32, removed: &Removed) -> Result<(), Refusal> {
         let mut records = self.records(Some(tenant), removed)?;
-        records.retain(|record| record.terms.by.is_some());
-        let promised: u64 = records.iter().map(|record| u64::from(record.terms.uses)).sum();
+        records.retain(|record| record.settings.by.is_some());
+        let promised: u64 = records.iter().map(|record| u64::from(record.settings.uses)).sum();
         if records.len() < TENANT_TOKENS_MAX && promised + u64::from(uses) <= TENANT_TOKEN_USES_MAX {
             return Ok(());
         }
@@ -264,13 +267,13 @@ impl Issuer<'_> {
         let mut records = tokens::list(self.directory)?;
         if let Some(tenant) = tenant {
             // The owner of a broker's token is `<region>/<name>`, which equals no tenant's id.
-            records.retain(|record| record.terms.owner() == tenant.as_str() && !record.terms.is_removed(removed));
+            records.retain(|record| record.settings.owner() == tenant.as_str() && !record.settings.is_removed(removed));
         }
         Ok(records)
     }
 
     pub(super) fn info(&self, record: &Record, removed: &Removed) -> Result<TokenInfo, Refusal> {
-        let state = match self.state(record, record.count()?, removed)? {
+        let state = match self.state(record, record.use_count()?, removed)? {
             TokenState::Open => "open",
             TokenState::Used => "used",
             TokenState::Expired => "expired",
@@ -278,20 +281,20 @@ impl Issuer<'_> {
         };
         Ok(TokenInfo {
             id: record.id().to_owned(),
-            purpose: record.terms.purpose.clone(),
+            purpose: record.settings.purpose.clone(),
             state: state.to_owned(),
-            expires: date(UnixTime(record.terms.expires)),
-            uses: record.terms.uses,
+            expires: date(UnixTime(record.settings.expires)),
+            uses: record.settings.uses,
             enrolled: record.uses()?.into_iter().map(|used| used.name).collect(),
-            by: record.terms.by.as_ref().map(|by| by.name.clone()),
-            extras: record.terms.extras,
+            by: record.settings.by.as_ref().map(|by| by.name.clone()),
+            extras: record.settings.extras,
         })
     }
 }
 
 /// Describes the creation of a token for the audit log, without the secret.
-fn creation(record: &Record) -> String {
-    let TokenSettings { purpose, uses, expires, extras, .. } = &record.terms;
+fn describe_creation(record: &Record) -> String {
+    let TokenSettings { purpose, uses, expires, extras, .. } = &record.settings;
     let kind = if purpose.broker { "broker" } else { "client" };
     let days = extras.days.map(|days| format!(", certificates for {days} days")).unwrap_or_default();
     let names = if extras.chosen_names { ", chosen names" } else { "" };

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use glocal_core::limits::USAGE_DAYS_MAX;
 use glocal_core::name::{NodeId, TenantId};
-use glocal_core::usage::{By, Day};
+use glocal_core::usage::{Day, GroupBy};
 use glocal_fabric::FileError;
 use glocal_fabric::plan::NodePlan;
 use glocal_node::usage::{Question, Report, report};
@@ -22,7 +22,7 @@ impl Issuer<'_> {
         &self,
         state_dir: &Path,
         (from, to): (Day, Day),
-        by: By,
+        by: GroupBy,
         only: Option<&TenantId>,
         is_silent: impl Fn(&NodeId) -> bool,
     ) -> Result<Report, Refusal> {

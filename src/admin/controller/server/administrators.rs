@@ -10,7 +10,7 @@ use std::time::Duration;
 use glocal_core::access::identity::leaf_name;
 use glocal_core::limits::{TENANT_PART_BYTES_MAX, TENANT_REQUEST_BYTES_MAX, TENANT_REQUEST_PAUSE_MS};
 use glocal_core::name::{NodeId, TenantId};
-use glocal_core::usage::{By, Day};
+use glocal_core::usage::{Day, GroupBy};
 use glocal_enroll::api::{Extras, NewToken, Purpose, Reach};
 use glocal_fabric::plan::NodePlan;
 use glocal_node::reload::answer_administrator;
@@ -35,16 +35,16 @@ struct Administrator {
 
 impl Administrator {
     /// Authenticates the sender, and waits until its request may run. The caller must have read the body.
-    async fn of(call: &Call) -> Result<Self, Refusal> {
+    async fn admit(call: &Call) -> Result<Self, Refusal> {
         let Self { tenant, place, .. } = Self::identify(call)?;
         let queues = &call.controller.queues;
         // A waiting request keeps its slot in the pool of handshakes, so a flood of requests only evicts connections
         // from the same network.
-        let own_turn = queues.turn(Queue::Administrator(tenant.clone(), place)).await?;
-        call.peer.turn.get_or_init(|| own_turn);
-        call.peer.known.cancel();
+        let own_turn = queues.wait_for_head(Queue::Administrator(tenant.clone(), place)).await?;
+        call.peer.queue_head.get_or_init(|| own_turn);
+        call.peer.authenticated.cancel();
         // A request may list all tokens, so each tenant's requests are rate-limited.
-        let _turn = queues.turn(Queue::Pauses(tenant)).await?;
+        let _turn = queues.wait_for_head(Queue::Pauses(tenant)).await?;
         tokio::time::sleep(Duration::from_millis(TENANT_REQUEST_PAUSE_MS)).await;
         // The administrator may have lost its permissions while it waited.
         Self::identify(call)
@@ -82,13 +82,13 @@ impl Administrator {
 }
 
 pub(super) async fn list_tokens(call: Call) -> Result<Response, Refusal> {
-    let tenant = Administrator::of(&call).await?.tenant;
+    let tenant = Administrator::admit(&call).await?.tenant;
     let list = call.controller.decide_in(Queue::Tokens(tenant.clone()), move |issuer| issuer.tokens(Some(&tenant)));
     Ok(json(&list.await?))
 }
 
 pub(super) async fn list_clients(call: Call) -> Result<Response, Refusal> {
-    let tenant = Administrator::of(&call).await?.tenant;
+    let tenant = Administrator::admit(&call).await?.tenant;
     // The response can be megabytes long, so it is encoded on a blocking thread, not on the server's thread.
     let queue = Queue::Tokens(tenant.clone());
     call.controller.decide_in(queue, move |issuer| Ok(json(&issuer.clients(Some(&tenant))?))).await
@@ -96,7 +96,7 @@ pub(super) async fn list_clients(call: Call) -> Result<Response, Refusal> {
 
 /// Responds with the clients that the administrator in the query has enrolled.
 pub(super) async fn enrolled(call: Call) -> Result<Response, Refusal> {
-    let tenant = Administrator::of(&call).await?.tenant;
+    let tenant = Administrator::admit(&call).await?.tenant;
     let by = match (call.parameter("region"), call.parameter("name")) {
         (None, None) => None,
         (region, name) => {
@@ -111,7 +111,7 @@ pub(super) async fn enrolled(call: Call) -> Result<Response, Refusal> {
 
 pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let body = call.body(ENROLL_REQUEST_BYTES_MAX).await?;
-    let administrator = Administrator::of(&call).await?;
+    let administrator = Administrator::admit(&call).await?;
     let directory = administrator.directory(&call);
     let Administrator { tenant, creator, .. } = administrator;
     let NewToken { agent, uses, ttl_s, days, chosen_names } =
@@ -136,7 +136,7 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
 }
 
 pub(super) async fn delete_token(call: Call, id: String) -> Result<Response, Refusal> {
-    let administrator = Administrator::of(&call).await?;
+    let administrator = Administrator::admit(&call).await?;
     let directory = administrator.directory(&call);
     let tenant = administrator.tenant;
     let delete = call.controller.decide_in(Queue::Tokens(tenant.clone()), move |issuer| {
@@ -148,7 +148,7 @@ pub(super) async fn delete_token(call: Call, id: String) -> Result<Response, Ref
 /// Responds with the tenant's regions, and with the tenant's brokers that may lack the requested `version` of the
 /// bundle.
 pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
-    let id = Administrator::of(&call).await?.tenant;
+    let id = Administrator::admit(&call).await?.tenant;
     let version = call.parameter("version").and_then(|version| version.parse().ok());
     let version = version.ok_or_else(|| Refusal::Invalid("the query needs version=<number>".to_owned()))?;
     let reach = call.controller.decide_in(Queue::Tokens(id.clone()), move |issuer| reach_of(issuer, &id, version));
@@ -177,7 +177,7 @@ fn reach_of(issuer: Issuer<'_>, id: &TenantId, version: u64) -> Result<Reach, Re
 
     let serves_tenant = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);
     for node in issuer.plan.nodes.iter().filter(serves_tenant) {
-        match reports::standing(issuer.directory, issuer.plan, issuer.bundle, node) {
+        match reports::membership(issuer.directory, issuer.plan, issuer.bundle, node) {
             reports::Membership::Revoked => reach.revoked.push(node.id.to_string()),
             state if state.may_lack(version) => reach.pending.push(node.id.to_string()),
             _ => {}
@@ -188,7 +188,7 @@ fn reach_of(issuer: Issuer<'_>, id: &TenantId, version: u64) -> Result<Reach, Re
 
 /// Responds with the effects that `confine_sites` has, or would have, on the tenant's brokers.
 pub(super) async fn confinement(call: Call) -> Result<Response, Refusal> {
-    let id = Administrator::of(&call).await?.tenant;
+    let id = Administrator::admit(&call).await?.tenant;
     let effects = call.controller.decide_in(Queue::Tokens(id.clone()), move |issuer| {
         let section = issuer.bundle.section(id.as_str());
         let section = section.ok_or_else(|| Refusal::NotReady(format!("the controller's bundle lacks '{id}'")))?;
@@ -202,7 +202,7 @@ pub(super) async fn tenant_request(mut call: Call) -> Result<Response, Refusal> 
     // Authenticate first, so that the controller buffers no large body from an unknown peer.
     Administrator::identify(&call)?;
     let body = call.body(TENANT_REQUEST_BYTES_MAX).await?;
-    let tenant = Administrator::of(&call).await?.tenant;
+    let tenant = Administrator::admit(&call).await?.tenant;
     let answer = answer_administrator(&call.controller.context, &tenant, &body, TENANT_PART_BYTES_MAX).await;
     let bytes = encode_answer(&answer).map_err(|error| Refusal::NotReady(error.to_string()))?;
     Ok(respond("application/octet-stream", bytes))
@@ -210,16 +210,16 @@ pub(super) async fn tenant_request(mut call: Call) -> Result<Response, Refusal> 
 
 /// Reports the usage of the administrator's tenant.
 pub(super) async fn usage(call: Call) -> Result<Response, Refusal> {
-    let tenant = Administrator::of(&call).await?.tenant;
+    let tenant = Administrator::admit(&call).await?.tenant;
     let day = |name| call.parameter(name).and_then(Day::parse);
     let days = day("from").zip(day("to"));
     let days =
         days.ok_or_else(|| Refusal::Invalid("the query needs 'from' and 'to', such as 2026-11-01".to_owned()))?;
     let by = match call.parameter("by") {
-        None | Some("tenant") => By::Tenant,
-        Some("broker") => By::Broker,
-        Some("day") => By::Day,
-        Some("edge") => By::Edge,
+        None | Some("tenant") => GroupBy::Tenant,
+        Some("broker") => GroupBy::Broker,
+        Some("day") => GroupBy::Day,
+        Some("edge") => GroupBy::Edge,
         Some(_) => return Err(Refusal::Invalid("'by' is tenant, broker, day or edge".to_owned())),
     };
     let state_dir = call.controller.context.config().state_dir.clone();

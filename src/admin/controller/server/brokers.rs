@@ -20,8 +20,8 @@ use glocal_os::clock::unix_now;
 use hyper::StatusCode;
 
 use super::call::{Call, Response, json, respond};
-use super::fetches::Open;
-use super::offers::Source;
+use super::fetches::OpenRequest;
+use super::offers::Snapshot;
 use super::questions;
 use super::queues::Queue;
 use crate::directory::reports::{self, Report};
@@ -30,15 +30,15 @@ use crate::issuer::Refusal;
 
 /// Delay before each response. A newer request of the same broker cancels an older one during the delay, so one broker
 /// can cause at most ten responses and reports per second.
-const PAUSE: Duration = Duration::from_millis(100);
+const RESPONSE_DELAY: Duration = Duration::from_millis(100);
 /// Interval at which a waiting request checks for a new plan. A plan can change addresses without changing the bundle.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Responds with a broker's files as soon as their tag differs from the request's `tag`.
 pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
-    let open = Open::new(&call.controller, &node, &call.peer);
-    call.peer.known.cancel();
+    let open = OpenRequest::new(&call.controller, &node, &call.peer);
+    call.peer.authenticated.cancel();
     if call.parameter("version").is_some() {
         let context = &call.controller.context;
         context.controller.brokers.note_call(&node, call.parameter("health").is_some(), context.clock.now());
@@ -87,11 +87,12 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     let mut changes = controller.context.changes.subscribe();
     let questions = &controller.context.controller.questions;
     let mut asked = questions.subscribe();
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(RESPONSE_DELAY).await;
     let health_to = call.parameter("health").map(|_| controller.context.shared.incarnation());
-    let source = || Source { plan: controller.plan(), holding: controller.context.reloader.holding() };
+    let source = || Snapshot { plan: controller.plan(), holding: controller.context.reloader.holding() };
     let named = call.named_controller();
-    let offer_of = |source: &Source| source.offer(node, named.as_ref(), &controller.former_addresses.lock(), health_to);
+    let offer_of =
+        |source: &Snapshot| source.offer(node, named.as_ref(), &controller.former_addresses.lock(), health_to);
 
     let mut present = source();
     let mut offer = offer_of(&present)?;
@@ -102,8 +103,8 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     let is_confirmed = held.is_some_and(|offer| offer.has_settings_of(call.parameter("tag")));
     let confirmed = if is_confirmed { Some(present.holding.signed().head.version) } else { None };
     // Only log the error, because a full disk must not prevent a broker from receiving a revocation.
-    if let Err(error) = note(call, node.clone(), confirmed).await
-        && controller.context.logs_unknown_peer()
+    if let Err(error) = store_report(call, node.clone(), confirmed).await
+        && controller.context.may_log_unknown_peer()
     {
         tracing::warn!("the report of a broker was not stored: {error}");
     }
@@ -116,7 +117,7 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
                 let base = base.map(|base| base.bundle_file(node)).transpose()?;
                 return Ok(Some(NodeFiles { is_confirmed, ..offer.into_files(base.as_deref()) }));
             }
-            note_heard(call, node).await;
+            record_contact(call, node).await;
             if call.parameter("rests").is_some() {
                 return Ok(None);
             }
@@ -138,23 +139,23 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
 
 /// Stores a broker's certificate, and then its report. In this order, any broker that has reported can become a member
 /// of a sealed tenant. `confirmed` is the version that the request's digest proves, and overrides the reported version.
-async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), Refusal> {
-    let report = report(call).map(|report| Report { version: confirmed.unwrap_or(report.version), ..report });
+async fn store_report(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), Refusal> {
+    let report = parse_report(call).map(|report| Report { version: confirmed.unwrap_or(report.version), ..report });
     let leaf = call.peer.chain.first().cloned();
     let roots = call.parameter("roots").map(str::to_owned);
     let controller = Arc::clone(&call.controller);
     let stored = call.controller.decide_in(Queue::Broker(node.clone()), move |issuer| {
         if let Some(leaf) = &leaf {
-            issuer.note_follower(leaf, roots.as_deref());
+            issuer.record_rekey_progress(leaf, roots.as_deref());
         }
         if let Some(leaf) = leaf
-            && reports::note_certificate(issuer.directory, &node, &leaf, issuer.now)?
+            && reports::store_certificate(issuer.directory, &node, &leaf, issuer.now)?
         {
             controller.has_new_leaf.store(true, Ordering::Release);
         }
         let is_current = report.as_ref().is_some_and(|report| report.version == issuer.bundle.head().version);
         let confirmed_at = if is_current { Some(issuer.now) } else { None };
-        issuer.directory.served(&node, served::given(issuer.plan, issuer.bundle, &node), confirmed_at)?;
+        issuer.directory.served(&node, served::current_tenants(issuer.plan, issuer.bundle, &node), confirmed_at)?;
         let stored = reports::read(issuer.directory, &node);
         let Some(report) = report.filter(|report| stored.as_ref() != Some(report)) else { return Ok(()) };
         // Commands wait for the report of the newest version, so it is exempt from the rate limit. It can repeat only
@@ -162,7 +163,7 @@ async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), R
         let newest = issuer.bundle.head().version;
         let confirms = report.version == newest && stored.is_some_and(|stored| stored.version != newest);
         if confirms || controller.fetches.may_store(&node, controller.context.clock.now()) {
-            reports::note(issuer.directory, &node, &report)?;
+            reports::store(issuer.directory, &node, &report)?;
         }
         Ok(())
     });
@@ -172,17 +173,17 @@ async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), R
 /// Records that a broker has no revocation that a restored controller lacks. The broker has seen the controller's
 /// current bundle, and has uploaded any data that this bundle lacked. A broker of release 0.7.0 does so only over a
 /// bridge.
-async fn note_heard(call: &Call, node: &NodeId) {
+async fn record_contact(call: &Call, node: &NodeId) {
     let controller = &call.controller;
     if !controller.directory.unheard_path(node).exists() {
         return;
     }
     if call.parameter("returns").is_some() || controller.context.control.reached().await.contains_key(node) {
-        controller.directory.note_heard(node);
+        controller.directory.clear_unheard(node);
     }
 }
 
-fn report(call: &Call) -> Option<Report> {
+fn parse_report(call: &Call) -> Option<Report> {
     let version = call.parameter("version")?.parse().ok()?;
     let extensions = call.parameter("extensions")?.split(',').filter_map(|number| number.parse().ok());
     Some(Report { version, extensions: extensions.take(EXTENSIONS_MAX).collect() })
@@ -197,7 +198,7 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     let tenant = plan.tenant(agent.tenant().as_str());
     let regions = tenant.map_or(&[][..], |tenant| &tenant.regions);
     let admits_tenant =
-        |node: &&NodePlan| tenant.is_none_or(|tenant| tenant.is_open_at(&node.id) && plan.serves(node, tenant));
+        |node: &&NodePlan| tenant.is_none_or(|tenant| tenant.may_decrypt_at(&node.id) && plan.serves(node, tenant));
     let in_regions = |node: &&NodePlan| regions.contains(node.id.region()) || Some(node.id.region()) == agent.region();
     let candidates = plan.nodes.iter().filter(in_regions).filter(admits_tenant);
     let mut nodes: Vec<&NodePlan> =

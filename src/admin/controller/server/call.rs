@@ -38,14 +38,14 @@ pub(super) struct Caller {
     pub(super) chain: Vec<CertificateDer<'static>>,
     /// Cancelled once the peer is authenticated. From then on, the peer's own limits replace those of the handshake
     /// pool.
-    pub(super) known: CancellationToken,
+    pub(super) authenticated: CancellationToken,
     /// Cancelled to close the connection of an authenticated peer.
     pub(super) replaced: CancellationToken,
     /// Notified after each response that leaves the connection open. This restarts the timeout for the next request.
-    pub(super) kept: Notify,
+    pub(super) kept_open: Notify,
     /// An administrator's position at the front of its queue. It is held until the response is read, so unread
     /// responses do not accumulate.
-    pub(super) turn: OnceLock<QueueHead>,
+    pub(super) queue_head: OnceLock<QueueHead>,
 }
 
 /// A request.
@@ -90,7 +90,7 @@ impl Call {
 
     /// Returns the controller's address in the caller's certificate.
     pub(super) fn named_controller(&self) -> Option<HostPort> {
-        glocal_pki::controller::of(self.peer.chain.first()?)
+        glocal_pki::controller::from_certificate(self.peer.chain.first()?)
     }
 
     /// Returns the address that the caller has dialled, according to its `Host`.

@@ -17,7 +17,7 @@ use crate::issuer::{Issuer, Refusal};
 use crate::limits::ENROLL_REQUEST_BYTES_MAX;
 
 /// Time for which the response with all CAs is cached, in milliseconds.
-const AUTHORITIES_MS: u64 = 2_000;
+const AUTHORITIES_CACHE_MS: u64 = 2_000;
 
 /// Cache of the response with all CAs. The request needs no authentication, so it must not read each region's file
 /// every time.
@@ -43,9 +43,9 @@ pub(super) async fn operation(call: Call) -> Result<Response, Refusal> {
     let route = path.strip_prefix(est::PREFIX).ok_or_else(unknown_route)?;
     match route.split_once('/') {
         Some((region, operation)) => {
-            of_region(call, Label::parse(region).map_err(|_| unknown_route())?, operation).await
+            operation_in_region(call, Label::parse(region).map_err(|_| unknown_route())?, operation).await
         }
-        None => of_fabric(call, route).await,
+        None => operation_without_region(call, route).await,
     }
 }
 
@@ -55,7 +55,7 @@ fn unknown_route() -> Refusal {
 
 /// Handles an operation whose path names a region. Responds with whole chains, because `glocal join` of earlier
 /// releases saves the response unchanged.
-async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
+async fn operation_in_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
     // An operation can be followed by `/<name>`, with which the holder of a token names the client.
     let chosen = operation.strip_prefix(est::ENROL).and_then(|rest| rest.strip_prefix('/'));
     let renewed = operation.strip_prefix(est::RENEW).and_then(|rest| rest.strip_prefix('/'));
@@ -80,7 +80,7 @@ async fn of_region(call: Call, region: Label, operation: &str) -> Result<Respons
 
 /// Handles an operation without a region. Responds as RFC 7030 requires: with all CAs (section 4.1.3), or with the
 /// issued certificate alone (section 4.2.3).
-async fn of_fabric(call: Call, operation: &str) -> Result<Response, Refusal> {
+async fn operation_without_region(call: Call, operation: &str) -> Result<Response, Refusal> {
     let leaf =
         |chain: Vec<CertificateDer<'static>>| Bytes::from(est::encode_certificates(chain.get(..1).unwrap_or_default()));
     let body = match (call.request.method().clone(), operation) {
@@ -105,7 +105,7 @@ async fn all_authorities(call: &Call) -> Result<Bytes, Refusal> {
     }
     let certificates = controller.decide_in(Queue::UnverifiedClients, |issuer| issuer.all_authorities()).await?;
     let body = Bytes::from(est::encode_certificates(&certificates));
-    *known = Some(KnownAuthorities { regions, until: now.plus_millis(AUTHORITIES_MS), body: body.clone() });
+    *known = Some(KnownAuthorities { regions, until: now.plus_millis(AUTHORITIES_CACHE_MS), body: body.clone() });
     Ok(body)
 }
 
@@ -125,7 +125,7 @@ async fn enrol(
     let remote = call.peer.remote;
     let from = remote.ip().to_string();
     let roots = call.parameter("roots").map(str::to_owned);
-    let screen = move |issuer: Issuer<'_>| Ok((issuer.screen(&secret, &key)?, key));
+    let screen = move |issuer: Issuer<'_>| Ok((issuer.precheck(&secret, &key)?, key));
     let (owner, key) = call.controller.decide_in(Queue::UnverifiedClients, screen).await?;
     let (name, chain) = call
         .controller
@@ -135,7 +135,7 @@ async fn enrol(
                 None => region_of(&issuer.purpose(&secret)?)?,
             };
             let (name, chain) = issuer.enrol_as(&secret, &region, &key, &from, chosen.as_ref())?;
-            issuer.note_follower(chain.leaf(), roots.as_deref());
+            issuer.record_rekey_progress(chain.leaf(), roots.as_deref());
             Ok((name, chain))
         })
         .await?;
@@ -164,13 +164,13 @@ async fn renew(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateD
     let dialled = call.dialled();
     let renewed = call.controller.decide_in(call.queue_of_renewal(), move |issuer| {
         let (holder, chain) = issuer.renew(&old, &region, &key, dialled.as_ref())?;
-        issuer.note_follower(chain.leaf(), roots.as_deref());
+        issuer.record_rekey_progress(chain.leaf(), roots.as_deref());
         Ok((holder, chain))
     });
     let (holder, chain) = renewed.await?;
     let context = &call.controller.context;
     context.controller.enrolment.renewed.add(1);
-    if context.logs_unknown_peer() {
+    if context.may_log_unknown_peer() {
         tracing::info!(parent: None, remote = %call.peer.remote, "renewed {holder} until {}", chain.name().not_after);
     }
     Ok(chain.certificates())
@@ -186,11 +186,11 @@ async fn renew_for(mut call: Call, name: &str) -> Result<Vec<CertificateDer<'sta
     let key = key_of(request)?;
     call.controller.require_settled()?;
     let roots = call.parameter("roots").map(str::to_owned);
-    let screen = move |issuer: Issuer<'_>| Ok((issuer.screen(&secret, &key)?, key));
+    let screen = move |issuer: Issuer<'_>| Ok((issuer.precheck(&secret, &key)?, key));
     let (owner, key) = call.controller.decide_in(Queue::UnverifiedClients, screen).await?;
     let renewed = call.controller.decide_in(Queue::Enrolments(owner), move |issuer| {
         let (holder, chain) = issuer.renew_for(&secret, &name, &old, &key)?;
-        issuer.note_follower(chain.leaf(), roots.as_deref());
+        issuer.record_rekey_progress(chain.leaf(), roots.as_deref());
         Ok((holder, chain))
     });
     let (holder, chain) = renewed.await?;

@@ -16,13 +16,13 @@ use super::Controller;
 use super::call::Caller;
 
 /// Longest gap between two requests of a broker that keeps calling, in milliseconds.
-const GAP_MS: u64 = 2_000;
+const CALL_GAP_MS_MAX: u64 = 2_000;
 /// Time within which a running broker brings its edge up, in milliseconds: one dial that times out, the longest
 /// backoff, and another dial.
-const DIALLED_MS: u64 = 2 * glocal_core::limits::DIAL_MS_MAX + glocal_core::limits::REDIAL_MS_MAX;
+const EDGE_UP_MS_MAX: u64 = 2 * glocal_core::limits::DIAL_MS_MAX + glocal_core::limits::REDIAL_MS_MAX;
 /// Rate limit for storing a broker's changed reports: the burst, and the interval between further ones in milliseconds.
-const STORED_BURST: u64 = 20;
-const STORED_INTERVAL_MS: u64 = 10_000;
+const REPORT_BURST: u64 = 20;
+const REPORT_INTERVAL_MS: u64 = 10_000;
 
 /// The newest request of each broker.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ struct Fetch {
     calling_since: Time,
     /// Time at which the rate limit of the broker's stored reports has its full burst again, see
     /// [`Fetches::may_store`].
-    paid_at: Time,
+    full_burst_at: Time,
 }
 
 impl Fetches {
@@ -47,9 +47,9 @@ impl Fetches {
     pub(super) fn may_store(&self, node: &NodeId, now: Time) -> bool {
         let mut fetches = self.0.lock();
         let Some(fetch) = fetches.get_mut(node) else { return false };
-        let has_credit = fetch.paid_at < now.plus_millis(STORED_BURST * STORED_INTERVAL_MS);
+        let has_credit = fetch.full_burst_at < now.plus_millis(REPORT_BURST * REPORT_INTERVAL_MS);
         if has_credit {
-            fetch.paid_at = fetch.paid_at.max(now).plus_millis(STORED_INTERVAL_MS);
+            fetch.full_burst_at = fetch.full_burst_at.max(now).plus_millis(REPORT_INTERVAL_MS);
         }
         has_credit
     }
@@ -57,18 +57,18 @@ impl Fetches {
 
 impl Fetch {
     fn is_recent(&self, now: Time) -> bool {
-        self.ended.is_none_or(|ended| now < ended.plus_millis(GAP_MS))
+        self.ended.is_none_or(|ended| now < ended.plus_millis(CALL_GAP_MS_MAX))
     }
 }
 
 /// A request that is waiting for its response. Dropping this value records the end of the request.
-pub(super) struct Open<'c> {
+pub(super) struct OpenRequest<'c> {
     controller: &'c Controller,
     node: &'c NodeId,
     caller: &'c Caller,
 }
 
-impl<'c> Open<'c> {
+impl<'c> OpenRequest<'c> {
     /// Records a request, and cancels the broker's earlier request, so that unread bundles do not accumulate.
     pub(super) fn new(controller: &'c Controller, node: &'c NodeId, caller: &'c Arc<Caller>) -> Self {
         let now = controller.context.clock.now();
@@ -77,14 +77,14 @@ impl<'c> Open<'c> {
             Some(older) if older.is_recent(now) => older.calling_since,
             _ => now,
         };
-        let paid_at = fetches.get(node).map_or(now, |older| older.paid_at);
+        let full_burst_at = fetches.get(node).map_or(now, |older| older.full_burst_at);
         let fetch = Fetch {
             remote: caller.remote,
             caller: Arc::downgrade(caller),
             began: now,
             ended: None,
             calling_since,
-            paid_at,
+            full_burst_at,
         };
         if let Some(older) = fetches.insert(node.clone(), fetch) {
             caller.replace(&older.caller);
@@ -100,7 +100,7 @@ impl<'c> Open<'c> {
     }
 }
 
-impl Drop for Open<'_> {
+impl Drop for OpenRequest<'_> {
     fn drop(&mut self) {
         if let Some(fetch) = self.controller.fetches.0.lock().get_mut(self.node)
             && !self.caller.replaced.is_cancelled()
@@ -122,7 +122,8 @@ impl Controller {
             let runs = |fetch: &&Fetch| fetch.is_recent(now) && fetch.began >= state.since;
             let since =
                 self.fetches.0.lock().get(edge.peer()).filter(runs).map(|fetch| fetch.calling_since.max(state.since));
-            let is_blocked = state.lacks_packets() && since.is_some_and(|since| now >= since.plus_millis(DIALLED_MS));
+            let is_blocked =
+                state.lacks_packets() && since.is_some_and(|since| now >= since.plus_millis(EDGE_UP_MS_MAX));
             status.set_blocked(if is_blocked { self.blocked_text(edge.name(), edge.peer()) } else { None });
         }
     }

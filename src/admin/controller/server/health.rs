@@ -12,16 +12,16 @@ use crate::directory::served;
 use crate::issuer::Refusal;
 
 /// Delay before each report is read. The reports of one broker are serialised, so it can send at most two per second.
-const PAUSE: Duration = Duration::from_millis(500);
+const READ_DELAY: Duration = Duration::from_millis(500);
 
 /// Receives the report of the broker that the certificate names.
-pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn receive(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
     // A waiting request keeps its slot in the pool of handshakes, so a flood of requests only evicts connections from
     // the same network.
-    let _turn = call.controller.queues.turn(Queue::Health(node.clone())).await?;
-    call.peer.known.cancel();
-    tokio::time::sleep(PAUSE).await;
+    let _turn = call.controller.queues.wait_for_head(Queue::Health(node.clone())).await?;
+    call.peer.authenticated.cancel();
+    tokio::time::sleep(READ_DELAY).await;
     let body = call.body(HEALTH_BYTES_MAX).await?;
     // The parser's error is dropped, because it would copy the sender's input into the log.
     let mut health: Health =
@@ -29,7 +29,7 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let context = &call.controller.context;
     // A tenant must not learn of a broker that does not serve it, so such problems lose their tenant. The operator
     // still sees them.
-    let given = served::given(&call.controller.plan(), context.trust().bundle(), &node);
+    let given = served::current_tenants(&call.controller.plan(), context.trust().bundle(), &node);
     for problem in &mut health.problems {
         problem.tenant.take_if(|tenant| !given.contains(tenant));
     }

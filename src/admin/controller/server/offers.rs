@@ -22,7 +22,7 @@ use crate::issuer::Refusal;
 
 /// Plan and bundle at one moment.
 #[derive(Clone)]
-pub(super) struct Source {
+pub(super) struct Snapshot {
     pub(super) plan: Arc<Plan>,
     pub(super) holding: Arc<HeldBundle>,
 }
@@ -34,7 +34,7 @@ pub(super) struct Offer {
     bundle: Vec<u8>,
 }
 
-impl Source {
+impl Snapshot {
     pub(super) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.plan, &other.plan) && Arc::ptr_eq(&self.holding, &other.holding)
     }
@@ -87,7 +87,7 @@ impl Source {
         let mut envelope = envelope_of(holding, |piece| tenants.contains(&piece.section.tenant));
         // A broker's name in the file asserts that the broker needs no other section. A restored controller that lacks
         // sections cannot assert that.
-        if holding.pieces().count() == holding.signed().head.sections.len() {
+        if holding.sections().count() == holding.signed().head.sections.len() {
             envelope.node = Some(id.to_string());
         }
         envelope.encode().map_err(|error| Refusal::NotReady(error.to_string()))

@@ -24,11 +24,11 @@ pub(super) fn attach(call: &Call, node: &NodeId, response: &mut Response) {
 pub(super) async fn take_answer(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
     // Wait in the queue before reading the body, so that the controller buffers at most one body for each broker.
-    let _turn = call.controller.queues.turn(Queue::Answers(node.clone())).await?;
+    let _turn = call.controller.queues.wait_for_head(Queue::Answers(node.clone())).await?;
     let questions = call.controller.context.controller.questions.clone();
     let id = call.parameter("id").and_then(|id| id.parse().ok()).filter(|id| questions.expects(&node, *id));
     let id = id.ok_or_else(|| Refusal::NotFound("no command waits for this answer".to_owned()))?;
-    call.peer.known.cancel();
+    call.peer.authenticated.cancel();
     let body = call.body(ANSWER_BYTES_MAX).await?;
     let text = String::from_utf8(body.into()).map_err(|_| Refusal::Invalid("the answer is not UTF-8".to_owned()))?;
     questions.answer(&node, id, text);

@@ -87,7 +87,7 @@ struct QueueGuard {
 
 impl Queues {
     /// Waits for the front position of a queue. Fails immediately if the queue is full.
-    pub(super) async fn turn(&self, queue: Queue) -> Result<QueueHead, Refusal> {
+    pub(super) async fn wait_for_head(&self, queue: Queue) -> Result<QueueHead, Refusal> {
         let first = self.enter(&queue)?;
         let place = QueueGuard { queues: self.clone(), queue };
         Ok(QueueHead { _first: first.lock_owned().await, _place: place })
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn a_full_queue_delays_no_other_and_senders_that_leave_take_their_requests() {
         let queues = Queues::default();
-        let request = |tenant: &str| Box::pin(queues.turn(Queue::Enrolments(tenant.to_owned())));
+        let request = |tenant: &str| Box::pin(queues.wait_for_head(Queue::Enrolments(tenant.to_owned())));
         let Poll::Ready(Ok(running)) = poll(&mut request("flood")) else { panic!("the queue is empty") };
         let mut waiting: Vec<_> = (1..ENROLL_QUEUE_REQUESTS_MAX).map(|_| request("flood")).collect();
         assert!(waiting.iter_mut().all(|one| poll(one).is_pending()));

@@ -20,11 +20,11 @@ const RETURNED_BUNDLE_BYTES_MAX: usize = 32 * 1024 * 1024;
 const RETURNED_BUNDLE_PAUSE_MS: u64 = 500;
 
 /// Merges the data that an uploaded bundle has in addition to the bundle in force. Responds with true if there was any.
-pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn receive(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
     // Wait in the queue before reading the body, so that the controller buffers at most one body for each broker.
-    let _turn = call.controller.queues.turn(Queue::Returns(node.clone())).await?;
-    call.peer.known.cancel();
+    let _turn = call.controller.queues.wait_for_head(Queue::Returns(node.clone())).await?;
+    call.peer.authenticated.cancel();
     tokio::time::sleep(Duration::from_millis(RETURNED_BUNDLE_PAUSE_MS)).await;
     let body = call.body(RETURNED_BUNDLE_BYTES_MAX).await?;
 
@@ -41,7 +41,10 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     // Even a bundle that is not taken into force may have revocations that the controller has lost.
     let kept = call.controller.decide(move |issuer| {
         let directory = issuer.directory.on_behalf_of(format!("broker {node}"));
-        let kept = directory.turn().map_err(ChangeError::from).and_then(|turn| turn.keep_revocations(Some(&body)));
+        let kept = directory
+            .lock_for_change()
+            .map_err(ChangeError::from)
+            .and_then(|turn| turn.restore_lost_revocations(Some(&body)));
         kept.map_err(|error| {
             tracing::warn!("the revocations that {node} has given back are not in force: {error}");
             Refusal::NotReady("it cannot sign the revocations of this broker again; its log has the cause".to_owned())

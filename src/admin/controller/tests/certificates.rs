@@ -168,7 +168,7 @@ fn renewed_authorities_keep_all_certificates_valid() {
     let before = authorities::list(&plan, &directory).unwrap();
     let (root, _) = open_ca(&directory.join("root/root.pem"), &directory.join("root/root.key")).unwrap();
     authorities::renew(&plan, &directory, &root, UnixTime(now().0 + 400 * DAY)).unwrap();
-    fabric.directory.turn().unwrap().apply(Change::default()).unwrap();
+    fabric.directory.lock_for_change().unwrap().apply(Change::default()).unwrap();
 
     let after = authorities::list(&plan, &directory).unwrap();
     assert!(before.len() == 3 && before.iter().zip(&after).all(|(old, new)| new.ends.0 >= old.ends.0 + 400 * DAY));

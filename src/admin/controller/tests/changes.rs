@@ -41,7 +41,7 @@ fn a_tenant_crosses_only_the_edges_between_its_regions() {
     assert_eq!(plan.edges[0].tenants, [id("acme"), id("both")]);
     assert_eq!(plan.tenant("one").unwrap().streams.as_ref().unwrap().home, node("plant/b1").into());
     assert_refused(
-        fabric.directory.turn().unwrap().draft().unwrap().remove_broker(&node("plant/b1")),
+        fabric.directory.lock_for_change().unwrap().draft().unwrap().remove_broker(&node("plant/b1")),
         "stores the streams of one",
     );
 
@@ -84,14 +84,14 @@ fn a_refused_change_writes_nothing() {
     let text = fabric.directory.edited_text().unwrap();
     let root_key = std::fs::read(fabric.directory.path("root/root.key")).unwrap();
     std::fs::remove_file(fabric.directory.path("root/root.key")).unwrap();
-    let mut draft = fabric.directory.turn().unwrap().draft().unwrap();
+    let mut draft = fabric.directory.lock_for_change().unwrap().draft().unwrap();
     draft.add_broker(&broker("plant/b1", "b1.example"), &[], None).unwrap();
     assert_refused(fabric.apply(&draft.text()), "the private key of the root");
     assert_refused(fabric.apply(&text.replace("enroll_port = 32020", "")), "the controller must stay");
     assert!(fabric.directory.edited_text().unwrap() == text && !fabric.directory.is_unfinished());
 
     let change = Change { plan: Some(draft.text()), root_key: Some(root_key), ..Change::default() };
-    fabric.directory.turn().unwrap().apply(change).unwrap();
+    fabric.directory.lock_for_change().unwrap().apply(change).unwrap();
     assert!(!fabric.directory.path("root/root.key").exists());
 }
 
@@ -119,7 +119,7 @@ fn a_controller_from_a_backup_does_not_sign_over_sections_that_it_lacks() {
 
     assert_refused(fabric.edit(|_| {}), "restored from a backup");
     let change = Change { above: Some(glocal_fabric::Above::Bundle(newest)), ..Change::default() };
-    fabric.directory.turn().unwrap().apply(change).unwrap();
+    fabric.directory.lock_for_change().unwrap().apply(change).unwrap();
     assert_eq!(fabric.directory.bundle().unwrap().section("acme").unwrap().revocations.len(), 1);
 }
 
@@ -131,7 +131,7 @@ fn an_own_ca_waits_for_brokers_that_know_it() {
         .unwrap();
     let own = NewTenant { ca: Some("own.pem".to_owned()), ..tenant("beta", &["plant"]) };
     let report =
-        |extensions| reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions }).unwrap();
+        |extensions| reports::store(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions }).unwrap();
     report(Vec::new());
     assert_refused(fabric.edit(|draft| draft.add_tenant(&own).unwrap()), "--upgraded");
     report(vec![1]);
@@ -146,7 +146,7 @@ fn a_directory_from_a_backup_undoes_no_change_by_itself() {
     fabric.edit(|draft| draft.add_tenant(&tenant("gone", &["hq"])).unwrap()).unwrap();
     let own = key();
     let of_removed = fabric.enrol(0, &fabric.token("gone/hq/a"), &own).unwrap();
-    reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions: vec![1] }).unwrap();
+    reports::store(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions: vec![1] }).unwrap();
     let [directory, backup] = [fabric.directory.path(""), fabric.directory.path("../backup")];
     assert!(std::process::Command::new("cp").arg("-a").args([&directory, &backup]).status().unwrap().success());
     fabric.edit(|draft| draft.remove_tenant(&id("gone"))).unwrap();
@@ -156,7 +156,8 @@ fn a_directory_from_a_backup_undoes_no_change_by_itself() {
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(in_force.with_file_name("backup"), in_force.with_file_name("fabric")).unwrap();
 
-    let renew = |is_repair| fabric.directory.turn().unwrap().apply(Change { is_repair, ..Change::default() });
+    let renew =
+        |is_repair| fabric.directory.lock_for_change().unwrap().apply(Change { is_repair, ..Change::default() });
     assert_refused(renew(true), "was copied or restored");
     // The controller starts, and a neighbour brings the newest bundle.
     std::fs::write(in_force, newest).unwrap();
@@ -247,7 +248,7 @@ fn a_removal_names_the_brokers_that_it_cuts_off() {
     add_plant(&fabric);
     let behind = broker("lab/b2", "b2.example");
     fabric.edit(|draft| draft.add_broker(&behind, &[id("acme")], Some(&node("plant/b1"))).unwrap()).unwrap();
-    let turn = fabric.directory.turn().unwrap();
+    let turn = fabric.directory.lock_for_change().unwrap();
     let mut draft = turn.draft().unwrap();
     draft.remove_broker(&node("plant/b1")).unwrap();
     let warnings = turn.apply(Change { plan: Some(draft.text()), ..Change::default() }).unwrap().applied.warnings;
@@ -263,7 +264,7 @@ fn a_member_of_a_sealed_tenant_gets_the_key_after_it_has_joined() {
     let fabric = Fabric::new();
     add_plant(&fabric);
     let [hq, plant] = ["hq/broker", "plant/b1"].map(node);
-    let draft = || fabric.directory.turn().unwrap().draft().unwrap();
+    let draft = || fabric.directory.lock_for_change().unwrap().draft().unwrap();
     assert_refused(draft().seal(&id("acme"), std::slice::from_ref(&plant)), "so it must be a member");
     fabric.edit(|draft| draft.seal(&id("acme"), &[hq.clone(), plant.clone()]).unwrap()).unwrap();
     assert_refused(draft().remove_broker(&plant), "is a member of the sealed tenant");
@@ -275,7 +276,7 @@ fn a_member_of_a_sealed_tenant_gets_the_key_after_it_has_joined() {
     let lacks = || fabric.after(0, |issuer| reports::lacks_tenant_key(issuer.directory, issuer.plan, issuer.bundle));
     assert_eq!((copies(), lacks()), (1, false));
     let chain = fabric.enrol(0, &fabric.token("plant/b1"), &key()).unwrap();
-    assert!(reports::note_certificate(&fabric.directory, &plant, &chain.certificates()[0], now()).unwrap());
+    assert!(reports::store_certificate(&fabric.directory, &plant, &chain.certificates()[0], now()).unwrap());
     assert!(lacks());
     fabric.edit(|_| ()).unwrap();
     assert_eq!((copies(), lacks()), (2, false));
@@ -290,12 +291,12 @@ fn a_member_of_a_sealed_tenant_gets_the_key_after_it_has_joined() {
 fn a_tenant_is_not_sealed_while_one_of_its_brokers_is_too_old() {
     let fabric = Fabric::new();
     add_plant(&fabric);
-    reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions: vec![1] }).unwrap();
+    reports::store(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions: vec![1] }).unwrap();
     assert_refused(fabric.edit(|draft| draft.seal(&id("acme"), &[node("hq/broker")]).unwrap()), "a sealed tenant");
 }
 
 fn standing(fabric: &Fabric, name: &str) -> Membership {
-    fabric.after(0, |at| reports::standing(at.directory, at.plan, at.bundle, at.plan.node(&node(name)).unwrap()))
+    fabric.after(0, |at| reports::membership(at.directory, at.plan, at.bundle, at.plan.node(&node(name)).unwrap()))
 }
 
 #[test]
@@ -313,11 +314,11 @@ fn after_a_restore_a_broker_without_a_report_may_run() {
         ["plant/b1", "plant/new"].map(|name| standing(&fabric, name)),
         [Membership::Silent, Membership::NotJoined]
     );
-    reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 7, extensions: Vec::new() }).unwrap();
+    reports::store(&fabric.directory, &node("plant/b1"), &Report { version: 7, extensions: Vec::new() }).unwrap();
     assert_eq!(standing(&fabric, "plant/b1"), Membership::Reported(7));
 
     // The operator repeats a broker that was added after the backup.
-    let turn = fabric.directory.turn().unwrap();
+    let turn = fabric.directory.lock_for_change().unwrap();
     let mut draft = turn.draft().unwrap();
     draft.add_broker(&broker("plant/late", "late.example"), &[id("acme")], None).unwrap();
     turn.apply(Change { plan: Some(draft.text()), is_repair: true, ..Change::default() }).unwrap();

@@ -34,7 +34,7 @@ fn the_first_rule_waits_for_all_brokers_of_its_tenant() {
     fabric.edit(|draft| draft.add_tenant(&tenant("beta", &["hq"])).unwrap()).unwrap();
     let report = |extensions: &[u16]| {
         let report = Report { version: 1, extensions: extensions.to_vec() };
-        reports::note(&fabric.directory, &node("plant/b1"), &report).unwrap();
+        reports::store(&fabric.directory, &node("plant/b1"), &report).unwrap();
     };
     report(&[1, 2, 3, 4, 5]);
     assert_refused(fabric.confine("write", "readings/{agent}"), "plant/b1 would get a tenant with rules for fleets");

@@ -18,7 +18,7 @@ impl Fabric {
 
     fn begin_rekey(&self, replaces_root: bool) {
         let new_root = replaces_root.then(|| NewRoot { key: pki::new_key().unwrap(), is_kept_elsewhere: false });
-        let turn = self.directory.turn().unwrap();
+        let turn = self.directory.lock_for_change().unwrap();
         turn.begin_rekey(&self.root(), new_root).unwrap();
         turn.sign_rekey().unwrap();
         turn.replace_keys().unwrap();
@@ -26,7 +26,7 @@ impl Fabric {
     }
 
     fn finish_rekey(&self) {
-        let turn = self.directory.turn().unwrap();
+        let turn = self.directory.lock_for_change().unwrap();
         turn.finish_rekey().unwrap();
         turn.sign_rekey().unwrap();
     }
@@ -46,7 +46,11 @@ impl Fabric {
 
     fn stragglers(&self) -> Vec<(String, MissingStep)> {
         let rekey = self.directory.rekey().unwrap().unwrap();
-        self.after(0, |issuer| issuer.stragglers(&rekey)).unwrap().into_iter().map(|one| (one.name, one.lack)).collect()
+        self.after(0, |issuer| issuer.stragglers(&rekey))
+            .unwrap()
+            .into_iter()
+            .map(|one| (one.name, one.missing_step))
+            .collect()
     }
 }
 
@@ -101,7 +105,7 @@ fn no_certificate_of_a_thief_crosses_over() {
     let press = "acme/hq/press".to_owned();
     assert_eq!(fabric.stragglers(), [(press.clone(), MissingStep::Renewal), (press, MissingStep::Token)]);
     let (again, _) = fabric.joined("acme/hq/press");
-    fabric.after(0, |issuer| issuer.note_follower(again.leaf(), None));
+    fabric.after(0, |issuer| issuer.record_rekey_progress(again.leaf(), None));
     assert!(fabric.stragglers().iter().all(|(_, lack)| *lack != MissingStep::Token), "a new token is the remedy");
 }
 
@@ -125,9 +129,9 @@ fn a_backup_from_the_overlap_does_not_admit_the_old_cas_again() {
         std::fs::rename(backup, directory).unwrap();
         fabric.directory.renew_stamp(&fabric.directory.applied().unwrap()).unwrap();
 
-        fabric.directory.turn().unwrap().apply(Change { is_repair: true, ..Change::default() }).unwrap();
+        fabric.directory.lock_for_change().unwrap().apply(Change { is_repair: true, ..Change::default() }).unwrap();
         assert_eq!(fabric.admits(&old).is_err(), has_finished);
-        assert_eq!(fabric.directory.rekey().unwrap().unwrap().is_open(), !has_finished);
+        assert_eq!(fabric.directory.rekey().unwrap().unwrap().is_in_progress(), !has_finished);
     }
 }
 
@@ -156,7 +160,7 @@ fn the_keys_in_the_directory_are_replaced_and_a_key_that_was_taken_away_stays() 
         fabric.stragglers(),
         [("acme/hq/away".to_owned(), MissingStep::Renewal), ("acme/hq/here".to_owned(), MissingStep::Files)]
     );
-    fabric.after(0, |issuer| issuer.note_follower(renewed.leaf(), Some("0011223344556677")));
+    fabric.after(0, |issuer| issuer.record_rekey_progress(renewed.leaf(), Some("0011223344556677")));
     assert_eq!(fabric.stragglers()[0].1, MissingStep::Root);
 
     fabric.finish_rekey();
@@ -217,6 +221,6 @@ fn nothing_is_taken_from_a_bundle_of_the_old_key() {
     thief.revoke("press", UnixTime(now().0 + 1));
     glocal_fabric::sign::resign(&thief.directory.path(""), None, 900_000_000, now()).unwrap();
     std::fs::copy(thief.directory.path("bundle/bundle.glocal"), fabric.directory.path("../bundle.glocal")).unwrap();
-    fabric.directory.turn().unwrap().apply(Change::default()).unwrap();
+    fabric.directory.lock_for_change().unwrap().apply(Change::default()).unwrap();
     assert_eq!(fabric.admits(&press), Ok(()));
 }

@@ -23,7 +23,7 @@ fn tokens_end_for_good_with_the_ca_or_the_office_of_their_administrator() {
         let token = fabric.token_by(0, "acme/hq/a*", 5, Some(by)).unwrap();
         let of_operator = fabric.token("acme/hq/b");
         let planted = fabric.enrol(0, &token, &key()).unwrap().name().agent.clone().unwrap();
-        let ended = || fabric.after(0, |issuer| issuer.end_orphaned_tokens()).unwrap();
+        let ended = || fabric.after(0, |issuer| issuer.revoke_orphaned_tokens()).unwrap();
         assert_eq!(ended(), []);
 
         let whole = fabric.directory.edited_text().unwrap();
@@ -86,9 +86,9 @@ fn a_token_that_has_ended_is_refused_without_the_lock() {
     assert_refused(fabric.enrol(0, &several, &key()), "already used 2 times");
     let late = fabric.token_by(0, "acme/hq/*", 2, None).unwrap();
 
-    let turn = tokens::turn(&fabric.directory).unwrap();
+    let turn = tokens::lock_tokens(&fabric.directory).unwrap();
     let screen =
-        |seconds, token: &Token, key: &PublicKey| fabric.after(seconds, |issuer| issuer.screen(&token.secret, key));
+        |seconds, token: &Token, key: &PublicKey| fabric.after(seconds, |issuer| issuer.precheck(&token.secret, key));
     assert_refused(screen(0, &single, &key()), "used with another key");
     assert_refused(screen(0, &several, &key()), "already used 2 times");
     assert_refused(screen(DAY, &late, &key()), "expired");

@@ -6,7 +6,7 @@ use crate::edit::removals;
 
 impl Fabric {
     fn replace(&self, old: &str, new: &str) {
-        let text = self.directory.turn().unwrap().draft().unwrap().text();
+        let text = self.directory.lock_for_change().unwrap().draft().unwrap().text();
         assert!(text.contains(old), "{text}");
         self.apply(&text.replace(old, new)).unwrap();
     }
@@ -35,7 +35,7 @@ fn new_certificates_name_the_single_port_and_renewals_keep_their_port() {
     assert_eq!(controller_in(&fabric.renew(0, &early, &early_key).unwrap()), "hq.example:32020");
 
     let moved = glocal_fabric::Plan::parse(
-        &fabric.directory.turn().unwrap().draft().unwrap().text().replace("hq.example", "new"),
+        &fabric.directory.lock_for_change().unwrap().draft().unwrap().text().replace("hq.example", "new"),
         "p",
     );
     assert_eq!(

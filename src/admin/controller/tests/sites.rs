@@ -95,16 +95,16 @@ fn the_hub_splits_each_tenant_with_two_sites_until_an_edge_joins_them() {
     let fabric = shared_region();
     add_broker(&fabric, "lab/b2", "acme");
     let plan = fabric.directory.applied().unwrap();
-    assert_eq!(plan.splits(), [(&node("hq/broker"), vec![&id("acme")])].into());
+    assert_eq!(plan.single_points_of_failure(), [(&node("hq/broker"), vec![&id("acme")])].into());
     fabric.edit(|draft| draft.add_edge(&node("lab/b2"), &node("plant/x"), &[id("acme")]).unwrap()).unwrap();
-    assert!(fabric.directory.applied().unwrap().splits().is_empty());
+    assert!(fabric.directory.applied().unwrap().single_points_of_failure().is_empty());
 }
 
 #[test]
 fn a_change_that_splits_a_tenant_names_the_edge_that_repairs_it() {
     let fabric = shared_region();
     let warnings = |edit: &dyn Fn(&mut Draft)| {
-        let turn = fabric.directory.turn().unwrap();
+        let turn = fabric.directory.lock_for_change().unwrap();
         let mut draft = turn.draft().unwrap();
         edit(&mut draft);
         turn.apply(Change { plan: Some(draft.text()), ..Change::default() }).unwrap().applied.warnings

@@ -25,7 +25,7 @@ fn a_site_waits_for_all_brokers_of_its_tenant_and_no_command_moves_or_drops_it()
     fabric.edit(|draft| draft.add_tenant(&tenant("later", &["hq"])).unwrap()).unwrap();
     let add = |site: NewSite| fabric.edit(|draft| draft.add_site(&acme, &site).unwrap());
     let report = |extensions: &[u16]| {
-        reports::note(&fabric.directory, &node("lab/b2"), &Report { version: 1, extensions: extensions.to_vec() })
+        reports::store(&fabric.directory, &node("lab/b2"), &Report { version: 1, extensions: extensions.to_vec() })
             .unwrap();
     };
     report(&[1, 2, 3]);
@@ -42,7 +42,7 @@ fn a_site_waits_for_all_brokers_of_its_tenant_and_no_command_moves_or_drops_it()
     let sizes = bundle.section("acme").unwrap().sites().iter().map(|site| site.terms.stream_bytes);
     assert_eq!(sizes.collect::<Vec<_>>(), [1_000, 20 << 30]);
 
-    let draft = || fabric.directory.turn().unwrap().draft().unwrap();
+    let draft = || fabric.directory.lock_for_change().unwrap().draft().unwrap();
     assert_refused(draft().add_site(&acme, &site("hall", "plant/b1")), "is already the site 'plant'");
     assert_refused(draft().add_site(&acme, &site("plant", "hq/broker")), "is on plant/b1");
     assert_refused(draft().remove_broker(&node("plant/b1")), "'glocal fabric remove site acme plant'");

@@ -30,7 +30,7 @@ fn set(fabric: &Fabric, first: &str, second: &str, traffic: TrafficPlan) -> Resu
 }
 
 fn report(fabric: &Fabric, broker: &str, extensions: Vec<u16>) {
-    reports::note(&fabric.directory, &node(broker), &Report { version: 1, extensions }).unwrap();
+    reports::store(&fabric.directory, &node(broker), &Report { version: 1, extensions }).unwrap();
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn an_apply_names_all_brokers_that_would_ignore_their_settings() {
     set(&fabric, PLANT, LAB, TrafficPlan { dial_rate_bits_per_s: Some(64_000), ..TrafficPlan::default() }).unwrap();
 
     report(&fabric, PLANT, (1..EDGE_TRAFFIC).collect());
-    let changed = fabric.directory.turn().unwrap().apply(Change::default()).unwrap();
+    let changed = fabric.directory.lock_for_change().unwrap().apply(Change::default()).unwrap();
     assert!(changed.applied.warnings.concat().contains("upgrade plant/b1"), "a downgrade only warns");
 }
 
@@ -67,7 +67,7 @@ fn an_apply_names_all_brokers_that_would_ignore_their_settings() {
 fn a_restored_plan_gets_the_settings_of_the_newest_bundle() {
     let fabric = triangle();
     let signed = fabric.directory.bundle().unwrap();
-    let mut restored = fabric.directory.turn().unwrap().draft().unwrap();
+    let mut restored = fabric.directory.lock_for_change().unwrap().draft().unwrap();
     set(&fabric, PLANT, LAB, UNEVEN).unwrap();
     let newest = fabric.directory.bundle().unwrap();
     assert_eq!(glocal_fabric::diff::diff_of_plans(&signed, &newest, |_| false).len(), 2);
@@ -86,7 +86,7 @@ fn state_line(draft: &mut Draft) {
 fn only_the_broker_behind_a_line_must_know_it_and_a_restored_plan_gets_it() {
     let fabric = triangle();
     let signed = fabric.directory.bundle().unwrap();
-    let mut restored = fabric.directory.turn().unwrap().draft().unwrap();
+    let mut restored = fabric.directory.lock_for_change().unwrap().draft().unwrap();
     for broker in [PLANT, LAB] {
         report(&fabric, broker, (1..LINES).collect());
     }

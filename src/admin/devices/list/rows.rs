@@ -29,14 +29,14 @@ impl Row {
     }
 
     /// Returns the number of cells that are not empty.
-    pub(super) fn filled(&self) -> usize {
+    pub(super) fn filled_count(&self) -> usize {
         self.cells.iter().filter(|cell| !cell.is_empty()).count()
     }
 
     /// Returns true if the row begins with `#`. A cell such as `#12` before others is a row number, and `#N/A` is an
     /// error of a spreadsheet.
     pub(super) fn is_comment(&self) -> bool {
-        let is_number = |rest: &str| self.filled() > 1 && rest.parse::<u64>().is_ok();
+        let is_number = |rest: &str| self.filled_count() > 1 && rest.parse::<u64>().is_ok();
         let is_error = |rest: &str| {
             ["N/A", "NV", "NAME?"].contains(&rest)
                 || (rest.ends_with('!') && !rest.contains(|c: char| c.is_lowercase() || c == ' '))
@@ -61,7 +61,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Row>, Mistake> {
     let separator = declared.or_else(|| SEPARATORS.into_iter().max_by_key(splits)).unwrap_or(b',');
     let mut rows = split(&text, separator);
     if let Some(open) = rows.pop().filter(|last| last.cells != [END]) {
-        return Err(open.mistake("a quote is never closed".to_owned(), super::CORRECT));
+        return Err(open.mistake("a quote is never closed".to_owned(), super::ADVICE_CORRECT_LINE));
     }
     Ok(rows)
 }
@@ -88,10 +88,10 @@ fn split(text: &str, separator: u8) -> Vec<Row> {
             ReadFieldResult::OutputFull | ReadFieldResult::End => return rows,
         };
         let field = buffer.get(..std::mem::take(&mut filled)).unwrap_or_default();
-        cells.push(bare(&String::from_utf8_lossy(field)).to_owned());
+        cells.push(trim_cell(&String::from_utf8_lossy(field)).to_owned());
         if record_end {
             let row = Row { line: first_line, cells: std::mem::take(&mut cells) };
-            if row.filled() > 0 {
+            if row.filled_count() > 0 {
                 rows.push(row);
             }
             row_line = None;
@@ -101,7 +101,7 @@ fn split(text: &str, separator: u8) -> Vec<Row> {
 
 /// Trims whitespace, quotation marks, and the `="007"` and `'007` notations with which spreadsheets preserve leading
 /// zeros.
-fn bare(cell: &str) -> &str {
+fn trim_cell(cell: &str) -> &str {
     let is_blank = |letter: char| letter.is_whitespace() || matches!(letter, '\u{200b}' | '\u{feff}');
     let cell = cell.trim_matches(is_blank);
     let cell = cell.strip_prefix("=\"").unwrap_or(cell);

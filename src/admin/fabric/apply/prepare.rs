@@ -213,11 +213,11 @@ impl Work<'_> {
         self.agents(regions, root, &current.bundle)?;
         self.other_leaves(regions, &current.bundle)?;
         let revocations = self.new_revocations(known.last(), &keys);
-        self.guard(known, &current.bundle, !revocations.is_empty())?;
+        self.check_hazards(known, &current.bundle, !revocations.is_empty())?;
         self.report_lifted(known, &current.bundle, &keys);
         self.warn_of_leaves();
         self.warn_of_extensions(known, &current.bundle)?;
-        self.warn_of_own_cas_in_cut(&current.bundle);
+        self.warn_of_own_cas_in_outage(&current.bundle);
         let count = |action| self.items.iter().filter(|item| item.action() == action).count();
         let homes = plan.tenants.iter().filter_map(|tenant| Some((tenant.id.clone(), tenant.streams.clone()?.home)));
         Ok(Some(Applied {
@@ -254,7 +254,7 @@ impl Work<'_> {
     /// Warns once two thirds of the lifetime have passed, for a certificate that `--renew` does not cover.
     fn warn_of_age(&mut self, path: &Path, der: &CertificateDer<'_>, remedy: &str) -> Result<(), ApplyError> {
         let certificate = inspect(der)?;
-        self.warn_of_end_in_cut(&path.display().to_string(), certificate.not_after);
+        self.warn_of_expiry_in_outage(&path.display().to_string(), certificate.not_after);
         // A controller warns of these certificates in its status.
         if self.options.running.is_some() {
             return Ok(());
@@ -291,7 +291,7 @@ impl Work<'_> {
         let file = self.read(Path::new(&format!("{stem}.pem")), PEM_BYTES_MAX)?;
         let in_file = file.map(|pem| pki::certificates(&pem)).transpose()?.unwrap_or_default();
         let ca = key.map(|key| Ca::new(der.clone(), key)).transpose()?;
-        let ca = ca.map(|ca| ca.with_file(in_file, &self.history.links));
+        let ca = ca.map(|ca| ca.with_cross_signed(in_file, &self.history.links));
         Ok(Some(Authority { der, ca, name, key_path: self.out.join(key_path), is_root: root.is_none() }))
     }
 
@@ -321,7 +321,7 @@ impl Work<'_> {
             if let Err(text) = check(&der) {
                 return self.refuse(&pem_path, text);
             }
-            if key.as_ref().is_some_and(|key| !pki::key_fits(key, &der)) {
+            if key.as_ref().is_some_and(|key| !pki::key_matches(key, &der)) {
                 return self.refuse(&key_path, PkiError::Mismatch);
             }
             self.keep(pem_path, what);
@@ -397,7 +397,7 @@ impl Work<'_> {
             self.warnings.extend(former_defaults::changes(self.plan, node, &old));
             self.put(path, what, existing, text.into_bytes(), PUBLIC);
         } else {
-            if let Some(note) = node_config::kept_out(&old, &text) {
+            if let Some(note) = node_config::missing_settings_note(&old, &text) {
                 self.notes.push(format!("{}: {note}", self.out.join(&path).display()));
             }
             self.keep(path, format!("{what}, changed by hand"));

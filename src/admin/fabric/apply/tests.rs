@@ -386,7 +386,7 @@ fn an_interrupted_apply_is_continued() {
     assert_eq!(applied.made, 1);
     assert_eq!(key, fabric.read("agents/tenantA/alice@region-a.key"), "the key that was there is used");
     let key = pki::key_from_pem(&String::from_utf8(key).unwrap()).unwrap();
-    assert!(pki::key_fits(&key, &fabric.chain("agents/tenantA/alice@region-a.pem")[0]));
+    assert!(pki::key_matches(&key, &fabric.chain("agents/tenantA/alice@region-a.pem")[0]));
 }
 
 #[test]
@@ -510,7 +510,7 @@ fn a_named_re_signer_gets_a_key_of_its_own_and_the_head_names_it() {
     assert_eq!(std::fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
     let chain = fabric.chain("nodes/region-a-broker-a/bundle-signing.pem");
     let pair = pki::key_from_pem(&std::fs::read_to_string(&key).unwrap()).unwrap();
-    assert!(pki::key_fits(&pair, &chain[0]));
+    assert!(pki::key_matches(&pair, &chain[0]));
     assert_ne!(chain[0], fabric.chain("bundle/bundle-key.pem")[0], "not the operator's");
     let config = String::from_utf8(fabric.read("nodes/region-a-broker-a/node.toml")).unwrap();
     assert!(config.contains("bundle_signing_key_file = \"bundle-signing.key\""), "{config}");

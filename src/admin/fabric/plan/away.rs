@@ -54,7 +54,7 @@ impl Away {
     /// Returns true if a certificate with these dates can expire during a partition, even though its holder renews it
     /// on time.
     #[must_use]
-    pub fn outlasts(self, not_before: UnixTime, not_after: UnixTime) -> bool {
+    pub fn can_expire_during_partition(self, not_before: UnixTime, not_after: UnixTime) -> bool {
         // Round to the nearest day, because a certificate that follows a revocation starts slightly later than usual.
         let days = (not_after.0.saturating_sub(not_before.0) + DAY_SECONDS / 2) / DAY_SECONDS;
         days < i64::from(self.leaf_days())

@@ -11,10 +11,10 @@ use glocal_core::mesh::reachability::Graph;
 use glocal_core::name::{NodeId, TenantId};
 
 use super::{EdgePlan, Plan, TenantPlan};
-use crate::words::{join, some};
+use crate::words::{join, join_first_few};
 
 /// Maximum number of gaps that get their own warning. A final warning counts the rest.
-const NAMED: usize = 10;
+const WARNINGS_MAX: usize = 10;
 
 /// Brokers that reach each other, but not the centre.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -46,10 +46,10 @@ impl Plan {
                 gaps.entry(gap).or_default().push(&tenant.id);
             }
         }
-        let named = gaps.iter().take(NAMED);
+        let named = gaps.iter().take(WARNINGS_MAX);
         let mut warnings: Vec<_> = named.map(|(gap, tenants)| self.gap_warning(gap, tenants)).collect();
-        if gaps.len() > NAMED {
-            warnings.push(format!("further groups of brokers without a path: {}", gaps.len() - NAMED));
+        if gaps.len() > WARNINGS_MAX {
+            warnings.push(format!("further groups of brokers without a path: {}", gaps.len() - WARNINGS_MAX));
         }
         warnings
     }
@@ -61,7 +61,7 @@ impl Plan {
         graph: &Graph<&'p NodeId>,
         edges_at: &BTreeMap<&'p NodeId, Vec<&'p EdgePlan>>,
     ) -> Vec<Gap<'p>> {
-        let local = self.nodes.iter().filter(|node| node.is_site_of(tenant) && tenant.is_open_at(&node.id));
+        let local = self.nodes.iter().filter(|node| node.is_site_of(tenant) && tenant.may_decrypt_at(&node.id));
         let mut in_order = tenant.home_brokers().iter().chain(local.map(|node| &node.id));
         let Some(centre) = in_order.next() else { return Vec::new() };
         let connected = graph.reachable_from(centre);
@@ -94,6 +94,10 @@ impl Plan {
         } else {
             format!("to add one, let an edge between {dial} and {accept} carry these tenants")
         };
-        format!("no path leads from {} to {centre} for {}; {repair}", some(sites.iter()), some(tenants.iter()))
+        format!(
+            "no path leads from {} to {centre} for {}; {repair}",
+            join_first_few(sites.iter()),
+            join_first_few(tenants.iter())
+        )
     }
 }

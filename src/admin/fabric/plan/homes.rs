@@ -59,7 +59,7 @@ impl NodePlan {
 }
 
 /// Formats a home as the TOML value of the `home` setting.
-pub(crate) fn in_plan(home: &Home) -> String {
+pub(crate) fn home_as_toml(home: &Home) -> String {
     let names = crate::words::join(home.brokers().iter().map(|broker| format!("\"{broker}\"")));
     if home.is_cell() { format!("[{names}]") } else { names }
 }
@@ -110,14 +110,14 @@ pub(super) fn read_streams(table: &Reader<'_>, home: Option<&At<'_, Home>>, node
     let quotas = Quotas::read(table);
     let home = match (table.value(KEY), nodes) {
         (Some(at), _) if at.value.text() == Some(OFF) => {
-            Quotas::first(table)?.report(QUOTA_WITHOUT_HOME);
+            Quotas::first_position(table)?.report(QUOTA_WITHOUT_HOME);
             return None;
         }
         (Some(_), _) => home?.value.clone(),
         (None, [only]) => only.own_home()?,
         (None, _) => return None,
     };
-    Some(quotas.at(home))
+    Some(quotas.terms_at(home))
 }
 
 /// Reports the mistakes of explicit homes, and removes every home that does not carry its tenant. `named` has one entry
@@ -161,7 +161,7 @@ fn check_stores(plan: &Plan, named: &[Option<At<'_, Home>>]) {
             Some(format!(
                 "broker '{broker}' has one store, and tenant '{other}' has home = {}; give both the same home, or \
                      different brokers",
-                in_plan(theirs)
+                home_as_toml(theirs)
             ))
         });
         if let Some((at, text)) = named.as_ref().zip(mistake) {

@@ -27,12 +27,12 @@ impl BadName {
             None if text.len() > LABEL_BYTES_MAX => format!("it is longer than {LABEL_BYTES_MAX} characters"),
             None => "it must begin with a letter or a digit".to_owned(),
         };
-        Self { text: text.to_owned(), message: format!("'{}' is not a valid name: {cause}", shown(text)) }
+        Self { text: text.to_owned(), message: format!("'{}' is not a valid name: {cause}", escaped_excerpt(text)) }
     }
 }
 
 /// Returns the beginning of a text, with escaped control characters.
-fn shown(text: &str) -> String {
+fn escaped_excerpt(text: &str) -> String {
     /// Long enough for `<region>/<name>`, and short enough for one line of an error.
     const EXCERPT_CHARS_MAX: usize = 2 * LABEL_BYTES_MAX;
     let beginning: String = text.chars().take(EXCERPT_CHARS_MAX).collect();
@@ -77,7 +77,7 @@ pub(super) fn namespace_name(text: &str) -> Result<TenantId, BadName> {
 /// [`BadName`].
 pub fn node_name(text: &str) -> Result<NodeId, BadName> {
     let Some((region, agent)) = text.split_once('/') else {
-        let message = format!("'{}' lacks its region; write <region>/<name>", shown(text));
+        let message = format!("'{}' lacks its region; write <region>/<name>", escaped_excerpt(text));
         return Err(BadName { text: text.to_owned(), message });
     };
     Ok(NodeId::new(label_name(region)?, label_name(agent)?))
@@ -106,7 +106,7 @@ impl<'a> ReadName<'a> for At<'a, String> {
 
     fn declaration<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
         if parse(&self.value).is_err() {
-            self.findings().note_lost_declaration();
+            self.findings().note_skipped_table();
         }
         self.name(parse)
     }

@@ -31,7 +31,7 @@ pub struct Omitted {
 pub(crate) struct Homeless {
     pub(crate) quotas: Quotas,
     /// Error if the tenant has a quota and gets no home.
-    pub(crate) idle_quota: Option<Box<Problem>>,
+    pub(crate) unused_quota_error: Option<Box<Problem>>,
 }
 
 /// Quotas of a tenant's streams. A quota that the plan does not set is `None`.
@@ -54,14 +54,14 @@ impl Quotas {
     }
 
     /// Returns the position of the first quota in a tenant's table.
-    pub(super) fn first<'a>(table: &Reader<'a>) -> Option<At<'a>> {
+    pub(super) fn first_position<'a>(table: &Reader<'a>) -> Option<At<'a>> {
         let key =
             ["stream_bytes", "streams_max", "consumers_max"].into_iter().find(|key| table.value(key).is_some())?;
         Some(table.at_key(key))
     }
 
     /// Returns the terms of streams at this home.
-    pub(crate) fn at(self, home: Home) -> StreamTerms {
+    pub(crate) fn terms_at(self, home: Home) -> StreamTerms {
         let default = StreamTerms::new(home);
         StreamTerms {
             stream_bytes: self.stream_bytes.unwrap_or(default.stream_bytes),
@@ -91,8 +91,9 @@ impl Omitted {
         }
         for (table, tenant) in root.tables("tenant").iter().zip(&plan.tenants) {
             if table.value("home").is_none() {
-                let idle_quota = Quotas::first(table).map(|at| Box::new(at.problem(QUOTA_WITHOUT_HOME)));
-                omitted.home.insert(tenant.id.clone(), Homeless { quotas: Quotas::read(table), idle_quota });
+                let unused_quota_error =
+                    Quotas::first_position(table).map(|at| Box::new(at.problem(QUOTA_WITHOUT_HOME)));
+                omitted.home.insert(tenant.id.clone(), Homeless { quotas: Quotas::read(table), unused_quota_error });
             }
         }
         omitted

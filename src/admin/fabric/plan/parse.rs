@@ -26,7 +26,7 @@ use super::mqtt::read_mqtt;
 use super::names::{ReadName as _, label_name, namespace_name, node_name, tenant_name};
 use super::omitted::Omitted;
 use super::reach::warn_of_loopback;
-use super::rules::{PlanOrigin, read_granted, read_rules, read_unlisted};
+use super::rules::{PlanOrigin, read_grant_filter, read_rules, read_unlisted};
 use super::sealed::{check_sealed, read_sealed_at};
 use super::served::read_served;
 use super::sites::{check_sites, read_sites};
@@ -34,7 +34,7 @@ use super::topology::{read_edges, read_nodes};
 use super::{AgentPlan, NodePlan, Plan, RevocationPlan, Revoked, TenantPlan};
 use crate::plan::sections_of;
 use crate::plan::values::known_node;
-use crate::plan::values::{OFF, distinct, each, is_new, listed, word};
+use crate::plan::values::{OFF, declared_names_hint, distinct, insert_unique, keyword, read_tables};
 
 /// Minimum of `max_payload`, in bytes. Ordinary messages need this much.
 const MAX_PAYLOAD_BYTES_MIN: u32 = 1024;
@@ -72,13 +72,13 @@ pub(super) fn parse_with<T>(
 fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     let fabric = label(root, "fabric", true);
     let operator = tenant(root, "operator");
-    let names = each(root, "region", NODES_MAX, |table| table.required("name")?.declaration(label_name));
+    let names = read_tables(root, "region", NODES_MAX, |table| table.required("name")?.declaration(label_name));
     let regions = distinct(&names, "region");
     let nodes = read_nodes(root, &regions);
     let (tenants, (homes, sites)): (Vec<_>, (Vec<_>, Vec<_>)) =
         read_tenants(root, &regions, &nodes, operator.as_ref().map(|at| &at.value)).into_iter().unzip();
     let known: Tenants<'_> = tenants.iter().map(|tenant| (&tenant.id, tenant)).collect();
-    let superusers = parsed(root.strings("superusers"), |text| text.name(tenant_name));
+    let superusers = parse_list(root.strings("superusers"), |text| text.name(tenant_name));
     for id in &superusers {
         known_tenant(id, &known);
     }
@@ -106,7 +106,7 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
         edges: read_edges(root, &nodes, &tenants),
         grants: read_grants(root, &known, source),
         rules: read_tenant_rules(root, &regions, &known, source),
-        revocations: each(root, "revocation", REVOCATIONS_MAX, |table| {
+        revocations: read_tables(root, "revocation", REVOCATIONS_MAX, |table| {
             read_revocation(table, operator.as_ref().map(|at| &at.value), &regions, &known)
         }),
         fabric: fabric?.value,
@@ -178,7 +178,7 @@ pub(super) fn tenant<'a>(table: &Reader<'a>, key: &'static str) -> Option<At<'a,
 }
 
 /// Parses the texts of a list, if there is one. Reports failures.
-fn parsed<'a, T>(list: Option<Vec<At<'a, String>>>, parse: impl Fn(At<'a, String>) -> Option<T>) -> Vec<T> {
+fn parse_list<'a, T>(list: Option<Vec<At<'a, String>>>, parse: impl Fn(At<'a, String>) -> Option<T>) -> Vec<T> {
     list.into_iter().flatten().filter_map(parse).collect()
 }
 
@@ -186,7 +186,7 @@ fn known_region(at: &At<'_, Label>, regions: &[Label]) -> Option<Label> {
     if regions.contains(&at.value) {
         return Some(at.value.clone());
     }
-    at.report_reference(format!("unknown region '{}'; {}", at.value, listed(regions.iter())));
+    at.report_reference(format!("unknown region '{}'; {}", at.value, declared_names_hint(regions.iter())));
     None
 }
 
@@ -202,7 +202,7 @@ fn region_of(at: &At<'_, Label>, regions: &[Label], owner: Option<&TenantPlan>) 
 fn known_tenant<'a>(at: &At<'_, TenantId>, known: &Tenants<'a>) -> Option<&'a TenantPlan> {
     let found = known.get(&at.value).copied();
     if found.is_none() {
-        at.report_reference(format!("unknown tenant '{}'; {}", at.value, listed(known.keys())));
+        at.report_reference(format!("unknown tenant '{}'; {}", at.value, declared_names_hint(known.keys())));
     }
     found
 }
@@ -219,7 +219,7 @@ fn read_tenants<'a>(
 ) -> Vec<(TenantPlan, StoreKeys<'a>)> {
     let mut seen = BTreeSet::new();
     let mqtt = read_mqtt(root, None);
-    each(root, "tenant", TENANTS_MAX, |table| {
+    read_tables(root, "tenant", TENANTS_MAX, |table| {
         let id = table.required("id").and_then(|id| id.declaration(namespace_name));
         let is_shared = id.as_ref().is_some_and(|id| id.value.is_shared());
         let named = table.strings("regions");
@@ -234,7 +234,7 @@ fn read_tenants<'a>(
             }
             _ => {}
         }
-        let named = parsed(named, |text| text.declaration(label_name));
+        let named = parse_list(named, |text| text.declaration(label_name));
         for region in &named {
             known_region(region, regions);
         }
@@ -264,7 +264,7 @@ fn read_tenants<'a>(
             memory_bytes: table.size("memory_bytes", TENANT_MEMORY_BYTES_MIN as u64..=MEMORY_BYTES_MAX as u64),
             id: id.as_ref()?.value.clone(),
         };
-        if is_new(&id?, &mut seen, "tenant") { Some((plan, (home, brokers))) } else { None }
+        if insert_unique(&id?, &mut seen, "tenant") { Some((plan, (home, brokers))) } else { None }
     })
 }
 
@@ -275,7 +275,7 @@ fn read_administrators<'a>(
     regions: &[At<'_, Label>],
     is_operator: bool,
 ) -> Vec<At<'a, NodeId>> {
-    let administrators = parsed(table.strings("administrators"), |text| text.name(node_name));
+    let administrators = parse_list(table.strings("administrators"), |text| text.name(node_name));
     for at in administrators.iter().filter(|at| !regions.iter().any(|region| region.value == *at.value.region())) {
         at.report_reference(format!("region '{}' is not among the regions of this tenant", at.value.region()));
     }
@@ -325,7 +325,7 @@ fn read_limits(table: &Reader<'_>) -> RateLimits {
 
 fn read_agents(root: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Vec<AgentPlan> {
     let mut seen = BTreeSet::new();
-    each(root, "agent", TENANTS_MAX, |table| {
+    read_tables(root, "agent", TENANTS_MAX, |table| {
         let name = label(table, "name", true);
         let region = label(table, "region", true);
         let owner = tenant(table, "tenant").and_then(|at| known_tenant(&at, known));
@@ -349,7 +349,7 @@ fn read_agents(root: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Vec
 
 fn read_grants(root: &Reader<'_>, known: &Tenants<'_>, source: PlanOrigin) -> Vec<(TenantId, Grant)> {
     let mut seen = BTreeSet::new();
-    each(root, "grant", TENANTS_MAX, |table| {
+    read_tables(root, "grant", TENANTS_MAX, |table| {
         let to = tenant(table, "to");
         let giver = tenant(table, "from").and_then(|at| known_tenant(&at, known));
         let receiver = to.as_ref().and_then(|at| known_tenant(at, known));
@@ -372,11 +372,11 @@ pub(super) fn read_grant(
 ) -> Option<Grant> {
     let name = label(table, "name", true);
     let accesses = [GrantAccess::Read, GrantAccess::Write, GrantAccess::Any, GrantAccess::Request];
-    let access = word(table, "access", &accesses.map(|access| (access.as_str(), access)));
-    let filter = read_granted(table, source);
+    let access = keyword(table, "access", &accesses.map(|access| (access.as_str(), access)));
+    let filter = read_grant_filter(table, source);
     let expires = table.time("expires");
     if let Some(name) = &name {
-        is_new(name, seen, "grant");
+        insert_unique(name, seen, "grant");
     }
     let access = access?;
     let expires = expires.map(|end| end.value);
@@ -395,7 +395,7 @@ fn read_tenant_rules(
     known: &Tenants<'_>,
     source: PlanOrigin,
 ) -> Vec<(TenantId, AgentRule)> {
-    let tables = each(root, "rule", AGENT_RULES_MAX, |table| {
+    let tables = read_tables(root, "rule", AGENT_RULES_MAX, |table| {
         let owner = tenant(table, "tenant").and_then(|at| known_tenant(&at, known));
         let region = label(table, "region", false).and_then(|region| region_of(&region, regions, owner));
         let rules = read_rules(table, region.as_ref(), source);
@@ -403,7 +403,8 @@ fn read_tenant_rules(
         Some(rules?.into_iter().map(|rule| (owner.clone(), rule)).collect::<Vec<_>>())
     });
     let closed = known.values().filter(|tenant| tenant.is_closed);
-    let closing = closed.flat_map(|tenant| AgentRule::closing().into_iter().map(|rule| (tenant.id.clone(), rule)));
+    let closing =
+        closed.flat_map(|tenant| AgentRule::closing_rules().into_iter().map(|rule| (tenant.id.clone(), rule)));
     tables.into_iter().flatten().chain(closing).collect()
 }
 

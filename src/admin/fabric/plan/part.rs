@@ -19,7 +19,7 @@ use super::parse::{label, parse_with, read_grant, tenant};
 use super::purpose::{Purpose, is_purpose, read_purpose};
 use super::rules::{PlanOrigin, read_rules, read_unlisted};
 use crate::inspect::date;
-use crate::plan::values::each;
+use crate::plan::values::read_tables;
 use crate::words::quoted;
 
 /// Settings of the file that concern the tenant's part of the bundle.
@@ -72,7 +72,7 @@ pub fn parse_tenant_file<T>(
 
 fn read_part(root: &Reader<'_>, purposes: &mut Vec<Purpose>) -> TenantPart {
     let mut names = BTreeSet::new();
-    let rules = each(root, "rule", AGENT_RULES_MAX, |table| {
+    let rules = read_tables(root, "rule", AGENT_RULES_MAX, |table| {
         let region = label(table, "region", false).map(|region| region.value);
         if is_purpose(table) {
             purposes.extend(read_purpose(table, region.as_ref()));
@@ -80,15 +80,15 @@ fn read_part(root: &Reader<'_>, purposes: &mut Vec<Purpose>) -> TenantPart {
         }
         read_rules(table, region.as_ref(), PlanOrigin::New)
     });
-    let closing = if read_unlisted(root) { Some(AgentRule::closing()) } else { None };
-    let confining = if root.flag("confine_sites") == Some(true) { AgentRule::confining() } else { None };
+    let closing = if read_unlisted(root) { Some(AgentRule::closing_rules()) } else { None };
+    let confining = if root.flag("confine_sites") == Some(true) { AgentRule::confinement_marker() } else { None };
     TenantPart {
         owner_only_replies: root.flag("owner_only_replies").unwrap_or(false),
         rules: rules.into_iter().chain(closing).flatten().chain(confining).collect(),
-        grants: each(root, "grant", GRANTS_MAX, |table| {
+        grants: read_tables(root, "grant", GRANTS_MAX, |table| {
             read_grant(table, tenant(table, "to").map(|to| to.value), &mut names, PlanOrigin::New)
         }),
-        revocations: each(root, "revocation", REVOCATIONS_MAX, |table| {
+        revocations: read_tables(root, "revocation", REVOCATIONS_MAX, |table| {
             let region = label(table, "region", true);
             let agent = label(table, "agent", false);
             let before = table.required_time("before");
@@ -118,10 +118,10 @@ pub fn render_part(answer: &TenantAnswer) -> String {
     if is_closed {
         text.push_str("unlisted = \"deny\"\n");
     }
-    if part.rules.iter().any(AgentRule::is_confining) {
+    if part.rules.iter().any(AgentRule::is_confinement_marker) {
         text.push_str("confine_sites = true\n");
     }
-    for rule in part.rules.iter().filter(|rule| !(rule.is_confining() || is_closed && rule.is_closing())) {
+    for rule in part.rules.iter().filter(|rule| !(rule.is_confinement_marker() || is_closed && rule.is_closing())) {
         let region = rule.region.as_ref().map(Label::as_str);
         let agent = rule.agent_text();
         let [effect, access, filter] = [rule.effect(), rule.access(), rule.filter.as_str()].map(Some);

@@ -29,7 +29,7 @@ pub(super) fn check_addresses(table: &Reader<'_>, node: &NodePlan) {
     for (listener, address) in node.public.iter().filter(|(listener, _)| **listener != Listener::Bridge) {
         let Some(key) = listener.address_key() else { continue };
         let host = address.host();
-        if node.ports.number(*listener) == 0 {
+        if node.ports.port_or_zero(*listener) == 0 {
             table.at_key(key).report(format!("needs a {} other than 0", listener.key()));
         } else if !node.hosts.iter().any(|known| known.eq_ignore_ascii_case(host)) {
             table.at_key(key).report(format!("the broker's certificate must name '{host}'; add it to hosts"));

@@ -6,7 +6,7 @@ use glocal_core::name::{Label, RawFilter};
 use glocal_settings::{At, Problem, RawValue, Reader};
 
 use super::rules::{Clients, read_filters};
-use super::values::word;
+use super::values::keyword;
 
 /// Settings that only a rule by purpose has.
 const KEYS: [&str; 3] = ["stream", "consumer", "bucket"];
@@ -20,9 +20,9 @@ pub struct Purpose {
     /// The stream or bucket that the clients may use.
     pub target: Target,
     /// Subjects of the stream, or keys of the bucket, to which the rule is narrowed. Empty if it covers all.
-    pub part: Vec<RawFilter>,
+    pub filters: Vec<RawFilter>,
     /// Location of the table in the file, for later errors.
-    pub place: Problem,
+    pub location: Problem,
 }
 
 /// The stream or bucket that a rule by purpose names.
@@ -72,19 +72,19 @@ pub(super) fn is_purpose(table: &Reader<'_>) -> bool {
 /// Reads a rule by purpose for agents of this region, or of all regions.
 pub(super) fn read_purpose(table: &Reader<'_>, region: Option<&Label>) -> Option<Purpose> {
     let clients = Clients::read(table, region);
-    if word(table, "effect", &[("allow", false), ("deny", true)]) == Some(true) {
+    if keyword(table, "effect", &[("allow", false), ("deny", true)]) == Some(true) {
         table
             .at_key("effect")
             .report("a rule for a stream or a bucket can only allow; a deny rule has only a filter or a topic");
     }
-    let write = word(table, "access", &[("read", false), ("write", true)]);
-    let part = read_part(table);
+    let write = keyword(table, "access", &[("read", false), ("write", true)]);
+    let part = read_optional_filters(table);
     let target = read_target(table, write)?;
-    Some(Purpose { clients, write: write?, target, part: part?, place: table.at.problem("") })
+    Some(Purpose { clients, write: write?, target, filters: part?, location: table.at.problem("") })
 }
 
 /// Reads the optional setting `filter` or `topic`.
-fn read_part(table: &Reader<'_>) -> Option<Vec<RawFilter>> {
+fn read_optional_filters(table: &Reader<'_>) -> Option<Vec<RawFilter>> {
     if table.value("filter").is_none() && table.value("topic").is_none() {
         return Some(Vec::new());
     }
@@ -101,7 +101,7 @@ fn read_target(table: &Reader<'_>, write: Option<bool>) -> Option<Target> {
         for other in [stream, consumer].into_iter().flatten() {
             other.report("a rule for a bucket names no stream and no consumer");
         }
-        let has_objects = table.value("kind").and_then(|_| word(table, "kind", &[("kv", false), ("object", true)]));
+        let has_objects = table.value("kind").and_then(|_| keyword(table, "kind", &[("kv", false), ("object", true)]));
         return Some(Target::Bucket { name: bucket.string()?.value, has_objects });
     }
     let consumers = match consumer {

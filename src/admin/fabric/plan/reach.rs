@@ -19,7 +19,7 @@ pub(super) fn warn_of_loopback(root: &Reader<'_>, plan: &Plan) {
     let mut warned = BTreeSet::new();
     for (node, table) in nodes.values().filter(|(node, _)| node.listen.is_loopback()) {
         let Some(host) = public_hosts(node).next() else { continue };
-        if plan.nodes.iter().any(|other| are_apart(node, other)) {
+        if plan.nodes.iter().any(|other| are_on_different_machines(node, other)) {
             table.at_key("listen").warn(format!(
                 "{} is a loopback address, so other machines cannot reach '{}' at {host}, and edges to it dial their own \
                  machine; remove the key to listen on all addresses",
@@ -37,7 +37,7 @@ node.listen, node.id
         };
         let address = HostPort::parse(edge.address.trim_start_matches(TUNNEL_SCHEME));
         let is_loopback = address.is_ok_and(|address| loopback(address.host()).is_some());
-        if !is_loopback || !are_apart(dial, accept) {
+        if !is_loopback || !are_on_different_machines(dial, accept) {
             continue;
         }
         let effect = format!("edge '{}' dials {}, which is the machine of '{}'", edge.name, edge.address, dial.id);
@@ -59,7 +59,7 @@ fn public_hosts(node: &NodePlan) -> impl Iterator<Item = &String> {
 }
 
 /// Returns true if the hosts of two brokers suggest different machines.
-fn are_apart(one: &NodePlan, other: &NodePlan) -> bool {
+fn are_on_different_machines(one: &NodePlan, other: &NodePlan) -> bool {
     let has_public = public_hosts(one).chain(public_hosts(other)).next().is_some();
     let shares = public_hosts(one).any(|host| public_hosts(other).any(|theirs| theirs.eq_ignore_ascii_case(host)));
     has_public && !shares

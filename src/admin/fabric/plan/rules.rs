@@ -7,7 +7,7 @@ use glocal_settings::{At, Reader};
 use glocal_wire::mqtt::names::{filters_of, space_warning, topic_warning};
 
 use super::names::{ReadName as _, label_name};
-use crate::plan::values::word;
+use crate::plan::values::keyword;
 
 /// Tokens that other brokers replace by the name of a client.
 const FOREIGN_PLACEHOLDERS: [&str; 4] = ["%u", "%c", "%25u", "%25c"];
@@ -23,7 +23,7 @@ pub(super) enum PlanOrigin {
 
 impl PlanOrigin {
     /// Reports a placeholder without effect: as an error in a new plan, and as a warning in an applied one.
-    fn object(self, at: &At<'_, Vec<RawFilter>>, error: PlaceholderError) {
+    fn report_placeholder(self, at: &At<'_, Vec<RawFilter>>, error: PlaceholderError) {
         match self {
             Self::New => at.report(error.to_string()),
             Self::Applied => at.warn(error.to_string()),
@@ -58,12 +58,12 @@ impl Clients {
 /// Reads a rule for agents of this region, or of all regions. A topic that ends with `/#` gives two rules.
 pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: PlanOrigin) -> Option<Vec<AgentRule>> {
     let clients = Clients::read(table, region);
-    let deny = word(table, "effect", &[("allow", false), ("deny", true)]);
-    let write = word(table, "access", &[("read", false), ("write", true)]);
+    let deny = keyword(table, "effect", &[("allow", false), ("deny", true)]);
+    let write = keyword(table, "access", &[("read", false), ("write", true)]);
     let filters = read_filters(table)?;
     let deny = deny?;
     if let Err(error) = PlaceholderError::check_rule(filters.value.last()?, deny) {
-        source.object(&filters, error);
+        source.report_placeholder(&filters, error);
     }
 
     let write = write?;
@@ -76,16 +76,16 @@ pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: Pla
 
 /// Reads the setting `unlisted`. Returns true if clients without allow rules may do nothing.
 pub(super) fn read_unlisted(table: &Reader<'_>) -> bool {
-    table.value("unlisted").is_some() && word(table, "unlisted", &[("allow", false), ("deny", true)]) == Some(true)
+    table.value("unlisted").is_some() && keyword(table, "unlisted", &[("allow", false), ("deny", true)]) == Some(true)
 }
 
 /// Reads the filter of a grant. A grant has only one filter, so the topic `a/#` covers the subjects below `a`, but not
 /// `a` itself.
-pub(super) fn read_granted(table: &Reader<'_>, source: PlanOrigin) -> Option<RawFilter> {
+pub(super) fn read_grant_filter(table: &Reader<'_>, source: PlanOrigin) -> Option<RawFilter> {
     let filters = read_filters(table)?;
     let filter = filters.value.last()?;
     if let Err(error) = PlaceholderError::check_grant(filter) {
-        source.object(&filters, error);
+        source.report_placeholder(&filters, error);
     }
     Some(filter.clone())
 }

@@ -20,7 +20,7 @@ impl TenantPlan {
     }
 
     /// Returns true if a broker may see the tenant's payloads.
-    pub fn is_open_at(&self, node: &NodeId) -> bool {
+    pub fn may_decrypt_at(&self, node: &NodeId) -> bool {
         !self.is_sealed() || self.sealed_at.contains(node)
     }
 }
@@ -61,14 +61,14 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
     let mut mistakes: Vec<String> = not_serving
         .map(|member| format!("broker '{member}' does not carry tenant '{id}'; add the tenant to one of its edges"))
         .collect();
-    for home in tenant.home_brokers().iter().filter(|home| !tenant.is_open_at(home)) {
+    for home in tenant.home_brokers().iter().filter(|home| !tenant.may_decrypt_at(home)) {
         mistakes
             .push(format!("lacks '{home}', the home of the tenant's streams; add it, or first make a member the home"));
     }
     let needs_resigner = !tenant.administrators.is_empty() && plan.controller().is_none();
     if needs_resigner
         && let Some(resigner) = &plan.resigner
-        && !tenant.is_open_at(resigner)
+        && !tenant.may_decrypt_at(resigner)
     {
         mistakes.push(format!(
             "lacks '{resigner}', which signs the rules and must read the requests of the tenant's administrators; add it, or name a \

@@ -8,7 +8,7 @@ use glocal_core::name::NodeId;
 use glocal_settings::Reader;
 
 use super::{NodePlan, Plan, TenantPlan};
-use crate::plan::values::matching;
+use crate::plan::values::matching_tenants;
 use glocal_core::name::TenantId;
 
 const KEY: &str = "tenants";
@@ -30,7 +30,7 @@ impl Plan {
 
     /// Returns true if a broker in the tenant's regions offers MQTT to the tenant. Only then does the tenant's section
     /// include the certificates of the region CAs, which are ten times as large as their keys.
-    pub(crate) fn has_devices(&self, tenant: &TenantPlan) -> bool {
+    pub(crate) fn offers_mqtt_to(&self, tenant: &TenantPlan) -> bool {
         self.nodes.iter().any(|node| node.ports.get(Listener::Mqtt).is_some() && node.is_site_of(tenant))
     }
 
@@ -52,7 +52,7 @@ pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
     let mut lists = Vec::new();
     for table in root.tables("node") {
         let Some(patterns) = table.strings(KEY) else { continue };
-        let listed = matching(&patterns, &plan.tenants);
+        let listed = matching_tenants(&patterns, &plan.tenants);
         let name = table.value("name").and_then(|name| NodeId::parse(name.value.text()?).ok());
         let Some(node) = plan.nodes.iter_mut().find(|node| Some(&node.id) == name.as_ref()) else { continue };
         if node.is_controller() {

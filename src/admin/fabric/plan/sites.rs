@@ -12,7 +12,7 @@ use super::names::{ReadName as _, node_name, site_name};
 use super::omitted::Quotas;
 use super::{NodePlan, Plan, TenantPlan};
 use crate::plan::values::known_node;
-use crate::plan::values::{OFF, each, is_new};
+use crate::plan::values::{OFF, insert_unique, read_tables};
 
 impl TenantPlan {
     /// Returns true if the tenant stores streams at brokers other than its home.
@@ -38,9 +38,9 @@ pub(super) fn read_sites<'a>(tenant: &Reader<'a>, nodes: &[NodePlan]) -> (Vec<Si
     let has_home = tenant.value("home").is_some_and(|at| at.value.text() != Some(OFF));
     let mut names = BTreeSet::new();
     let mut brokers = BTreeSet::new();
-    let read = each(tenant, "site", SITES_MAX, |table| {
+    let read = read_tables(tenant, "site", SITES_MAX, |table| {
         let name = table.required("name").and_then(|text| text.parse(|text| site_name(text)));
-        let name = name.filter(|name| is_new(name, &mut names, "site"));
+        let name = name.filter(|name| insert_unique(name, &mut names, "site"));
         let broker = table.required("broker").and_then(|text| text.name(node_name));
         let quotas = Quotas::read(table);
         if !has_home {
@@ -51,7 +51,7 @@ pub(super) fn read_sites<'a>(tenant: &Reader<'a>, nodes: &[NodePlan]) -> (Vec<Si
             broker.report(format!("broker '{}' is already a site of this tenant; choose another broker", broker.value));
             return None;
         }
-        let site = name.map(|name| Site { name: name.value, terms: quotas.at(broker.value.clone().into()) });
+        let site = name.map(|name| Site { name: name.value, terms: quotas.terms_at(broker.value.clone().into()) });
         Some((site, broker))
     });
     let (sites, brokers): (Vec<_>, Vec<_>) = read.into_iter().unzip();
@@ -90,7 +90,7 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan, broker: &NodeId) -> Vec<String> {
         let repair = edge_repair(plan, tenant, broker, tenant.home_brokers().first().unwrap_or(broker));
         mistakes.push(format!("broker '{broker}' does not serve tenant '{id}'; {repair}"));
     }
-    if !tenant.is_open_at(broker) {
+    if !tenant.may_decrypt_at(broker) {
         mistakes
             .push(format!("broker '{broker}' would store payloads of the sealed tenant '{id}'; add it to sealed_at"));
     }

@@ -15,7 +15,7 @@ type Neighbours<'p> = BTreeMap<&'p NodeId, Vec<&'p NodeId>>;
 impl Plan {
     /// Returns each broker whose loss would leave two other brokers of a tenant without a path, with the affected
     /// tenants.
-    pub fn splits(&self) -> BTreeMap<&NodeId, Vec<&TenantId>> {
+    pub fn single_points_of_failure(&self) -> BTreeMap<&NodeId, Vec<&TenantId>> {
         let mut graphs: BTreeMap<&TenantId, Vec<[&NodeId; 2]>> = BTreeMap::new();
         for edge in &self.edges {
             for tenant in &edge.tenants {
@@ -28,7 +28,7 @@ impl Plan {
             let Some(edges) = graphs.get(&tenant.id) else { continue };
             let is_site = |id: &NodeId| {
                 let is_local = nodes.get(id).is_some_and(|node| tenant.regions.is_empty() || node.is_site_of(tenant));
-                (is_local && tenant.is_open_at(id))
+                (is_local && tenant.may_decrypt_at(id))
                     || tenant.home_brokers().contains(id)
                     || tenant.site_at(id).is_some()
             };

@@ -439,7 +439,7 @@ fn broken_toml_is_one_clear_line() {
 fn many_mistakes_come_at_once_in_order() {
     let text = "operator = 1\nleaf_days = 0\n[[tenant]]\nid = \"a b\"\n[[edge]]\nname = \"e\"\n";
     let error = Plan::parse(text, "p").unwrap_err();
-    let lines: Vec<_> = error.problems().iter().map(|p| (p.place.line_number().unwrap(), p.path.as_str())).collect();
+    let lines: Vec<_> = error.problems().iter().map(|p| (p.location.line_number().unwrap(), p.path.as_str())).collect();
     let expected = [
         (1, "fabric"),
         (1, "operator"),
@@ -487,7 +487,7 @@ proptest::proptest! {
         let lines = text.lines().count() + 1;
         if let Err(error) = Plan::parse(&text, "p") {
             proptest::prop_assert!(!error.problems().is_empty());
-            proptest::prop_assert!(error.problems().iter().all(|p| (1..=lines).contains(&p.place.line_number().unwrap())), "{}", error);
+            proptest::prop_assert!(error.problems().iter().all(|p| (1..=lines).contains(&p.location.line_number().unwrap())), "{}", error);
         }
     }
 }

@@ -17,16 +17,16 @@ use super::names::{ReadName as _, label_name, node_name};
 use super::public::{check_addresses, read_addresses};
 use super::shared_port::TUNNEL_SCHEME;
 use super::{EdgePlan, NodePlan, NodeRole, OPS_PORT_DEFAULT, TenantPlan, TrafficPlan};
-use crate::plan::values::{distinct, each, is_new, listed, word};
-use crate::plan::values::{known_node, loopback, matching, without_final_dot};
+use crate::plan::values::{declared_names_hint, distinct, insert_unique, keyword, read_tables};
+use crate::plan::values::{known_node, loopback, matching_tenants, without_final_dot};
 
 pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> {
     let mut seen = BTreeSet::new();
     let mut directories: BTreeMap<String, NodeId> = BTreeMap::new();
     let mut ports = TakenPorts::default();
-    let mut nodes = each(root, "node", NODES_MAX, |table| {
+    let mut nodes = read_tables(root, "node", NODES_MAX, |table| {
         let (id, node) = read_node(table, regions)?;
-        if !is_new(&id, &mut seen, "broker") {
+        if !insert_unique(&id, &mut seen, "broker") {
             return None;
         }
         if let Some(other) = directories.insert(node.directory(), node.id.clone()) {
@@ -53,7 +53,7 @@ fn choose_ops_ports(nodes: &mut [NodePlan]) {
     // Brokers with the same address and port are on different machines, and get the same default.
     let mut chosen = BTreeMap::new();
     for node in nodes.iter_mut().filter(|node| node.ops_listen.is_empty()) {
-        let broker_port = node.ports.number(Listener::Native);
+        let broker_port = node.ports.port_or_zero(Listener::Native);
         let port =
             chosen.entry((node.listen, broker_port)).or_insert_with(|| reserve_ops_port(broker_port, &mut taken));
         node.ops_listen = format!("127.0.0.1:{port}");
@@ -91,7 +91,7 @@ fn default_listen(hosts: &[At<'_, String>]) -> IpAddr {
 fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId>, NodePlan)> {
     let id = table.required("name").and_then(|text| text.declaration(node_name));
     let roles = [NodeRole::Global, NodeRole::Region, NodeRole::Agent].map(|role| (role.as_str(), role));
-    let role = word(table, "role", &roles);
+    let role = keyword(table, "role", &roles);
     let hosts = table.strings("hosts");
     let listen = match table.string("listen") {
         // An invalid address becomes the unspecified one, which conflicts with no other node.
@@ -125,7 +125,11 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         id: id.as_ref()?.value.clone(),
     };
     if !regions.contains(node.id.region()) {
-        id.as_ref()?.report_reference(format!("unknown region '{}'; {}", node.id.region(), listed(regions.iter())));
+        id.as_ref()?.report_reference(format!(
+            "unknown region '{}'; {}",
+            node.id.region(),
+            declared_names_hint(regions.iter())
+        ));
     }
     node.hosts = match &hosts {
         Some(list) => checked_hosts(list),
@@ -213,10 +217,10 @@ impl TakenPorts {
 
 pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[TenantPlan]) -> Vec<EdgePlan> {
     let mut seen = BTreeSet::new();
-    each(root, "edge", EDGES_MAX, |table| {
+    read_tables(root, "edge", EDGES_MAX, |table| {
         let name = table.required("name").and_then(|text| text.declaration(label_name));
         if let Some(name) = &name {
-            is_new(name, &mut seen, "edge");
+            insert_unique(name, &mut seen, "edge");
         }
         let [dial, accept] = ["dial", "accept"].map(|key| known_node(&table.required(key)?.name(node_name)?, nodes));
         let address = table.string("address").map(|text| text.parse(|text| edge_address(text)));
@@ -224,7 +228,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             table.at.report_key("tenants", "missing; list tenants, or [\"*\"] for all");
             Vec::new()
         });
-        let carried = matching(&patterns, tenants);
+        let carried = matching_tenants(&patterns, tenants);
         let is_metered = table.flag("metered").unwrap_or(false);
         if is_metered && patterns.is_empty() {
             table.at.report_key("metered", "needs a tenant on the edge, because the tenants' rules tell the brokers");
@@ -239,7 +243,9 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
         }
         let address = match address {
             Some(address) => address?.value,
-            None if accept.ports.number(Listener::Bridge) == 0 && !accept.public.contains_key(&Listener::Bridge) => {
+            None if accept.ports.port_or_zero(Listener::Bridge) == 0
+                && !accept.public.contains_key(&Listener::Bridge) =>
+            {
                 let text = format!(
                     "broker '{}' has bridge_port = 0, so its port is not known in advance; set a port, or address = \
                      \"<host>:<port>\" for the edge",
@@ -278,5 +284,5 @@ fn default_address(node: &NodePlan) -> Option<String> {
     }
     let host = if node.listen.is_unspecified() { node.host()?.clone() } else { node.listen.to_string() };
     let host = if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
-    Some(format!("{host}:{}", node.ports.number(Listener::Bridge)))
+    Some(format!("{host}:{}", node.ports.port_or_zero(Listener::Bridge)))
 }

@@ -13,7 +13,7 @@ pub(super) const OFF: &str = "off";
 
 /// Reads the tables of `[[key]]`, at most `most` of them. `read` must request all settings of a table before it
 /// returns, because the remaining ones are reported as unknown.
-pub(super) fn each<'a, T>(
+pub(super) fn read_tables<'a, T>(
     root: &Reader<'a>,
     key: &'static str,
     most: usize,
@@ -33,7 +33,7 @@ pub(super) fn each<'a, T>(
 
 /// Reads a required setting whose value is one of the given keywords. Returns the value that is paired with the
 /// keyword.
-pub(super) fn word<T: Copy>(table: &Reader<'_>, key: &'static str, words: &[(&str, T)]) -> Option<T> {
+pub(super) fn keyword<T: Copy>(table: &Reader<'_>, key: &'static str, words: &[(&str, T)]) -> Option<T> {
     let value = table.required(key)?.parse(|text| {
         let found = words.iter().find(|(word, _)| word == text).map(|(_, value)| *value);
         let known = || words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
@@ -45,11 +45,11 @@ pub(super) fn word<T: Copy>(table: &Reader<'_>, key: &'static str, words: &[(&st
 /// Returns the values in order. Reports duplicates.
 pub(super) fn distinct<T: Clone + Ord + Display>(values: &[At<'_, T>], what: &str) -> Vec<T> {
     let mut seen = BTreeSet::new();
-    values.iter().filter(|at| is_new(at, &mut seen, what)).map(|at| at.value.clone()).collect()
+    values.iter().filter(|at| insert_unique(at, &mut seen, what)).map(|at| at.value.clone()).collect()
 }
 
 /// Adds a name to `seen`, and returns true if it is new. Reports a duplicate.
-pub(super) fn is_new<T: Clone + Ord + Display>(at: &At<'_, T>, seen: &mut BTreeSet<T>, what: &str) -> bool {
+pub(super) fn insert_unique<T: Clone + Ord + Display>(at: &At<'_, T>, seen: &mut BTreeSet<T>, what: &str) -> bool {
     let is_new = seen.insert(at.value.clone());
     if !is_new {
         at.report(format!("{what} '{}' is declared twice", at.value));
@@ -58,7 +58,7 @@ pub(super) fn is_new<T: Clone + Ord + Display>(at: &At<'_, T>, seen: &mut BTreeS
 }
 
 /// Lists the first few declared names, as a hint in an error about an unknown name.
-pub(super) fn listed<T: Display>(items: impl Iterator<Item = T>) -> String {
+pub(super) fn declared_names_hint<T: Display>(items: impl Iterator<Item = T>) -> String {
     const LISTED_MAX: usize = 8;
     let names: Vec<String> = items.take(LISTED_MAX).map(|item| item.to_string()).collect();
     if names.is_empty() { "none is declared".to_owned() } else { format!("declared: {}", names.join(", ")) }
@@ -67,7 +67,7 @@ pub(super) fn listed<T: Display>(items: impl Iterator<Item = T>) -> String {
 pub(super) fn known_node<'a>(at: &At<'_, NodeId>, nodes: &'a [NodePlan]) -> Option<&'a NodePlan> {
     let found = nodes.iter().find(|node| node.id == at.value);
     if found.is_none() {
-        let list = listed(nodes.iter().map(|node| &node.id));
+        let list = declared_names_hint(nodes.iter().map(|node| &node.id));
         at.report_reference(format!("unknown broker '{}'; {list}", at.value));
     }
     found
@@ -91,7 +91,7 @@ pub fn without_final_dot(host: &str) -> &str {
 
 /// Returns the tenants that match the patterns, in the order of the plan. Patterns have the grammar of node
 /// configurations: an id, a prefix followed by `*`, or `*`. The namespace of shared names matches only its exact id.
-pub(super) fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> Vec<TenantId> {
+pub(super) fn matching_tenants(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> Vec<TenantId> {
     let mut chosen = BTreeSet::new();
     for pattern in patterns {
         let text = pattern.value.as_str();
@@ -103,7 +103,7 @@ pub(super) fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> V
             None => tenants.iter().map(|tenant| &tenant.id).filter(|id| id.as_str() == text).collect(),
         };
         if matched.is_empty() {
-            let list = listed(tenants.iter().map(|tenant| &tenant.id));
+            let list = declared_names_hint(tenants.iter().map(|tenant| &tenant.id));
             let text = match text.find('*') {
                 None => format!("unknown tenant '{}'; {list}", text.escape_debug()),
                 Some(at) if at + 1 < text.len() => {

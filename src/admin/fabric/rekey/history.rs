@@ -59,7 +59,7 @@ impl Rekey {
     }
 
     /// Returns true while the old CAs are accepted.
-    pub fn is_open(&self) -> bool {
+    pub fn is_in_progress(&self) -> bool {
         self.phase != Phase::Finished
     }
 }
@@ -111,7 +111,7 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn read(directory: &Path, regions: &[Label]) -> Result<Self, FileError> {
         let Some(last) = Rekey::read(directory)? else { return Ok(Self::default()) };
-        let has_two_roots = last.is_open() && last.replaces_root;
+        let has_two_roots = last.is_in_progress() && last.replaces_root;
         let next_root = if has_two_roots { read_certificates(&directory.join(ROOTS))?.pop() } else { None };
         let of_region = |region: &Label| Ok((region.clone(), retired_cas(directory, region)?));
         let retired_cas = regions.iter().map(of_region).collect::<Result<_, FileError>>()?;
@@ -134,7 +134,7 @@ impl History {
 
     /// Returns a region's previous CA, if it is still accepted during an overlap.
     pub(crate) fn overlapping_ca(&self, region: &Label) -> Option<&CertificateDer<'static>> {
-        let open = self.last.as_ref().filter(|last| last.is_open())?;
+        let open = self.last.as_ref().filter(|last| last.is_in_progress())?;
         if !open.regions.iter().any(|name| name == region.as_str()) {
             return None;
         }

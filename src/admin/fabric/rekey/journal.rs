@@ -32,15 +32,15 @@ struct Entry {
 }
 
 impl Journal {
-    pub(super) fn text(&mut self, path: impl Into<PathBuf>, text: String) {
+    pub(super) fn write_text(&mut self, path: impl Into<PathBuf>, text: String) {
         self.file.push(Entry { path: path.into(), text: Some(text), mode: PUBLIC });
     }
 
-    pub(super) fn certificates(&mut self, path: impl Into<PathBuf>, certificates: &[CertificateDer<'_>]) {
-        self.text(path, pki::all_to_pem(certificates));
+    pub(super) fn write_certificates(&mut self, path: impl Into<PathBuf>, certificates: &[CertificateDer<'_>]) {
+        self.write_text(path, pki::all_to_pem(certificates));
     }
 
-    pub(super) fn key(&mut self, path: impl Into<PathBuf>, key: &KeyPair) {
+    pub(super) fn write_key(&mut self, path: impl Into<PathBuf>, key: &KeyPair) {
         self.file.push(Entry { path: path.into(), text: Some(key.serialize_pem()), mode: SECRET });
     }
 

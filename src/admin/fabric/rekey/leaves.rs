@@ -55,10 +55,10 @@ pub(super) fn replace_keys(
         let (ca, _) = open_ca(&ca_file, &ca_file.with_extension("key"))?;
         let key = pki::new_key().map_err(FileError::at(&file))?;
         let start = start_of_validity(Some(bundle), &request, now);
-        let controller = glocal_pki::controller::of(&old);
+        let controller = glocal_pki::controller::from_certificate(&old);
         let leaf = pki::issue_from(&ca, &request, &key, start, now, controller.as_ref());
-        journal.key(&key_path, &key);
-        journal.certificates(path, &ca.chain_of(leaf.map_err(FileError::at(&file))?));
+        journal.write_key(&key_path, &key);
+        journal.write_certificates(path, &ca.chain_of(leaf.map_err(FileError::at(&file))?));
         replaced.push(key_path);
     }
     Ok(replaced)

@@ -26,13 +26,13 @@ impl Applied {
     }
 }
 
-fn apply(held: &HomeState, text: &str) -> Result<Applied, String> {
+fn apply(home: &HomeState, text: &str) -> Result<Applied, String> {
     let (mut file, declared) = parse_tenant_file(text, "f", Declared::read).map_err(|errors| errors.to_string())?;
-    let steps = Steps::between(held, &declared);
-    let known = PurposeScope { held, declared: &declared, steps: &steps };
+    let steps = Steps::between(home, &declared);
+    let known = PurposeScope { home, declared: &declared, steps: &steps };
     let warnings = known.expand(&mut file).map_err(|errors| errors.to_string())?;
-    let held = HomeState { streams: steps.streams, consumers: steps.consumers, ..new_home() };
-    Ok(Applied { rules: file.part.rules, warnings, held })
+    let home = HomeState { streams: steps.streams, consumers: steps.consumers, ..new_home() };
+    Ok(Applied { rules: file.part.rules, warnings, held: home })
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn mistakes_have_their_lines_before_any_step() {
         let refused = || {
             check_locally(&mut rehearsal(&held, Vec::new()).unwrap(), &steps.steps)
                 .unwrap()
-                .require(&steps.steps)
+                .require_success(&steps.steps)
                 .unwrap_err()
                 .problems()[0]
                 .clone()

@@ -35,9 +35,9 @@ pub(super) fn memory_limit(groups: &str, mounts: &str, read: impl Fn(&Path) -> O
         for group in process_group.ancestors() {
             let file = |name| read(&mount.point.join(group).join(name));
             match mount.version {
-                Version::Two => limits.push(file("memory.max").and_then(|text| number(&text))),
+                Version::Two => limits.push(file("memory.max").and_then(|text| parse_limit(&text))),
                 Version::One => {
-                    limits.push(file("memory.limit_in_bytes").and_then(|text| number(&text)));
+                    limits.push(file("memory.limit_in_bytes").and_then(|text| parse_limit(&text)));
                     limits.push(file("memory.stat").and_then(|text| inherited_limit(&text)));
                 }
             }
@@ -48,14 +48,14 @@ pub(super) fn memory_limit(groups: &str, mounts: &str, read: impl Fn(&Path) -> O
 
 /// Parses a limit. Returns `None` for "unlimited", which version 1 writes as a number near 2^63, and version 2 as
 /// `max`.
-fn number(text: &str) -> Option<u64> {
+fn parse_limit(text: &str) -> Option<u64> {
     const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
     text.trim().parse().ok().filter(|bytes: &u64| *bytes < UNLIMITED_BYTES_MIN)
 }
 
 /// Returns the limit in `memory.stat` of version 1, which includes parents that the mount hides.
 fn inherited_limit(stat: &str) -> Option<u64> {
-    number(stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "))?)
+    parse_limit(stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "))?)
 }
 
 impl Mount {
@@ -64,7 +64,7 @@ impl Mount {
         let (place, system) = line.split_once(" - ")?;
         let version = match system.split(' ').collect::<Vec<_>>()[..] {
             ["cgroup2", ..] => Version::Two,
-            ["cgroup", _, options] if has_memory(options) => Version::One,
+            ["cgroup", _, options] if has_memory_controller(options) => Version::One,
             _ => return None,
         };
         // The fourth and fifth fields are the root and the mount point. The kernel escapes spaces and backslashes in
@@ -79,7 +79,7 @@ impl Mount {
             let (_, rest) = line.split_once(':')?;
             let (controllers, path) = rest.split_once(':')?;
             let is_this_hierarchy = match self.version {
-                Version::One => has_memory(controllers),
+                Version::One => has_memory_controller(controllers),
                 Version::Two => controllers.is_empty(),
             };
             if is_this_hierarchy { Some(path) } else { None }
@@ -89,7 +89,7 @@ impl Mount {
     }
 }
 
-fn has_memory(list: &str) -> bool {
+fn has_memory_controller(list: &str) -> bool {
     list.split(',').any(|name| name == "memory")
 }
 

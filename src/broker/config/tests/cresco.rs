@@ -1,6 +1,6 @@
 //! Tests for Cresco's keys and for its `key=value` files.
 
-use super::super::cresco::ignored;
+use super::super::cresco::ignore_reason;
 use super::*;
 
 /// Errors of one or more lines, without the file and line.
@@ -23,7 +23,7 @@ fn every_documented_value_is_accepted() {
     assert_eq!(shared, ["global.event", "region.event"]);
     assert_eq!(notes.len(), 1);
     assert_eq!(
-        notes[0].what.to_string(),
+        notes[0].problem.to_string(),
         "/etc/glocal/node.toml:6: broker_security_enabled: false: the tenant's own rules and the owners of inboxes are not checked"
     );
 }
@@ -133,7 +133,7 @@ fn key_value_files_have_the_same_keys() {
     let Loaded { config, notes } = pairs(text).unwrap();
     assert!(notes.is_empty());
     assert_eq!(config.node.to_string(), "region-a/broker");
-    assert_eq!((config.ports.number(Listener::Native), config.broker_security_log_allow), (32020, true));
+    assert_eq!((config.ports.port_or_zero(Listener::Native), config.broker_security_log_allow), (32020, true));
     assert_eq!(config.state_dir, Path::new("/etc/glocal/var"));
     assert_eq!((config.broker_superuser_tenants.unwrap().len(), config.broker_cross_tenant_sinks.len()), (2, 2));
 }
@@ -179,8 +179,8 @@ fn toml_errors_stay_toml_errors() {
 fn keys_of_cresco_alone_are_notes() {
     let notes = |loaded: Result<Loaded, ConfigErrors>| {
         let notes = loaded.unwrap_or_else(|errors| panic!("{errors}")).notes;
-        assert!(notes.iter().all(|note| !note.warning));
-        notes.iter().map(|note| note.what.to_string().replace("/etc/glocal/", "")).collect::<Vec<_>>()
+        assert!(notes.iter().all(|note| !note.is_warning));
+        notes.iter().map(|note| note.problem.to_string().replace("/etc/glocal/", "")).collect::<Vec<_>>()
     };
     let base = "regionname=a\nagentname=b\nis_region=true\n";
     assert_eq!(
@@ -210,7 +210,7 @@ fn the_descriptions_of_a_host_are_named_and_ignored() {
     let text =
         "[General]\nregionname: a\nagentname=b\nis_region=true\nlocation=Room #4\nplatform=pi\nenvironment=Linux\n";
     let notes = compile(text, Path::new("AGENT.INI"), &[], []).unwrap().notes;
-    let ignored: Vec<_> = notes.iter().map(|note| note.what.path.as_str()).collect();
+    let ignored: Vec<_> = notes.iter().map(|note| note.problem.path.as_str()).collect();
     assert_eq!(ignored, ["location", "platform", "environment"]);
 }
 
@@ -226,7 +226,7 @@ fn misspelled_keys_are_errors() {
             other[at] = 'x';
             swapped.swap(at, (at + 1).min(letters.len() - 1));
             for word in [missing, other, swapped].map(String::from_iter) {
-                assert_eq!(ignored(&word), None, "{word} could be {}", key.name);
+                assert_eq!(ignore_reason(&word), None, "{word} could be {}", key.name);
             }
         }
     }

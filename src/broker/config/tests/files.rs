@@ -49,7 +49,7 @@ fn both_forms_of_crescos_defaults_are_equal() {
     let (toml, _) = load("cresco-compat.toml");
     let (pairs, notes) = load("cresco-compat.ini");
     assert_eq!(toml, pairs);
-    assert_eq!(notes.iter().filter(|note| !note.warning).count(), 2, "{notes:?}");
+    assert_eq!(notes.iter().filter(|note| !note.is_warning).count(), 2, "{notes:?}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn defaults() -> Table {
 #[test]
 #[should_panic(expected = "ready_fille is not a key")]
 fn a_lookup_of_an_unknown_key_panics() {
-    defaults().given("ready_fille");
+    defaults().source_of("ready_fille");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 
 fn port(overrides: &[(&str, &str)], env: &[(&str, &str)], file: &str) -> u16 {
-    compile_with(&format!("{BASE}{file}"), overrides, env).unwrap().config.ports.number(Listener::Native)
+    compile_with(&format!("{BASE}{file}"), overrides, env).unwrap().config.ports.port_or_zero(Listener::Native)
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn unknown_keys_are_refused_at_every_depth() {
     );
     let noted = compile_with(BASE, &[], &[("CRESCO_JAVA_HOME", "x")]).unwrap();
     assert_eq!(
-        noted.notes[0].what.to_string(),
+        noted.notes[0].problem.to_string(),
         "environment CRESCO_JAVA_HOME: is not a key of this program and is ignored"
     );
     assert!(compile_with(BASE, &[], &[("PATH", "x"), ("GLOCAL_CONTEXT", "y")]).unwrap().notes.is_empty());
@@ -233,7 +233,7 @@ fn the_service_variables_of_kubernetes_are_ignored() {
         }
     }
     assert_eq!(
-        compile_with(BASE, &[], &[("GLOCAL_BROKER_PORT", "7")]).unwrap().config.ports.number(Listener::Native),
+        compile_with(BASE, &[], &[("GLOCAL_BROKER_PORT", "7")]).unwrap().config.ports.port_or_zero(Listener::Native),
         7
     );
     for (name, value) in [("GLOCAL_PORT_X", "1"), ("GLOCAL_BROKR_PORT", "1"), ("GLOCAL_SERVICE_NAME", "x")] {

@@ -28,13 +28,15 @@ async fn create(call: Call, kind: BucketKind) -> Outcome {
     let settings = call.read_object::<BucketSettings>()?;
     let origin = settings.origin()?;
     let config = settings.into();
-    call.check_creation(call.streams().bucket_info(kind, call.name("bucket"))).await?;
+    call.check_creation(call.streams().bucket_info(kind, call.path_parameter("bucket"))).await?;
     let created = match origin {
-        None => call.streams.create_bucket(kind, call.name("bucket"), &config).await?,
-        Some(origin) => call.streams.create_bucket_mirror(kind, call.name("bucket"), &origin, &config).await?,
+        None => call.streams.create_bucket(kind, call.path_parameter("bucket"), &config).await?,
+        Some(origin) => {
+            call.streams.create_bucket_mirror(kind, call.path_parameter("bucket"), &origin, &config).await?
+        }
     };
     // Clear the connection's cached bucket, which may have had this name with another origin.
-    call.link.last_bucket.lock().take();
+    call.session.last_bucket.lock().take();
     call.json(&Bucket::from(created))
 }
 
@@ -47,18 +49,18 @@ pub(crate) async fn delete_object_bucket(call: Call) -> Outcome {
 }
 
 async fn delete(call: Call, kind: BucketKind) -> Outcome {
-    call.streams().delete_bucket(kind, call.name("bucket")).await?;
+    call.streams().delete_bucket(kind, call.path_parameter("bucket")).await?;
     call.json(&json!({ "success": true }))
 }
 
 pub(crate) async fn list_keys(call: Call) -> Outcome {
-    let bucket = call.streams().key_value(call.name("bucket")).await?;
+    let bucket = call.streams().key_value(call.path_parameter("bucket")).await?;
     let names = bucket.names(call.target.text(FILTER.name).unwrap_or(">"))?;
     list(call, names).await
 }
 
 pub(crate) async fn list_objects(call: Call) -> Outcome {
-    let names = call.streams().object_store(call.name("bucket")).await?.names();
+    let names = call.streams().object_store(call.path_parameter("bucket")).await?.names();
     list(call, names).await
 }
 
@@ -66,12 +68,12 @@ pub(crate) async fn list_objects(call: Call) -> Outcome {
 async fn list(mut call: Call, mut names: Names) -> Outcome {
     if call.is_head {
         // Do not start the listing, because an abandoned listing would leave its consumer behind.
-        return Ok(answer::streamed(&call.link.memory, JSON, empty()));
+        return Ok(answer::streamed(&call.session.memory, JSON, empty()));
     }
-    reserve(&mut call.reserved, call.link.client.options().buffering.bytes_max / 2)?;
+    reserve(&mut call.reserved, call.session.client.options().buffering.bytes_max / 2)?;
     // Fetch the first name before sending the head, so that an early error can still become an HTTP status.
     let Some(first) = names.next().await? else { return call.json(&json!([])) };
-    let start = format!("[{}", answer::text(&Name(first)));
+    let start = format!("[{}", answer::json_text(&Name(first)));
     // The state holds the remaining names, the start of the next part, and the reservation, which must last as long as
     // the listing. It is `None` after the closing bracket.
     let parts = try_unfold(Some((names, start, call.reserved)), |state| async move {
@@ -79,9 +81,9 @@ async fn list(mut call: Call, mut names: Names) -> Outcome {
         // Parts stay near half of the size from which their memory would be charged.
         while part.len() < HTTP_FREE_BYTES / 2 {
             let Some(name) = names.next().await? else { return Ok(Some((Bytes::from(part + "]\n"), None))) };
-            part.extend([",", &answer::text(&Name(name))]);
+            part.extend([",", &answer::json_text(&Name(name))]);
         }
         Ok(Some((part.into(), Some((names, String::new(), reserved)))))
     });
-    Ok(answer::streamed(&call.link.memory, JSON, parts))
+    Ok(answer::streamed(&call.session.memory, JSON, parts))
 }

@@ -25,8 +25,8 @@ pub(crate) const PURGE: Parameter =
     Parameter { name: "purge", kind: Kind::Word(&["true", "false"]), doc: "Deletes the history of the key, too." };
 
 pub(crate) async fn get_key(call: Call) -> Outcome {
-    let _gate = call.collect();
-    let entry = open(&call).await?.get(call.name("key")).await?;
+    let _gate = call.gate_replies();
+    let entry = open(&call).await?.get(call.path_parameter("key")).await?;
     let entry = entry.ok_or_else(|| Failure::of_kind(ErrorKind::NoMessage, "the key has no value"))?;
     let size = entry.value.len() as u64;
     let stored = Stored { tag: tag_of(&entry), size, encoding: headers::encoding(entry.headers.iter()) };
@@ -42,20 +42,22 @@ pub(crate) async fn get_key(call: Call) -> Outcome {
         }
         None => entry.value.clone(),
     };
-    Ok(stored.describe(answer::whole(&call.link.memory, BYTES, body), range))
+    Ok(stored.describe(answer::buffered(&call.session.memory, BYTES, body), range))
 }
 
 pub(crate) async fn put_key(call: Call) -> Outcome {
-    let headers = headers::of_encoding(&call.headers)?;
+    let headers = headers::encoding_headers(&call.headers)?;
     let ttl = Duration::from_secs(call.target.number(&TTL));
     let ttl = if ttl.is_zero() { None } else { Some(ttl) };
     if ttl.is_some() {
         // Reopen the bucket, because its history setting determines whether a value may expire, and may have changed.
-        call.link.last_bucket.lock().take();
+        call.session.last_bucket.lock().take();
     }
     let bucket = open_origin(&call).await?;
-    let put = |condition| bucket.put_with_headers(call.name("key"), call.body.clone(), headers.clone(), condition, ttl);
-    let revision = change(&call, &bucket, put).await?;
+    let put = |condition| {
+        bucket.put_with_headers(call.path_parameter("key"), call.body.clone(), headers.clone(), condition, ttl)
+    };
+    let revision = change_conditionally(&call, &bucket, put).await?;
     let ttl_s = ttl.map(|ttl| bucket.lifetime(ttl).as_secs_f64());
     let tag = key_tag(revision, &call.body, headers::encoding(headers.iter()).as_deref());
     Ok(tagged(call.json(&Revision { revision, ttl_s })?, &tag))
@@ -63,18 +65,18 @@ pub(crate) async fn put_key(call: Call) -> Outcome {
 
 pub(crate) async fn delete_key(call: Call) -> Outcome {
     let bucket = open_origin(&call).await?;
-    let key = call.name("key");
+    let key = call.path_parameter("key");
     let revision = if call.target.text(PURGE.name) == Some("true") {
-        change(&call, &bucket, |condition| bucket.purge(key, condition, None)).await?
+        change_conditionally(&call, &bucket, |condition| bucket.purge(key, condition, None)).await?
     } else {
-        change(&call, &bucket, |condition| bucket.delete(key, condition)).await?
+        change_conditionally(&call, &bucket, |condition| bucket.delete(key, condition)).await?
     };
     call.json(&Revision { revision, ttl_s: None })
 }
 
 /// Makes a change under the conditions of the request. Conditions that the home cannot check are tested against the
 /// current value, and the change then requires that value's revision (compare-and-swap).
-async fn change<F: Future<Output = Result<u64, BucketError>>>(
+async fn change_conditionally<F: Future<Output = Result<u64, BucketError>>>(
     call: &Call,
     bucket: &KeyValue,
     attempt: impl Fn(Condition) -> F,
@@ -84,7 +86,7 @@ async fn change<F: Future<Output = Result<u64, BucketError>>>(
     }
     let began = Instant::now();
     loop {
-        let (revision, tag) = match current(call, bucket).await {
+        let (revision, tag) = match current_version(call, bucket).await {
             // A client may be allowed to write a key but not to read it. The home then checks the revision alone.
             Err(refusal) if refusal.code == 403 => {
                 return Ok(attempt(call.conditions.of_unreadable_key().ok_or(refusal)?).await?);
@@ -104,9 +106,9 @@ async fn change<F: Future<Output = Result<u64, BucketError>>>(
 }
 
 /// Returns the revision and the tag of the key, if it has a value.
-async fn current(call: &Call, bucket: &KeyValue) -> Result<Option<(u64, String)>, Failure> {
-    let _gate = call.collect();
-    Ok(bucket.get(call.name("key")).await?.map(|entry| (entry.revision, tag_of(&entry))))
+async fn current_version(call: &Call, bucket: &KeyValue) -> Result<Option<(u64, String)>, Failure> {
+    let _gate = call.gate_replies();
+    Ok(bucket.get(call.path_parameter("key")).await?.map(|entry| (entry.revision, tag_of(&entry))))
 }
 
 fn tag_of(entry: &Entry) -> String {
@@ -116,14 +118,14 @@ fn tag_of(entry: &Entry) -> String {
 /// Opens the bucket that accepts changes. For a mirror, that is its origin.
 async fn open_origin(call: &Call) -> Result<KeyValue, Failure> {
     // A mirror may have been replaced since the last request, and its former origin must not get the change.
-    call.link.last_bucket.lock().take_if(|(_, bucket)| bucket.is_mirror());
+    call.session.last_bucket.lock().take_if(|(_, bucket)| bucket.is_mirror());
     Ok(open(call).await?.origin().await?)
 }
 
 /// Opens the bucket, or reuses the one that the connection's last request opened.
 async fn open(call: &Call) -> Result<KeyValue, Failure> {
-    let name = call.name("bucket");
-    let last = call.link.last_bucket.lock().clone();
+    let name = call.path_parameter("bucket");
+    let last = call.session.last_bucket.lock().clone();
     let title = match call.streams.site_name() {
         Some(site) => format!("{name}@{site}"),
         None => name.to_owned(),
@@ -134,6 +136,6 @@ async fn open(call: &Call) -> Result<KeyValue, Failure> {
         return Ok(bucket);
     }
     let bucket = call.streams().key_value(name).await?;
-    *call.link.last_bucket.lock() = Some((call.timeout, bucket.clone()));
+    *call.session.last_bucket.lock() = Some((call.timeout, bucket.clone()));
     Ok(bucket)
 }

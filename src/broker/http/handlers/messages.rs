@@ -28,10 +28,10 @@ pub(crate) const BATCH: Parameter = Parameter {
 };
 
 /// Headers that a direct get adds to the stored ones.
-const FACTS: [&str; 4] = ["Nats-Stream", "Nats-Subject", "Nats-Num-Pending", "Nats-Last-Sequence"];
+const DIRECT_GET_HEADERS: [&str; 4] = ["Nats-Stream", "Nats-Subject", "Nats-Num-Pending", "Nats-Last-Sequence"];
 
 pub(crate) async fn list_messages(call: Call) -> Outcome {
-    let _gate = call.collect();
+    let _gate = call.gate_replies();
     let stream = call.stream()?;
     let filter = names::filter(call.target.text(SUBJECT.name).unwrap_or(">"))?;
     let seq = call.target.number(&FROM);
@@ -57,7 +57,7 @@ async fn get_batch(call: &Call, stream: &str, which: &Value) -> Result<Vec<Store
     let mut replies = call.streams.request_many(request, HTTP_BATCH_MAX + 1).await?;
     let mut messages = Vec::new();
     loop {
-        match replies.next().await.map(|reply| stored(&reply, call.streams.site_name())) {
+        match replies.next().await.map(|reply| parse_reply(&reply, call.streams.site_name())) {
             Ok(Some(message)) => messages.push(message),
             Ok(None) | Err(glocal_client::RequestError::NoResponders(_)) => return Ok(messages),
             Err(error) => return Err(error.into()),
@@ -66,7 +66,7 @@ async fn get_batch(call: &Call, stream: &str, which: &Value) -> Result<Vec<Store
 }
 
 /// Parses one response to a direct get. Returns `None` for a status message.
-fn stored(reply: &Message, site: Option<&str>) -> Option<StoredMessage> {
+fn parse_reply(reply: &Message, site: Option<&str>) -> Option<StoredMessage> {
     let lines = reply.headers();
     let mut headers = headers::to_json(&lines);
     let subject = headers.remove("Nats-Subject")?;
@@ -75,12 +75,12 @@ fn stored(reply: &Message, site: Option<&str>) -> Option<StoredMessage> {
     let ns = OffsetDateTime::parse(&time, &Rfc3339).ok()?.unix_timestamp_nanos().try_into().ok()?;
     let this_stream = Origin::new(headers.get("Nats-Stream")?, &subject, seq, ns, site);
     let origin = Origin::of(&lines, &this_stream).into();
-    headers.retain(|name, _| !FACTS.contains(&name.as_str()));
+    headers.retain(|name, _| !DIRECT_GET_HEADERS.contains(&name.as_str()));
     Some(StoredMessage { subject, seq, time, headers, data: base64(reply.payload()), origin })
 }
 
 pub(crate) async fn get_message(call: Call) -> Outcome {
-    let _gate = call.collect();
+    let _gate = call.gate_replies();
     let message = call.streams().message(call.stream()?, json!({ "seq": sequence(&call)? })).await?;
     call.json(&StoredMessage::from(message))
 }
@@ -91,6 +91,6 @@ pub(crate) async fn delete_message(call: Call) -> Outcome {
 }
 
 fn sequence(call: &Call) -> Result<u64, Failure> {
-    let seq = call.name("seq").parse().ok().filter(|seq| *seq > 0);
+    let seq = call.path_parameter("seq").parse().ok().filter(|seq| *seq > 0);
     seq.ok_or_else(|| Failure::invalid("a sequence is a number, at least 1"))
 }

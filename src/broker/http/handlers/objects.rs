@@ -27,35 +27,35 @@ const UPLOAD_BYTES: usize = OBJECT_CHUNKS_IN_FLIGHT_MAX * OBJECT_CHUNK_BYTES + 2
 pub(crate) async fn put_object(mut call: Call) -> Outcome {
     let mut input = call.contents.take().ok_or_else(|| Failure::invalid("the request has no body"))?;
     let size = input.announced_bytes();
-    let mut meta = ObjectMeta::new(call.name("name"));
+    let mut meta = ObjectMeta::new(call.path_parameter("name"));
     if let Some(encoding) = headers::encoding_of_request(&call.headers)? {
         meta.headers.insert(headers::ENCODING.to_owned(), vec![encoding]);
     }
-    let bucket = call.streams().object_store(call.name("bucket")).await?.origin().await?;
+    let bucket = call.streams().object_store(call.path_parameter("bucket")).await?.origin().await?;
     let mut upload = bucket.upload(meta)?;
     check_conditions(&call, &bucket).await?;
     if let Some(size) = size.filter(|size| *size > OBJECT_CHUNK_BYTES as u64) {
         check_size(&bucket, size).await?;
     }
     // Reserve twice the announced size, for the chunks and their copies in the send buffers, up to the maximum.
-    let mut reserved = call.link.memory.reservation(Access::Write);
+    let mut reserved = call.session.memory.reservation(Access::Write);
     let bytes = size.and_then(|size| usize::try_from(size).ok()).unwrap_or(usize::MAX);
     reserve(&mut reserved, bytes.saturating_mul(2).min(UPLOAD_BYTES))?;
 
     let written = tokio::select! {
         biased;
         // The session lives long enough to delete the chunks.
-        () = call.link.host.leaving.cancelled() => Err(Failure::leaving()),
+        () = call.session.host.shutdown.cancelled() => Err(Failure::shutting_down()),
         written = copy(&mut input, &mut upload) => written,
     };
     let conditions = call.conditions.clone();
-    let stored = to_the_end(async move {
+    let stored = run_detached(async move {
         let _reserved = reserved;
         if let Err(failure) = written {
             upload.abort().await;
             return Err(failure);
         }
-        Ok(StoredObject::from(&upload.finish_if(|old| holds(&conditions, old)).await?))
+        Ok(StoredObject::from(&upload.finish_if(|old| may_change(&conditions, old)).await?))
     })
     .await?;
     Ok(tagged(call.json(&stored)?, &stored.sha256))
@@ -67,13 +67,13 @@ async fn check_conditions(call: &Call, bucket: &ObjectStore) -> Result<(), Bucke
     if call.conditions.is_empty() {
         return Ok(());
     }
-    let name = call.name("name");
+    let name = call.path_parameter("name");
     let old = match bucket.info(name).await {
         Ok(old) => Some(old),
         Err(BucketError::NoObject(_)) => None,
         Err(error) => return Err(error),
     };
-    if holds(&call.conditions, old.as_ref()) { Ok(()) } else { Err(BucketError::Unexpected(name.to_owned())) }
+    if may_change(&call.conditions, old.as_ref()) { Ok(()) } else { Err(BucketError::Unexpected(name.to_owned())) }
 }
 
 /// Refuses an object that can never fit, before its first byte.
@@ -95,26 +95,27 @@ async fn copy(input: &mut Input, upload: &mut Upload) -> Result<(), Failure> {
 }
 
 pub(crate) async fn get_object(mut call: Call) -> Outcome {
-    let download = call.streams().object_store(call.name("bucket")).await?.get(call.name("name")).await?;
+    let download =
+        call.streams().object_store(call.path_parameter("bucket")).await?.get(call.path_parameter("name")).await?;
     let stored = describe(download.info());
     let range = match stored.plan(&call)? {
         Plan::Ready(answer) => return Ok(answer),
         Plan::Send(range) => range,
     };
-    let pull_bytes = call.link.client.options().buffering.bytes_max / 2;
+    let pull_bytes = call.session.client.options().buffering.bytes_max / 2;
     reserve(&mut call.reserved, usize::try_from(stored.size).unwrap_or(usize::MAX).min(pull_bytes))?;
 
     let source = match range.clone().filter(|range| *range != (0..stored.size)) {
         Some(range) => ObjectReader::Part(Box::new(download.into_part(range))),
         None => ObjectReader::Whole { download: Box::new(download), left_bytes: stored.size },
     };
-    let mut sending = Sending { source, _reserved: call.reserved };
+    let mut sending = OutgoingObject { source, _reserved: call.reserved };
     // Fetch the first chunk before sending the head, so that an early error can still become an HTTP status.
     let first = sending.next().await?;
     let rest = try_unfold(sending, |mut sending| async move {
         Ok::<_, Failure>(sending.next().await?.map(|chunk| (chunk, sending)))
     });
-    Ok(stored.describe(answer::streamed(&call.link.memory, BYTES, iter(first.map(Ok)).chain(rest)), range))
+    Ok(stored.describe(answer::streamed(&call.session.memory, BYTES, iter(first.map(Ok)).chain(rest)), range))
 }
 
 fn describe(object: &ObjectInfo) -> Stored {
@@ -123,7 +124,7 @@ fn describe(object: &ObjectInfo) -> Stored {
 }
 
 /// An object that is being sent to the client.
-struct Sending {
+struct OutgoingObject {
     source: ObjectReader,
     _reserved: Reservation,
 }
@@ -133,7 +134,7 @@ enum ObjectReader {
     Part(Box<Part>),
 }
 
-impl Sending {
+impl OutgoingObject {
     async fn next(&mut self) -> Result<Option<Bytes>, BucketError> {
         let (download, left_bytes) = match &mut self.source {
             ObjectReader::Whole { download, left_bytes } => (download, left_bytes),
@@ -151,29 +152,29 @@ impl Sending {
 }
 
 pub(crate) async fn delete_object(call: Call) -> Outcome {
-    let bucket = call.streams().object_store(call.name("bucket")).await?;
-    let name = call.name("name").to_owned();
+    let bucket = call.streams().object_store(call.path_parameter("bucket")).await?;
+    let name = call.path_parameter("name").to_owned();
     let conditions = call.conditions.clone();
     let is_expected = move |old: Option<&ObjectInfo>| match old {
-        Some(_) => holds(&conditions, old),
+        Some(_) => may_change(&conditions, old),
         // The object exists, with a malformed description.
-        None => conditions.hold(ResourceState::Untagged),
+        None => conditions.are_met(ResourceState::Untagged),
     };
-    to_the_end(async move { Ok(bucket.delete_if(&name, is_expected).await?) }).await?;
+    run_detached(async move { Ok(bucket.delete_if(&name, is_expected).await?) }).await?;
     call.json(&json!({ "success": true }))
 }
 
 /// Returns true if an object may be changed. A link has no tag of its own.
-fn holds(conditions: &Conditions, object: Option<&ObjectInfo>) -> bool {
+fn may_change(conditions: &Conditions, object: Option<&ObjectInfo>) -> bool {
     match object {
-        None => conditions.hold(ResourceState::Absent),
-        Some(object) if object.sha256.is_none() => conditions.hold(ResourceState::Untagged),
-        Some(object) => conditions.hold(ResourceState::Tagged(&StoredObject::from(object).sha256)),
+        None => conditions.are_met(ResourceState::Absent),
+        Some(object) if object.sha256.is_none() => conditions.are_met(ResourceState::Untagged),
+        Some(object) => conditions.are_met(ResourceState::Tagged(&StoredObject::from(object).sha256)),
     }
 }
 
 /// Completes a change even if the handler is dropped.
-async fn to_the_end<T: Send + 'static>(
+async fn run_detached<T: Send + 'static>(
     change: impl Future<Output = Result<T, Failure>> + Send + 'static,
 ) -> Result<T, Failure> {
     tokio::spawn(change).await.map_err(|_| Failure::new(500, "the change has failed inside the broker"))?

@@ -41,28 +41,28 @@ pub(crate) const QUEUE: Parameter =
 /// Response header with the number of brokers that the message did not reach.
 const UNREACHABLE: HeaderName = HeaderName::from_static("glocal-unreachable");
 
-fn message(call: &Call) -> Result<Publish, Failure> {
-    let subject = names::subject(call.name("subject"))?;
+fn publish_of(call: &Call) -> Result<Publish, Failure> {
+    let subject = names::subject(call.path_parameter("subject"))?;
     let headers = headers::of_request(&call.headers)?;
     let class = call.target.text(CLASS.name).and_then(Class::from_name);
     Ok(Publish { headers, class, ack: true, ..Publish::new(subject, call.body.clone()) })
 }
 
 pub(crate) async fn send(call: Call) -> Outcome {
-    let (_, unreached) = call.link.client.publish_reporting(&message(&call)?).await?;
+    let (_, unreached) = call.session.client.publish_reporting(&publish_of(&call)?).await?;
     let answer = answer::empty(StatusCode::NO_CONTENT);
     match unreached {
         Some(unreached) if unreached.is_failure() => {
             Err(Failure::new(503, format!("{unreached} ({})", Deny::Unreachable.code())))
         }
-        Some(unreached) => Ok(answer::with(answer, UNREACHABLE, &unreached.brokers.to_string())),
+        Some(unreached) => Ok(answer::with_header(answer, UNREACHABLE, &unreached.brokers.to_string())),
         None => Ok(answer),
     }
 }
 
 pub(crate) async fn request(call: Call) -> Outcome {
-    let _gate = call.collect();
-    let mut replies = call.link.client.request_many(message(&call)?, 1, call.timeout).await?;
+    let _gate = call.gate_replies();
+    let mut replies = call.session.client.request_many(publish_of(&call)?, 1, call.timeout).await?;
     let reply = replies.next().await.map_err(|error| match error {
         RequestError::Timeout | RequestError::Disconnected if replies.may_be_queued() => Failure::new(
             504,
@@ -70,32 +70,32 @@ pub(crate) async fn request(call: Call) -> Outcome {
         ),
         error => error.into(),
     })?;
-    let mut answer = answer::whole(&call.link.memory, BYTES, reply.payload_shared());
-    for value in headers::carried(&reply.headers()) {
+    let mut answer = answer::buffered(&call.session.memory, BYTES, reply.payload_shared());
+    for value in headers::carrier_values(&reply.headers()) {
         answer.headers_mut().append(headers::CARRIER, value);
     }
     Ok(match headers::encoding(reply.headers().iter()) {
-        Some(encoding) => answer::with(answer, CONTENT_ENCODING, &encoding),
+        Some(encoding) => answer::with_header(answer, CONTENT_ENCODING, &encoding),
         None => answer,
     })
 }
 
 pub(crate) async fn subscribe(mut call: Call) -> Outcome {
     reserve(&mut call.reserved, HTTP_SUBSCRIPTION_BYTES)?;
-    let filter = call.name("filter").to_owned();
+    let filter = call.path_parameter("filter").to_owned();
     // `HEAD` only tests the permission to subscribe, and must not take a message from the members of a queue group.
     let queue = if call.is_head { None } else { call.target.text(QUEUE.name).map(str::to_owned) };
-    let gate = call.link.gate.meter(call.link.memory.reading());
-    let subscription = call.link.client.subscribe_with(Subscribe { filter, queue, buffering: None }).await?;
+    let gate = call.session.gate.for_subscription(call.session.memory.reading());
+    let subscription = call.session.client.subscribe_with(Subscribe { filter, queue, buffering: None }).await?;
     gate.close();
-    let session = (call.link.host.session)().ok_or_else(ended)?;
+    let session = (call.session.host.session)().ok_or_else(session_ended)?;
     let reported_drops = session.dropped();
-    let link = Arc::clone(&call.link);
+    let link = Arc::clone(&call.session);
     let events =
         Events { subscription, gate, session, link, reported_drops, has_ended: false, _reserved: call.reserved };
     let events = unfold(events, |mut events| async move { Some((events.next().await?, events)) });
     let parts = once(ready(": subscribed\n\n".to_owned())).chain(events).map(|text| Ok(Bytes::from(text)));
-    Ok(answer::streamed(&call.link.memory, EVENTS, parts))
+    Ok(answer::streamed(&call.session.memory, EVENTS, parts))
 }
 
 /// Events of one subscription.
@@ -123,7 +123,7 @@ impl Events {
         let next = self.wait().await;
         self.gate.close();
         self.has_ended = next.is_err();
-        Some(next.unwrap_or_else(|error| format!("event: end\ndata: {}\n\n", answer::text(&Refusal { error }))))
+        Some(next.unwrap_or_else(|error| format!("event: end\ndata: {}\n\n", answer::json_text(&Refusal { error }))))
     }
 
     /// Returns the event of the next message, or a heartbeat. Fails with the reason why the subscription has ended.
@@ -134,19 +134,19 @@ impl Events {
         };
         tokio::select! {
             biased;
-            () = self.link.host.leaving.cancelled() => Err(Failure::leaving()),
+            () = self.link.host.shutdown.cancelled() => Err(Failure::shutting_down()),
             message = self.subscription.next() => match (message, self.subscription.denied()) {
                 (Some(message), _) => Ok(event(&message)),
                 (None, Some(denied)) => Err(denied.into()),
                 (None, None) if self.session.is_disconnected() => Err(Failure::new(503, Deny::Disconnected.template())),
-                (None, None) => Err(ended()),
+                (None, None) => Err(session_ended()),
             },
             () = idle => Ok(":\n\n".to_owned()),
         }
     }
 }
 
-fn ended() -> Failure {
+fn session_ended() -> Failure {
     Failure::new(503, "the session has ended; subscribe again")
 }
 
@@ -158,5 +158,5 @@ fn event(message: &Message) -> String {
         headers: headers::to_json(&message.headers()),
         data: base64(message.payload()),
     };
-    format!("data: {}\n\n", answer::text(&event))
+    format!("data: {}\n\n", answer::json_text(&event))
 }

@@ -19,7 +19,7 @@ use crate::{headers, names};
 
 /// Effectively unlimited deadline for a message in a list. A message may wait behind the others, so only the time
 /// between responses is limited.
-const DAY: Duration = Duration::from_secs(86_400);
+const NO_DEADLINE: Duration = Duration::from_secs(86_400);
 
 pub(crate) const ATOMIC: Parameter = Parameter {
     name: "atomic",
@@ -28,9 +28,9 @@ pub(crate) const ATOMIC: Parameter = Parameter {
 };
 
 pub(crate) async fn publish(call: Call) -> Outcome {
-    let subject = names::subject(call.name("subject"))?;
+    let subject = names::subject(call.path_parameter("subject"))?;
     let publish = Publish { headers: headers::of_request(&call.headers)?, ..Publish::new(subject, call.body.clone()) };
-    check_single(&publish)?;
+    refuse_batch_member(&publish)?;
     match async { call.streams.send(publish).await?.confirmed().await }.await {
         Ok(stored) => call.json(&Stored::from(stored)),
         Err(error) => Err(explain(&call, error).await),
@@ -56,7 +56,7 @@ async fn await_confirmations(
     sent: Vec<Result<Storing, StreamError>>,
 ) -> Vec<Result<Confirmed, StreamError>> {
     // A *patient* publish, one without an explicit timeout, has its own deadline, which earlier responses extend.
-    let mut wait_max = if call.streams.is_patient() { DAY } else { call.timeout };
+    let mut wait_max = if call.streams.is_patient() { NO_DEADLINE } else { call.timeout };
     let mut responses = Vec::with_capacity(sent.len());
     for storing in sent {
         let response =
@@ -119,7 +119,7 @@ async fn publish_atomically(call: &Call, publishes: Vec<Publish>) -> Outcome {
 }
 
 /// Refuses a message that is part of an atomic batch, because its response would not confirm that it is stored.
-fn check_single(publish: &Publish) -> Result<(), Failure> {
+fn refuse_batch_member(publish: &Publish) -> Result<(), Failure> {
     match publish.headers.value(BATCH_ID_HEADER) {
         Some(_) => {
             Err(Failure::invalid(format!("'{BATCH_ID_HEADER}' is not supported; use POST /v1/publish?atomic=true")))
@@ -137,7 +137,7 @@ fn read_list(call: &Call) -> Result<Vec<Publish>, Failure> {
     let check = |(index, message): (usize, NewMessage)| {
         let at_index = |failure| Failure { description: format!("message {index}: {failure}"), ..failure };
         let publish = message.into_publish().map_err(at_index)?;
-        check_single(&publish).map_err(at_index)?;
+        refuse_batch_member(&publish).map_err(at_index)?;
         Ok(publish)
     };
     messages.into_iter().enumerate().map(check).collect()
@@ -145,7 +145,7 @@ fn read_list(call: &Call) -> Result<Vec<Publish>, Failure> {
 
 /// Sends the messages in order, so that they can share a commit.
 async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, StreamError>> {
-    let streams = if call.streams.is_patient() { call.streams.clone() } else { call.streams.with_timeout(DAY) };
+    let streams = if call.streams.is_patient() { call.streams.clone() } else { call.streams.with_timeout(NO_DEADLINE) };
     let mut sent: Vec<Result<Storing, StreamError>> = Vec::with_capacity(publishes.len());
     for publish in publishes {
         let storing = match sent.last() {
@@ -169,6 +169,6 @@ async fn explain(call: &Call, error: StreamError) -> Failure {
             Failure::of_kind(ErrorKind::WrongSite, "a site takes only messages that enter at its own broker")
         }
         Err(unknown) if unknown.kind() == Some(ErrorKind::UnknownSite) => unknown.into(),
-        _ => Failure::from(error).naming_site(site).naming_cut(&call.link.client),
+        _ => Failure::from(error).with_site_name(site).with_outage(&call.session.client),
     }
 }

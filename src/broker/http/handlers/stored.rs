@@ -6,7 +6,7 @@ use std::ops::Range;
 use hyper::StatusCode;
 use hyper::header::{ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG};
 
-use crate::answer::{self, Answer, BYTES};
+use crate::answer::{self, BYTES, HttpResponse};
 use crate::call::Call;
 use crate::conditions::ResourceState;
 use crate::failure::Failure;
@@ -22,7 +22,7 @@ pub(super) struct Stored {
 /// How to respond to a read.
 pub(super) enum Plan {
     /// The response is complete, because it needs none of the contents.
-    Ready(Answer),
+    Ready(HttpResponse),
     /// The response must carry this byte range, or the whole contents if the range is `None`.
     Send(Option<Range<u64>>),
 }
@@ -34,36 +34,36 @@ impl Stored {
             return Ok(Plan::Ready(tagged(answer::empty(StatusCode::NOT_MODIFIED), &self.tag)));
         }
         if call.is_head {
-            let answer = answer::with(answer::empty(StatusCode::OK), CONTENT_TYPE, BYTES);
+            let answer = answer::with_header(answer::empty(StatusCode::OK), CONTENT_TYPE, BYTES);
             return Ok(Plan::Ready(self.describe(answer, None)));
         }
-        Ok(match range::wanted(&call.headers, self.size, &self.tag) {
+        Ok(match range::select_bytes(&call.headers, self.size, &self.tag) {
             ByteSelection::All => Plan::Send(None),
             ByteSelection::Part(range) => Plan::Send(Some(range)),
             ByteSelection::Beyond => {
                 let failure = Failure::new(416, format!("the range has none of the {} bytes", self.size));
-                let answer = answer::failed(&call.link.memory, failure);
-                Plan::Ready(answer::with(answer, CONTENT_RANGE, &format!("bytes */{}", self.size)))
+                let answer = answer::failed(&call.session.memory, failure);
+                Plan::Ready(answer::with_header(answer, CONTENT_RANGE, &format!("bytes */{}", self.size)))
             }
         })
     }
 
     /// Adds the headers that describe the contents to a response. With a `range`, the status becomes 206.
-    pub(super) fn describe(&self, answer: Answer, range: Option<Range<u64>>) -> Answer {
-        let mut answer = answer::with(tagged(answer, &self.tag), ACCEPT_RANGES, "bytes");
+    pub(super) fn describe(&self, answer: HttpResponse, range: Option<Range<u64>>) -> HttpResponse {
+        let mut answer = answer::with_header(tagged(answer, &self.tag), ACCEPT_RANGES, "bytes");
         if let Some(encoding) = &self.encoding {
-            answer = answer::with(answer, CONTENT_ENCODING, encoding);
+            answer = answer::with_header(answer, CONTENT_ENCODING, encoding);
         }
         let Some(Range { start, end }) = range else {
-            return answer::with(answer, CONTENT_LENGTH, &self.size.to_string());
+            return answer::with_header(answer, CONTENT_LENGTH, &self.size.to_string());
         };
         *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
-        let answer = answer::with(answer, CONTENT_RANGE, &format!("bytes {start}-{}/{}", end - 1, self.size));
-        answer::with(answer, CONTENT_LENGTH, &(end - start).to_string())
+        let answer = answer::with_header(answer, CONTENT_RANGE, &format!("bytes {start}-{}/{}", end - 1, self.size));
+        answer::with_header(answer, CONTENT_LENGTH, &(end - start).to_string())
     }
 }
 
 /// Adds the header `ETag` to a response.
-pub(super) fn tagged(answer: Answer, tag: &str) -> Answer {
-    answer::with(answer, ETAG, &format!("\"{tag}\""))
+pub(super) fn tagged(answer: HttpResponse, tag: &str) -> HttpResponse {
+    answer::with_header(answer, ETAG, &format!("\"{tag}\""))
 }

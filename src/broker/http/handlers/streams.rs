@@ -23,17 +23,17 @@ pub(crate) const OFFSET: Parameter = Parameter {
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Sends a request to the JetStream API, and returns the API's response as JSON.
-async fn ask(call: &Call, request: &str, body: Value) -> Outcome {
-    let _gate = call.collect();
+async fn request_api(call: &Call, request: &str, body: Value) -> Outcome {
+    let _gate = call.gate_replies();
     call.json(&call.streams().api(request, body).await?)
 }
 
-async fn ask_stream(call: &Call, action: &str, body: Value) -> Outcome {
-    ask(call, &format!("{action}.{}", call.stream()?), body).await
+async fn request_stream_api(call: &Call, action: &str, body: Value) -> Outcome {
+    request_api(call, &format!("{action}.{}", call.stream()?), body).await
 }
 
-async fn ask_consumer(call: &Call, action: &str, body: Value) -> Outcome {
-    ask(call, &format!("CONSUMER.{action}.{}.{}", call.stream()?, call.consumer()?), body).await
+async fn request_consumer_api(call: &Call, action: &str, body: Value) -> Outcome {
+    request_api(call, &format!("CONSUMER.{action}.{}.{}", call.stream()?, call.consumer()?), body).await
 }
 
 fn page(call: &Call) -> Value {
@@ -41,7 +41,7 @@ fn page(call: &Call) -> Value {
 }
 
 pub(crate) async fn list_streams(call: Call) -> Outcome {
-    ask(&call, "STREAM.LIST", page(&call)).await
+    request_api(&call, "STREAM.LIST", page(&call)).await
 }
 
 pub(crate) async fn create_stream(call: Call) -> Outcome {
@@ -52,8 +52,8 @@ pub(crate) async fn create_stream(call: Call) -> Outcome {
     if !is_set("sources") && !is_set("mirror") {
         config.entry("subjects").or_insert(json!([name, format!("{name}.>")]));
     }
-    call.check_creation(ask_stream(&call, "STREAM.INFO", Value::Null)).await?;
-    ask_stream(&call, "STREAM.CREATE", config.into()).await
+    call.check_creation(request_stream_api(&call, "STREAM.INFO", Value::Null)).await?;
+    request_stream_api(&call, "STREAM.CREATE", config.into()).await
 }
 
 pub(crate) async fn change_stream(call: Call) -> Outcome {
@@ -62,11 +62,11 @@ pub(crate) async fn change_stream(call: Call) -> Outcome {
 }
 
 pub(crate) async fn describe_stream(call: Call) -> Outcome {
-    ask_stream(&call, "STREAM.INFO", Value::Null).await
+    request_stream_api(&call, "STREAM.INFO", Value::Null).await
 }
 
 pub(crate) async fn delete_stream(call: Call) -> Outcome {
-    ask_stream(&call, "STREAM.DELETE", Value::Null).await
+    request_stream_api(&call, "STREAM.DELETE", Value::Null).await
 }
 
 pub(crate) async fn purge_stream(call: Call) -> Outcome {
@@ -78,15 +78,15 @@ pub(crate) async fn purge_stream(call: Call) -> Outcome {
     if purge.seq == Some(0) {
         return Err(Failure::invalid("'seq' is at least 1"));
     }
-    ask_stream(&call, "STREAM.PURGE", json!(purge)).await
+    request_stream_api(&call, "STREAM.PURGE", json!(purge)).await
 }
 
 pub(crate) async fn redrive_stream(call: Call) -> Outcome {
-    ask_stream(&call, "STREAM.REDRIVE", Value::Null).await
+    request_stream_api(&call, "STREAM.REDRIVE", Value::Null).await
 }
 
 pub(crate) async fn list_consumers(call: Call) -> Outcome {
-    ask_stream(&call, "CONSUMER.LIST", page(&call)).await
+    request_stream_api(&call, "CONSUMER.LIST", page(&call)).await
 }
 
 pub(crate) async fn create_consumer(call: Call) -> Outcome {
@@ -94,8 +94,8 @@ pub(crate) async fn create_consumer(call: Call) -> Outcome {
     config.entry("durable_name").or_insert(json!(call.consumer()?));
     config.entry("ack_policy").or_insert(json!("explicit"));
     let body = json!({ "stream_name": call.stream()?, "action": "create", "config": Value::Object(config) });
-    call.check_creation(ask_consumer(&call, "INFO", Value::Null)).await?;
-    ask_consumer(&call, "CREATE", body).await
+    call.check_creation(request_consumer_api(&call, "INFO", Value::Null)).await?;
+    request_consumer_api(&call, "CREATE", body).await
 }
 
 pub(crate) async fn change_consumer(call: Call) -> Outcome {
@@ -105,16 +105,16 @@ pub(crate) async fn change_consumer(call: Call) -> Outcome {
 }
 
 pub(crate) async fn describe_consumer(call: Call) -> Outcome {
-    ask_consumer(&call, "INFO", Value::Null).await
+    request_consumer_api(&call, "INFO", Value::Null).await
 }
 
 pub(crate) async fn delete_consumer(call: Call) -> Outcome {
-    ask_consumer(&call, "DELETE", Value::Null).await
+    request_consumer_api(&call, "DELETE", Value::Null).await
 }
 
 pub(crate) async fn seek_consumer(call: Call) -> Outcome {
     let Seek { seq } = call.read_object()?;
-    ask_consumer(&call, "RESET", json!({ "seq": seq })).await
+    request_consumer_api(&call, "RESET", json!({ "seq": seq })).await
 }
 
 pub(crate) async fn pause_consumer(call: Call) -> Outcome {
@@ -123,21 +123,21 @@ pub(crate) async fn pause_consumer(call: Call) -> Outcome {
         Pause { until, resume: false } => Some(until.unwrap_or_else(|| time_text(SystemTime::now() + CENTURY))),
         Pause { .. } => return Err(Failure::invalid("a pause has 'until' or 'resume', not both")),
     };
-    ask_consumer(&call, "PAUSE", json!({ "pause_until": until })).await
+    request_consumer_api(&call, "PAUSE", json!({ "pause_until": until })).await
 }
 
 pub(crate) async fn list_dead(call: Call) -> Outcome {
-    ask_consumer(&call, "DEAD", page(&call)).await
+    request_consumer_api(&call, "DEAD", page(&call)).await
 }
 
 pub(crate) async fn redrive_consumer(call: Call) -> Outcome {
-    ask_consumer(&call, "REDRIVE", Value::Null).await
+    request_consumer_api(&call, "REDRIVE", Value::Null).await
 }
 
 pub(crate) async fn usage(call: Call) -> Outcome {
-    ask(&call, "USAGE", Value::Null).await
+    request_api(&call, "USAGE", Value::Null).await
 }
 
 pub(crate) async fn metrics(call: Call) -> Outcome {
-    ask(&call, "METRICS", page(&call)).await
+    request_api(&call, "METRICS", page(&call)).await
 }

@@ -29,7 +29,7 @@ pub(crate) const WAIT: Parameter = Parameter {
 };
 
 /// Reason why a pull has ended.
-enum End {
+enum PullEnd {
     /// The batch is complete, or the home has reported that it has no more messages.
     Answered,
     /// This broker has ended the pull, because the home is silent or has restarted.
@@ -39,25 +39,25 @@ enum End {
 }
 
 pub(crate) async fn next(call: Call) -> Outcome {
-    let _gate = call.collect();
+    let _gate = call.gate_replies();
     let stream = call.stream()?;
     let consumer = call.consumer()?;
-    if call.link.host.leaving.is_cancelled() {
-        return Err(Failure::leaving());
+    if call.session.host.shutdown.is_cancelled() {
+        return Err(Failure::shutting_down());
     }
     let mut deliveries = Vec::new();
     let ended = tokio::select! {
         biased;
         ended = pull(&call, stream, consumer, &mut deliveries) => ended,
         // The connection closes after this response, which cancels the pull.
-        () = call.link.host.leaving.cancelled() => Ok(End::Leaving),
+        () = call.session.host.shutdown.cancelled() => Ok(PullEnd::Leaving),
     };
     match ended {
         // The messages are already leased, so the worker must get them even if the pull has failed.
         _ if !deliveries.is_empty() => call.json(&deliveries),
-        Ok(End::Answered) => Ok(answer::empty(StatusCode::NO_CONTENT)),
-        Ok(End::Leaving) => Err(Failure::leaving()),
-        Ok(End::Unanswered) => explain_silence(&call, stream, consumer).await,
+        Ok(PullEnd::Answered) => Ok(answer::empty(StatusCode::NO_CONTENT)),
+        Ok(PullEnd::Leaving) => Err(Failure::shutting_down()),
+        Ok(PullEnd::Unanswered) => explain_silence(&call, stream, consumer).await,
         Err(error) if error.status_line() == Some(StatusLine::LeadershipChange) => {
             explain_silence(&call, stream, consumer).await
         }
@@ -71,7 +71,12 @@ pub(crate) async fn next(call: Call) -> Outcome {
     }
 }
 
-async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<Delivery>) -> Result<End, StreamError> {
+async fn pull(
+    call: &Call,
+    stream: &str,
+    consumer: &str,
+    deliveries: &mut Vec<Delivery>,
+) -> Result<PullEnd, StreamError> {
     let batch = usize::try_from(call.target.number(&BATCH)).unwrap_or(1);
     let wait = Duration::from_millis(call.target.number(&WAIT));
     let mut pull = call.streams().pull(stream, consumer, batch, wait).await?;
@@ -88,7 +93,7 @@ async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<De
             origin,
         });
     }
-    Ok(if pull.is_unanswered() { End::Unanswered } else { End::Answered })
+    Ok(if pull.is_unanswered() { PullEnd::Unanswered } else { PullEnd::Answered })
 }
 
 /// Responds to a pull that the home has not completed. Status 204 requires the home to confirm that the consumer is

@@ -29,7 +29,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use self::budget::{Budget, Exceeded};
-use super::accepted;
+use super::next_connection;
 use crate::context::Context;
 use crate::context::controller::enroll_proxy::Outcome;
 
@@ -45,16 +45,17 @@ const READ_BYTES: usize = 4 * 1024;
 /// Protocols that HTTP clients offer in their hellos.
 const HTTP_PROTOCOLS: [&[u8]; 3] = [b"http/1.1", b"http/1.0", b"h2"];
 /// Key of the status warning that a budget is used up.
-const WARNING: &str = "enroll proxy";
+const WARNING_KEY: &str = "enroll proxy";
 /// Interval at which an idle port checks whether the status warning can be cleared.
-const WARNING_CHECK: Duration = Duration::from_secs(10);
+const WARNING_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Serves the port until the node stops.
 pub(crate) async fn serve(context: Context, listener: TcpListener) {
     let budget = Arc::new(Mutex::new(Budget::new(context.clock.now())));
     let pool = Handshakes::new(context.clock);
     loop {
-        let next = tokio::time::timeout(WARNING_CHECK, accepted(&context, &listener, &context.stop)).await;
+        let next =
+            tokio::time::timeout(WARNING_CHECK_INTERVAL, next_connection(&context, &listener, &context.stop)).await;
         update_warning(&context, &budget);
         let Ok(next) = next else { continue };
         let Some((stream, remote)) = next else { return };
@@ -79,7 +80,7 @@ fn update_warning(context: &Context, budget: &Mutex<Budget>) {
         };
         format!("enroll_proxy_port refuses {victims} enroll_proxy_daily_bytes; stop the flood, or raise that setting")
     });
-    context.controller.enrolment.set_warning(WARNING, warning);
+    context.controller.enrolment.set_warning(WARNING_KEY, warning);
 }
 
 /// An open connection, which counts against its address until it is dropped.
@@ -107,7 +108,7 @@ impl Caller {
     async fn serve(self, stream: TcpStream, place: Box<HandshakeSlot>) {
         let outcome = self.relay(stream, &place).await.err().unwrap_or(Outcome::Relayed);
         self.context.controller.enroll_proxy.count(outcome);
-        if outcome != Outcome::Relayed && self.context.logs_unknown_peer() {
+        if outcome != Outcome::Relayed && self.context.may_log_unknown_peer() {
             tracing::warn!(remote = %place.remote(), "enroll_proxy_port refused a connection: {}", outcome.code());
         }
     }
@@ -135,8 +136,9 @@ impl Caller {
         }
         let (from_device, to_device) = stream.split();
         let (from_controller, to_controller) = upstream.split();
-        let both =
-            async { tokio::try_join!(self.pass(from_device, to_controller), self.pass(from_controller, to_device)) };
+        let both = async {
+            tokio::try_join!(self.forward(from_device, to_controller), self.forward(from_controller, to_device))
+        };
         within(place, RELAY_TIMEOUT, both).await?.map(drop)
     }
 
@@ -160,7 +162,7 @@ impl Caller {
 
     /// Forwards one direction until the end of the stream. A reset is not an error, because many clients close with
     /// one.
-    async fn pass(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Result<(), Outcome> {
+    async fn forward(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Result<(), Outcome> {
         let mut buffer = vec![0; READ_BYTES];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
             self.charge(length as u64)?;

@@ -15,7 +15,7 @@ const QUIC_REFUSAL_MS: u64 = 1_000;
 
 /// Returns the next connection, with one of at most `places_max` handshake slots. Returns `None` when `until` is
 /// cancelled.
-pub(crate) async fn accepted(
+pub(crate) async fn next_connection(
     context: &Context,
     endpoint: &quinn::Endpoint,
     handshakes: &Handshakes,

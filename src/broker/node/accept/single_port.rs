@@ -12,7 +12,7 @@ use glocal_net::handshakes::{HandshakeSlot, Handshakes};
 use glocal_net::hello::{self, HELLO_BYTES_MAX};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::accepted;
+use super::next_connection;
 use crate::context::Context;
 use crate::limits::HELLOS_MAX;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, ALPN_TUNNEL};
@@ -20,17 +20,17 @@ use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, ALPN_TUNNEL};
 /// Dispatches the connections of a port until the node stops.
 pub async fn serve(context: Context, listener: TcpListener) {
     let hellos = Handshakes::new(context.clock).charged_to(context.shared.tenants().memory(), HELLO_BYTES_MAX);
-    while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
+    while let Some((stream, remote)) = next_connection(&context, &listener, &context.stop).await {
         let slots_max = context.ports.descriptors.places().handshakes.min(HELLOS_MAX);
         match hellos.enter(remote, slots_max).await {
-            Some(slot) => drop(tokio::spawn(sort(context.clone(), stream, slot))),
+            Some(slot) => drop(tokio::spawn(dispatch(context.clone(), stream, slot))),
             None => context.counters.connections_refused.add(1),
         }
     }
 }
 
 /// Peeks at a connection's ClientHello, and queues the connection for the service that its ALPN selects.
-async fn sort(context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
+async fn dispatch(context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
     let arrivals = &*context.ports.arrivals;
     let is_controller = context.config().controller.is_some();
     let queue_of = |protocol: &[u8]| match protocol {

@@ -18,7 +18,7 @@ use glocal_wire::control::Control;
 use super::carrier::Carrier;
 use super::control_stream::{ControlStream, not_a_hello};
 use super::ended::{Ended, close};
-use super::{Candidate, dedicated, note, run};
+use super::{Candidate, dedicated, record_end, run};
 use crate::accept::{canonical, quic};
 use crate::context::Context;
 use crate::context::edges::status::Failure;
@@ -34,16 +34,16 @@ const CERTIFICATE_REFUSED: quinn::VarInt = quinn::VarInt::from_u32(1);
 /// brokers out.
 pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint, server: quinn::ServerConfig) {
     let handshakes = Handshakes::new(context.clock);
-    let next = || quic::accepted(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
+    let next = || quic::next_connection(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
     while let Some((incoming, place)) = next().await {
-        match tls::migrating(&server, &incoming) {
-            Ok(config) => drop(context.tasks.spawn(carry(context.clone(), incoming, config, place))),
+        match tls::migrating_bridge_config(&server, &incoming) {
+            Ok(config) => drop(context.tasks.spawn(serve_connection(context.clone(), incoming, config, place))),
             Err(error) => count_failure(&context, place.remote(), &error),
         }
     }
 }
 
-async fn carry(
+async fn serve_connection(
     context: Context,
     incoming: quinn::Incoming,
     config: Arc<quinn::ServerConfig>,
@@ -55,7 +55,7 @@ async fn carry(
     };
     // The connection of a single tenant outlives this task.
     driver.detach();
-    Box::pin(take(&context, connection, Carrier::UDP, chain, principal, place)).await;
+    Box::pin(dispatch_first_frame(&context, connection, Carrier::UDP, chain, principal, place)).await;
 }
 
 /// Completes the QUIC handshake and authenticates the peer broker. Counts and logs a failure.
@@ -102,7 +102,7 @@ fn identify(context: &Context, connection: &quinn::Connection) -> Option<(PeerCh
 
 fn refuse_certificate(context: &Context, connection: &quinn::Connection, reason: Deny) {
     context.counters.handshakes_failed.add(1);
-    if context.logs_unknown_peer() {
+    if context.may_log_unknown_peer() {
         let remote = canonical(connection.remote_address());
         tracing::warn!(%remote, reason = reason.code(), "bridge refused: {}", reason.template());
     }
@@ -111,7 +111,7 @@ fn refuse_certificate(context: &Context, connection: &quinn::Connection, reason:
 
 /// Reads the first frame of a broker's connection. The frame decides between a bridge and the connection of a single
 /// tenant. Until then, the connection counts as an unfinished handshake.
-async fn take(
+async fn dispatch_first_frame(
     context: &Context,
     connection: quinn::Connection,
     carrier: Carrier,
@@ -150,7 +150,7 @@ async fn take(
     match ended.edge.and_then(|edge| context.edges.get(edge)).or_else(of_peer) {
         Some(status) => {
             *status.peer_failed_at.lock() = if ended.lacks_packets() { None } else { Some(context.clock.now()) };
-            note(context, &status, &ended, Some(remote));
+            record_end(context, &status, &ended, Some(remote));
         }
         None => tracing::warn!(%remote, "bridge refused: {}", ended.detail),
     }

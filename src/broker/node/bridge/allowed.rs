@@ -62,7 +62,7 @@ pub(super) fn own_macs(
 }
 
 /// Exports keying material for this edge from TLS.
-pub(super) fn exported(connection: &quinn::Connection, label: &[u8], link: &Link) -> Result<[u8; 32], Ended> {
+pub(super) fn export_secret(connection: &quinn::Connection, label: &[u8], link: &Link) -> Result<[u8; 32], Ended> {
     let mut secret = [0; 32];
     let edge = link.edge().name().as_str().as_bytes();
     match connection.export_keying_material(&mut secret, label, edge) {
@@ -73,7 +73,7 @@ pub(super) fn exported(connection: &quinn::Connection, label: &[u8], link: &Link
 
 /// Exports the keying material as an HMAC key.
 pub(super) fn exported_key(connection: &quinn::Connection, label: &[u8], link: &Link) -> Result<hmac::Key, Ended> {
-    Ok(hmac::Key::new(hmac::HMAC_SHA256, &exported(connection, label, link)?))
+    Ok(hmac::Key::new(hmac::HMAC_SHA256, &export_secret(connection, label, link)?))
 }
 
 /// Returns a tenant's code, an HMAC of its id.

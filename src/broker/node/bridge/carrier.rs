@@ -22,7 +22,7 @@ impl Carrier {
 
     /// Returns `ended`, or the error of the tunnel's TCP stream if losing that stream is what closed the connection.
     pub(super) fn explain(&self, ended: Ended) -> Ended {
-        match self.tunnel.as_ref().and_then(|tunnel| tunnel.end()) {
+        match self.tunnel.as_ref().and_then(|tunnel| tunnel.close_reason()) {
             Some(error) if ended.cause == Cause::ClosedHere => Ended { edge: ended.edge, ..of_stream(error) },
             _ => ended,
         }
@@ -31,6 +31,6 @@ impl Carrier {
     /// Returns true if the connection was lost because its tunnel broke. A peer that shuts down closes the QUIC
     /// connection before the tunnel, so it does not count.
     pub(super) fn has_broken(&self, ended: &Ended) -> bool {
-        ended.cause == Cause::ClosedHere && self.tunnel.as_ref().is_some_and(|tunnel| tunnel.end().is_some())
+        ended.cause == Cause::ClosedHere && self.tunnel.as_ref().is_some_and(|tunnel| tunnel.close_reason().is_some())
     }
 }

@@ -23,7 +23,7 @@ const CONTROL_PRIORITY: i32 = 1;
 pub(super) const RECHECK_MS: u64 = 1_000;
 
 /// Maximum time that the peer has to receive the last frame.
-const LAST_FRAME: Duration = Duration::from_secs(1);
+const LAST_FRAME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Both halves of one control stream.
 pub(super) struct ControlStream {
@@ -90,7 +90,7 @@ impl ControlWriter {
         let sent = self.send(control).await.is_ok();
         let stream = self.stream.get_mut();
         if sent && stream.finish().is_ok() {
-            let _ = tokio::time::timeout(LAST_FRAME, stream.stopped()).await;
+            let _ = tokio::time::timeout(LAST_FRAME_TIMEOUT, stream.stopped()).await;
         }
     }
 
@@ -112,12 +112,12 @@ impl ControlWriter {
 impl ControlReader {
     /// Returns the next frame. Cancel-safe.
     pub(super) async fn receive(&mut self) -> Result<Control, Ended> {
-        self.receive_slowly(|| ()).await
+        self.receive_with_progress(|| ()).await
     }
 
     /// Returns the next frame like [`Self::receive`], and calls `on_part` whenever only a part of the frame has
     /// arrived.
-    pub(super) async fn receive_slowly(&mut self, on_part: impl Fn()) -> Result<Control, Ended> {
+    pub(super) async fn receive_with_progress(&mut self, on_part: impl Fn()) -> Result<Control, Ended> {
         loop {
             match next_frame(&self.buffer, &self.limits).map_err(|error| version::of_bad_frame(&error))? {
                 Next::Control { kind, body, frame_bytes } => {
@@ -137,7 +137,7 @@ impl ControlReader {
                     match self.stream.read_buf(&mut self.buffer).await {
                         Ok(0) => return Err(Ended::new(Failure::Closed, "the control stream has ended")),
                         Ok(_) => {}
-                        Err(error) => return Err(unread(&error)),
+                        Err(error) => return Err(read_failure(&error)),
                     }
                 }
             }
@@ -160,7 +160,7 @@ fn lost(error: &quinn::ConnectionError) -> Ended {
 }
 
 /// Converts an error from reading the control stream.
-fn unread(error: &std::io::Error) -> Ended {
+fn read_failure(error: &std::io::Error) -> Ended {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(quinn::ReadError::ConnectionLost(error)) => lost(error),
         _ => Ended::new(Failure::Closed, error),
@@ -168,7 +168,7 @@ fn unread(error: &std::io::Error) -> Ended {
 }
 
 /// Waits until the peer's certificate and the allowed sets must be checked again. Cancel-safe.
-pub(super) async fn due(changes: &mut watch::Receiver<u64>, recheck: &mut Interval) {
+pub(super) async fn recheck_due(changes: &mut watch::Receiver<u64>, recheck: &mut Interval) {
     tokio::select! {
         // The sender lives as long as the node.
         _ = changes.changed() => {}

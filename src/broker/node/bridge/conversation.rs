@@ -23,7 +23,7 @@ use glocal_os::clock::unix_now;
 use glocal_wire::control::{BridgeError, Control, FEATURE_WAKE, PathProbeAck, Ping};
 use tokio::sync::mpsc;
 
-use super::control_stream::{ControlReader, ControlStream, ControlWriter, RECHECK_MS, due};
+use super::control_stream::{ControlReader, ControlStream, ControlWriter, RECHECK_MS, recheck_due};
 use super::ended::Ended;
 use super::follow::Follower;
 use super::path::Path;
@@ -35,11 +35,11 @@ use crate::trust::{PeerChain, Usage};
 const BRIDGE_FRAMES_WAITING_MAX: usize = 8;
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
-const RTT_MS: u64 = 1_000;
+const RTT_REPORT_MS: u64 = 1_000;
 /// Reporting interval for a calm edge, in milliseconds. An edge's cost follows the minimum of several reports, so with
 /// this interval a minute of overload at a hub changes no cost. Otherwise new costs for all of the hub's edges would be
 /// flooded to all sites, and add to the load.
-const CALM_RTT_MS: u64 = 15_000;
+const CALM_RTT_REPORT_MS: u64 = 15_000;
 
 /// Read-only state of a bridge that the exchange of control frames needs.
 pub(super) struct Conversation<'b> {
@@ -68,8 +68,8 @@ impl Conversation<'_> {
         let Err(ended) = tokio::select! {
             ended = read(self.context, link, reader, self.path, arrivals) => ended,
             ended = send_credit_frames(self.context, link, &writer) => ended,
-            ended = answer(&writer, to_answer) => ended,
-            ended = self.converse(follower, &writer, arrived) => ended,
+            ended = acknowledge_probes(&writer, to_answer) => ended,
+            ended = self.handle_slow_work(follower, &writer, arrived) => ended,
         };
         if ended.failure == Failure::Clock {
             // Send the details, because the peer's operator also needs to see both clock readings.
@@ -86,7 +86,7 @@ impl Conversation<'_> {
     }
 
     /// Does all work that may have to wait for the control task or for the reloader.
-    async fn converse(
+    async fn handle_slow_work(
         &self,
         follower: &mut Follower<'_>,
         writer: &ControlWriter,
@@ -113,7 +113,7 @@ impl Conversation<'_> {
                     // The controller sends a ping when it has news for this broker, so the broker should call it now.
                     Control::Ping(_) if self.peer_is_controller() => context.controller.enrolment.wake.notify_one(),
                     other => if let Some(other) = follower.on_frame(other, writer).await? {
-                        link_state.take(context, other).await?;
+                        link_state.on_frame(context, other).await?;
                     },
                 },
                 // The follower's queued frames are sent one at a time, so that the other branches get their turn.
@@ -126,11 +126,11 @@ impl Conversation<'_> {
                     writer.send(&Ping { token: 0 }.into()).await?;
                 }
                 () = follower.woken() => follower.follow_tenants().await,
-                () = due(&mut changes, &mut recheck) => {
-                    link_state.measured(context, path).await;
+                () = recheck_due(&mut changes, &mut recheck) => {
+                    link_state.report_measurements(context, path).await;
                     let retained = context.trust().retain_node(chain.certificates(), usage, unix_now());
                     retained.map_err(|reason| Ended::new(Failure::Refused, reason.template()))?;
-                    follower.look(writer).await?;
+                    follower.check_for_changes(writer).await?;
                 }
             }
         }
@@ -146,7 +146,7 @@ async fn read(
     arrivals: mpsc::Sender<Control>,
 ) -> Result<Infallible, Ended> {
     loop {
-        let frame = reader.receive_slowly(|| path.note_advance()).await?;
+        let frame = reader.receive_with_progress(|| path.note_advance()).await?;
         let Some(frame) = link.on_credit_frame(frame, &context.shared, context.clock.now()) else { continue };
         match frame {
             Control::PathProbeAck(ack) => path.on_answer(ack.id, context.clock.now()),
@@ -156,13 +156,13 @@ async fn read(
                 return Err(Ended::new(if is_clock { Failure::Clock } else { Failure::Closed }, error.text));
             }
             // The receiver is closed only when the bridge has ended.
-            other => path.pass_on(arrivals.send(other)).await,
+            other => path.pause_probes_during(arrivals.send(other)).await,
         }
     }
 }
 
 /// Acknowledges the peer's probes.
-async fn answer(writer: &ControlWriter, mut to_answer: mpsc::Receiver<u64>) -> Result<Infallible, Ended> {
+async fn acknowledge_probes(writer: &ControlWriter, mut to_answer: mpsc::Receiver<u64>) -> Result<Infallible, Ended> {
     while let Some(id) = to_answer.recv().await {
         writer.send(&PathProbeAck { id }.into()).await?;
     }
@@ -206,7 +206,7 @@ impl<'l> LinkStateStream<'l> {
 
     /// Handles a frame of the peer. A frame that is not link state breaks the protocol. Records that fail verification
     /// are counted, and too many of them end the bridge.
-    async fn take(&mut self, context: &Context, control: Control) -> Result<(), Ended> {
+    async fn on_frame(&mut self, context: &Context, control: Control) -> Result<(), Ended> {
         let edge = self.link.edge();
         let message = match link_state::from_wire(control) {
             Ok(Ok(message)) => message,
@@ -243,7 +243,7 @@ impl<'l> LinkStateStream<'l> {
             }
             LinkError::LaterIncarnation(incarnation) => {
                 // This is no fault of the peer, which only forwards the record.
-                context.bridges.later_incarnation.later(*incarnation);
+                context.bridges.later_incarnation.note_later(*incarnation);
                 return Ok(());
             }
             LinkError::OwnName => {
@@ -262,9 +262,9 @@ impl<'l> LinkStateStream<'l> {
     }
 
     /// Reports the round trip and the loss to the topology.
-    async fn measured(&mut self, context: &Context, path: &Path) {
+    async fn report_measurements(&mut self, context: &Context, path: &Path) {
         let now = context.clock.now();
-        let interval_ms = if self.link.edge().pace() == Pace::Calm { CALM_RTT_MS } else { RTT_MS };
+        let interval_ms = if self.link.edge().pace() == Pace::Calm { CALM_RTT_REPORT_MS } else { RTT_REPORT_MS };
         if self.reported_at.is_none_or(|reported_at| now >= reported_at.plus_millis(interval_ms)) {
             self.reported_at = Some(now);
             let totals = path.take_report();

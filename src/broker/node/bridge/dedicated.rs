@@ -63,7 +63,7 @@ struct Slot {
 /// Number of connections that a tenant has opened in the current minute.
 #[derive(Clone, Copy, Debug, Default)]
 struct ConnectRate {
-    minute: Time,
+    minute_start: Time,
     count: u32,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct TenantConnections {
     point: AttachPoint,
     carried: Dedicated,
     slots: HashMap<TenantKey, Slot>,
-    paces: HashMap<TenantKey, ConnectRate>,
+    connect_rates: HashMap<TenantKey, ConnectRate>,
     /// Admitted connections that start when the routes of the edge are updated.
     starting: Vec<(Attach, CancellationToken)>,
     /// Connections to admit in the next round.
@@ -124,7 +124,7 @@ impl TenantConnections {
             point,
             carried: Dedicated::new(allowed, context.clock.now()),
             slots: HashMap::new(),
-            paces: HashMap::new(),
+            connect_rates: HashMap::new(),
             starting: Vec::new(),
             waiting: Vec::new(),
             dials: HashMap::new(),
@@ -141,12 +141,12 @@ impl TenantConnections {
         &self.point.queues
     }
 
-    /// Returns the notification for events that [`Self::gather`] handles.
+    /// Returns the notification for events that [`Self::handle_events`] handles.
     pub(super) fn wake(&self) -> Arc<Notify> {
         Arc::clone(&self.point.wake)
     }
 
-    /// Returns the time at which [`Self::gather`] must be called even without an event.
+    /// Returns the time at which [`Self::handle_events`] must be called even without an event.
     pub(super) fn wake_at(&self) -> Option<Time> {
         self.carried.wake_at()
     }
@@ -162,10 +162,10 @@ impl TenantConnections {
     }
 
     /// Handles events of connections. Returns true if the set of carried tenants has changed.
-    pub(super) fn gather(&mut self, accepts: &TenantSet) -> bool {
+    pub(super) fn handle_events(&mut self, accepts: &TenantSet) -> bool {
         let mut has_changed = self.carried.tick(self.context.clock.now());
         for attach in std::mem::take(&mut self.waiting) {
-            has_changed |= self.take_in(attach, accepts);
+            has_changed |= self.admit(attach, accepts);
         }
         while let Ok(event) = self.events.try_recv() {
             match event {
@@ -176,7 +176,7 @@ impl TenantConnections {
         has_changed
     }
 
-    /// Starts the admitted connections. Returns true if [`Self::gather`] must be called again.
+    /// Starts the admitted connections. Returns true if [`Self::handle_events`] must be called again.
     pub(super) fn start(&mut self) -> bool {
         for (attach, cancel) in self.starting.drain(..) {
             // The send fails if the connection has closed meanwhile. That connection sends its own event.
@@ -205,7 +205,7 @@ impl TenantConnections {
             Some(AttachRefusal::Tenant)
         } else if self.slots.get(&tenant).is_some_and(|slot| slot.number >= attach.number) {
             Some(AttachRefusal::Older)
-        } else if self.is_too_often(tenant) {
+        } else if self.count_and_check_rate(tenant) {
             Some(AttachRefusal::TooOften)
         } else {
             None
@@ -222,11 +222,11 @@ impl TenantConnections {
             }
             return false;
         }
-        self.take_in(attach, accepts)
+        self.admit(attach, accepts)
     }
 
     /// Admits a connection if its tenant has no other one. Returns true if the edge did not carry the tenant before.
-    fn take_in(&mut self, attach: Attach, accepts: &TenantSet) -> bool {
+    fn admit(&mut self, attach: Attach, accepts: &TenantSet) -> bool {
         let tenant = attach.tenant;
         if !accepts.contains(tenant) || self.slots.contains_key(&tenant) {
             let _ = attach.answer.send(Err(AttachRefusal::Tenant));
@@ -241,11 +241,11 @@ impl TenantConnections {
     }
 
     /// Counts a new connection, and returns true if the tenant exceeds [`TENANT_ATTACHES_PER_MINUTE_MAX`].
-    fn is_too_often(&mut self, tenant: TenantKey) -> bool {
+    fn count_and_check_rate(&mut self, tenant: TenantKey) -> bool {
         let now = self.context.clock.now();
-        let pace = self.paces.entry(tenant).or_default();
-        if now >= pace.minute.plus_millis(MINUTE_MS) {
-            *pace = ConnectRate { minute: now, count: 0 };
+        let pace = self.connect_rates.entry(tenant).or_default();
+        if now >= pace.minute_start.plus_millis(MINUTE_MS) {
+            *pace = ConnectRate { minute_start: now, count: 0 };
         }
         pace.count += 1;
         pace.count > TENANT_ATTACHES_PER_MINUTE_MAX
@@ -253,7 +253,7 @@ impl TenantConnections {
 
     /// Adapts connections to the allowed sets. Ends connections of tenants that are not in `accepts`. On the side that
     /// dialled, keeps one connection up for each tenant in `sends`.
-    pub(super) fn arrange(&mut self, sends: &TenantSet, accepts: &TenantSet) {
+    pub(super) fn reconcile(&mut self, sends: &TenantSet, accepts: &TenantSet) {
         for (tenant, slot) in &self.slots {
             if !accepts.contains(*tenant) {
                 slot.cancel.cancel();
@@ -269,10 +269,10 @@ impl TenantConnections {
         self.status.retain_tenants(|tenant| accepts.contains(tenant));
         for tenant in accepts.iter() {
             // This creates the state, so that reports list a tenant that has no connection yet.
-            self.status.tenant(tenant, |_| {});
+            self.status.update_tenant(tenant, |_| {});
         }
         if !self.point.dialled {
-            self.name_certificates(accepts);
+            self.register_certificates(accepts);
         } else if self.is_peer_ready {
             for tenant in sends.iter() {
                 if self.dials.contains_key(&tenant) {
@@ -280,7 +280,7 @@ impl TenantConnections {
                 }
                 let cancel = self.cancel.child_token();
                 self.dials.insert(tenant, cancel.clone());
-                self.tasks.spawn(dial::keep(self.bridge(), tenant, cancel));
+                self.tasks.spawn(dial::keep_connected(self.bridge(), tenant, cancel));
             }
         }
     }
@@ -295,7 +295,7 @@ impl TenantConnections {
     }
 
     /// Registers the configured certificates of tenants under server names that only the peer can derive.
-    fn name_certificates(&mut self, accepts: &TenantSet) {
+    fn register_certificates(&mut self, accepts: &TenantSet) {
         let config = self.context.config();
         let tenants = self.context.shared.tenants();
         let certificates = &self.context.bridges.certificates;

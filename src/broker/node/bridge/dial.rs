@@ -18,7 +18,7 @@ use glocal_os::random::rand_u64;
 
 use self::addresses::{Dial, Failed};
 use super::ended::{Ended, refusal};
-use super::{Candidate, duplicate, note, run};
+use super::{Candidate, duplicate, record_end, run};
 use crate::accept::canonical;
 use crate::context::Context;
 use crate::context::edges::status::{EdgeStatus, Failure};
@@ -55,7 +55,7 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
     let mut redial = Redial::default();
     let number = status.dialler.fetch_add(1, Ordering::Relaxed) + 1;
     loop {
-        let configured = configured(&context, status);
+        let configured = dialable_config(&context, status);
         // An edge that was removed and added again during a pause has a new dialler. Two diallers would keep replacing
         // each other's bridges.
         let is_replaced = status.dialler.load(Ordering::Relaxed) != number;
@@ -71,7 +71,7 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
         };
         let pause_ms = if status.edge().is_up() {
             // The peer has dialled the bridge that holds the edge.
-            redial.up();
+            redial.on_up();
             redial.pause_ms(rand_u64())
         } else {
             attempt_and_choose_pause(&Dial::new(&context, status, &configured), &mut redial).await
@@ -91,7 +91,7 @@ async fn attempt_and_choose_pause(dial: &Dial<'_>, redial: &mut Redial) -> u64 {
     let failure = attempt(dial, redial).await;
     let lived_ms = clock.now().micros_since(began) / 1000;
     if let Some(failure) = failure {
-        redial.ended(failure == Failure::DuplicateNode, lived_ms);
+        redial.on_closed(failure == Failure::DuplicateNode, lived_ms);
     }
     if dial.timers.pace == Pace::Metered {
         redial.metered_pause_ms(lived_ms, rand_u64())
@@ -101,7 +101,7 @@ async fn attempt_and_choose_pause(dial: &Dial<'_>, redial: &mut Redial) -> u64 {
 }
 
 /// Returns the configuration of an edge, if it has an address.
-fn configured(context: &Context, status: &EdgeStatus) -> Option<EdgeConfig> {
+fn dialable_config(context: &Context, status: &EdgeStatus) -> Option<EdgeConfig> {
     let config = context.config();
     let edge = status.edge();
     config
@@ -115,16 +115,16 @@ fn configured(context: &Context, status: &EdgeStatus) -> Option<EdgeConfig> {
 /// abandoned the attempt.
 async fn attempt(dial: &Dial<'_>, redial: &mut Redial) -> Option<Failure> {
     let Dial { context, status, .. } = *dial;
-    let dialled = Box::pin(dial.any(redial.prefers_tunnel(context.clock.now())));
+    let dialled = Box::pin(dial.connect(redial.prefers_tunnel(context.clock.now())));
     let dialled = context.stop.run_until_cancelled(dialled).await?;
     let Failed { ended, remote } = match dialled {
         // A late tunnel must not replace the bridge that the peer has dialled meanwhile.
         Ok(candidate) if candidate.carrier.tunnel.is_some() && status.edge().is_up() => return None,
-        Ok(candidate) => hold_and_follow(dial, candidate, redial).await,
+        Ok(candidate) => run_and_follow_moves(dial, candidate, redial).await,
         Err(failed) => failed,
     };
     if !is_superseded(context, status, &ended) {
-        note(context, status, &ended, remote);
+        record_end(context, status, &ended, remote);
     }
     if ended.failure == Failure::DuplicateNode && !status.edge().is_up() {
         duplicate::note_refusal(context, status);
@@ -134,9 +134,9 @@ async fn attempt(dial: &Dial<'_>, redial: &mut Redial) -> Option<Failure> {
 
 /// Runs a bridge until it closes. If the edge's addresses change, a bridge to the new addresses replaces it (make
 /// before break).
-async fn hold_and_follow(dial: &Dial<'_>, candidate: Candidate, redial: &mut Redial) -> Failed {
+async fn run_and_follow_moves(dial: &Dial<'_>, candidate: Candidate, redial: &mut Redial) -> Failed {
     let Dial { context, status, .. } = *dial;
-    let mut bridge = Box::pin(hold_any(context, status, candidate, *redial));
+    let mut bridge = Box::pin(run_on_any_transport(context, status, candidate, *redial));
     let mut dialled = dial.configured.clone();
     let (failed, state) = loop {
         let (candidate, moved) = tokio::select! {
@@ -144,7 +144,7 @@ async fn hold_and_follow(dial: &Dial<'_>, candidate: Candidate, redial: &mut Red
             found = Box::pin(dial_new_address(context, status, &dialled)) => found,
         };
         // The new bridge takes the edge only after the hellos. If it fails before that, the old bridge stays.
-        let mut successor = Box::pin(hold_any(context, status, candidate, Redial::default()));
+        let mut successor = Box::pin(run_on_any_transport(context, status, candidate, Redial::default()));
         tokio::select! {
             _ = &mut bridge => {}
             _ = &mut successor => continue,
@@ -161,7 +161,7 @@ async fn dial_new_address(context: &Context, status: &EdgeStatus, dialled: &Edge
     let mut changes = context.changes.subscribe();
     let mut redial = Redial::default();
     loop {
-        let Some(moved) = configured(context, status).filter(|edge| has_moved(dialled, edge)) else {
+        let Some(moved) = dialable_config(context, status).filter(|edge| has_moved(dialled, edge)) else {
             // The sender lives as long as the context.
             let _ = changes.changed().await;
             continue;
@@ -172,7 +172,7 @@ async fn dial_new_address(context: &Context, status: &EdgeStatus, dialled: &Edge
             redial.pause_ms(rand_u64())
         };
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-        let failed = match Dial::new(context, status, &moved).any(false).await {
+        let failed = match Dial::new(context, status, &moved).connect(false).await {
             Ok(candidate) => return (candidate, moved),
             Err(failed) => failed,
         };
@@ -180,7 +180,7 @@ async fn dial_new_address(context: &Context, status: &EdgeStatus, dialled: &Edge
             tracing::warn!(edge = %status.edge().name(), peer = %status.edge().peer(),
                 "the bridge stays at its old address, because the new one fails: {}", failed.ended.detail);
         }
-        redial.ended(false, 0);
+        redial.on_closed(false, 0);
     }
 }
 
@@ -191,24 +191,24 @@ fn has_moved(before: &EdgeConfig, now: &EdgeConfig) -> bool {
 }
 
 /// Runs a bridge over either transport. Also returns the state for the next dial.
-async fn hold_any(
+async fn run_on_any_transport(
     context: &Context,
     status: &EdgeStatus,
     candidate: Candidate,
     mut redial: Redial,
 ) -> (Failed, Redial) {
     let failed = if candidate.carrier.tunnel.is_some() {
-        hold_tunnel(context, status, candidate, &mut redial).await
+        run_in_tunnel(context, status, candidate, &mut redial).await
     } else {
-        hold_udp(context, status, candidate, &mut redial).await
+        run_over_udp(context, status, candidate, &mut redial).await
     };
     (failed, redial)
 }
 
 /// Runs a bridge in a tunnel, and periodically tries to replace it with a bridge over UDP. Returns when the bridge that
 /// holds the edge closes.
-async fn hold_tunnel(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
-    let mut tunnelled = pin!(hold(context, candidate));
+async fn run_in_tunnel(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
+    let mut tunnelled = pin!(run_candidate(context, candidate));
     let mut trials = 0;
     loop {
         let pause = Duration::from_millis(redial.udp_trial_ms(trials, context.clock.now()));
@@ -218,9 +218,9 @@ async fn hold_tunnel(context: &Context, status: &EdgeStatus, candidate: Candidat
             found = Box::pin(try_udp(context, status, pause)) => found,
         };
         let Some(candidate) = found else { continue };
-        redial.leaves_tunnel();
+        redial.on_tunnel_left();
         // The new bridge takes the edge only after the hellos. If it fails before that, the tunnel stays.
-        let mut over_udp = Box::pin(hold_udp(context, status, candidate, redial));
+        let mut over_udp = Box::pin(run_over_udp(context, status, candidate, redial));
         tokio::select! {
             _ = &mut tunnelled => return over_udp.await,
             _ = &mut over_udp => {}
@@ -234,23 +234,23 @@ async fn try_udp(context: &Context, status: &EdgeStatus, pause: Duration) -> Opt
     if status.edge().is_metered() {
         tokio::time::sleep(Duration::from_millis(METERED_UDP_TRIAL_MS).saturating_sub(pause)).await;
     }
-    let configured = configured(context, status)?;
-    Dial::new(context, status, &configured).udp_again().await
+    let configured = dialable_config(context, status)?;
+    Dial::new(context, status, &configured).retry_udp().await
 }
 
 /// Runs a bridge over UDP until it closes, and records its lifetime in `redial`.
-async fn hold_udp(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
+async fn run_over_udp(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
     let began = context.clock.now();
-    let failed = hold(context, candidate).await;
-    let has_tunnel = || configured(context, status).is_some_and(|edge| !edge.tunnels.is_empty());
-    if redial.udp_ended(failed.ended.is_silence(), began, context.clock.now()) && has_tunnel() {
+    let failed = run_candidate(context, candidate).await;
+    let has_tunnel = || dialable_config(context, status).is_some_and(|edge| !edge.tunnels.is_empty());
+    if redial.on_udp_closed(failed.ended.is_silence(), began, context.clock.now()) && has_tunnel() {
         tracing::warn!(edge = %status.edge().name(), peer = %status.edge().peer(),
             "bridges over UDP fall silent soon after their start, so the tunnel is tried first for an hour or more");
     }
     failed
 }
 
-async fn hold(context: &Context, candidate: Candidate) -> Failed {
+async fn run_candidate(context: &Context, candidate: Candidate) -> Failed {
     let remote = Some(canonical(candidate.connection.remote_address()));
     let ended = run(context, candidate, None).await;
     Failed { ended, remote }
@@ -290,7 +290,8 @@ pub(super) async fn connect_udp(
     timers: Timers,
     advice: &str,
 ) -> Result<quinn::Connection, Ended> {
-    pace::ask(&mut config, PacketTransport::Udp, timers).map_err(|error| Ended::new(Failure::Unreachable, error))?;
+    pace::request_timers(&mut config, PacketTransport::Udp, timers)
+        .map_err(|error| Ended::new(Failure::Unreachable, error))?;
     connect(endpoint, config, remote, name).await.unwrap_or_else(|| {
         let text = format!(
             "no answer from UDP port {} of {}; check that the peer runs, that this is its bridge_port, and that firewalls let UDP pass{advice}",
@@ -311,7 +312,7 @@ mod tests {
         // milliseconds, so the twentieths of a short span differ in width.
         for failures in [0, 3, 20] {
             let mut redial = Redial::default();
-            (0..failures).for_each(|_| redial.ended(false, 0));
+            (0..failures).for_each(|_| redial.on_closed(false, 0));
             let half = redial.pause_ms(0);
             let bucket = |pause: u64| usize::try_from(((pause - half) * 20 / (half + 1)).min(19)).unwrap();
             let mut histogram = [0u64; 20];

@@ -32,7 +32,7 @@ use crate::trust::tls::pace::Timers;
 use crate::trust::{BundleFileError, UnverifiedHead, section_piece, verify_head};
 
 /// Maximum number of sections that are applied together.
-const PIECES: usize = 256;
+const SECTIONS_PER_BATCH_MAX: usize = 256;
 /// Time without traffic that counts as a pause, in milliseconds.
 const PAUSE_MS: u64 = 2_000;
 /// Bytes that keep-alives and probes may take in a pause.
@@ -52,13 +52,13 @@ pub(super) struct Follower<'b> {
     /// Bundle at the last check.
     holding: Weak<HeldBundle>,
     /// Received sections that are not applied yet.
-    pieces: Vec<EncodedSection>,
+    pending_sections: Vec<EncodedSection>,
     /// Version of this broker's bundle at which the peer last claimed a newer one. One claim is accepted per version.
-    excused: Option<(u64, u64)>,
+    claim_accepted_at: Option<(u64, u64)>,
     /// Timers that this broker has requested in its dial, or `None` if the peer has dialled.
-    asked: Option<Timers>,
+    requested_timers: Option<Timers>,
     /// Start of the wait for a pause, with the bytes that the connection had carried by then.
-    watched: Option<(Time, u64)>,
+    pause_window: Option<(Time, u64)>,
     peer_takes_patches: bool,
 }
 
@@ -69,7 +69,7 @@ impl<'b> Follower<'b> {
         connection: &'b quinn::Connection,
         allowance: Allowance,
         tenants: Option<TenantConnections>,
-        asked: Option<Timers>,
+        requested_timers: Option<Timers>,
         features: u64,
     ) -> Self {
         Self {
@@ -81,10 +81,10 @@ impl<'b> Follower<'b> {
             gossip: Gossip::new(link.edge().name().clone(), context.clock.now()),
             config: context.config(),
             holding: Weak::new(),
-            pieces: Vec::new(),
-            excused: None,
-            asked,
-            watched: None,
+            pending_sections: Vec::new(),
+            claim_accepted_at: None,
+            requested_timers,
+            pause_window: None,
             peer_takes_patches: features & FEATURE_PATCHES != 0,
         }
     }
@@ -109,7 +109,7 @@ impl<'b> Follower<'b> {
     pub(super) fn peer_is_ready(&mut self) {
         if let Some(tenants) = &mut self.tenants {
             tenants.peer_is_ready();
-            tenants.arrange(&self.allowance.sends(), &self.allowance.accepts());
+            tenants.reconcile(&self.allowance.sendable_tenants(), &self.allowance.accepted_tenants());
         }
     }
 
@@ -126,9 +126,9 @@ impl<'b> Follower<'b> {
         if self.tenants.is_none() {
             return;
         }
-        let accepts = self.allowance.accepts();
+        let accepts = self.allowance.accepted_tenants();
         loop {
-            if self.tenants.as_mut().is_some_and(|tenants| tenants.gather(&accepts)) {
+            if self.tenants.as_mut().is_some_and(|tenants| tenants.handle_events(&accepts)) {
                 self.apply().await;
             }
             if !self.tenants.as_mut().is_some_and(TenantConnections::start) {
@@ -144,7 +144,7 @@ impl<'b> Follower<'b> {
 
     /// Applies changes of the bundle and the configuration, and then announces them to the peer. If nothing has
     /// changed, the cost on a shared edge does not depend on the number of tenants.
-    pub(super) async fn look(&mut self, control: &ControlWriter) -> Result<(), Ended> {
+    pub(super) async fn check_for_changes(&mut self, control: &ControlWriter) -> Result<(), Ended> {
         let context = self.context;
         self.flush().await;
         let revision = context.shared.policy().epoch();
@@ -166,12 +166,12 @@ impl<'b> Follower<'b> {
             !Arc::ptr_eq(&before, &config) && tenants_of(&before, self.link) != tenants_of(&config, self.link);
         self.check_acks(now)?;
         if is_reconfigured {
-            self.gossip.reconsider();
+            self.gossip.retry_declined();
         }
         if is_reconfigured || self.holding.as_ptr() != Arc::as_ptr(&holding) {
             self.check_timing(&holding)?;
             self.holding = Arc::downgrade(&holding);
-            self.tell_of(&holding, now);
+            self.announce_bundle(&holding, now);
         } else {
             self.gossip.tick(&holding, now);
         }
@@ -179,8 +179,8 @@ impl<'b> Follower<'b> {
     }
 
     /// Queues the announcements of the current bundle for the peer.
-    fn tell_of(&mut self, holding: &Arc<HeldBundle>, now: Time) {
-        self.gossip.look(holding, configured(self.context, self.link), now);
+    fn announce_bundle(&mut self, holding: &Arc<HeldBundle>, now: Time) {
+        self.gossip.sync_with_bundle(holding, allowed_by_config(self.context, self.link), now);
         if self.peer_takes_patches {
             self.gossip.note_base(holding);
         }
@@ -189,7 +189,7 @@ impl<'b> Follower<'b> {
     /// Ends the bridge if the edge has become metered since the dial, or is no longer metered. A connection cannot
     /// change its timers.
     fn check_timing(&self, holding: &HeldBundle) -> Result<(), Ended> {
-        match self.asked.map(|timers| timers.pace == Pace::Metered) {
+        match self.requested_timers.map(|timers| timers.pace == Pace::Metered) {
             Some(asked) if asked != holding.bundle().is_metered(self.link.edge().name()) => {
                 let change = if asked { "is no longer metered" } else { "has become metered" };
                 Err(Ended::new(Failure::Closed, format!("the edge {change}, and is dialled again")))
@@ -203,7 +203,7 @@ impl<'b> Follower<'b> {
     ///
     /// Rare acknowledgements do no harm on a symmetric link, so the opposite change ends no bridge.
     fn check_acks(&mut self, now: Time) -> Result<(), Ended> {
-        let has_frequent_acks = self.asked.is_some_and(|timers| !timers.has_rare_acks);
+        let has_frequent_acks = self.requested_timers.is_some_and(|timers| !timers.has_rare_acks);
         // A dedicated edge has its traffic on the tenants' connections, which request rare acknowledgements when they
         // are next dialled.
         if !has_frequent_acks || self.tenants.is_some() || !self.config.path_of(self.link.edge().name()).is_asymmetric()
@@ -212,11 +212,11 @@ impl<'b> Follower<'b> {
         }
         let stats = self.connection.stats();
         let wire_bytes = stats.udp_rx.bytes + stats.udp_tx.bytes;
-        let (since, bytes_before) = *self.watched.get_or_insert((now, wire_bytes));
+        let (since, bytes_before) = *self.pause_window.get_or_insert((now, wire_bytes));
         if now < since.plus_millis(PAUSE_MS) {
             return Ok(());
         }
-        self.watched = Some((now, wire_bytes));
+        self.pause_window = Some((now, wire_bytes));
         let has_backlog = !self.link.inbox().with(|lanes| lanes.is_empty());
         if has_backlog || wire_bytes - bytes_before > PAUSE_BYTES_MAX {
             return Ok(());
@@ -250,13 +250,13 @@ impl<'b> Follower<'b> {
             Control::BundleNotice(notice) => {
                 self.gossip.on_notice(notice, &holding, now);
                 let ours = context.shared.bundle();
-                if self.gossip.is_behind(&holding) && self.excused != Some(ours) {
+                if self.gossip.is_behind(&holding) && self.claim_accepted_at != Some(ours) {
                     // The claim is accepted once per version of this broker's bundle, so a false claim has little
                     // effect.
-                    self.excused = Some(ours);
-                    self.link.edge().excuse(now);
+                    self.claim_accepted_at = Some(ours);
+                    self.link.edge().begin_grace_period(now);
                 }
-                self.tell_of(&holding, now);
+                self.announce_bundle(&holding, now);
             }
             Control::SectionOffer(offer) => self.gossip.on_offer(&offer, &holding, now),
             Control::BundleGet(get) => self.gossip.on_get(get).map_err(fault)?,
@@ -265,7 +265,7 @@ impl<'b> Follower<'b> {
                 if let Some(arrival) = arrival.and_then(|arrival| self.gossip.restore(arrival, &holding)) {
                     self.on_arrival(arrival).await;
                 }
-                if self.gossip.is_quiet() || self.pieces.len() >= PIECES {
+                if self.gossip.has_no_open_request() || self.pending_sections.len() >= SECTIONS_PER_BATCH_MAX {
                     self.flush().await;
                 }
             }
@@ -276,7 +276,7 @@ impl<'b> Follower<'b> {
 
     /// Returns the next frame about bundles.
     pub(super) fn next(&mut self) -> Option<Control> {
-        let configured = configured(self.context, self.link);
+        let configured = allowed_by_config(self.context, self.link);
         self.gossip.next(&self.context.reloader.holding(), configured)
     }
 
@@ -293,11 +293,11 @@ impl<'b> Follower<'b> {
     /// Applies both sets to the tenants' connections. Returns the command that applies them to the routes.
     fn apply_to_connections(&mut self) -> Command {
         let edge = self.link.edge().key();
-        let mut sends = self.allowance.sends();
-        let mut accepts = self.allowance.accepts();
+        let mut sends = self.allowance.sendable_tenants();
+        let mut accepts = self.allowance.accepted_tenants();
         let now = self.context.clock.now();
         if let Some(tenants) = &mut self.tenants {
-            tenants.arrange(&sends, &accepts);
+            tenants.reconcile(&sends, &accepts);
             sends = tenants.carried(&sends);
             accepts = tenants.carried(&accepts);
         }
@@ -319,7 +319,7 @@ impl<'b> Follower<'b> {
             return;
         }
         match self.on_section(bytes, digest) {
-            Ok(piece) => self.pieces.push(piece),
+            Ok(piece) => self.pending_sections.push(piece),
             Err(refused) => {
                 self.gossip.decline(digest);
                 self.context.reloader.refusals.record(&refused, &from, self.context.clock.now());
@@ -360,7 +360,7 @@ impl<'b> Follower<'b> {
             Err(error) => return Err(Refused::new(BundleRefusal::of_file(&error), error)),
         };
         let edge = self.link.edge().name();
-        let is_configured = configured(self.context, self.link);
+        let is_configured = allowed_by_config(self.context, self.link);
         if !holding.admits(&piece, edge, is_configured(&piece.section.tenant)) {
             return Err(Refused::new(BundleRefusal::Section, format!("a section that edge '{edge}' may not carry")));
         }
@@ -369,17 +369,17 @@ impl<'b> Follower<'b> {
 
     /// Applies all waiting sections together.
     async fn flush(&mut self) {
-        if self.pieces.is_empty() {
+        if self.pending_sections.is_empty() {
             return;
         }
         let from = self.link.edge().peer().to_string();
         // The reloader counts and logs refused sections.
-        let _ = self.context.reloader.add(self.context, std::mem::take(&mut self.pieces), &from).await;
+        let _ = self.context.reloader.add(self.context, std::mem::take(&mut self.pending_sections), &from).await;
     }
 }
 
 /// Returns a predicate for the tenants that local configuration allows on the edge.
-fn configured(context: &Context, link: &Link) -> impl Fn(&TenantId) -> bool + use<> {
+fn allowed_by_config(context: &Context, link: &Link) -> impl Fn(&TenantId) -> bool + use<> {
     let allows = tenants_of(&context.config(), link);
     move |tenant| allows.as_ref().is_some_and(|allows| allows.matches(tenant))
 }

@@ -21,13 +21,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 use glocal_config::Config;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::PATH_ANSWERS_MAX;
+use glocal_core::limits::PATH_RESPONSES_MAX;
 use glocal_core::mesh::cost::PathReport;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::queue::sched::{PathSample, WindowLimit};
 use glocal_core::time::Time;
 use glocal_engine::bridge::lane_writer::StreamWrite;
-use glocal_engine::bridge::liveness::{Liveness, PathProbes, Pulse};
+use glocal_engine::bridge::liveness::{Liveness, PathProbes, PeerState};
 use glocal_engine::driver::Command;
 use glocal_engine::shared::link::WireReport;
 use glocal_net::congestion::Window;
@@ -81,7 +81,7 @@ pub(super) struct Path {
     /// True if the control stream has delivered anything except probe acknowledgements since the last check.
     has_advanced: AtomicBool,
     /// True while the control stream is not read, because too many of its frames wait.
-    is_unread: AtomicBool,
+    is_reading_paused: AtomicBool,
     /// Value of the setting `bridge_grace_ms`.
     grace_ms: u64,
     pace: Pace,
@@ -101,7 +101,7 @@ impl Path {
         grace_ms: u64,
         pace: Pace,
     ) -> (Self, mpsc::Receiver<u64>) {
-        let (answers, to_answer) = mpsc::channel(PATH_ANSWERS_MAX);
+        let (answers, to_answer) = mpsc::channel(PATH_RESPONSES_MAX);
         let transmitted = connection.stats().udp_tx.bytes;
         let probes = PathProbes::new(transmitted, tenants).with_grace(grace_ms).with_pace(pace);
         let probes = if features & FEATURE_PATH_PROBE != 0 { Some(Mutex::new(probes)) } else { None };
@@ -112,7 +112,7 @@ impl Path {
             answers,
             is_silent,
             has_advanced: AtomicBool::new(false),
-            is_unread: AtomicBool::new(false),
+            is_reading_paused: AtomicBool::new(false),
             grace_ms,
             pace,
             window: Window::of(connection),
@@ -154,14 +154,14 @@ impl Path {
             let streams = self.check_probes(&liveness, [&before, &stats], now);
             liveness.note_sent(awaiting_acks(&stats.frame_tx));
             let peer = liveness.check(received(&stats.frame_rx), rtt_micros, now);
-            if peer == Pulse::Dead {
+            if peer == PeerState::Dead {
                 return Ended::new(Failure::Silent, "the peer does not answer");
             }
-            if streams == Pulse::Dead {
+            if streams == PeerState::Dead {
                 let detail = "the peer answers, but does not read a stream that carries data";
                 return Ended::new(Failure::HalfDead, detail);
             }
-            let is_silent = peer == Pulse::Silent || streams == Pulse::Silent;
+            let is_silent = peer == PeerState::Silent || streams == PeerState::Silent;
             self.is_silent.send_if_modified(|was_silent| std::mem::replace(was_silent, is_silent) != is_silent);
         }
     }
@@ -176,7 +176,7 @@ impl Path {
                 lost_packets: stats.path.lost_packets,
                 rtt_micros: micros(stats.path.rtt),
             };
-            limit.follow(sample, context.shared.tenants().memory(), now);
+            limit.update(sample, context.shared.tenants().memory(), now);
             window.set_limit(&self.connection, limit.bytes());
         }
     }
@@ -190,7 +190,7 @@ impl Path {
         *known = Arc::downgrade(&config);
         let path = config.path_of(edge.edge().name());
         if let Some(probes) = &self.probes {
-            probes.lock().set_sparing(path.spares_probes());
+            probes.lock().set_sparing(path.has_rare_probes());
         }
         if let Some(window) = &self.window {
             window.set_return_micros(path.return_micros(ETHERNET_PACKET_BYTES));
@@ -199,12 +199,13 @@ impl Path {
 
     /// Returns the state of the peer according to its probe acknowledgements. Call it before `liveness` is updated for
     /// this check.
-    fn check_probes(&self, liveness: &Liveness, [before, stats]: [&ConnectionStats; 2], now: Time) -> Pulse {
-        let Some(probes) = &self.probes else { return Pulse::Heard };
-        let is_queued = self.has_advanced.swap(false, Ordering::Relaxed) || self.is_unread.load(Ordering::Relaxed);
+    fn check_probes(&self, liveness: &Liveness, [before, stats]: [&ConnectionStats; 2], now: Time) -> PeerState {
+        let Some(probes) = &self.probes else { return PeerState::Heard };
+        let is_queued =
+            self.has_advanced.swap(false, Ordering::Relaxed) || self.is_reading_paused.load(Ordering::Relaxed);
         let mut probes = probes.lock();
         probes.note_lost(stats.path.lost_packets);
-        probes.excuse(if is_queued { liveness.passed_micros(now) } else { liveness.pause_micros(now) });
+        probes.extend_deadlines(if is_queued { liveness.elapsed_micros(now) } else { liveness.pause_micros(now) });
         if stats.frame_rx.stream > before.frame_rx.stream {
             probes.note_data(now);
         }
@@ -248,10 +249,10 @@ impl Path {
     }
 
     /// Returns the probes that must be written now.
-    pub(super) fn due(&self, now: Time) -> Vec<StreamWrite> {
+    pub(super) fn due_probes(&self, now: Time) -> Vec<StreamWrite> {
         let Some(probes) = &self.probes else { return Vec::new() };
         let transmitted = self.connection.stats().udp_tx.bytes;
-        let asked = probes.lock().ask(transmitted, now);
+        let asked = probes.lock().start_due_probes(transmitted, now);
         let write = |(stream, id)| {
             let mut out = BytesMut::new();
             probe_slice(id, &mut out);
@@ -271,7 +272,7 @@ impl Path {
     /// Notes that bytes were written to the control stream.
     pub(super) fn wrote_control(&self, bytes: usize) {
         if let Some(probes) = &self.probes {
-            probes.lock().overtake(bytes);
+            probes.lock().note_control_write(bytes);
         }
     }
 
@@ -282,10 +283,10 @@ impl Path {
 
     /// Awaits `passing`, which queues a control frame. No probe acknowledgement can be read meanwhile, so the probes'
     /// timeout pauses.
-    pub(super) async fn pass_on(&self, passing: impl Future) {
-        self.is_unread.store(true, Ordering::Relaxed);
+    pub(super) async fn pause_probes_during(&self, passing: impl Future) {
+        self.is_reading_paused.store(true, Ordering::Relaxed);
         passing.await;
-        self.is_unread.store(false, Ordering::Relaxed);
+        self.is_reading_paused.store(false, Ordering::Relaxed);
         self.note_advance();
     }
 
@@ -298,7 +299,7 @@ impl Path {
 
     /// Queues the acknowledgement of a peer's probe. A well-behaved peer has at most one outstanding probe per stream,
     /// which the queue can hold. If the queue is full, the probe is not acknowledged.
-    pub(super) fn answer(&self, id: u64) {
+    pub(super) fn queue_acknowledgement(&self, id: u64) {
         let _ = self.answers.try_send(id);
     }
 }

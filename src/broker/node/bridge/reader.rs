@@ -72,17 +72,17 @@ async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Inc
         let now = context.clock.now();
         let mut result = reader.on_chunk(piece, now, &mut arrivals);
         if result.is_ok() && !arrivals.commands.is_empty() {
-            result = carry_out(&context, &incoming, &mut arrivals).await;
+            result = deliver(&context, &incoming, &mut arrivals).await;
         }
         if result.is_ok() {
             result = reader.catch_up(now, &mut arrivals);
         }
 
         for id in arrivals.probes.drain(..) {
-            path.answer(id);
+            path.queue_acknowledgement(id);
         }
         // Messages that arrived before a fault are still delivered.
-        if let Err(fault) = result.and(carry_out(&context, &incoming, &mut arrivals).await) {
+        if let Err(fault) = result.and(deliver(&context, &incoming, &mut arrivals).await) {
             return Ended::new(Failure::Fault, format!("{}: {fault}", fault.code()));
         }
         // The next round may find input ready, and would then starve the other streams and bridges on this thread.
@@ -95,7 +95,7 @@ async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Inc
 }
 
 /// Delivers the messages and commands that the chunks contained.
-async fn carry_out(context: &Context, incoming: &Incoming, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
+async fn deliver(context: &Context, incoming: &Incoming, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
     let committed = if arrivals.awaits_commit() { commit(context, incoming, arrivals).await } else { Ok(()) };
     arrivals.flush(&context.shared, context.clock.now());
     free(std::mem::take(&mut arrivals.forgotten));

@@ -21,7 +21,7 @@ use crate::context::edges::status::Failure;
 /// Maximum number of bytes taken from the lanes at once. Queues below the scheduler must stay short.
 pub(super) const FILL_BYTES: usize = 64 * 1024;
 /// Interval between searches for idle lanes.
-pub(super) const SWEEP: Duration = Duration::from_secs(10);
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Writes the contents of the lanes until the connection fails.
 pub(super) async fn run(
@@ -40,14 +40,14 @@ pub(super) async fn run(
     }
     let mut rest = FineTimer::new(context.clock);
     let Some(window) = Window::of(&connection) else { return without_window() };
-    let mut sweep = tokio::time::interval(SWEEP);
+    let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut probe = tokio::time::interval(Duration::from_millis(PATH_PROBE_MS / 2));
     probe.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let writes = tokio::select! {
-            due = next(&context, &link, Some(&window), |lanes| {
-                let fill_bytes = fit(&window, lanes);
+            due = next_due(&context, &link, Some(&window), |lanes| {
+                let fill_bytes = adapt_to_path(&window, lanes);
                 writer.next(&link, lanes, &context.shared, context.clock.now(), fill_bytes)
             }) => match due {
                 Due::Writes(writes) => writes,
@@ -56,7 +56,7 @@ pub(super) async fn run(
                     continue;
                 }
             },
-            _ = probe.tick() => path.due(context.clock.now()),
+            _ = probe.tick() => path.due_probes(context.clock.now()),
             _ = sweep.tick() => link.inbox().with(|lanes| writer.sweep(lanes, &context.shared, context.clock.now())),
         };
         for write in writes {
@@ -87,7 +87,7 @@ impl From<WriteError> for Ended {
 
 /// Adapts slices and packets to the path. Returns the number of bytes to take at once: about as much as the path
 /// carries in half a millisecond.
-fn fit(window: &Window, lanes: &mut EdgeLanes) -> usize {
+fn adapt_to_path(window: &Window, lanes: &mut EdgeLanes) -> usize {
     let sched = lanes.sched_mut();
     window.set_rate(sched.shaped_rate());
     // A slice with its header must fit, or each one would need a second, tiny packet.
@@ -100,7 +100,7 @@ fn fit(window: &Window, lanes: &mut EdgeLanes) -> usize {
 }
 
 /// Waits until a frame may be sent, and takes it. Marks `window` as idle while there is no such frame.
-pub(super) async fn next(
+pub(super) async fn next_due(
     context: &Context,
     link: &Link,
     window: Option<&Window>,

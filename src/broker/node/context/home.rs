@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use glocal_config::limits::STORE_CACHES;
+use glocal_config::limits::STORE_MEMORY_PER_CACHE;
 use glocal_config::{Config, StreamStore, memory};
 use glocal_core::access::bundle::{Section, Store};
 use glocal_core::count::Counter;
@@ -26,13 +26,13 @@ use glocal_engine::shared::Shared;
 use glocal_store::{Database, Local, SettingNames};
 use glocal_stream::home::{Faults, Survey};
 use glocal_stream::keeper::{SessionsReport, Totals};
-use glocal_stream::store::report;
+use glocal_stream::store::error_chain;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use self::endings::PendingEndRequests;
 use self::growth::Growth;
-use self::left_streams::{LeftStreams, is_store_of};
+use self::left_streams::{OrphanedStreams, is_store_of};
 use self::missing_streams::MissingStreams;
 use crate::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX};
 use crate::trust::Trust;
@@ -48,7 +48,7 @@ pub use crate::trust::database::Leniency;
 pub struct Streams {
     store: Arc<Local>,
     pub(crate) missing: MissingStreams,
-    pub(crate) left: LeftStreams,
+    pub(crate) orphaned: OrphanedStreams,
     pub(crate) growth: Mutex<Growth>,
     pub(crate) endings: PendingEndRequests,
     store_bytes: usize,
@@ -116,7 +116,7 @@ impl Streams {
         let streams = Self {
             store,
             missing: MissingStreams::load(&config.state_dir),
-            left: LeftStreams::default(),
+            orphaned: OrphanedStreams::default(),
             growth: Mutex::default(),
             endings: PendingEndRequests::default(),
             store_bytes: memory::store_bytes(config),
@@ -156,35 +156,35 @@ impl Streams {
     /// Makes the home discard its state of a tenant, and read the rows again. Returns when the subjects of the tenant's
     /// streams have their subscriptions, or after [`HOME_START_MS_MAX`].
     pub async fn reopen(&self, tenant: TenantKey) {
-        self.ask(|done| Request::Reopen(tenant, done)).await;
+        self.request(|done| Request::Reopen(tenant, done)).await;
     }
 
     /// Waits until the subjects of all stored streams have their subscriptions, at most [`HOME_START_MS_MAX`].
     pub(crate) async fn started(&self) {
-        self.ask(Request::Started).await;
+        self.request(Request::Started).await;
     }
 
     /// Returns the total usage of all tenants. Returns the last known usage if the task does not respond in time.
     pub(crate) async fn figures(&self) -> Figures {
-        self.ask(Request::Figures).await;
+        self.request(Request::Figures).await;
         *self.figures.lock()
     }
 
     /// Returns the reasons why streams are not available.
     pub(crate) async fn refusals(&self) -> Vec<HomeRefusal> {
-        self.ask(Request::Refusals).await
+        self.request(Request::Refusals).await
     }
 
     /// Returns the usage of this broker's sites, or `None` if the task does not respond in time.
     pub(crate) async fn site_bytes(&self) -> Option<SiteBytes> {
-        self.ask(Request::SiteBytes).await
+        self.request(Request::SiteBytes).await
     }
 
     /// Returns the storage and the backlog of the open tenants, or `None` if the task does not respond in time.
     pub(crate) async fn survey(&self) -> Option<Survey> {
         let mut survey = Survey::default();
         while !survey.is_complete() {
-            survey = self.ask(|done| Request::Survey(survey, done)).await?;
+            survey = self.request(|done| Request::Survey(survey, done)).await?;
         }
         Some(survey)
     }
@@ -192,7 +192,7 @@ impl Streams {
     /// Returns the report on a tenant's MQTT sessions, or `None` if its store has not loaded them or does not respond
     /// in time.
     pub(crate) async fn sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
-        self.ask(|done| Request::Sessions(tenant, query, done)).await
+        self.request(|done| Request::Sessions(tenant, query, done)).await
     }
 
     /// Passes a command to the task. The command is dropped if the task has stopped.
@@ -201,7 +201,7 @@ impl Streams {
     }
 
     /// Sends a request to the task. Returns the default value if no response arrives within [`HOME_START_MS_MAX`].
-    async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
+    async fn request<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
         let (done, response) = oneshot::channel();
         let exchange = async {
             self.requests.send(request(done)).await.ok()?;
@@ -219,7 +219,7 @@ pub(crate) fn store(config: &Config) -> Local {
     let memory_bytes = memory::store_bytes(config);
     match database(config) {
         Some(database) => Local::in_cell(database, config.node.to_string(), &key_file(config), memory_bytes),
-        None => Local::with_cache(&config.state_dir, &key_file(config), memory_bytes / STORE_CACHES),
+        None => Local::with_cache(&config.state_dir, &key_file(config), memory_bytes / STORE_MEMORY_PER_CACHE),
     }
 }
 
@@ -250,13 +250,13 @@ pub(crate) fn database_tls(
     wording: &'static SettingNames,
 ) -> Result<rustls::ClientConfig, (&'static str, String)> {
     let verifier =
-        DatabaseVerifier::load(&store.ca, leniency, wording).map_err(|error| (wording.ca, report(&error)))?;
+        DatabaseVerifier::load(&store.ca, leniency, wording).map_err(|error| (wording.ca, error_chain(&error)))?;
     let files = store.client_certificate.as_deref().zip(store.client_key_file.as_deref());
     let identity = files.map(|(certificate, key)| client_identity(certificate, key)).transpose().map_err(|error| {
         let key = if error.is_of_key() { wording.key_file } else { wording.certificate };
-        (key, report(&error))
+        (key, error_chain(&error))
     })?;
-    database_client_config(verifier, identity).map_err(|error| (wording.url, report(&error)))
+    database_client_config(verifier, identity).map_err(|error| (wording.url, error_chain(&error)))
 }
 
 /// Returns the home or site of a tenant that a broker with or without a database serves.

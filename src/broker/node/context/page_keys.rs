@@ -56,7 +56,7 @@ struct Tokens(VecDeque<Issued>);
 #[derive(Debug)]
 struct Issued {
     token: Token,
-    ends: Time,
+    expires_at: Time,
     requests: TokenBucket,
 }
 
@@ -113,12 +113,12 @@ impl Tokens {
             self.0.pop_front();
         }
         let requests = TokenBucket::new(PAGE_REQUESTS_PER_SECOND, PAGE_REQUESTS_BURST, now);
-        self.0.push_back(Issued { token, ends: now.plus_millis(lifetime_ms), requests });
+        self.0.push_back(Issued { token, expires_at: now.plus_millis(lifetime_ms), requests });
     }
 
     /// Returns the index of a valid token. Tokens are compared in constant time, so timing reveals no matching prefix.
     fn find(&mut self, given: &[u8], now: Time) -> Option<usize> {
-        self.0.retain(|issued| now < issued.ends);
+        self.0.retain(|issued| now < issued.expires_at);
         self.0.iter().position(|issued| verify_slices_are_equal(issued.token.0.as_bytes(), given).is_ok())
     }
 }

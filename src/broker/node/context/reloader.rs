@@ -32,7 +32,7 @@ pub struct Reloader {
     /// An update holds this lock from its first check to its last effect.
     pub(crate) held: tokio::sync::Mutex<UpdateState>,
     /// Copy of the current bundle for readers.
-    pub(crate) holding: Live<HeldBundle>,
+    pub(crate) bundle: Live<HeldBundle>,
     /// Values of `-D` at the start. Each reload applies them again.
     pub(crate) overrides: Vec<(String, String)>,
     resigner: Option<Resigner>,
@@ -76,12 +76,12 @@ impl Reloader {
             holding: holding.clone(),
             links: shared.links().iter().cloned().collect(),
             epoch: shared.policy().epoch(),
-            grant_end: shared.tenants().next_grant_end(),
+            grant_end: shared.tenants().next_grant_expiry(),
             newest_seen: shared.bundle(),
         };
         Self {
             held: tokio::sync::Mutex::new(held),
-            holding: Live::new(Arc::new(holding)),
+            bundle: Live::new(Arc::new(holding)),
             overrides: Vec::new(),
             resigner: signer.map(Resigner::new),
             refusals: BundleRefusals::default(),
@@ -94,7 +94,7 @@ impl Reloader {
 
     /// Returns the current bundle with its sections.
     pub fn holding(&self) -> Arc<HeldBundle> {
-        self.holding.now()
+        self.bundle.now()
     }
 
     /// Returns the signer of bundles, if one is configured.
@@ -105,6 +105,6 @@ impl Reloader {
     /// Returns the tenants with changes by their administrators that the bundle in force lacks.
     pub fn undone_tenants(&self) -> Vec<TenantId> {
         let holding = self.holding();
-        self.tenant_changes.lock().undone(holding.bundle()).cloned().collect()
+        self.tenant_changes.lock().tenants_lacking_changes(holding.bundle()).cloned().collect()
     }
 }

@@ -53,7 +53,7 @@ impl Task {
         if self.home.set_leaving(self.context.streams.store().is_leaving() || self.context.stop.is_cancelled()) {
             self.settle_from(now.time);
         }
-        self.context.streams.store().set_shared(self.home.is_shared(now.time));
+        self.context.streams.store().set_should_yield(self.home.is_shared(now.time));
         self.follow_lag();
         let mut actions = self.allowed_actions(now);
         // Send last: the disk then works while the responses are sent, and responses can wait for new subscriptions.
@@ -169,9 +169,9 @@ impl Task {
                 }
                 // Update the ledger twice: a failed read discards the counts, and a successful read may load the first
                 // counts.
-                self.count(tenant);
+                self.update_ledger(tenant);
                 self.home.read(tenant, rows, self.now());
-                self.count(tenant);
+                self.update_ledger(tenant);
             }
             JobResult::Stored(track, result) => {
                 let streams = &self.context.streams;
@@ -180,7 +180,7 @@ impl Task {
                 } else {
                     streams.failed_commits.add(1);
                     // The home is about to forget the counts of the tenants in the commit.
-                    self.count_all();
+                    self.update_all_ledgers();
                 }
                 self.home.stored(track, &result, self.now());
             }

@@ -63,7 +63,7 @@ impl Ledger {
     }
 
     /// Returns the current usage with the counters of the ledger.
-    pub(super) const fn complete(&self, usage: Totals) -> Totals {
+    pub(super) const fn with_counters(&self, usage: Totals) -> Totals {
         let Counts { published, delivered, acknowledged, dead, stale_acknowledgements, rolled } = self.sums;
         Totals { published, delivered, acknowledged, dead, stale_acknowledgements, rolled, ..usage }
     }
@@ -78,7 +78,7 @@ mod tests {
 
     fn published(ledger: &mut Ledger, tenant: TenantKey, published: u64) -> u64 {
         ledger.note(tenant, &Totals { published, ..Totals::default() });
-        ledger.complete(Totals::default()).published
+        ledger.with_counters(Totals::default()).published
     }
 
     #[test]

@@ -14,7 +14,7 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::UnixTime;
 use glocal_engine::session::home_port::{Port, Report, Response, StreamCopyRequest};
 use glocal_engine::shared::caller::Caller;
-use glocal_engine::shared::home_queues::{Arrival, HomeEvents, Request, StreamCopyAnswer, TenantArrivals};
+use glocal_engine::shared::home_queues::{Arrival, HomeEvents, ReplicationResponse, Request, TenantArrivals};
 use glocal_stream::keeper::{Answer, Author, Operation, Permissions, Target};
 
 use super::Task;
@@ -33,7 +33,7 @@ impl Task {
         if news.is_rerouted {
             self.follow_routes();
         }
-        for answer in news.copied {
+        for answer in news.replication_responses {
             self.take_stream_copy(answer);
         }
     }
@@ -51,11 +51,17 @@ impl Task {
 
     /// Passes an origin's response to its source or mirror. No capacity check is needed, because the home's own
     /// requests limit these responses.
-    fn take_stream_copy(&mut self, answer: StreamCopyAnswer) {
+    fn take_stream_copy(&mut self, answer: ReplicationResponse) {
         let shared = &self.context.shared;
         if let Some(served) = self.served.get(&answer.tenant) {
             if let Some(site) = served.port.store_of(shared, &answer) {
-                self.home.copied(answer.tenant, site.as_ref(), &answer.key, &answer.headers, answer.payload);
+                self.home.on_replication_response(
+                    answer.tenant,
+                    site.as_ref(),
+                    &answer.key,
+                    &answer.headers,
+                    answer.payload,
+                );
             }
         } else if let Some(tenant) = shared.tenants().by_key(answer.tenant) {
             tenant.counters().class(answer.class).dropped(DropReason::Gone, 1);
@@ -69,7 +75,7 @@ impl Task {
             if !self.has_capacity(tenant) {
                 return true;
             }
-            let TenantArrivals { arrivals, since, left_since, is_left, is_overfull } =
+            let TenantArrivals { arrivals, since, remaining_since, has_more, is_overfull } =
                 self.context.shared.reliable.home.take(tenant);
             // The tenant may have moved to another home since the messages were queued.
             let is_served = self.served.contains_key(&tenant) || self.open(tenant);
@@ -81,9 +87,9 @@ impl Task {
             for arrival in arrivals {
                 self.offer(tenant, arrival, is_answering);
             }
-            self.home.set_backlog(tenant, left_since);
+            self.home.set_backlog(tenant, remaining_since);
             self.home.set_overfull(tenant, is_overfull);
-            is_left
+            has_more
         });
         self.backlog = backlog;
     }
@@ -93,18 +99,21 @@ impl Task {
     fn offer(&mut self, tenant: TenantKey, arrival: Arrival, is_answering: bool) {
         match arrival {
             Arrival::Request(Request { subject, headers, payload, reply, caller, mqtt }) => {
-                let permissions =
-                    Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
+                let permissions = Arc::new(SenderPermissions {
+                    context: Arc::clone(&self.context),
+                    caller,
+                    subject: Arc::clone(&subject),
+                });
                 let origin = reply.as_ref().map(|to| to.origin);
                 let operation = Operation { subject, headers, payload, reply, permissions, mqtt };
-                let is_lost = self.is_of_lost_stream(tenant, &operation.subject);
+                let is_lost = self.may_belong_to_lost_stream(tenant, &operation.subject);
                 if is_lost || (!is_answering && (operation.can_be_refused() || !self.home.has_capacity(tenant))) {
-                    let refusal = self.home.turn_away(&operation);
+                    let refusal = self.home.refuse_unserved(&operation);
                     return self.send_unserved(tenant, refusal.and_then(response));
                 }
                 if let Some(origin) = origin
                     && origin != self.context.shared.own
-                    && (operation.is_pull() || operation.is_listen() || operation.is_copy())
+                    && (operation.is_pull() || operation.is_listen() || operation.is_replication_request())
                 {
                     self.watch(tenant, origin);
                 }
@@ -148,7 +157,7 @@ impl Task {
                 Answer { target: Target::Store { site, stream }, reply, payload, .. } => {
                     let request =
                         StreamCopyRequest { site: site.as_ref(), stream: &stream, key: &reply, payload: &payload };
-                    served.port.ask(shared, request, now, &mut self.batch);
+                    served.port.send_request(shared, request, now, &mut self.batch);
                     self.routed.insert(tenant);
                 }
                 answer => {
@@ -169,7 +178,7 @@ impl Task {
                 Target::Broker(notice) => self.on_notice(tenant, notice),
                 Target::Log(removal) => {
                     if let Some(id) = self.id(tenant) {
-                        self.context.ops.removals.note(&id, *removal);
+                        self.context.ops.removals.record(&id, *removal);
                     }
                 }
                 _ => {}
@@ -180,7 +189,7 @@ impl Task {
         // queued one.
         for answer in answers.extract_if(.., |answer| matches!(answer.target, Target::Publisher(..))) {
             if let Target::Publisher(to, queued) = answer.target {
-                self.context.shared.tell_publisher(&to, queued);
+                self.context.shared.notify_publisher(&to, queued);
             }
         }
     }
@@ -254,17 +263,17 @@ fn response(Answer { target, reply, headers, payload, is_delivery, .. }: Answer)
 
 /// Returns the permissions of the store that owns this port.
 pub(super) fn permissions_of(context: &Arc<Context>, port: &Port) -> Arc<dyn Permissions> {
-    Arc::new(Checks { context: Arc::clone(context), caller: port.caller(), subject: Arc::default() })
+    Arc::new(SenderPermissions { context: Arc::clone(context), caller: port.caller(), subject: Arc::default() })
 }
 
 /// Permissions of the sender of one message. Each failed check is counted and logged.
-struct Checks {
+struct SenderPermissions {
     context: Arc<Context>,
     caller: Caller,
     subject: Arc<str>,
 }
 
-impl Checks {
+impl SenderPermissions {
     /// Returns true if a check has succeeded. Otherwise counts and logs the refusal.
     fn passes(&self, access: Access, name: &str, checked: Result<(), Deny>) -> bool {
         let Err(reason) = checked else { return true };
@@ -285,7 +294,7 @@ impl Checks {
     }
 }
 
-impl Permissions for Checks {
+impl Permissions for SenderPermissions {
     fn is_own(&self) -> bool {
         self.passes(Access::Write, &self.subject, self.caller.check_own())
     }
@@ -372,7 +381,7 @@ impl Permissions for Checks {
     }
 
     fn keeps_to_own(&self) -> bool {
-        self.caller.keeps_to_own()
+        self.caller.is_restricted_to_own()
     }
 
     fn writes_all(&self, filter: &RawFilter) -> bool {

@@ -15,7 +15,7 @@ pub(super) struct Retries {
     /// Tenants with messages that wait for queue space, or for the tenant's own turns.
     waiting: BTreeSet<TenantKey>,
     /// Time of the next retry for the tenants in `waiting`.
-    looks_at: Time,
+    retries_at: Time,
     /// Tenants with responses that wait only for this task. Each turn serves one of them, round-robin.
     behind: BTreeSet<TenantKey>,
     /// Tenant that was served last.
@@ -36,8 +36,8 @@ impl Retries {
     /// Removes and returns the tenants that are retried in this turn.
     pub(super) fn take_due(&mut self, now: Time) -> BTreeSet<TenantKey> {
         let mut due = BTreeSet::new();
-        if now >= self.looks_at {
-            self.looks_at = now.plus_millis(HOME_RETRY_MS);
+        if now >= self.retries_at {
+            self.retries_at = now.plus_millis(HOME_RETRY_MS);
             due = std::mem::take(&mut self.waiting);
         }
         let later = self.behind.iter().find(|tenant| Some(**tenant) > self.last);
@@ -54,7 +54,7 @@ impl Retries {
         if !self.behind.is_empty() {
             Some(Time::IMMEDIATELY)
         } else if !self.waiting.is_empty() {
-            Some(self.looks_at)
+            Some(self.retries_at)
         } else {
             None
         }

@@ -114,13 +114,13 @@ impl Task {
         // A broker that no cell lists must not take the database over, because it would get no messages.
         self.context.streams.store().set_candidate(cell.is_some());
         self.cell = cell;
-        if unfit != self.unfit
+        if unfit != self.mismatched
             && let Some(&(tenant, reason)) = unfit.first()
             && let Some(first) = self.id(tenant)
         {
             tracing::warn!(tenants = unfit.len(), "streams of '{first}': {reason}");
         }
-        self.unfit = unfit;
+        self.mismatched = unfit;
     }
 
     /// Returns a warning if a broker outside this broker's cell holds the database. In that case, no broker serves this
@@ -136,6 +136,6 @@ impl Task {
 
     /// Returns the tenants whose home or site names this broker but does not fit its store, with the reason.
     pub(super) fn mismatches(&self) -> impl Iterator<Item = (TenantKey, &str)> {
-        self.unfit.iter().map(|(tenant, reason)| (*tenant, *reason))
+        self.mismatched.iter().map(|(tenant, reason)| (*tenant, *reason))
     }
 }

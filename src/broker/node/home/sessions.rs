@@ -91,7 +91,7 @@ impl Task {
             {
                 served.interests.answers.push((attachment, event));
             }
-            (Notice::Event(attachment, event), _) => shared.tell_device(attachment, event),
+            (Notice::Event(attachment, event), _) => shared.notify_device(attachment, event),
             (Notice::Dropped { class, reason, messages }, _) => {
                 tenant.counters().class(class).dropped(reason, messages);
             }
@@ -133,7 +133,7 @@ impl Task {
             self.on_notice(key, Notice::State(StoreState::Open));
         }
         for (attachment, event) in answers {
-            self.context.shared.tell_device(attachment, event);
+            self.context.shared.notify_device(attachment, event);
         }
     }
 
@@ -142,7 +142,7 @@ impl Task {
             served.interests.is_applying = false;
         }
         for (attachment, event) in answers {
-            self.context.shared.tell_device(attachment, event);
+            self.context.shared.notify_device(attachment, event);
         }
         self.apply_interests(key);
     }

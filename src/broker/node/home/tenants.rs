@@ -32,7 +32,7 @@ pub(super) struct Served {
     /// Value of [`glocal_core::tenant::TenantState::returns`] when the port was opened.
     returns: u32,
     /// True once the subjects of the tenant's streams were read.
-    knows_subjects: bool,
+    has_read_subjects: bool,
     /// True while the control task changes the subscriptions.
     is_subscribing: bool,
     /// Subjects for the next change of the subscriptions. Only the latest ones count.
@@ -76,7 +76,7 @@ impl Task {
         let mut departed = Vec::new();
         for tenant in self.served.keys().copied().collect::<Vec<_>>() {
             // For a tenant that stays, `open` updates the terms.
-            if self.was_away(tenant) || !self.open(tenant) {
+            if self.was_interrupted(tenant) || !self.open(tenant) {
                 departed.push(tenant);
             }
         }
@@ -94,7 +94,7 @@ impl Task {
     /// Removes tenants from the home. Returns the commands that close their ports.
     fn close_tenants(&mut self, tenants: Vec<TenantKey>) -> Vec<(TenantKey, Command)> {
         for tenant in &tenants {
-            self.count(*tenant);
+            self.update_ledger(*tenant);
             self.ledger.start_again(*tenant);
             self.home.remove(*tenant);
         }
@@ -124,7 +124,7 @@ impl Task {
     fn begin_store_review(&mut self) {
         let context = Arc::clone(&self.context);
         self.jobs.spawn(async move {
-            context.streams.left.review(context.streams.store(), &context.trust).await;
+            context.streams.orphaned.review(context.streams.store(), &context.trust).await;
             JobResult::Nothing
         });
 
@@ -138,10 +138,10 @@ impl Task {
 
     /// Returns true if an open tenant was removed from the bundle and added again, or if its store on this broker was
     /// renamed. This task can miss the intermediate bundle.
-    fn was_away(&self, key: TenantKey) -> bool {
+    fn was_interrupted(&self, key: TenantKey) -> bool {
         let Some((tenant, _)) = self.terms(key) else { return false };
         let site = self.store_in(&tenant.section()).and_then(|store| store.site.cloned());
-        self.served.get(&key).is_some_and(|served| served.returns != tenant.returns() || served.site != site)
+        self.served.get(&key).is_some_and(|served| served.returns != tenant.readditions() || served.site != site)
     }
 
     /// Returns the tenant's sites and their brokers, as the home needs them.
@@ -196,11 +196,11 @@ impl Task {
         let served = self.served.entry(key).or_insert_with(|| {
             self.opening.insert(key);
             Box::new(Served {
-                returns: tenant.returns(),
+                returns: tenant.readditions(),
                 port: Port::open(shared, tenant),
                 site,
                 generation,
-                knows_subjects: false,
+                has_read_subjects: false,
                 is_subscribing: false,
                 wanted: None,
                 deliver_subjects: BTreeMap::new(),
@@ -218,14 +218,14 @@ impl Task {
     }
 
     /// Returns true if a publish must be refused, because its stream may be among those that the store has lost.
-    pub(super) fn is_of_lost_stream(&self, tenant: TenantKey, subject: &str) -> bool {
-        self.served.get(&tenant).is_some_and(|served| served.port.is_of_lost_stream(subject))
+    pub(super) fn may_belong_to_lost_stream(&self, tenant: TenantKey, subject: &str) -> bool {
+        self.served.get(&tenant).is_some_and(|served| served.port.matches_only_lost_stream(subject))
     }
 
     pub(super) fn reopen(&mut self, tenant: TenantKey) {
         if self.served.contains_key(&tenant) {
             self.opening.insert(tenant);
-            self.count(tenant);
+            self.update_ledger(tenant);
             self.ledger.start_again(tenant);
             self.home.reopen(tenant);
         } else {
@@ -244,8 +244,8 @@ impl Task {
         }
         let Some(served) = self.served.get_mut(&tenant) else { return };
         match subjects {
-            Subjects::Known(_) => served.knows_subjects = true,
-            Subjects::Unreadable if served.knows_subjects => {
+            Subjects::Known(_) => served.has_read_subjects = true,
+            Subjects::Unreadable if served.has_read_subjects => {
                 self.opening.remove(&tenant);
                 return;
             }
@@ -286,8 +286,10 @@ impl Task {
         let mut commands = Vec::new();
         match served.wanted.take() {
             Some(Subjects::Known(filters)) => {
-                let are_lost =
-                    shared.tenants().by_key(tenant).is_some_and(|state| self.context.streams.missing.has(state.id()));
+                let are_lost = shared
+                    .tenants()
+                    .by_key(tenant)
+                    .is_some_and(|state| self.context.streams.missing.contains(state.id()));
                 commands.extend(served.port.set_lost_streams(are_lost));
                 commands.extend(served.port.subscribe(shared, Some(&filters)));
             }

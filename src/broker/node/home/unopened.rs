@@ -32,7 +32,7 @@ impl Task {
             .filter(|tenant| tenant.section().store_at(node).is_some_and(|store| store.terms.generation > 1));
         stored.extend(moved.map(|tenant| tenant.key()));
         // A tenant whose streams are lost is opened, too, so that publishers learn of the loss.
-        let lost = tenants.iter().filter(|tenant| self.context.streams.missing.has(tenant.id()));
+        let lost = tenants.iter().filter(|tenant| self.context.streams.missing.contains(tenant.id()));
         stored.extend(lost.map(|tenant| tenant.key()));
         stored.sort_unstable();
         stored.dedup();
@@ -64,7 +64,7 @@ impl Task {
 
         let control = self.context.control.clone();
         self.jobs.spawn(async move {
-            control.apply(marks(&stored, true)).await;
+            control.apply(mark_commands(&stored, true)).await;
             JobResult::Marked(stored)
         });
     }
@@ -105,13 +105,13 @@ impl Task {
         self.unmarkings += 1;
         let control = self.context.control.clone();
         self.jobs.spawn(async move {
-            control.apply(marks(&opened, false)).await;
+            control.apply(mark_commands(&opened, false)).await;
             JobResult::Unmarked
         });
     }
 }
 
 /// Returns the commands that set or remove the marks of these tenants.
-fn marks(tenants: &[TenantKey], is_unopened: bool) -> Vec<Command> {
+fn mark_commands(tenants: &[TenantKey], is_unopened: bool) -> Vec<Command> {
     tenants.iter().map(|&tenant| Command::SetUnopened { tenant, is_unopened }).collect()
 }

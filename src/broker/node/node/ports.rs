@@ -47,7 +47,7 @@ impl OpenPorts {
 
         let endpoint = |listener: Listener, server, settings, name, runtime| {
             let address = config.address(listener);
-            let settings = tls::with_lasting_resets(settings, trust.now().identity(), name);
+            let settings = tls::with_stateless_resets(settings, trust.now().identity(), name);
             sockets::endpoint(address, Some(server), settings, runtime).map_err(cannot_listen(listener.key(), address))
         };
         let server = tls::native_quic_server_config(trust)?;

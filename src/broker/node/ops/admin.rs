@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
 
 /// Timeout for receiving a request, and for responding to any request that is not about streams.
-const DEADLINE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause after the system has failed to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -66,15 +66,15 @@ pub async fn serve(context: Context, listener: UnixListener) {
         context.tasks.clone().spawn(async move {
             let _permit = permit;
             // The operator may have disconnected.
-            let _ = answer(&context, stream).await;
+            let _ = serve_request(&context, stream).await;
         });
     }
 }
 
-async fn answer(context: &Context, stream: UnixStream) -> std::io::Result<()> {
+async fn serve_request(context: &Context, stream: UnixStream) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
-    tokio::time::timeout(DEADLINE, (&mut stream).take(ADMIN_REQUEST_BYTES_MAX).read_line(&mut line)).await??;
+    tokio::time::timeout(REQUEST_TIMEOUT, (&mut stream).take(ADMIN_REQUEST_BYTES_MAX).read_line(&mut line)).await??;
     let request = line.parse();
     // Stream commands have no timeout, and also transfer exports and progress over the connection.
     if let Ok(Request::Stream(command)) = request {
@@ -84,7 +84,7 @@ async fn answer(context: &Context, stream: UnixStream) -> std::io::Result<()> {
         let response = report(context, request).await.unwrap_or_else(|refusal| encode(&refusal));
         stream.write_all(format!("{response}\n").as_bytes()).await
     };
-    tokio::time::timeout(DEADLINE, respond).await?
+    tokio::time::timeout(REQUEST_TIMEOUT, respond).await?
 }
 
 /// Returns the JSON response to a request that is not about streams.

@@ -20,9 +20,9 @@ pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError
     let config = context.config();
     let failed = |error: std::io::Error| StoreError::Command(error.to_string());
     let file = absolute(&config.file).map_err(failed)?;
-    let NamedPaths { paths, outside } = named(&config.file, &context.reloader.overrides)?;
+    let NamedPaths { paths, outside } = configured_paths(&config.file, &context.reloader.overrides)?;
     let paths = paths.into_iter().map(|(key, path)| absolute(path).map(|path| (key, path)));
-    let tenants = context.streams.store().standings().await?.into_iter().map(|(tenant, standing)| StoredTenant {
+    let tenants = context.streams.store().tenant_states().await?.into_iter().map(|(tenant, standing)| StoredTenant {
         tenant: tenant.to_string(),
         generation: standing.generation,
         closed: standing.is_closed,
@@ -44,7 +44,7 @@ pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError
 
 /// Returns the paths that the configuration names. It reads the file as the next start would, and refuses an invalid
 /// one, because a broker restored from that backup would not start.
-fn named(file: &Path, overrides: &[(String, String)]) -> Result<NamedPaths, StoreError> {
+fn configured_paths(file: &Path, overrides: &[(String, String)]) -> Result<NamedPaths, StoreError> {
     let faulty =
         |errors: glocal_config::ConfigErrors| StoreError::Command(format!("correct the configuration first: {errors}"));
     let bytes = glocal_files::read(file, CONFIG_BYTES_MAX);
@@ -81,7 +81,7 @@ impl OfflineStore {
     /// The store cannot be written.
     pub fn complete(&self, stored: &StoredTenant) -> Result<(), StoreError> {
         let (tenant, standing) = parse(stored)?;
-        self.0.blocking()?.restore_standing(&tenant, standing)
+        self.0.blocking()?.restore_state(&tenant, standing)
     }
 }
 

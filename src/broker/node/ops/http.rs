@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 
 use super::problems::look::{StoreWait, look};
 use super::{metrics, page};
-use crate::accept::accepted;
+use crate::accept::next_connection;
 use crate::context::Context;
 use crate::reload::awaited;
 
@@ -46,7 +46,7 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
         .layer(middleware::map_response(async |response: Response| dated(response)));
     let service = TowerToHyperService::new(router);
     let connections = Handshakes::new(context.clock);
-    while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
+    while let Some((stream, remote)) = next_connection(&context, &listener, &context.stop).await {
         let Some(slot) = connections.enter(remote, OPS_CONNECTIONS_MAX).await else {
             context.counters.connections_refused.add(1);
             continue;

@@ -18,8 +18,8 @@ use glocal_core::time::Time;
 use glocal_engine::driver::Command;
 use glocal_engine::inquiry::reach::{ConfinementEffects, Edges, Reach};
 use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
-use glocal_engine::inquiry::usage::{Query, Report, Row, run_mark, shown_filter};
-use glocal_engine::inquiry::{Asker, OwnSite, Question};
+use glocal_engine::inquiry::usage::{Query, Report, Row, run_id, shown_filter};
+use glocal_engine::inquiry::{InquiryRequester, OwnSite, Question};
 use glocal_engine::shared::session_registry::{Samples, SessionRegistry};
 use glocal_os::clock::{Stopwatch, unix_now};
 use glocal_protocol::encode;
@@ -38,16 +38,16 @@ pub(crate) async fn answer_operator(
 ) -> Result<String, String> {
     let tenant = permit.tenant();
     Ok(match (question, tenant) {
-        (Question::Usage(query), _) => encode(&Job::free(context).usage(tenant, query).await?),
+        (Question::Usage(query), _) => encode(&InquiryJob::of_operator(context).usage(tenant, query).await?),
         (Question::Disconnect { session, run }, _) => {
             encode(&disconnect(context, tenant, session, run.as_deref(), "the operator")?)
         }
         (Question::EndStored(selection), Some(tenant)) => {
-            encode(&Job::free(context).end_stored(tenant, selection, "the operator".to_owned()).await?)
+            encode(&InquiryJob::of_operator(context).end_stored(tenant, selection, "the operator".to_owned()).await?)
         }
         (Question::Trace(probe), Some(tenant)) => encode(&trace_as_operator(context, tenant, probe).await?),
-        (Question::Confinement, Some(tenant)) => encode(&Job::free(context).confinement(tenant).await?),
-        (Question::Brokers, Some(tenant)) => encode(&Job::free(context).brokers(tenant, false).await?),
+        (Question::Confinement, Some(tenant)) => encode(&InquiryJob::of_operator(context).confinement(tenant).await?),
+        (Question::Brokers, Some(tenant)) => encode(&InquiryJob::of_operator(context).brokers(tenant, false).await?),
         (Question::Site, Some(tenant)) => encode(&own_site(context, tenant)),
         (
             Question::EndStored(_) | Question::Trace(_) | Question::Brokers | Question::Site | Question::Confinement,
@@ -68,7 +68,7 @@ fn own_site(context: &Context, tenant: &Tenant) -> OwnSite {
 /// # Errors
 /// A text for the operator.
 pub(crate) async fn usage(context: &Context, query: Query) -> Result<Report, String> {
-    Job::free(context).report(|session_registry, now| session_registry.sample(None, now), query).await
+    InquiryJob::of_operator(context).report(|session_registry, now| session_registry.sample(None, now), query).await
 }
 
 /// Works as [`usage`], for the agents of all tenants for which `keep` returns true.
@@ -77,8 +77,8 @@ pub(crate) async fn usage_of(
     keep: impl Fn(&Principal) -> bool + Clone + Send + 'static,
     query: Query,
 ) -> Result<Report, String> {
-    Job::free(context)
-        .report(move |session_registry, now| session_registry.sample(None, now).of_agents(&keep), query)
+    InquiryJob::of_operator(context)
+        .report(move |session_registry, now| session_registry.sample(None, now).retain_agents(&keep), query)
         .await
 }
 
@@ -87,7 +87,7 @@ pub(crate) async fn usage_of(
 /// # Errors
 /// A text for the operator.
 pub(crate) async fn trace_as_operator(context: &Context, tenant: &Arc<Tenant>, probe: Probe) -> Result<Step, String> {
-    Job::free(context).trace(tenant, Asker::operator(tenant), probe).await
+    InquiryJob::of_operator(context).trace(tenant, InquiryRequester::operator(tenant), probe).await
 }
 
 /// Closes a session of one tenant, or of any tenant. `by` names the requester in the log.
@@ -98,7 +98,7 @@ fn disconnect(
     run: Option<&str>,
     by: &str,
 ) -> Result<Row, String> {
-    if run.is_some_and(|run| run != run_mark(&context.shared)) {
+    if run.is_some_and(|run| run != run_id(&context.shared)) {
         return Err(format!(
             "session {session} is of another run of the broker; 'glocal sessions' lists those of this run"
         ));
@@ -117,15 +117,15 @@ fn disconnect(
 }
 
 /// Work for one inquiry.
-struct Job<'j> {
+struct InquiryJob<'j> {
     context: &'j Context,
     /// Tenant that is charged for the work, and the semaphore that all tenants share. `None` for the operator.
     payer: Option<(&'j Arc<Tenant>, &'j Semaphore)>,
 }
 
-impl<'j> Job<'j> {
+impl<'j> InquiryJob<'j> {
     /// Returns a job of the operator, which is charged to no tenant and does not wait for a turn.
-    const fn free(context: &'j Context) -> Self {
+    const fn of_operator(context: &'j Context) -> Self {
         Self { context, payer: None }
     }
 
@@ -181,7 +181,7 @@ impl<'j> Job<'j> {
         self.run(move |context| ConfinementEffects::of(context.trust().bundle().head(), &tenant.section())).await
     }
 
-    async fn trace(&self, tenant: &Arc<Tenant>, asker: Asker, probe: Probe) -> Result<Step, String> {
+    async fn trace(&self, tenant: &Arc<Tenant>, asker: InquiryRequester, probe: Probe) -> Result<Step, String> {
         let mut up = BTreeSet::new();
         // Only the first step of a trace has no targets. It chooses them, so it needs the subscribers and the edges.
         if probe.targets.is_none() {
@@ -197,7 +197,7 @@ impl<'j> Job<'j> {
             let tracer =
                 Tracer { shared: &context.shared, tenant: &tenant, asker: &asker, role, edges, now, date: unix_now() };
             let mut step = tracer.step(&probe).map_err(|mistake| mistake.to_string())?;
-            tracer.doubt_publisher(&probe, trust.bundle(), &mut step);
+            tracer.warn_of_absent_publisher(&probe, trust.bundle(), &mut step);
             Ok(step)
         })
         .await?
@@ -205,7 +205,7 @@ impl<'j> Job<'j> {
 
     /// Waits until the table has the subscribers at other brokers, as the first publish of a session does.
     async fn learn_interest(&self, tenant: &Tenant) {
-        let session = self.context.shared.numbers.session(tenant.id());
+        let session = self.context.shared.numbers.next_session(tenant.id());
         let control = self.context.control.clone();
         let tenant = tenant.key();
         // A separate task completes both commands, even if the requester has disconnected.

@@ -59,7 +59,7 @@ pub(crate) fn render(context: &Context, streams: Figures, inspection: Inspection
         survey: if facts.store.silent_ms.is_none() { facts.store.survey } else { Arc::default() },
         outlook: facts.store.outlook,
         refusals,
-        ending: facts.clients.ending,
+        ending_certificates: facts.clients.expiring,
         problems: findings.problems,
         in_grace,
         known_edges: edges,
@@ -92,7 +92,7 @@ struct NodeCollector {
     survey: Arc<Survey>,
     outlook: Option<Outlook>,
     refusals: usize,
-    ending: Vec<EndingCertificates>,
+    ending_certificates: Vec<EndingCertificates>,
     problems: Vec<Problem>,
     in_grace: grace::InGrace,
     known_edges: Vec<KnownEdge>,
@@ -202,7 +202,7 @@ impl NodeCollector {
         counters(e, "bundle_alarms", "Different bundles with the same version", one(reload.alarms.value()))?;
         let refused =
             BundleRefusal::ALL.iter().map(|reason| (vec![("reason", reason.code().to_owned())], reload.count(*reason)));
-        counters(e, "bundle_refused", "Refused bundles and rules of tenants", happened(refused))?;
+        counters(e, "bundle_refused", "Refused bundles and rules of tenants", nonzero(refused))?;
         let pending = u64::try_from(context.reloader.pending.texts().len()).unwrap_or(u64::MAX);
         gauges(e, "files_pending", "Files that were refused or not stored, and are tried again", one(pending))?;
         let awaited = awaited(context);
@@ -220,7 +220,7 @@ impl NodeCollector {
         let refusals = trust.refusals();
         let refused =
             Deny::ALL.iter().map(|reason| (vec![("reason", reason.code().to_owned())], refusals.count(*reason)));
-        counters(e, "handshakes_refused", "Refused certificates", happened(refused))
+        counters(e, "handshakes_refused", "Refused certificates", nonzero(refused))
     }
 
     /// Adds this broker's state in its cell, if it belongs to one.
@@ -299,7 +299,7 @@ impl NodeCollector {
         let Some(resigner) = self.context.reloader.resigner() else { return Ok(()) };
         counters(e, "bundle_resigned", "Bundles that this broker has renewed", one(resigner.signed.value()))?;
         let failures = resigner.failures().map(|(code, count)| (vec![("reason", code.to_owned())], count));
-        counters(e, "bundle_resign_failures", "Failed renewals of the bundle", happened(failures))?;
+        counters(e, "bundle_resign_failures", "Failed renewals of the bundle", nonzero(failures))?;
         let next = resigner.next().and_then(|next| u64::try_from(next.0).ok()).unwrap_or(0);
         gauges(e, "bundle_resign_seconds", "Next renewal of the bundle, seconds since 1970, or 0", one(next))
     }
@@ -326,7 +326,7 @@ impl NodeCollector {
 
     /// Adds the clients whose certificates expire soon. The listener needs no credentials, so no label names a client.
     fn ending_certificates(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let reports = &self.ending;
+        let reports = &self.ending_certificates;
         let each = |read: fn(&EndingCertificates) -> usize| -> Samples {
             reports.iter().map(|report| (vec![("tenant", report.tenant.clone())], read(report) as u64)).collect()
         };
@@ -355,9 +355,9 @@ impl NodeCollector {
         };
         let transports = edges.iter().filter_map(|s| transport(s)).collect();
         gauges(e, "edge_transport", "1 for the transport of an edge that is up", transports)?;
-        gauges(e, "tunnels", "Open tunnels", vec![(Vec::new(), context.bridges.tunnels.open() as u64)])?;
+        gauges(e, "tunnels", "Open tunnels", vec![(Vec::new(), context.bridges.tunnels.open_count() as u64)])?;
         // Counters include removed edges, so that they never decrease.
-        let ever = context.edges.list_ever();
+        let ever = context.edges.list_with_removed();
         let sum = |value: fn(&EdgeStatus) -> u64| {
             summed(ever.iter().map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))
         };
@@ -373,7 +373,7 @@ impl NodeCollector {
                 (labels, status.failures(*failure))
             })
         });
-        counters(e, "edge_failures", "Bridges that ended or failed to start", summed(happened(failures)))?;
+        counters(e, "edge_failures", "Bridges that ended or failed to start", summed(nonzero(failures)))?;
         self.tenant_connections(e, &edges)?;
         self.edge_queues(e, &edges)
     }
@@ -392,7 +392,7 @@ impl NodeCollector {
             samples
         };
         gauges(e, "edge_queued_bytes", "Queued bytes of the edge", each(|lanes| lanes.sched().backlog_bytes()))?;
-        let resting = each(|lanes| lanes.sched().resting());
+        let resting = each(|lanes| lanes.sched().throttled_count());
         gauges(e, "edge_capped_tenants", "Tenants with queued messages above a rate cap", resting)?;
         let tenants = context.shared.tenants();
         let lost = links.iter().flat_map(|link| {
@@ -417,7 +417,7 @@ impl NodeCollector {
             })
         });
         gauges(e, "edge_tenant_up", "1 if the tenant's dedicated connection is up, else 0", up.collect())?;
-        let ever = self.context.edges.list_ever();
+        let ever = self.context.edges.list_with_removed();
         let of = |value: fn(&EdgeStatus) -> u64| -> Samples {
             let dedicated = ever.iter().filter(|status| status.edge().is_dedicated() || value(status) > 0);
             summed(dedicated.map(|status| (vec![("edge", status.edge().name().to_string())], value(status))))
@@ -428,12 +428,12 @@ impl NodeCollector {
         counters(e, "edge_tenant_failures", "Dedicated connections of tenants that ended or failed", failures)?;
         let refused = AttachRefusal::ALL.iter().zip(&self.context.counters.attaches_refused);
         let refused = refused.map(|(reason, count)| (vec![("reason", reason.code().to_owned())], count.value()));
-        counters(e, "attaches_refused", "Refused dedicated connections of tenants", happened(refused))
+        counters(e, "attaches_refused", "Refused dedicated connections of tenants", nonzero(refused))
     }
 
     fn memory(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let tenants = self.context.shared.tenants();
-        let bounds = tenants.memory().bounds();
+        let bounds = tenants.memory().limits();
         let used = one(tenants.memory().used() as u64);
         gauges(e, "memory_used_bytes", "Memory of queued messages", used)?;
         gauges(e, "memory_max_bytes", "Memory limit of the broker", one(bounds.node_bytes as u64))?;
@@ -479,7 +479,7 @@ impl NodeCollector {
             }),
         ];
         let tenants = self.context.shared.tenants();
-        let tenants: Vec<_> = tenants.iter_ever().collect();
+        let tenants: Vec<_> = tenants.iter_with_removed().collect();
         let each = |read: fn(&Tenant) -> u64| of_tenants(&tenants, read);
         for (name, help, read) in families {
             let mut samples = Vec::new();
@@ -574,6 +574,6 @@ fn class_labels(tenant: &Tenant, class: Class) -> Labels {
 }
 
 /// Removes samples with the value zero. Most reasons never occur.
-fn happened(samples: impl Iterator<Item = (Labels, u64)>) -> Samples {
+fn nonzero(samples: impl Iterator<Item = (Labels, u64)>) -> Samples {
     samples.filter(|(_, value)| *value > 0).collect()
 }

@@ -12,10 +12,10 @@ use glocal_store::DiskUse;
 
 use crate::context::Context;
 use crate::context::home::SiteBytes;
-use crate::context::home::growth::{Growth, Rate, lasts_s};
+use crate::context::home::growth::{Growth, Rate, seconds_until_full};
 
 /// Time for which a report waits for a busy store. It is well below the deadline of the request.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sizes of the store at one time.
 #[derive(Debug, Default)]
@@ -45,8 +45,8 @@ fn is_site(context: &Context, only: Option<&TenantId>) -> bool {
 }
 
 async fn measure(context: &Context) -> Sizes {
-    let sites = tokio::time::timeout(TIMEOUT, context.streams.site_bytes());
-    let disk = tokio::time::timeout(TIMEOUT, context.streams.store().disk_use());
+    let sites = tokio::time::timeout(STORE_TIMEOUT, context.streams.site_bytes());
+    let disk = tokio::time::timeout(STORE_TIMEOUT, context.streams.store().disk_use());
     let (sites, disk) = tokio::join!(sites, disk);
     Sizes { sites: sites.ok().flatten(), disk: disk.ok().flatten() }
 }
@@ -61,7 +61,7 @@ fn report(context: &Context, sizes: &Sizes) -> Outlook {
     }
     let tenants = context.shared.tenants();
     let mut sites: Vec<_> =
-        tenants.iter().filter_map(|tenant| site(context, tenant, sizes, &mut growth, now)).collect();
+        tenants.iter().filter_map(|tenant| site_outlook(context, tenant, sizes, &mut growth, now)).collect();
     sites.sort_by_key(|site| site.quota_lasts_s.unwrap_or(u64::MAX));
 
     // The faster of two rates counts: files are larger than their messages, but include the newest ones only after a
@@ -78,14 +78,20 @@ fn report(context: &Context, sizes: &Sizes) -> Outlook {
         limited_by: if certificate_ends < bundle_ends { "certificate" } else { "bundle" }.to_owned(),
         open_sessions_until: bundle_ends.saturating_add(BUNDLE_GRACE_SECONDS),
         disk_room_bytes: sizes.disk.map(|disk| disk.room_bytes),
-        disk_lasts_s: sizes.disk.and_then(|disk| lasts_s(disk.room_bytes, bytes_per_hour)),
+        disk_lasts_s: sizes.disk.and_then(|disk| seconds_until_full(disk.room_bytes, bytes_per_hour)),
         settled: of_files.is_some_and(Rate::is_settled),
         sites,
     }
 }
 
 /// Returns the forecast for a tenant's site on this broker, if it has one, and records the site's size.
-fn site(context: &Context, tenant: &Tenant, sizes: &Sizes, growth: &mut Growth, now: Time) -> Option<SiteOutlook> {
+fn site_outlook(
+    context: &Context,
+    tenant: &Tenant,
+    sizes: &Sizes,
+    growth: &mut Growth,
+    now: Time,
+) -> Option<SiteOutlook> {
     let section = tenant.section();
     let store = section.store_at(&context.shared.node)?;
     let name = store.site?;
@@ -105,7 +111,7 @@ fn site(context: &Context, tenant: &Tenant, sizes: &Sizes, growth: &mut Growth, 
         stored_bytes,
         quota_bytes,
         growth_bytes_per_hour: rate.map(Rate::bytes_per_hour),
-        quota_lasts_s: rate.and_then(|rate| lasts_s(free_bytes, rate.bytes_per_hour())),
+        quota_lasts_s: rate.and_then(|rate| seconds_until_full(free_bytes, rate.bytes_per_hour())),
         settled: rate.is_some_and(Rate::is_settled),
     })
 }

@@ -75,7 +75,7 @@ pub(crate) fn start(context: &Context) -> Router {
         .route("/page/state", get(state_of_broker))
         .route("/page/trace", get(trace))
         .route_layer(middleware::from_fn_with_state(context.clone(), guard::require_secret))
-        .route("/page/secret", post(secret))
+        .route("/page/secret", post(exchange_key))
         .merge(files::router())
         .route_layer(middleware::from_fn_with_state(context.clone(), guard::require_own_origin))
         .with_state(page)
@@ -100,7 +100,7 @@ pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> R
     Ok(Invitation { node, url: Some(url), address: Some(address), valid_s: Some(PAGE_KEY_MS_MAX / 1000) })
 }
 
-async fn secret(State(Page { context, .. }): State<Page>, headers: HeaderMap) -> Response {
+async fn exchange_key(State(Page { context, .. }): State<Page>, headers: HeaderMap) -> Response {
     let Some(secret) = Token::random() else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
     if !context.ops.page_keys.exchange(guard::bearer(&headers), secret.clone(), context.clock.now()) {
         let text = "this key was used, has expired, or is for another broker; 'glocal page' prints a new one";
@@ -111,21 +111,21 @@ async fn secret(State(Page { context, .. }): State<Page>, headers: HeaderMap) ->
 }
 
 async fn state_of_broker(State(page): State<Page>, Query(query): Query<table::Query>) -> Response {
-    answer(state::report(page.context, &page.sampler, query).await)
+    json_or_error(state::report(page.context, &page.sampler, query).await)
 }
 
 async fn trace(State(Page { context, .. }): State<Page>, Query(query): Query<TraceQuery>) -> Response {
     let TraceQuery { tenant, subject, class, agent } = query;
     let Some(tenant) = context.shared.tenant(&tenant) else {
-        return answer::<()>(Err(format!(
+        return json_or_error::<()>(Err(format!(
             "this broker has no tenant '{tenant}'; the tab Tenants lists those that it has"
         )));
     };
     let probe = Probe { subject, class, agent, ..Probe::default() };
-    answer(inquiry::trace_as_operator(&context, &tenant, probe).await)
+    json_or_error(inquiry::trace_as_operator(&context, &tenant, probe).await)
 }
 
-fn answer<T: serde::Serialize>(result: Result<T, String>) -> Response {
+fn json_or_error<T: serde::Serialize>(result: Result<T, String>) -> Response {
     match result {
         Ok(report) => Json(report).into_response(),
         Err(text) => (StatusCode::BAD_REQUEST, text + "\n").into_response(),

@@ -84,7 +84,7 @@ pub(crate) fn find(facts: &Facts) -> Findings {
 
 /// Returns the problems in the status of a broker before release 0.9.0, which has no list of its own.
 #[must_use]
-pub fn of_older(status: &Status) -> Findings {
+pub fn of_old_release(status: &Status) -> Findings {
     find(&older::facts(status))
 }
 

@@ -27,7 +27,7 @@ pub(super) use self::status::status;
 
 /// Returns a predicate for the tenants that an edge should carry: those that the bundle and this broker's configuration
 /// allow.
-pub(super) fn planned(context: &Context, edge: &Label) -> impl Fn(&Tenant) -> bool + use<> {
+pub(super) fn planned_tenants(context: &Context, edge: &Label) -> impl Fn(&Tenant) -> bool + use<> {
     let trust = context.trust();
     let configured = context.config().edges.iter().find(|entry| entry.name == *edge).map(|entry| entry.tenants.clone());
     let edge = edge.clone();
@@ -38,12 +38,12 @@ pub(super) fn planned(context: &Context, edge: &Label) -> impl Fn(&Tenant) -> bo
 }
 
 /// Returns the tenants that a report may contain.
-fn permitted(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<Arc<Tenant>> {
+fn permitted_tenants(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<Arc<Tenant>> {
     let only = permit.tenant().map(|tenant| tenant.key());
     context.shared.tenants().iter().filter(|tenant| only.is_none_or(|only| only == tenant.key())).cloned().collect()
 }
 
-fn bridge(context: &Context, status: &EdgeStatus) -> Bridge {
+fn bridge_report(context: &Context, status: &EdgeStatus) -> Bridge {
     let edge = status.edge();
     let state = status.state();
     Bridge {
@@ -64,6 +64,6 @@ fn bridge(context: &Context, status: &EdgeStatus) -> Bridge {
 }
 
 /// Returns the ids of the tenants for which `is_included` returns true.
-fn names(tenants: &[Arc<Tenant>], is_included: impl Fn(&Tenant) -> bool) -> Vec<String> {
+fn tenant_ids(tenants: &[Arc<Tenant>], is_included: impl Fn(&Tenant) -> bool) -> Vec<String> {
     tenants.iter().filter(|tenant| is_included(tenant)).map(|tenant| tenant.id().to_string()).collect()
 }

@@ -14,7 +14,7 @@ use glocal_core::backoff::Backoff;
 use crate::context::Context;
 
 /// Number of notifications within the watchdog's time limit, so that a late one does not cause a restart.
-const PINGS: u32 = 4;
+const PINGS_PER_TIMEOUT: u32 = 4;
 /// Time that a stop may take after `lame_duck_ms` and `drain_ms`, for the end of all tasks and the last commit.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
@@ -62,7 +62,7 @@ impl ServiceManager {
 
     /// Sends a state, and retries until that succeeds. The manager's queue may be full while many services start or
     /// stop.
-    async fn send_until_taken(&self, state: &str) {
+    async fn notify_with_retries(&self, state: &str) {
         let backoff = Backoff { first: FIRST_RETRY_PAUSE, longest: Duration::MAX };
         let mut pause = backoff.first;
         while !self.notify(state) {
@@ -76,33 +76,38 @@ impl ServiceManager {
     ///
     /// After [`START_TIMEOUT`], the service is reported as started, because the wait has no limit, and must block
     /// neither the boot nor a package upgrade. From then on, the watchdog is served, if `watchdog` has its timeout.
-    pub async fn waiting(&self, status: impl Fn() -> String, watchdog: Option<Duration>) -> std::convert::Infallible {
+    pub async fn report_delayed_start(
+        &self,
+        status: impl Fn() -> String,
+        watchdog: Option<Duration>,
+    ) -> std::convert::Infallible {
         self.notify(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}", START_EXTENSION.as_micros(), status()));
         tokio::time::sleep(START_TIMEOUT).await;
-        self.send_until_taken("READY=1").await;
+        self.notify_with_retries("READY=1").await;
         loop {
             if watchdog.is_some() {
                 self.notify("WATCHDOG=1");
             }
             self.notify(&format!("STATUS={}", status()));
-            tokio::time::sleep(watchdog.map_or(START_TIMEOUT, |limit| limit / PINGS)).await;
+            tokio::time::sleep(watchdog.map_or(START_TIMEOUT, |limit| limit / PINGS_PER_TIMEOUT)).await;
         }
     }
 
     /// Reports that the node is stopping, and requests enough time for its `waits`. The manager keeps its own timeout
     /// if that is longer.
-    pub async fn stopping(&self, waits: Duration) {
-        self.send_until_taken("STOPPING=1").await;
-        self.send_until_taken(&format!("EXTEND_TIMEOUT_USEC={}", waits.saturating_add(STOP_MARGIN).as_micros())).await;
+    pub async fn report_stopping(&self, waits: Duration) {
+        self.notify_with_retries("STOPPING=1").await;
+        self.notify_with_retries(&format!("EXTEND_TIMEOUT_USEC={}", waits.saturating_add(STOP_MARGIN).as_micros()))
+            .await;
     }
 
     /// Reports that the node is ready. Then serves the watchdog, if `watchdog` has its timeout, until the node stops.
     pub async fn serve(&self, context: &Context, watchdog: Option<Duration>) {
-        self.send_until_taken("READY=1").await;
+        self.notify_with_retries("READY=1").await;
         let Some(limit) = watchdog else { return };
-        while context.control.answers().await && context.bridges.threads.spawn(async {}).await.is_ok() {
+        while context.control.is_responsive().await && context.bridges.threads.spawn(async {}).await.is_ok() {
             self.notify("WATCHDOG=1");
-            tokio::time::sleep(limit / PINGS).await;
+            tokio::time::sleep(limit / PINGS_PER_TIMEOUT).await;
         }
     }
 }

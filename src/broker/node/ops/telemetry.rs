@@ -36,7 +36,7 @@ static RECENT: Mutex<LogTail> = Mutex::new(LogTail::EMPTY);
 /// Number of writes, including failed ones.
 static WRITES: AtomicU64 = AtomicU64::new(0);
 /// Number of failed writes.
-static FAILED: AtomicU64 = AtomicU64::new(0);
+static FAILED_WRITES: AtomicU64 = AtomicU64::new(0);
 /// Number of marks that the writer has reached. A *mark* is an empty line, which [`finish`] queues behind all other
 /// lines to learn when they have been written.
 static MARKS: AtomicU64 = AtomicU64::new(0);
@@ -69,7 +69,7 @@ impl Write for Output {
         if line.is_empty() {
             MARKS.fetch_add(1, Ordering::Relaxed);
         } else if self.write_line(line).is_err() {
-            FAILED.fetch_add(1, Ordering::Relaxed);
+            FAILED_WRITES.fetch_add(1, Ordering::Relaxed);
         }
         WRITES.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -111,7 +111,7 @@ pub(crate) fn last_lines(count: usize) -> Vec<String> {
 /// Returns the number of log lines that were lost because they were not read in time.
 pub(crate) fn lost_lines() -> u64 {
     let refused = QUEUE.get().map_or(0, |(writer, _)| writer.error_counter().dropped_lines());
-    FAILED.load(Ordering::Relaxed) + u64::try_from(refused).unwrap_or(u64::MAX)
+    FAILED_WRITES.load(Ordering::Relaxed) + u64::try_from(refused).unwrap_or(u64::MAX)
 }
 
 /// Waits until all lines are written, as long as the reader makes progress.

@@ -19,7 +19,7 @@ use crate::start::StartError;
 use crate::state_dir::{self, StateLock};
 
 /// Timeout for one request. Requests are served sequentially, so it is well below the time for which a command waits.
-const DEADLINE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause after the system has failed to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -56,7 +56,7 @@ impl WaitingSocket {
             };
             let refusal = Refusal::new(RefusalCode::Waiting, reason());
             // The operator may have disconnected.
-            let _ = tokio::time::timeout(DEADLINE, refuse(stream, &refusal)).await;
+            let _ = tokio::time::timeout(REQUEST_TIMEOUT, refuse(stream, &refusal)).await;
         }
     }
 }

@@ -39,7 +39,7 @@ impl Administration {
         // The list of tenants is computed only once for each bundle.
         if served.bundle.as_ptr() != Arc::as_ptr(&bundle) {
             let tenants = bundle.sections().map(|section| &section.tenant);
-            let tenants = tenants.filter(|tenant| serves(&bundle, context, tenant)).cloned().collect();
+            let tenants = tenants.filter(|tenant| signs_changes_of(&bundle, context, tenant)).cloned().collect();
             *served = Served { bundle: Arc::downgrade(&bundle), tenants };
         }
         for tenant in &served.tenants {
@@ -51,7 +51,7 @@ impl Administration {
 }
 
 /// Returns true if this node signs the changes of the tenant's administrators.
-fn serves(bundle: &Bundle, context: &Context, tenant: &TenantId) -> bool {
+fn signs_changes_of(bundle: &Bundle, context: &Context, tenant: &TenantId) -> bool {
     bundle.head().resigner.as_ref() == Some(&context.shared.node)
         && bundle.section(tenant.as_str()).is_some_and(|section| {
             // The administrators of a tenant that is sealed against this node use the controller's port instead.
@@ -74,24 +74,24 @@ impl Reloader {
         }
         let waiting = std::mem::take(&mut *administration.waiting.lock());
         if !waiting.is_empty() {
-            self.change(context, resigner, waiting).await;
+            self.apply_changes(context, resigner, waiting).await;
             *administration.not_before.lock() = now.plus_millis(TENANT_CHANGES_MS_MIN);
         }
     }
 
     /// Signs the changes that are allowed, and sends each administrator the result.
-    async fn change(&self, context: &Context, resigner: &Resigner, waiting: Vec<Waiting>) {
+    async fn apply_changes(&self, context: &Context, resigner: &Resigner, waiting: Vec<Waiting>) {
         let mut held = self.held.lock().await;
         let mut changes = Vec::new();
         let mut allowed = Vec::new();
-        for Waiting { administrator, change, further, done } in waiting {
+        for Waiting { administrator, change, extra_revocations: further, done } in waiting {
             // The responder and the controller's port can each deliver a change of the same section. Only the first can
             // replace that section.
             if changes.iter().any(|(base, _)| *base == change.base) {
                 drop(done.send(Err(TenantRefusal::Outdated.to_string())));
                 continue;
             }
-            match changed(held.holding.bundle(), &administrator, &change, &further) {
+            match changed_section(held.holding.bundle(), &administrator, &change, &further) {
                 Ok(piece) => {
                     let old = held.holding.bundle().section(administrator.tenant().as_str());
                     let items = old.map(|old| differences::describe(old, &piece.section)).unwrap_or_default();
@@ -133,25 +133,25 @@ impl Reloader {
         let next = successor(&held.raw.node, &held.holding.signed().head, &state, now);
         let mut next = next.map_err(|hold| hold.to_string())?;
         for (old, piece) in &changes {
-            next.replace(old, piece.digest, piece.section.id());
+            next.replace_section(old, piece.digest, piece.section.id());
         }
         let signed = held.sign(context, &resigner.signer, next, now).map_err(|error| error.to_string())?;
         let pieces = changes.into_iter().map(|(_, piece)| piece).collect();
         let result = held.offer(context, signed, pieces, false).await;
-        self.record(held, result, context, "the re-signer").map(drop).map_err(|refused| refused.to_string())
+        self.record_result(held, result, context, "the re-signer").map(drop).map_err(|refused| refused.to_string())
     }
 }
 
 /// Returns the changed section of the administrator's tenant. Its rules and grants must fit into one response, so that
 /// administrators can always read them. The administrators' revocations also count against this limit, because they
 /// stay in every later bundle.
-fn changed(
+fn changed_section(
     bundle: &Bundle,
     administrator: &Principal,
     change: &TenantChange,
     further: &[Revocation],
 ) -> Result<EncodedSection, String> {
-    let section = bundle.changed(administrator, change, further, unix_now());
+    let section = bundle.section_after_change(administrator, change, further, unix_now());
     let section = section.map_err(|refusal| refusal.to_string())?;
     // The largest version gives the longest possible encoding.
     let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.rules_part() };

@@ -14,7 +14,7 @@ use crate::context::Context;
 const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
 
 /// Maximum number of tenants in one log line.
-const NAMED: usize = 8;
+const LOGGED_TENANTS_MAX: usize = 8;
 
 /// Returns the tenants that await their newer sections.
 #[must_use]
@@ -48,7 +48,7 @@ struct Notice {
 
 impl Notices {
     /// Logs the late sections that were not logged before.
-    pub(super) fn look(&mut self, context: &Context) {
+    pub(super) fn log_late_sections(&mut self, context: &Context) {
         let sections = awaited(context);
         let now = unix_now().0;
         // Most sections arrive within a second after their head.
@@ -58,9 +58,9 @@ impl Notices {
         let key = |section: &AwaitedSection| Notice { tenant: section.tenant.clone(), in_force: section.in_force };
         let new: Vec<_> = late.iter().filter(|section| !self.logged.contains(&key(section))).collect();
         if let Some(first) = new.first() {
-            let named = new.iter().take(NAMED).map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let named = new.iter().take(LOGGED_TENANTS_MAX).map(ToString::to_string).collect::<Vec<_>>().join(", ");
             let count = new.len();
-            let more = if new.len() > NAMED { ", …" } else { "" };
+            let more = if new.len() > LOGGED_TENANTS_MAX { ", …" } else { "" };
             let tenant = &first.tenant;
             tracing::warn!(count, %tenant, "the bundle in force has newer rules that have not arrived: {named}{more}");
         }

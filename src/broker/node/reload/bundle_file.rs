@@ -31,14 +31,14 @@ impl Reloader {
                     Err(refused) => outcome.refused = Some(refused),
                 }
                 // `offer` has already recorded its own refusal.
-                if outcome.refused.is_none() { self.judge(&file) } else { None }
+                if outcome.refused.is_none() { self.accept_unless_outdated(&file) } else { None }
             }
             Err(error) => {
                 // A file that the current bundle supersedes is treated as outdated, not as unreadable.
                 let superseded =
                     read_superseded(&config, trust.configured_roots(), &error.source, &self.holding(), now);
                 match superseded {
-                    Some(file) => self.judge(&file),
+                    Some(file) => self.accept_unless_outdated(&file),
                     None => Some(unreadable(&error)),
                 }
             }
@@ -53,7 +53,7 @@ impl Reloader {
 
     /// Compares a valid file with the current bundle. Returns a refusal if the file is outdated, and otherwise records
     /// it as accepted.
-    fn judge(&self, file: &BundleFile) -> Option<Refused> {
+    fn accept_unless_outdated(&self, file: &BundleFile) -> Option<Refused> {
         let digest = Some(file.signed.digest);
         let mut accepted = self.accepted_file.lock();
         let refused = refusal_of_older(&self.holding(), file, *accepted == digest);

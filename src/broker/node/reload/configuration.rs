@@ -17,7 +17,7 @@ impl Reloader {
     /// Reads the configuration, the node's certificate and the bundle file again, and applies the changes. The node
     /// itself retries refused updates ([`Reloader::pending`]).
     pub async fn reload(&self, context: &Context) -> ReloadReport {
-        self.pending.begin_afresh();
+        self.pending.clear_refusals();
         // Update the known state of the files, so that the next check compares with the contents that are read now.
         self.have_files_changed(context).await;
         self.read_again(context).await
@@ -58,7 +58,7 @@ impl Reloader {
         report.refused.append(&mut report.outdated);
         report.bundle = context.shared.bundle();
         let remarks = start::remarks(&context.config());
-        report.warnings = remarks.iter().filter(|note| note.warning).map(|note| note.what.to_string()).collect();
+        report.warnings = remarks.iter().filter(|note| note.is_warning).map(|note| note.problem.to_string()).collect();
         log_report(&report);
         report
     }
@@ -71,7 +71,7 @@ impl Reloader {
 
     /// Adds a refusal to the report, and logs it unless it is already known. `what` names the refused file.
     fn refuse(&self, report: &mut ReloadReport, what: &str, text: String) {
-        if !self.pending.is_known(&text) {
+        if !self.pending.is_repeated_refusal(&text) {
             tracing::error!("{what} refused, the present one stays in force: {text}");
         }
         report.refused.push(text);
@@ -91,7 +91,7 @@ impl Reloader {
             }
         };
         report.restart = needing_restart(&held.raw, &new).into_iter().map(str::to_owned).collect();
-        let changes = changes(&held.raw, &new);
+        let changes = describe_changes(&held.raw, &new);
         if !report.restart.is_empty() || changes.is_empty() {
             return;
         }
@@ -119,7 +119,7 @@ impl Reloader {
         let Some(resigner) = self.resigner() else { return Ok(()) };
         let trust = context.trust();
         let signer = start::signer(&context.config(), trust.configured_roots(), trust.bundle().head())?;
-        if signer.is_some_and(|signer| resigner.signer.follow(signer)) {
+        if signer.is_some_and(|signer| resigner.signer.adopt_if_newer(signer)) {
             report.changed.push("bundle_signing_certificate renewed".to_owned());
         }
         Ok(())
@@ -139,7 +139,7 @@ impl Reloader {
             report.changed.push(line);
         }
         if let Some(refused) = outcome.refused {
-            let list = if refused.reason.may_pass() { &mut report.refused } else { &mut report.outdated };
+            let list = if refused.reason.is_retryable() { &mut report.refused } else { &mut report.outdated };
             list.push(refused.report(context.config().bundle.display().to_string()).to_string());
         }
     }
@@ -159,31 +159,31 @@ fn log_report(report: &ReloadReport) {
 
 /// Settings that are compared together, and a function that returns true if they differ. Reports name the first
 /// setting.
-struct Compared(&'static [&'static str], fn(&Config, &Config) -> bool);
+struct SettingGroup(&'static [&'static str], fn(&Config, &Config) -> bool);
 
 /// Settings that cannot change on a running node, in addition to the ports of listeners.
-const FIXED: &[Compared] = &[
-    Compared(&["regionname", "agentname", "is_global", "is_region", "is_agent"], |old, new| {
+const FIXED: &[SettingGroup] = &[
+    SettingGroup(&["regionname", "agentname", "is_global", "is_region", "is_agent"], |old, new| {
         old.node != new.node || old.role != new.role
     }),
-    Compared(&["tenant_id", "tenant_id_form"], |old, new| old.tenant_id != new.tenant_id),
-    Compared(&["broker_require_client_auth", "anonymous_tenant"], |old, new| old.clients != new.clients),
-    Compared(&["security_regional_ca"], |old, new| old.security_regional_ca != new.security_regional_ca),
-    Compared(&["listen_address"], |old, new| old.listen_address != new.listen_address),
-    Compared(&["ops_listen"], |old, new| old.ops_listen != new.ops_listen),
-    Compared(&["state_dir"], |old, new| old.state_dir != new.state_dir),
-    Compared(&["fabric_root"], |old, new| old.fabric_root != new.fabric_root),
-    Compared(&["bundle_signing_key", "bundle_signing_certificate"], |old, new| {
+    SettingGroup(&["tenant_id", "tenant_id_form"], |old, new| old.tenant_id != new.tenant_id),
+    SettingGroup(&["broker_require_client_auth", "anonymous_tenant"], |old, new| old.clients != new.clients),
+    SettingGroup(&["security_regional_ca"], |old, new| old.security_regional_ca != new.security_regional_ca),
+    SettingGroup(&["listen_address"], |old, new| old.listen_address != new.listen_address),
+    SettingGroup(&["ops_listen"], |old, new| old.ops_listen != new.ops_listen),
+    SettingGroup(&["state_dir"], |old, new| old.state_dir != new.state_dir),
+    SettingGroup(&["fabric_root"], |old, new| old.fabric_root != new.fabric_root),
+    SettingGroup(&["bundle_signing_key", "bundle_signing_certificate"], |old, new| {
         old.bundle_signing != new.bundle_signing
     }),
-    Compared(&["fabric_dir"], |old, new| {
+    SettingGroup(&["fabric_dir"], |old, new| {
         old.controller.as_ref().map(|old| &old.fabric_dir) != new.controller.as_ref().map(|new| &new.fabric_dir)
     }),
-    Compared(&["log_format"], |old, new| old.log_format != new.log_format),
-    Compared(&["log_level"], |old, new| old.log_level != new.log_level),
-    Compared(&["stream_ignore_replicas"], |old, new| old.stream_ignore_replicas != new.stream_ignore_replicas),
-    Compared(&["stream_key_file"], |old, new| old.stream_key_file != new.stream_key_file),
-    Compared(
+    SettingGroup(&["log_format"], |old, new| old.log_format != new.log_format),
+    SettingGroup(&["log_level"], |old, new| old.log_level != new.log_level),
+    SettingGroup(&["stream_ignore_replicas"], |old, new| old.stream_ignore_replicas != new.stream_ignore_replicas),
+    SettingGroup(&["stream_key_file"], |old, new| old.stream_key_file != new.stream_key_file),
+    SettingGroup(
         &[
             "stream_store",
             "stream_store_ca",
@@ -193,50 +193,60 @@ const FIXED: &[Compared] = &[
         ],
         |old, new| old.stream_store != new.stream_store,
     ),
-    Compared(&["mqtt_record_bytes"], |old, new| old.mqtt_record_bytes != new.mqtt_record_bytes),
-    Compared(&["ready_file"], |old, new| old.ready_file != new.ready_file),
-    Compared(&["runtime_threads"], |old, new| old.runtime_threads != new.runtime_threads),
-    Compared(&["bridge_threads"], |old, new| old.bridge_threads != new.bridge_threads),
-    Compared(&["bridge_grace_ms"], |old, new| old.bridge_grace_ms != new.bridge_grace_ms),
+    SettingGroup(&["mqtt_record_bytes"], |old, new| old.mqtt_record_bytes != new.mqtt_record_bytes),
+    SettingGroup(&["ready_file"], |old, new| old.ready_file != new.ready_file),
+    SettingGroup(&["runtime_threads"], |old, new| old.runtime_threads != new.runtime_threads),
+    SettingGroup(&["bridge_threads"], |old, new| old.bridge_threads != new.bridge_threads),
+    SettingGroup(&["bridge_grace_ms"], |old, new| old.bridge_grace_ms != new.bridge_grace_ms),
 ];
 
 /// Settings that can change on a running node, except for `edges`.
-const RELOADABLE: &[Compared] = &[
-    Compared(&["tenant_namespacing"], |old, new| old.tenant_namespacing != new.tenant_namespacing),
-    Compared(&["transition"], |old, new| old.transition != new.transition),
-    Compared(&["strict"], |old, new| old.strict != new.strict),
-    Compared(&["broker_security_enabled"], |old, new| old.broker_security_enabled != new.broker_security_enabled),
-    Compared(&["broker_shared_destinations"], |old, new| {
+const RELOADABLE: &[SettingGroup] = &[
+    SettingGroup(&["tenant_namespacing"], |old, new| old.tenant_namespacing != new.tenant_namespacing),
+    SettingGroup(&["transition"], |old, new| old.transition != new.transition),
+    SettingGroup(&["strict"], |old, new| old.strict != new.strict),
+    SettingGroup(&["broker_security_enabled"], |old, new| old.broker_security_enabled != new.broker_security_enabled),
+    SettingGroup(&["broker_shared_destinations"], |old, new| {
         old.broker_shared_destinations != new.broker_shared_destinations
     }),
-    Compared(&["broker_cross_tenant_sinks"], |old, new| old.broker_cross_tenant_sinks != new.broker_cross_tenant_sinks),
-    Compared(&["broker_superuser_tenants"], |old, new| old.broker_superuser_tenants != new.broker_superuser_tenants),
-    Compared(&["broker_security_log_allow"], |old, new| old.broker_security_log_allow != new.broker_security_log_allow),
-    Compared(&["node_certificate"], |old, new| old.node_certificate != new.node_certificate),
-    Compared(&["node_key"], |old, new| old.node_key.path() != new.node_key.path()),
-    Compared(&["bundle"], |old, new| old.bundle != new.bundle),
-    Compared(&["bundle_min_version"], |old, new| old.bundle_min_version != new.bundle_min_version),
-    Compared(&["lame_duck_ms"], |old, new| old.lame_duck_ms != new.lame_duck_ms),
-    Compared(&["drain_ms"], |old, new| old.drain_ms != new.drain_ms),
-    Compared(&["tenant_messages_per_s"], |old, new| old.rates.tenant_messages_per_s != new.rates.tenant_messages_per_s),
-    Compared(&["tenant_bytes_per_s"], |old, new| old.rates.tenant_bytes_per_s != new.rates.tenant_bytes_per_s),
-    Compared(&["session_messages_per_s"], |old, new| {
+    SettingGroup(&["broker_cross_tenant_sinks"], |old, new| {
+        old.broker_cross_tenant_sinks != new.broker_cross_tenant_sinks
+    }),
+    SettingGroup(&["broker_superuser_tenants"], |old, new| {
+        old.broker_superuser_tenants != new.broker_superuser_tenants
+    }),
+    SettingGroup(&["broker_security_log_allow"], |old, new| {
+        old.broker_security_log_allow != new.broker_security_log_allow
+    }),
+    SettingGroup(&["node_certificate"], |old, new| old.node_certificate != new.node_certificate),
+    SettingGroup(&["node_key"], |old, new| old.node_key.path() != new.node_key.path()),
+    SettingGroup(&["bundle"], |old, new| old.bundle != new.bundle),
+    SettingGroup(&["bundle_min_version"], |old, new| old.bundle_min_version != new.bundle_min_version),
+    SettingGroup(&["lame_duck_ms"], |old, new| old.lame_duck_ms != new.lame_duck_ms),
+    SettingGroup(&["drain_ms"], |old, new| old.drain_ms != new.drain_ms),
+    SettingGroup(&["tenant_messages_per_s"], |old, new| {
+        old.rates.tenant_messages_per_s != new.rates.tenant_messages_per_s
+    }),
+    SettingGroup(&["tenant_bytes_per_s"], |old, new| old.rates.tenant_bytes_per_s != new.rates.tenant_bytes_per_s),
+    SettingGroup(&["session_messages_per_s"], |old, new| {
         old.rates.session_messages_per_s != new.rates.session_messages_per_s
     }),
-    Compared(&["session_bytes_per_s"], |old, new| old.rates.session_bytes_per_s != new.rates.session_bytes_per_s),
-    Compared(&["memory_bytes"], |old, new| old.memory_bytes != new.memory_bytes),
-    Compared(&["tenant_memory_bytes"], |old, new| old.tenant_memory_bytes != new.tenant_memory_bytes),
-    Compared(&["busy_poll_us"], |old, new| old.busy_poll_us != new.busy_poll_us),
-    Compared(&["nats_tls_first_ms"], |old, new| old.nats_tls_first_ms != new.nats_tls_first_ms),
-    Compared(&["nats_ws_allowed_origins"], |old, new| old.nats_ws_allowed_origins != new.nats_ws_allowed_origins),
-    Compared(&["http_allowed_origins"], |old, new| old.http_allowed_origins != new.http_allowed_origins),
-    Compared(&["mqtt_tls12"], |old, new| old.mqtt_tls12 != new.mqtt_tls12),
-    Compared(&["mqtt_tls12_without_ems"], |old, new| old.mqtt_tls12_without_ems != new.mqtt_tls12_without_ems),
-    Compared(&["global_controller_host", "global_controller_port"], |old, new| old.uplink != new.uplink),
-    Compared(&["proxy", "proxy_password_file", "no_proxy"], |old, new| old.proxy != new.proxy),
-    Compared(&["enroll_proxy_daily_bytes"], |old, new| old.enroll_proxy_daily_bytes != new.enroll_proxy_daily_bytes),
-    Compared(&["hub_address"], |old, new| old.hub_address != new.hub_address),
-    Compared(&["remote_status"], |old, new| old.remote_status != new.remote_status),
+    SettingGroup(&["session_bytes_per_s"], |old, new| old.rates.session_bytes_per_s != new.rates.session_bytes_per_s),
+    SettingGroup(&["memory_bytes"], |old, new| old.memory_bytes != new.memory_bytes),
+    SettingGroup(&["tenant_memory_bytes"], |old, new| old.tenant_memory_bytes != new.tenant_memory_bytes),
+    SettingGroup(&["busy_poll_us"], |old, new| old.busy_poll_us != new.busy_poll_us),
+    SettingGroup(&["nats_tls_first_ms"], |old, new| old.nats_tls_first_ms != new.nats_tls_first_ms),
+    SettingGroup(&["nats_ws_allowed_origins"], |old, new| old.nats_ws_allowed_origins != new.nats_ws_allowed_origins),
+    SettingGroup(&["http_allowed_origins"], |old, new| old.http_allowed_origins != new.http_allowed_origins),
+    SettingGroup(&["mqtt_tls12"], |old, new| old.mqtt_tls12 != new.mqtt_tls12),
+    SettingGroup(&["mqtt_tls12_without_ems"], |old, new| old.mqtt_tls12_without_ems != new.mqtt_tls12_without_ems),
+    SettingGroup(&["global_controller_host", "global_controller_port"], |old, new| old.uplink != new.uplink),
+    SettingGroup(&["proxy", "proxy_password_file", "no_proxy"], |old, new| old.proxy != new.proxy),
+    SettingGroup(&["enroll_proxy_daily_bytes"], |old, new| {
+        old.enroll_proxy_daily_bytes != new.enroll_proxy_daily_bytes
+    }),
+    SettingGroup(&["hub_address"], |old, new| old.hub_address != new.hub_address),
+    SettingGroup(&["remote_status"], |old, new| old.remote_status != new.remote_status),
 ];
 
 /// Returns the names of all settings that can change on a running node.
@@ -247,20 +257,20 @@ pub fn reloadable_keys() -> impl Iterator<Item = &'static str> {
 /// Returns the changed settings that a running node cannot apply.
 fn needing_restart(old: &Config, new: &Config) -> Vec<&'static str> {
     let moved = Listener::ALL.into_iter().filter(|listener| old.ports.get(*listener) != new.ports.get(*listener));
-    moved.map(Listener::key).chain(changed(FIXED, old, new)).collect()
+    moved.map(Listener::key).chain(changed_settings(FIXED, old, new)).collect()
 }
 
 /// Returns the first setting of each changed entry.
-fn changed(compared: &[Compared], old: &Config, new: &Config) -> impl Iterator<Item = &'static str> {
+fn changed_settings(compared: &[SettingGroup], old: &Config, new: &Config) -> impl Iterator<Item = &'static str> {
     compared
         .iter()
-        .filter(|Compared(_, differs)| differs(old, new))
-        .filter_map(|Compared(keys, _)| keys.first().copied())
+        .filter(|SettingGroup(_, differs)| differs(old, new))
+        .filter_map(|SettingGroup(keys, _)| keys.first().copied())
 }
 
 /// Describes the changes that can be applied to a running node.
-fn changes(old: &Config, new: &Config) -> Vec<String> {
-    let mut lines: Vec<_> = changed(RELOADABLE, old, new).map(|key| format!("{key} changed")).collect();
+fn describe_changes(old: &Config, new: &Config) -> Vec<String> {
+    let mut lines: Vec<_> = changed_settings(RELOADABLE, old, new).map(|key| format!("{key} changed")).collect();
     if old.fetched_addresses != new.fetched_addresses || old.fetched_tunnels != new.fetched_tunnels {
         lines.push("addresses from the controller changed".to_owned());
     }
@@ -269,8 +279,8 @@ fn changes(old: &Config, new: &Config) -> Vec<String> {
         lines.push(format!("edges are now those of the {source}"));
         return lines;
     }
-    let before = names(&old.edges);
-    let after = names(&new.edges);
+    let before = edge_names(&old.edges);
+    let after = edge_names(&new.edges);
     for name in after.iter().filter(|name| !before.contains(name)) {
         lines.push(format!("edge '{name}' added"));
     }
@@ -288,7 +298,7 @@ fn changes(old: &Config, new: &Config) -> Vec<String> {
 }
 
 /// Returns the names of the edges, for reports.
-fn names(edges: &[EdgeConfig]) -> Vec<&Label> {
+fn edge_names(edges: &[EdgeConfig]) -> Vec<&Label> {
     edges.iter().map(|edge| &edge.name).collect()
 }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::mesh::topology::rank;
+use glocal_core::mesh::topology::certificate_rank;
 use glocal_os::clock::unix_now;
 
 use crate::context::Context;
@@ -41,7 +41,7 @@ impl Reloader {
             return Ok(());
         }
         let identity = start::identity(config)?;
-        let renewed = trust.renew(Arc::clone(trust.bundle()), start::options(config), identity, unix_now());
+        let renewed = trust.renew(Arc::clone(trust.bundle()), start::trust_options(config), identity, unix_now());
         let renewed = renewed.map_err(|source| StartError::of_trust(config, source))?;
         renewed.unlock(&context.shared.tenants(), context.clock.now());
         put_in_force(context, renewed);
@@ -66,9 +66,9 @@ pub(super) fn put_in_force(context: &Context, trust: Trust) {
     // the first one expires. A second certificate is therefore used only in a fabric that has had a rekey.
     let peers_accept_second_certificate = trust.bundle().head().epoch > 1;
     let is_old_still_admitted = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
-    if peers_accept_second_certificate && is_old_still_admitted && rank(new) > rank(old) {
-        context.bridges.later_incarnation.certify();
+    if peers_accept_second_certificate && is_old_still_admitted && certificate_rank(new) > certificate_rank(old) {
+        context.bridges.later_incarnation.request_certification();
     } else {
-        context.bridges.later_incarnation.leave(context.shared.incarnation());
+        context.bridges.later_incarnation.request_replacement(context.shared.incarnation());
     }
 }

@@ -27,14 +27,14 @@ impl Reloader {
             return;
         }
         match held.resign(context, &resigner.signer) {
-            Ok(Done::Waits(until)) => resigner.note_next(until),
-            Ok(Done::Signed(signed)) => {
+            Ok(ResignOutcome::Waits(until)) => resigner.note_next(until),
+            Ok(ResignOutcome::Signed(signed)) => {
                 let epoch = signed.head.epoch;
                 let version = signed.head.version;
                 let expires = signed.head.expires;
                 let next_renewal = signed.head.half_life();
                 let result = held.offer(context, *signed, Vec::new(), false).await;
-                match self.record(&held, result, context, "the re-signer") {
+                match self.record_result(&held, result, context, "the re-signer") {
                     Ok(_) => {
                         resigner.signed.add(1);
                         resigner.note_next(next_renewal);
@@ -50,31 +50,33 @@ impl Reloader {
 }
 
 /// Result of an attempt to renew the bundle: the time at which it is due, or the newly signed head.
-enum Done {
+enum ResignOutcome {
     Waits(UnixTime),
     Signed(Box<SignedHead>),
 }
 
 impl UpdateState {
     /// Signs the next version, if it is due. Does not apply the new bundle.
-    fn resign(&self, context: &Context, signer: &BundleSigner) -> Result<Done, Failed> {
+    fn resign(&self, context: &Context, signer: &BundleSigner) -> Result<ResignOutcome, Failed> {
         let state = self.signer_state(context, signer)?;
         let now = unix_now();
         match resign(&self.raw.node, &self.holding.signed().head, &state, now) {
-            Resign::Wait(until) => Ok(Done::Waits(until)),
+            Resign::Wait(until) => Ok(ResignOutcome::Waits(until)),
             Resign::Hold(hold) => Err(Failed::Hold(hold)),
-            Resign::Sign(next) => self.sign(context, signer, *next, now).map(|signed| Done::Signed(Box::new(signed))),
+            Resign::Sign(next) => {
+                self.sign(context, signer, *next, now).map(|signed| ResignOutcome::Signed(Box::new(signed)))
+            }
         }
     }
 
     /// Returns the facts about this signer from which the next version is chosen.
     pub(super) fn signer_state(&self, context: &Context, signer: &BundleSigner) -> Result<SignerState, Failed> {
-        let set_aside = state_dir::version_set_aside(&self.raw.state_dir);
+        let set_aside = state_dir::reserved_version(&self.raw.state_dir);
         Ok(SignerState {
             key_epoch: signer.epoch(),
             newest_seen: self.newest_seen,
-            set_aside: set_aside.map_err(|error| Failed::Fault(Fault::State, error.to_string()))?,
-            up_for_seconds: context.clock.now().as_millis() / 1000,
+            reserved: set_aside.map_err(|error| Failed::Fault(Fault::State, error.to_string()))?,
+            uptime_seconds: context.clock.now().as_millis() / 1000,
         })
     }
 
@@ -101,7 +103,7 @@ impl UpdateState {
         }
 
         // A crash after the signature must not lead to a second bundle with this version.
-        state_dir::set_version_aside(&self.raw.state_dir, next.epoch, next.version)
+        state_dir::reserve_version(&self.raw.state_dir, next.epoch, next.version)
             .map_err(|error| Failed::Fault(Fault::State, error.to_string()))?;
         let unsigned = signer.sign(&next).map_err(|error| unverified(&error))?;
         let new_head = self.verify(unsigned, roots, now).map_err(|error| unverified(&error))?;

@@ -53,12 +53,12 @@ impl Reloader {
             let bytes =
                 encode_section(&section).map_err(|error| Failed::Fault(Fault::Unverified, error.to_string()))?;
             let digest = glocal_pki::sha256(&bytes);
-            next.replace(&base, digest, section.id());
+            next.replace_section(&base, digest, section.id());
             pieces.push(EncodedSection { section: Arc::new(section), digest, bytes: bytes.into() });
         }
         let signed = held.sign(context, &resigner.signer, next, unix_now())?;
         let result = held.offer(context, signed, pieces, false).await;
-        let recorded = self.record(held, result, context, "the re-signer");
+        let recorded = self.record_result(held, result, context, "the re-signer");
         recorded.map(drop).map_err(|refused| Failed::Fault(Fault::NotTaken, refused.to_string()))
     }
 }

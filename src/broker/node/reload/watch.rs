@@ -14,7 +14,7 @@ use crate::context::reloader::Reloader;
 /// Interval between the checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum backward jump of the wall clock that counts as a correction, in seconds.
-const CORRECTION_SECONDS: i64 = 2;
+const CLOCK_CORRECTION_SECONDS_MIN: i64 = 2;
 
 /// Logs a warning if the bundle has aged beyond the state `before`. Returns its current state.
 fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
@@ -41,7 +41,7 @@ fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
 
 /// Logs once for each certificate of this node that it should be renewed.
 fn warn_of_certificate(context: &Context, warned: &mut Option<String>) {
-    let remark = context.trust().identity_remark(unix_now());
+    let remark = context.trust().certificate_advice(unix_now());
     if remark != *warned
         && let Some(remark) = &remark
     {
@@ -69,11 +69,11 @@ pub(crate) async fn watch(context: Context) {
         let now = unix_now();
         let step_back_s = checked_at.0.saturating_sub(now.0);
         checked_at = now;
-        if step_back_s >= CORRECTION_SECONDS {
+        if step_back_s >= CLOCK_CORRECTION_SECONDS_MIN {
             reloader.follow_clock(&context).await;
         }
         reloader.expire(&context).await;
-        notices.look(&context);
+        notices.log_late_sections(&context);
         reloader.resign(&context).await;
         reloader.administer(&context).await;
         bundle_state = warn_of_age(&context, bundle_state);
@@ -87,7 +87,7 @@ pub(crate) async fn watch(context: Context) {
         }
         // A newer bundle from another source may include the contents of the refused file, which clears the refusal.
         let current_bundle = Arc::downgrade(&reloader.holding());
-        if !current_bundle.ptr_eq(&previous_bundle) && reloader.refusals.has_file() {
+        if !current_bundle.ptr_eq(&previous_bundle) && reloader.refusals.is_file_refused() {
             reloader.read_bundle_file(&context).await;
         }
         previous_bundle = current_bundle;
@@ -99,6 +99,6 @@ impl Reloader {
     pub(super) async fn have_files_changed(&self, context: &Context) -> bool {
         let files = Arc::clone(&self.files);
         let config = context.config();
-        tokio::task::spawn_blocking(move || files.lock().look(&config)).await.unwrap_or(false)
+        tokio::task::spawn_blocking(move || files.lock().check_for_changes(&config)).await.unwrap_or(false)
     }
 }

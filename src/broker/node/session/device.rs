@@ -22,7 +22,7 @@ use glocal_engine::session::mqtt::{DisconnectKind, MqttEnd, MqttSession};
 use glocal_net::handshakes::HandshakeSlot;
 use glocal_net::read_ahead::Transport;
 
-use self::remainder::{Listed, Remainder, Reservation};
+use self::remainder::{Remainder, ReportEntry, Reservation};
 use super::alarms::Alarms;
 use super::presence::Presence;
 use super::pump::{Activity, Event};
@@ -48,11 +48,11 @@ pub(super) fn run<S: Transport>(
 async fn run_to_end<S: Transport>(mut device: Device<S>, slot: Box<HandshakeSlot>) {
     let presence = match device.session.admit(SESSION_RESERVED_BYTES) {
         Ok(presence) => presence,
-        Err(reason) => return Box::pin(device.session.refuse(&slot, reason, MqttSession::learn_level)).await,
+        Err(reason) => return Box::pin(device.session.refuse(&slot, reason, MqttSession::detect_version)).await,
     };
     drop(slot);
     let end = device.serve(&presence).await;
-    let (close, remainder) = device.part(&end, presence);
+    let (close, remainder) = device.split(&end, presence);
     // A new connection may wait for this session, so a client that does not read its last packet must not delay it.
     tokio::join!(close, remainder.run());
 }
@@ -62,7 +62,7 @@ struct Device<S> {
     session: Box<Session<S, MqttSession>>,
     began: Time,
     /// Entry in reports, once the client is connected. Only then is it known which session it has.
-    listed: Option<Listed>,
+    listed: Option<ReportEntry>,
     /// Time since which no input is read, because the client does not read its responses.
     backlog_since: Option<Time>,
     /// Number of the machine's steps since the task last let other tasks run.
@@ -82,19 +82,19 @@ impl<S: Transport> Device<S> {
     async fn serve(&mut self, presence: &Presence) -> End<MqttEnd> {
         let clock = self.session.context.clock;
         self.session.check_at = self.session.next_check(self.began);
-        let mut alarms = Alarms::new(clock, self.session.context.changes.subscribe(), self.due());
+        let mut alarms = Alarms::new(clock, self.session.context.changes.subscribe(), self.next_deadline());
         loop {
             // Each packet postpones the keep-alive. A timer that fires early costs less than one that is moved so
             // often.
-            alarms.wake_by(self.due());
+            alarms.wake_by(self.next_deadline());
             let next = poll_fn(|cx| match alarms.poll(cx) {
                 Poll::Ready(event) => Poll::Ready(Wakeup { event: Some(Ok(event)), has_work: false }),
-                Poll::Pending => self.poll_round(cx),
+                Poll::Pending => self.poll_wakeup(cx),
             });
             let wakeup = next.await;
             let now = clock.now();
-            let outcome = self.on_round(wakeup, now).await;
-            self.advise(presence, now);
+            let outcome = self.on_wakeup(wakeup, now).await;
+            self.send_advisories(presence, now);
             if let Err(end) = outcome {
                 return end;
             }
@@ -102,15 +102,20 @@ impl<S: Transport> Device<S> {
     }
 
     /// Returns the next time at which something must happen without an event.
-    fn due(&self) -> Time {
+    fn next_deadline(&self) -> Time {
         let session = &self.session;
-        let times =
-            [session.shutdown_at, session.retry_at, session.machine.wakes_at(), self.silent_at(), self.stuck_at()];
+        let times = [
+            session.shutdown_at,
+            session.retry_at,
+            session.machine.wakes_at(),
+            self.silence_deadline(),
+            self.backlog_deadline(),
+        ];
         times.into_iter().flatten().fold(session.check_at, Time::min)
     }
 
     /// Returns the time by which the client must have connected, or have sent another packet.
-    fn silent_at(&self) -> Option<Time> {
+    fn silence_deadline(&self) -> Option<Time> {
         let machine = &self.session.machine;
         if !machine.is_connected() {
             return Some(self.began.plus_millis(machine.handshake_timeout_ms()));
@@ -122,12 +127,12 @@ impl<S: Transport> Device<S> {
     }
 
     /// Returns the time by which a client with a backlog of responses must have read them.
-    fn stuck_at(&self) -> Option<Time> {
+    fn backlog_deadline(&self) -> Option<Time> {
         Some(self.backlog_since?.plus_millis(SLOW_CONSUMER_MS_MAX))
     }
 
     /// Polls both directions each time, so that a client that sends without a pause still gets its messages.
-    fn poll_round(&mut self, cx: &mut TaskContext<'_>) -> Poll<Wakeup> {
+    fn poll_wakeup(&mut self, cx: &mut TaskContext<'_>) -> Poll<Wakeup> {
         let Session { pump, buffer, machine, effects, retry_at, context, .. } = &mut *self.session;
         let activity = match retry_at {
             Some(_) => Activity::Waiting,
@@ -150,7 +155,7 @@ impl<S: Transport> Device<S> {
     }
 
     /// Handles the event, lets the machine work, retries input that waits, and tracks the backlog of responses.
-    async fn on_round(&mut self, Wakeup { event, has_work }: Wakeup, now: Time) -> Result<(), End<MqttEnd>> {
+    async fn on_wakeup(&mut self, Wakeup { event, has_work }: Wakeup, now: Time) -> Result<(), End<MqttEnd>> {
         let is_timer = matches!(event, Some(Ok(Event::Timer)));
         match event {
             Some(Ok(Event::Timer)) => self.check_timers(now)?,
@@ -183,7 +188,7 @@ impl<S: Transport> Device<S> {
         let worked = session.machine.work(capacity_bytes, now, &mut session.effects);
         let packets = std::mem::take(&mut session.effects.replies).freeze();
         if capacity_bytes > 0 && packets.len() >= capacity_bytes {
-            session.pump.enlarge(true, &mut session.buffer);
+            session.pump.set_large_buffers(true, &mut session.buffer);
         }
         session.pump.write_packets(packets);
         session.carry_out(now).await;
@@ -204,10 +209,10 @@ impl<S: Transport> Device<S> {
         if is_over(self.session.shutdown_at) {
             return Err(End::Ours(Deny::ShuttingDown));
         }
-        if is_over(self.stuck_at()) {
+        if is_over(self.backlog_deadline()) {
             return Err(End::NotReading);
         }
-        if is_over(self.silent_at()) {
+        if is_over(self.silence_deadline()) {
             let machine = &self.session.machine;
             return Err(if machine.is_connected() {
                 End::Silent
@@ -221,28 +226,29 @@ impl<S: Transport> Device<S> {
             session.check_at = session.next_check(now);
             if now >= session.last_input.plus_millis(SESSION_PING_MS) {
                 // A silent client returns its large buffers to its tenant.
-                session.pump.enlarge(false, &mut session.buffer);
+                session.pump.set_large_buffers(false, &mut session.buffer);
             }
         }
         Ok(())
     }
 
     /// Lists the session and sends its advisories, once the client is connected.
-    fn advise(&mut self, presence: &Presence, now: Time) {
+    fn send_advisories(&mut self, presence: &Presence, now: Time) {
         let session = &mut *self.session;
         let Some(handle) = session.machine.handle() else { return };
         if !session.machine.is_connected() {
             return;
         }
         if self.listed.is_none() {
-            self.listed = Some(Listed::new(&session.context, presence.tenant.key(), handle, session.presence_bytes));
+            self.listed =
+                Some(ReportEntry::new(&session.context, presence.tenant.key(), handle, session.presence_bytes));
         }
-        session.advise(now);
+        session.send_advisories(now);
     }
 
     /// Splits the session into a future that closes the connection and frees its session slot, and the state that
     /// outlasts the connection.
-    fn part(
+    fn split(
         self,
         end: &End<MqttEnd>,
         presence: Presence,
@@ -261,14 +267,14 @@ impl<S: Transport> Device<S> {
         let Session { mut pump, machine, effects, chain, remote, context, .. } = *session;
         let clock = context.clock;
         if let End::Protocol(end) = end {
-            context.clients.relapses.note(machine.principal(), end, began, clock.now());
+            context.clients.repeated_errors.note(machine.principal(), end, began, clock.now());
         }
         if listed.is_some() {
             let event = Advisory::Disconnect { reason: end.to_string() };
             context.advisor.report(machine.principal(), machine.id(), &event, clock.now());
         }
         let kind =
-            disconnect_kind(end).unwrap_or_else(|| standing::end_of_device(&context, &chain, machine.principal()));
+            disconnect_kind(end).unwrap_or_else(|| standing::disconnect_kind(&context, &chain, machine.principal()));
         let presence = Arc::new(presence);
         let reservation = Reservation::Connection(Arc::clone(&presence));
         let mut remainder = Box::new(Remainder { machine, effects, chain, remote, reservation, listed, context });

@@ -25,7 +25,7 @@ use glocal_os::random::rand_u64;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use crate::accept::{accepted, quic};
+use crate::accept::{next_connection, quic};
 use crate::context::Context;
 use crate::limits::{NATIVE_WINDOW_BYTES, QUIC_SESSION_RESERVED_BYTES};
 use crate::session;
@@ -62,7 +62,7 @@ enum ConnectionSource {
 impl ConnectionSource {
     async fn next(&self, context: &Context) -> Option<(TcpStream, std::net::SocketAddr)> {
         match self {
-            Self::Port(listener) => accepted(context, listener, &context.lame_duck).await,
+            Self::Port(listener) => next_connection(context, listener, &context.lame_duck).await,
             Self::Arrivals => context.ports.arrivals.sessions.next(&context.lame_duck).await,
         }
     }
@@ -95,7 +95,7 @@ where
 type TlsStream = Box<tokio_rustls::server::TlsStream<ReadAhead<TcpStream>>>;
 
 /// Returns the result of [`HandshakeSlot::step`]. If the step has failed, counts that and returns `None`.
-fn completed<T, E: std::fmt::Display>(
+fn result_of_step<T, E: std::fmt::Display>(
     context: &Context,
     slot: &HandshakeSlot,
     step: Result<Result<T, E>, Unfinished>,
@@ -115,16 +115,16 @@ fn identify(context: &Context, slot: &HandshakeSlot, chain: &PeerChain) -> Resul
     match context.trust().identify_client(chain.certificates(), unix_now()) {
         Ok(principal) => Ok(Arc::new(principal)),
         Err(reason) => {
-            refused(context, slot, reason);
+            record_refusal(context, slot, reason);
             Err(reason)
         }
     }
 }
 
 /// Counts and logs a refused handshake.
-fn refused(context: &Context, slot: &HandshakeSlot, reason: Deny) {
+fn record_refusal(context: &Context, slot: &HandshakeSlot, reason: Deny) {
     context.counters.handshakes_failed.add(1);
-    if context.logs_unknown_peer() {
+    if context.may_log_unknown_peer() {
         tracing::warn!(remote = %slot.remote(), reason = reason.code(), "connection refused: {}", reason.template());
     }
 }
@@ -144,7 +144,7 @@ async fn tls_handshake(
         stream.peek(&mut first).await?;
         slot.on_data();
         // An MQTT client without TLS shows its user no reason for the failure, so the broker logs one.
-        if first == [MQTT_CONNECT] && context.logs_unknown_peer() {
+        if first == [MQTT_CONNECT] && context.may_log_unknown_peer() {
             tracing::warn!(remote = %slot.remote(), "connection refused: an MQTT client needs TLS and a certificate");
         }
         acceptor.accept(ReadAhead::new(stream)).await.inspect_err(|error| {
@@ -156,19 +156,20 @@ async fn tls_handshake(
             context.trust().refusals().log_incompatible(error, slot.remote());
         })
     };
-    let stream = Box::new(completed(context, slot, slot.step(timeout, handshake).await)?);
+    let stream = Box::new(result_of_step(context, slot, slot.step(timeout, handshake).await)?);
 
     let (_, tls) = stream.get_ref();
     let chain = PeerChain::new(tls.peer_certificates().unwrap_or_default());
     let protocol = match tls.alpn_protocol() {
-        // A NATS session of `glocal proxy` has the role of a native one. Only the ports of native sessions offer its ALPN.
+        // A NATS session of `glocal proxy` has the role of a native one. Only the ports of native sessions offer its
+        // ALPN.
         Some(negotiated) if negotiated == ALPN_NATS => Some(ALPN_NATIVE),
         // Many HTTP clients name no protocol.
         None if alpn == Some(ALPN_HTTP) => alpn,
         negotiated => negotiated,
     };
     if let Err(reason) = require_alpn(protocol, alpn) {
-        refused(context, slot, reason);
+        record_refusal(context, slot, reason);
         return None;
     }
     let principal = identify(context, slot, &chain).ok()?;
@@ -197,18 +198,18 @@ async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStrea
         // Boxed, so that the task of a native session does not grow.
         return Box::pin(nats::serve_proxy(context, stream, chain, principal, slot)).await;
     }
-    let machine = native(&context, principal, &slot);
+    let machine = native_machine(&context, principal, &slot);
     session::run(context, stream, machine, chain, slot, began, 0).await;
 }
 
 /// Creates the machine of a native session.
-fn native(context: &Context, principal: Arc<Principal>, slot: &HandshakeSlot) -> NativeSession {
+fn native_machine(context: &Context, principal: Arc<Principal>, slot: &HandshakeSlot) -> NativeSession {
     NativeSession::new(Arc::clone(&context.shared), principal, rand_u64(), Some(slot.remote()))
 }
 
 /// Accepts clients over QUIC until the shutdown begins. One bidirectional stream replaces the TCP connection.
 pub(crate) async fn serve_quic(context: Context, endpoint: quinn::Endpoint, handshakes: Handshakes) {
-    let next = || quic::accepted(&context, &endpoint, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
+    let next = || quic::next_connection(&context, &endpoint, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
     while let Some((incoming, slot)) = next().await {
         context.tasks.spawn(context.turns.run(session_quic(context.clone(), incoming, slot)));
     }
@@ -223,7 +224,7 @@ async fn session_quic(context: Context, incoming: quinn::Incoming, slot: Box<Han
     };
     let QuicClient { connection, stream, chain, principal } = client;
     let _windows = enlarge_windows(&context, &connection, &principal);
-    let machine = native(&context, principal, &slot);
+    let machine = native_machine(&context, principal, &slot);
     session::run(context, stream, machine, chain, slot, began, QUIC_SESSION_RESERVED_BYTES).await;
     let _ = tokio::time::timeout(LAST_FRAMES_TIMEOUT, connection.closed()).await;
     connection.close(quinn::VarInt::from_u32(CLOSE_NORMAL), b"");
@@ -250,7 +251,7 @@ async fn quic_handshake(
         Ok::<_, quinn::ConnectionError>((connection, stream))
     };
     let opened = slot.step(Duration::from_millis(HANDSHAKE_MS_MAX), opened).await;
-    let (connection, (send, receive)) = completed(context, slot, opened)?;
+    let (connection, (send, receive)) = result_of_step(context, slot, opened)?;
     let chain = PeerChain::of_quic(&connection);
     let principal = match identify(context, slot, &chain) {
         Ok(principal) => principal,

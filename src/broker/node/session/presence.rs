@@ -7,7 +7,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::SESSION_BUFFER_BYTES;
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::{NameClaim, Reserved, SetAside};
+use glocal_core::quota::memory::{IdentityClaim, Reserved, SetAside};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_os::clock::unix_now;
@@ -22,7 +22,7 @@ pub(super) struct Presence {
     pub(super) tenant: Arc<Tenant>,
     name: Name,
     _memory: Reserved,
-    _claim: NameClaim,
+    _claim: IdentityClaim,
     _buffers: SetAside,
 }
 
@@ -36,7 +36,7 @@ impl Presence {
         // A refusal is *within the client's share* if the client has hit no limit of its own, and has no other
         // connection.
         let refused = |reason, is_own_limit: bool| {
-            let is_within_share = !is_own_limit && !context.clients.connections.has(name);
+            let is_within_share = !is_own_limit && !context.clients.connections.is_connected(name);
             tenant.counters().deny(Access::Read, reason);
             tenant.note_refused(principal, reason, is_within_share, context.clock.now());
             reason
@@ -48,7 +48,7 @@ impl Presence {
         }
 
         // The claim and the reservation are guards, so a later refusal releases them.
-        let claim = NameClaim::new(tenant.memory(), principal.name_hash(), bytes);
+        let claim = IdentityClaim::new(tenant.memory(), principal.name_hash(), bytes);
         let claim = claim.ok_or_else(|| refused(Deny::Memory, true))?;
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
         if !memory.resize(bytes) {
@@ -71,7 +71,7 @@ impl Presence {
         let context = &self.context;
         let ending = context.trust().ending().note(principal, unix_now());
         if let Some(ends) = ending
-            && context.logs_connection(principal)
+            && context.may_log_connection(principal)
         {
             tracing::warn!("a client's certificate ends soon, at {ends}: {principal}");
         }
@@ -99,8 +99,8 @@ fn check_served_here(context: &Context, tenant: &Tenant, principal: &Principal) 
 pub(super) fn list(context: &Context, handle: &Arc<SessionHandle>, bytes: usize) {
     turns::meter(handle.meter());
     handle.meter().reserve(bytes);
-    if let Some(tenant) = context.shared.tenants().ever(handle.principal().tenant().as_str()) {
-        context.shared.session_registry.enter(tenant.key(), handle, context.clock.now());
+    if let Some(tenant) = context.shared.tenants().by_id_with_removed(handle.principal().tenant().as_str()) {
+        context.shared.session_registry.register(tenant.key(), handle, context.clock.now());
     }
 }
 
@@ -119,7 +119,7 @@ impl Listing {
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        self.context.shared.session_registry.leave(self.tenant, self.session, self.context.clock.now());
+        self.context.shared.session_registry.unregister(self.tenant, self.session, self.context.clock.now());
         if std::thread::panicking() {
             let control = self.context.control.clone();
             let Self { tenant, session, .. } = *self;

@@ -99,9 +99,9 @@ pub(super) struct Pump<S> {
     parts: Vec<Bytes>,
     /// Maximum number of bytes in one write, as the stream was last told.
     write_bytes: usize,
-    taken: DequeuedBytes,
+    dequeued: DequeuedBytes,
     /// Memory of the output while the client does not read, if the tenant is known.
-    writing: Option<Charge>,
+    output_charge: Option<Charge>,
     drops: Drops,
     /// Account that counts written messages.
     account: Option<Account>,
@@ -112,12 +112,12 @@ pub(super) struct Pump<S> {
     /// Memory of the packets that were queued behind blocked output, in bytes.
     backlog_bytes: usize,
     /// Error to return after the bytes before it.
-    failed: Option<io::Error>,
+    pending_error: Option<io::Error>,
     /// True if the last read has left no input in the buffers of the stream.
     is_drained: bool,
     polling: Polling,
     /// Memory for large buffers, if the tenant is known.
-    spare: Option<Reserved>,
+    large_buffer_memory: Option<Reserved>,
     /// True if the client has sent or read so much at once that it has large buffers.
     is_large: bool,
 }
@@ -150,17 +150,17 @@ impl<S: Transport> Pump<S> {
             out: VecDeque::new(),
             parts: Vec::new(),
             write_bytes: WRITE_BYTES,
-            taken: DequeuedBytes::default(),
-            writing: None,
+            dequeued: DequeuedBytes::default(),
+            output_charge: None,
             drops: Drops::new(),
             account: None,
             unflushed: 0,
             blocked: false,
             backlog_bytes: 0,
-            failed: None,
+            pending_error: None,
             is_drained: false,
             polling: Polling::new(busy_polls),
-            spare: None,
+            large_buffer_memory: None,
             is_large: false,
         }
     }
@@ -168,16 +168,16 @@ impl<S: Transport> Pump<S> {
     /// Sets the account that counts written and lost messages, and the tenant's memory for buffers.
     pub(super) fn charge_to(&mut self, account: Account, memory: Arc<Memory>) {
         self.account = Some(account);
-        self.writing = Some(Charge::new(Arc::clone(&memory)));
-        self.spare = Some(Reserved::new(memory));
+        self.output_charge = Some(Charge::new(Arc::clone(&memory)));
+        self.large_buffer_memory = Some(Reserved::new(memory));
     }
 
     /// Switches to large buffers if the tenant has spare memory, or back to small ones.
-    pub(super) fn enlarge(&mut self, is_large: bool, buffer: &mut ReadBuffer) {
+    pub(super) fn set_large_buffers(&mut self, is_large: bool, buffer: &mut ReadBuffer) {
         if self.is_large == is_large {
             return;
         }
-        let Some(spare) = &mut self.spare else { return };
+        let Some(spare) = &mut self.large_buffer_memory else { return };
         let is_changed = if is_large { spare.add_spare(LARGE_BYTES) } else { buffer.is_empty() && spare.resize(0) };
         if is_changed {
             self.is_large = is_large;
@@ -210,8 +210,8 @@ impl<S: Transport> Pump<S> {
     /// hold.
     fn charge_output(&mut self) {
         let encrypted = self.unflushed.min(self.write_bytes);
-        let held = self.taken.held + self.out.len() * QUEUED_FRAME_OVERHEAD_BYTES + encrypted;
-        if let Some(writing) = &mut self.writing {
+        let held = self.dequeued.held + self.out.len() * QUEUED_FRAME_OVERHEAD_BYTES + encrypted;
+        if let Some(writing) = &mut self.output_charge {
             writing.set_held(if self.blocked { held } else { 0 });
         }
     }
@@ -231,10 +231,10 @@ impl<S: Transport> Pump<S> {
     /// Queues output of a machine that writes its messages itself, as that of MQTT does.
     pub(super) fn write_packets(&mut self, packets: Bytes) {
         if self.out.is_empty() {
-            self.taken.held = 0;
+            self.dequeued.held = 0;
             self.backlog_bytes = 0;
         }
-        self.taken.held += packets.len();
+        self.dequeued.held += packets.len();
         if self.blocked {
             self.backlog_bytes += packets.len() + QUEUED_FRAME_OVERHEAD_BYTES;
         }
@@ -298,14 +298,16 @@ impl<S: Transport> Pump<S> {
 
         let read = match activity {
             // The task wakes when the client has read some of these responses.
-            Activity::Reading | Activity::Working if self.has_response_backlog(handle, clock) => self.wait(buffer),
+            Activity::Reading | Activity::Working if self.has_response_backlog(handle, clock) => {
+                self.pause_reading(buffer)
+            }
             Activity::Reading => self.poll_read(cx, buffer),
-            Activity::Waiting => self.wait(buffer),
+            Activity::Waiting => self.pause_reading(buffer),
             Activity::Working => return Poll::Ready(Ok(Event::More)),
         };
         match read {
             Poll::Ready(_) => self.polling.on_read(clock),
-            Poll::Pending => self.polling.on_nothing(cx, clock),
+            Poll::Pending => self.polling.on_no_input(cx, clock),
         }
         read
     }
@@ -317,19 +319,19 @@ impl<S: Transport> Pump<S> {
             return false;
         }
         self.has_packet_backlog()
-            || handle.is_some_and(|handle| handle.inbox().with(|lanes| lanes.owes_answers(clock.now())))
+            || handle.is_some_and(|handle| handle.inbox().with(|lanes| lanes.has_response_backlog(clock.now())))
     }
 
     /// Reads nothing. Meanwhile a small buffer takes no more memory than its bytes.
-    fn wait<T>(&self, buffer: &mut ReadBuffer) -> Poll<T> {
+    fn pause_reading<T>(&self, buffer: &mut ReadBuffer) -> Poll<T> {
         if !self.is_large {
-            buffer.rest();
+            buffer.shrink();
         }
         Poll::Pending
     }
 
     fn poll_read(&mut self, cx: &mut TaskContext<'_>, buffer: &mut ReadBuffer) -> Poll<io::Result<Event>> {
-        if let Some(error) = self.failed.take() {
+        if let Some(error) = self.pending_error.take() {
             return Poll::Ready(Err(error));
         }
         if self.is_drained && self.stream.poll_input(cx).is_pending() {
@@ -348,9 +350,9 @@ impl<S: Transport> Pump<S> {
         }
 
         // The bytes before an error are processed first.
-        self.failed = error;
+        self.pending_error = error;
         if full {
-            self.enlarge(true, buffer);
+            self.set_large_buffers(true, buffer);
             self.stream.rest();
         }
         Poll::Ready(Ok(Event::Read { full }))
@@ -416,7 +418,7 @@ impl<S: Transport> Pump<S> {
         let drops = &mut self.drops;
         let filled = handle.inbox().poll_drain(cx, |lanes| {
             // Data that cannot be written yet occupies memory, so take less if capacity is low.
-            let write_bytes = full_bytes.min(lanes.room() / WRITE_CAPACITY_DIVISOR);
+            let write_bytes = full_bytes.min(lanes.capacity_bytes() / WRITE_CAPACITY_DIVISOR);
             let unfinished = lanes.unfinished_bytes();
             let bytes = lanes.fill_parts(write_bytes, WRITE_PARTS, clock.now(), parts, drops);
             (bytes > 0).then_some((write_bytes, unfinished, bytes))
@@ -424,10 +426,10 @@ impl<S: Transport> Pump<S> {
         let Poll::Ready(Some((write_bytes, unfinished, bytes))) = filled else { return false };
 
         self.out.extend(self.parts.drain(..));
-        self.taken.add(unfinished, bytes);
+        self.dequeued.add(unfinished, bytes);
         self.set_write_bytes(write_bytes);
         if bytes == full_bytes {
-            self.enlarge(true, buffer);
+            self.set_large_buffers(true, buffer);
         }
         true
     }

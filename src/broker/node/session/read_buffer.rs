@@ -37,9 +37,9 @@ pub(super) struct ReadBuffer {
     /// Size of the allocation in bytes. `bytes.capacity()` cannot tell it, because that shrinks as input is consumed.
     allocated: usize,
     /// Known length of the first operation in bytes; 0 if there is none.
-    needs: usize,
+    operation_bytes: usize,
     /// Number of bytes to read before processing.
-    batch: usize,
+    batch_bytes: usize,
     /// True if batches are large, and the last read brought at least a full TLS record. The next one will probably
     /// follow soon, so the memory stays. The session has reserved it.
     is_busy: bool,
@@ -58,17 +58,17 @@ pub(super) struct Filled {
 
 impl Default for ReadBuffer {
     fn default() -> Self {
-        Self { bytes: BytesMut::new(), allocated: 0, needs: 0, batch: RECORD_BYTES, is_busy: false }
+        Self { bytes: BytesMut::new(), allocated: 0, operation_bytes: 0, batch_bytes: RECORD_BYTES, is_busy: false }
     }
 }
 
 impl ReadBuffer {
     /// Switches between large and small batches.
     pub(super) fn enlarge(&mut self, is_large: bool) {
-        self.batch = if is_large { LARGE_BATCH_BYTES } else { RECORD_BYTES };
+        self.batch_bytes = if is_large { LARGE_BATCH_BYTES } else { RECORD_BYTES };
         if !is_large {
             self.is_busy = false;
-            self.rest();
+            self.shrink();
         }
     }
 
@@ -76,7 +76,7 @@ impl ReadBuffer {
     /// the TLS layer decrypts at once. Without space for it, this data becomes a small batch of its own. In
     /// measurements, 80 KiB for a large batch caused 50 % more wakes.
     const fn usual_size(&self) -> usize {
-        2 * self.batch
+        2 * self.batch_bytes
     }
 
     /// Returns the memory that the buffer may use without a reservation: its usual size and one more TLS record.
@@ -94,7 +94,7 @@ impl ReadBuffer {
     }
 
     /// Returns the number of bytes to charge: the reserved memory, or the bytes of a long incomplete operation.
-    pub(super) fn held(&self) -> usize {
+    pub(super) fn charged_bytes(&self) -> usize {
         if self.allocated > self.unreserved_max() {
             return self.allocated;
         }
@@ -105,14 +105,14 @@ impl ReadBuffer {
     /// Removes `used` processed bytes. The next operation is incomplete and needs `needs` bytes.
     pub(super) fn consume(&mut self, used: usize, needs: usize) {
         self.bytes.advance(used);
-        self.needs = needs;
+        self.operation_bytes = needs;
         // Free the memory of a large message after its use.
         if self.allocated > self.unreserved_max() {
-            let wanted = self.wanted();
+            let wanted = self.wanted_size();
             if self.is_empty() {
                 self.release();
             } else if wanted <= self.unreserved_max() && self.bytes.len() + RECORD_BYTES <= wanted {
-                self.move_to(wanted);
+                self.reallocate(wanted);
             }
         }
     }
@@ -120,8 +120,8 @@ impl ReadBuffer {
     /// Returns the memory to reserve before the next read, if the first operation is large: enough for the whole
     /// operation. One batch of it must have arrived.
     pub(super) fn memory_needed(&self) -> Option<usize> {
-        let wanted = self.wanted();
-        (wanted > self.unreserved_max().max(self.allocated) && self.bytes.len() >= self.batch).then_some(wanted)
+        let wanted = self.wanted_size();
+        (wanted > self.unreserved_max().max(self.allocated) && self.bytes.len() >= self.batch_bytes).then_some(wanted)
     }
 
     /// Reads until the stream has no more data, a batch is full, or a large first operation is complete. Data that
@@ -130,7 +130,7 @@ impl ReadBuffer {
     pub(super) fn poll_fill<S: AsyncRead + Unpin>(&mut self, cx: &mut TaskContext<'_>, stream: &mut S) -> Poll<Filled> {
         let polled = self.poll_batch(cx, stream);
         match &polled {
-            Poll::Ready(filled) => self.is_busy = self.batch == LARGE_BATCH_BYTES && filled.read >= RECORD_BYTES,
+            Poll::Ready(filled) => self.is_busy = self.batch_bytes == LARGE_BATCH_BYTES && filled.read >= RECORD_BYTES,
             Poll::Pending => self.on_no_input(),
         }
         polled
@@ -139,7 +139,7 @@ impl ReadBuffer {
     /// Reduces the memory, unless the client will probably send much again.
     pub(super) fn on_no_input(&mut self) {
         if !self.is_busy {
-            self.rest();
+            self.shrink();
         }
     }
 
@@ -147,12 +147,14 @@ impl ReadBuffer {
         let before = self.bytes.len();
         loop {
             let read = self.bytes.len() - before;
-            let has_completed_operation =
-                self.needs > self.batch && before < self.needs && self.bytes.len() >= self.needs;
+            let has_completed_operation = self.operation_bytes > self.batch_bytes
+                && before < self.operation_bytes
+                && self.bytes.len() >= self.operation_bytes;
             // Small buffers must not grow beyond the memory that is set aside for them.
-            let is_full =
-                self.batch == RECORD_BYTES && self.allocated <= self.unreserved_max() && self.bytes.len() >= self.batch;
-            if read >= self.batch
+            let is_full = self.batch_bytes == RECORD_BYTES
+                && self.allocated <= self.unreserved_max()
+                && self.bytes.len() >= self.batch_bytes;
+            if read >= self.batch_bytes
                 || (read > 0 && (is_full || has_completed_operation || self.memory_needed().is_some()))
             {
                 return Poll::Ready(Filled { read, full: true, error: None });
@@ -170,15 +172,15 @@ impl ReadBuffer {
     }
 
     /// Returns the size that holds the first operation and one more TLS record, and at least the usual size.
-    fn wanted(&self) -> usize {
-        self.usual_size().max(self.needs.saturating_add(RECORD_BYTES))
+    fn wanted_size(&self) -> usize {
+        self.usual_size().max(self.operation_bytes.saturating_add(RECORD_BYTES))
     }
 
     /// Ensures free space for at least one record, once the first small buffer is full.
     fn ensure_capacity(&mut self) {
         if self.allocated <= FIRST_BYTES {
             if self.is_empty() && !self.bytes.try_reclaim(FIRST_BYTES) {
-                self.move_to(FIRST_BYTES);
+                self.reallocate(FIRST_BYTES);
             }
             if self.bytes.len() < self.bytes.capacity() {
                 return;
@@ -188,14 +190,15 @@ impl ReadBuffer {
             return;
         }
 
-        // A larger buffer than `unreserved_max` needs a reservation, which the session makes before it calls `move_to`.
-        let wanted = self.wanted();
+        // A larger buffer than `unreserved_max` needs a reservation, which the session makes before it calls
+        // `reallocate`.
+        let wanted = self.wanted_size();
         let wanted = if wanted <= self.unreserved_max() { wanted } else { self.usual_size() };
-        self.move_to(wanted.max(self.bytes.len() + RECORD_BYTES));
+        self.reallocate(wanted.max(self.bytes.len() + RECORD_BYTES));
     }
 
     /// Moves the contents to a new allocation of this size.
-    pub(super) fn move_to(&mut self, allocated: usize) {
+    pub(super) fn reallocate(&mut self, allocated: usize) {
         let mut bytes = BytesMut::with_capacity(allocated);
         bytes.extend_from_slice(&self.bytes);
         self.bytes = bytes;
@@ -203,13 +206,13 @@ impl ReadBuffer {
     }
 
     /// Reduces the memory while no data is read, because a client may never complete its operation.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn shrink(&mut self) {
         let pending_bytes = self.bytes.len();
         let is_small = pending_bytes <= RECORD_BYTES || self.allocated <= SMALL_BUFFER_BYTES_MAX;
         if pending_bytes == 0 {
             self.release();
         } else if is_small && self.allocated > pending_bytes + SLACK_BYTES {
-            self.move_to(pending_bytes);
+            self.reallocate(pending_bytes);
         }
     }
 
@@ -280,7 +283,7 @@ mod tests {
             buffer.consume(used, needs);
             if let Some(wanted) = buffer.memory_needed() {
                 assert_eq!(wanted, needs + RECORD_BYTES, "all of it at once");
-                buffer.move_to(wanted);
+                buffer.reallocate(wanted);
                 assert!(buffer.memory_needed().is_none());
             }
             assert!(buffer.bytes.capacity() <= buffer.allocated);
@@ -291,7 +294,7 @@ mod tests {
         }
         assert!(rest.is_empty() && buffer.is_empty());
         assert!(
-            buffer.held() == 0 && buffer.allocated <= buffer.unreserved_max(),
+            buffer.charged_bytes() == 0 && buffer.allocated <= buffer.unreserved_max(),
             "{} bytes are kept",
             buffer.allocated
         );
@@ -373,20 +376,20 @@ mod tests {
     #[tokio::test]
     async fn little_of_a_large_operation_takes_little() {
         for mut buffer in buffers() {
-            let batch = buffer.batch;
+            let batch = buffer.batch_bytes;
             let space = buffer.usual_size();
             let (mut near, mut far) = tokio::io::duplex(1 << 20);
             near.write_all(&operation(1 << 20)[..batch - 1]).await.unwrap();
             poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
             buffer.consume(0, 1 << 20);
             let charged = if batch > RECORD_BYTES { batch - 1 } else { 0 };
-            assert_eq!((buffer.memory_needed(), buffer.allocated, buffer.held()), (None, space, charged));
+            assert_eq!((buffer.memory_needed(), buffer.allocated, buffer.charged_bytes()), (None, space, charged));
             near.write_all(&[0; 2]).await.unwrap();
             poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
             assert_eq!(buffer.memory_needed(), Some((1 << 20) + RECORD_BYTES));
-            assert_eq!((buffer.allocated, buffer.held()), (space, batch + 1), "until it has been given more");
-            buffer.move_to((1 << 20) + RECORD_BYTES);
-            assert_eq!(buffer.held(), (1 << 20) + RECORD_BYTES);
+            assert_eq!((buffer.allocated, buffer.charged_bytes()), (space, batch + 1), "until it has been given more");
+            buffer.reallocate((1 << 20) + RECORD_BYTES);
+            assert_eq!(buffer.charged_bytes(), (1 << 20) + RECORD_BYTES);
             assert_eq!(buffer.bytes().len(), batch + 1);
         }
     }

@@ -24,17 +24,18 @@ pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) 
 
 /// Returns the kind of end for a device that [`check`] refuses. One that has only missed a routine rekey, or whose site
 /// is paused, keeps its will, so that others learn that it is away.
-pub(super) fn end_of_device(context: &Context, chain: &PeerChain, admitted: &Principal) -> DisconnectKind {
+pub(super) fn disconnect_kind(context: &Context, chain: &PeerChain, admitted: &Principal) -> DisconnectKind {
     // Only the fabric's own CAs name the controller.
-    let of_fabric = chain.certificates().first().filter(|leaf| glocal_pki::controller::of(leaf).is_some());
+    let of_fabric =
+        chain.certificates().first().filter(|leaf| glocal_pki::controller::from_certificate(leaf).is_some());
     let leaf = of_fabric.and_then(|leaf| leaf_name(leaf).ok()).zip(admitted.issuer());
-    let is_retired = leaf.is_some_and(|(leaf, issuer)| context.trust().bundle().has_only_retired(&leaf, issuer));
+    let is_retired = leaf.is_some_and(|(leaf, issuer)| context.trust().bundle().has_retired_issuer(&leaf, issuer));
     let is_paused = check(context, chain, admitted) == Err(Deny::ShuttingDown);
     if is_retired || is_paused { DisconnectKind::Shutdown } else { DisconnectKind::Banned }
 }
 
 /// Returns the time from which [`check`] fails without any change, because the certificate or the bundle has expired.
-pub(super) fn ends_at(context: &Context, principal: &Principal, now: Time) -> Time {
+pub(super) fn expires_at(context: &Context, principal: &Principal, now: Time) -> Time {
     let grace_end = context.trust().bundle().head().expires.0.saturating_add(BUNDLE_GRACE_SECONDS);
     let end = match principal.not_after() {
         Some(not_after) => not_after.0.min(grace_end),

@@ -34,10 +34,10 @@ pub struct Findings {
 pub fn check_files(config: &Config) -> Findings {
     let now = unix_now();
     let mut errors = Vec::new();
-    let roots = kept(&mut errors, roots(config, now));
-    let identity = kept(&mut errors, identity(config));
+    let roots = collect_error(&mut errors, roots(config, now));
+    let identity = collect_error(&mut errors, identity(config));
     let holding = match &roots {
-        Some(roots) => kept(&mut errors, newest(config, roots, now).map_err(StartError::from)),
+        Some(roots) => collect_error(&mut errors, newest(config, roots, now).map_err(StartError::from)),
         None => None,
     };
 
@@ -51,27 +51,27 @@ pub fn check_files(config: &Config) -> Findings {
         let bundle = holding.bundle();
         is_store = is_store_in(config, bundle);
         notes.extend(cell_remark(config, bundle));
-        let _ = kept(&mut errors, signer(config, &roots, bundle.head()));
+        let _ = collect_error(&mut errors, signer(config, &roots, bundle.head()));
         completed = with_known_edges(completed, bundle);
         notes.extend(remarks(&completed));
-        let _ = kept(&mut errors, check_shared(config, bundle));
+        let _ = collect_error(&mut errors, check_shared(config, bundle));
         if let Some(identity) = identity
-            && let Some(trust) = kept(&mut errors, first_trust(config, roots, bundle, identity, now))
-            && let Some(text) = trust.identity_remark(now)
+            && let Some(trust) = collect_error(&mut errors, first_trust(config, roots, bundle, identity, now))
+            && let Some(text) = trust.certificate_advice(now)
         {
-            let what = Problem::new(Location::file(&config.file), "node_certificate", text);
-            notes.push(Note { warning: true, what });
+            let problem = Problem::new(Location::file(&config.file), "node_certificate", text);
+            notes.push(Note { is_warning: true, problem });
         }
     }
-    let _ = kept(&mut errors, check_tenant_leaves(&completed, now));
+    let _ = collect_error(&mut errors, check_tenant_leaves(&completed, now));
 
     // `state_dir` and `ready_file` are checked after this line, because their missing directories are not missing input
     // files.
     let lacks_files = errors.iter().any(is_missing_file);
-    let has_state_dir = kept(&mut errors, check_state_dir(&config.state_dir)).is_some();
-    let _ = kept(&mut errors, check_ready_file(config));
+    let has_state_dir = collect_error(&mut errors, check_state_dir(&config.state_dir)).is_some();
+    let _ = collect_error(&mut errors, check_ready_file(config));
 
-    let further = if lacks_files { further_missing(config, &errors) } else { Vec::new() };
+    let further = if lacks_files { unreported_missing_files(config, &errors) } else { Vec::new() };
     let mut errors: Vec<_> = errors.iter().map(|error| error.problem(config)).chain(further).collect();
     if let Some(Err(error)) = config.proxy.as_ref().map(Proxy::check) {
         errors.push(Problem::new(Location::file(&config.file), "proxy_password_file", error.to_string()));
@@ -79,8 +79,8 @@ pub fn check_files(config: &Config) -> Findings {
     if let Some(database) = home::database(config) {
         errors.extend(check_cell(config, &database));
     } else if has_state_dir {
-        for what in local_store_problems(config) {
-            if is_store { errors.push(what) } else { notes.push(Note { warning: true, what }) }
+        for problem in local_store_problems(config) {
+            if is_store { errors.push(problem) } else { notes.push(Note { is_warning: true, problem }) }
         }
     }
     notes.extend(key_remark(config));
@@ -100,7 +100,7 @@ fn local_store_problems(config: &Config) -> Vec<Problem> {
 
 /// Returns the missing files that `known` does not mention. They were never read, because they depend on other missing
 /// files.
-fn further_missing(config: &Config, known: &[StartError]) -> Vec<Problem> {
+fn unreported_missing_files(config: &Config, known: &[StartError]) -> Vec<Problem> {
     let mut further = Vec::new();
     for (key, file) in config.files() {
         let name = file.display().to_string();
@@ -123,19 +123,19 @@ fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
         let reason = home::store_mismatch(&section.store_at(&config.node)?, has_database)?;
         Some(format!("streams of '{}': {reason}", section.tenant))
     })?;
-    Some(Note { warning: true, what: Problem::new(Location::file(&config.file), "stream_store", text) })
+    Some(Note { is_warning: true, problem: Problem::new(Location::file(&config.file), "stream_store", text) })
 }
 
 /// Checks that the directory can be created or written, and that the broker understands its files.
 fn check_state_dir(dir: &Path) -> Result<(), StartError> {
     let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
-    may_create_in(existing).map_err(|source| StartError::StateDir { dir: dir.to_owned(), source })?;
+    check_writable_dir(existing).map_err(|source| StartError::StateDir { dir: dir.to_owned(), source })?;
     Ok(state_dir::check(dir)?)
 }
 
 fn check_ready_file(config: &Config) -> Result<(), StartError> {
     let Some(file) = &config.ready_file else { return Ok(()) };
-    let checked = if file.is_dir() { Err(ErrorKind::IsADirectory.into()) } else { may_create(config, file) };
+    let checked = if file.is_dir() { Err(ErrorKind::IsADirectory.into()) } else { check_creatable(config, file) };
     checked.map_err(|source| StartError::ReadyFile { file: file.clone(), source })
 }
 
@@ -162,7 +162,7 @@ fn check_cell(config: &Config, database: &Database) -> Vec<Problem> {
 fn check_stream_key(config: &Config) -> Result<(), String> {
     let store = home::store(config);
     let Some(file) = store.inspect_key().map_err(|error| error.report())? else { return Ok(()) };
-    may_create(config, file)
+    check_creatable(config, file)
         .map_err(|error| format!("the key file {} is missing, and cannot be created: {error}", file.display()))
 }
 
@@ -184,13 +184,13 @@ fn check_store(config: &Config) -> Result<(), String> {
 }
 
 /// Checks that the broker can create a file after it has created its `state_dir`.
-fn may_create(config: &Config, file: &Path) -> io::Result<()> {
+fn check_creatable(config: &Config, file: &Path) -> io::Result<()> {
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let is_made_first = !dir.exists() && config.state_dir.starts_with(dir);
-    if is_made_first { Ok(()) } else { may_create_in(dir) }
+    if is_made_first { Ok(()) } else { check_writable_dir(dir) }
 }
 
-fn may_create_in(dir: &Path) -> io::Result<()> {
+fn check_writable_dir(dir: &Path) -> io::Result<()> {
     if !dir.metadata()?.is_dir() {
         return Err(ErrorKind::NotADirectory.into());
     }
@@ -198,7 +198,7 @@ fn may_create_in(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the value of a result, or adds its error to the list.
-fn kept<T>(errors: &mut Vec<StartError>, result: Result<T, StartError>) -> Option<T> {
+fn collect_error<T>(errors: &mut Vec<StartError>, result: Result<T, StartError>) -> Option<T> {
     match result {
         Ok(value) => Some(value),
         Err(error) => {

@@ -121,7 +121,7 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
     for edge in &config.unknown_edges {
         let message =
             format!("'{}' with peer {} is not an edge of this broker in the bundle: ignored", edge.name, edge.peer);
-        notes.push(Note { warning: true, what: problem_at(config, edge.line, "edges", message) });
+        notes.push(Note { is_warning: true, problem: problem_at(config, edge.line, "edges", message) });
     }
 
     if !config.disabled_edges.is_empty() {
@@ -131,7 +131,7 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
             names(&config.disabled_edges)
         );
         let line = config.edges.first().map_or(NO_LINE, |edge| edge.line);
-        notes.push(Note { warning: true, what: problem_at(config, line, "edges", message) });
+        notes.push(Note { is_warning: true, problem: problem_at(config, line, "edges", message) });
     }
 
     for edge in &config.edges {
@@ -141,7 +141,7 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
                  to the edge in the plan",
                 edge.name
             );
-            notes.push(Note { warning: true, what: problem_at(config, edge.line, "edges.tenants", message) });
+            notes.push(Note { is_warning: true, problem: problem_at(config, edge.line, "edges.tenants", message) });
         }
     }
 
@@ -151,7 +151,7 @@ pub(crate) fn remarks(config: &Config) -> Vec<Note> {
              edge, or an uplink_rate",
             edge.name
         );
-        notes.push(Note { warning: false, what: problem_at(config, edge.line, "edges", message) });
+        notes.push(Note { is_warning: false, problem: problem_at(config, edge.line, "edges", message) });
     }
 
     if config.uses_edges_of_bundle && !config.edges.is_empty() {
@@ -171,14 +171,14 @@ fn default_edge_remarks(config: &Config) -> Vec<Note> {
         None => "this broker accepts them and dials none".to_owned(),
     };
     let message = format!("none in the file, so those of the bundle are used: {names}; {dialled}");
-    let mut notes = vec![Note { warning: false, what: problem_at(config, NO_LINE, "edges", message) }];
+    let mut notes = vec![Note { is_warning: false, problem: problem_at(config, NO_LINE, "edges", message) }];
 
     if config.uplink.is_some() && config.edges.len() > 1 {
         let message = format!(
             "the bundle has several edges of this broker, and does not say which one leads to the global: {names}. \
                  This address is tried for each; set the addresses of [[edges]] in a TOML file instead"
         );
-        notes.push(Note { warning: true, what: problem_at(config, NO_LINE, "global_controller_host", message) });
+        notes.push(Note { is_warning: true, problem: problem_at(config, NO_LINE, "global_controller_host", message) });
     }
     notes
 }
@@ -212,7 +212,7 @@ mod tests {
         let bundle = Bundle::assemble(head, Vec::<(_, Section)>::new()).unwrap();
         let config = compile(text, Path::new(file), &[], []).unwrap().config;
         let config = with_known_edges(config, &bundle);
-        let remarks = remarks(&config).iter().map(|note| format!("{} {}", note.warning, note.what)).collect();
+        let remarks = remarks(&config).iter().map(|note| format!("{} {}", note.is_warning, note.problem)).collect();
         (config, remarks)
     }
 

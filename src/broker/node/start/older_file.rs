@@ -17,10 +17,10 @@ use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bun
 /// refused if one of its revocations has no effect, or if it was signed after the bundle in force.
 pub(crate) fn refusal_of_older(held: &HeldBundle, file: &BundleFile, was_accepted: bool) -> Option<Refused> {
     let head = &file.signed.head;
-    if held.standing(head, &file.signed.digest) != HeadRelation::Older {
+    if held.relation_of(head, &file.signed.digest) != HeadRelation::Older {
         return None;
     }
-    let lacking = held.bundle().lacks(head, &file.pieces)?;
+    let lacking = held.bundle().not_in_force(head, &file.pieces)?;
     let in_force = &held.signed().head;
     if was_accepted && lacking.revocations == 0 && head.issued <= in_force.issued {
         return None;
@@ -48,7 +48,7 @@ pub(crate) fn read_superseded(
     held: &HeldBundle,
     now: UnixTime,
 ) -> Option<BundleFile> {
-    if !is_only_old(error) {
+    if !is_merely_outdated(error) {
         return None;
     }
     // The minimum version is ignored, because the file is only compared.
@@ -59,7 +59,7 @@ pub(crate) fn read_superseded(
         other => other,
     };
     let file = file.ok()?;
-    let is_older = held.standing(&file.signed.head, &file.signed.digest) == HeadRelation::Older;
+    let is_older = held.relation_of(&file.signed.head, &file.signed.digest) == HeadRelation::Older;
     if is_older { Some(file) } else { None }
 }
 
@@ -69,6 +69,6 @@ pub(crate) fn unreadable(error: &BundleLoadError) -> Refused {
 }
 
 /// Returns true if the age of a file is its only error.
-pub(super) const fn is_only_old(error: &BundleFileError) -> bool {
+pub(super) const fn is_merely_outdated(error: &BundleFileError) -> bool {
     matches!(error, BundleFileError::Expired(_) | BundleFileError::BelowMinimum { .. })
 }

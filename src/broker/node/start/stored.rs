@@ -9,7 +9,7 @@ use glocal_files::SECRET;
 use glocal_protocol::revision::Revision;
 use glocal_wire::bundle::{EarlierSections, Envelope};
 
-use super::older_file::{is_only_old, read_superseded, refusal_of_older, unreadable};
+use super::older_file::{is_merely_outdated, read_superseded, refusal_of_older, unreadable};
 use crate::context::reloader::{BundleRefusal, Refused, Reloader};
 use crate::trust::{
     BundleFile, BundleFileError, BundleLoadError, Roots, check_signer, first_signers, read_bundle_file, successors,
@@ -66,20 +66,20 @@ pub(crate) fn newest_with_findings(
         let file = file.display().to_string();
         move |error| BundleLoadError { file, source: BundleFileError::Contents(error) }
     };
-    let stored = stored(&path(config), |file| hold(read(file)?, now).map_err(failed(file)))?;
+    let stored = read_stored(&path(config), |file| held_bundle_of(read(file)?, now).map_err(failed(file)))?;
     let mut findings = Findings { file: config.bundle.display().to_string(), ..Findings::default() };
     if let Some(held) = &stored {
-        findings.tenant_changes.follow(held.bundle());
+        findings.tenant_changes.record(held.bundle());
     }
     let joined = match (read(&config.bundle), stored) {
         (Ok(file), None) => {
             findings.accepted = Some(file.signed.digest);
-            hold(file, now)
+            held_bundle_of(file, now)
         }
         (Ok(file), Some(held)) => join(held, file, config, now, &mut findings),
         // The stored bundle may have replaced a file that is too old, or that a retired root has certified.
         (Err(error), Some(held))
-            if is_only_old(&error.source) || matches!(error.source, BundleFileError::UnlistedRoot) =>
+            if is_merely_outdated(&error.source) || matches!(error.source, BundleFileError::UnlistedRoot) =>
         {
             tracing::warn!("{error}: {}; the newer one in state_dir is used", error.source);
             match read_superseded(config, roots, &error.source, &held, now) {
@@ -91,7 +91,7 @@ pub(crate) fn newest_with_findings(
         (Err(error), _) => return Err(error),
     };
     let holding = joined.map_err(failed(&config.bundle))?;
-    findings.tenant_changes.follow(holding.bundle());
+    findings.tenant_changes.record(holding.bundle());
     Ok((holding, findings))
 }
 
@@ -130,7 +130,7 @@ impl Findings {
 }
 
 /// Returns the bundle of a file, with its older sections that await their successors.
-fn hold(file: BundleFile, now: UnixTime) -> Result<HeldBundle, BundleError> {
+fn held_bundle_of(file: BundleFile, now: UnixTime) -> Result<HeldBundle, BundleError> {
     HeldBundle::new(file.signed, file.pieces)?.restored(file.earlier, now)
 }
 
@@ -142,12 +142,12 @@ fn join(
     now: UnixTime,
     findings: &mut Findings,
 ) -> Result<HeldBundle, BundleError> {
-    match held.standing(&file.signed.head, &file.signed.digest) {
+    match held.relation_of(&file.signed.head, &file.signed.digest) {
         // The stored bundle belongs to another fabric, so the file replaces it entirely.
         HeadRelation::Foreign => {
             findings.accepted = Some(file.signed.digest);
             findings.tenant_changes = TenantChanges::default();
-            hold(file, now)
+            held_bundle_of(file, now)
         }
         HeadRelation::Equivocates => {
             let revision = Revision(file.signed.head.version).in_epoch(file.signed.head.epoch);
@@ -164,7 +164,7 @@ fn join(
 }
 
 /// Reads the bundle in `state_dir`. Returns `None` if there is none that can be used.
-fn stored(
+fn read_stored(
     file: &Path,
     read: impl Fn(&Path) -> Result<HeldBundle, BundleLoadError>,
 ) -> Result<Option<HeldBundle>, BundleLoadError> {
@@ -193,19 +193,19 @@ pub(crate) fn store(config: &Config, holding: &HeldBundle) -> std::io::Result<()
 /// Returns the file that [`store`] writes.
 pub(crate) fn encode(holding: &HeldBundle) -> std::io::Result<Vec<u8>> {
     let signed = holding.signed();
-    let sections = holding.pieces().map(|piece| piece.bytes.to_vec()).collect();
+    let sections = holding.sections().map(|piece| piece.bytes.to_vec()).collect();
     let mut envelope =
         Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections);
-    envelope.earlier = holding.earlier().iter().map(earlier).collect();
+    envelope.earlier = holding.earlier().iter().map(encode_superseded).collect();
     envelope.encode().map_err(std::io::Error::other)
 }
 
-fn earlier(earlier: &SupersededSections) -> EarlierSections {
+fn encode_superseded(earlier: &SupersededSections) -> EarlierSections {
     EarlierSections {
         until: earlier.until.0,
         bundle_key_cert: earlier.signed.certificate.to_vec(),
         head: earlier.signed.bytes.to_vec(),
         signature: earlier.signed.signature.to_vec(),
-        sections: earlier.pieces.values().map(|piece| piece.bytes.to_vec()).collect(),
+        sections: earlier.sections.values().map(|piece| piece.bytes.to_vec()).collect(),
     }
 }

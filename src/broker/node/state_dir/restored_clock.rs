@@ -33,11 +33,11 @@ impl RestoredClock {
         let uptime = text_of(Path::new("/proc/uptime"))?;
         let (whole_seconds, _) = uptime.split_once('.')?;
         let now = UnixTime::of_millis(glocal_os::clock::unix_ms());
-        Self::of(&record, whole_seconds.parse().ok()?, now)
+        Self::parse(&record, whole_seconds.parse().ok()?, now)
     }
 
     /// Parses the file's line. Returns `None` if it is invalid, or if the clock was corrected since.
-    fn of(record: &str, uptime_s: u64, now: UnixTime) -> Option<Self> {
+    fn parse(record: &str, uptime_s: u64, now: UnixTime) -> Option<Self> {
         let (restored, uptime_then) = record.trim().split_once(' ')?;
         let restored = UnixTime(restored.parse().ok()?);
         let elapsed_s = uptime_s.checked_sub(uptime_then.parse().ok()?)?;
@@ -57,14 +57,14 @@ mod tests {
 
     #[test]
     fn a_step_in_either_direction_ends_the_period() {
-        let elapsed_s = |now| RestoredClock::of("1000 7\n", 107, UnixTime(now)).map(|clock| clock.elapsed_s);
+        let elapsed_s = |now| RestoredClock::parse("1000 7\n", 107, UnixTime(now)).map(|clock| clock.elapsed_s);
         assert_eq!([1095, 1096, 1104, 1105].map(elapsed_s), [None, Some(100), Some(100), None]);
     }
 
     #[test]
     fn a_damaged_record_or_one_of_an_earlier_boot_is_ignored() {
         for record in ["", "1000", "1000 x", "1000 -7", "1000 108", "9223372036854775807 7"] {
-            assert_eq!(RestoredClock::of(record, 107, UnixTime(1000)), None, "{record}");
+            assert_eq!(RestoredClock::parse(record, 107, UnixTime(1000)), None, "{record}");
         }
     }
 }

@@ -41,7 +41,7 @@ async fn publish_queue(context: Context, mut publisher: AdvisoryPublisher) {
                 // Both a retry signal and the timeout lead to the next attempt.
                 let _ = tokio::time::timeout_at(context.clock.instant(until), retried).await;
             }
-            Next::Rest => return context.advisor.rest(publisher),
+            Next::Rest => return context.advisor.park(publisher),
         }
     }
 }

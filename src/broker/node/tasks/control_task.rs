@@ -11,13 +11,13 @@ use std::time::Duration;
 use glocal_core::keys::TenantKey;
 use glocal_core::name::NodeId;
 use glocal_core::time::Time;
-use glocal_engine::driver::{Command, Driver, FOLLOW_MS, Outcome};
+use glocal_engine::driver::{Command, Driver, FAST_TICK_MS, Outcome};
 use glocal_os::clock::Clock;
 use glocal_protocol::routes::KnownEdge;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::stream_subjects::Unwritten;
+use super::stream_subjects::UnwrittenChanges;
 use crate::control_queue::{ControlQueue, Inspection, Job, Request};
 use crate::limits::CONTROL_ROUND_MICROS;
 
@@ -27,25 +27,25 @@ const CONTROL_TURN_MICROS: u64 = 200;
 const USAGE_FILTERS_MAX: usize = 5;
 
 /// Interval at which routing records that did not fit into their queues are retried, in milliseconds.
-const PUMP_MS: u64 = 20;
+const RECORD_RETRY_MS: u64 = 20;
 /// Time that edges have to come up after the start, in milliseconds. Until then, the list of subscribers counts as
 /// incomplete.
 const SETTLE_MS: u64 = 1_500;
 /// Interval of [`Driver::tick`], in milliseconds.
-const SWEEP_MS: u64 = 1_000;
+const TICK_MS: u64 = 1_000;
 
 /// Runs the control task until `stop` is cancelled.
 pub(crate) async fn run(
     driver: Driver,
     mut queue: ControlQueue,
     clock: Clock,
-    unwritten: Arc<Unwritten>,
+    unwritten: Arc<UnwrittenChanges>,
     stop: CancellationToken,
 ) {
-    let mut control = ControlTask { driver, clock, unwritten, worked: Vec::new(), answers: Vec::new() };
-    let mut follow = tokio::time::interval(Duration::from_millis(FOLLOW_MS));
+    let mut control = ControlTask { driver, clock, unwritten, served_tenants: Vec::new(), completed_jobs: Vec::new() };
+    let mut follow = tokio::time::interval(Duration::from_millis(FAST_TICK_MS));
     follow.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut ticks = tokio::time::interval(Duration::from_millis(SWEEP_MS));
+    let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let settle = tokio::time::sleep(Duration::from_millis(SETTLE_MS));
     tokio::pin!(settle);
@@ -67,13 +67,13 @@ pub(crate) async fn run(
                 control.driver.apply(Command::EndStartup);
             }
             _ = ticks.tick() => control.driver.tick(clock.now(), glocal_os::clock::unix_ms()),
-            _ = follow.tick() => control.driver.follow(clock.now()),
+            _ = follow.tick() => control.driver.fast_tick(clock.now()),
             is_open = queue.wait(&mut next_request) => if !is_open {
                 return;
             },
         // Unfinished cleanup continues in the next round, without waiting for an event.
             () = std::future::ready(()), if is_sweeping || control.driver.control().has_void() => {}
-            () = tokio::time::sleep(Duration::from_millis(PUMP_MS)), if has_records_to_retry => {}
+            () = tokio::time::sleep(Duration::from_millis(RECORD_RETRY_MS)), if has_records_to_retry => {}
         }
 
         control.round(&mut queue, next_request.take());
@@ -86,11 +86,11 @@ pub(crate) async fn run(
 struct ControlTask {
     driver: Driver,
     clock: Clock,
-    unwritten: Arc<Unwritten>,
+    unwritten: Arc<UnwrittenChanges>,
     /// Tenants that had a turn in this round.
-    worked: Vec<TenantKey>,
+    served_tenants: Vec<TenantKey>,
     /// Completed jobs whose outcomes are not sent yet.
-    answers: Vec<Job>,
+    completed_jobs: Vec<Job>,
 }
 
 impl ControlTask {
@@ -108,7 +108,7 @@ impl ControlTask {
                 break;
             }
         }
-        self.finish(queue);
+        self.finish_round(queue);
     }
 
     /// Serves a request that is not from a session.
@@ -117,12 +117,12 @@ impl ControlTask {
             Request::Apply(mut job) => {
                 // These jobs have no time limit.
                 self.work(queue, &mut job, Time(u64::MAX));
-                self.answers.push(job);
+                self.completed_jobs.push(job);
             }
             // A failed send only means that the caller no longer waits.
             Request::Inspect(done) => drop(done.send(inspect(&self.driver))),
-            Request::Edges(done) => drop(done.send(edges(&self.driver))),
-            Request::Reached(done) => drop(done.send(reached(&self.driver).collect())),
+            Request::Edges(done) => drop(done.send(known_edges(&self.driver))),
+            Request::Reached(done) => drop(done.send(reachable_brokers(&self.driver).collect())),
             Request::Subscriptions(sessions, done) => {
                 let first = |id| self.driver.control().subscriptions_of(id).take(USAGE_FILTERS_MAX).cloned().collect();
                 drop(done.send(sessions.into_iter().map(first).collect()));
@@ -134,11 +134,11 @@ impl ControlTask {
     fn take_turn(&mut self, queue: &ControlQueue, tenant: TenantKey, mut job: Job) {
         let began = self.clock.now();
         self.work(queue, &mut job, began.plus_micros(CONTROL_TURN_MICROS));
-        self.worked.push(tenant);
+        self.served_tenants.push(tenant);
         let nanos = self.clock.now().micros_since(began) * 1_000;
         if job.commands.is_empty() {
             queue.finish(tenant, self.weight(tenant), nanos, None);
-            self.answers.push(job);
+            self.completed_jobs.push(job);
         } else {
             queue.finish(tenant, self.weight(tenant), nanos, Some(job));
         }
@@ -148,7 +148,7 @@ impl ControlTask {
     /// commands of other brokers.
     fn work(&mut self, queue: &ControlQueue, job: &mut Job, until: Time) {
         while let Some(command) = job.commands.pop_front() {
-            let cause = command.cause();
+            let cause = command.sending_tenant();
             let began = self.clock.now();
             match self.driver.apply(command) {
                 // A large session is closed in steps, so that a turn can end between them.
@@ -165,7 +165,7 @@ impl ControlTask {
     }
 
     /// Publishes the tables and sends the outcomes. Charges the time for this to the tenants that had a turn.
-    fn finish(&mut self, queue: &ControlQueue) {
+    fn finish_round(&mut self, queue: &ControlQueue) {
         let began = self.clock.now();
         self.driver.commit(began);
         self.unwritten.collect(self.driver.control_mut());
@@ -173,14 +173,15 @@ impl ControlTask {
             tracing::warn!(session = session.id(), remote = session.remote().map(tracing::field::display), "{line}");
         }
         // The outcomes are sent after the commit, so that a caller finds its change in the tables.
-        for job in self.answers.extract_if(.., |job| job.outcomes.iter().all(|outcome| self.driver.is_ready(*outcome)))
+        for job in
+            self.completed_jobs.extract_if(.., |job| job.outcomes.iter().all(|outcome| self.driver.is_ready(*outcome)))
         {
             // A failed send only means that the caller no longer waits.
             let _ = job.done.send(job.outcomes);
         }
         let nanos = self.clock.now().micros_since(began) * 1_000;
-        let turns = self.worked.len().max(1) as u64;
-        for tenant in std::mem::take(&mut self.worked) {
+        let turns = self.served_tenants.len().max(1) as u64;
+        for tenant in std::mem::take(&mut self.served_tenants) {
             queue.charge(tenant, self.weight(tenant), nanos / turns);
         }
     }
@@ -194,14 +195,14 @@ fn inspect(driver: &Driver) -> Inspection {
     let control = driver.control();
     let tenants = driver.tenants();
     let filters =
-        tenants.iter().map(|tenant| (tenant.id().to_string(), control.interest().remote_filters(tenant.key())));
+        tenants.iter().map(|tenant| (tenant.id().to_string(), control.interest().remote_filter_count(tenant.key())));
     let remote_filters = filters.filter(|(_, count)| *count > 0).collect();
     let present = tenants.iter().map(|tenant| (tenant.id().to_string(), control.present(tenant.key()).len()));
     let present = present.filter(|(_, count)| *count > 0).collect();
-    Inspection { subscriptions: control.subscriptions(), remote_filters, present, edges: edges(driver) }
+    Inspection { subscriptions: control.subscription_count(), remote_filters, present, edges: known_edges(driver) }
 }
 
-fn edges(driver: &Driver) -> Vec<KnownEdge> {
+fn known_edges(driver: &Driver) -> Vec<KnownEdge> {
     let control = driver.control();
     let name = |broker| control.brokers().name(broker).map(ToString::to_string).unwrap_or_default();
     let parts = control.topology().cost_parts();
@@ -215,7 +216,7 @@ fn edges(driver: &Driver) -> Vec<KnownEdge> {
 }
 
 /// Returns each reachable broker with its incarnation.
-fn reached(driver: &Driver) -> impl Iterator<Item = (NodeId, u64)> {
+fn reachable_brokers(driver: &Driver) -> impl Iterator<Item = (NodeId, u64)> {
     let topology = driver.control().topology();
     let describe = |broker| Some((topology.brokers().name(broker)?.clone(), topology.incarnation_of(broker)));
     topology.reached().into_iter().filter_map(describe)

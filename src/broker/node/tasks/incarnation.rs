@@ -37,15 +37,15 @@ pub(crate) async fn watch(context: Context) {
             certify(&context).await;
         }
         incarnations.note_later(reports.later);
-        incarnations.leave(reports.over);
-        incarnations.refuse(reports.refused);
+        incarnations.note_must_leave(reports.must_replace);
+        incarnations.note_refused(reports.refused);
         let now = context.clock.now();
         let until = match incarnations.next(context.shared.incarnation(), clock::unix_ms(), now) {
             NextIncarnation::Stay => now.plus_millis(POLL_INTERVAL_MS),
             NextIncarnation::Wait(until) => until,
             NextIncarnation::Begin(incarnation) => {
                 // The next attempt must wait, even if this one fails.
-                incarnations.begun(now);
+                incarnations.note_attempt(now);
                 begin_and_report(&context, incarnation, reports.later).await;
                 continue;
             }
@@ -107,7 +107,7 @@ async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     let live = context.trust.clone();
     let admit = admit_by(move || live.now());
     let trust = context.trust();
-    let crypto = NodeLinkCrypto::make(&context.shared.fabric, trust.identity(), incarnation, admit)?;
+    let crypto = NodeLinkCrypto::generate(&context.shared.fabric, trust.identity(), incarnation, admit)?;
 
     // While this task holds the lock `turn` of every edge, no bridge runs.
     let statuses = context.edges.list();
@@ -128,7 +128,7 @@ async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     context.bridges.later_incarnation.forget_after(incarnation);
     if context.trust().identity().chain() != trust.identity().chain() {
         // The certificate was renewed meanwhile, so it does not certify this incarnation.
-        context.bridges.later_incarnation.leave(incarnation);
+        context.bridges.later_incarnation.request_replacement(incarnation);
     }
     Ok(())
 }

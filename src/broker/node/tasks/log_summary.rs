@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::ops::telemetry;
 
 /// Interval at which the node writes the log lines about withheld messages, in milliseconds.
-const WAITING_LINES_MS: u64 = 500;
+const WITHHELD_LINES_INTERVAL_MS: u64 = 500;
 
 /// Logs a summary at each interval, and a last one when the node stops.
 pub(crate) async fn run(context: Context) {
@@ -32,8 +32,8 @@ pub(crate) async fn run(context: Context) {
 /// Writes the lines about withheld messages until the node stops.
 pub(crate) async fn write_withheld(context: Context) {
     while !context.stop.is_cancelled() {
-        context.stop.run_until_cancelled(tokio::time::sleep(Duration::from_millis(WAITING_LINES_MS))).await;
-        for line in context.shared.tenants().sweeps.withheld.take() {
+        context.stop.run_until_cancelled(tokio::time::sleep(Duration::from_millis(WITHHELD_LINES_INTERVAL_MS))).await;
+        for line in context.shared.tenants().sweeps.pending_lines.take() {
             tracing::warn!("{line}");
         }
     }
@@ -52,7 +52,7 @@ fn summarise(context: &Context) {
     for tenant in context.shared.tenants().iter() {
         let Some(left_out) = tenant.lines_so_far() else { continue };
         let limits = [&left_out.denials, &left_out.allowances, &left_out.connections];
-        let [denials, allowances, connections] = limits.map(|limit| limit.take_left_out());
+        let [denials, allowances, connections] = limits.map(|limit| limit.take_omitted());
         if denials + allowances + connections > 0 {
             tracing::warn!(tenant = %tenant.id(), denials, allowances, connections, "log lines left out");
         }

@@ -38,12 +38,12 @@ type Tenants = BTreeMap<TenantId, Subjects>;
 
 /// Changes that the control task has made, and that are not written yet.
 #[derive(Debug, Default)]
-pub(crate) struct Unwritten {
+pub(crate) struct UnwrittenChanges {
     changes: Mutex<BTreeMap<TenantId, Option<Subjects>>>,
     added: Notify,
 }
 
-impl Unwritten {
+impl UnwrittenChanges {
     /// Takes the changes of the control plane.
     pub(crate) fn collect(&self, control: &mut Control) {
         let changes = control.take_stream_subjects();
@@ -95,7 +95,7 @@ impl SubjectsFile {
     }
 
     /// Writes the changes until `stop` is cancelled.
-    pub(crate) async fn run(mut self, unwritten: Arc<Unwritten>, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, unwritten: Arc<UnwrittenChanges>, stop: CancellationToken) {
         let mut has_failed = false;
         loop {
             let is_stopping = stop.run_until_cancelled(unwritten.added.notified()).await.is_none();
@@ -135,7 +135,7 @@ impl SubjectsFile {
         let tenants = self.tenants.clone();
         let write = move || {
             // If the write fails, remove the old file, because it is out of date.
-            glocal_files::replace(&path, text(&tenants).as_bytes(), SECRET)
+            glocal_files::replace(&path, encode(&tenants).as_bytes(), SECRET)
                 .inspect_err(|_| drop(glocal_files::remove(&path)))?;
             std::io::Result::Ok(tenants)
         };
@@ -166,7 +166,7 @@ fn parse_line(line: &str) -> Option<(TenantId, Subjects)> {
     Some((TenantId::parse_namespace(tenant).ok()?, subjects.into()))
 }
 
-fn text(tenants: &Tenants) -> String {
+fn encode(tenants: &Tenants) -> String {
     let mut text = String::new();
     for (tenant, subjects) in tenants {
         text.push_str(tenant.as_str());
@@ -190,7 +190,7 @@ mod tests {
     fn subjects_are_read_as_they_were_written() {
         let tenants = parse(SAVED).unwrap();
         assert_eq!(tenants.values().map(|subjects| subjects.len()).collect::<Vec<_>>(), [2, 0]);
-        assert_eq!(text(&tenants), SAVED);
+        assert_eq!(encode(&tenants), SAVED);
     }
 
     #[test]

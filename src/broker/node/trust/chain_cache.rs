@@ -44,7 +44,7 @@ impl ChainCache {
         now: UnixTime,
     ) -> Result<Arc<VerifiedChain>, Deny> {
         let key = (chain_hash(chain), usage);
-        self.find_or(key, |known| known.holds(roots, now), || glocal_pki::verify(roots, chain, usage, now))
+        self.find_or_verify(key, |known| known.is_valid(roots, now), || glocal_pki::verify(roots, chain, usage, now))
     }
 
     /// Like [`ChainCache::verify`], but also accepts the own CAs of the client's tenant.
@@ -56,12 +56,12 @@ impl ChainCache {
         now: UnixTime,
     ) -> Result<Arc<VerifiedChain>, Deny> {
         let key = (chain_hash(chain), Usage::Client);
-        let holds = |known: &VerifiedChain| known.holds_for_client(roots, bundle, now);
-        self.find_or(key, holds, || glocal_pki::verify_client(roots, bundle, chain, now))
+        let holds = |known: &VerifiedChain| known.is_valid_for_client(roots, bundle, now);
+        self.find_or_verify(key, holds, || glocal_pki::verify_client(roots, bundle, chain, now))
     }
 
     /// Returns the cached chain if `holds` still accepts it. Otherwise calls `verify`, and caches its result.
-    fn find_or(
+    fn find_or_verify(
         &self,
         key: ChainKey,
         holds: impl FnOnce(&VerifiedChain) -> bool,

@@ -219,7 +219,7 @@ impl NodeIdentity {
     pub fn from_pem(certificate: NamedPem<'_>, key: NamedPem<'_>, now: UnixTime) -> Result<Self, CredentialError> {
         let NamedPem { name: file, pem } = certificate;
         let NamedPem { name: key_file, pem: key_pem } = key;
-        let BrokerChain { chain, leaf, node } = own_leaf(pem, now).map_err(|flaw| flaw.of(file))?;
+        let BrokerChain { chain, leaf, node } = broker_chain(pem, now).map_err(|flaw| flaw.of(file))?;
         let private = private_key(key_pem).map_err(|flaw| flaw.of(key_file))?;
         let secrets = hmac::Key::new(hmac::HMAC_SHA256, private.secret_der());
         let unwrapping = UnwrappingKey::new(&private).map(Arc::new);
@@ -240,7 +240,7 @@ impl NodeIdentity {
 
     /// Returns the controller's address in the leaf. A certificate that no controller renews has none.
     pub fn controller(&self) -> Option<HostPort> {
-        glocal_pki::controller::of(self.chain().first()?)
+        glocal_pki::controller::from_certificate(self.chain().first()?)
     }
 
     /// Returns the expiry of the leaf.
@@ -305,7 +305,7 @@ struct BrokerChain {
 }
 
 /// Parses a broker's chain, and checks the form and the dates of its leaf.
-fn own_leaf(pem: &[u8], now: UnixTime) -> Result<BrokerChain, Flaw> {
+fn broker_chain(pem: &[u8], now: UnixTime) -> Result<BrokerChain, Flaw> {
     let chain = own_chain(pem)?;
     if chain.len() > CHAIN_CERTIFICATES_MAX {
         return Err(Flaw::TooMany);

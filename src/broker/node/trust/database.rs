@@ -42,7 +42,7 @@ pub(crate) struct DatabaseVerifier {
     /// All certificates of the file, with [`Leniency::pins_any_form`].
     pinned: Vec<CertificateDer<'static>>,
     pub(super) leniency: Leniency,
-    wording: &'static SettingNames,
+    setting_names: &'static SettingNames,
 }
 
 #[derive(Debug)]
@@ -57,13 +57,13 @@ impl DatabaseVerifier {
     pub(crate) fn load(
         file: &Path,
         leniency: Leniency,
-        wording: &'static SettingNames,
+        setting_names: &'static SettingNames,
     ) -> Result<Self, CredentialError> {
         let of_file = |flaw: Flaw| flaw.of(file.display());
         let text = read_file(file).map_err(of_file)?;
-        let trusted = trusted_by(&text, unix_now()).map_err(of_file)?;
-        let pinned = if leniency.pins_any_form { listed_in(&text).map_err(of_file)? } else { Vec::new() };
-        Ok(Self { trusted, pinned, leniency, wording })
+        let trusted = parse_trusted(&text, unix_now()).map_err(of_file)?;
+        let pinned = if leniency.pins_any_form { parse_certificates(&text).map_err(of_file)? } else { Vec::new() };
+        Ok(Self { trusted, pinned, leniency, setting_names })
     }
 
     fn is_pinned(&self, leaf: &CertificateDer<'_>) -> bool {
@@ -77,10 +77,10 @@ impl DatabaseVerifier {
     }
 
     /// Returns the reason to refuse a chain, if there is one. The host name is not checked here.
-    fn flaw_of(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
-        let ca = self.wording.ca;
+    fn refusal_reason(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
+        let ca = self.setting_names.ca;
         if let Some(leaf) = chain.first().filter(|leaf| self.is_pinned(leaf)) {
-            return flaw_of_dates(leaf, now);
+            return date_refusal_reason(leaf, now);
         }
         let roots = match &self.trusted {
             Trusted::Authorities(roots) => roots,
@@ -90,7 +90,7 @@ impl DatabaseVerifier {
                 else {
                     return Some(format!("{ca} has neither this certificate nor a CA"));
                 };
-                return flaw_of_dates(leaf, now);
+                return date_refusal_reason(leaf, now);
             }
         };
         let reason = match glocal_pki::verify_foreign_server(roots, chain, now).err()? {
@@ -108,13 +108,13 @@ impl DatabaseVerifier {
     }
 }
 
-fn flaw_of_dates(leaf: &CertificateDer<'_>, now: UnixTime) -> Option<String> {
+fn date_refusal_reason(leaf: &CertificateDer<'_>, now: UnixTime) -> Option<String> {
     let is_valid =
         certificate_facts(leaf).is_ok_and(|facts| check_dates(facts.not_before, facts.not_after, now).is_ok());
     if is_valid { None } else { Some("it has expired, or is not valid yet".to_owned()) }
 }
 
-fn listed_in(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
+fn parse_certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
     let decoded = pem::certificates(text).map_err(|error| Flaw::NotPem(error.to_string()))?;
     let listed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(decoded.as_bytes()).collect();
     listed.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))
@@ -123,8 +123,8 @@ fn listed_in(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
 /// Reads a list of CAs, as providers and operating systems distribute them. Only the size of the file is limited. Such
 /// a list can have unusable entries, so one usable CA is enough. A file without any CA is treated as a list of server
 /// certificates.
-fn trusted_by(text: &[u8], now: UnixTime) -> Result<Trusted, Flaw> {
-    let mut listed = listed_in(text)?;
+fn parse_trusted(text: &[u8], now: UnixTime) -> Result<Trusted, Flaw> {
+    let mut listed = parse_certificates(text)?;
     if !listed.is_empty()
         && listed.iter().all(|certificate| certificate_facts(certificate).is_ok_and(|facts| !facts.authority))
     {
@@ -172,10 +172,10 @@ impl ServerCertVerifier for DatabaseVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
         let now = UnixTime(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
-        let reason = match self.flaw_of(&chain, now) {
+        let reason = match self.refusal_reason(&chain, now) {
             None if self.accepts_host(end_entity, host) => return Ok(ServerCertVerified::assertion()),
             None => {
-                let SettingNames { url, skip_host_check, .. } = self.wording;
+                let SettingNames { url, skip_host_check, .. } = self.setting_names;
                 let waiver = skip_host_check.map(|setting| format!(", or add {setting}")).unwrap_or_default();
                 format!("it is not for this host; {url} must name the host as a subjectAltName does{waiver}")
             }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::Bundle;
-use glocal_core::access::identity::{Credential, Principal, ends_soon};
+use glocal_core::access::identity::{Credential, Principal, expires_soon};
 use glocal_core::name::TenantId;
 use glocal_core::outcome::ClientNames;
 use glocal_core::tenant::Tenant;
@@ -30,11 +30,11 @@ const ENDING_NAMES_MAX: usize = 20;
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
     /// Clients whose certificates expire soon, by tenant. The most urgent tenant is first.
-    pub(crate) ending: Vec<EndingCertificates>,
+    pub(crate) expiring: Vec<EndingCertificates>,
     /// Clients whose certificates have expired, by tenant id.
-    pub(crate) ended: Vec<(String, ClientNames)>,
+    pub(crate) expired: Vec<(String, ClientNames)>,
     /// Clients whose certificates are not valid yet, by tenant id.
-    pub(crate) early: Vec<(String, ClientNames)>,
+    pub(crate) not_yet_valid: Vec<(String, ClientNames)>,
 }
 
 /// Record of the clients that have presented a certificate that expires soon, or is not valid.
@@ -46,10 +46,10 @@ pub(crate) struct ExpiryTracker {
 
 /// The remembered clients of one tenant, by name.
 #[derive(Debug, Default)]
-struct Clients(BTreeMap<String, Seen>);
+struct Clients(BTreeMap<String, RememberedClient>);
 
 #[derive(Clone, Debug)]
-struct Seen {
+struct RememberedClient {
     certificate: Credential,
     remembered_until: Time,
     /// True if the client has connected with a newer certificate since. The entry stays, so that a leftover copy of the
@@ -59,7 +59,7 @@ struct Seen {
 
 /// The remembered clients of one tenant, by the state of their certificates.
 #[derive(Debug, Default)]
-struct Sorted {
+struct ClientsByState {
     /// Expiry times of the certificates that expire soon, by client name.
     ending: BTreeMap<String, UnixTime>,
     ended: ClientNames,
@@ -76,7 +76,7 @@ impl ExpiryTracker {
     /// Records a new connection. Returns the expiry of its certificate if that is soon, unless this client was already
     /// recorded with such a certificate.
     pub(crate) fn note(&self, client: &Principal, date: UnixTime) -> Option<UnixTime> {
-        let ending = client.ending(date);
+        let ending = client.imminent_expiry(date);
         if client.named().is_none() {
             return ending;
         }
@@ -118,20 +118,23 @@ impl ExpiryTracker {
         }
         let mut found = Certificates::default();
         for tenant in keys.into_iter().filter_map(|key| tenants.by_key(key)) {
-            let remembered =
-                self.tenants.lock().get_mut(tenant.id()).map(|clients| clients.sort(bundle, date, self.clock.now()));
-            let Sorted { ending, ended, early } = remembered.unwrap_or_default();
-            found.ending.extend(ending_of(shared, tenant, ending, date));
-            found.ended.extend(refused_of(shared, tenant, ended, date));
-            found.early.extend(refused_of(shared, tenant, early, date));
+            let remembered = self
+                .tenants
+                .lock()
+                .get_mut(tenant.id())
+                .map(|clients| clients.prune_and_classify(bundle, date, self.clock.now()));
+            let ClientsByState { ending, ended, early } = remembered.unwrap_or_default();
+            found.expiring.extend(expiring_report(shared, tenant, ending, date));
+            found.expired.extend(still_refused(shared, tenant, ended, date));
+            found.not_yet_valid.extend(still_refused(shared, tenant, early, date));
         }
-        found.ending.sort_by_key(|report| report.first.first().map(|client| client.expires));
+        found.expiring.sort_by_key(|report| report.first.first().map(|client| client.expires));
         found
     }
 }
 
 /// Returns those of a tenant's refused clients that have no connection with a valid certificate.
-fn refused_of(
+fn still_refused(
     shared: &Shared,
     tenant: &Tenant,
     mut refused: ClientNames,
@@ -148,13 +151,14 @@ fn refused_of(
 
 /// Returns the report of a tenant's expiring certificates. It combines the open connections with `ends`, the expiry
 /// times of the remembered clients.
-fn ending_of(
+fn expiring_report(
     shared: &Shared,
     tenant: &Tenant,
     mut ends: BTreeMap<String, UnixTime>,
     date: UnixTime,
 ) -> Option<EndingCertificates> {
-    let connected = shared.session_registry.connected(tenant.key(), |principal| principal.ending(date).is_some());
+    let connected =
+        shared.session_registry.connected(tenant.key(), |principal| principal.imminent_expiry(date).is_some());
     for principal in &connected {
         let end = principal.not_after().unwrap_or(date);
         let earliest = ends.entry(principal.short_name()).or_insert(end);
@@ -186,7 +190,10 @@ impl Clients {
             }
         }
         if self.0.len() < ENDING_REMEMBERED_MAX {
-            self.0.insert(name, Seen { certificate, remembered_until: Seen::until(now), is_replaced: false });
+            self.0.insert(
+                name,
+                RememberedClient { certificate, remembered_until: RememberedClient::until(now), is_replaced: false },
+            );
         }
         was_known
     }
@@ -196,7 +203,9 @@ impl Clients {
         let ends = certificate.leaf.not_after;
         match self.0.get_mut(&name).filter(|seen| now < seen.remembered_until) {
             // A leftover copy of a replaced certificate is still in use, so the entry must stay to suppress the alarm.
-            Some(seen) if seen.is_replaced && seen.ends() >= ends => seen.remembered_until = Seen::until(now),
+            Some(seen) if seen.is_replaced && seen.ends() >= ends => {
+                seen.remembered_until = RememberedClient::until(now)
+            }
             // The client has already presented a newer certificate.
             Some(seen) if seen.ends() > ends => {}
             _ => {
@@ -207,15 +216,15 @@ impl Clients {
 
     /// Returns the clients that need attention. First removes the entries that are too old, are revoked, or have become
     /// valid through a corrected clock.
-    fn sort(&mut self, bundle: &Bundle, date: UnixTime, now: Time) -> Sorted {
+    fn prune_and_classify(&mut self, bundle: &Bundle, date: UnixTime, now: Time) -> ClientsByState {
         self.0.retain(|_, seen| {
             let Credential { leaf, issuer } = &seen.certificate;
-            let is_good = leaf.not_before <= date && !ends_soon(leaf.not_before, leaf.not_after, date);
+            let is_good = leaf.not_before <= date && !expires_soon(leaf.not_before, leaf.not_after, date);
             let is_revoked = bundle.revokes(leaf, *issuer) || bundle.is_stolen(&leaf.tenant, *issuer);
             now < seen.remembered_until && !is_good && !is_revoked
         });
         let refused = ClientNames { names: Vec::new(), is_partial: self.0.len() >= ENDING_REMEMBERED_MAX };
-        let mut sorted = Sorted { ending: BTreeMap::new(), ended: refused.clone(), early: refused };
+        let mut sorted = ClientsByState { ending: BTreeMap::new(), ended: refused.clone(), early: refused };
         for (name, seen) in self.0.iter().filter(|(_, seen)| !seen.is_replaced) {
             if seen.ends() < date {
                 sorted.ended.names.push(name.clone());
@@ -229,7 +238,7 @@ impl Clients {
     }
 }
 
-impl Seen {
+impl RememberedClient {
     /// Returns the time until which an entry from `now` is kept.
     const fn until(now: Time) -> Time {
         now.plus_millis(ENDING_MEMORY_SECONDS * 1_000)

@@ -41,7 +41,12 @@ impl NodeLinkCrypto {
     ///
     /// # Errors
     /// An error if no key can be generated, or if the node's key cannot sign.
-    pub fn make(fabric: &Label, identity: &NodeIdentity, incarnation: u64, admit: Admit) -> Result<Self, LinkKeyError> {
+    pub fn generate(
+        fabric: &Label,
+        identity: &NodeIdentity,
+        incarnation: u64,
+        admit: Admit,
+    ) -> Result<Self, LinkKeyError> {
         let pair = Ed25519KeyPair::generate().map_err(|_| LinkKeyError::Make)?;
         let key: PublicKey = pair.public_key().as_ref().try_into().map_err(|_| LinkKeyError::Make)?;
         let bytes = LinkKey::signed_bytes(fabric, identity.node(), incarnation, &key);

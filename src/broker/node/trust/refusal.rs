@@ -14,7 +14,7 @@ use rustls::{AlertDescription, CertificateError, OtherError};
 const REFUSAL_LOGS_PER_SECOND: u32 = 50;
 
 /// Prefix of the code of a deny reason in texts that pass through rustls and quinn.
-const MARK: &str = "deny:";
+const DENY_PREFIX: &str = "deny:";
 
 /// QUIC's code for a crypto error is this base plus the TLS alert (RFC 9001 section 4.8).
 const CRYPTO_ERROR_BASE: u64 = 0x100;
@@ -27,7 +27,7 @@ struct Refused(Deny);
 /// code.
 impl fmt::Debug for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{MARK}{}", self.0.code())
+        write!(f, "{DENY_PREFIX}{}", self.0.code())
     }
 }
 
@@ -93,7 +93,7 @@ pub fn deny_of_quic(error: &quinn::ConnectionError) -> Option<(Side, Deny)> {
     };
     let alert = u8::try_from(u64::from(code).checked_sub(CRYPTO_ERROR_BASE)?).ok()?;
     // A reason in the text is more specific than the alert.
-    let named = reason.split_once(MARK).and_then(|(_, rest)| {
+    let named = reason.split_once(DENY_PREFIX).and_then(|(_, rest)| {
         let code = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next()?;
         Deny::ALL.iter().copied().find(|reason| reason.code() == code)
     });
@@ -162,7 +162,7 @@ impl Refusals {
 
     /// Returns the number of lines that the limit has suppressed since the last call.
     pub fn take_left_out(&self) -> u64 {
-        self.lines.take_left_out()
+        self.lines.take_omitted()
     }
 
     /// Returns the number of refusals for `reason`.

@@ -143,7 +143,12 @@ fn read_earlier(earlier: EarlierSections, roots: &Roots, now: UnixTime) -> Resul
     let head = unverified.verify(roots, now)?;
     let pieces = listed_pieces(&head, sections)?;
     let pieces = pieces.into_iter().map(|piece| (piece.section.tenant.clone(), piece)).collect();
-    Ok(SupersededSections { signed: Arc::new(unverified.signed(head)), until: UnixTime(until), ended: false, pieces })
+    Ok(SupersededSections {
+        signed: Arc::new(unverified.signed(head)),
+        until: UnixTime(until),
+        is_expired: false,
+        sections: pieces,
+    })
 }
 
 impl BundleFile {

@@ -45,7 +45,7 @@ impl std::fmt::Debug for BundleSigner {
 pub(crate) fn check_private(file: &Path) -> Result<(), CredentialError> {
     let mode = std::fs::metadata(file).map(|metadata| metadata.permissions().mode() & 0o7777);
     match mode {
-        Ok(mode) if !glocal_core::access::pem::is_open_to_everybody(mode) => Ok(()),
+        Ok(mode) if !glocal_core::access::pem::is_world_accessible(mode) => Ok(()),
         Ok(mode) => Err(Flaw::Exposed(mode).of(file.display())),
         Err(error) => Err(Flaw::KeyUnreadable(error).of(file.display())),
     }
@@ -98,7 +98,7 @@ impl BundleSigner {
 
     /// Adopts the key of `other` if it has a later epoch, or if it is the same key and epoch with another certificate.
     /// Returns true if anything has changed.
-    pub(crate) fn follow(&self, other: Self) -> bool {
+    pub(crate) fn adopt_if_newer(&self, other: Self) -> bool {
         let new = other.key.into_inner();
         let mut key = self.key.lock();
         let is_same_key = key.pair.public_key().as_ref() == new.pair.public_key().as_ref() && key.epoch == new.epoch;

@@ -71,7 +71,7 @@ impl Trust {
         usage: Usage,
         now: UnixTime,
     ) -> Result<Principal, Deny> {
-        self.neighbour(chain, usage, Connection::New, now, Bundle::admit_tenant_leaf)
+        self.admit_neighbour(chain, usage, Connection::New, now, Bundle::admit_tenant_leaf)
     }
 
     /// Like [`Trust::identify_tenant_leaf`], for an existing connection.
@@ -81,7 +81,7 @@ impl Trust {
         usage: Usage,
         now: UnixTime,
     ) -> Result<Principal, Deny> {
-        self.neighbour(chain, usage, Connection::Existing, now, Bundle::admit_tenant_leaf)
+        self.admit_neighbour(chain, usage, Connection::Existing, now, Bundle::admit_tenant_leaf)
     }
 
     /// Returns the principal of a broker that dials the bridge port, with its own certificate or one for a tenant. The

@@ -237,7 +237,7 @@ impl Fabric {
         let mut sections = self.sections();
         change(&mut head, &mut sections);
         let encoded: Vec<Vec<u8>> = sections.iter().map(|section| encode_section(section).unwrap()).collect();
-        head.list(encoded.iter().map(|bytes| sha256(bytes)).zip(&sections));
+        head.set_sections(encoded.iter().map(|bytes| sha256(bytes)).zip(&sections));
         let uri = format!("glocal://bundle-key/demo/{}", head.epoch);
         let head = encode_head(&head).unwrap();
         let signature = self.bundle_key.sign(&head).unwrap();

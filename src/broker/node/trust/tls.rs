@@ -170,12 +170,12 @@ pub(crate) fn bridge_server_config(
 }
 
 /// Returns the configuration of [`bridge_server_config`] for one connection, which follows its peer to a new address.
-pub(crate) fn migrating(
+pub(crate) fn migrating_bridge_config(
     shared: &quinn::ServerConfig,
     incoming: &quinn::Incoming,
 ) -> Result<Arc<quinn::ServerConfig>, TlsError> {
     let mut transport = bridge_transport()?;
-    pace::answer(&mut transport, incoming)?;
+    pace::apply_requested_timers(&mut transport, incoming)?;
     transport.congestion_controller_factory(Arc::new(PathControllers::default()));
     let mut config = shared.clone();
     config.transport_config(Arc::new(transport)).migration(true);
@@ -219,7 +219,7 @@ pub(crate) fn bridge_endpoint_config() -> quinn::EndpointConfig {
 ///
 /// Each `port` needs its own keys. Otherwise a packet that is replayed to another port would yield a valid reset for
 /// its connection.
-pub(crate) fn with_lasting_resets(
+pub(crate) fn with_stateless_resets(
     mut config: quinn::EndpointConfig,
     identity: &NodeIdentity,
     port: &str,

@@ -30,8 +30,10 @@ impl Trust {
     /// Records a client's certificate and returns true if it was refused only for its dates. [`Self::note_proof`] must
     /// then refuse the handshake.
     pub(super) fn await_proof(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> bool {
-        let Some((leaf, client)) = chain.first().zip(self.untimely_client(chain, reason, now)) else { return false };
-        let mut unproved = self.unproved.0.lock();
+        let Some((leaf, client)) = chain.first().zip(self.client_outside_validity(chain, reason, now)) else {
+            return false;
+        };
+        let mut unproved = self.unproved_clients.0.lock();
         if unproved.len() >= UNPROVED_CERTIFICATES_MAX {
             unproved.pop_first();
         }
@@ -41,7 +43,7 @@ impl Trust {
 
     /// Forgets a certificate that is valid again, after a correction of the clock or a renewal of its CA.
     pub(super) fn forget_unproved(&self, leaf: &CertificateDer<'_>) {
-        let mut unproved = self.unproved.0.lock();
+        let mut unproved = self.unproved_clients.0.lock();
         if !unproved.is_empty() {
             unproved.remove(&fingerprint(leaf).0);
         }
@@ -52,7 +54,7 @@ impl Trust {
     /// # Errors
     /// The reason, if this certificate was refused for its dates.
     pub(super) fn note_proof(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), Deny> {
-        let unproved = self.unproved.0.lock();
+        let unproved = self.unproved_clients.0.lock();
         let client = if unproved.is_empty() { None } else { unproved.get(&fingerprint(leaf).0) };
         let Some((client, reason)) = client else { return Ok(()) };
         self.ending.note_refused(client, now);
@@ -61,7 +63,7 @@ impl Trust {
 
     /// Returns the client of a chain that was refused for its dates, if the current bundle would admit it at the
     /// nearest valid time.
-    fn untimely_client(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> Option<Principal> {
+    fn client_outside_validity(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> Option<Principal> {
         let verify = |chain, time| verify_client(&self.roots, &self.bundle, chain, time);
         if !matches!(reason, Deny::CertExpired | Deny::CertNotYetValid) {
             return None;

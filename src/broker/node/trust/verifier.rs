@@ -80,7 +80,7 @@ impl PeerVerifier {
         if self.is_for_clients() && trust.await_proof(&chain, reason, now) {
             return Ok(());
         }
-        Err(match self.foreign(reason, leaf) {
+        Err(match self.describe_foreign(reason, leaf) {
             Some(foreign) => CertificateError::Other(OtherError(Arc::new(foreign))).into(),
             None => refuse(reason),
         })
@@ -91,7 +91,7 @@ impl PeerVerifier {
     }
 
     /// Refuses a client that has proved possession of an expired or not yet valid certificate, see [`super::unproved`].
-    fn after_proof(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
+    fn check_after_proof(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
         if self.is_for_clients() { self.trust.now().note_proof(leaf, unix_now()).map_err(refuse) } else { Ok(()) }
     }
 
@@ -120,7 +120,7 @@ impl PeerVerifier {
     }
 
     /// Describes a refused certificate that a tunnel's server has presented, if it belongs to no fabric.
-    fn foreign(&self, reason: Deny, leaf: &CertificateDer<'_>) -> Option<Foreign> {
+    fn describe_foreign(&self, reason: Deny, leaf: &CertificateDer<'_>) -> Option<Foreign> {
         let is_unknown = matches!(reason, Deny::CertUntrusted | Deny::CertMalformed | Deny::CertUsage);
         if is_unknown && matches!(self.expected, Expected::Tunnel(_)) { Foreign::of(leaf) } else { None }
     }
@@ -175,7 +175,7 @@ impl ClientCertVerifier for PeerVerifier {
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let valid = verify_tls12_signature(message, cert, dss, &signature_algorithms())?;
-        self.after_proof(cert).map(|()| valid)
+        self.check_after_proof(cert).map(|()| valid)
     }
 
     fn verify_tls13_signature(
@@ -185,7 +185,7 @@ impl ClientCertVerifier for PeerVerifier {
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let valid = verify_tls13_signature(message, cert, dss, &signature_algorithms())?;
-        self.after_proof(cert).map(|()| valid)
+        self.check_after_proof(cert).map(|()| valid)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -40,7 +40,7 @@ pub(crate) struct Meter(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    shelf: RecordDirectory,
+    directory: RecordDirectory,
     record: Record,
     calendar: Calendar,
     /// Stored sizes at the last sample. They are carried over days without samples, because the record has only the
@@ -49,13 +49,13 @@ struct State {
     /// Contents of the file with the latest sizes, if that file belongs to the current record.
     saved_sizes: Option<Record>,
     /// Finished records that are not saved yet.
-    unshelved: Vec<Record>,
+    unsaved_records: Vec<Record>,
     /// Bytes that may still be appended. With `None`, the file must be rewritten.
-    room: Option<usize>,
+    appendable_bytes: Option<usize>,
     /// Each tenant's count of refused writes at the last sample. Zeros are omitted.
     refusals: BTreeMap<TenantKey, u64>,
-    /// Each tenant's [`since_of`] at the last sample. Zeros are omitted.
-    since: BTreeMap<TenantKey, i64>,
+    /// Each tenant's [`last_region_revocation`] at the last sample. Zeros are omitted.
+    revocation_times: BTreeMap<TenantKey, i64>,
     /// True if the last write has failed.
     has_failed: bool,
 }
@@ -77,43 +77,43 @@ fn random_id() -> u32 {
 impl Meter {
     /// Finishes the record of the previous run, starts a new record, and spawns the task that samples the counts.
     pub(crate) fn start(context: &Context) -> Self {
-        let shelf = RecordDirectory::own(&context.config().state_dir);
+        let directory = RecordDirectory::own(&context.config().state_dir);
         let mut record = Record::new(Day::of(unix_now()), random_id());
-        let mut unshelved = Vec::new();
+        let mut unsaved_records = Vec::new();
         let mut calendar = Calendar::default();
         let mut latest = Record::default();
-        match shelf.current() {
+        match directory.current() {
             Ok(None) => {}
             Ok(Some(Ok(mut previous))) => {
                 if previous.heading.ending == RecordEnd::Open {
                     previous.heading.ending = RecordEnd::Killed;
                 }
                 record.heading.follows_loss = previous.heading.ending == RecordEnd::Killed;
-                latest = shelf.latest_sizes(&previous).unwrap_or_else(|| previous.clone());
-                unshelved = calendar.turn(previous, &latest, record.heading.day, random_id);
+                latest = directory.latest_sizes(&previous).unwrap_or_else(|| previous.clone());
+                unsaved_records = calendar.change_day(previous, &latest, record.heading.day, random_id);
             }
             unreadable => {
-                set_aside(&shelf, unreadable);
+                rename_unreadable(&directory, unreadable);
                 record.heading.follows_loss = true;
             }
         }
-        let mut since = BTreeMap::new();
+        let mut revocation_times = BTreeMap::new();
         for tenant in context.shared.tenants().iter() {
-            let revoked_at = since_of(tenant);
+            let revoked_at = last_region_revocation(tenant);
             if revoked_at != 0 {
-                since.insert(tenant.key(), revoked_at);
+                revocation_times.insert(tenant.key(), revoked_at);
             }
         }
         let mut state = State {
-            shelf,
+            directory,
             record,
             calendar,
             latest,
             saved_sizes: None,
-            unshelved,
-            room: None,
+            unsaved_records,
+            appendable_bytes: None,
             refusals: BTreeMap::new(),
-            since,
+            revocation_times,
             has_failed: false,
         };
         state.save();
@@ -165,7 +165,7 @@ impl Meter {
 }
 
 /// Renames a record file that this release cannot read, so that nothing overwrites it.
-fn set_aside(shelf: &RecordDirectory, result: io::Result<Option<Result<Record, RecordError>>>) {
+fn rename_unreadable(shelf: &RecordDirectory, result: io::Result<Option<Result<Record, RecordError>>>) {
     let cause = match result {
         Ok(read) => read.and_then(Result::err).map(|error| error.to_string()).unwrap_or_default(),
         Err(error) => error.to_string(),
@@ -181,7 +181,7 @@ fn set_aside(shelf: &RecordDirectory, result: io::Result<Option<Result<Record, R
 
 /// Returns the time of the tenant's latest revocation of a whole region, or 0. It distinguishes the tenant from a
 /// removed one with the same id.
-fn since_of(tenant: &Tenant) -> i64 {
+fn last_region_revocation(tenant: &Tenant) -> i64 {
     let of_region = |revocation: &Revocation| match revocation {
         Revocation::IssuedBefore { agent: None, before, .. } => Some(before.0),
         _ => None,
@@ -220,7 +220,7 @@ impl State {
         }
 
         let mut has_new_revocation = false;
-        for tenant in context.shared.tenants().iter_ever() {
+        for tenant in context.shared.tenants().iter_with_removed() {
             self.count_refusals(tenant);
             let row = Row {
                 counts: tenant.usage().take(),
@@ -243,9 +243,10 @@ impl State {
     /// Adds a tenant's counts to the record. Returns true if one of its regions was revoked since the last sample.
     fn add_row(&mut self, tenant: &Tenant, row: Row) -> bool {
         let key = tenant.key();
-        let current = since_of(tenant);
+        let current = last_region_revocation(tenant);
         let previous =
-            if current == 0 { self.since.remove(&key) } else { self.since.insert(key, current) }.unwrap_or(0);
+            if current == 0 { self.revocation_times.remove(&key) } else { self.revocation_times.insert(key, current) }
+                .unwrap_or(0);
         if row != Row::default() {
             let size = Row { stored: row.stored.clone(), ..Row::default() };
             self.latest.add(tenant.id().as_str(), current, size);
@@ -272,18 +273,18 @@ impl State {
         self.record.heading.ending = if next.is_some() { RecordEnd::Midnight } else { RecordEnd::Stopped };
         if let Some(day) = next {
             let ended = std::mem::replace(&mut self.record, Record::new(day, random_id()));
-            self.unshelved.extend(self.calendar.turn(ended, &self.latest, day, random_id));
+            self.unsaved_records.extend(self.calendar.change_day(ended, &self.latest, day, random_id));
             self.saved_sizes = None;
         } else {
-            self.unshelved.push(self.record.clone());
+            self.unsaved_records.push(self.record.clone());
         }
-        self.room = None;
+        self.appendable_bytes = None;
     }
 
     fn save(&mut self) {
         let result = self.write();
         if let Err(error) = &result {
-            self.room = None;
+            self.appendable_bytes = None;
             if !self.has_failed {
                 tracing::warn!("the usage of tenants is not saved, and waits in memory: {error}");
             }
@@ -295,35 +296,35 @@ impl State {
     fn write(&mut self) -> io::Result<()> {
         let changes = self.record.take_changes();
         // The file of the current record is replaced only after its predecessor has been saved.
-        let has_finished = !self.unshelved.is_empty();
-        while let Some(record) = self.unshelved.last() {
-            self.shelf.put(record.clone())?;
-            self.unshelved.pop();
+        let has_finished = !self.unsaved_records.is_empty();
+        while let Some(record) = self.unsaved_records.last() {
+            self.directory.put(record.clone())?;
+            self.unsaved_records.pop();
         }
         let changes = changes.unwrap_or_default();
-        self.room = self.room.and_then(|room| room.checked_sub(changes.len()));
-        if self.room.is_none() {
+        self.appendable_bytes = self.appendable_bytes.and_then(|room| room.checked_sub(changes.len()));
+        if self.appendable_bytes.is_none() {
             let text = self.record.text();
-            self.shelf.write(&self.shelf.current_file(), &text)?;
-            self.room = Some(APPENDED_BYTES.max(APPENDED_RECORDS * text.len()));
+            self.directory.write(&self.directory.current_file(), &text)?;
+            self.appendable_bytes = Some(APPENDED_BYTES.max(APPENDED_RECORDS * text.len()));
         } else if !changes.is_empty() {
-            let mut file = OpenOptions::new().append(true).open(self.shelf.current_file())?;
+            let mut file = OpenOptions::new().append(true).open(self.directory.current_file())?;
             file.write_all(changes.as_bytes())?;
             file.sync_data()?;
         }
         self.write_sizes()?;
-        if has_finished { self.shelf.keep_latest_days() } else { Ok(()) }
+        if has_finished { self.directory.keep_latest_days() } else { Ok(()) }
     }
 
     /// Saves the latest sizes, unless the next start would find them anyway.
     fn write_sizes(&mut self) -> io::Result<()> {
         let Heading { day, id, revision, .. } = self.record.heading;
         let heading = Heading { day, id, ..Heading::default() };
-        let latest = self.latest.sizes_under(heading);
-        let known = self.saved_sizes.as_ref().unwrap_or(&self.record).sizes_under(heading);
+        let latest = self.latest.sizes_with_heading(heading);
+        let known = self.saved_sizes.as_ref().unwrap_or(&self.record).sizes_with_heading(heading);
         // A record without a sample has no peaks yet.
         if revision > 0 && latest != known {
-            self.shelf.set_latest_sizes(&latest)?;
+            self.directory.set_latest_sizes(&latest)?;
             self.saved_sizes = Some(latest);
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;
-use glocal_core::usage::{By, Day, FIGURES, GapKind, Record, RecordEnd, Sum, Summary};
+use glocal_core::usage::{Day, FIGURES, GapKind, GroupBy, Record, RecordEnd, Sum, Summary};
 use serde::{Deserialize, Serialize};
 
 use super::RecordDirectory;
@@ -21,7 +21,7 @@ pub struct Question {
     /// The current day.
     pub today: Day,
     /// Grouping of the rows.
-    pub by: By,
+    pub by: GroupBy,
     /// The only tenant that the reader may see.
     pub only: Option<String>,
     /// Time of the last removal of each tenant.
@@ -86,18 +86,18 @@ pub struct ReportGap {
 impl Report {
     /// Returns the names of the figures in its rows, in their order.
     #[must_use]
-    pub fn columns(by: By) -> Vec<&'static str> {
-        if by == By::Edge {
+    pub fn columns(by: GroupBy) -> Vec<&'static str> {
+        if by == GroupBy::Edge {
             return vec!["edge_bytes"];
         }
         [&FIGURES[..], &["edge_bytes", "peak_stored_bytes", "stored_byte_days"]].concat()
     }
 }
 
-fn row(sum: Sum, by: By) -> ReportRow {
+fn row(sum: Sum, by: GroupBy) -> ReportRow {
     // A row of an edge has only the bytes on that edge.
     let mut values = Vec::new();
-    if by != By::Edge {
+    if by != GroupBy::Edge {
         values.extend(sum.counts);
     }
     values.extend([sum.edge_bytes, sum.peak_stored_bytes, sum.stored_byte_days]);
@@ -108,7 +108,7 @@ fn row(sum: Sum, by: By) -> ReportRow {
 /// The records of one broker.
 struct Source {
     broker: NodeId,
-    shelf: RecordDirectory,
+    directory: RecordDirectory,
     /// Days and names of the records in the directory, oldest first.
     names: Vec<(Day, String)>,
     /// Day and text of this broker's current record.
@@ -133,8 +133,11 @@ impl Source {
     /// Returns the text of a record, or an empty one if it cannot be read.
     fn text(&self, name: &str) -> String {
         // An upload may have finished an open record meanwhile.
-        let text =
-            self.shelf.text(name).or_else(|_| self.shelf.text(name.trim_end_matches(".open"))).unwrap_or_default();
+        let text = self
+            .directory
+            .text(name)
+            .or_else(|_| self.directory.text(name.trim_end_matches(".open")))
+            .unwrap_or_default();
         if !self.closed.contains(name) {
             return text;
         }
@@ -155,19 +158,25 @@ impl Source {
 
 /// Returns the records of the broker `own`, and those of all other brokers that have copies or are `expected`.
 fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::Result<Vec<Source>> {
-    let shelf = RecordDirectory::own(state_dir);
+    let directory = RecordDirectory::own(state_dir);
     // The broker saves a finished record before it starts the next one. Reading `current` first therefore never misses
     // a record.
-    let current = shelf.current()?.and_then(Result::ok);
-    let names = shelf.list()?;
+    let current = directory.current()?.and_then(Result::ok);
+    let names = directory.list()?;
     let current = current.filter(|record| names.iter().all(|(_, name)| *name != record.heading.name()));
     let current = current.map(|record| (record.heading.day, record.text()));
-    let mut sources = vec![Source { broker: own.clone(), shelf, names, current, closed: BTreeSet::new() }];
+    let mut sources = vec![Source { broker: own.clone(), directory, names, current, closed: BTreeSet::new() }];
     let others: BTreeSet<_> =
         RecordDirectory::brokers(state_dir)?.into_iter().chain(expected.iter().cloned()).collect();
     for broker in others.into_iter().filter(|broker| broker != own) {
-        let shelf = RecordDirectory::of(state_dir, &broker);
-        sources.push(Source { broker, names: shelf.list()?, closed: shelf.closed()?, shelf, current: None });
+        let directory = RecordDirectory::of(state_dir, &broker);
+        sources.push(Source {
+            broker,
+            names: directory.list()?,
+            closed: directory.closed()?,
+            directory,
+            current: None,
+        });
     }
     Ok(sources)
 }
@@ -241,7 +250,7 @@ mod tests {
                 from: Day(10),
                 to: Day(19),
                 today: Day(20),
-                by: By::Tenant,
+                by: GroupBy::Tenant,
                 only: None,
                 removals: BTreeMap::new(),
                 expected: BTreeSet::new(),

@@ -29,11 +29,11 @@ const SIZES: &str = "sizes";
 /// Subdirectory with the controller's copies.
 const BROKERS: &str = "brokers";
 /// Suffix of an unfinished copy.
-const OPEN: &str = ".open";
+const OPEN_SUFFIX: &str = ".open";
 /// File with the version of [`RecordDirectory::set_settled`].
 const SETTLED: &str = "settled";
 /// Prefix of the file that marks an unfinished copy as complete.
-const CLOSED: &str = "closed-";
+const CLOSED_PREFIX: &str = "closed-";
 
 /// Directory with the records of one broker.
 #[derive(Clone, Debug)]
@@ -73,7 +73,8 @@ impl RecordDirectory {
     pub(super) fn list(&self) -> io::Result<Vec<(Day, String)>> {
         let names = names_in(&self.0)?;
         // A crash can leave the open copy beside the finished one.
-        let is_replaced = |name: &String| name.strip_suffix(OPEN).is_some_and(|finished| names.contains(finished));
+        let is_replaced =
+            |name: &String| name.strip_suffix(OPEN_SUFFIX).is_some_and(|finished| names.contains(finished));
         let dated = |name: &String| Some((Day::parse(name.split_once('.')?.0)?, name.clone()));
         Ok(names.iter().filter(|name| !is_replaced(name)).filter_map(dated).collect())
     }
@@ -84,7 +85,7 @@ impl RecordDirectory {
     /// The error of the file system.
     pub fn finished(&self, from: Day) -> io::Result<BTreeSet<String>> {
         let all = self.list()?.into_iter();
-        Ok(all.filter(|(day, name)| *day >= from && !name.ends_with(OPEN)).map(|(_, name)| name).collect())
+        Ok(all.filter(|(day, name)| *day >= from && !name.ends_with(OPEN_SUFFIX)).map(|(_, name)| name).collect())
     }
 
     /// Returns the text of a record.
@@ -132,7 +133,7 @@ impl RecordDirectory {
     /// The error of the file system.
     pub fn put(&self, mut record: Record) -> io::Result<()> {
         let name = record.heading.name();
-        let open_name = format!("{name}{OPEN}");
+        let open_name = format!("{name}{OPEN_SUFFIX}");
         let finished = self.read(&name)?;
         let open = self.read(&open_name)?;
         let had_open = open.is_some();
@@ -165,16 +166,16 @@ impl RecordDirectory {
     /// The error of the file system.
     pub fn close(&self) -> io::Result<()> {
         let all = self.list()?;
-        let latest = all.iter().rev().find_map(|(_, name)| name.strip_suffix(OPEN));
+        let latest = all.iter().rev().find_map(|(_, name)| name.strip_suffix(OPEN_SUFFIX));
         let Some(name) = latest else { return Ok(()) };
-        self.write(&self.0.join(format!("{CLOSED}{}", name.replace('.', "-"))), "")
+        self.write(&self.0.join(format!("{CLOSED_PREFIX}{}", name.replace('.', "-"))), "")
     }
 
     /// Returns the names of the copies that [`Self::close`] has marked.
     pub(super) fn closed(&self) -> io::Result<BTreeSet<String>> {
         let copy = |mark: &String| {
-            let (day, id) = mark.strip_prefix(CLOSED)?.rsplit_once('-')?;
-            Some(format!("{day}.{id}{OPEN}"))
+            let (day, id) = mark.strip_prefix(CLOSED_PREFIX)?.rsplit_once('-')?;
+            Some(format!("{day}.{id}{OPEN_SUFFIX}"))
         };
         Ok(names_in(&self.0)?.iter().filter_map(copy).collect())
     }

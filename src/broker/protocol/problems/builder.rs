@@ -1,7 +1,7 @@
 //! Constructors for problems, and text helpers that several kinds of problems share.
 
 use crate::health::Reason;
-use glocal_core::limits::PROBLEM_LASTING_MS;
+use glocal_core::limits::PROBLEM_ONGOING_MS;
 use glocal_core::outcome::ClientNames;
 
 use crate::problems::{Level, Problem};
@@ -38,7 +38,7 @@ impl Level {
 
     /// Returns the level of a failure that is known only from its events, the last of which was `idle_ms` ago.
     pub const fn of_failure(idle_ms: u64) -> Self {
-        Self::critical_if(idle_ms < PROBLEM_LASTING_MS)
+        Self::critical_if(idle_ms < PROBLEM_ONGOING_MS)
     }
 }
 
@@ -111,7 +111,7 @@ impl Problem {
     }
 
     /// Sets the time since the last failure.
-    pub fn last(self, idle_ms: u64) -> Self {
+    pub fn last_event(self, idle_ms: u64) -> Self {
         Self { last_s: Some(idle_ms / 1000), ..self }
     }
 }
@@ -127,7 +127,7 @@ pub fn counted(count: u64, thing: &str) -> String {
 }
 
 /// Returns the suffix of a title that names the clients, or an empty string if there are none.
-pub fn naming(clients: &ClientNames) -> String {
+pub fn clients_suffix(clients: &ClientNames) -> String {
     if clients.is_empty() { String::new() } else { format!(", for {clients}") }
 }
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use glocal_stream::store::{KeyRange, Row};
 use redb::{Database, WriteTransaction};
 
-use super::tables::{SizeChange, Stored, write_heads, write_rows};
+use super::tables::{CheckpointState, SizeChange, write_heads, write_rows};
 use super::{Changes, Embedded, Files, Logged};
 use crate::address::addresses;
 use crate::edit::{self, Edits};
@@ -65,7 +65,7 @@ impl Embedded {
         let has_many_values = files.logged.segment_bytes >= MEMTABLE_SEGMENTS_MAX * self.fitted_limits().segment_bytes;
         let is_due = is_full || has_many_values || files.log.is_half_full() || files.logged.is_urgent;
         if is_due && matches!(files.checkpoint, Checkpoint::Idle) {
-            let id = files.log.turn();
+            let id = files.log.begin_generation();
             files.checkpoint = Checkpoint::Due(self.freeze(files, id));
             self.lag.set(true, false);
             self.courtesy().begin();
@@ -85,7 +85,7 @@ impl Embedded {
     }
 
     /// Runs the checkpoint that is due, if there is one. A failure is reported to the next commit.
-    pub(crate) fn move_frozen(&self) {
+    pub(crate) fn run_due_checkpoint(&self) {
         let database = self.database.lock();
         let due = self.with_files(|files| match &files.checkpoint {
             Checkpoint::Due(frozen) => Some(frozen.clone()),
@@ -135,13 +135,13 @@ impl Embedded {
         // The batch must live until the ledger counts its values.
         let spill = self.spill(&mut edits)?;
         frozen.grown.extend(spill.as_ref().map(|batch| batch.segment));
-        let held = self.hold(&mut edits)?;
+        let held = self.take_quarantined(&mut edits)?;
 
-        let (transaction, size_change) = self.begin(database, &heads, &edits)?;
+        let (transaction, size_change) = self.begin_transaction(database, &heads, &edits)?;
         let (counts, lineage, sizes, layout) = self.with_files(|files| {
             (files.ledger.count(&size_change.segments), files.stamper.count_checkpoint(), files.sizes, files.layout)
         })?;
-        let stored = Stored {
+        let stored = CheckpointState {
             ids: [frozen.id; 2],
             next_segment: counts.next_segment,
             sizes: size_change.applied_to(sizes),
@@ -161,12 +161,12 @@ impl Embedded {
         self.signals.has_two_phases.store(true, Ordering::Relaxed);
         let committed = self.attempt_write(|| Ok(transaction.commit()?));
         self.signals.has_two_phases.store(false, Ordering::Relaxed);
-        let settled = committed.and_then(|()| self.settle(database, &frozen, stored, &counts));
+        let settled = committed.and_then(|()| self.publish_checkpoint(database, &frozen, stored, &counts));
         settled.map_err(StoreError::unknown_outcome)
     }
 
     /// Takes the changes of quarantined pages out of `edits`, and returns them.
-    fn hold(&self, edits: &mut Edits) -> Result<Edits, StoreError> {
+    fn take_quarantined(&self, edits: &mut Edits) -> Result<Edits, StoreError> {
         let mut zones = Zones::default();
         // Commits also lock the quarantine, so the pages are read without holding its lock.
         let plan = self.quarantine.lock().plan();
@@ -178,7 +178,7 @@ impl Embedded {
     }
 
     /// Begins the transaction, and writes the heads and the rows.
-    fn begin(
+    fn begin_transaction(
         &self,
         database: &Database,
         heads: &[Row],
@@ -202,7 +202,13 @@ impl Embedded {
 
     /// Makes a stored checkpoint visible to readers and commits, stamps the log and the segments that have grown, and
     /// copies the checkpoint's shared pages.
-    fn settle(&self, database: &Database, frozen: &Frozen, stored: Stored, counts: &Counts) -> Result<(), StoreError> {
+    fn publish_checkpoint(
+        &self,
+        database: &Database,
+        frozen: &Frozen,
+        stored: CheckpointState,
+        counts: &Counts,
+    ) -> Result<(), StoreError> {
         let tree = self.last_tree()?;
         let tables = Arc::new(self.attempt(|| Tables::open(database, tree))?);
         let mut guard = self.files.lock();
@@ -210,7 +216,7 @@ impl Embedded {
         files.sizes = stored.sizes;
         files.layout = frozen.layout;
         files.has_grown = true;
-        files.ledger.settle(counts, &stored.held);
+        files.ledger.apply_counts(counts, &stored.held);
         self.incomplete.lock().retain_mut(|(number, live)| {
             *live = files.ledger.segment(*number).map_or(0, |segment| segment.live);
             *live > 0

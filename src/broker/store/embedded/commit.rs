@@ -88,7 +88,7 @@ impl Embedded {
             let Err(error) = self.try_commit(&mut changes) else { return Ok(()) };
             // After an I/O error of the database, `failure` is already set and is kept.
             self.failure.lock().get_or_insert_with(|| StoreError::EarlierFailure(Box::new(error.clone())));
-            let has_quarantined = self.quarantine.lock().take_news();
+            let has_quarantined = self.quarantine.lock().take_has_grown();
             if !has_quarantined || self.open().is_err() {
                 self.measure();
                 return Err(error);
@@ -104,7 +104,7 @@ impl Embedded {
         }
         // A compaction needs the writer's lock, so it cannot see these values before their pointers are committed.
         self.separate(&mut changes.edits)?;
-        if !self.log(changes)? {
+        if !self.try_append_to_log(changes)? {
             self.commit_after_checkpoint(changes)?;
         }
         if self.with_files(|files| std::mem::take(&mut files.has_grown))? {
@@ -119,14 +119,14 @@ impl Embedded {
         self.courtesy().limit(0);
         let database = self.database.lock();
         // The checkpoint that has just finished may have freed capacity in the log.
-        if self.log(changes)? {
+        if self.try_append_to_log(changes)? {
             return Ok(());
         }
         self.checkpoint_now(database.as_ref().ok_or(StoreError::NotOpen)?, changes)
     }
 
     /// Writes a commit to the log and the memtable. Returns false if the commit must wait for a checkpoint, or be one.
-    fn log(&self, changes: &mut Changes) -> Result<bool, StoreError> {
+    fn try_append_to_log(&self, changes: &mut Changes) -> Result<bool, StoreError> {
         let mut files = self.files.lock();
         let files = files.as_mut().ok_or(StoreError::NotOpen)?;
         if let Checkpoint::Failed(error) = &files.checkpoint {
@@ -142,8 +142,10 @@ impl Embedded {
         }
         files.stamper.on_log_synced();
         files.logged.since.get_or_insert_with(Instant::now);
-        let load =
-            changes.edits.iter().fold(Load::default(), |load, (_, edit)| load.with(&edit.deleted, &edit.written));
+        let load = changes
+            .edits
+            .iter()
+            .fold(Load::default(), |load, (_, edit)| load.with_changes(&edit.deleted, &edit.written));
         files.logged.rows += load.rows.min(self.limits.memtable_rows);
         files.logged.is_urgent |= changes.is_urgent;
         files.note_pointers(&changes.edits);

@@ -53,13 +53,13 @@ impl Embedded {
         let guard = writer()?;
         if let Some(files) = &mut *self.files.lock() {
             self.retire_segments(compactor, files);
-            self.choose(compactor, files);
+            self.choose_segment(compactor, files);
         }
         drop(guard);
 
-        let has_deleted = self.delete(compactor, &writer)?;
+        let has_deleted = self.delete_unreferenced(compactor, &writer)?;
         let Some(pass) = compactor.pass.take() else { return Ok(has_deleted) };
-        self.step(compactor, pass, &writer)?;
+        self.compact_step(compactor, pass, &writer)?;
         Ok(true)
     }
 
@@ -74,7 +74,7 @@ impl Embedded {
             let is_empty = segment.used() == 0 && !files.is_pinned(number);
             // A small segment that is still being appended to is not worth replacing.
             let is_worth_deleting =
-                !is_open(compactor, files, number) || segment.bytes >= self.limits.compaction_step_bytes;
+                !has_appender(compactor, files, number) || segment.bytes >= self.limits.compaction_step_bytes;
             if is_empty && is_worth_deleting {
                 numbers.push(number);
             }
@@ -83,13 +83,13 @@ impl Embedded {
             return;
         }
         for number in &numbers {
-            close(compactor, files, *number);
+            close_appender(compactor, files, *number);
         }
         compactor.unreferenced = Some(Unreferenced { numbers, readers: std::mem::take(&mut self.view.lock().readers) });
     }
 
     /// Chooses the next segment to compact, unless a pass is still in progress.
-    fn choose(&self, compactor: &mut Compactor, files: &mut Files) {
+    fn choose_segment(&self, compactor: &mut Compactor, files: &mut Files) {
         // A pass is abandoned if its segment has become empty meanwhile.
         compactor.pass.take_if(|pass| files.ledger.segment(pass.segment).is_none_or(|segment| segment.used() == 0));
         if compactor.pass.is_some() {
@@ -102,16 +102,16 @@ impl Embedded {
             (1..=free_bytes).contains(&segment.used())
                 && !files.is_pinned(number)
                 && !compactor.passed.contains(&number)
-                && (is_full || !is_open(compactor, files, number))
+                && (is_full || !has_appender(compactor, files, number))
         };
-        if let Some(segment) = files.ledger.victim(&self.fitted_limits(), is_full, may_take) {
-            close(compactor, files, segment);
+        if let Some(segment) = files.ledger.compaction_candidate(&self.fitted_limits(), is_full, may_take) {
+            close_appender(compactor, files, segment);
             compactor.pass = Some(Pass { segment, offset: 0 });
         }
     }
 
     /// Deletes the unreferenced segments if their last reader has finished. Returns true if it deleted them.
-    fn delete<G>(
+    fn delete_unreferenced<G>(
         &self,
         compactor: &mut Compactor,
         writer: impl Fn() -> Result<G, StoreError>,
@@ -136,7 +136,7 @@ impl Embedded {
     }
 
     /// Moves the next live entries of a segment. After an error, a later pass restarts at the segment's beginning.
-    fn step<G>(
+    fn compact_step<G>(
         &self,
         compactor: &mut Compactor,
         pass: Pass,
@@ -154,7 +154,7 @@ impl Embedded {
             let snapshot = self.snapshot()?;
             entries.retain(|entry| self.may_move(&snapshot, entry));
             drop(snapshot);
-            self.commit(Changes { edits: edits(entries), ..Changes::default() })?;
+            self.commit(Changes { edits: group_into_edits(entries), ..Changes::default() })?;
             if next.is_none() {
                 // A checkpoint brings the segment's count to 0.
                 self.hasten_checkpoint();
@@ -213,7 +213,7 @@ impl Embedded {
             None => {
                 // The file is created under the writer's lock, so that a reopening cannot reuse its number.
                 let guard = writer()?;
-                let (number, stamp) = self.with_files(|files| (files.ledger.begin(), files.stamper.last()))?;
+                let (number, stamp) = self.with_files(|files| (files.ledger.add_segment(), files.stamper.last()))?;
                 let empty = Appender::create(&self.disk, number)?;
                 drop(guard);
                 empty.without_reserve().stamped(stamp)?
@@ -229,17 +229,17 @@ impl Embedded {
 }
 
 /// Returns true if commits, checkpoints or the compaction append to this segment.
-fn is_open(compactor: &Compactor, files: &Files, number: u64) -> bool {
+fn has_appender(compactor: &Compactor, files: &Files, number: u64) -> bool {
     files.appender.iter().chain(&files.spill).chain(&compactor.survivors).any(|appender| appender.number == number)
 }
 
-fn close(compactor: &mut Compactor, files: &mut Files, number: u64) {
+fn close_appender(compactor: &mut Compactor, files: &mut Files, number: u64) {
     files.appender.take_if(|appender| appender.number == number);
     files.spill.take_if(|appender| appender.number == number);
     compactor.survivors.take_if(|appender| appender.number == number);
 }
 
-fn edits(entries: Vec<Entry>) -> Edits {
+fn group_into_edits(entries: Vec<Entry>) -> Edits {
     let mut edits = Edits::new();
     for Entry { space, row, .. } in entries {
         match edits.last_mut() {

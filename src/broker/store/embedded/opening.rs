@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use redb::{Database, ReadableDatabase, StorageBackend};
 
 use super::checkpoint::{Checkpoint, new_id};
-use super::tables::Stored;
+use super::tables::CheckpointState;
 use super::{Changes, Embedded, Files, Logged, NO_STORE_FILE};
 use crate::disk::{self, Backend};
 use crate::ledger::Ledger;
@@ -41,7 +41,7 @@ impl Embedded {
         // An attempt that has quarantined new pages is retried, because the next one may succeed without them.
         let opened = loop {
             let opened = self.try_open();
-            let has_quarantined = self.quarantine.lock().take_news();
+            let has_quarantined = self.quarantine.lock().take_has_grown();
             if opened.is_ok() || !has_quarantined {
                 break opened;
             }
@@ -82,13 +82,13 @@ impl Embedded {
     /// without its database.
     pub(super) fn create(&self) -> Result<(), StoreError> {
         let note = self.path.with_file_name(NO_STORE_FILE);
-        match std::fs::remove_file(&note).and_then(|()| disk::sync_name(&note)) {
+        match std::fs::remove_file(&note).and_then(|()| disk::sync_parent_directory(&note)) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(StoreError::file(&note, error)),
             _ => {}
         }
         self.attempt(|| {
             self.disk.reserve.fill()?;
-            disk::create_whole(&self.path, |file| {
+            disk::create_atomically(&self.path, |file| {
                 let (database, _) = self.attach(file)?;
                 version::create_first(&database)?;
                 Ok(database.close()?)
@@ -106,7 +106,7 @@ impl Embedded {
         }
         let (database, pages) = self.attach_stored().map_err(with_hint)?;
         let database = slot.insert(database);
-        let opened = self.adopt(database, pages, closed_version.is_some()).and_then(|()| self.recover(database));
+        let opened = self.load_state(database, pages, closed_version.is_some()).and_then(|()| self.recover(database));
         if opened.is_err() {
             let _ = self.close(slot);
         }
@@ -114,7 +114,7 @@ impl Embedded {
     }
 
     /// Upgrades a database if necessary, and replays its log into the memtable. `was_closed` is false after a crash.
-    fn adopt(&self, database: &Database, pages: Verified, was_closed: bool) -> Result<(), StoreError> {
+    fn load_state(&self, database: &Database, pages: Verified, was_closed: bool) -> Result<(), StoreError> {
         let version = self.attempt(|| version::of_database(database)).map_err(with_hint)?;
         version::check(&self.path, version)?;
         if version < version::CURRENT {
@@ -124,7 +124,7 @@ impl Embedded {
         let lengths = self.segment_lengths()?;
         let read = self.attempt(|| {
             let transaction = database.begin_read()?;
-            Ok((Recorded::read(&transaction)?, Stored::read(&transaction)?))
+            Ok((Recorded::read(&transaction)?, CheckpointState::read(&transaction)?))
         });
         let (recorded, stored) = read.map_err(with_hint)?;
         // All files must belong to this database before the log is replayed.
@@ -205,7 +205,7 @@ impl Embedded {
     fn compact(&self, database: &mut Database) -> Result<(), StoreError> {
         // A compaction would fail at a damaged page. redb would then verify the whole file, and refuse it.
         let tree = self.last_tree()?;
-        if !self.attempt(|| Ok(tree.is_whole()?))? {
+        if !self.attempt(|| Ok(tree.is_undamaged()?))? {
             return Ok(());
         }
         tracing::info!("compacting {}", self.path.display());
@@ -235,7 +235,7 @@ impl Embedded {
             let mut transaction = database.begin_write()?;
             transaction.set_quick_repair(true);
             let has_rows = version::upgrade(&transaction, &Tree::last(pages)?, from)?;
-            Stored::create(&transaction, id)?;
+            CheckpointState::create(&transaction, id)?;
             transaction.commit()?;
             Ok(has_rows)
         })?;
@@ -255,7 +255,7 @@ impl Embedded {
         let open = || disk::options().open(&self.path);
         let locked = || Backend::new(self.disk.wrap(open()?, &self.path));
         let damaged_header = self.attempt(|| {
-            disk::sync_name(&self.path)?;
+            disk::sync_parent_directory(&self.path)?;
             let file = locked()?;
             // redb would begin a new database in an empty file.
             if file.len()? < PAGE_BYTES {
@@ -265,14 +265,14 @@ impl Embedded {
             let header = bookkeeping::find_damage(&file)?;
             if let Some(header) = &header {
                 tracing::warn!("the list of free pages in {} is damaged; rebuilding it", self.path.display());
-                bookkeeping::write_header(&file, &header.without_own_tables())?;
+                bookkeeping::write_header(&file, &header.without_internal_tables())?;
             }
             Ok(header)
         })?;
 
         let attached = self.attempt(|| {
             let (database, pages) = self.attach(open()?)?;
-            if pages.knows_roots() {
+            if pages.has_trusted_roots() {
                 return Ok((database, pages));
             }
             // redb has chosen the commit to recover from. Closing stores that commit in two phases.

@@ -14,7 +14,7 @@ pub(super) struct Presence {
     /// Path and inode number of the database and of the log.
     opened: Vec<(PathBuf, u64)>,
     /// Modification time of the directory of segments at the last search.
-    searched: Option<SystemTime>,
+    directory_modified: Option<SystemTime>,
     /// A segment that was in use but missing at the last search.
     missing_segment: Option<u64>,
 }
@@ -43,8 +43,8 @@ impl Embedded {
     /// Looks for a deleted segment. A store can have thousands, so this happens only after their directory has changed.
     pub(super) fn search_segments(&self) {
         let modified = self.disk.values().metadata().and_then(|metadata| metadata.modified()).ok();
-        let Presence { searched, missing_segment, .. } = *self.presence.lock();
-        if modified == searched && missing_segment.is_none() {
+        let Presence { directory_modified, missing_segment, .. } = *self.presence.lock();
+        if modified == directory_modified && missing_segment.is_none() {
             return;
         }
         // Incomplete segments are skipped, because they have a separate warning.
@@ -54,7 +54,7 @@ impl Embedded {
         let missing =
             candidates.find(|number| is_missing(&self.disk.segment(*number)) && self.used_segments().contains(number));
         let mut presence = self.presence.lock();
-        presence.searched = modified;
+        presence.directory_modified = modified;
         presence.missing_segment = missing;
     }
 

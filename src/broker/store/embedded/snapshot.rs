@@ -62,7 +62,7 @@ impl Snapshot<'_> {
     pub(crate) fn entry(&self, tenant: &TenantId) -> Result<Entry, StoreError> {
         match self.recent_heads().find(tenant) {
             Some(head) => Ok(Entry::Sound(head)),
-            None => self.look(|tables| tables.heads.find(tenant.as_str())),
+            None => self.with_tables(|tables| tables.heads.find(tenant.as_str())),
         }
     }
 
@@ -70,12 +70,12 @@ impl Snapshot<'_> {
     pub(crate) fn any_head(&self, is_wanted: impl Fn(&TenantHead) -> bool) -> Result<bool, StoreError> {
         let recent: BTreeMap<_, _> = self.recent_heads().all().collect();
         let is_stored = |name: &str, head: &TenantHead| !recent.contains_key(name) && is_wanted(head);
-        Ok(recent.values().any(&is_wanted) || self.look(|tables| tables.heads.any(is_stored))?)
+        Ok(recent.values().any(&is_wanted) || self.with_tables(|tables| tables.heads.any(is_stored))?)
     }
 
     /// Returns all entries by their stored names.
     pub(crate) fn named_entries(&self) -> Result<BTreeMap<String, Entry>, StoreError> {
-        let mut entries = self.look(|tables| tables.heads.all())?;
+        let mut entries = self.with_tables(|tables| tables.heads.all())?;
         entries.extend(self.recent_heads().all().map(|(name, head)| (name, Entry::Sound(head))));
         Ok(entries)
     }
@@ -83,7 +83,7 @@ impl Snapshot<'_> {
     /// Returns the spaces whose rows must be deleted.
     pub(crate) fn garbage(&self) -> Result<Vec<u64>, StoreError> {
         let mut marks: BTreeMap<_, _> =
-            self.look(|tables| tables.heads.garbage())?.into_iter().map(|space| (space, true)).collect();
+            self.with_tables(|tables| tables.heads.garbage())?.into_iter().map(|space| (space, true)).collect();
         marks.extend(self.recent_heads().marks());
         Ok(marks.into_iter().filter_map(|(space, is_garbage)| is_garbage.then_some(space)).collect())
     }
@@ -91,7 +91,7 @@ impl Snapshot<'_> {
     /// Returns the spaces that have readable rows, or had some at the last checkpoint.
     pub(crate) fn spaces(&self) -> Result<BTreeSet<u64>, StoreError> {
         let recent = self.view.memtable.spaces().filter(|space| *space != recent_heads::SPACE);
-        Ok(self.look(|tables| spaces(&tables.tree))?.into_iter().chain(recent).collect())
+        Ok(self.with_tables(|tables| spaces(&tables.tree))?.into_iter().chain(recent).collect())
     }
 
     /// Searches for a row. Returns its value, or its pointer.
@@ -99,7 +99,7 @@ impl Snapshot<'_> {
         if self.view.memtable.hides(space, key) {
             return Ok(self.view.memtable.value(space, key).cloned());
         }
-        self.look(|tables| {
+        self.with_tables(|tables| {
             Ok(tables.rows.get(&address(space, key))?.map(|value| Bytes::copy_from_slice(value.value())))
         })
     }
@@ -141,8 +141,8 @@ impl Snapshot<'_> {
         size: &dyn Fn(&Row) -> usize,
     ) -> Result<Rows, StoreError> {
         let reader = || Reader { space, memtable: &self.view.memtable, size, bytes: 0, bytes_max, rows: Vec::new() };
-        let by_walk = || self.look(|tables| reader().read(ranges, |range| Ok(walk(&tables.tree, space, range))));
-        let by_search = || self.look(|tables| reader().read(ranges, |range| search(tables, space, range)));
+        let by_walk = || self.with_tables(|tables| reader().read(ranges, |range| Ok(walk(&tables.tree, space, range))));
+        let by_search = || self.with_tables(|tables| reader().read(ranges, |range| search(tables, space, range)));
         let is_forward = ranges.iter().all(|range| !range.is_backward);
         let first_attempt = if self.skips_cache && is_forward { by_walk() } else { by_search() };
         let Merged { rows, lost } = match first_attempt {
@@ -164,7 +164,7 @@ impl Snapshot<'_> {
     }
 
     /// Runs `work` on the tables. Returns the default value if the store has no files yet.
-    pub(crate) fn look<T: Default>(
+    pub(crate) fn with_tables<T: Default>(
         &self,
         work: impl FnOnce(&Tables) -> Result<T, redb::Error>,
     ) -> Result<T, StoreError> {
@@ -293,7 +293,7 @@ impl Reader<'_> {
                 }
                 return Ok(Some(Stop { rest, lost: None }));
             }
-            pass(&mut rest, row.key);
+            advance_past(&mut rest, row.key);
             self.bytes += (self.size)(&row);
             self.rows.push(row);
             if next_stored.is_none() {
@@ -332,13 +332,13 @@ impl Reader<'_> {
                 let next_row = self.memtable.rows(self.space, lost).next();
                 return Some(KeyRange::new(lost.start, next_row.map_or(lost.end, |(key, _)| key)));
             }
-            lost.start = self.memtable.unhidden(self.space, lost)?.start.max(lost.start.next());
+            lost.start = self.memtable.skip_deleted(self.space, lost)?.start.max(lost.start.next());
         }
     }
 }
 
 /// Advances a range past `key`, in the range's direction.
-pub(crate) const fn pass(range: &mut KeyRange, key: Key) {
+pub(crate) const fn advance_past(range: &mut KeyRange, key: Key) {
     if range.is_backward {
         range.end = key;
     } else {

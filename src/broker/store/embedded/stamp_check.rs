@@ -9,7 +9,7 @@ use super::checkpoint::new_id;
 use crate::StoreError;
 use crate::edit::Edit;
 use crate::log::Log;
-use crate::segment::{self, Pointer, SegmentMaker};
+use crate::segment::{self, Pointer, SegmentOrigin};
 use crate::stamp::{Mismatch, Recorded, Stamper};
 
 /// Result of checking the segments while the store is opened.
@@ -37,12 +37,12 @@ impl Embedded {
         let mut unstamped = Vec::new();
         for number in segments.keys() {
             match segment::origin(&self.disk, *number) {
-                SegmentMaker::Stamped(stamp) => {
+                SegmentOrigin::Stamped(stamp) => {
                     recorded.check_segment(stamp).map_err(|mismatch| self.stray_segment(*number, mismatch))?;
                     stamps.push(stamp);
                 }
-                SegmentMaker::EarlierRelease => unstamped.push(*number),
-                SegmentMaker::Unknown => {}
+                SegmentOrigin::EarlierRelease => unstamped.push(*number),
+                SegmentOrigin::Unknown => {}
             }
         }
         let stamper = Stamper::new(recorded, Stamper::newest(stamps.into_iter()), [new_id()?, new_id()?]);

@@ -24,12 +24,12 @@ type Rows<'t> = Table<'t, &'static Address, &'static [u8]>;
 
 /// Two copies of the id of the log's generation, and the number of the next segment. With a single copy, one flipped
 /// bit would hide the whole log.
-const LAST: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("checkpoint");
+const CHECKPOINT: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("checkpoint");
 /// Checksum and encoding of the [held changes](crate::quarantine), if there are any.
 const HELD: TableDefinition<(), (u64, &[u8])> = TableDefinition::new("held");
 
 /// State that the last checkpoint has stored in addition to the rows.
-pub(super) struct Stored {
+pub(super) struct CheckpointState {
     /// Two copies of the id of the log's generation.
     pub(super) ids: [u64; 2],
     pub(super) next_segment: u64,
@@ -37,10 +37,10 @@ pub(super) struct Stored {
     pub(super) held: Edits,
 }
 
-impl Stored {
+impl CheckpointState {
     pub(super) fn read(transaction: &ReadTransaction) -> Result<Self, redb::Error> {
         let (live, free) = transaction.open_table(SIZES)?.get(())?.map_or((0, 0), |sizes| sizes.value());
-        let last = transaction.open_table(LAST)?.get(())?.map(|last| last.value());
+        let last = transaction.open_table(CHECKPOINT)?.get(())?.map(|last| last.value());
         let (id, copy, next_segment) = last.ok_or_else(|| damaged("the id of the log"))?;
         let held = match transaction.open_table(HELD)?.get(())? {
             Some(row) => {
@@ -57,7 +57,7 @@ impl Stored {
 
     pub(super) fn write(&self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
         let [id, copy] = self.ids;
-        transaction.open_table(LAST)?.insert((), (id, copy, self.next_segment))?;
+        transaction.open_table(CHECKPOINT)?.insert((), (id, copy, self.next_segment))?;
         transaction.open_table(SIZES)?.insert((), (self.sizes.live, self.sizes.free))?;
         let mut table = transaction.open_table(HELD)?;
         if self.held.is_empty() {
@@ -74,7 +74,7 @@ impl Stored {
     pub(super) fn create(transaction: &WriteTransaction, id: u64) -> Result<(), redb::Error> {
         const FIRST_SEGMENT: u64 = 1;
 
-        transaction.open_table(LAST)?.insert((), (id, id, FIRST_SEGMENT))?;
+        transaction.open_table(CHECKPOINT)?.insert((), (id, id, FIRST_SEGMENT))?;
         transaction.open_table(HELD)?;
         transaction.open_table(SEGMENTS)?;
         Ok(())

@@ -23,10 +23,10 @@ pub(crate) struct UnlinkedValues<'s> {
 impl UnlinkedValues<'_> {
     /// Returns false if the store was reopened, because reopening treats these values as dead.
     pub(crate) fn is_kept(&self) -> bool {
-        self.store.with_files(|files| self.is_of(files)).unwrap_or(false)
+        self.store.with_files(|files| self.is_pinned_in(files)).unwrap_or(false)
     }
 
-    fn is_of(&self, files: &Files) -> bool {
+    fn is_pinned_in(&self, files: &Files) -> bool {
         files.pins.get(&self.segment).is_some_and(|pin| Arc::ptr_eq(pin, &self.pin))
     }
 }
@@ -72,11 +72,11 @@ impl Embedded {
         rows: &mut [(u64, &mut Row)],
         place: fn(&mut Files) -> &mut Option<Appender>,
     ) -> Result<Option<UnlinkedValues<'_>>, StoreError> {
-        let Ok(borrowed) = self.with_files(|files| self.borrow(files, place)) else { return Ok(None) };
+        let Ok(borrowed) = self.with_files(|files| self.borrow_appender(files, place)) else { return Ok(None) };
         let (mut appender, batch) = borrowed?;
         appender.append(rows)?;
         // Return the segment unless it is full, or the store was reopened meanwhile.
-        if let Some(files) = self.files.lock().as_mut().filter(|files| batch.is_of(files)) {
+        if let Some(files) = self.files.lock().as_mut().filter(|files| batch.is_pinned_in(files)) {
             files.note_growth(appender.number, appender.end);
             let has_capacity = appender.end < self.fitted_limits().segment_bytes;
             *place(files) = if has_capacity { Some(appender) } else { None };
@@ -85,7 +85,7 @@ impl Embedded {
     }
 
     /// Takes the appender out of `place`, or creates a segment for a new one, and pins its segment.
-    fn borrow(
+    fn borrow_appender(
         &self,
         files: &mut Files,
         place: fn(&mut Files) -> &mut Option<Appender>,
@@ -93,7 +93,7 @@ impl Embedded {
         let appender = match place(files).take() {
             Some(appender) => appender,
             // The file is created under the lock, so that a reopening cannot reuse its number.
-            None => Appender::create(&self.disk, files.ledger.begin())?.stamped(files.stamper.last())?,
+            None => Appender::create(&self.disk, files.ledger.add_segment())?.stamped(files.stamper.last())?,
         };
         files.pins.retain(|_, pin| Arc::strong_count(pin) > 1);
         let pin = Arc::clone(files.pins.entry(appender.number).or_default());

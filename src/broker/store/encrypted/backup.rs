@@ -42,7 +42,7 @@ impl EncryptedStore {
     ///
     /// # Errors
     /// The database does not open.
-    pub fn standings(&self) -> Result<Vec<(TenantId, TenantState)>, StoreError> {
+    pub fn tenant_states(&self) -> Result<Vec<(TenantId, TenantState)>, StoreError> {
         let state_of = |entry: Entry| {
             let has_rows = entry.may_have_rows();
             let head = entry.sound().unwrap_or_default();
@@ -75,7 +75,7 @@ impl EncryptedStore {
     ///
     /// # Errors
     /// The master key or the database is not usable.
-    pub fn restore_standing(&self, tenant: &TenantId, state: TenantState) -> Result<(), StoreError> {
+    pub fn restore_state(&self, tenant: &TenantId, state: TenantState) -> Result<(), StoreError> {
         let TenantState { generation, is_closed, has_rows } = state;
         if !has_rows {
             self.erase(tenant, Some(generation))?;

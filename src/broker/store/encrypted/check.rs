@@ -163,7 +163,7 @@ and_more(others)
     ) -> Result<(), StoreError> {
         for discrepancy in checker.discrepancies() {
             match self.confirmed_gaps(tenant, space, &discrepancy) {
-                Ok(gaps) => gaps.into_iter().for_each(|gap| inspection.note(tenant.as_str(), checker.name(gap))),
+                Ok(gaps) => gaps.into_iter().for_each(|gap| inspection.note(tenant.as_str(), checker.gap_finding(gap))),
                 Err(StoreError::Corrupted(_)) => inspection.note_part(tenant.as_str(), "page"),
                 Err(error) => return Err(error),
             }
@@ -191,7 +191,7 @@ and_more(others)
     ) -> Result<Vec<Gap>, StoreError> {
         let Some(head) = snapshot.head(tenant)?.filter(|head| head.space == space) else { return Ok(Vec::new()) };
         let keys = self.master.open(tenant, &head)?;
-        Space { tenant, head: &head, keys: &keys }.settle(&snapshot.without_cache(), discrepancy)
+        Space { tenant, head: &head, keys: &keys }.find_gaps(&snapshot.without_cache(), discrepancy)
     }
 }
 
@@ -204,9 +204,9 @@ fn check_step(
     inspection: &mut Inspection,
 ) -> Result<Option<KeyRange>, StoreError> {
     let name = space.tenant.as_str();
-    let (Rows { rows, rest }, lost) = space.step(snapshot, &[range], SCAN_STEP_BYTES)?;
+    let (Rows { rows, rest }, lost) = space.read_step(snapshot, &[range], SCAN_STEP_BYTES)?;
     if let Some(lost) = lost {
-        inspection.note(name, checker.lose(lost));
+        inspection.note(name, checker.damaged_page_finding(lost));
     }
     for row in &rows {
         inspection.rows += 1;
@@ -229,7 +229,7 @@ pub(super) struct Space<'a> {
 impl Space<'_> {
     /// Reads the first encrypted rows of `ranges`. If the ranges begin with the keys of a damaged page, skips these
     /// keys and returns them instead of rows.
-    pub(super) fn step(
+    pub(super) fn read_step(
         &self,
         snapshot: &Snapshot<'_>,
         ranges: &[KeyRange],
@@ -245,11 +245,11 @@ impl Space<'_> {
     }
 
     /// Reads the rows that decide a discrepancy, and returns the missing ones.
-    pub(super) fn settle(&self, snapshot: &Snapshot<'_>, discrepancy: &Discrepancy) -> Result<Vec<Gap>, StoreError> {
+    pub(super) fn find_gaps(&self, snapshot: &Snapshot<'_>, discrepancy: &Discrepancy) -> Result<Vec<Gap>, StoreError> {
         let mut ranges = discrepancy.ranges();
         let mut found = BTreeMap::new();
         while !ranges.is_empty() {
-            let (Rows { rows, rest }, lost) = self.step(snapshot, &ranges, STORE_STEP_BYTES)?;
+            let (Rows { rows, rest }, lost) = self.read_step(snapshot, &ranges, STORE_STEP_BYTES)?;
             // Messages on a damaged page are reported individually. The page's other rows count as unreadable.
             if let Some(lost) = lost
                 && lost.start.kind != Kind::Message
@@ -257,12 +257,15 @@ impl Space<'_> {
                 found.insert(lost.start, None);
             }
             for row in rows {
-                let opened =
-                    if RowCounter::reads(row.key.kind) { open_row(self.keys, self.tenant, &row).ok() } else { None };
+                let opened = if RowCounter::needs_value(row.key.kind) {
+                    open_row(self.keys, self.tenant, &row).ok()
+                } else {
+                    None
+                };
                 found.insert(row.key, opened.map(|row| row.value));
             }
             ranges = rest;
         }
-        Ok(discrepancy.settle(&found))
+        Ok(discrepancy.confirm(&found))
     }
 }

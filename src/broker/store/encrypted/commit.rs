@@ -11,7 +11,7 @@ use glocal_core::name::TenantId;
 use glocal_stream::key::Kind;
 use glocal_stream::store::{CommitError, TenantChanges};
 
-use super::{EncryptedStore, Writer, admit, seal_rows};
+use super::{EncryptedStore, Writer, check_generation, seal_rows};
 use crate::edit::Edit;
 use crate::embedded::UnlinkedValues;
 use crate::heads::TenantHead;
@@ -138,7 +138,7 @@ impl EncryptedStore {
     ) -> Result<TenantHead, StoreError> {
         // A commit may name a tenant twice, and must not give it two spaces.
         let known = new_tenants.heads.get(tenant).cloned().or(stored);
-        if let Some(head) = admit(tenant, known, generation)? {
+        if let Some(head) = check_generation(tenant, known, generation)? {
             return Ok(head);
         }
         let master = new_tenants.master.get_or_insert_with(|| self.master.durable(&self.tables)).clone()?;
@@ -154,7 +154,7 @@ impl EncryptedStore {
         changes: &TenantChanges,
         sealed: Option<Sealed>,
     ) -> Result<(u64, Edit), StoreError> {
-        if let Err(error) = self.tables.admit(head.space, &changes.written) {
+        if let Err(error) = self.tables.check_writable(head.space, &changes.written) {
             self.tenants.lock().entry(&changes.tenant).has_met_damage = true;
             return Err(error);
         }

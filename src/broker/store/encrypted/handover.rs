@@ -34,7 +34,7 @@ impl EncryptedStore {
     /// was stored.
     fn between_commits(&self, leave: impl FnOnce()) {
         let pause = |ms| {
-            if !self.stands_by() {
+            if !self.is_standby() {
                 std::thread::sleep(Duration::from_millis(ms));
             }
         };
@@ -51,13 +51,13 @@ impl EncryptedStore {
         self.leavings.load(Ordering::SeqCst) > 0
     }
 
-    pub(super) fn stands_by(&self) -> bool {
+    pub(super) fn is_standby(&self) -> bool {
         self.tables.cell().is_some_and(|cell| cell.fencing_token().is_err())
     }
 
     /// Ends all terms and imports after a takeover. Another broker may have changed any row, and swept or reused any
     /// space.
-    pub(super) fn forget(&self, writer: &mut Writer) {
+    pub(super) fn end_all_terms(&self, writer: &mut Writer) {
         writer.imports.clear();
         for tenant in self.tenants.lock().all.values_mut() {
             tenant.is_owned = false;

@@ -7,7 +7,7 @@ use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
 use glocal_stream::store::{KeyRange, Rows};
 
-use super::rotation::{Rotation, stalled};
+use super::rotation::{Rotation, stalled_rotation_text};
 use super::{EncryptedStore, ORPHANS_HINT, with_keys};
 use crate::StoreError;
 use crate::edit::Edit;
@@ -29,7 +29,7 @@ impl EncryptedStore {
     /// The tenant has no rows here, or the master key or the database is not usable.
     pub fn rotate(&self, tenant: &TenantId) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
-        let head = self.stored(tenant)?;
+        let head = self.stored_head(tenant)?;
         let master = self.master.durable(&self.tables)?;
         let keys = self.master.open(tenant, &head)?.with_new()?;
         let head = with_keys(head, tenant, &keys, &master)?;
@@ -39,7 +39,7 @@ impl EncryptedStore {
         writer.maintenance.retain(|job| !matches!(job, MaintenanceJob::Rotate(other) if other.tenant == *tenant));
         writer.maintenance.push_back(MaintenanceJob::Rotate(Rotation::new(tenant.clone())));
         writer.stalled.remove(tenant);
-        self.conclude(writer);
+        self.finish_command(writer);
         Ok(())
     }
 
@@ -49,11 +49,11 @@ impl EncryptedStore {
     /// The rotation cannot continue now, or it has kept the old keys for rows that it could not read.
     pub fn is_rotating(&self, tenant: &TenantId) -> Result<bool, StoreError> {
         self.master.check(&self.tables)?;
-        if !self.stored(tenant)?.is_rotating {
+        if !self.stored_head(tenant)?.is_rotating {
             return Ok(false);
         }
         if let Some(rows) = self.writer.lock().stalled.get(tenant) {
-            return Err(StoreError::Command(stalled(tenant, *rows)));
+            return Err(StoreError::Command(stalled_rotation_text(tenant, *rows)));
         }
         if self.tables.is_full() { Err(StoreError::Full) } else { Ok(true) }
     }
@@ -94,7 +94,7 @@ impl EncryptedStore {
             }
         }
         self.tables.write_rotated(&heads, &master)?;
-        self.conclude(writer);
+        self.finish_command(writer);
         Ok(heads.len())
     }
 
@@ -111,20 +111,20 @@ impl EncryptedStore {
         let entry = self.tables.snapshot()?.entry(tenant)?;
         // The space of a damaged head is unknown, so its rows stay as orphans. They are unreadable without its keys.
         let old = match generation {
-            None if entry != Entry::Damaged => self.stored(tenant)?,
+            None if entry != Entry::Damaged => self.stored_head(tenant)?,
             _ => entry.sound().unwrap_or_default(),
         };
         let generation = old.generation.max(generation.unwrap_or_default());
         let is_closed = old.is_closed && generation == old.generation;
-        self.depose(&mut writer, tenant, TenantHead { generation, is_closed, ..TenantHead::default() })?;
+        self.end_term(&mut writer, tenant, TenantHead { generation, is_closed, ..TenantHead::default() })?;
         writer.maintenance.push_back(MaintenanceJob::Sweep(old.space));
-        self.conclude(writer);
+        self.finish_command(writer);
         Ok(())
     }
 
     /// Reopens a failed database, measures the disk, and runs one step of a maintenance job and one step of a
     /// compaction. Returns true if more steps can follow at once.
-    pub(crate) fn tend(&self) -> bool {
+    pub(crate) fn run_maintenance(&self) -> bool {
         let has_maintenance = self.run_maintenance_job();
         // The home's throttle does not apply to maintenance, so maintenance waits for a lagging checkpoint here.
         if has_maintenance && self.tables.lag().is_behind() {

@@ -37,7 +37,7 @@ impl EncryptedStore {
 
     /// Returns true if the last search found orphans, without I/O. The store searches when it is opened or checked.
     pub(super) fn has_orphans(&self) -> bool {
-        self.has_orphans.load(Ordering::Relaxed) && !self.stands_by()
+        self.has_orphans.load(Ordering::Relaxed) && !self.is_standby()
     }
 
     pub(super) fn orphans(&self, writer: &Writer) -> Result<Vec<u64>, StoreError> {

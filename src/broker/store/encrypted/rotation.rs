@@ -58,7 +58,7 @@ impl EncryptedStore {
         }
         for _ in 0..DISCREPANCIES_STEP_MAX {
             let Some(discrepancy) = rotation.discrepancies.last() else { break };
-            let gaps = space.settle(&self.tables.snapshot()?, discrepancy)?;
+            let gaps = space.find_gaps(&self.tables.snapshot()?, discrepancy)?;
             rotation.unread += gaps.iter().map(|gap| gap.rows()).sum::<u64>();
             rotation.discrepancies.pop();
         }
@@ -67,7 +67,7 @@ impl EncryptedStore {
         }
 
         if rotation.unread > 0 {
-            tracing::warn!("{}", stalled(tenant, rotation.unread));
+            tracing::warn!("{}", stalled_rotation_text(tenant, rotation.unread));
             writer.stalled.insert(tenant.clone(), rotation.unread);
             return Ok(false);
         }
@@ -80,13 +80,13 @@ impl EncryptedStore {
     /// Encrypts the first rows of a range with the newest key.
     fn reseal(&self, space: &Space<'_>, range: KeyRange, rotation: &mut Rotation) -> Result<(), StoreError> {
         let Space { tenant, head, keys } = *space;
-        let (Rows { rows, rest }, lost) = space.step(&self.tables.snapshot()?, &[range], STORE_STEP_BYTES)?;
+        let (Rows { rows, rest }, lost) = space.read_step(&self.tables.snapshot()?, &[range], STORE_STEP_BYTES)?;
         let mut plain = Vec::new();
         let mut unreadable_rows = u64::from(lost.is_some());
         let mut seen = Vec::new();
         for row in &rows {
             let is_old = !row.value.starts_with(&keys.label());
-            let is_needed = is_old || RowCounter::reads(row.key.kind);
+            let is_needed = is_old || RowCounter::needs_value(row.key.kind);
             let value = if is_needed { open_row(keys, tenant, row).ok().map(|row| row.value) } else { None };
             match &value {
                 Some(value) if is_old => plain.push(Row { key: row.key, value: value.clone() }),
@@ -96,7 +96,7 @@ impl EncryptedStore {
             seen.push((row.key, value));
         }
         if !plain.is_empty() {
-            self.tables.admit(head.space, &plain)?;
+            self.tables.check_writable(head.space, &plain)?;
             let edit = Edit { deleted: Vec::new(), written: seal_rows(keys, tenant, &plain)? };
             self.tables.write(&[], vec![(head.space, edit)])?;
         }
@@ -115,7 +115,7 @@ impl EncryptedStore {
 }
 
 /// Returns the reason why a rotation has ended without deleting the old key.
-pub(super) fn stalled(tenant: &TenantId, rows: u64) -> String {
+pub(super) fn stalled_rotation_text(tenant: &TenantId, rows: u64) -> String {
     format!(
         "the old key of '{tenant}' is kept, because {rows} of its rows cannot be read; 'glocal stream check' names them; put \
          missing files back, delete these messages or import a backup, and then rotate again"

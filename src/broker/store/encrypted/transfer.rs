@@ -15,7 +15,7 @@ use glocal_stream::check::{Checker, Outline, Salvage, UNREADABLE};
 use glocal_stream::store::{KeyRange, Row, Rows, TenantChanges};
 
 use super::check::Space;
-use super::{EncryptedStore, Inspection, MaintenanceJob, Writer, admit, open_row, seal_rows, with_keys};
+use super::{EncryptedStore, Inspection, MaintenanceJob, Writer, check_generation, open_row, seal_rows, with_keys};
 use crate::archive::{Archive, FORMER_STORE, ImportTarget};
 use crate::backend::Snapshot;
 use crate::edit::Edit;
@@ -45,7 +45,7 @@ pub(super) struct Backlog {
 impl Backlog {
     pub(super) fn push(&mut self, changes: &TenantChanges) {
         let edit = Edit { deleted: changes.deleted.clone(), written: changes.written.clone() };
-        self.bytes += size(&edit);
+        self.bytes += memory_bytes(&edit);
         self.edits.push(edit);
         if self.has_gap || self.bytes > EXPORT_BACKLOG_BYTES_MAX {
             self.abandon();
@@ -59,25 +59,25 @@ impl Backlog {
 
 /// Progress of an export.
 #[derive(Default)]
-struct Reading {
+struct ExportProgress {
     rest: Option<KeyRange>,
     checker: Checker,
     salvage: Salvage,
     inspection: Inspection,
 }
 
-impl Reading {
+impl ExportProgress {
     /// Returns the next decrypted rows. A damaged one gets a value that stays damaged after an import.
     fn step(&mut self, snapshot: &Snapshot<'_>, space: &Space<'_>) -> Result<Vec<Row>, StoreError> {
         let Some(range) = self.rest else { return Ok(Vec::new()) };
         // The export must outpace the publishers, so a step is larger than the commits that it waits for.
-        let (Rows { mut rows, rest }, lost) = space.step(snapshot, &[range], super::check::SCAN_STEP_BYTES)?;
+        let (Rows { mut rows, rest }, lost) = space.read_step(snapshot, &[range], super::check::SCAN_STEP_BYTES)?;
         self.rest = rest.first().copied();
         if let Some(lost) = lost {
-            if !self.salvage.can_spare(lost) {
+            if !self.salvage.record_lost_page(lost) {
                 return Err(StoreError::Lost(lost));
             }
-            self.inspection.note(space.tenant.as_str(), self.checker.lose(lost));
+            self.inspection.note(space.tenant.as_str(), self.checker.damaged_page_finding(lost));
         }
         for row in &mut rows {
             row.value = match open_row(space.keys, space.tenant, row) {
@@ -90,7 +90,7 @@ impl Reading {
                 self.inspection.note(space.tenant.as_str(), finding);
             }
         }
-        rows.extend(self.salvage.stand_ins(&rows));
+        rows.extend(self.salvage.placeholders(&rows));
         Ok(rows)
     }
 }
@@ -107,18 +107,18 @@ impl EncryptedStore {
         let mut writer = self.writer()?;
         let stored = self.tables.snapshot()?.head(tenant)?;
         let head = match generation {
-            Some(generation) if matches!(admit(tenant, stored, generation), Ok(None)) => {
+            Some(generation) if matches!(check_generation(tenant, stored, generation), Ok(None)) => {
                 let master = self.master.durable(&self.tables)?;
                 writer.new_head(tenant, generation, &master)?
             }
-            _ => self.stored(tenant)?,
+            _ => self.stored_head(tenant)?,
         };
 
         // A tenant whose keys do not decrypt could not be exported afterwards, so it stays open.
         self.master.durable(&self.tables)?;
         self.master.open(tenant, &head)?;
-        self.depose(&mut writer, tenant, TenantHead { is_closed: true, ..head })?;
-        self.conclude(writer);
+        self.end_term(&mut writer, tenant, TenantHead { is_closed: true, ..head })?;
+        self.finish_command(writer);
         Ok(())
     }
 
@@ -145,7 +145,7 @@ impl EncryptedStore {
         out: &mut dyn Write,
     ) -> Result<Inspection, StoreError> {
         let mut writer = self.writer()?;
-        let head = self.stored(tenant)?;
+        let head = self.stored_head(tenant)?;
         let store = store_of(head.generation).unwrap_or(FORMER_STORE);
         let master = self.master.durable(&self.tables)?;
         if writer.exports.contains_key(&head.space) {
@@ -173,7 +173,7 @@ impl EncryptedStore {
         mut archive: Archive<&mut dyn Write>,
     ) -> Result<Inspection, StoreError> {
         let overtaken = |reason| StoreError::Command(format!("the export of '{tenant}' {reason}; repeat it"));
-        let mut reading = Reading { rest: Some(KeyRange::ALL), ..Reading::default() };
+        let mut reading = ExportProgress { rest: Some(KeyRange::ALL), ..ExportProgress::default() };
         let mut outline = Outline::default();
         while reading.rest.is_some() {
             let snapshot = self.tables.snapshot()?;
@@ -216,7 +216,7 @@ impl EncryptedStore {
     /// has rows; the master key or the database is not usable.
     pub fn import(&self, tenant: &TenantId, import: Import, input: &mut dyn Read) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
-        self.replaced(&writer, tenant, import)?;
+        self.space_to_replace(&writer, tenant, import)?;
         let master = self.master.durable(&self.tables)?;
         let space = writer.new_space();
         // The tenant's rows must not be replaced with ones that belong on a damaged page.
@@ -233,22 +233,22 @@ impl EncryptedStore {
         }
         let result = filled.and_then(|keys| {
             // Rows of the tenant may have been written while the lock was released.
-            let old = self.replaced(&writer, tenant, import)?;
+            let old = self.space_to_replace(&writer, tenant, import)?;
             let head = TenantHead { space, generation: import.place.generation, ..TenantHead::default() };
             let head = with_keys(head, tenant, &keys, &*self.master.durable(&self.tables)?)?;
-            self.depose(&mut writer, tenant, head).map(|()| old)
+            self.end_term(&mut writer, tenant, head).map(|()| old)
         });
         let garbage = match &result {
             Ok(replaced) => *replaced,
             Err(_) => space,
         };
         writer.maintenance.push_back(MaintenanceJob::Sweep(garbage));
-        self.conclude(writer);
+        self.finish_command(writer);
         result.map(drop)
     }
 
     /// Returns the space that an import replaces, or an error if the import may not replace it.
-    fn replaced(&self, _writer: &Writer, tenant: &TenantId, import: Import) -> Result<u64, StoreError> {
+    fn space_to_replace(&self, _writer: &Writer, tenant: &TenantId, import: Import) -> Result<u64, StoreError> {
         let entry = self.tables.snapshot()?.entry(tenant)?;
         let is_damaged = entry == Entry::Damaged;
         let head = entry.sound().unwrap_or_default();
@@ -275,7 +275,7 @@ impl EncryptedStore {
             while bytes < STORE_STEP_BYTES
                 && let Some(edit) = archive.read()?
             {
-                bytes += size(&edit);
+                bytes += memory_bytes(&edit);
                 outline.apply(&edit.deleted, &edit.written);
                 edits.push((space, Edit { written: seal_rows(&keys, tenant, &edit.written)?, ..edit }));
             }
@@ -290,7 +290,7 @@ impl EncryptedStore {
             }
             // The space is garbage until a head names it.
             self.tables.write_marked(space, edits, true)?;
-            self.conclude(writer);
+            self.finish_command(writer);
             if bytes < STORE_STEP_BYTES {
                 break;
             }
@@ -328,7 +328,7 @@ fn interrupted(tenant: &TenantId) -> StoreError {
 }
 
 /// Returns the memory that changes take, in bytes.
-fn size(edit: &Edit) -> usize {
+fn memory_bytes(edit: &Edit) -> usize {
     let values: usize = edit.written.iter().map(|row| row.value.len()).sum();
     size_of::<Edit>() + size_of_val(edit.deleted.as_slice()) + size_of_val(edit.written.as_slice()) + values
 }

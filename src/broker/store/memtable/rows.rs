@@ -126,7 +126,7 @@ mod tests {
                 let keys = (0..below(9)).map(|step| Key { a: start.a + step * below(3), b: 0, ..start });
                 let written: Vec<_> = keys.map(|key| Row { key, value: round.to_string().into() }).collect();
                 model.extend(written.iter().map(|row| ((space, row.key), row.value.clone())));
-                load = load.with(&[], &written);
+                load = load.with_changes(&[], &written);
                 load -= rows.write(space, written);
             }
             let found = rows.range(space, range).map(|row| (row.key, &row.value));

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use glocal_core::access::pem::is_open_to_everybody;
+use glocal_core::access::pem::is_world_accessible;
 use tokio_postgres::config::Host;
 use zeroize::Zeroizing;
 
@@ -119,7 +119,7 @@ impl DatabaseUrl {
 
     /// Returns the hosts and the database, without the role.
     #[must_use]
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         let hosts: Vec<_> = self.hosts.iter().map(|(host, port)| show_host(host, *port)).collect();
         format!("{}/{}", hosts.join(","), self.database)
     }
@@ -173,7 +173,7 @@ pub(super) fn check_parameter(parameter: &str, wording: &'static SettingNames) -
 
 impl fmt::Display for DatabaseUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "postgresql://{}@{}", self.role, self.place())
+        write!(f, "postgresql://{}@{}", self.role, self.location())
     }
 }
 
@@ -226,7 +226,7 @@ impl Database {
         let mode = file.metadata().map_err(unreadable)?.permissions().mode() & 0o7777;
         let mut text = Zeroizing::new(Vec::with_capacity(PASSWORD_BYTES_MAX + 1));
         file.take(PASSWORD_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
-        if is_open_to_everybody(mode) {
+        if is_world_accessible(mode) {
             let advice =
                 format!("run chmod 600 on it, or chmod 640 if the {} reads it through a group", self.wording.program);
             return Err(refused(&format!("is open to everybody (mode {mode:04o}); {advice}")));

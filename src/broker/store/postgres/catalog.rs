@@ -16,9 +16,9 @@ use crate::edit::Edits;
 use crate::heads::{Entry, TenantHead};
 
 /// Prefix of the keys of garbage spaces.
-const GARBAGE: &[u8] = b"\0\0\0\0\0\0\0\0g";
+const GARBAGE_PREFIX: &[u8] = b"\0\0\0\0\0\0\0\0g";
 /// Prefix of the keys of heads.
-const HEAD: &[u8] = b"\0\0\0\0\0\0\0\0h";
+const HEAD_PREFIX: &[u8] = b"\0\0\0\0\0\0\0\0h";
 /// First key after the catalog.
 pub(super) const END: [u8; 8] = 1_u64.to_be_bytes();
 
@@ -69,11 +69,11 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// Adds a stored row.
     pub(super) fn load(&mut self, key: &[u8], value: &Bytes) {
-        if let Some(name) = key.strip_prefix(HEAD) {
+        if let Some(name) = key.strip_prefix(HEAD_PREFIX) {
             let name = String::from_utf8_lossy(name).into_owned();
             let entry = decode(&name, value.clone()).map_or(Entry::Damaged, Entry::Sound);
             self.heads.insert_mut(name, entry);
-        } else if let Some(Ok(space)) = key.strip_prefix(GARBAGE).map(<[u8; 8]>::try_from) {
+        } else if let Some(Ok(space)) = key.strip_prefix(GARBAGE_PREFIX).map(<[u8; 8]>::try_from) {
             let space = u64::from_be_bytes(space);
             // A damaged number could name a space that is in use.
             if **value == (!space).to_be_bytes() {
@@ -91,12 +91,12 @@ impl Catalog {
             self.mark(old.space, true, batch);
         }
         self.mark(head.space, false, batch);
-        batch.written.insert([HEAD, tenant.as_bytes()].concat(), encode(tenant, head));
+        batch.written.insert([HEAD_PREFIX, tenant.as_bytes()].concat(), encode(tenant, head));
         self.heads.insert_mut(tenant.to_owned(), Entry::Sound(head.clone()));
     }
 
     pub(super) fn mark(&mut self, space: u64, is_garbage: bool, batch: &mut RowChanges) {
-        let key = [GARBAGE, &space.to_be_bytes()].concat();
+        let key = [GARBAGE_PREFIX, &space.to_be_bytes()].concat();
         if is_garbage {
             self.garbage.insert_mut(space);
             batch.written.insert(key, Bytes::copy_from_slice(&(!space).to_be_bytes()));

@@ -19,7 +19,7 @@ use super::lease::FencingToken;
 use super::pool::{Parameters, RetryPolicy};
 use super::statement::{self, Call};
 use super::vacuum::Group;
-use super::{Changes, Length, Logged, Postgres, View};
+use super::{Changes, Logged, Postgres, StatementLength, View};
 use crate::StoreError;
 use crate::limits::{LOG_ROWS_MAX, TUPLE_BYTES};
 
@@ -78,13 +78,13 @@ impl Postgres {
         let is_full = view.memtable.is_full(&self.limits)
             || view.logged.rows >= LOG_ROWS_MAX
             || view.logged.bytes >= self.limits.log_bytes;
-        if view.moving == Move::Idle && (is_full || self.is_old(view)) {
+        if view.background_checkpoint == Move::Idle && (is_full || self.is_old(view)) {
             view.memtable.freeze();
             view.logged = Logged::default();
-            view.moving = Move::Due(view.token.number);
+            view.background_checkpoint = Move::Due(view.token.number);
             self.lag.set(true, false);
         } else {
-            self.lag.set(matches!(view.moving, Move::Due(_)), is_full);
+            self.lag.set(matches!(view.background_checkpoint, Move::Due(_)), is_full);
         }
     }
 
@@ -96,13 +96,13 @@ impl Postgres {
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
         let view = self.snapshot()?.view;
         let is_old = self.is_old(&view);
-        match view.moving {
+        match view.background_checkpoint {
             // An empty commit confirms a finished move, and freezes the old memtable for the next one.
-            Move::Idle | Move::Done(_) if is_old => self.log(view, Vec::new()),
+            Move::Idle | Move::Done(_) if is_old => self.append_to_log(view, Vec::new()),
             Move::Unavailable if !is_old => Ok(()),
             // No move will store the memtable, so the checkpoint runs in the foreground.
             Move::Failed | Move::Unavailable => {
-                let _moving = self.moving.lock();
+                let _moving = self.checkpoint_lock.lock();
                 self.checkpoint(view, Changes::default())
             }
             Move::Idle | Move::Done(_) | Move::Due(_) => Ok(()),
@@ -110,21 +110,22 @@ impl Postgres {
     }
 
     /// Runs the move that is due, if there is one.
-    pub(crate) fn move_frozen(&self) {
-        let _moving = self.moving.lock();
-        let Ok(View { token, moving: Move::Due(end), memtable, .. }) = self.snapshot().map(|snapshot| snapshot.view)
+    pub(crate) fn run_due_checkpoint(&self) {
+        let _moving = self.checkpoint_lock.lock();
+        let Ok(View { token, background_checkpoint: Move::Due(end), memtable, .. }) =
+            self.snapshot().map(|snapshot| snapshot.view)
         else {
             return;
         };
         let batch = RowChanges::of(memtable.into_frozen().to_edits());
         let token = FencingToken { number: end, ..token };
-        let moved = self.with_rows(&batch, |rows| self.call(token, MOVE, rows, Length::Long));
+        let moved = self.with_rows(&batch, |rows| self.call(token, MOVE, rows, StatementLength::Long));
         if let Err(failure) = &moved {
             tracing::warn!("cell: a checkpoint has failed: {}", failure.text);
         }
         // The view cannot have been replaced, because reopening needs the `moving` lock.
         if let Some(view) = &mut self.state.lock().view {
-            view.moving = if moved.is_ok() { Move::Done(end) } else { Move::Failed };
+            view.background_checkpoint = if moved.is_ok() { Move::Done(end) } else { Move::Failed };
             self.lag.set(false, false);
         }
     }
@@ -149,10 +150,10 @@ impl Postgres {
         let master_id = &view.master_id[..];
         view.token = self.with_rows(&batch, |rows| {
             let first: &Parameters<'_> = &[(&master_id, Type::BYTEA)];
-            self.submit(view.token, CHECKPOINT, &[first, rows].concat(), Length::Long)
+            self.submit(view.token, CHECKPOINT, &[first, rows].concat(), StatementLength::Long)
         })?;
-        if view.moving != Move::Unavailable {
-            view.moving = Move::Idle;
+        if view.background_checkpoint != Move::Unavailable {
+            view.background_checkpoint = Move::Idle;
         }
         self.lag.set(false, false);
         view.logged = Logged::default();

@@ -27,10 +27,10 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use super::failure::{Failure, explain_login};
 use super::statement;
 use super::wording::SettingNames;
-use crate::limits::{HOST_ADDRESSES_MAX, LOOKUP_MS_MAX, SILENCE_MS_MAX, STATEMENT_PAUSE_MS};
+use crate::limits::{HOST_ADDRESSES_MAX, LOOKUP_MS_MAX, RESPONSE_TIMEOUT_MS, STATEMENT_PAUSE_MS};
 
 /// Timeout of each step of connecting, and the interval of TCP keepalives.
-const SILENCE: Duration = Duration::from_millis(SILENCE_MS_MAX);
+const STEP_TIMEOUT: Duration = Duration::from_millis(RESPONSE_TIMEOUT_MS);
 
 /// Returns the addresses of a host. The look-up ends early if `is_wanted` returns false.
 pub(super) fn look_up(host: &str, port: u16, is_wanted: &dyn Fn() -> bool) -> Result<Vec<SocketAddr>, Failure> {
@@ -61,7 +61,7 @@ enum Step {
 
 impl Step {
     /// Returns the failure for a timeout in this step.
-    fn silence(self) -> Failure {
+    fn timeout_failure(self) -> Failure {
         let text = match self {
             Self::Tcp => "no answer to the TCP connection; check the address, and the firewalls on the way",
             Self::Tls => "no answer to the TLS handshake; check that PostgreSQL listens on this port",
@@ -85,7 +85,7 @@ impl Progress {
     }
 
     fn has_time(&self) -> bool {
-        self.0.get().1.elapsed() < SILENCE
+        self.0.get().1.elapsed() < STEP_TIMEOUT
     }
 }
 
@@ -140,7 +140,7 @@ impl Connection {
         let progress = Progress(Cell::new((Step::Tcp, Instant::now())));
         let connect = Box::pin(connect(login, host, address, &progress, Arc::clone(&has_skipped_standby)));
         let client = driver.wait(connect, &|_| progress.has_time() && is_wanted());
-        let client = client.ok_or_else(|| progress.step().silence())??;
+        let client = client.ok_or_else(|| progress.step().timeout_failure())??;
         Ok(Self { client, has_skipped_standby, driver })
     }
 
@@ -173,17 +173,22 @@ async fn connect(
     if let Some(ip) = ip {
         config.hostaddr(ip);
     }
-    config.keepalives_idle(SILENCE).keepalives_interval(SILENCE).tcp_user_timeout(2 * SILENCE);
+    config.keepalives_idle(STEP_TIMEOUT).keepalives_interval(STEP_TIMEOUT).tcp_user_timeout(2 * STEP_TIMEOUT);
     let connected = match (&login.tls, ip) {
-        (Some(tls), Some(_)) => {
-            config.connect(Watched(tls.clone(), progress)).await.map(|parts| serve(parts, has_skipped_standby))
-        }
+        (Some(tls), Some(_)) => config
+            .connect(Watched(tls.clone(), progress))
+            .await
+            .map(|parts| spawn_socket_task(parts, has_skipped_standby)),
         (None, Some(ip)) if !ip.is_loopback() => {
             return Err(Failure::unsent("plain text is allowed only to a loopback address".to_owned()));
         }
         _ => {
             progress.begin(Step::Login);
-            config.ssl_mode(SslMode::Disable).connect(NoTls).await.map(|parts| serve(parts, has_skipped_standby))
+            config
+                .ssl_mode(SslMode::Disable)
+                .connect(NoTls)
+                .await
+                .map(|parts| spawn_socket_task(parts, has_skipped_standby))
         }
     };
     let client = connected.map_err(|error| {
@@ -202,7 +207,7 @@ async fn connect(
 }
 
 /// Spawns the task that serves the socket of a new connection.
-fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+fn spawn_socket_task<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     (client, mut socket): (Client, tokio_postgres::Connection<Socket, T>),
     has_skipped_standby: Arc<AtomicBool>,
 ) -> Client {

@@ -1,7 +1,7 @@
 //! Classifies the failures of PostgreSQL statements and connections, and adds advice for the operator to their
 //! messages.
 
-use glocal_stream::store::report;
+use glocal_stream::store::error_chain;
 use tokio_postgres::Row;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::types::FromSql;
@@ -25,7 +25,7 @@ pub(super) struct Failure {
     /// Code of the server's error.
     pub(super) code: Option<SqlState>,
     /// The server's error itself.
-    pub(super) answer: Option<Box<DbError>>,
+    pub(super) server_error: Option<Box<DbError>>,
     /// Code with which a server has refused the connection. It does not affect retries.
     pub(super) login_code: Option<SqlState>,
     /// True if the statement may have had its effect, or may still have it.
@@ -35,12 +35,12 @@ pub(super) struct Failure {
 impl Failure {
     /// Returns a failure that happened before the statement was sent.
     pub(super) const fn unsent(text: String) -> Self {
-        Self { text, code: None, answer: None, login_code: None, is_in_doubt: false }
+        Self { text, code: None, server_error: None, login_code: None, is_in_doubt: false }
     }
 
     /// Returns a failure after which the statement's outcome is unknown.
     pub(super) fn in_doubt(text: &str) -> Self {
-        Self { text: text.to_owned(), code: None, answer: None, login_code: None, is_in_doubt: true }
+        Self { text: text.to_owned(), code: None, server_error: None, login_code: None, is_in_doubt: true }
     }
 
     /// Returns true if the term of the statement is over, or if the database has lost commits.
@@ -49,7 +49,7 @@ impl Failure {
     }
 
     /// Returns true if the tables or functions are not in their schema any more.
-    pub(super) fn is_misplaced(&self) -> bool {
+    pub(super) fn is_schema_outdated(&self) -> bool {
         let codes = [SqlState::UNDEFINED_FUNCTION, SqlState::UNDEFINED_TABLE, SqlState::INVALID_SCHEMA_NAME];
         self.code.as_ref().is_some_and(|code| codes.contains(code))
     }
@@ -64,7 +64,7 @@ impl Failure {
 
 impl From<tokio_postgres::Error> for Failure {
     fn from(error: tokio_postgres::Error) -> Self {
-        let Some(server_error) = error.as_db_error() else { return Self::in_doubt(&report(&error)) };
+        let Some(server_error) = error.as_db_error() else { return Self::in_doubt(&error_chain(&error)) };
         // A server that closes the session may have committed. A pooler reports a lost server as a connection
         // exception.
         let is_rolled_back = server_error.parsed_severity() == Some(Severity::Error)
@@ -72,7 +72,7 @@ impl From<tokio_postgres::Error> for Failure {
         Self {
             text: explain(server_error),
             code: Some(server_error.code().clone()),
-            answer: Some(Box::new(server_error.clone())),
+            server_error: Some(Box::new(server_error.clone())),
             login_code: None,
             is_in_doubt: !is_rolled_back,
         }
@@ -136,7 +136,7 @@ pub(super) fn explain_login(error: &DbError, wording: &SettingNames, has_tls: bo
 
 /// Returns a column of a result.
 pub(super) fn column<'r, T: FromSql<'r>>(row: &'r Row, position: usize) -> Result<T, StoreError> {
-    row.try_get(position).map_err(|error| StoreError::Postgres(format!("unexpected answer: {}", report(&error))))
+    row.try_get(position).map_err(|error| StoreError::Postgres(format!("unexpected answer: {}", error_chain(&error))))
 }
 
 /// Returns a column of the type `bigint`.

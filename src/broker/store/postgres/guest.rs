@@ -122,7 +122,7 @@ mod tests {
             ("a@db:7/c?application_name=x@y", "db:7/c", true),
         ] {
             let url = parse(rest).unwrap();
-            assert_eq!((url.place().as_str(), url.uses_tls()), (place, uses_tls), "{rest}");
+            assert_eq!((url.location().as_str(), url.uses_tls()), (place, uses_tls), "{rest}");
         }
         for rest in ["a@db/c?", "a@localhost,db/c?", "a@localhost/c?host=db&", "a@localhost/c?hostaddr=192.0.2.1&"] {
             assert!(matches!(parse(&format!("{rest}sslmode=disable")), Err(UrlError::Parameter(..))), "{rest}");

@@ -18,7 +18,7 @@ use super::setup::{OwnerRow, READ_OWNER, cell_keys};
 use super::statement::Call;
 use super::vacuum::Group;
 use super::{CellState, Postgres, now};
-use crate::limits::{HANDOVER_MS_MAX, RELEASE_MS_MAX, SILENCE_MS_MAX, TUPLE_BYTES};
+use crate::limits::{HANDOVER_MS_MAX, RELEASE_MS_MAX, RESPONSE_TIMEOUT_MS, TUPLE_BYTES};
 use crate::{Role, StoreError};
 
 const TAKE: Call = Call { function: "glocal_take", columns: "term, number" };
@@ -128,8 +128,8 @@ impl Postgres {
         while let Some(step) = self.next_step() {
             let result = match step {
                 Step::Wait(_) => continue,
-                Step::Look => self.look(&pool),
-                Step::Take(claim) => self.take(&pool, claim).map(|()| on_taken()),
+                Step::Look => self.poll_owner(&pool),
+                Step::Take(claim) => self.take_lease(&pool, claim).map(|()| on_taken()),
                 Step::Renew(token) => self.renew(&pool, token),
                 Step::Release(term) => self.release(&pool, term),
             };
@@ -138,7 +138,7 @@ impl Postgres {
                     state.lease.on_failure(now());
                     // Without the database, a standby cannot know which broker is active.
                     state.active = None;
-                    state.note(Some(&error));
+                    state.set_problem(Some(&error));
                 });
             }
         }
@@ -157,15 +157,15 @@ impl Postgres {
     }
 
     /// Runs a statement of the lease, without retries.
-    fn ask(&self, pool: &Pool, call: Call, values: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
-        let waits = |age| age < Duration::from_millis(SILENCE_MS_MAX) && !self.state.lock().is_stopped;
-        let result = pool.call(call, values, &RetryPolicy { retries: Duration::ZERO, waits: &waits });
-        result.inspect_err(|failure| self.count(failure))
+    fn call_once(&self, pool: &Pool, call: Call, values: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
+        let waits = |age| age < Duration::from_millis(RESPONSE_TIMEOUT_MS) && !self.state.lock().is_stopped;
+        let result = pool.call(call, values, &RetryPolicy { retry_for: Duration::ZERO, should_wait: &waits });
+        result.inspect_err(|failure| self.count_failure(failure))
     }
 
     /// Reads the owner row. A broker that lacks the cell's master key must not take over.
-    fn look(&self, pool: &Pool) -> Result<(), StoreError> {
-        let row = OwnerRow::parse(&self.ask(pool, READ_OWNER, &[])?)?;
+    fn poll_owner(&self, pool: &Pool) -> Result<(), StoreError> {
+        let row = OwnerRow::parse(&self.call_once(pool, READ_OWNER, &[])?)?;
         let obstacle = cell_keys(&self.key_file, &row.master_id).err();
         self.update(|state| {
             state.lease.on_seen(row.owner, obstacle.is_none(), now());
@@ -176,13 +176,13 @@ impl Postgres {
             }
             // A refused takeover stays a problem until it succeeds, or until it is not due any more.
             if !matches!(state.lease.step(now()), Step::Take(_)) {
-                state.note(obstacle.as_ref());
+                state.set_problem(obstacle.as_ref());
             }
         });
         Ok(())
     }
 
-    fn take(&self, pool: &Pool, claim: Claim) -> Result<(), StoreError> {
+    fn take_lease(&self, pool: &Pool, claim: Claim) -> Result<(), StoreError> {
         let [term, beat, term_min] = [claim.seen.term, claim.seen.beat, claim.term_min].map(u64::cast_signed);
         let values: &Parameters<'_> = &[
             (&term, Type::INT8),
@@ -192,14 +192,14 @@ impl Postgres {
             (&claim.is_spare, Type::BOOL),
         ];
         let sent = now();
-        let rows = self.ask(pool, TAKE, values)?;
+        let rows = self.call_once(pool, TAKE, values)?;
         let taken = match rows.first() {
             Some(row) => Some(FencingToken { term: number(row, 0)?, number: number(row, 1)? }),
             None => None,
         };
         self.update(|state| {
             state.lease.on_taken(claim, taken, sent);
-            state.note(None);
+            state.set_problem(None);
         });
         Ok(())
     }
@@ -207,7 +207,7 @@ impl Postgres {
     fn renew(&self, pool: &Pool, token: FencingToken) -> Result<(), StoreError> {
         let [term, number] = [token.term, token.number].map(u64::cast_signed);
         let sent = now();
-        match self.ask(pool, RENEW, &[(&term, Type::INT8), (&number, Type::INT8)]) {
+        match self.call_once(pool, RENEW, &[(&term, Type::INT8), (&number, Type::INT8)]) {
             Ok(_) => self.update(|state| {
                 state.confirm(token, sent);
                 self.note_written(state, Group::Log, TUPLE_BYTES);
@@ -219,7 +219,7 @@ impl Postgres {
     }
 
     fn release(&self, pool: &Pool, term: u64) -> Result<(), StoreError> {
-        let result = self.ask(pool, RELEASE, &[(&term.cast_signed(), Type::INT8)]);
+        let result = self.call_once(pool, RELEASE, &[(&term.cast_signed(), Type::INT8)]);
         self.update(|state| state.lease.on_released());
         match result {
             Err(failure) if !failure.is_deposed() => Err(failure.into()),
@@ -231,7 +231,7 @@ impl Postgres {
 impl CellState {
     pub(super) fn confirm(&mut self, token: FencingToken, sent: Time) {
         self.lease.on_written(token, sent);
-        self.note(None);
+        self.set_problem(None);
     }
 
     pub(super) fn depose(&mut self, term: u64) {
@@ -242,7 +242,7 @@ impl CellState {
     }
 
     /// Stores the current problem, and logs it if it has changed.
-    fn note(&mut self, problem: Option<&StoreError>) {
+    fn set_problem(&mut self, problem: Option<&StoreError>) {
         let problem = problem.map(StoreError::report);
         if problem == self.problem {
             return;

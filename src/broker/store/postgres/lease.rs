@@ -72,7 +72,7 @@ enum LeaseState {
 pub(crate) struct Lease {
     state: LeaseState,
     /// Time before which no statement is sent.
-    rests_until: Time,
+    paused_until: Time,
     /// Highest term that this broker has seen. A database that was restored from a backup may have a lower term.
     highest_term: u64,
     /// Term of the free row that this broker has left. Other brokers get the first chance to take it.
@@ -85,7 +85,7 @@ impl Lease {
     pub(crate) const fn new() -> Self {
         Self {
             state: LeaseState::Watching(None),
-            rests_until: Time(0),
+            paused_until: Time(0),
             highest_term: 0,
             left_term: None,
             is_spare: false,
@@ -122,7 +122,7 @@ impl Lease {
     pub(crate) fn step(&self, now: Time) -> Step {
         match self.state {
             LeaseState::Leaving(term) => Step::Release(term),
-            _ if now < self.rests_until => Step::Wait(self.rests_until),
+            _ if now < self.paused_until => Step::Wait(self.paused_until),
             LeaseState::Watching(_) => Step::Look,
             LeaseState::Taking(seen, _) => {
                 Step::Take(Claim { seen, term_min: self.highest_term + 1, is_spare: self.is_spare })
@@ -149,7 +149,7 @@ impl Lease {
         } else {
             self.state = LeaseState::Watching(Some((owner, since)));
             let next_poll = now.plus_millis(POLL_INTERVAL_MS);
-            self.rests_until = if may_take { next_poll.min(due_at) } else { next_poll };
+            self.paused_until = if may_take { next_poll.min(due_at) } else { next_poll };
         }
     }
 
@@ -192,7 +192,7 @@ impl Lease {
 
     /// Handles the failure of any step except a release. The step may still have taken effect.
     pub(crate) fn on_failure(&mut self, now: Time) {
-        self.rests_until = now.plus_millis(POLL_INTERVAL_MS);
+        self.paused_until = now.plus_millis(POLL_INTERVAL_MS);
         match self.state {
             // After an outage of the database, the active broker gets time to connect again.
             LeaseState::Watching(_) => self.state = LeaseState::Watching(None),

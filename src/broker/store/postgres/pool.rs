@@ -18,7 +18,7 @@ use super::failure::Failure;
 use super::schema::{self, Schema};
 use super::statement::{self, Call};
 use crate::StoreError;
-use crate::limits::{IDLE_CONNECTIONS_MAX, PLACE_MS_MAX, STATEMENT_PAUSE_MS};
+use crate::limits::{IDLE_CONNECTIONS_MAX, SCHEMA_CHECK_MS, STATEMENT_PAUSE_MS};
 
 /// Values of a statement.
 pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
@@ -26,15 +26,15 @@ pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 /// Limits of one call.
 pub(super) struct RetryPolicy<'a> {
     /// Time for which failed attempts are retried.
-    pub(super) retries: Duration,
+    pub(super) retry_for: Duration,
     /// Called with the age of a statement, and returns false to abandon the statement. Between statements and while
     /// connecting, the age is 0.
-    pub(super) waits: &'a dyn Fn(Duration) -> bool,
+    pub(super) should_wait: &'a dyn Fn(Duration) -> bool,
 }
 
 impl RetryPolicy<'_> {
     fn is_wanted(&self) -> bool {
-        (self.waits)(Duration::ZERO)
+        (self.should_wait)(Duration::ZERO)
     }
 }
 
@@ -43,12 +43,12 @@ impl RetryPolicy<'_> {
 pub(crate) struct Pool {
     database: Database,
     idle: Mutex<Vec<Connection>>,
-    known: Arc<Mutex<SharedFindings>>,
+    cache: Arc<Mutex<SharedCache>>,
 }
 
 /// Cached host, address and schema, which the pools of one broker share.
 #[derive(Debug, Default)]
-struct SharedFindings {
+struct SharedCache {
     /// Position of the host that accepted the last connection.
     host: usize,
     /// Address that accepted the last connection.
@@ -63,17 +63,17 @@ struct SharedFindings {
 
 impl Pool {
     pub(super) fn new(database: Database) -> Self {
-        Self { database, idle: Mutex::default(), known: Arc::default() }
+        Self { database, idle: Mutex::default(), cache: Arc::default() }
     }
 
     /// Returns a pool with separate connections to the same tables.
     pub(super) fn sibling(&self) -> Self {
-        Self { known: Arc::clone(&self.known), ..Self::new(self.database.clone()) }
+        Self { cache: Arc::clone(&self.cache), ..Self::new(self.database.clone()) }
     }
 
     #[cfg(test)]
     pub(crate) fn add_address(&self, address: SocketAddr) {
-        self.known.lock().first_addresses.push(address);
+        self.cache.lock().first_addresses.push(address);
     }
 
     /// Calls a function in a separate transaction, in one round trip. The function must be idempotent.
@@ -87,8 +87,8 @@ impl Pool {
         let path = statement::search_path(&schema);
         let last: &Parameters<'_> = &[(&path, Type::TEXT)];
         let result = self.query(&call.text(&schema, arguments.len()), &[arguments, last].concat(), policy);
-        if result.as_ref().is_err_and(Failure::is_misplaced) {
-            self.known.lock().found_at = None;
+        if result.as_ref().is_err_and(Failure::is_schema_outdated) {
+            self.cache.lock().found_at = None;
         }
         result
     }
@@ -110,23 +110,23 @@ impl Pool {
     }
 
     /// Returns all schemas with the tables of a cell.
-    pub(super) fn places(&self, policy: &RetryPolicy<'_>) -> Result<Vec<Schema>, StoreError> {
+    pub(super) fn schemas(&self, policy: &RetryPolicy<'_>) -> Result<Vec<Schema>, StoreError> {
         self.query(schema::FIND, &[], policy)?.iter().map(Schema::parse).collect()
     }
 
     /// Returns the quoted schema of this broker's tables.
     pub(super) fn schema(&self, policy: &RetryPolicy<'_>) -> Result<String, Failure> {
-        let known = self.known.lock();
-        let is_fresh = known.found_at.is_some_and(|time| time.elapsed() < Duration::from_millis(PLACE_MS_MAX));
+        let known = self.cache.lock();
+        let is_fresh = known.found_at.is_some_and(|time| time.elapsed() < Duration::from_millis(SCHEMA_CHECK_MS));
         let last = known.schema.clone();
         drop(known);
         if is_fresh && let Some(schema) = &last {
             return Ok(schema.clone());
         }
 
-        let found = self.places(policy).and_then(|all| Ok(schema::choose(&all, last.as_deref())?.schema.clone()));
+        let found = self.schemas(policy).and_then(|all| Ok(schema::choose(&all, last.as_deref())?.name.clone()));
         let schema = found.map_err(|error| Failure::unsent(error.report()))?;
-        let mut known = self.known.lock();
+        let mut known = self.cache.lock();
         known.schema = Some(schema.clone());
         known.found_at = Some(Instant::now());
         Ok(schema)
@@ -145,8 +145,8 @@ impl Pool {
             let was_idle = idle.is_some();
             let failure = match idle.map_or_else(|| self.connect(policy), Ok) {
                 Ok(connection) => {
-                    let result = connection.run(work(&connection.client), policy.waits);
-                    self.give_back(connection, result.as_ref().err());
+                    let result = connection.run(work(&connection.client), policy.should_wait);
+                    self.return_connection(connection, result.as_ref().err());
                     match result {
                         Ok(value) => return Ok(value),
                         Err(failure) => failure,
@@ -157,7 +157,7 @@ impl Pool {
             is_in_doubt |= failure.is_in_doubt;
             // The server may have closed an idle connection long ago, so such a failure is always retried at once.
             let is_stale = was_idle && failure.is_in_doubt;
-            let has_time = is_stale || began.elapsed() < policy.retries;
+            let has_time = is_stale || began.elapsed() < policy.retry_for;
             if !failure.is_transient() || !has_time || !policy.is_wanted() {
                 return Err(Failure { is_in_doubt, ..failure });
             }
@@ -167,7 +167,7 @@ impl Pool {
         }
     }
 
-    fn give_back(&self, connection: Connection, failure: Option<&Failure>) {
+    fn return_connection(&self, connection: Connection, failure: Option<&Failure>) {
         let is_lost =
             |failure: &Failure| failure.is_in_doubt || failure.code == Some(SqlState::READ_ONLY_SQL_TRANSACTION);
         let mut idle = self.idle.lock();
@@ -184,7 +184,7 @@ impl Pool {
         let login = self.login()?;
         let is_wanted = || policy.is_wanted();
         let hosts = &self.database.url.hosts;
-        let first = self.known.lock().host;
+        let first = self.cache.lock().host;
         let mut reasons = Vec::new();
         let mut login_code = None;
         for (position, server @ (host, port)) in hosts.iter().enumerate().cycle().skip(first).take(hosts.len()) {
@@ -196,7 +196,7 @@ impl Pool {
             for address in addresses {
                 match Connection::open(&login, server, address, &is_wanted) {
                     Ok(connection) => {
-                        let mut known = self.known.lock();
+                        let mut known = self.cache.lock();
                         known.host = position;
                         known.address = address;
                         return Ok(connection);
@@ -250,7 +250,7 @@ impl Pool {
             return Ok(vec![None]);
         }
         let mut addresses = look_up(host, port, is_wanted)?;
-        let known = self.known.lock();
+        let known = self.cache.lock();
         #[cfg(test)]
         addresses.splice(..0, known.first_addresses.iter().copied());
         addresses.sort_by_key(|address| Some(*address) != known.address);

@@ -14,10 +14,10 @@ use tokio_postgres::types::Type;
 use super::failure::{column, number};
 use super::lease::FencingToken;
 use super::statement::Call;
-use super::{Length, Postgres, View};
+use super::{Postgres, StatementLength, View};
 use crate::StoreError;
 use crate::address::{Address, address, key_in};
-use crate::embedded::snapshot::pass;
+use crate::embedded::snapshot::advance_past;
 use crate::limits::{PAGE_BYTES_MAX, PAGE_RANGES_MAX, PAGE_ROWS_MAX};
 
 /// Factor by which each statement of a read may return more bytes than the previous one.
@@ -43,7 +43,7 @@ pub(super) struct Page {
     /// Position of the range, key, and value.
     pub(super) rows: Vec<(usize, Vec<u8>, Bytes)>,
     /// True if more rows may follow the last one.
-    pub(super) is_cut: bool,
+    pub(super) is_truncated: bool,
 }
 
 impl Snapshot<'_> {
@@ -58,7 +58,7 @@ impl Snapshot<'_> {
             let page_bytes = bytes_max.saturating_sub(bytes).max(page_bytes_min);
             // The memtable may hide all rows of a page. Growing pages keep the number of statements small.
             page_bytes_min = page_bytes.saturating_mul(PAGE_GROWTH_FACTOR);
-            for (covered, mut found) in self.stored(space, &unread, page_bytes)? {
+            for (covered, mut found) in self.stored_page(space, &unread, page_bytes)? {
                 let Some(rest) = unread.front_mut() else { break };
                 found.extend(memtable.rows(space, covered).map(|(key, value)| Row { key, value: value.clone() }));
                 found.sort_by(|a, b| if covered.is_backward { b.key.cmp(&a.key) } else { a.key.cmp(&b.key) });
@@ -66,7 +66,7 @@ impl Snapshot<'_> {
                     if bytes >= bytes_max && !rows.is_empty() {
                         break 'pages;
                     }
-                    pass(rest, row.key);
+                    advance_past(rest, row.key);
                     bytes += row.value.len();
                     rows.push(row);
                 }
@@ -119,7 +119,7 @@ impl Snapshot<'_> {
 
     /// Returns the first ranges, each with its stored rows that the memtable does not hide. The last range may be
     /// shortened.
-    fn stored(
+    fn stored_page(
         &self,
         space: u64,
         ranges: &VecDeque<KeyRange>,
@@ -130,7 +130,7 @@ impl Snapshot<'_> {
         let mut positions = Vec::new();
         let mut requested = Vec::new();
         for (position, (range, _)) in parts.iter().enumerate() {
-            if let Some(KeyRange { start, end, is_backward }) = memtable.unhidden(space, *range) {
+            if let Some(KeyRange { start, end, is_backward }) = memtable.skip_deleted(space, *range) {
                 positions.push(position);
                 requested.push(Bounds {
                     start: address(space, start).into(),
@@ -156,7 +156,7 @@ impl Snapshot<'_> {
             }
             last = Some((position, key));
         }
-        if page.is_cut
+        if page.is_truncated
             && let Some((position, key)) = last
         {
             parts.truncate(position + 1);
@@ -193,11 +193,13 @@ impl Postgres {
 
         let mut rows = Vec::new();
         let mut bytes = 0;
-        for row in self.call(token, READ, &values, Length::Long).map_err(|failure| self.error(failure))? {
+        for row in
+            self.call(token, READ, &values, StatementLength::Long).map_err(|failure| self.store_error(failure))?
+        {
             let value = Bytes::copy_from_slice(column(&row, 2)?);
             bytes += value.len();
             rows.push((usize::try_from(number(&row, 0)?).unwrap_or(usize::MAX), column(&row, 1)?, value));
         }
-        Ok(Page { is_cut: bytes >= bytes_max || rows.len() >= PAGE_ROWS_MAX, rows })
+        Ok(Page { is_truncated: bytes >= bytes_max || rows.len() >= PAGE_ROWS_MAX, rows })
     }
 }

@@ -22,7 +22,7 @@ const NO_TABLES: &str = "the database has no tables of a cell; check stream_stor
 #[derive(Debug)]
 pub(super) struct Schema {
     /// Name, quoted for a statement.
-    pub(super) schema: String,
+    pub(super) name: String,
     /// True if the role's `search_path` leads here.
     pub(super) is_visible: bool,
     /// True if the role owns the tables.
@@ -34,7 +34,7 @@ impl Schema {
     /// Parses a row of [`FIND`].
     pub(super) fn parse(row: &Row) -> Result<Self, StoreError> {
         Ok(Self {
-            schema: column(row, 0)?,
+            name: column(row, 0)?,
             is_visible: column(row, 1)?,
             is_owned: column(row, 2)?,
             is_unlogged: column(row, 3)?,
@@ -45,7 +45,7 @@ impl Schema {
 /// Chooses the schema with this broker's tables. `last` is the schema that the broker has used so far, and is
 /// preferred.
 pub(super) fn choose<'s>(schemas: &'s [Schema], last: Option<&str>) -> Result<&'s Schema, StoreError> {
-    let usable: Vec<_> = match schemas.iter().find(|found| Some(found.schema.as_str()) == last) {
+    let usable: Vec<_> = match schemas.iter().find(|found| Some(found.name.as_str()) == last) {
         Some(current) => vec![current],
         None => schemas.iter().filter(|found| found.is_visible || found.is_owned).collect(),
     };
@@ -54,16 +54,16 @@ pub(super) fn choose<'s>(schemas: &'s [Schema], last: Option<&str>) -> Result<&'
         ([only], _) => format!(
             "a table of the cell in the schema {} is unlogged, so a crash or a promotion would empty it; run ALTER TABLE … \
              SET LOGGED",
-            only.schema
+            only.name
         ),
         ([], None) => NO_TABLES.to_owned(),
         ([], Some(other)) => format!(
             "the schema {} has the tables of a cell, but they belong to another role; all brokers of a cell must use one \
              role, and each cell needs a database of its own",
-            other.schema
+            other.name
         ),
         (several, _) => {
-            let names: Vec<_> = several.iter().map(|found| found.schema.as_str()).collect();
+            let names: Vec<_> = several.iter().map(|found| found.name.as_str()).collect();
             format!(
                 "the schemas {} each have the tables of a cell, so two brokers could be active; export what you need, and \
                  drop all but one set of tables",

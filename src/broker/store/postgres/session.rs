@@ -11,7 +11,7 @@ use super::failure::Failure;
 use super::pool::{Parameters, Pool, RetryPolicy};
 
 /// Timeout for the response to a statement. TCP keepalives detect a dead host much sooner.
-const STATEMENT_WAIT: Duration = Duration::from_secs(120);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Connection to the database host that accepts writes. The connection is opened when a statement needs it.
 ///
@@ -65,11 +65,13 @@ impl Session {
     }
 
     fn run<T>(&self, work: impl AsyncFn(&Client) -> Result<T, tokio_postgres::Error>) -> Result<T, SessionError> {
-        let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| age < STATEMENT_WAIT };
-        self.0.run(&policy, work).map_err(|Failure { text, answer, login_code, .. }| match (answer, login_code) {
-            (Some(answer), _) => SessionError::Refused(answer),
-            (None, Some(code)) => SessionError::NotAdmitted(text, code),
-            (None, None) => SessionError::Unanswered(text),
+        let policy = RetryPolicy { retry_for: Duration::ZERO, should_wait: &|age| age < STATEMENT_TIMEOUT };
+        self.0.run(&policy, work).map_err(|Failure { text, server_error, login_code, .. }| {
+            match (server_error, login_code) {
+                (Some(server_error), _) => SessionError::Refused(server_error),
+                (None, Some(code)) => SessionError::NotAdmitted(text, code),
+                (None, None) => SessionError::Unanswered(text),
+            }
         })
     }
 }

@@ -77,7 +77,7 @@ pub(super) const fn version_for(kinds: Kinds) -> i32 {
 /// Reads a key file, which must have the master key that the database names.
 pub(crate) fn cell_keys(path: &Path, master_id: &[u8]) -> Result<Keys, StoreError> {
     let reason = match Keys::read(path)? {
-        Some(keys) if keys.knows(master_id) => return Ok(keys),
+        Some(keys) if keys.has_key_for(master_id) => return Ok(keys),
         Some(_) => "lacks the master key of this cell",
         None => "is missing",
     };
@@ -106,9 +106,10 @@ impl Database {
     /// `search_path`.
     pub fn init(&self, key_file: &Path) -> Result<Setup, StoreError> {
         let pool = Pool::new(self.clone());
-        let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| age.as_millis() < STATEMENT_MS_MAX.into() };
+        let policy =
+            RetryPolicy { retry_for: Duration::ZERO, should_wait: &|age| age.as_millis() < STATEMENT_MS_MAX.into() };
         let mut setup = inspect_server(&pool, &policy)?;
-        let schemas = pool.places(&policy)?;
+        let schemas = pool.schemas(&policy)?;
         if schemas.is_empty() {
             // A trial run comes first, so that a missing permission does not leave a new key file behind.
             pool.script(&format!("BEGIN; {SCHEMA} ROLLBACK"), &policy)?;
@@ -119,11 +120,11 @@ impl Database {
             let keys = Keys::read(key_file)?.ok_or_else(|| StoreError::key(key_file, "has disappeared"))?;
             pool.script(&format!("{SCHEMA} {}", first_owner(&keys)), &policy)?;
             setup.has_created_tables = true;
-        } else if let Schema { is_visible: false, schema, .. } = schema::choose(&schemas, None)? {
+        } else if let Schema { is_visible: false, name, .. } = schema::choose(&schemas, None)? {
             // Brokers of 0.5.0 would not find the tables, and its `init` would create a second set.
             return Err(StoreError::Postgres(format!(
-                "the tables of a cell exist in the schema {schema}, which the role's search_path lacks; nothing was \
-                 created; run ALTER ROLE … SET search_path = {schema}, or give a new cell a database of its own"
+                "the tables of a cell exist in the schema {name}, which the role's search_path lacks; nothing was \
+                 created; run ALTER ROLE … SET search_path = {name}, or give a new cell a database of its own"
             )));
         }
         let rows = pool.call(READ_OWNER, &[], &policy)?;

@@ -12,7 +12,7 @@ use tokio_postgres::types::Type;
 use super::failure::number;
 use super::lease::FencingToken;
 use super::pool::{Pool, RetryPolicy};
-use super::{CellState, Length, Postgres};
+use super::{CellState, Postgres, StatementLength};
 use crate::StoreError;
 use crate::limits::VACUUM_BYTES_MIN;
 
@@ -88,7 +88,7 @@ impl Postgres {
     }
 
     /// Vacuums the tables until [`Self::stop`].
-    pub(crate) fn keep_small(&self) {
+    pub(crate) fn run_vacuums(&self) {
         let pool = self.pool.sibling();
         let mut has_failed = false;
         while let Some((group, token)) = self.next_vacuum() {
@@ -126,7 +126,10 @@ impl Postgres {
 
     fn vacuum(&self, pool: &Pool, group: Group, token: FencingToken) -> Result<(), StoreError> {
         let written_bytes = std::mem::take(&mut self.state.lock().churn.of(group).written_bytes);
-        let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| self.waits(token, Length::Long, age) };
+        let policy = RetryPolicy {
+            retry_for: Duration::ZERO,
+            should_wait: &|age| self.should_wait(token, StatementLength::Long, age),
+        };
         let schema = pool.schema(&policy)?;
         let tables: Vec<_> = group.tables().iter().map(|table| format!("{schema}.{table}")).collect();
         let sql = "SELECT pg_catalog.sum(pg_catalog.pg_total_relation_size(name::pg_catalog.regclass))::bigint \

@@ -30,7 +30,7 @@ fn commits_reads_and_maintenance_continue_while_a_checkpoint_waits_for_the_disk(
     let (rows, killed) = site.during_checkpoint(|| {
         site.delete("a", 2..4);
         site.commit(writes("a", Term(0), &[row(3, "again"), row(4, "replaced"), row(100, vec![1; 30_000])])).unwrap();
-        site.store.tend();
+        site.store.run_maintenance();
         put(&site, 101);
         assert!(!lag.is_behind());
         put(&site, 102);
@@ -61,9 +61,9 @@ fn only_the_checkpoint_of_a_shared_store_yields() {
     for is_shared in [false, true] {
         let site = Site::with(SMALL);
         let courtesy = site.store.tables.embedded().unwrap().courtesy();
-        courtesy.set_shared(is_shared);
+        courtesy.set_should_yield(is_shared);
         (0..=GENERATION).for_each(|number| put(&site, number));
-        site.store.tables.move_frozen();
+        site.store.tables.run_due_checkpoint();
         assert_eq!(courtesy.has_yielded(), is_shared);
     }
 }
@@ -72,7 +72,7 @@ fn only_the_checkpoint_of_a_shared_store_yields() {
 fn a_checkpoint_yields_less_when_the_store_is_behind_and_not_at_all_when_a_commit_waits() {
     let site = Site::with(SMALL);
     let courtesy = site.store.tables.embedded().unwrap().courtesy();
-    courtesy.set_shared(true);
+    courtesy.set_should_yield(true);
     (0..=GENERATION).for_each(|number| put(&site, number));
     assert_eq!(courtesy.allowance_us(), CHECKPOINT_YIELD_US_MAX);
     (1..GENERATION).for_each(|number| put(&site, 100 + number));
@@ -116,7 +116,7 @@ fn reads_and_replays_agree_with_a_model_while_the_log_wraps() {
             assert!(Image::of(site.dir.path()).site(SMALL).rows("a") == model, "step {step}");
         }
         if random.below(2) == 0 {
-            site.store.tables.move_frozen();
+            site.store.tables.run_due_checkpoint();
         }
     }
     assert!(reads_of_both > 50, "{reads_of_both}");
@@ -132,7 +132,7 @@ fn no_segment_is_deleted_while_only_a_frozen_memtable_or_its_checkpoint_needs_it
     site.commit(writes("a", Term(0), &[row(6, vec![1; 20_000])])).unwrap();
     site.commit(writes("a", Term(0), &[row(7, vec![1; 20_000])])).unwrap();
     let rows = site.rows("a");
-    site.during_checkpoint(|| while site.store.tend() {});
+    site.during_checkpoint(|| while site.store.run_maintenance() {});
     assert_eq!(site.segments().len(), 2);
     site.recount();
     assert!(site.restart().rows("a") == rows);

@@ -32,7 +32,7 @@ fn a_rotation_survives_commits_restarts_and_another_rotation() {
         let old = site.raw("a").1.remove(0).value;
         site.store.rotate(&a).unwrap();
         let mut steps = 0;
-        while site.store.tend() {
+        while site.store.run_maintenance() {
             steps += 1;
             let changes = TenantChanges { deleted: Vec::new(), ..random.changes("a", 200) };
             apply(&mut model, &changes);
@@ -46,7 +46,7 @@ fn a_rotation_survives_commits_restarts_and_another_rotation() {
         }
         assert!(steps > 6 && !site.store.is_rotating(&a).unwrap());
         let head = site.store.tables.snapshot().unwrap().head(&a).unwrap().unwrap();
-        assert!(!site.store.master.open(&a, &head).unwrap().knows(&old), "the old key is deleted");
+        assert!(!site.store.master.open(&a, &head).unwrap().has_key_for(&old), "the old key is deleted");
     }
 }
 
@@ -62,7 +62,7 @@ fn erasure_ends_the_term_and_deletes_the_rows_even_after_a_restart() {
     site.store.erase(&a, Some(1)).unwrap();
     refused(site.store.commit(&[writes("a", term, &[row(1, "late")])]), "another term");
     refused(site.store.read(&a, &[KeyRange::ALL], 1), "is over");
-    assert!(site.rows("a").is_empty() && site.store.tend());
+    assert!(site.rows("a").is_empty() && site.store.run_maintenance());
     let site = site.restart();
     let new = site.fill("a", 1);
     assert_eq!(site.settle(), 2);
@@ -85,7 +85,7 @@ fn an_export_under_load_is_a_state_that_existed() {
             states.push(states.last().unwrap().clone());
             apply(states.last_mut().unwrap(), &changes);
             site.commit(changes).unwrap();
-            site.store.tend();
+            site.store.run_maintenance();
         }
         refused(site.store.export(&a, None, &mut Vec::new()), "another export");
     });

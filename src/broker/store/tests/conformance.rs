@@ -232,8 +232,8 @@ fn readers_find_every_row_while_other_threads_commit_checkpoint_and_compact() {
         }
     };
     std::thread::scope(|threads| {
-        threads.spawn(|| repeat(&|| _ = site.store.tend()));
-        threads.spawn(|| repeat(&|| site.store.tables.move_frozen()));
+        threads.spawn(|| repeat(&|| _ = site.store.run_maintenance()));
+        threads.spawn(|| repeat(&|| site.store.tables.run_due_checkpoint()));
         threads.spawn(|| {
             repeat(&|| {
                 let read = site.store.read(&tenant("a"), &[KeyRange::new(key(0), key(10))], usize::MAX).unwrap();

@@ -126,7 +126,7 @@ impl Original {
         let (readable, is_reported) = self.read_all(site, bit);
         // Work on a damaged store may fail. It must not take sound rows with it.
         for _ in 0..3 {
-            site.store.tend();
+            site.store.run_maintenance();
         }
         let doomed = KeyRange::new(key(10), key(20));
         let deletion = TenantChanges { deleted: vec![doomed], ..writes(TENANTS[1], Term(0), &[]) };
@@ -135,7 +135,7 @@ impl Original {
             // The deletion is answered, so its checkpoint must not stop the store.
             site.store.files().checkpoint().unwrap_or_else(|error| panic!("bit {bit}: {error}"));
             for _ in 0..3 {
-                site.store.tend();
+                site.store.run_maintenance();
             }
             for (number, key) in readable.into_iter().filter(|(number, key)| *number != 1 || !doomed.contains(key)) {
                 let tenant = tenant(TENANTS[number]);
@@ -228,7 +228,7 @@ fn redb_writes_the_format_whose_pages_are_verified() {
     let header = crate::page::Header(*std::fs::read(site.path("streams.redb")).unwrap().first_chunk().unwrap());
     assert_eq!(header.format(), 3, "redb has a new format: compare the offsets in page.rs with it");
     assert!(
-        header.tables().and(header.own_tables()).is_some(),
+        header.tables().and(header.internal_tables()).is_some(),
         "page.rs does not understand the header that redb writes"
     );
 }
@@ -362,7 +362,7 @@ fn a_damaged_page_is_reported_and_a_rotation_keeps_the_rows_behind_it() {
     assert_eq!(read.rows, rows[..9]);
     refused(site.store.read(&acme, &read.rest, usize::MAX), "a page of streams.redb is damaged");
     site.store.rotate(&acme).unwrap();
-    while site.store.tend() {}
+    while site.store.run_maintenance() {}
     refused(site.store.is_rotating(&acme), "the old key of 'acme' is kept");
     let read = site.store.read(&acme, &[KeyRange::new(key(40), key(41))], usize::MAX).unwrap();
     assert_eq!(read.rows, rows[39..40]);

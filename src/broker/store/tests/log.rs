@@ -43,12 +43,12 @@ fn each_limit_of_the_memtable_causes_a_checkpoint() {
     assert!(!freezes(&rows(Kind::Message, 255, 1)) && freezes(&rows(Kind::Message, 256, 1)));
     assert!(!freezes(&rows(Kind::Subject, scattered - 1, 1)) && freezes(&rows(Kind::Subject, scattered, 1)));
     assert!(!freezes(&rows(Kind::Index, 2, 11_000)) && freezes(&rows(Kind::Index, 4, 11_000)));
-    site.store.tables.move_frozen();
+    site.store.tables.run_due_checkpoint();
     site.delete("a", 0..200);
     assert!(!site.is_checkpoint_due());
     site.delete("a", 200..256);
     assert!(site.is_checkpoint_due(), "deleted rows count");
-    site.store.tables.move_frozen();
+    site.store.tables.run_due_checkpoint();
 
     // The same row, again and again, fills only the log.
     for _ in 0..SMALL.log_bytes / BLOCK_BYTES / 2 {

@@ -8,7 +8,7 @@ use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows
 use parking_lot::Mutex;
 
 use super::{Model, apply};
-use crate::embedded::snapshot::pass;
+use crate::embedded::snapshot::advance_past;
 
 #[derive(Clone, Default)]
 pub(super) struct Memory(Arc<Mutex<HashMap<TenantId, (Term, Model)>>>);
@@ -34,7 +34,7 @@ impl Store for Memory {
                 if bytes >= bytes_max && !read.rows.is_empty() {
                     return Ok(read);
                 }
-                pass(&mut read.rest[0], *key);
+                advance_past(&mut read.rest[0], *key);
                 bytes += value.len();
                 read.rows.push(Row { key: *key, value: value.clone() });
             }

@@ -39,7 +39,7 @@ fn first() -> Image {
 fn assert_refused(mixed: &Image, reason: &str) {
     let site = mixed.site(SMALL);
     refused(site.store.own(&tenant("a")), reason);
-    assert!(!site.store.tend());
+    assert!(!site.store.run_maintenance());
     assert!(mix(&site.stop(), mixed, &["streams.redb"]) == *mixed, "a file has changed");
 }
 

@@ -248,7 +248,7 @@ async fn on_postgres_streams_move_rotate_and_are_erased() {
     let new = Keys::random().unwrap();
     std::fs::write(cluster.key_file(), old + &new.text()).unwrap();
     put(&a, "u", &[large(1)]).await;
-    assert!(!new.knows(&a.encrypted.tables.snapshot().unwrap().head(&tenant("u")).unwrap().unwrap().keys));
+    assert!(!new.has_key_for(&a.encrypted.tables.snapshot().unwrap().head(&tenant("u")).unwrap().unwrap().keys));
     assert_eq!(a.run(EncryptedStore::rotate_master).await.unwrap(), 2);
     await_that(|| problem(&b).contains("lacks the master key"));
     refused(a.run(EncryptedStore::hand_over).await, "no standby took over");

@@ -89,7 +89,7 @@ fn commits_beside_a_checkpoint_survive_its_faults_and_a_power_cut_at_each_sync()
             });
             *site.recorder().fault.lock() = None;
             trial.check_until_now(&site, "checkpoint", &state);
-            site.store.tend();
+            site.store.run_maintenance();
             assert!(TENANTS.map(|name| site.rows(name)) == state);
             trial.check_until_now(&site, "checkpoint", &state);
         }
@@ -104,8 +104,8 @@ fn a_compaction_survives_a_fault_and_a_power_cut_at_each_sync() {
     site.delete("b", 4..11);
     let state = [site.fill("a", 2), site.rows("b")];
     let syncs = fail_each_sync("compaction", &site.stop(), &state, |site| {
-        while site.store.tend() {
-            site.store.tables.move_frozen();
+        while site.store.run_maintenance() {
+            site.store.tables.run_due_checkpoint();
         }
         assert!(site.recorder().fault.lock().is_some() || site.segments().values().sum::<u64>() < 90_000);
     });
@@ -252,9 +252,9 @@ impl Trial {
     /// Runs the checkpoint that is due, sometimes with a fault.
     fn move_frozen(&mut self, site: &Site, state: &State) {
         let fault = self.random.pick::<fn(u64) -> Fault>(&[Fault::Sync, Fault::Full]);
-        if with_fault(site, fault, self.random.below(10), || site.store.tables.move_frozen()) {
+        if with_fault(site, fault, self.random.below(10), || site.store.tables.run_due_checkpoint()) {
             // Maintenance notices a failure, and the next use opens the store again.
-            site.store.tend();
+            site.store.run_maintenance();
         }
         assert!(TENANTS.map(|name| site.rows(name)) == *state);
         self.check_cuts(site, "commit", &[state]);

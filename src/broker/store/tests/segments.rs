@@ -46,8 +46,8 @@ fn rows_and_counts_agree_with_a_model_through_compactions_and_restarts() {
             0 => site = site.restart(),
             1 => site.store.rotate(&tenant(name)).unwrap(),
             2 => site.recount(),
-            3..12 => _ = site.store.tend(),
-            12..17 => site.store.tables.move_frozen(),
+            3..12 => _ = site.store.run_maintenance(),
+            12..17 => site.store.tables.run_due_checkpoint(),
             _ => {}
         }
         assert!(site.rows(name) == *model, "step {step}");
@@ -125,7 +125,7 @@ fn a_segment_to_which_only_the_log_points_stays() {
     let site = Site::with(SMALL);
     site.commit(writes("a", Term(0), &[row(0, "small")])).unwrap();
     let rows = site.fill("a", 20);
-    while site.store.tend() {}
+    while site.store.run_maintenance() {}
     assert!(site.rows("a") == rows && site.restart().rows("a") == rows);
 }
 
@@ -164,7 +164,7 @@ fn commits_do_not_wait_while_a_compaction_copies_or_deletes() {
         Ok(Turn(&site, &after_turn))
     };
     while site.store.files().reclaim(writer).unwrap() {
-        site.store.tables.move_frozen();
+        site.store.tables.run_due_checkpoint();
     }
     assert!(stored_bytes(&site) < before / 2);
     assert_eq!(changed_between_turns.get(), (before - stored_bytes(&site)).cast_signed());
@@ -272,7 +272,7 @@ fn a_rotation_keeps_the_old_key_while_a_segment_is_away() {
     site.store.rotate(&a).unwrap();
     site.settle();
     let head = site.store.tables.snapshot().unwrap().head(&a).unwrap().unwrap();
-    assert!(!head.is_rotating && !site.store.master.open(&a, &head).unwrap().knows(&old));
+    assert!(!head.is_rotating && !site.store.master.open(&a, &head).unwrap().has_key_for(&old));
     assert!(site.rows("a") == rows);
 }
 

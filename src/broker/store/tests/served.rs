@@ -85,7 +85,7 @@ impl Served {
     pub(super) fn answer(&mut self, request: u64) -> String {
         for _ in 0..5000 {
             self.tick();
-            self.site.store.tables.move_frozen();
+            self.site.store.tables.run_due_checkpoint();
             if let Some(answer) = self.take(request) {
                 return answer;
             }

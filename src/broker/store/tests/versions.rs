@@ -77,7 +77,7 @@ fn an_old_database_beside_newer_segments_is_refused_and_they_stay() {
     image.files.extend(downgrade(old, 2).files);
     let site = image.site(SMALL);
     refused(site.store.own(&tenant("acme")), "belongs to another database");
-    assert!(!site.store.tend() && site.segments().len() == 1);
+    assert!(!site.store.run_maintenance() && site.segments().len() == 1);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_newer_database_is_refused_and_keeps_its_bytes() {
     let error = store.own(&tenant("acme")).unwrap_err().to_string();
     assert!(error.contains(&format!("streams.redb {REFUSAL}")), "{error}");
     assert!(store.erase(&tenant("acme"), None).is_err());
-    store.tend();
+    store.run_maintenance();
     drop(store);
     assert!(std::fs::read(&path).unwrap() == before);
 }

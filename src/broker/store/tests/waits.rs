@@ -60,7 +60,7 @@ fn no_command_of_an_operator_keeps_a_commit_waiting_for_its_checkpoint() {
         });
 
         let before = database_syncs(&site);
-        assert!(site.store.tend() || !site.store.is_rotating(&tenant("acme")).unwrap_or(false));
+        assert!(site.store.run_maintenance() || !site.store.is_rotating(&tenant("acme")).unwrap_or(false));
         assert_eq!(database_syncs(&site), before, "a step of a chore is a checkpoint");
     }
 }
@@ -90,7 +90,7 @@ fn atomic_batches_with_new_subjects_keep_no_small_tenant_waiting_for_slow_checkp
         assert_eq!(database_syncs(&served.site), before, "at {millis} ms, a commit has waited for a checkpoint");
         assert!(served.take(publish).is_some_and(|answer| !answer.contains("error")), "at {millis} ms");
         if served.site.is_checkpoint_due() && millis >= *due_since.get_or_insert(millis) + CHECKPOINT_MS {
-            served.site.store.tables.move_frozen();
+            served.site.store.tables.run_due_checkpoint();
             due_since = None;
         }
     }

@@ -57,7 +57,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    const fn takes_all(&self) -> bool {
+    const fn selects_all(&self) -> bool {
         self.stream.is_empty() && self.bucket.is_empty()
     }
 
@@ -76,7 +76,7 @@ impl Args {
                 "nothing was changed; name streams with --stream, and buckets with --bucket",
             ));
         }
-        if !self.takes_all() {
+        if !self.selects_all() {
             all.retain(|stream| self.stream.contains(stream) || self.bucket.iter().any(|name| is_bucket(stream, name)));
         }
         Ok(all)
@@ -85,7 +85,7 @@ impl Args {
 
 /// Runs `glocal export`.
 pub(crate) async fn export(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
-    let infos = home.repeat("streams", || home.streams.list_streams()).await?;
+    let infos = home.with_retry("streams", || home.streams.list_streams()).await?;
     let names = args.choose(infos.iter().map(|info| info.config.name.clone()).collect(), &home.store())?;
     let terminal = Terminal::new(home);
     let exporter =
@@ -95,7 +95,7 @@ pub(crate) async fn export(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
         let result = Box::pin(exporter.export(info)).await;
         failures += usize::from(!terminal.report(&info.config.name, "exported", result)?);
     }
-    if args.takes_all() {
+    if args.selects_all() {
         listing::warn_of_closed(home).await?;
     }
     if !home.json {
@@ -106,7 +106,7 @@ pub(crate) async fn export(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
     if home.site().is_none() && !home.json {
         note("if your tenant has sites with streams of their own, export each with --site");
     }
-    conclude(names.len(), failures)
+    exit_status(names.len(), failures)
 }
 
 /// Runs `glocal import`.
@@ -114,7 +114,7 @@ pub(crate) async fn import(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
     let terminal = Terminal::new(home);
     let importer = Importer::open(terminal.store(), &args.directory).map_err(|error| terminal.explain(error))?;
     let mut names = args.choose(importer.streams().to_vec(), "the export")?;
-    if args.takes_all() {
+    if args.selects_all() {
         for name in names.extract_if(.., |name| importer.comes_from_home(name)) {
             let reason = "it is at every site, and the home would collect its messages a second time";
             complain(
@@ -129,10 +129,10 @@ pub(crate) async fn import(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
         let result = Box::pin(importer.import(name)).await.map(|count| Exported { count, left_behind: Vec::new() });
         failures += usize::from(!terminal.report(name, "imported", result)?);
     }
-    conclude(names.len(), failures)
+    exit_status(names.len(), failures)
 }
 
-fn conclude(all: usize, failures: usize) -> anyhow::Result<ExitCode> {
+fn exit_status(all: usize, failures: usize) -> anyhow::Result<ExitCode> {
     if all == 0 {
         complain("note", "there are no streams and buckets");
     }
@@ -203,7 +203,7 @@ impl Host for Terminal<'_> {
     }
 
     fn note_answer(&self) {
-        self.home.note_answer();
+        self.home.note_response();
     }
 
     fn tell(&self, kind: &str, line: &str) {

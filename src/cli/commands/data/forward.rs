@@ -56,7 +56,7 @@ Exit codes: 0 stopped or done, 1 the consumer, a context or a file cannot be use
 With --until-empty, also 1 after an interruption, or if a message was refused or may be missing.";
 
 /// Minimum interval between two requests to the controller for new keys, while a broker refuses a certificate.
-const REKEY_PAUSE: Duration = Duration::from_secs(15);
+const REKEY_REQUEST_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Arguments of `glocal forward`.
 #[derive(Debug, clap::Args)]
@@ -71,7 +71,7 @@ pub(crate) struct Args {
     from: Option<String>,
     /// Context that publishes at the receiver, that of --from by default; or a database, as
     /// postgresql://ROLE@HOST/DATABASE.
-    #[arg(long, value_name = "CONTEXT|URL", value_parser = receiver)]
+    #[arg(long, value_name = "CONTEXT|URL", value_parser = parse_receiver)]
     to: Option<To>,
     /// Tenant that receives the messages under its request grant; that of --to by default.
     #[arg(long, value_name = "TENANT", value_parser = TenantId::parse)]
@@ -116,7 +116,7 @@ enum To {
 struct Terminal {
     is_json: bool,
     /// Time of each context's last request to the controller for new keys.
-    asked: RefCell<BTreeMap<String, Instant>>,
+    last_rekey_requests: RefCell<BTreeMap<String, Instant>>,
 }
 
 /// Runs the command.
@@ -124,13 +124,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     // With one thread, the two connections pass messages on without waking each other.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
-    let terminal = Terminal { is_json: args.json, asked: RefCell::default() };
+    let terminal = Terminal { is_json: args.json, last_rekey_requests: RefCell::default() };
     let result = runtime.block_on(Box::pin(args.into_forward()?.run(&terminal, interrupted())));
     runtime.shutdown_background();
     Ok(if result.map_err(error_of)? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn receiver(text: &str) -> Result<To, String> {
+fn parse_receiver(text: &str) -> Result<To, String> {
     // No context name contains these characters, and every form of connection string contains one of them.
     if text.contains([':', '=']) { Ok(To::Url(text.to_owned())) } else { context_store::name(text).map(To::Context) }
 }
@@ -144,9 +144,9 @@ impl Args {
             None => Store::open()?.current()?.ok_or_else(no_context)?,
         };
         let receiver = match &self.to {
-            Some(To::Url(url)) => self.database(url)?,
-            Some(To::Context(context)) => self.tenant(&from, Some(context))?,
-            None => self.tenant(&from, None)?,
+            Some(To::Url(url)) => self.database_receiver(url)?,
+            Some(To::Context(context)) => self.tenant_receiver(&from, Some(context))?,
+            None => self.tenant_receiver(&from, None)?,
         };
         Ok(Forward {
             from,
@@ -161,7 +161,7 @@ impl Args {
         })
     }
 
-    fn tenant(&self, from: &str, context: Option<&str>) -> anyhow::Result<Receiver> {
+    fn tenant_receiver(&self, from: &str, context: Option<&str>) -> anyhow::Result<Receiver> {
         if self.database.is_given() {
             return Err(usage("the receiver is no database", "write --to postgresql://ROLE@HOST:PORT/DATABASE"));
         }
@@ -178,7 +178,7 @@ impl Args {
         })
     }
 
-    fn database(&self, url: &str) -> anyhow::Result<Receiver> {
+    fn database_receiver(&self, url: &str) -> anyhow::Result<Receiver> {
         if self.into.is_some() || self.prefix.is_some() {
             return Err(usage("--into and --prefix are for a tenant", "a database gets the messages unchanged"));
         }
@@ -189,10 +189,15 @@ impl Args {
 impl Terminal {
     /// Fetches the fabric's new keys in the background, if there was a rekey. A later attempt to connect uses them.
     fn follow_rekey(&self, context: &str, options: &ConnectOptions) {
-        if self.asked.borrow().get(context).is_some_and(|last_request| last_request.elapsed() < REKEY_PAUSE) {
+        if self
+            .last_rekey_requests
+            .borrow()
+            .get(context)
+            .is_some_and(|last_request| last_request.elapsed() < REKEY_REQUEST_INTERVAL)
+        {
             return;
         }
-        self.asked.borrow_mut().insert(context.to_owned(), Instant::now());
+        self.last_rekey_requests.borrow_mut().insert(context.to_owned(), Instant::now());
         let options = options.clone();
         tokio::spawn(async move { renewal::after_rekey(&options).await });
     }
@@ -225,7 +230,7 @@ impl Host for Terminal {
     }
 
     fn advice_on_grant(&self, subject: &str, denied: &Denied) -> Option<String> {
-        grants::after_refusal(subject, denied)
+        grants::refusal_hint(subject, denied)
     }
 
     fn tell(&self, kind: &str, line: &str, event: &Value) {

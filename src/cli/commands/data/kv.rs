@@ -146,7 +146,7 @@ const fn buckets(home: &Home) -> Buckets<'_> {
 
 async fn open(home: &Home, bucket: &str) -> anyhow::Result<KeyValue> {
     let opened = home.streams.key_value(bucket).await.map_err(|error| buckets(home).advised(bucket, error))?;
-    home.note_answer();
+    home.note_response();
     Ok(opened)
 }
 

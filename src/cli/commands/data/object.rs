@@ -191,7 +191,7 @@ async fn delete(home: &Home, Delete { bucket, name, yes, .. }: Delete) -> anyhow
     let title = store.title();
     confirm_named(home, &format!("object {} of {title}", name.escape_debug()), yes)?;
     store.delete(&name).await.map_err(|error| buckets(home).advised(&bucket, error))?;
-    home.say(&json!({ "bucket": bucket, "name": name }), &format!("deleted object {name} of {title}"))
+    home.print_result(&json!({ "bucket": bucket, "name": name }), &format!("deleted object {name} of {title}"))
 }
 
 #[derive(Debug, clap::Args)]
@@ -213,7 +213,7 @@ struct Prune {
 async fn prune(home: &Home, Prune { bucket, idle }: Prune) -> anyhow::Result<ExitCode> {
     let chunks = open(home, &bucket).await?.prune(idle).await.map_err(|error| buckets(home).advised(&bucket, error))?;
     let line = format!("deleted {} of {bucket}", counted(chunks, "unused chunk"));
-    home.say(&json!({ "bucket": bucket, "chunks": chunks }), &line)
+    home.print_result(&json!({ "bucket": bucket, "chunks": chunks }), &line)
 }
 
 #[derive(Debug, clap::Args)]

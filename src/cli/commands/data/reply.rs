@@ -68,7 +68,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     block_on(async move {
         let client = args.connect.connect(true).await?;
         let result = tokio::select! {
-            result = answer_all(&client, &args) => result,
+            result = serve(&client, &args) => result,
             () = interrupted() => Ok(ExitCode::SUCCESS),
         };
         client.close().await;
@@ -76,7 +76,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
+async fn serve(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     let sealer = args.open.opener(client.options())?;
     let subscription = client.subscribe(&args.subject, args.queue.as_deref()).await;
     let mut requests = subscription.hint("'glocal whoami' shows the identity that the broker sees")?;
@@ -102,8 +102,8 @@ async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
             continue;
         }
         let payload_bytes_max = client.whoami().max_payload as usize;
-        let payload = answer(args, &request, payload_bytes_max).await;
-        match payload.and_then(|payload| seal_if_asked(client, sealer.as_ref(), &request, payload)) {
+        let payload = reply_payload(args, &request, payload_bytes_max).await;
+        match payload.and_then(|payload| seal_like_request(client, sealer.as_ref(), &request, payload)) {
             Ok(payload) => request.message.respond(payload).await.context("cannot answer")?,
             // A bad request must not stop the service.
             Err(error) => {
@@ -119,7 +119,7 @@ async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Seals the reply if the request was sealed.
-fn seal_if_asked(
+fn seal_like_request(
     client: &Client,
     sealer: Option<&Sealer>,
     request: &Received,
@@ -131,7 +131,7 @@ fn seal_if_asked(
     Ok(envelope)
 }
 
-async fn answer(args: &Args, request: &Received, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
+async fn reply_payload(args: &Args, request: &Received, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
     match (&args.payload, &args.command) {
         (Some(payload), _) => Ok(payload.clone().into_bytes()),
         (None, Some(command)) => run_command(command, request, &sender(args, request), bytes_max).await,

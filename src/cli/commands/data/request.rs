@@ -64,20 +64,20 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     block_on(async move {
         let client = args.connect.connect(false).await?;
-        let result = ask_or_measure(&client, &args).await;
+        let result = print_replies_or_latency(&client, &args).await;
         client.close().await;
         result
     })
 }
 
-async fn ask_or_measure(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
+async fn print_replies_or_latency(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     let sealing = args.to.sealing(client.options()).await?;
     if let Some(sealing) = &sealing {
         require_opening_key(&sealing.sealer)?;
     }
     match args.repeat {
         Some(count) => measure(client, args, sealing.as_ref(), count).await,
-        None => ask(client, args, sealing.as_ref()).await,
+        None => print_replies(client, args, sealing.as_ref()).await,
     }
 }
 
@@ -104,19 +104,19 @@ impl<'s> Request<'s> {
         let replies = client
             .request_many(publish, replies_max, args.timeout)
             .await
-            .map_err(|error| advised(client, args, error))?;
+            .map_err(|error| explain_error(client, args, error))?;
         Ok(Self { replies, sealed, sent: Instant::now(), timeout: args.timeout })
     }
 
     /// Explains why no reply has arrived.
     fn failure(&self, client: &Client, args: &Args, error: RequestError) -> anyhow::Error {
         if !may_have_arrived(&error) || !self.replies.may_be_queued() {
-            return advised(client, args, error);
+            return explain_error(client, args, error);
         }
         let cut = self.replies.unreached().map(|outage| format!(", and {}", outage.cause())).unwrap_or_default();
         let cause =
             format!("{error}{cut}; it may wait in a queue, such as that of a stored MQTT session, and arrive later");
-        let foreign = grants::owner(client, &args.subject).map(|owner| grants::after_silence(owner, &args.subject));
+        let foreign = grants::owner(client, &args.subject).map(|owner| grants::timeout_hint(owner, &args.subject));
         let hint = "retry only if the request is safe to process twice; for a slow service, set a longer --timeout";
         outcome_unknown("the request", cause, foreign.as_deref().unwrap_or(hint))
     }
@@ -125,7 +125,7 @@ impl<'s> Request<'s> {
     async fn next(&mut self) -> Result<Received, RequestError> {
         loop {
             let message = self.replies.next().await?;
-            let Some((sealer, request)) = &self.sealed else { return Ok(Received::clear(message)) };
+            let Some((sealer, request)) = &self.sealed else { return Ok(Received::unsealed(message)) };
             match sealer.open_reply(request, message.payload()) {
                 Ok(opened) => return Ok(Received::opened(message, opened, sealer)),
                 Err(error) => warn_refused(sealer, "a reply", &error),
@@ -138,7 +138,7 @@ impl<'s> Request<'s> {
     }
 }
 
-async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow::Result<ExitCode> {
+async fn print_replies(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow::Result<ExitCode> {
     let form = match (args.json, args.raw) {
         (true, _) => Form::Json,
         (_, true) => Form::Raw,
@@ -161,19 +161,19 @@ async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow:
     Ok(ExitCode::SUCCESS)
 }
 
-fn advised(client: &Client, Args { subject, .. }: &Args, error: RequestError) -> anyhow::Error {
+fn explain_error(client: &Client, Args { subject, .. }: &Args, error: RequestError) -> anyhow::Error {
     if matches!(error, RequestError::NoResponders(_))
         && let Some(outage_error) = outages::unanswered(client, &error.to_string())
     {
         return outage_error;
     }
     if may_have_arrived(&error) {
-        let foreign = grants::owner(client, subject).map(|owner| grants::after_silence(owner, subject));
+        let foreign = grants::owner(client, subject).map(|owner| grants::timeout_hint(owner, subject));
         let hint = "a service may have received the request; if it is slow, set a longer --timeout";
         return outcome_unknown("the request", error, foreign.as_deref().unwrap_or(hint));
     }
     if let RequestError::Denied(denied) = &error
-        && let Some(hint) = grants::after_refusal(subject, denied)
+        && let Some(hint) = grants::refusal_hint(subject, denied)
     {
         return with_hint(error.into(), hint);
     }

@@ -134,7 +134,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     });
     output::print(args.json, &document, |out| out.line(&next_steps(&control, &plan, node, context.as_ref())))?;
     if args.no_start {
-        installation.tell_start();
+        installation.print_start_command();
         return Ok(ExitCode::SUCCESS);
     }
     installation.start(is_new, args.detach)
@@ -190,7 +190,7 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     }
     installation.create()?;
     installation.as_owner(|| {
-        let turn = control.directory.turn()?;
+        let turn = control.directory.lock_for_change()?;
         anyhow::ensure!(!control.directory.exists(), "another 'glocal init' has made a fabric here meanwhile");
         missing_streams::note_new_fabric(&installation.dir)
             .with_context(|| format!("'{}' cannot be written", installation.dir.display()))?;
@@ -231,7 +231,7 @@ fn check_privilege(node: &NodePlan) -> anyhow::Result<()> {
 /// Completes an interrupted `glocal init`, and warns of flags that have no effect because the fabric already exists.
 fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     let plan = control.installation.as_owner(|| {
-        let turn = control.directory.turn()?;
+        let turn = control.directory.lock_for_change()?;
         if control.directory.is_unfinished() {
             turn.apply(control.change()).map_err(advised)?;
         }
@@ -317,7 +317,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         .context("the broker has no host")?;
     let address = |port| HostPort::new(host, port).map(|address| address.to_string());
     let brokers = glocal_enroll::api::Brokers {
-        servers: vec![address(node.ports.number(Listener::Native))?],
+        servers: vec![address(node.ports.port_or_zero(Listener::Native))?],
         nats: node.ports.get(Listener::Nats).map(address).transpose()?.into_iter().collect(),
         mqtt: node.ports.get(Listener::Mqtt).map(address).transpose()?.into_iter().collect(),
     };
@@ -334,10 +334,10 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         node.id,
         join(node.hosts.iter()),
         control.installation.dir.display(),
-        node.ports.number(Listener::Native),
+        node.ports.port_or_zero(Listener::Native),
         node.ports.get(Listener::Nats).map_or_else(|| "none".to_owned(), |port| port.to_string()),
         further_ports(node),
-        node.ports.number(Listener::Enroll),
+        node.ports.port_or_zero(Listener::Enroll),
     );
     if let Some(address) = node.client_address(Listener::Single) {
         text += &format!("Brokers and native clients in other networks need only TCP to {address}.\n");

@@ -98,13 +98,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Ok(installation) = args.installation.installation()
         && broker::has_joined(&installation, &id)
     {
-        refuse_for_broker(&forms)?;
+        reject_client_flags(&forms)?;
         return broker::start(&installation, &args, false, &[]);
     }
     if let Ok(keys) = keys::Keys::open()
         && let Some(stored) = keys.find(&id, args.name.as_deref())?
     {
-        refuse_for_client(&args)?;
+        reject_broker_flags(&args)?;
         return agent::show_again(&stored, &args, &forms);
     }
 
@@ -112,21 +112,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let proxy = args.proxy.for_join(&token.controller, saved)?;
     let applicant = block_on(patiently(|| Applicant::through(token.clone(), proxy.as_ref())))?;
     if applicant.purpose().broker {
-        refuse_for_broker(&forms)?;
+        reject_client_flags(&forms)?;
         return broker::join(&applicant, &id, &args, proxy.as_ref());
     }
-    refuse_for_client(&args)?;
+    reject_broker_flags(&args)?;
     agent::join(&applicant, &id, &args, &forms, proxy.as_ref())
 }
 
-fn refuse_for_client(args: &Args) -> anyhow::Result<()> {
+fn reject_broker_flags(args: &Args) -> anyhow::Result<()> {
     if !args.remote_status {
         return Ok(());
     }
     Err(usage("--remote-status is for brokers, and this is a client's token", "run the same command without it"))
 }
 
-fn refuse_for_broker(forms: &Forms) -> anyhow::Result<()> {
+fn reject_client_flags(forms: &Forms) -> anyhow::Result<()> {
     if forms.is_empty() {
         return Ok(());
     }
@@ -134,7 +134,7 @@ fn refuse_for_broker(forms: &Forms) -> anyhow::Result<()> {
 }
 
 /// Returns a warning if the proxy flags have no effect, because the command does not change the existing `file`.
-fn unsaved_proxy(args: &Args, saved: Option<&Proxy>, file: &str, is_repeated: bool) -> Option<String> {
+fn unsaved_proxy_warning(args: &Args, saved: Option<&Proxy>, file: &str, is_repeated: bool) -> Option<String> {
     if args.proxy.contradicts(saved) {
         return Some(format!("--proxy is not saved, because {file} exists; set the key proxy there"));
     }

@@ -50,7 +50,7 @@ const REFUSAL_CHECK_MESSAGES: u64 = 256;
 const WARNINGS_KEPT: usize = 8;
 
 /// Payload size from which each message updates the progress bar, in bytes.
-const SHOWN_BYTES_MIN: usize = 1024;
+const PROGRESS_PAYLOAD_BYTES_MIN: usize = 1024;
 /// Rate below which refusals are checked and the output is flushed after every message, in messages per second.
 const SLOW_RATE: f64 = 1000.0;
 /// Longest time without progress while the last acknowledgements are outstanding.
@@ -104,7 +104,7 @@ pub(crate) struct Args {
 
 impl Args {
     /// With `--topic`, moves the first positional argument to the payload, and uses the topic as the subject.
-    fn shift(&mut self) -> anyhow::Result<()> {
+    fn apply_topic(&mut self) -> anyhow::Result<()> {
         let Some(name) = self.topic.take() else {
             topic::warn_of(&self.subject, "--topic");
             return Ok(());
@@ -128,11 +128,15 @@ impl Args {
 
 /// Runs the command.
 pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
-    args.shift()?;
+    args.apply_topic()?;
     block_on(async move {
         let client = args.connect.connect(false).await?;
-        let mut events =
-            Events { receiver: client.events(), goodbye: None, warned_of: Vec::new(), is_series: args.is_series() };
+        let mut events = Events {
+            receiver: client.events(),
+            goodbye: None,
+            recent_warnings: Vec::new(),
+            is_series: args.is_series(),
+        };
         let result = publish_all(&client, &args, &mut events).await;
         client.close().await;
         result
@@ -143,7 +147,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
 async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyhow::Result<ExitCode> {
     let sealing = args.to.sealing(client.options()).await?;
     let mut source = Messages::open(args, client.whoami().max_payload as usize).await?;
-    let progress = progress(args);
+    let progress = progress_bar(args);
     let mut out = Out::new();
     let start = Instant::now();
     let mut sent = 0u64;
@@ -166,25 +170,25 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
             }
             Err(PublishError::Denied(denied)) => return Err(refused(denied)),
             Err(error @ (PublishError::Timeout | PublishError::Disconnected | PublishError::Closed)) => {
-                events.refusal()?;
+                events.check_refusals()?;
                 return Err(outcome_unknown(&format!("message {}", sent + 1), events.cause(&error), MAY_ARRIVE));
             }
             Err(error) => {
-                events.refusal()?;
+                events.check_refusals()?;
                 return Err(error).with_context(|| format!("message {} was not published", sent + 1));
             }
         }
         sent += 1;
         // Progress, refusals and output are handled in batches, unless messages are large or slow, or an event is
         // waiting.
-        if publish.payload.len() >= SHOWN_BYTES_MIN {
+        if publish.payload.len() >= PROGRESS_PAYLOAD_BYTES_MIN {
             progress.set_position(sent);
         }
         if sent.is_multiple_of(REFUSAL_CHECK_MESSAGES)
             || !events.receiver.is_empty()
             || args.rate.is_some_and(|rate| rate < SLOW_RATE)
         {
-            events.refusal()?;
+            events.check_refusals()?;
             progress.set_position(sent);
             out.flush()?;
         }
@@ -194,7 +198,7 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
         never = show_acknowledged(client, &progress) => match never {},
     };
     // A refusal is reported first, because the broker's reason is more informative than a missing confirmation.
-    events.refusal()?;
+    events.check_refusals()?;
     confirmed?;
     progress.finish_and_clear();
     report(client, args, out, Totals { sent, targets_min, elapsed: start.elapsed() })
@@ -277,19 +281,19 @@ struct Events {
     /// Reason that the broker has given for closing the session.
     goodbye: Option<String>,
     /// Most recent warnings about outages that were printed.
-    warned_of: Vec<String>,
+    recent_warnings: Vec<String>,
     /// True if the command continues after a message has failed, and must therefore warn at once.
     is_series: bool,
 }
 
 impl Events {
     /// Returns the first refusal of the broker, or the loss of the connection, as an error.
-    fn refusal(&mut self) -> anyhow::Result<()> {
+    fn check_refusals(&mut self) -> anyhow::Result<()> {
         loop {
             match self.receiver.try_recv() {
                 Ok(Event::Unreached(unreached)) => self.warn(unreached.to_string()),
                 // The command continues, so that an outage does not stop the messages for reachable subscribers.
-                Ok(Event::Denied(denied)) if outages::is_cut(&denied) => {
+                Ok(Event::Denied(denied)) if outages::is_partition(&denied) => {
                     if self.is_series {
                         self.warn(denied.text);
                     }
@@ -307,10 +311,10 @@ impl Events {
 
     /// Prints a warning, unless it is one of the last few.
     fn warn(&mut self, text: String) {
-        if !self.warned_of.contains(&text) {
+        if !self.recent_warnings.contains(&text) {
             complain("warning", &text);
-            self.warned_of.insert(0, text);
-            self.warned_of.truncate(WARNINGS_KEPT);
+            self.recent_warnings.insert(0, text);
+            self.recent_warnings.truncate(WARNINGS_KEPT);
         }
     }
 
@@ -337,7 +341,7 @@ async fn pace(start: Instant, sent: u64, rate: Option<f64>) {
     }
 }
 
-fn progress(args: &Args) -> ProgressBar {
+fn progress_bar(args: &Args) -> ProgressBar {
     if !args.is_series() || args.ack || args.json || !stderr_is_terminal() {
         return ProgressBar::hidden();
     }
@@ -391,17 +395,17 @@ impl Messages {
 struct Template(Vec<Vec<u8>>);
 
 impl Template {
-    const PLACE: &'static [u8] = b"{{n}}";
+    const PLACEHOLDER: &'static [u8] = b"{{n}}";
 
     fn new(text: &[u8], numbered: bool) -> Self {
         let mut parts = Vec::new();
         let mut rest = text;
         while numbered
-            && let Some(at) = rest.windows(Self::PLACE.len()).position(|window| window == Self::PLACE)
+            && let Some(at) = rest.windows(Self::PLACEHOLDER.len()).position(|window| window == Self::PLACEHOLDER)
             && let Some((before, after)) = rest.split_at_checked(at)
         {
             parts.push(before.to_vec());
-            rest = after.get(Self::PLACE.len()..).unwrap_or_default();
+            rest = after.get(Self::PLACEHOLDER.len()..).unwrap_or_default();
         }
         parts.push(rest.to_vec());
         Self(parts)

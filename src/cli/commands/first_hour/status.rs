@@ -16,7 +16,7 @@ use glocal_protocol::status::{ClassCounts, EdgeSummary, Status, TenantStatus};
 
 use crate::shared::machine::report::{Args, ask, millis, print_lines, transport};
 use crate::shared::machine::socket::Received;
-use crate::shared::terminal::output::{self, Out, counted, further_table};
+use crate::shared::terminal::output::{self, Out, counted, print_further_table};
 
 mod brokers;
 mod outlook;
@@ -104,7 +104,7 @@ fn show(out: &mut Out, status: &Status, problems: &problems::List, lists_all: bo
         out.line("drained: no route passes through this broker, so it may stop")?;
     }
     let awaited: Vec<_> = status.bundle.awaited.iter().map(awaited_row).collect();
-    further_table(out, &["NEW RULES OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;
+    print_further_table(out, &["NEW RULES OF", "CAN COME FROM", "UNTIL THEN"], &awaited)?;
     out.line("")?;
     let (edges, up) = worst_of(&status.edges, lists_all, |edge| edge.up);
     let edges: Vec<_> = edges.into_iter().map(edge_row).collect();
@@ -114,9 +114,9 @@ fn show(out: &mut Out, status: &Status, problems: &problems::List, lists_all: bo
     let tenants: Vec<_> = status.tenants.iter().flat_map(tenant_rows).collect();
     out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)?;
     let drops: Vec<_> = status.tenants.iter().flat_map(drop_rows).collect();
-    further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON", "REMARK"], &drops)?;
+    print_further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON", "REMARK"], &drops)?;
     let (listed, ok) = worst_of(&status.brokers, lists_all, |broker| broker.state == BrokerState::Ok);
-    further_table(out, brokers::HEADER, &listed.into_iter().map(brokers::row).collect::<Vec<_>>())?;
+    print_further_table(out, brokers::HEADER, &listed.into_iter().map(brokers::row).collect::<Vec<_>>())?;
     out.lines(ok.map(|count| format!("ok, and not listed: {}; --all lists them", counted(count, "broker"))))?;
     if lists_all {
         print_lines(out, status.brokers.iter().flat_map(brokers::lines))?;

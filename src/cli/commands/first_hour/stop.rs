@@ -51,7 +51,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             .as_owner(|| Ok(kill_process(pid, Signal::TERM)?))
             .with_context(|| format!("the owner of '{}' cannot stop the process {number}", installation.dir.display()))
             .hint(format!("if it is the broker, run 'kill {number}'"))?;
-        await_end(pid)?;
+        wait_for_exit(pid)?;
     }
     note(&format!("The broker in '{}' is stopped.", installation.dir.display()));
     if installation.config().exists() {
@@ -65,7 +65,7 @@ async fn process_of(installation: &Installation) -> anyhow::Result<Option<Pid>> 
     let dir = installation.dir.display();
     let deadline = Instant::now() + SOCKET_TIMEOUT;
     loop {
-        if let Some(pid) = listener_of(installation).await? {
+        if let Some(pid) = listening_process(installation).await? {
             return Ok(Some(pid));
         }
         if !is_locked(&installation.dir) {
@@ -90,7 +90,7 @@ fn is_locked(dir: &Path) -> bool {
 }
 
 /// Returns the process that listens on the operators' socket. Unlike a PID file, the socket cannot be stale.
-async fn listener_of(installation: &Installation) -> anyhow::Result<Option<Pid>> {
+async fn listening_process(installation: &Installation) -> anyhow::Result<Option<Pid>> {
     let dir = installation.dir.display();
     let stream = match glocal_os::socket::connect_async(&installation.socket()).await {
         Ok(stream) => stream,
@@ -104,7 +104,7 @@ async fn listener_of(installation: &Installation) -> anyhow::Result<Option<Pid>>
     pid.map(Some).context("the broker runs in another container").hint("stop that container")
 }
 
-fn await_end(pid: Pid) -> anyhow::Result<()> {
+fn wait_for_exit(pid: Pid) -> anyhow::Result<()> {
     let pid = pid.as_raw_nonzero();
     let deadline = Instant::now() + STOP_TIMEOUT;
     while let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) {

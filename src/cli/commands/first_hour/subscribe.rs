@@ -36,13 +36,13 @@ The line 'subscribed' on standard error means that the broker has confirmed the 
 message published from then on is printed. After Ctrl-C or SIGTERM, the command still prints what
 the broker has sent, for at most a second.";
 
-const WHOAMI: &str = "'glocal whoami' shows the identity that the broker sees";
+const WHOAMI_HINT: &str = "'glocal whoami' shows the identity that the broker sees";
 
 /// Received message, with its topic if an MQTT filter has matched it.
 type Arrival = anyhow::Result<(Message, Option<String>)>;
 
 /// Time for which messages in flight are still printed after a signal.
-const DRAIN: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `glocal sub`.
 #[derive(Debug, clap::Args)]
@@ -107,7 +107,7 @@ async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
             () = interrupted() => {
                 // Drain, because the broker counts these messages as delivered, and a queue group does not redeliver
                 // them.
-                let _ = tokio::time::timeout(DRAIN, async { tokio::join!(client.drain(), printed) }).await;
+                let _ = tokio::time::timeout(DRAIN_TIMEOUT, async { tokio::join!(client.drain(), printed) }).await;
                 "interrupted"
             }
             () = sleep_or_never(args.timeout) => "timed out",
@@ -125,10 +125,10 @@ async fn subscribe_all(client: &Client, args: &Args) -> anyhow::Result<mpsc::Rec
     topic::warn_of(&args.filters, "--topic");
     for filter in &args.filters {
         let subscription = client.subscribe(filter, args.queue.as_deref()).await;
-        tokio::spawn(forward(subscription.hint(WHOAMI)?, None, sender.clone()));
+        tokio::spawn(forward(subscription.hint(WHOAMI_HINT)?, None, sender.clone()));
     }
     for topics in &args.topic {
-        for (subscription, filter) in subscribe_topics(client, topics, args.queue.as_deref()).await.hint(WHOAMI)? {
+        for (subscription, filter) in subscribe_topics(client, topics, args.queue.as_deref()).await.hint(WHOAMI_HINT)? {
             tokio::spawn(forward(subscription, Some(filter), sender.clone()));
         }
     }

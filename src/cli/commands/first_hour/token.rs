@@ -10,7 +10,7 @@ use glocal_fabric::plan::node_name;
 
 use crate::shared::control::actor::{Actor, Common};
 use crate::shared::control::new_broker::{BrokerArgs, create_for_broker};
-use crate::shared::control::tokens::{create_for_agent, end, list, show_new};
+use crate::shared::control::tokens::{create_for_agent, delete_token, list, show_new};
 use crate::shared::terminal::failure::usage;
 use crate::shared::terminal::output::{self, Out, complain, counted};
 use crate::shared::terminal::units;
@@ -77,7 +77,7 @@ struct CreateArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     uses: u32,
     /// Validity of the client's certificate and of its renewals, up to the plan's leaf_days_max; leaf_days by default.
-    #[arg(long, value_name = "DAYS", conflicts_with = "broker", value_parser = units::long_life)]
+    #[arg(long, value_name = "DAYS", conflicts_with = "broker", value_parser = units::token_validity_days)]
     days: Option<u32>,
     #[command(flatten)]
     common: Common,
@@ -141,7 +141,7 @@ fn delete(id: &str, common: &Common) -> anyhow::Result<ExitCode> {
     if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(usage("this is neither a token nor its id", "'glocal token list' shows the ids"));
     }
-    let info = end(&common.actor()?, &id)?;
+    let info = delete_token(&common.actor()?, &id)?;
     if info.purpose.broker && info.enrolled.is_empty() {
         let name = &info.purpose.name;
         complain("note", &format!("the plan still has {name}, and any site of it; see 'glocal fabric remove --help'"));

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use glocal_enroll::api::ClientInfo;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 
 use crate::shared::control::actor::ActorArgs;
 use crate::shared::control::client_list::list;
@@ -44,7 +44,8 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut clients = list(&args.actor.actor()?, args.tenant.as_deref())?;
-    let unreadable = some(clients.iter().filter(|client| client.is_unreadable()).map(|client| client.name.clone()));
+    let unreadable =
+        join_first_few(clients.iter().filter(|client| client.is_unreadable()).map(|client| client.name.clone()));
     clients.retain(|client| args.state.is_empty() || args.state.contains(&client.state));
     let mut out = Out::new();
     if args.json {

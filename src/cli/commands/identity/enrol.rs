@@ -14,7 +14,8 @@ use glocal_client::Address;
 use glocal_client::dial::Proxy;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_devices::{
-    DeviceError, Folder, assign_requests, enrol_all, prepare, renew_all, save_proxy, unlisted, usable,
+    DeviceError, Folder, assign_requests, enrol_all, filter_usable, prepare_directory, renew_all, save_proxy,
+    unlisted_folders,
 };
 use glocal_enroll::Token;
 use glocal_enroll::api::{ClientInfo, NewToken};
@@ -22,11 +23,11 @@ use glocal_enroll::device::KeyKind;
 use glocal_enroll::folder::CERTIFICATE;
 use glocal_fabric::plan::{label_name, tenant_name};
 use glocal_fabric::safeguard::Consent;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 
 use self::report::Report;
 use crate::shared::connection::forms::FormArgs;
-use crate::shared::connection::http_proxy::is_none;
+use crate::shared::connection::http_proxy::disables_proxy;
 use crate::shared::control::actor::{Actor, ActorArgs};
 use crate::shared::control::controller::{WaitArgs, tenant_id};
 use crate::shared::control::{client_list, left_schedules, reach, revocation, rules, tokens};
@@ -82,7 +83,7 @@ pub(crate) struct Args {
     column: Option<String>,
     /// Validity of new devices' certificates and of their renewals, up to the plan's leaf_days_max; leaf_days by
     /// default.
-    #[arg(long, value_name = "DAYS", value_parser = units::long_life)]
+    #[arg(long, value_name = "DAYS", value_parser = units::token_validity_days)]
     days: Option<u32>,
     /// Certificate requests of devices that make their own keys: a directory with NAME.csr for each, or the file of the
     /// only one.
@@ -118,7 +119,7 @@ pub(crate) struct Args {
 struct DeviceProxy(Option<Proxy>);
 
 fn device_proxy(url: &str) -> Result<DeviceProxy, String> {
-    if is_none(url) {
+    if disables_proxy(url) {
         return Ok(DeviceProxy(None));
     }
     if url.contains('@') {
@@ -154,15 +155,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // Only devices without a key in their folders need the permissions of the operator or an administrator (the
     // *actor*).
     let actor = args.actor.actor();
-    let (tenant, region) = place(&args.place, actor.as_ref().ok())?;
+    let (tenant, region) = parse_tenant_and_region(&args.place, actor.as_ref().ok())?;
     let mut folders = open_folders(args, &tenant, &region)?;
-    replace(args, &tenant, &region, &mut folders)?;
+    revoke_replaced(args, &tenant, &region, &mut folders)?;
     let mut report = Report::new(folders.len(), args.json);
     // The holder of a folder can renew its certificate without the permission to list the clients.
     let clients = actor.as_ref().ok().and_then(|actor| client_list::list(actor, Some(tenant.as_str())).ok());
-    let folders = usable(&folders, &clients.unwrap_or_default(), &mut report)?;
+    let folders = filter_usable(&folders, &clients.unwrap_or_default(), &mut report)?;
     let (known, new): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.chain().is_some());
-    note_what_stays(args, &known);
+    note_ignored_flags(args, &known);
     if args.dry_run {
         return report.preview(&folders, args.force);
     }
@@ -177,8 +178,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             return Ok(());
         }
         let actor = args.actor.actor()?;
-        prepare(&args.out)?;
-        warn_of_known(&actor, &tenant, &new)?;
+        prepare_directory(&args.out)?;
+        warn_of_names_in_use(&actor, &tenant, &new)?;
         for batch in [keyless, new.clone()].concat().chunks(DEVICES_PER_TOKEN) {
             let agent = format!("{tenant}/{region}/*");
             let uses = u32::try_from(batch.len())?;
@@ -213,7 +214,7 @@ fn open_folders(args: &Args, tenant: &TenantId, region: &Label) -> anyhow::Resul
         )
     };
     let forms = args.forms.read().map_err(wrong)?;
-    if args.csr.is_some() && forms.need_key() {
+    if args.csr.is_some() && forms.include_key_store() {
         return Err(usage("PKCS #12 needs the key, which stays in a device with --csr", "use --form der, or no form"));
     }
     let prefix = format!("{tenant}/{region}/");
@@ -231,7 +232,7 @@ fn open_folders(args: &Args, tenant: &TenantId, region: &Label) -> anyhow::Resul
 }
 
 fn warn_of_unlisted(out: &Path, prefix: &str, names: &[Label]) {
-    let left = some(unlisted(out, prefix, names).iter());
+    let left = join_first_few(unlisted_folders(out, prefix, names).iter());
     if !left.is_empty() {
         let advice = "they are not renewed; add them to the list, or revoke them and delete their folders";
         complain("warning", &format!("these devices have a folder, but are not in the list: {left}; {advice}"));
@@ -239,7 +240,7 @@ fn warn_of_unlisted(out: &Path, prefix: &str, names: &[Label]) {
 }
 
 /// Prints a note for each flag that does not apply to the devices that already have a certificate.
-fn note_what_stays(args: &Args, known: &[&Folder]) {
+fn note_ignored_flags(args: &Args, known: &[&Folder]) {
     if args.days.is_some() && !known.is_empty() {
         let advice = "for another life, give a device a new key with --replace";
         complain("note", &format!("--days applies only to new devices, and {} keep theirs; {advice}", known.len()));
@@ -256,7 +257,7 @@ fn note_what_stays(args: &Args, known: &[&Folder]) {
 }
 
 /// Revokes the names of `--replace`, and deletes their folders. They then count as new devices.
-fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder]) -> anyhow::Result<()> {
+fn revoke_replaced(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder]) -> anyhow::Result<()> {
     let places = Vec::from_iter(args.replace.iter().map(|name| NodeId::new(region.clone(), name.clone())));
     if let Ok(actor) = args.actor.actor()
         && !places.is_empty()
@@ -264,7 +265,7 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
         refuse_administrators(&actor, tenant, &places)?;
     }
     if !places.is_empty() && !args.dry_run {
-        prepare(&args.out)?;
+        prepare_directory(&args.out)?;
         let actor = args.actor.actor()?;
         let revoked = revocation::revoke(&actor, tenant, &places, &Consent::default(), WaitArgs::default())?;
         let left = left_schedules::LeftSchedules::of(&actor, tenant, &places);
@@ -272,7 +273,7 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
         if left.is_unknown() {
             complain("note", rules::SCHEDULES_STAY);
         }
-        if let Some(open) = revoked.open.filter(|open| !open.is_empty()) {
+        if let Some(open) = revoked.unconfirmed_brokers.filter(|open| !open.is_empty()) {
             complain(
                 "warning",
                 &format!("the old keys still connect at {}, until the change arrives there", open.join(", ")),
@@ -306,7 +307,7 @@ fn refuse_administrators(actor: &Actor, tenant: &TenantId, places: &[NodeId]) ->
     ))
 }
 
-fn place(text: &str, actor: Option<&Actor>) -> anyhow::Result<(TenantId, Label)> {
+fn parse_tenant_and_region(text: &str, actor: Option<&Actor>) -> anyhow::Result<(TenantId, Label)> {
     let wrong = |mistake: String| usage(mistake, "write tenant and region as acme/plant");
     let (tenant, region) = text.rsplit_once('/').ok_or_else(|| wrong(format!("'{text}' is not <tenant>/<region>")))?;
     let region = label_name(region).map_err(|error| wrong(error.to_string()))?;
@@ -330,12 +331,12 @@ fn warn_of_rules(folders: &[&Folder], clients: &[ClientInfo]) {
 }
 
 /// Warns of names that are in use elsewhere. Two devices with one name can read each other's messages.
-fn warn_of_known(actor: &Actor, tenant: &TenantId, new: &[&Folder]) -> anyhow::Result<()> {
+fn warn_of_names_in_use(actor: &Actor, tenant: &TenantId, new: &[&Folder]) -> anyhow::Result<()> {
     let wanted: BTreeSet<_> = new.iter().map(|folder| folder.agent()).collect();
     let mut known = client_list::list(actor, Some(tenant.as_str()))?;
     known.retain(|client| wanted.contains(client.name.as_str()) && client.state != "revoked");
     if !known.is_empty() {
-        let names = some(known.iter().map(|client| &client.name));
+        let names = join_first_few(known.iter().map(|client| &client.name));
         complain(
             "warning",
             &format!("these have joined before, and their old keys stay valid until you revoke the names: {names}"),
@@ -358,7 +359,7 @@ fn enrol_batch(
     let result = block_on(enrol_all(batch, &secret, key_kind, proxy.as_ref(), report));
     if result.is_err() || report.has_failures() || batch.iter().any(|folder| folder.chain().is_some()) {
         // Errors are ignored. A token that stays valid does no harm, because nobody has its secret.
-        let _ = tokens::end(actor, &created.info.id);
+        let _ = tokens::delete_token(actor, &created.info.id);
     }
     result
 }

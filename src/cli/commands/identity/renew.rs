@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::shared::connection::context_store::{self, Store, saved_options};
 use crate::shared::connection::keys::{CERTIFICATE, KEY, Keys, ROOT};
-use crate::shared::connection::renewal::{EARLY_TIMEOUT, keep_renewed};
+use crate::shared::connection::renewal::{RENEWAL_TIMEOUT, keep_renewed};
 use crate::shared::connection::retry::when_ready;
 use crate::shared::connection::{forms, spare};
 use crate::shared::control::ports;
@@ -44,7 +44,7 @@ Brokers and other commands renew by themselves. The package has a timer:
 Exit codes: 0 no renewal has failed, 1 one has, 2 wrong usage.";
 
 /// Interval at which `--watch` checks for new contexts.
-const NEW_CONTEXTS: Duration = Duration::from_secs(3_600);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Arguments of `glocal renew`.
 #[derive(Debug, clap::Args)]
@@ -102,9 +102,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 Holder::Context(name) => renew_context(name, &args).await,
                 Holder::Folder(path) => renew_folder(path, &args).await,
             };
-            let is_demanded = args.force && args.is_selective();
+            let is_demanded = args.force && args.names_holders();
             has_failed |= result.is_err() || (is_demanded && matches!(result, Ok(Renewal::NotRenewable)));
-            show(&mut out, &holder, &result, args.json)?;
+            print_result(&mut out, &holder, &result, args.json)?;
         }
         if args.watch {
             note("watching; Ctrl-C ends this");
@@ -118,12 +118,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 impl Args {
-    fn is_selective(&self) -> bool {
+    fn names_holders(&self) -> bool {
         !self.names.is_empty() || !self.folder.is_empty()
     }
 
     fn holders(&self) -> anyhow::Result<Vec<Holder>> {
-        let (names, folders) = if self.is_selective() {
+        let (names, folders) = if self.names_holders() {
             (self.names.clone(), self.folder.clone())
         } else {
             let store = Store::open()?;
@@ -159,7 +159,7 @@ async fn watch(args: &Args) -> anyhow::Result<ExitCode> {
                 tasks.spawn(keep_renewed(options));
             }
         }
-        tokio::time::sleep(NEW_CONTEXTS).await;
+        tokio::time::sleep(RESCAN_INTERVAL).await;
     }
 }
 
@@ -218,7 +218,7 @@ async fn renew_context(name: &str, args: &Args) -> anyhow::Result<Renewal> {
     forms::warn_of_unmaintained(&options);
     // The certificate is valid at this point, so an unreachable controller is not a failure.
     if let Ok(controller) = Controller::of(&options)
-        && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_TIMEOUT, controller.brokers()).await
+        && let Ok(Ok(brokers)) = tokio::time::timeout(RENEWAL_TIMEOUT, controller.brokers()).await
         && Keys::open()?.update_brokers(name, brokers)?
     {
         complain("note", &format!("{name}: its region has other brokers now; 'glocal context show {name}' lists them"));
@@ -226,7 +226,7 @@ async fn renew_context(name: &str, args: &Args) -> anyhow::Result<Renewal> {
     Ok(renewal)
 }
 
-fn show(out: &mut Out, name: &Holder, result: &anyhow::Result<Renewal>, json: bool) -> anyhow::Result<()> {
+fn print_result(out: &mut Out, name: &Holder, result: &anyhow::Result<Renewal>, json: bool) -> anyhow::Result<()> {
     let (state, chain) = match result {
         Ok(Renewal::Renewed(chain)) => ("renewed", Some(chain)),
         Ok(Renewal::NotDue(chain)) => ("not due", Some(chain)),

@@ -160,7 +160,7 @@ async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
         "base": hex(&response.digest),
         "owner_only_replies": part.owner_only_replies,
         "unlisted": if AgentRule::are_closed(&part.rules) { "deny" } else { "allow" },
-        "confine_sites": part.rules.iter().any(AgentRule::is_confining),
+        "confine_sites": part.rules.iter().any(AgentRule::is_confinement_marker),
         "rules": rules_document(&part.rules),
         "grants": grants_document(&part.grants),
         "revocations": response.revocations().count() as u64 + response.left_out(),

@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use glocal_core::limits::USAGE_DAYS_MAX;
 use glocal_core::name::NodeId;
-use glocal_core::usage::{By, Day};
+use glocal_core::usage::{Day, GroupBy};
 use glocal_enroll::{Chain, api};
 use glocal_fabric::apply::now;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_node::usage::{Question, Report, ReportRow, report};
 use glocal_protocol::Request;
 use glocal_protocol::brokers::{BrokerState, BrokerStatus};
@@ -112,12 +112,12 @@ impl Args {
     }
 
     /// Returns the dimension by which the usage is broken down, and the name of its column.
-    const fn by(&self) -> (By, &'static str) {
+    const fn breakdown(&self) -> (GroupBy, &'static str) {
         match self.by {
-            None => (By::Tenant, "tenant"),
-            Some(Part::Broker) => (By::Broker, "broker"),
-            Some(Part::Day) => (By::Day, "day"),
-            Some(Part::Edge) => (By::Edge, "edge"),
+            None => (GroupBy::Tenant, "tenant"),
+            Some(Part::Broker) => (GroupBy::Broker, "broker"),
+            Some(Part::Day) => (GroupBy::Day, "day"),
+            Some(Part::Edge) => (GroupBy::Edge, "edge"),
         }
     }
 }
@@ -125,7 +125,7 @@ impl Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let report = fetch(args)?;
-    let (by, part) = args.by();
+    let (by, part) = args.breakdown();
     let mut out = Out::new();
     if args.json {
         out.json(&document(&report, part))?;
@@ -143,14 +143,14 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         }
     }
     out.flush()?;
-    tell(&report);
+    print_notes(&report);
     Ok(if report.gaps.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Gets the report from this machine's broker, from the controller's API, or from the controller's files.
 fn fetch(args: &Args) -> anyhow::Result<Report> {
     let (from, to) = args.days()?;
-    let (by, part) = args.by();
+    let (by, part) = args.breakdown();
     if args.here {
         return read_local(args, from, to, by);
     }
@@ -168,7 +168,7 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
             call(&options, async |controller| controller.get(&path).await)
         }
         Actor::Operator(control) => control.installation.as_owner(|| {
-            let is_silent = silence(&control.installation.socket());
+            let is_silent = unreachable_predicate(&control.installation.socket());
             control.decide(|issuer| {
                 let usage = |only| issuer.usage(&control.installation.dir, (from, to), by, only, &is_silent);
                 let mut report = usage(None)?;
@@ -190,7 +190,7 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
 }
 
 /// Builds the report from the usage records of this machine's broker alone.
-fn read_local(args: &Args, from: Day, to: Day, by: By) -> anyhow::Result<Report> {
+fn read_local(args: &Args, from: Day, to: Day, by: GroupBy) -> anyhow::Result<Report> {
     let installation = args.actor.installation()?;
     let broker = installation
         .configured_node()?
@@ -212,7 +212,7 @@ fn read_local(args: &Args, from: Day, to: Day, by: By) -> anyhow::Result<Report>
 
 /// Returns a predicate that is true for a broker that the controller on this socket cannot reach. If the controller is
 /// not running, the predicate is true for all brokers.
-fn silence(socket: &Path) -> impl Fn(&NodeId) -> bool + use<> {
+fn unreachable_predicate(socket: &Path) -> impl Fn(&NodeId) -> bool + use<> {
     let status = socket::ask::<Status>(socket, &Request::Status(None)).ok();
     move |broker| {
         let is_unreachable = |entry: &BrokerStatus| {
@@ -233,21 +233,21 @@ fn document(report: &Report, part: &str) -> Value {
     document
 }
 
-fn cells(row: &ReportRow, by: By, columns: &[&str], is_csv: bool) -> Vec<String> {
+fn cells(row: &ReportRow, by: GroupBy, columns: &[&str], is_csv: bool) -> Vec<String> {
     let text = |name: &str| if is_csv { cell(name) } else { name.to_owned() };
     let tenant = text(&format!("{}{}", row.tenant, if row.removed { " (removed)" } else { "" }));
     let part = match by {
-        By::Tenant => None,
+        GroupBy::Tenant => None,
         // A day is not escaped, so that a spreadsheet can treat it as a date.
-        By::Day => Day::parse(&row.part).map(|day| day.to_string()),
-        By::Broker | By::Edge => Some(text(&row.part)),
+        GroupBy::Day => Day::parse(&row.part).map(|day| day.to_string()),
+        GroupBy::Broker | GroupBy::Edge => Some(text(&row.part)),
     };
     let figures = columns.iter().map(|name| row.figures.get(*name).copied().unwrap_or(0).to_string());
     [tenant].into_iter().chain(part).chain(figures).collect()
 }
 
 /// Prints the period of the report, and a warning for each gap in its data.
-fn tell(report: &Report) {
+fn print_notes(report: &Report) {
     let Report { from, to, .. } = report;
     let state = if report.rows.is_empty() { "nothing was counted" } else { "usage" };
     let ongoing =
@@ -255,7 +255,7 @@ fn tell(report: &Report) {
     let since = report.counted_since.as_ref().map(|day| format!("; the records begin on {day}")).unwrap_or_default();
     complain("note", &format!("{state} from {from} to {to} in UTC{since}{ongoing}"));
     if !report.silent.is_empty() {
-        let brokers = some(report.silent.iter().cloned());
+        let brokers = join_first_few(report.silent.iter().cloned());
         complain("warning", &format!("today lacks the latest counts of brokers that are out of reach: {brokers}"));
     }
     for gap in report.gaps.iter().take(GAPS_SHOWN) {

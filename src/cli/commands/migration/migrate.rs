@@ -29,7 +29,7 @@ on the NATS server. Streams stay closed to clients until a run without --follow 
 the same command again after an interruption.";
 
 /// Pause between two passes of `--follow`, and before a retry.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without progress after which a run without `--follow` gives up.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -59,7 +59,7 @@ pub(crate) fn run(args: Remote<Args>) -> anyhow::Result<ExitCode> {
 
 async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let mut server = args.server.server(home.timeout)?;
-    server.is_patient = home.streams.is_patient();
+    server.extends_timeout = home.streams.is_patient();
     // Name the target, because each 'glocal join' changes the current context, so it may not be the expected tenant.
     if !home.json {
         note(&format!("target: the tenant {}", home.client.whoami().tenant));
@@ -69,22 +69,22 @@ async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let shown = progress.clone();
     let mut migration =
         Migration::new(server, &home.client, home.streams.clone(), selection, move |event| shown.show(event));
-    let mut plan = migration.plan().await.map_err(|error| explained(home, error))?;
+    let mut plan = migration.plan().await.map_err(|error| add_hint(home, error))?;
     if args.dry_run {
         let surveyed = migration.survey(&mut plan).await;
         progress.clear();
-        surveyed.map_err(|error| explained(home, error))?;
-        report::plan(&plan, home.json)?;
-        return report::verdict(&plan).map(|()| ExitCode::SUCCESS);
+        surveyed.map_err(|error| add_hint(home, error))?;
+        report::print_plan(&plan, home.json)?;
+        return report::ensure_possible(&plan).map(|()| ExitCode::SUCCESS);
     }
-    report::warnings(&plan);
-    report::verdict(&plan)?;
+    report::print_notes(&plan);
+    report::ensure_possible(&plan)?;
 
     let work = async {
         if args.follow {
             follow(&mut migration, &progress).await.map(|()| Vec::new())
         } else {
-            persist(&mut migration, Some(TIMEOUT), Migration::finish).await
+            retry_during_outages(&mut migration, Some(TIMEOUT), Migration::finish).await
         }
     };
     let moved = tokio::select! {
@@ -95,32 +95,32 @@ async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let copied = migration.copied();
     match moved {
         Some(moved) => {
-            let moved = moved.map_err(|error| explained(home, error))?;
+            let moved = moved.map_err(|error| add_hint(home, error))?;
             // An error of this request is ignored, because the streams have already moved.
             let closed = migration.closed().await.unwrap_or_default();
-            report::moved(&moved, &closed, home.json)
+            report::print_final_result(&moved, &closed, home.json)
         }
-        None if args.follow => report::followed(copied, home.json),
+        None if args.follow => report::print_follow_result(copied, home.json),
         None => Err(with_hint(anyhow!("interrupted"), "run the same command again; it continues where it stopped")),
     }
 }
 
 /// Copies new messages in a loop. Returns only with an error.
 async fn follow(migration: &mut Migration, progress: &Progress) -> Result<(), MigrateError> {
-    persist(migration, None, Migration::catch_up).await?;
+    retry_during_outages(migration, None, Migration::catch_up).await?;
     progress.clear();
     note(&format!(
         "caught up after {}. To switch: stop the clients, end this command, and run it without --follow",
         counted(migration.copied(), "message")
     ));
     loop {
-        tokio::time::sleep(PAUSE).await;
-        persist(migration, None, Migration::catch_up).await?;
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        retry_during_outages(migration, None, Migration::catch_up).await?;
     }
 }
 
 /// Retries a call during outages of either server. Gives up if the call has made no progress for `patience`.
-async fn persist<T>(
+async fn retry_during_outages<T>(
     migration: &mut Migration,
     patience: Option<Duration>,
     mut call: impl AsyncFnMut(&mut Migration) -> Result<T, MigrateError>,
@@ -149,12 +149,12 @@ async fn persist<T>(
             complain("warning", &format!("{:#}; trying again", anyhow::Error::new(error)));
         }
         migration.reset();
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Adds a hint for the user to an error.
-fn explained(home: &Home, error: MigrateError) -> anyhow::Error {
+fn add_hint(home: &Home, error: MigrateError) -> anyhow::Error {
     let hint = match error {
         MigrateError::Store { about, source } => return refused(home, &about, *source),
         MigrateError::Connection(_) | MigrateError::Interrupted(_) | MigrateError::PullEnded(_) => {
@@ -164,7 +164,7 @@ fn explained(home: &Home, error: MigrateError) -> anyhow::Error {
         MigrateError::TooLong { .. } => {
             "check that the address is that of a nats-server, and delete the streams, consumers or schedules that it no longer needs"
         }
-        MigrateError::TooLargeForLink { .. } => report::TOO_FAR,
+        MigrateError::TooLargeForLink { .. } => report::LINK_LIMIT_HINT,
         MigrateError::LinkLost(_) => "check the logs of both servers, and run this against the one that has the stream",
         MigrateError::Tls(_) => {
             "pass the server's CA or its self-signed certificate as --nats-ca, and a client certificate that it \

@@ -135,7 +135,7 @@ fn announce(args: &Args, address: SocketAddr, agent: &str) -> anyhow::Result<()>
     complain("warning", &warning);
     let url = format!("nats://{address}");
     print(args.json, &json!({ "url": url, "agent": agent }), |out| out.line(&format!("listening on {url}")))?;
-    tell_ready(args.ready_file.as_deref(), &[url])
+    write_ready_file(args.ready_file.as_deref(), &[url])
 }
 
 /// Parses the address of a port.
@@ -149,7 +149,7 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Writes the file of `--ready-file`.
-fn tell_ready(file: Option<&Path>, urls: &[String]) -> anyhow::Result<()> {
+fn write_ready_file(file: Option<&Path>, urls: &[String]) -> anyhow::Result<()> {
     let Some(file) = file else { return Ok(()) };
     std::fs::write(file, urls.join("\n") + "\n").with_context(|| format!("cannot write '{}'", file.display()))
 }

@@ -39,7 +39,7 @@ The client may connect again. 'glocal revoke --agent' keeps it out.";
 pub(crate) struct Args {
     /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER.RUN. With RUN, the name is refused after a restart
     /// of the broker. A number alone is a session of this machine's broker.
-    #[arg(value_parser = session, required_unless_present = "stored")]
+    #[arg(value_parser = parse_session, required_unless_present = "stored")]
     #[arg(conflicts_with_all = ["stored", "client_id", "all", "at"])]
     session: Option<Session>,
     #[command(flatten)]
@@ -56,7 +56,7 @@ struct Session {
 }
 
 /// Parses `[<region>/<broker>:]<number>[.<run>]`.
-fn session(text: &str) -> Result<Session, String> {
+fn parse_session(text: &str) -> Result<Session, String> {
     let (node, number) = match text.rsplit_once(':') {
         Some((node, number)) => (Some(node), number),
         None => (None, text),
@@ -79,7 +79,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Some(session) = session else { return stored::run(flags, &common) };
     let (row, own_session) = block_on(async {
         let route = common.open(Prefer::Socket, false).await?;
-        let ended = end(&route, common.tenant.as_deref(), &session).await;
+        let ended = disconnect(&route, common.tenant.as_deref(), &session).await;
         let own_session = match &route {
             InquiryRoute::Session(inquirer) => Some(OwnSession::of(&inquirer.client.whoami())),
             InquiryRoute::Socket(_) => None,
@@ -101,7 +101,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn end(route: &InquiryRoute, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
+async fn disconnect(route: &InquiryRoute, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
     let question = Question::Disconnect { session: session.number, run: session.run.clone() };
     match route {
         InquiryRoute::Session(inquirer) => {
@@ -112,7 +112,7 @@ async fn end(route: &InquiryRoute, tenant: Option<&str>, session: &Session) -> a
                     "use the session's full name, as 'glocal sessions' prints it",
                 ));
             };
-            let mut desk = inquirer.desk(tenant).await?;
+            let mut desk = inquirer.open_inbox(tenant).await?;
             let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
             if !brokers.contains(node) {
                 let outage = cuts.iter().find(|outage| outage.behind.contains(node));

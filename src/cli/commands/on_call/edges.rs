@@ -9,7 +9,7 @@ use glocal_protocol::edges::{Bridge, Connection, Disabled, Edge, Edges, Lane, Li
 use glocal_protocol::remote::Query;
 
 use crate::shared::machine::report::{self, millis, next_hop, optional, print_lines};
-use crate::shared::terminal::output::{Out, further_table};
+use crate::shared::terminal::output::{Out, print_further_table};
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -30,7 +30,7 @@ line while all tenants send, and ACHIEVED is its recent rate there.
 Exit codes: 0 the broker responded, 1 it did not, 2 wrong usage.";
 
 /// Maximum number of tenants in one cell of the table.
-const NAMED: usize = 4;
+const NAMES_PER_CELL_MAX: usize = 4;
 
 /// Runs the command.
 pub(crate) fn run(args: report::Args) -> anyhow::Result<ExitCode> {
@@ -62,19 +62,19 @@ fn show(out: &mut Out, Edges { edges, windows, disabled, unreachable, lines, .. 
     print_lines(out, disabled.iter().map(disabled_line))?;
     print_lines(out, lines.iter().map(line_summary))?;
     let line_shares: Vec<_> = lines.iter().flat_map(line_rows).collect();
-    further_table(out, &["LINE", "TENANT", "WEIGHT", "GUARANTEED", "ACHIEVED"], &line_shares)?;
+    print_further_table(out, &["LINE", "TENANT", "WEIGHT", "GUARANTEED", "ACHIEVED"], &line_shares)?;
     let shares = rows_of(edges, |edge| &edge.shares, share_cells);
-    further_table(out, &["EDGE", "TENANT", "WEIGHT", "RATE", "MSG/s", "DELAY ms", "RETRANSMITTED B"], &shares)?;
+    print_further_table(out, &["EDGE", "TENANT", "WEIGHT", "RATE", "MSG/s", "DELAY ms", "RETRANSMITTED B"], &shares)?;
     let connections = rows_of(edges, |edge| &edge.connections, connection_cells);
     let header = ["EDGE", "TENANT", "STATE", "SINCE s", "RTT ms", "UNDER", "REMOTE", "DETAIL"];
-    further_table(out, &header, &connections)?;
+    print_further_table(out, &header, &connections)?;
     let waiting = rows_of(edges, |edge| &edge.lanes, lane_cells);
-    further_table(out, &["EDGE", "TENANT", "CLASS", "QUEUED B", "GRANTED", "ABOVE ITS CAP"], &waiting)?;
+    print_further_table(out, &["EDGE", "TENANT", "CLASS", "QUEUED B", "GRANTED", "ABOVE ITS CAP"], &waiting)?;
     let windows: Vec<_> = windows.iter().map(window_row).collect();
     let header = ["TENANT", "CLASS", "TO", "OVER", "IN FLIGHT B", "WINDOW B", "UNACKED", "OLDEST ms", "GRANTED"];
-    further_table(out, &header, &windows)?;
+    print_further_table(out, &header, &windows)?;
     let lost = rows_of(edges, |edge| &edge.drops, loss_cells);
-    further_table(out, &["EDGE", "TENANT", "CLASS", "DROPPED", "REASON"], &lost)
+    print_further_table(out, &["EDGE", "TENANT", "CLASS", "DROPPED", "REASON"], &lost)
 }
 
 fn edge_row(edge: &Edge) -> Vec<String> {
@@ -87,7 +87,7 @@ fn edge_row(edge: &Edge) -> Vec<String> {
         bridge.since_s.to_string(),
         millis(bridge.rtt_us),
         optional(edge.cost),
-        names(&edge.tenants.effective, NAMED),
+        names(&edge.tenants.effective, NAMES_PER_CELL_MAX),
         edge.queued_bytes.to_string(),
         bridge.refused.to_string(),
         report::transport(bridge),
@@ -126,11 +126,15 @@ fn traffic_line(edge: &Edge) -> Option<String> {
 }
 
 fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, ignored_by, .. }: &Line) -> String {
-    let edges = if edges.is_empty() { "no edge, because all have own_line".to_owned() } else { names(edges, NAMED) };
+    let edges = if edges.is_empty() {
+        "no edge, because all have own_line".to_owned()
+    } else {
+        names(edges, NAMES_PER_CELL_MAX)
+    };
     let mut parts = vec![format!("{direction}: {} for {edges}", BitRate(*rate_bits_per_s))];
     parts.extend(used_bits_per_s.map(|bits| format!("{} used", measured_rate(bits))));
     if !ignored_by.is_empty() {
-        parts.push(format!("ignored by {}", names(ignored_by, NAMED)));
+        parts.push(format!("ignored by {}", names(ignored_by, NAMES_PER_CELL_MAX)));
     }
     parts.join("; ")
 }
@@ -155,7 +159,7 @@ fn disabled_line(Disabled { name, peer }: &Disabled) -> String {
 }
 
 fn unreachable_line(Unreachable { tenant, brokers, cause }: &Unreachable) -> String {
-    format!("{tenant} has no path to {}: {cause}", names(brokers, NAMED))
+    format!("{tenant} has no path to {}: {cause}", names(brokers, NAMES_PER_CELL_MAX))
 }
 
 /// Returns a row for each item in a list of each edge. The row begins with the name of the edge.

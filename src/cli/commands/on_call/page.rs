@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use glocal_protocol::{Invitation, Request};
 
-use crate::shared::machine::socket::{Broker, DEADLINE, Received};
+use crate::shared::machine::socket::{Broker, RESPONSE_TIMEOUT, Received};
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output;
 use crate::shared::terminal::output::complain;
@@ -37,7 +37,7 @@ pub(crate) struct Args {
 
 /// Runs the command. Standard output gets only the address.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Received::<Invitation> { report, json } = args.broker.ask(&Request::Page, DEADLINE)?;
+    let Received::<Invitation> { report, json } = args.broker.ask(&Request::Page, RESPONSE_TIMEOUT)?;
     let (Some(url), Some(address)) = (report.url, report.address) else {
         let error = anyhow::anyhow!("{} has no page, because its ops_listen is off", report.node);
         let hint = "set ops_listen = \"127.0.0.1:32080\" in this broker's node.toml, and restart it";

@@ -70,9 +70,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut surveyor = Surveyor::new(args.common.open(Prefer::Socket, true).await?, args.common.tenant.clone());
         let show = async {
             if is_live {
-                live(&mut surveyor, &args).await.map(|()| ExitCode::SUCCESS)
+                run_screen(&mut surveyor, &args).await.map(|()| ExitCode::SUCCESS)
             } else {
-                print(&mut surveyor, &args).await
+                print_reports(&mut surveyor, &args).await
             }
         };
         let ended = tokio::select! {
@@ -84,7 +84,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<ExitCode> {
+async fn print_reports(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<ExitCode> {
     let mut is_whole = true;
     for number in 0..args.count.unwrap_or(u64::MAX) {
         if number > 0 {
@@ -108,7 +108,7 @@ async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<ExitCode>
     Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn live(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
+async fn run_screen(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
     let (_, rows) = ratatui::crossterm::terminal::size()?;
     let query = args.order.query(Some(rows.max(1)));
     // The first report is fetched before raw mode. An error here is most likely a missing permission, and should stay
@@ -118,7 +118,7 @@ async fn live(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
     let (surveyed, surveys) = mpsc::channel(1);
     let mut terminal = Terminal(ratatui::try_init()?);
     tokio::select! {
-        () = keep_asking(surveyor, args.interval, wanted, surveyed) => Ok(()),
+        () = poll_reports(surveyor, args.interval, wanted, surveyed) => Ok(()),
         ended = draw(&mut terminal.0, screen, &args.common, &queries, surveys) => ended,
     }
 }
@@ -133,7 +133,7 @@ impl Drop for Terminal {
 }
 
 /// Requests a report after each interval, and at once when the sort order changes.
-async fn keep_asking(
+async fn poll_reports(
     surveyor: &mut Surveyor,
     interval: Duration,
     mut wanted: watch::Receiver<Query>,

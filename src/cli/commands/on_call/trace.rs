@@ -15,7 +15,9 @@ use glocal_engine::inquiry::trace::{Onward, Probe, Step, Subscriber};
 use glocal_settings::human::show_size;
 use serde::Serialize;
 
-use crate::shared::connection::inquire::{Common, Inquirer, InquiryRoute, Prefer, Silent, TenantInquiries, warn_of};
+use crate::shared::connection::inquire::{
+    Common, Inquirer, InquiryRoute, Prefer, Silent, TenantInquiries, warn_of_silent,
+};
 use crate::shared::messages::{message, topic};
 use crate::shared::terminal::failure::usage;
 use crate::shared::terminal::output::{self, Out, counted, escape};
@@ -95,7 +97,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         trace.has_receiver = false;
     }
     output::print(common.json, &serde_json::to_value(&trace)?, |out| show(out, &trace, agent.as_deref(), is_local))?;
-    warn_of(&trace.silent);
+    warn_of_silent(&trace.silent);
     Ok(if trace.has_receiver { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -109,7 +111,7 @@ async fn trace(way: &InquiryRoute, tenant: Option<&str>, probe: Probe) -> anyhow
             return Ok(Trace { has_receiver, steps: vec![step], ..Trace::default() });
         }
     };
-    let mut desk = inquirer.desk(tenant).await?;
+    let mut desk = inquirer.open_inbox(tenant).await?;
     let mut first: Step = desk.ask(None, Question::Trace(probe.clone())).await?;
     if first.lacks_publisher {
         first = at_publisher(&mut desk, &probe, first).await?;

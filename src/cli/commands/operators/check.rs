@@ -83,9 +83,10 @@ impl Report {
         let mut found = check_files(&loaded.config);
         if found.lacks_files {
             let advice = "'glocal fabric apply' makes the missing files; --settings-only checks without them";
-            found
-                .notes
-                .push(Note { warning: false, what: Problem::new(Location::file(&loaded.config.file), "", advice) });
+            found.notes.push(Note {
+                is_warning: false,
+                problem: Problem::new(Location::file(&loaded.config.file), "", advice),
+            });
         }
         Self { is_runnable: found.errors.is_empty(), ..Self::of(loaded, found) }
     }
@@ -93,10 +94,10 @@ impl Report {
     fn of(loaded: &Loaded, found: Findings) -> Self {
         let Loaded { config, notes } = loaded;
         let notes = notes.iter().chain(&found.notes);
-        let (warnings, plain_notes): (Vec<&Note>, Vec<&Note>) = notes.partition(|note| note.warning);
+        let (warnings, plain_notes): (Vec<&Note>, Vec<&Note>) = notes.partition(|note| note.is_warning);
         Self {
-            warnings: warnings.into_iter().map(|note| note.what.clone()).collect(),
-            notes: plain_notes.into_iter().map(|note| note.what.clone()).collect(),
+            warnings: warnings.into_iter().map(|note| note.problem.clone()).collect(),
+            notes: plain_notes.into_iter().map(|note| note.problem.clone()).collect(),
             node: if found.errors.is_empty() { Some((config.node.to_string(), config.role.as_str())) } else { None },
             errors: found.errors,
             is_runnable: false,
@@ -149,8 +150,8 @@ impl Report {
 
 fn problem_json(problem: &Problem) -> Value {
     json!({
-        "place": problem.place.to_string(),
-        "line": problem.place.line_number(),
+        "place": problem.location.to_string(),
+        "line": problem.location.line_number(),
         "key": problem.path,
         "message": problem.message,
         "text": problem.to_string(),

@@ -259,7 +259,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Err(failure::usage("--renew-all needs --out", "with a controller, give these clients tokens instead"))
         }
         Command::Apply { file, options, yes, force, dry_run, common, .. } => {
-            let mode = running::apply::Mode { is_confirmed: yes, is_forced: force, is_dry: dry_run };
+            let mode = running::apply::Mode { is_confirmed: yes, is_forced: force, is_dry_run: dry_run };
             running::apply::run(file.as_deref(), options.into(), mode, &common)
         }
         Command::Add(add) => running::add(add),
@@ -360,7 +360,7 @@ fn hit_lines(word: &str, revocation: &NewRevocation) -> Vec<String> {
 }
 
 fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<()> {
-    let splits = plan.splits();
+    let splits = plan.single_points_of_failure();
     out.line(&format!("fabric '{}', operator '{}'", plan.fabric, plan.operator))?;
     if plan.away.is_some() {
         out.lines(plan.away_lines().map(|line| format!("  {line}")))?;
@@ -372,7 +372,7 @@ fn print_plan(out: &mut Out, plan: &Plan, applied: &Applied) -> anyhow::Result<(
         out.line(&format!("         metrics {}{resigner}", node.ops_listen))?;
         let tenants = join(sections_of(plan, &node.id).iter());
         out.line(&format!("         serves {}", if tenants.is_empty() { "no tenant" } else { &tenants }))?;
-        if node.line.least_bits_per_s().is_some() {
+        if node.line.min_bits_per_s().is_some() {
             out.line(&format!("         its edges share a line: {}", node.line))?;
         }
         if node.is_drained {
@@ -463,7 +463,7 @@ fn document(plan: &Plan, applied: &Applied, events: &[Event]) -> Value {
     let hit = |hit: &Hit| json!({"path": hit.path.display().to_string(), "owner": hit.owner, "serial": hit.serial});
     let revocation = |new: &NewRevocation| json!({"index": new.index, "what": new.what, "hits": new.hits.iter().map(hit).collect::<Vec<_>>()});
     let warnings = [warnings_of(plan), applied.warnings.clone()].concat();
-    let splits = plan.splits();
+    let splits = plan.single_points_of_failure();
     let node = |node: &NodePlan| {
         json!({
             "name": node.id.to_string(),

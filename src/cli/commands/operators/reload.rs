@@ -31,7 +31,7 @@ Exit codes: 0 all changes were applied, 1 some were not, 2 wrong usage.",
 }
 
 /// Maximum time for a reload.
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `glocal reload`.
 #[derive(Debug, clap::Args)]
@@ -47,7 +47,7 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Received::<ReloadReport> { report, json } = args.broker.ask(&Request::Reload, DEADLINE)?;
+    let Received::<ReloadReport> { report, json } = args.broker.ask(&Request::Reload, TIMEOUT)?;
     output::print(args.json, &json, |out| match report.changed.as_slice() {
         [] => out.line("nothing changed"),
         changed => print_lines(out, changed.iter().cloned()),
@@ -62,5 +62,5 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let keys = report.restart.join(", ");
         complain("error", &format!("these keys need a restart, so no change to the configuration was applied: {keys}"));
     }
-    Ok(if report.is_whole() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.is_fully_applied() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

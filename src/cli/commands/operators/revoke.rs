@@ -18,7 +18,7 @@ use glocal_enroll::api::TokenInfo;
 use glocal_fabric::bundle::Revocations;
 use glocal_fabric::plan::node_name;
 use glocal_fabric::safeguard::Consent;
-use glocal_fabric::words::{join, some};
+use glocal_fabric::words::{join, join_first_few};
 use glocal_protocol::revision::Revision;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ use crate::shared::control::consent::AdministratorArgs;
 use crate::shared::control::controller::{Control, Rollout, advised, tenant_id, with_tenant_id};
 use crate::shared::control::left_schedules::LeftSchedules;
 use crate::shared::control::reach::{self, Reporter};
-use crate::shared::control::revocation::{self, all_of, revocations_of};
+use crate::shared::control::revocation::{self, revocation_of_all, revocations_of};
 use crate::shared::control::{client_list, tokens};
 use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::input::{agrees, is_interactive};
@@ -89,8 +89,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { agent, broker, tenant, crl, force, enrolled_by, yes, consent, common } = args;
     let consent = consent.consent();
     let json = common.json;
-    let prefix = agent.as_deref().and_then(|agent| agent.strip_suffix('*')).map(group::Choice::Prefix);
-    if let Some(choice) = prefix.or(enrolled_by.as_deref().map(group::Choice::EnrolledBy)) {
+    let prefix = agent.as_deref().and_then(|agent| agent.strip_suffix('*')).map(group::Selector::Prefix);
+    if let Some(choice) = prefix.or(enrolled_by.as_deref().map(group::Selector::EnrolledBy)) {
         return group::run(choice, yes || force, &consent, &common);
     }
     if let Some(agent) = agent {
@@ -164,7 +164,7 @@ fn of_agent(control: &Control, agent: &str, force: bool) -> anyhow::Result<Revok
         regions.contains(place.region()),
         "'{tenant}' has no region '{}', only {}",
         place.region(),
-        some(regions.iter())
+        join_first_few(regions.iter())
     );
     let tokens = control.decide(|issuer| Ok(issuer.tokens(Some(&tenant))?))?;
     // The controller cannot know the clients of a tenant's own CA.
@@ -220,7 +220,7 @@ fn as_administrator(
         anyhow::ensure!(
             regions.contains(&region),
             "'{tenant}' has no region '{region}', only {}",
-            some(regions.iter())
+            join_first_few(regions.iter())
         );
     }
     if !force && let Some(tokens) = &tokens {
@@ -228,7 +228,7 @@ fn as_administrator(
         let clients = client_list::list(&actor, Some(tenant.as_str())).unwrap_or_default();
         check_spelling(agent, tokens, clients.into_iter().map(|client| client.name).collect())?;
     }
-    let version = revocation::revoke_as_administrator(options, &tenant, consent, || vec![all_of(&place)])?;
+    let version = revocation::revoke_as_administrator(options, &tenant, consent, || vec![revocation_of_all(&place)])?;
     warn_of_open_tokens(&tokens.unwrap_or_default(), agent);
     let open = match &reporter {
         Some(reporter) => block_on(async { Ok(reporter.pending(version).await) })?,
@@ -357,7 +357,7 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
     anyhow::ensure!(
         plan.node(broker).is_some() || bundle.node(broker).is_some(),
         "there is no broker '{broker}'; the brokers are: {}",
-        some(plan.nodes.iter().map(|node| &node.id))
+        join_first_few(plan.nodes.iter().map(|node| &node.id))
     );
     anyhow::ensure!(
         plan.controller().is_none_or(|controller| controller.id != *broker),
@@ -416,7 +416,7 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
         let section =
             bundle.section(tenant.as_str()).with_context(|| format!("the controller lacks the rules of '{tenant}'"))?;
         let listed = glocal_fabric::crl::revocations(section, &crl).with_context(|| shown.to_string())?;
-        let new = section.lacking(&listed).count();
+        let new = section.missing_revocations(&listed).count();
         let count = listed.len();
         let holds = glocal_fabric::crl::holds(&crl);
         let dropped = dropped_from_crl(section, &listed);

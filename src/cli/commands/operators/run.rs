@@ -75,12 +75,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn serve(args: Args) -> anyhow::Result<ExitCode> {
-    let mut signals = Signals::take()?;
+    let mut signals = Signals::install()?;
     let Args { config, define, report_ready, rotate_log } = args;
     let loaded = Config::load(&config, &define, glocal_config::environment())?;
     installation::refuse_unfinished_restore(&loaded.config.state_dir)?;
     telemetry::start(&loaded.config, rotate_log);
-    for glocal_config::Note { warning, what } in &loaded.notes {
+    for glocal_config::Note { is_warning: warning, problem: what } in &loaded.notes {
         if *warning { tracing::warn!("{what}") } else { tracing::info!("{what}") }
     }
     switch_guards_off()?;
@@ -88,7 +88,8 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let threads = loaded.config.runtime_threads;
     let manager = std::env::var_os("NOTIFY_SOCKET").map(|address| ServiceManager::open(&address).map(Arc::new));
     let manager = manager.transpose().context("NOTIFY_SOCKET")?;
-    let Some(config) = caught_up(loaded.config, &define, &mut signals, manager.as_deref(), report_ready)? else {
+    let Some(config) = renew_expired_files(loaded.config, &define, &mut signals, manager.as_deref(), report_ready)?
+    else {
         return Ok(ExitCode::SUCCESS);
     };
     let prepared = glocal_node::prepare(config)?.with_overrides(define);
@@ -111,7 +112,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
         // The notification runs concurrently with the shutdown, so an unresponsive service manager causes no delay.
         let report = async {
             if let Some(manager) = manager {
-                manager.stopping(shutdown_time).await;
+                manager.report_stopping(shutdown_time).await;
             }
             std::future::pending::<()>().await;
         };
@@ -119,7 +120,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
             biased;
             () = report => {}
             () = node.leave() => {}
-            () = signals.leave() => tracing::warn!("second signal: stopping at once"),
+            () = signals.wait_for_stop() => tracing::warn!("second signal: stopping at once"),
         }
         anyhow::Ok(())
     })?;
@@ -147,7 +148,7 @@ async fn serve_until_stopped(node: &Node, signals: &mut Signals) -> anyhow::Resu
 
 /// Renews the files that expired while the broker was stopped, and returns the current configuration. Returns `None` if
 /// a signal interrupts the wait for the controller.
-fn caught_up(
+fn renew_expired_files(
     config: Config,
     define: &[(String, String)],
     signals: &mut Signals,
@@ -167,9 +168,9 @@ fn caught_up(
             // running broker.
             biased;
             result = glocal_controller::catch_up(&config, &wait) => anyhow::Ok(Some(result?)),
-            () = signals.leave() => Ok(None),
+            () = signals.wait_for_stop() => Ok(None),
             failed = shown => match failed? {},
-            never = release_command(&wait), if is_detached => match never {},
+            never = notify_of_long_wait(&wait), if is_detached => match never {},
         }
     })?;
     if has_waited && let Some(manager) = manager {
@@ -193,7 +194,7 @@ async fn show_wait(
     let extend_start = async {
         let Some(manager) = manager else { return std::future::pending().await };
         let status = || format!("Waiting for the controller with no port open, because {}", wait.borrow().cause());
-        manager.waiting(status, watchdog()).await
+        manager.report_delayed_start(status, watchdog()).await
     };
     tokio::select! {
         never = socket.serve(|| wait.borrow().to_string()) => Ok(never),
@@ -203,7 +204,7 @@ async fn show_wait(
 
 /// Notifies the command that started this broker that the wait will be long, so that the command can exit. This
 /// requires a failed call to the controller; a slow first call is not enough.
-async fn release_command(wait: &RefCell<Wait>) -> Infallible {
+async fn notify_of_long_wait(wait: &RefCell<Wait>) -> Infallible {
     tokio::time::sleep(START_TIMEOUT).await;
     while !wait.borrow().has_failed() {
         tokio::time::sleep(WAIT_CHECK_INTERVAL).await;

@@ -176,7 +176,7 @@ impl ConnectArgs {
 /// Connects. An error contains a hint for the user.
 pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
     let may_renew_later = options.reconnect.enabled;
-    let mut options = super::renewal::usable(spare::select(options, may_renew_later)).await;
+    let mut options = super::renewal::with_valid_certificate(spare::select(options, may_renew_later)).await;
     let mut connected = Client::connect(options.clone()).await;
     if connected.as_ref().is_err_and(may_follow_rekey) {
         options = spare::select(options, true);
@@ -334,7 +334,7 @@ pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
 pub(crate) fn warn_about_open_key(path: &Path) {
     use std::os::unix::fs::PermissionsExt as _;
     let Ok(metadata) = std::fs::metadata(path) else { return };
-    if glocal_core::access::pem::is_open_to_everybody(metadata.permissions().mode()) {
+    if glocal_core::access::pem::is_world_accessible(metadata.permissions().mode()) {
         complain("warning", &format!("key '{}' can be read by other users (run chmod 600)", path.display()));
     }
 }

@@ -52,11 +52,11 @@ impl FormArgs {
 
 /// Adds the `wanted` formats to a client's folder, and updates the existing ones. Returns the paths of their files.
 pub(crate) fn write(folder: &Path, wanted: &Forms) -> anyhow::Result<Vec<PathBuf>> {
-    if wanted.and_maintained_in(folder).is_empty() {
+    if wanted.with_maintained(folder).is_empty() {
         return Ok(Vec::new());
     }
     let written = owner::as_owner(folder, || {
-        let forms = wanted.and_maintained_in(folder);
+        let forms = wanted.with_maintained(folder);
         forms.write_in(folder)?;
         Ok(forms.files_in(folder))
     });

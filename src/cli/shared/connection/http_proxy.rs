@@ -55,7 +55,7 @@ impl ProxyArgs {
     /// Returns true if `--proxy` is given, and differs from the `known` proxy.
     pub(crate) fn contradicts(&self, known: Option<&Proxy>) -> bool {
         let Some(url) = &self.proxy else { return false };
-        let given = if is_none(url) { None } else { Proxy::parse(url).ok() };
+        let given = if disables_proxy(url) { None } else { Proxy::parse(url).ok() };
         given.as_ref().map(Proxy::to_string) != known.map(Proxy::to_string)
     }
 
@@ -77,7 +77,7 @@ impl ProxyArgs {
     pub(crate) fn keys(&self) -> anyhow::Result<ProxyKeys> {
         self.check_exceptions()?;
         let keys = ProxyKeys {
-            proxy: self.proxy.clone().filter(|url| !is_none(url)),
+            proxy: self.proxy.clone().filter(|url| !disables_proxy(url)),
             proxy_password_file: self.proxy_password_file.as_deref().map(std::path::absolute).transpose()?,
             no_proxy: self.no_proxy.clone(),
         };
@@ -122,7 +122,7 @@ impl ProxyArgs {
         let is_excepted = Proxy::is_exception(exceptions, controller.host(), controller.port());
         let is_local = loopback(controller.host()).is_some();
         let found = match &self.proxy {
-            Some(url) if is_none(url) => None,
+            Some(url) if disables_proxy(url) => None,
             Some(url) => Some(("--proxy", url.clone())),
             None if is_local || is_excepted => None,
             None => variable(environment, ["https_proxy", "HTTPS_PROXY"]),
@@ -165,7 +165,7 @@ fn variable(environment: Environment<'_>, names: [&'static str; 2]) -> Option<(&
 }
 
 /// Returns true if this value of `--proxy` disables the proxy.
-pub(crate) fn is_none(url: &str) -> bool {
+pub(crate) fn disables_proxy(url: &str) -> bool {
     url.is_empty() || url.eq_ignore_ascii_case(NONE)
 }
 
@@ -182,7 +182,7 @@ impl ProxyKeys {
             anyhow::ensure!(*self == Self::default(), "a password file or exceptions need a proxy");
             return Ok(None);
         };
-        anyhow::ensure!(!is_none(url), "proxy would name a host '{NONE}'; delete the key to use no proxy");
+        anyhow::ensure!(!disables_proxy(url), "proxy would name a host '{NONE}'; delete the key to use no proxy");
         let mut proxy = Proxy::parse(url)?.except(self.no_proxy.as_deref().unwrap_or_default());
         anyhow::ensure!(
             !proxy.has_password(),
@@ -196,7 +196,7 @@ impl ProxyKeys {
 }
 
 /// Copies the password into a file in `dir` that only its owner can read.
-pub(crate) fn keep_password(dir: &Path, password: &str) -> anyhow::Result<()> {
+pub(crate) fn save_password(dir: &Path, password: &str) -> anyhow::Result<()> {
     let written = glocal_controller::directory::write(&dir.join(PASSWORD_FILE), format!("{password}\n").as_bytes());
     written.context("cannot keep the proxy's password")
 }

@@ -26,7 +26,7 @@ use crate::shared::terminal::units::seconds;
 pub(crate) use inquirer::{Inquirer, TenantInquiries};
 
 /// Version of the release that does not support inquiries. Its refusals have no code.
-const WITHOUT_INQUIRIES: &str = "0.1.0";
+const RELEASE_WITHOUT_INQUIRIES: &str = "0.1.0";
 
 /// Flags that say whom a command asks, and about which tenant.
 #[derive(Debug, clap::Args)]
@@ -184,7 +184,7 @@ impl Socket {
         let Some(Refused(refusal)) = error.downcast_ref::<Refused>() else { return false };
         match refusal.code {
             Some(code) => code == RefusalCode::UnknownRequest,
-            None => self.status().is_ok_and(|status| status.version == WITHOUT_INQUIRIES),
+            None => self.status().is_ok_and(|status| status.version == RELEASE_WITHOUT_INQUIRIES),
         }
     }
 
@@ -198,7 +198,7 @@ impl Socket {
 }
 
 /// Prints a warning for each broker that has not responded.
-pub(crate) fn warn_of(silent: &[Silent]) {
+pub(crate) fn warn_of_silent(silent: &[Silent]) {
     for Silent { node, reason } in silent {
         complain("warning", &format!("no answer from {node}: {reason}"));
     }

@@ -6,8 +6,8 @@
 //! holder of the [`JoinLock`] creates and stores a key.
 //!
 //! A client of a fabric that `glocal init` created on this machine records the fabric's directory. Its context is
-//! *stale* once the fabric is no longer there. A client of a new fabric at the same address may then take over the name,
-//! so that the paths in applications work again. Any other context keeps its name.
+//! *stale* once the fabric is no longer there. A client of a new fabric at the same address may then take over the
+//! name, so that the paths in applications work again. Any other context keeps its name.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
 use serde::{Deserialize, Serialize};
 
 use super::context_store::{Saved, Store};
-use super::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
+use super::http_proxy::{PASSWORD_FILE, ProxyKeys, save_password};
 use super::join_lock::JoinLock;
 use crate::shared::machine::owner;
 use crate::shared::terminal::failure::{WithHint as _, usage};
@@ -180,7 +180,7 @@ impl Keys {
             JoinedWith { token: token.to_owned(), brokers: access.brokers.clone(), proxy, no_proxy, fabric_dir };
         self.as_owner(|| {
             if let Some(password) = &password {
-                keep_password(&self.unfinished(token), password)?;
+                save_password(&self.unfinished(token), password)?;
             }
             self.store_as_owner(origin, name, root, chain)
         })
@@ -237,7 +237,7 @@ impl Keys {
             write(&new.join(KEY), key.as_bytes())?;
             write(&new.join(CERTIFICATE), chain.to_pem().as_bytes())?;
             write(&new.join(ROOT), root.as_bytes())?;
-            Forms::default().and_maintained_in(&new).write_in(&new)?;
+            Forms::default().with_maintained(&new).write_in(&new)?;
             let kept = self.set_aside(name).with_context(|| format!("cannot replace '{}'", old.display()))?;
             note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
             Ok(())
@@ -280,7 +280,7 @@ impl Keys {
         // The folder exists if the same client joins again, for example after a revocation, or if its context was
         // removed. Reuse the folder's name, so that the paths in applications stay valid.
         if dir.exists() {
-            Forms::default().and_maintained_in(&dir).write_in(&unfinished)?;
+            Forms::default().with_maintained(&dir).write_in(&unfinished)?;
             let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
             note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
         }
@@ -398,8 +398,8 @@ fn origin(dir: &Path) -> Option<JoinedWith> {
     serde_json::from_slice(&std::fs::read(dir.join(ORIGIN)).ok()?).ok()
 }
 
-/// Returns true if the controller in `dir` has or had one of the roots in `root_pem`. Returns `None` if that is unknown,
-/// for example because this user may not read the directory.
+/// Returns true if the controller in `dir` has or had one of the roots in `root_pem`. Returns `None` if that is
+/// unknown, for example because this user may not read the directory.
 fn has_fabric(dir: &Path, root_pem: &str) -> Option<bool> {
     let fabric = dir.join(FABRIC);
     if !fabric.try_exists().ok()? {

@@ -13,13 +13,13 @@ use crate::shared::terminal::output::complain;
 
 /// Maximum time that a renewal may delay a command while the certificate is still valid. A call takes four round trips,
 /// which is 2.4 s by satellite, and a lost packet adds a second or two.
-pub(crate) const EARLY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time for renewing an expired certificate. A controller may need up to a minute after its start to be ready.
-const LATE_TIMEOUT: Duration = Duration::from_secs(70);
+const EXPIRED_RENEWAL_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Like [`before_use`], but also handles an expired certificate in a read-only file. The returned options then hold the
 /// renewed certificate in memory.
-pub(crate) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
+pub(crate) async fn with_valid_certificate(mut options: ConnectOptions) -> ConnectOptions {
     let has_expired = Chain::of(&options).is_ok_and(|chain| now() > chain.ends() && chain.controller().is_some());
     let is_read_only = has_expired && spare::file_of(&options).is_some_and(|file| check_writable(file).is_err());
     if !is_read_only {
@@ -46,8 +46,11 @@ pub(crate) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
 /// accepted.
 pub(crate) async fn before_use(options: &ConnectOptions) {
     let Ok(chain) = Chain::of(options) else { return };
-    let (timeout, verb) =
-        if now() > chain.ends() { (LATE_TIMEOUT, "expired at") } else { (EARLY_TIMEOUT, "is valid until") };
+    let (timeout, verb) = if now() > chain.ends() {
+        (EXPIRED_RENEWAL_TIMEOUT, "expired at")
+    } else {
+        (RENEWAL_TIMEOUT, "is valid until")
+    };
     let failure = match tokio::time::timeout(timeout, when_ready(|| renew_if_due(options))).await {
         Ok(Ok(renewal)) => {
             let is_renewed = matches!(renewal, Renewal::Renewed(_));
@@ -68,7 +71,7 @@ pub(crate) async fn before_use(options: &ConnectOptions) {
 
 /// Follows a rekey or a move of the controller, if there was one. Returns true if the certificate is new.
 pub(crate) async fn after_rekey(options: &ConnectOptions) -> bool {
-    match tokio::time::timeout(EARLY_TIMEOUT, when_ready(|| renew_if_needed(options))).await {
+    match tokio::time::timeout(RENEWAL_TIMEOUT, when_ready(|| renew_if_needed(options))).await {
         Ok(Ok(Renewal::Renewed(_))) => {
             forms::update_or_warn(options);
             true

@@ -11,18 +11,18 @@ use crate::shared::terminal::output::complain;
 pub(crate) async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
 ) -> anyhow::Result<T> {
-    retry::patiently(call, tell).await.map_err(advised)
+    retry::patiently(call, print_reason).await.map_err(advised)
 }
 
 /// Retries a call while the controller responds that it is not ready. Fails at once if the controller is unreachable.
 pub(crate) async fn when_ready<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
 ) -> anyhow::Result<T> {
-    retry::when_ready(call, tell).await.map_err(advised)
+    retry::when_ready(call, print_reason).await.map_err(advised)
 }
 
 /// Prints the reason for a retry.
-pub(crate) fn tell(reason: &str) {
+pub(crate) fn print_reason(reason: &str) {
     complain("note", reason);
 }
 

@@ -2,7 +2,7 @@
 
 use glocal_enroll::Chain;
 use glocal_enroll::api::{self, ClientInfo};
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 
 use super::actor::{Actor, call};
 use super::controller::tenant_id;
@@ -36,11 +36,12 @@ pub(crate) fn list(actor: &Actor, tenant: Option<&str>) -> anyhow::Result<Vec<Cl
 /// confine to private subjects. `advice` is appended to the warning about clients that no rule covers.
 pub(crate) fn warn_of_confinement<'c>(clients: impl Iterator<Item = &'c ClientInfo> + Clone, advice: &str) {
     let unconfined = |client: &ClientInfo| Some(format!("{} ({})", client.name, client.unconfined.as_ref()?));
-    let free = some(clients.clone().filter_map(unconfined));
+    let free = join_first_few(clients.clone().filter_map(unconfined));
     if !free.is_empty() {
         complain("warning", &format!("no rule for a fleet confines {free}; {advice}"));
     }
-    let twins = some(clients.filter_map(|client| Some(format!("{} and {}", client.name, client.twin.as_ref()?))));
+    let twins =
+        join_first_few(clients.filter_map(|client| Some(format!("{} and {}", client.name, client.twin.as_ref()?))));
     if !twins.is_empty() {
         complain(
             "warning",

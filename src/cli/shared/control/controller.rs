@@ -15,7 +15,7 @@ use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_fabric::apply::now;
 use glocal_fabric::safeguard::Consent;
-use glocal_fabric::words::{join, some};
+use glocal_fabric::words::{join, join_first_few};
 use glocal_fabric::{Action, ApplyError, Plan, pki};
 use glocal_protocol::Request;
 use glocal_protocol::bundle::ReloadReport;
@@ -162,7 +162,7 @@ impl Control {
         let (Some(file), Some(pem)) = (file, &self.root_key) else { return Ok(()) };
         let key = pki::key_from_pem(pem).with_context(|| format!("--root-key: '{}'", file.display()))?;
         let roots = glocal_fabric::key_files::read_certificates(&self.directory.path("root/root.pem"))?;
-        let fits = roots.iter().any(|root| pki::key_fits(&key, root));
+        let fits = roots.iter().any(|root| pki::key_matches(&key, root));
         anyhow::ensure!(fits, "--root-key: '{}' is not the key of this fabric's root", file.display());
         Ok(())
     }
@@ -182,7 +182,7 @@ impl Control {
             }
             std::thread::sleep(POLL_INTERVAL * 4);
         }
-        Ok(self.directory.turn()?)
+        Ok(self.directory.lock_for_change()?)
     }
 
     /// Edits the plan, and applies it.
@@ -286,7 +286,7 @@ pub(crate) fn tenant_id(plan: &Plan, name: &str) -> anyhow::Result<TenantId> {
         return Ok(tenant.id.clone());
     }
     let known = plan.tenants.iter().map(|tenant| tenant.name.as_deref().unwrap_or(tenant.id.as_str()));
-    let error = anyhow::anyhow!("there is no tenant '{name}'; the tenants are: {}", some(known));
+    let error = anyhow::anyhow!("there is no tenant '{name}'; the tenants are: {}", join_first_few(known));
     Err(with_hint(error, "'glocal fabric tenants' lists all"))
 }
 

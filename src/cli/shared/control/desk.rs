@@ -30,7 +30,7 @@ enum ResignerRoute {
 
 /// An administrator's connection to the re-signer, with the identity that signs the requests.
 pub(crate) struct AdminSession {
-    way: ResignerRoute,
+    route: ResignerRoute,
     pub(crate) tenant: TenantId,
     identity: Identity,
     timeout: Duration,
@@ -50,39 +50,39 @@ impl AdminSession {
             // If the controller's port is unreachable, a client session may still reach it through the mesh.
             let probe = controller.get::<serde_json::Value>(api::BROKERS).await;
             if !matches!(probe, Err(EnrollError::Unreachable { .. })) {
-                return Ok(Self { way: ResignerRoute::Port(Controller::of(&options)?), tenant, identity, timeout });
+                return Ok(Self { route: ResignerRoute::Port(Controller::of(&options)?), tenant, identity, timeout });
             }
         }
         let client = connect(options).await?;
         let tenant = TenantId::parse(&client.whoami().tenant)?;
-        Ok(Self { way: ResignerRoute::Session(client), tenant, identity, timeout })
+        Ok(Self { route: ResignerRoute::Session(client), tenant, identity, timeout })
     }
 
     pub(crate) async fn close(self) {
-        if let ResignerRoute::Session(client) = self.way {
+        if let ResignerRoute::Session(client) = self.route {
             client.close().await;
         }
     }
 
     pub(crate) const fn is_at_controller(&self) -> bool {
-        matches!(self.way, ResignerRoute::Port(_))
+        matches!(self.route, ResignerRoute::Port(_))
     }
 
     /// Returns the enrolled clients. Only the controller has their list.
     pub(crate) async fn clients(&self) -> Option<Vec<api::ClientInfo>> {
-        let ResignerRoute::Port(controller) = &self.way else { return None };
+        let ResignerRoute::Port(controller) = &self.route else { return None };
         tokio::time::timeout(self.timeout, controller.get(api::CLIENTS)).await.ok()?.ok()
     }
 
     /// Returns the tenant's regions and administrators. Only the controller has their list.
     pub(crate) async fn reach(&self) -> Option<api::Reach> {
-        let ResignerRoute::Port(controller) = &self.way else { return None };
+        let ResignerRoute::Port(controller) = &self.route else { return None };
         tokio::time::timeout(self.timeout, controller.get(&format!("{}?version=0", api::REACH))).await.ok()?.ok()
     }
 
     /// Returns the effects of `confine_sites`, or `None` if the controller cannot be queried.
     pub(crate) async fn confinement_effects(&self) -> Option<ConfinementEffects> {
-        let ResignerRoute::Port(controller) = &self.way else { return None };
+        let ResignerRoute::Port(controller) = &self.route else { return None };
         tokio::time::timeout(self.timeout, controller.get(api::CONFINEMENT)).await.ok()?.ok()
     }
 
@@ -101,9 +101,9 @@ impl AdminSession {
 
     /// Fails unless all brokers of the tenant confirm that they support rules for fleets. For requests on its own port,
     /// the controller performs this check itself.
-    pub(crate) async fn check_releases(&self) -> anyhow::Result<()> {
-        let ResignerRoute::Session(client) = &self.way else { return Ok(()) };
-        let mut inquiries = Inquirer::new(client.clone(), self.timeout).desk(None).await?;
+    pub(crate) async fn check_fleet_rule_support(&self) -> anyhow::Result<()> {
+        let ResignerRoute::Session(client) = &self.route else { return Ok(()) };
+        let mut inquiries = Inquirer::new(client.clone(), self.timeout).open_inbox(None).await?;
         let Reach { brokers, cuts, .. } = inquiries.ask(None, Question::Brokers).await?;
         let questions = brokers.iter().map(|node| (node.clone(), Question::Brokers)).collect();
         let responses = inquiries.ask_all::<Reach>(questions).await;
@@ -145,10 +145,10 @@ impl AdminSession {
 
     /// Signs and sends a request. Returns the re-signer's response, or the text of its refusal.
     async fn exchange(&self, change: Option<TenantChange>) -> anyhow::Result<Result<TenantAnswer, String>> {
-        let is_change = change.as_ref().is_some_and(|change| !change.is_check());
+        let is_change = change.as_ref().is_some_and(|change| !change.is_dry_run());
         let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
         signed.signature = self.identity.sign(&signed.signed_bytes())?;
-        let response = match &self.way {
+        let response = match &self.route {
             ResignerRoute::Session(client) => {
                 let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
                 let reply =

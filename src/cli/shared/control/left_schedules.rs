@@ -13,7 +13,7 @@ use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_core::text::shell_word;
 use glocal_enroll::{Chain, Controller, api};
 use glocal_fabric::apply::now;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_tenant::site_mark;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ use crate::shared::terminal::runtime::block_on;
 /// Timeout for each store. It is short because the revocation is already in force.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of schedules that are listed individually.
-const NAMED_MAX: usize = 10;
+const LISTED_MAX: usize = 10;
 
 /// Schedules of revoked clients, and the stores that could not be searched for them.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ pub(crate) struct LeftSchedules {
 impl LeftSchedules {
     /// Queries the home and the sites for the schedules of `clients`.
     pub(crate) fn of(actor: &Actor, tenant: &TenantId, clients: &[NodeId]) -> Self {
-        let Some((options, flag)) = reader(actor, tenant) else { return Self::default() };
+        let Some((options, flag)) = client_of_tenant(actor, tenant) else { return Self::default() };
         let authors = BTreeSet::from_iter(clients.iter().map(NodeId::to_string));
         block_on(async { Ok(search(options, &authors, &flag).await) }).ok().flatten().unwrap_or_default()
     }
@@ -60,7 +60,7 @@ impl LeftSchedules {
     /// Warns about each schedule, and lists the stores that could not be checked.
     pub(crate) fn warn(&self) {
         let schedules = self.schedules.as_deref().unwrap_or_default();
-        for schedule in schedules.iter().take(NAMED_MAX) {
+        for schedule in schedules.iter().take(LISTED_MAX) {
             let text = |key: &str| escape(schedule.get(key).and_then(Value::as_str).unwrap_or_default().as_bytes());
             let [author, pattern, target, store, cancel] =
                 ["author", "schedule", "target", "store", "cancel"].map(text);
@@ -69,18 +69,21 @@ impl LeftSchedules {
                 &format!("{author} has left the schedule '{pattern}' for {target} at {store}; '{cancel}' cancels it"),
             );
         }
-        if schedules.len() > NAMED_MAX {
-            let more = schedules.len() - NAMED_MAX;
+        if schedules.len() > LISTED_MAX {
+            let more = schedules.len() - LISTED_MAX;
             complain("warning", &format!("{more} more remain; 'glocal stream schedules' lists those of one store"));
         }
         if !self.unchecked_stores.is_empty() {
-            complain("note", &format!("schedules were not checked at {}", some(self.unchecked_stores.iter())));
+            complain(
+                "note",
+                &format!("schedules were not checked at {}", join_first_few(self.unchecked_stores.iter())),
+            );
         }
     }
 }
 
 /// Returns the options of a client of the tenant, and the flag that selects it for another command.
-fn reader(actor: &Actor, tenant: &TenantId) -> Option<(ConnectOptions, String)> {
+fn client_of_tenant(actor: &Actor, tenant: &TenantId) -> Option<(ConnectOptions, String)> {
     if let Actor::Administrator(options) = actor {
         return Some(((**options).clone(), String::new()));
     }
@@ -124,7 +127,7 @@ async fn search_stores(
 ) -> Option<LeftSchedules> {
     let streams = home.streams.list_streams().await.ok()?;
     if let Some(marked) = streams.iter().find(|info| site_mark::is_marked(&info.config)) {
-        sites.extend(at_sites::sites_of(&home.info_if_told(&marked.config.name).await?));
+        sites.extend(at_sites::sites_of(&home.optional_stream_info(&marked.config.name).await?));
     }
     let origins = streams.iter().flat_map(|info| info.config.sources.iter().chain(&info.config.mirror));
     sites.extend(

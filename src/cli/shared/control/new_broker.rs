@@ -16,7 +16,7 @@ use glocal_core::name::NodeId;
 use glocal_enroll::api::{CreatedToken, Extras, Purpose};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::{NodePlan, loopback, node_name, sections_of, tenants_of};
-use glocal_fabric::words::{join, some};
+use glocal_fabric::words::{join, join_first_few};
 
 use super::consent::CutOffArgs;
 use super::controller::{ChangeArgs, Control, tenant_ids};
@@ -76,7 +76,7 @@ pub(crate) fn create_for_broker(
     uses: u32,
 ) -> anyhow::Result<CreatedToken> {
     let purpose = Purpose { broker: true, name: id.to_string() };
-    Issuer::check_terms(&purpose, uses, args.ttl.as_secs())?;
+    Issuer::check_settings(&purpose, uses, args.ttl.as_secs())?;
     let broker =
         NewBroker { enroll_proxy_port: args.enroll_proxy_port, ..args.ports.broker(id.clone(), args.hosts.clone()) };
     let has_joined = glocal_controller::directory::reports::read(&control.directory, id).is_some();
@@ -88,12 +88,12 @@ pub(crate) fn create_for_broker(
         spread.lines().iter().for_each(|line| note(line));
     }
     spread.require("then run the same command again, or run it now without --wait").with_context(no_token)?;
-    tell_place(&before, &changed.plan, id);
+    print_served_tenants(&before, &changed.plan, id);
     // A site needs no warning about partitions, because it keeps working during an outage.
     if !args.as_site.is_site {
-        tell_splits(&changed.plan, id);
+        print_partition_risks(&changed.plan, id);
     }
-    args.as_site.tell(&changed.plan, id);
+    args.as_site.print_sites(&changed.plan, id);
     if has_joined {
         complain(
             "warning",
@@ -165,11 +165,11 @@ fn neighbours<'p>(plan: &'p Plan, id: &'p NodeId) -> impl Iterator<Item = &'p No
 }
 
 /// Prints the tenants that a new broker serves, and those that its neighbours gain because of it.
-fn tell_place(before: &Plan, plan: &Plan, id: &NodeId) {
+fn print_served_tenants(before: &Plan, plan: &Plan, id: &NodeId) {
     note(&format!("{id} serves {}", join(tenants_of(plan, id).iter())));
     for peer in neighbours(plan, id) {
         let had: BTreeSet<_> = sections_of(before, peer).into_iter().collect();
-        let gained = some(sections_of(plan, peer).iter().filter(|tenant| !had.contains(*tenant)));
+        let gained = join_first_few(sections_of(plan, peer).iter().filter(|tenant| !had.contains(*tenant)));
         if !gained.is_empty() {
             complain("warning", &format!("{peer} is on the way, so it also serves {gained}"));
         }
@@ -177,11 +177,11 @@ fn tell_place(before: &Plan, plan: &Plan, id: &NodeId) {
 }
 
 /// Prints the tenants that the loss of a new broker's neighbour would partition.
-fn tell_splits(plan: &Plan, id: &NodeId) {
-    let splits = plan.splits();
+fn print_partition_risks(plan: &Plan, id: &NodeId) {
+    let splits = plan.single_points_of_failure();
     for peer in neighbours(plan, id) {
         let Some(tenants) = splits.get(peer) else { continue };
-        let tenants = some(tenants.iter());
+        let tenants = join_first_few(tenants.iter());
         complain(
             "note",
             &format!("the loss of {peer} splits {tenants}; 'glocal fabric add edge' adds a way around it"),

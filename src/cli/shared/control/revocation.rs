@@ -71,13 +71,13 @@ fn warn_of_later_ends(tenant: &TenantId, added: &[Revocation], answer: &TenantAn
     let requested: BTreeMap<_, _> = added.iter().filter_map(parts).collect();
     for (name, end) in answer.revocations().filter_map(parts) {
         if requested.get(&name).is_some_and(|requested_end| end > *requested_end) {
-            warn_of_wait(&name, end);
+            warn_of_future_revocation(&name, end);
         }
     }
 }
 
 /// Warns that the revocation of a client identity extends into the future.
-pub(crate) fn warn_of_wait(name: &str, end: UnixTime) {
+pub(crate) fn warn_of_future_revocation(name: &str, end: UnixTime) {
     let text = format!("a certificate of {name} is newer than this clock, so the name gets no new one until {end}");
     complain("warning", &text);
 }
@@ -86,7 +86,7 @@ pub(crate) fn warn_of_wait(name: &str, end: UnixTime) {
 pub(crate) struct Revoked {
     pub(crate) version: u64,
     /// Brokers of the tenant that have not confirmed the revocation, or `None` if they are unknown.
-    pub(crate) open: Option<Vec<String>>,
+    pub(crate) unconfirmed_brokers: Option<Vec<String>>,
 }
 
 pub(crate) fn revocations(control: &Control, tenant: &TenantId, places: &[NodeId]) -> anyhow::Result<Revocations> {
@@ -110,19 +110,20 @@ pub(crate) fn revoke(
             let changed = turn.revoke(revocations(control, tenant, places)?, change).map_err(advised)?;
             drop(turn);
             let open = control.spread(&changed)?.lacking(&changed.plan, Some(tenant));
-            Ok(Revoked { version: changed.applied.bundle_version, open: Some(open) })
+            Ok(Revoked { version: changed.applied.bundle_version, unconfirmed_brokers: Some(open) })
         }),
         Actor::Administrator(options) => {
             let reporter = block_on(Reporter::open(options, wait))?;
-            let version = revoke_as_administrator(options, tenant, consent, || places.iter().map(all_of).collect())?;
-            let Some(reporter) = reporter else { return Ok(Revoked { version, open: None }) };
-            Ok(Revoked { version, open: block_on(async { Ok(reporter.pending(version).await) })? })
+            let version =
+                revoke_as_administrator(options, tenant, consent, || places.iter().map(revocation_of_all).collect())?;
+            let Some(reporter) = reporter else { return Ok(Revoked { version, unconfirmed_brokers: None }) };
+            Ok(Revoked { version, unconfirmed_brokers: block_on(async { Ok(reporter.pending(version).await) })? })
         }
     }
 }
 
 /// Returns a revocation of all certificates of a client that were issued up to the end of the current second.
-pub(crate) fn all_of(place: &NodeId) -> Revocation {
+pub(crate) fn revocation_of_all(place: &NodeId) -> Revocation {
     Revocation::IssuedBefore {
         region: place.region().clone(),
         agent: Some(place.agent().clone()),
@@ -130,7 +131,7 @@ pub(crate) fn all_of(place: &NodeId) -> Revocation {
     }
 }
 
-/// Like [`all_of`], but also covers known certificates whose validity starts in the future.
+/// Like [`revocation_of_all`], but also covers known certificates whose validity starts in the future.
 pub(crate) fn revocations_of(control: &Control, holders: &[Holder]) -> anyhow::Result<Vec<Revocation>> {
     let revocations: Vec<_> =
         control.decide(|issuer| Ok(holders.iter().map(|holder| issuer.revocation_of(holder)).collect()))?;
@@ -138,7 +139,7 @@ pub(crate) fn revocations_of(control: &Control, holders: &[Holder]) -> anyhow::R
         if let Revocation::IssuedBefore { before, .. } = revocation
             && before.0 > now().0 + 1
         {
-            warn_of_wait(&holder.to_string(), *before);
+            warn_of_future_revocation(&holder.to_string(), *before);
         }
     }
     Ok(revocations)

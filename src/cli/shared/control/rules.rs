@@ -34,5 +34,5 @@ pub(crate) fn rules_document(rules: &[AgentRule]) -> Vec<Value> {
             "filter": rule.filter.as_str(),
         })
     };
-    rules.iter().filter(|rule| !rule.is_confining()).map(to_json).collect()
+    rules.iter().filter(|rule| !rule.is_confinement_marker()).map(to_json).collect()
 }

@@ -26,10 +26,10 @@ pub(crate) async fn check_request(
     // The sections exist only for this comparison, so the fields outside the tenant's part are placeholders.
     let before = Section::new(tenant.clone(), [0; 32]).with_part(held.clone(), 0);
     let after = before.with_part(next.clone(), 0);
-    let added: Vec<_> = before.lacking(&next.revocations).collect();
+    let added: Vec<_> = before.missing_revocations(&next.revocations).collect();
     let sender = revoked_sender(options, &added);
     let mut others = if sender.is_some() { reach::administrators(options).await } else { Vec::new() };
-    others.retain(|place| Some(place) != sender.as_ref() && !added.iter().any(|one| names(one, place)));
+    others.retain(|place| Some(place) != sender.as_ref() && !added.iter().any(|one| revokes_identity(one, place)));
 
     let before = Protection { section: &before, acting: Vec::from_iter(sender) };
     let hazards = before.hazards(&Protection { section: &after, acting: others });
@@ -51,7 +51,7 @@ fn revoked_sender(options: &ConnectOptions, revocations: &[&Revocation]) -> Opti
     Some(NodeId::new(leaf.region.clone()?, leaf.agent.clone()?))
 }
 
-fn names(revocation: &Revocation, place: &NodeId) -> bool {
+fn revokes_identity(revocation: &Revocation, place: &NodeId) -> bool {
     let Revocation::IssuedBefore { region, agent, .. } = revocation else { return false };
     region == place.region() && agent.as_ref().is_none_or(|agent| agent == place.agent())
 }

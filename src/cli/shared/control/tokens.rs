@@ -63,7 +63,7 @@ pub(crate) fn list(actor: &Actor) -> anyhow::Result<Vec<TokenInfo>> {
 }
 
 /// Deletes the token with this id.
-pub(crate) fn end(actor: &Actor, id: &str) -> anyhow::Result<TokenInfo> {
+pub(crate) fn delete_token(actor: &Actor, id: &str) -> anyhow::Result<TokenInfo> {
     match actor {
         Actor::Administrator(options) => {
             call(options, async |controller| controller.delete(&format!("{}/{id}", api::TOKENS)).await)

@@ -119,7 +119,7 @@ impl Installation {
     }
 
     /// Returns true if a broker runs here that [`Self::start`] would not restart.
-    pub(crate) fn runs_by_hand(&self) -> bool {
+    pub(crate) fn runs_outside_service(&self) -> bool {
         !self.is_service && self.is_running()
     }
 
@@ -139,7 +139,7 @@ impl Installation {
             .with_context(|| format!("cannot make '{}'", dir.display()))
             .hint("pass another --dir")?;
         if self.is_service && dir.metadata()?.uid() == 0 {
-            succeed(Command::new("chown").arg("glocal:").arg(dir)).hint("the service needs the user 'glocal'")?;
+            run_checked(Command::new("chown").arg("glocal:").arg(dir)).hint("the service needs the user 'glocal'")?;
         }
         Ok(())
     }
@@ -228,8 +228,8 @@ impl Installation {
     pub(crate) fn start(&self, has_new_files: bool, detaches: bool) -> anyhow::Result<ExitCode> {
         if self.is_service {
             let hint = "'journalctl -u glocal' shows the reason";
-            succeed(Command::new("systemctl").args(["enable", "--quiet", "glocal"])).hint(hint)?;
-            succeed(Command::new("systemctl").args([if has_new_files { "restart" } else { "start" }, "glocal"]))
+            run_checked(Command::new("systemctl").args(["enable", "--quiet", "glocal"])).hint(hint)?;
+            run_checked(Command::new("systemctl").args([if has_new_files { "restart" } else { "start" }, "glocal"]))
                 .hint(hint)?;
             // A broker that waits for its controller reports itself as started to systemd, so that it delays neither
             // the boot nor an upgrade. Check for that state here.
@@ -268,11 +268,11 @@ impl Installation {
 
     /// Stops the service, if the broker is one.
     pub(crate) fn stop_service(&self) -> anyhow::Result<()> {
-        if self.is_service { succeed(Command::new("systemctl").args(["stop", "glocal"])) } else { Ok(()) }
+        if self.is_service { run_checked(Command::new("systemctl").args(["stop", "glocal"])) } else { Ok(()) }
     }
 
     /// Prints the command that starts the broker.
-    pub(crate) fn tell_start(&self) {
+    pub(crate) fn print_start_command(&self) {
         let command = if self.is_service {
             "systemctl start glocal".to_owned()
         } else {
@@ -295,7 +295,7 @@ pub(crate) fn taken_port(address: IpAddr, ports: Ports) -> Option<(Listener, u16
 }
 
 /// Runs a program, and fails unless its exit status is success.
-pub(crate) fn succeed(command: &mut Command) -> anyhow::Result<()> {
+pub(crate) fn run_checked(command: &mut Command) -> anyhow::Result<()> {
     let program = command.get_program().display().to_string();
     let status = command.status().with_context(|| format!("cannot run {program}"))?;
     anyhow::ensure!(status.success(), "{program} has failed ({status})");

@@ -8,7 +8,7 @@ use glocal_core::name::NodeId;
 use glocal_protocol::remote::Query;
 use serde::de::DeserializeOwned;
 
-use super::socket::{Broker, DEADLINE, Received};
+use super::socket::{Broker, RESPONSE_TIMEOUT, Received};
 use crate::shared::terminal::failure::usage;
 use crate::shared::terminal::output::{self, Out, escape};
 
@@ -54,7 +54,7 @@ impl Args {
     pub(crate) fn send<T: DeserializeOwned>(self, query: Query) -> anyhow::Result<Received<T>> {
         match &self.broker {
             Some(broker) => remote::ask(&self.local, broker, query),
-            None => self.local.ask(&query.into(), DEADLINE),
+            None => self.local.ask(&query.into(), RESPONSE_TIMEOUT),
         }
     }
 }

@@ -13,11 +13,11 @@ use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::state_dir::{SERVICE_DIRECTORY, default_directory, is_service_closed, sudo_or};
+use super::state_dir::{SERVICE_DIRECTORY, default_directory, is_service_unreadable, sudo_or};
 use crate::shared::terminal::failure::{WithHint, outcome_unknown, usage, with_hint};
 
 /// Default timeout for a broker's response.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Advice after a failed connection to the socket.
 const NOT_RUNNING_HINT: &str = "is the broker running, and is this its state_dir? 'glocal start' starts the broker of 'glocal init' or 'glocal join'";
@@ -67,7 +67,7 @@ impl Broker {
 }
 
 fn no_broker() -> anyhow::Error {
-    let cause = if is_service_closed() {
+    let cause = if is_service_unreadable() {
         format!("this user has no broker, and may not read {SERVICE_DIRECTORY}")
     } else {
         "this machine has no broker in the default directory".to_owned()
@@ -120,12 +120,12 @@ impl std::error::Error for Refused {}
 
 /// Returns the report of the broker with this socket, for a command that does not print it.
 pub(crate) fn ask<T: DeserializeOwned>(socket: &Path, request: &Request) -> anyhow::Result<T> {
-    Ok(Received::read(exchange(socket, request, DEADLINE)?)?.report)
+    Ok(Received::read(exchange(socket, request, RESPONSE_TIMEOUT)?)?.report)
 }
 
 /// Returns the reason if the broker at `socket` is still waiting for its controller, and `None` otherwise.
 pub(crate) fn reason_to_wait(socket: &Path) -> Option<String> {
-    let response = exchange(socket, &Request::Status(None), DEADLINE).ok()?;
+    let response = exchange(socket, &Request::Status(None), RESPONSE_TIMEOUT).ok()?;
     let refusal = Refusal::deserialize(response).ok()?;
     if refusal.code == Some(RefusalCode::Waiting) { Some(refusal.error) } else { None }
 }

@@ -24,13 +24,13 @@ pub(crate) fn default_directory() -> Option<PathBuf> {
 
 /// Returns true if the service's directory exists, but this user may not read it. The command then cannot check whether
 /// the service has a broker.
-pub(crate) fn is_service_closed() -> bool {
+pub(crate) fn is_service_unreadable() -> bool {
     std::fs::read_dir(SERVICE_DIRECTORY).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// Returns the hint for a missing broker or context. It first advises sudo if the user may have meant the service.
 pub(crate) fn sudo_or(hint: &str) -> String {
-    if is_service_closed() {
+    if is_service_unreadable() {
         format!("use sudo if this machine's broker is the service 'glocal'. Otherwise, {hint}")
     } else {
         hint.to_owned()

@@ -11,7 +11,7 @@ pub(crate) fn owner<'s>(client: &Client, subject: &'s str) -> Option<&'s str> {
 }
 
 /// Returns a hint for a refused request to `subject`, if `subject` is a qualified name.
-pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
+pub(crate) fn refusal_hint(subject: &str, denied: &Denied) -> Option<String> {
     if !subject.starts_with("T.") {
         return None;
     }
@@ -38,7 +38,7 @@ pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
 }
 
 /// Returns a hint for a request to another tenant that got no response.
-pub(crate) fn after_silence(owner: &str, subject: &str) -> String {
+pub(crate) fn timeout_hint(owner: &str, subject: &str) -> String {
     let trace = shell_word(subject);
     format!(
         "{owner} may have received it, or has no responder for this subject; 'glocal trace {trace}' shows your grant"

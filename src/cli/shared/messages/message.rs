@@ -76,7 +76,7 @@ pub(crate) struct Received {
 
 impl Received {
     /// Wraps a message without decrypting it.
-    pub(crate) const fn clear(message: Message) -> Self {
+    pub(crate) const fn unsealed(message: Message) -> Self {
         Self { message, opened: None, is_foreign: false, topic: None }
     }
 
@@ -88,7 +88,7 @@ impl Received {
 
     /// Decrypts a message if a sealer is given. Prints a warning and returns `None` if the sealer refuses the message.
     pub(crate) fn accept(message: Message, sealer: Option<&Sealer>) -> Option<Self> {
-        let Some(sealer) = sealer else { return Some(Self::clear(message)) };
+        let Some(sealer) = sealer else { return Some(Self::unsealed(message)) };
         match sealer.open(message.subject(), message.payload()) {
             Ok(opened) => Some(Self::opened(message, opened, sealer)),
             Err(error) => {
@@ -127,11 +127,11 @@ pub(crate) fn print(out: &mut Out, received: &Received, form: Form) -> anyhow::R
             out.raw(received.payload())?;
             out.bytes(b"\n")
         }
-        Form::Json => out.json(&members(received)),
+        Form::Json => out.json(&message_json(received)),
     }
 }
 
-fn members(received: &Received) -> Value {
+fn message_json(received: &Received) -> Value {
     let message = &received.message;
     let facts = [
         ("topic", received.topic.as_deref().into()),

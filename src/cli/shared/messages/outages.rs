@@ -12,7 +12,7 @@ const HINT: &str = "try again when the edge is up; at a broker, 'glocal edges' s
 
 /// Returns true if a publish failed because of a partition. This is not a policy refusal, and the broker accepts
 /// further messages.
-pub(crate) fn is_cut(denied: &Denied) -> bool {
+pub(crate) fn is_partition(denied: &Denied) -> bool {
     denied.code == Deny::Unreachable.code()
 }
 

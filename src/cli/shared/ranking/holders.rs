@@ -5,7 +5,7 @@ use glocal_core::text::shell_word;
 use glocal_engine::inquiry::usage::{Holder, NOTABLE_PERCENT, Report, Sort, StoreUsage, Stored, is_client};
 use glocal_settings::human::show_size;
 
-use super::remedy::notable;
+use super::remedy::notable_threshold;
 use super::survey::Survey;
 use crate::shared::connection::inquire::Common;
 
@@ -62,7 +62,7 @@ pub(crate) fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     let mut lines = Vec::new();
     if survey.sort == Sort::Backlog
         && let Some(row) = survey.report.stored.first()
-        && row.backlog_bytes >= notable(Sort::Backlog)
+        && row.backlog_bytes >= notable_threshold(Sort::Backlog)
         && let Some(command) = of_session(row)
     {
         lines.push(format!("to end the first stored session:  {command}"));

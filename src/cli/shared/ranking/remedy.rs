@@ -42,19 +42,19 @@ impl OwnSession {
 
     /// Moves the command's own session to the end of the list. Its client moves, too, unless the client's other
     /// sessions cause a notable load.
-    pub(crate) fn step_back(&self, report: &mut Report, sort: Sort) {
+    pub(crate) fn move_to_end(&self, report: &mut Report, sort: Sort) {
         let own_load = report.sessions.iter().find(|row| self.is_session(row)).map_or(0, |row| figure(row, sort));
         // The sorts are stable, so they only move the rows whose key is true to the end.
-        report
-            .agents
-            .sort_by_key(|row| self.is_agent(row) && figure(row, sort).saturating_sub(own_load) < notable(sort));
+        report.agents.sort_by_key(|row| {
+            self.is_agent(row) && figure(row, sort).saturating_sub(own_load) < notable_threshold(sort)
+        });
         report.sessions.sort_by_key(|row| self.is_session(row));
     }
 }
 
 /// Returns the reason why no command is proposed against a row, if there is one.
 pub(crate) fn objection(row: &Row, sort: Sort, own: Option<&OwnSession>) -> Option<&'static str> {
-    if figure(row, sort) < notable(sort) {
+    if figure(row, sort) < notable_threshold(sort) {
         Some("its figure in this order is small")
     } else if own.is_some_and(|own| own.is_agent(row)) {
         Some("it has your own name")
@@ -70,7 +70,7 @@ fn figure(row: &Row, sort: Sort) -> u64 {
 /// Returns the smallest value of a column that can affect other clients. The units are those of the column: messages,
 /// bytes, drops or microseconds of CPU time per second, bytes of memory or backlog, and subscriptions.
 /// `docs/operate/on-call.md` lists the thresholds.
-pub(crate) const fn notable(sort: Sort) -> u64 {
+pub(crate) const fn notable_threshold(sort: Sort) -> u64 {
     match sort {
         Sort::Messages | Sort::Received => 20,
         Sort::Bytes | Sort::Backlog => 64 << 10,

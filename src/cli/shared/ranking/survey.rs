@@ -31,23 +31,23 @@ pub(crate) struct Survey {
 
 /// Source of surveys. It keeps its subscriptions from one survey to the next.
 pub(crate) struct Surveyor {
-    way: InquiryRoute,
+    route: InquiryRoute,
     tenant: Option<String>,
-    desks: BTreeMap<String, TenantInquiries>,
+    inquiries: BTreeMap<String, TenantInquiries>,
 }
 
 /// The response of each broker of one tenant, with the broker's name.
-type Answers = Vec<(String, Result<Report, String>)>;
+type Responses = Vec<(String, Result<Report, String>)>;
 
 impl Surveyor {
-    pub(crate) const fn new(way: InquiryRoute, tenant: Option<String>) -> Self {
-        Self { way, tenant, desks: BTreeMap::new() }
+    pub(crate) const fn new(route: InquiryRoute, tenant: Option<String>) -> Self {
+        Self { route, tenant, inquiries: BTreeMap::new() }
     }
 
     /// Queries the brokers, and merges their reports. Without `--tenant`, a superuser's survey also covers other
     /// tenants.
     pub(crate) async fn survey(&mut self, query: Query) -> anyhow::Result<Survey> {
-        let inquirer = match &self.way {
+        let inquirer = match &self.route {
             InquiryRoute::Session(inquirer) => inquirer,
             InquiryRoute::Socket(socket) => {
                 let report = socket.ask(self.tenant.as_deref(), &Question::Usage(query)).await?;
@@ -55,39 +55,39 @@ impl Surveyor {
             }
         };
         let first = self.tenant.clone().unwrap_or_else(|| inquirer.client.whoami().tenant.clone());
-        let reach: Reach = open(&mut self.desks, inquirer, &first).await?.ask(None, Question::Brokers).await?;
+        let reach: Reach = open(&mut self.inquiries, inquirer, &first).await?.ask(None, Question::Brokers).await?;
         let (others, more_tenants) =
             if self.tenant.is_none() { (&*reach.tenants, reach.more_tenants) } else { (&[][..], 0) };
-        self.desks.retain(|tenant, _| *tenant == first || others.contains(tenant));
+        self.inquiries.retain(|tenant, _| *tenant == first || others.contains(tenant));
         for tenant in others {
-            open(&mut self.desks, inquirer, tenant).await?;
+            open(&mut self.inquiries, inquirer, tenant).await?;
         }
 
         let entry = inquirer.client.whoami().node.clone();
         // One more row is requested, because the command's own session may occupy one.
         let longer = Query { limit: query.limit + 1, ..query };
-        let requests = self.desks.values_mut().map(|inquiries| {
+        let requests = self.inquiries.values_mut().map(|inquiries| {
             // The brokers of the first tenant were already queried above.
             let known = if inquiries.tenant == first { Some(reach.clone()) } else { None };
             ask_brokers(inquiries, &entry, known, longer)
         });
-        let mut survey = joined(join_all(requests).await.concat(), longer);
+        let mut survey = merge(join_all(requests).await.concat(), longer);
         if survey.brokers.is_empty()
             && let Some(Silent { node, reason }) = survey.silent.first()
         {
             anyhow::bail!("no broker has answered; {node}: {reason}");
         }
         let own = OwnSession::of(&inquirer.client.whoami());
-        own.step_back(&mut survey.report, query.sort);
+        own.move_to_end(&mut survey.report, query.sort);
         for rows in [&mut survey.report.tenants, &mut survey.report.agents, &mut survey.report.sessions] {
             rows.truncate(query.limit);
         }
-        survey.report.cut_stored(query);
+        survey.report.truncate_stored(query);
         Ok(Survey { more_tenants, sort: query.sort, own: Some(own), ..survey })
     }
 
     pub(crate) async fn close(self) {
-        self.way.close().await;
+        self.route.close().await;
     }
 }
 
@@ -99,13 +99,13 @@ async fn open<'d>(
     use std::collections::btree_map::Entry;
     Ok(match by_tenant.entry(tenant.to_owned()) {
         Entry::Occupied(known) => known.into_mut(),
-        Entry::Vacant(new) => new.insert(inquirer.desk(Some(tenant)).await?),
+        Entry::Vacant(new) => new.insert(inquirer.open_inbox(Some(tenant)).await?),
     })
 }
 
 /// Requests the reports of all brokers of a tenant. `entry` is the session's broker, which lists the others unless
 /// `known` already does.
-async fn ask_brokers(inquiries: &mut TenantInquiries, entry: &str, known: Option<Reach>, query: Query) -> Answers {
+async fn ask_brokers(inquiries: &mut TenantInquiries, entry: &str, known: Option<Reach>, query: Query) -> Responses {
     let reach = match known {
         Some(reach) => Ok(reach),
         None => inquiries.ask(None, Question::Brokers).await,
@@ -115,14 +115,14 @@ async fn ask_brokers(inquiries: &mut TenantInquiries, entry: &str, known: Option
         Err(error) => return vec![(entry.to_owned(), Err(format!("about '{}': {error}", inquiries.tenant)))],
     };
     let questions = brokers.iter().map(|node| (node.clone(), Question::Usage(query))).collect();
-    let mut responses: Answers = brokers.into_iter().zip(inquiries.ask_all(questions).await).collect();
+    let mut responses: Responses = brokers.into_iter().zip(inquiries.ask_all(questions).await).collect();
     for outage in cuts {
         responses.extend(outage.behind.into_iter().map(|node| (node, Err(outage.text.clone()))));
     }
     responses
 }
 
-fn joined(answers: Answers, query: Query) -> Survey {
+fn merge(answers: Responses, query: Query) -> Survey {
     let mut survey = Survey::default();
     let mut reports = Vec::new();
     for (node, answer) in answers {

@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep};
 use super::home::Home;
 use super::site_data::SiteData;
 use crate::shared::terminal::failure::with_hint;
-use crate::shared::terminal::output::{Out, complain, escape, further_table};
+use crate::shared::terminal::output::{Out, complain, escape, print_further_table};
 use crate::shared::terminal::units::seconds;
 
 /// Longest wait for the sites without `--wait`.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time allowed for a site to respond again after the home has resent a definition.
-const SECOND_ANSWER: Duration = Duration::from_secs(1);
+const RESEND_RESPONSE_TIME: Duration = Duration::from_secs(1);
 /// State of a site that has the latest settings.
 const CURRENT: &str = "current";
 
@@ -62,15 +62,15 @@ impl Args {
     }
 
     /// Waits for the sites of a marked stream, and warns about those that lack its settings.
-    pub(crate) async fn conclude(self, home: &Home, stream: &str, may_update: bool) -> anyhow::Result<()> {
-        let info = home.info_if_told(stream).await;
+    pub(crate) async fn wait_and_report(self, home: &Home, stream: &str, may_update: bool) -> anyhow::Result<()> {
+        let info = home.optional_stream_info(stream).await;
         let is_at_sites = home.site().is_none() && info.is_some_and(|info| is_marked(&info.config));
         if !is_at_sites {
             anyhow::ensure!(self.wait.is_none(), "--wait has no effect, because {stream} is not at every site");
             return Ok(());
         }
         let lacking = await_sites(home, &[stream.to_owned()], self.wait, may_update).await?;
-        tell(&lacking, self.wait.is_some())
+        report_lacking(&lacking, self.wait.is_some())
     }
 }
 
@@ -90,7 +90,7 @@ pub(crate) async fn mark_stream(home: &Home, stream: &str, is_marked: bool) -> a
 
 async fn patch(home: &Home, stream: &str, changes: Value) -> anyhow::Result<()> {
     let request = format!("STREAM.UPDATE.{stream}");
-    home.repeat(stream, || home.streams.merge(&request, changes.clone())).await.map(drop)
+    home.with_retry(stream, || home.streams.merge(&request, changes.clone())).await.map(drop)
 }
 
 /// Returns the sites that should have a marked stream.
@@ -121,7 +121,7 @@ pub(crate) async fn await_sites(
         let began = Instant::now();
         let mut has_printed_note = false;
         loop {
-            let info = home.repeat(stream, || home.streams.stream_info(stream)).await?;
+            let info = home.with_retry(stream, || home.streams.stream_info(stream)).await?;
             let mut pending = states(&info);
             pending.retain(|site| site.state != CURRENT);
 
@@ -129,7 +129,7 @@ pub(crate) async fn await_sites(
             // A site without a cause has not responded yet. With `--wait`, sites with a cause are awaited too.
             let may_respond = pending.iter().any(|site| site.cause.is_none() || wait.is_some());
             // A refusal may predate the update above, so allow the site time to accept the resent settings.
-            let may_accept = has_refusal && has_insisted && began.elapsed() < SECOND_ANSWER;
+            let may_accept = has_refusal && has_insisted && began.elapsed() < RESEND_RESPONSE_TIME;
             if !(may_respond || may_accept) || Instant::now() >= ends_at {
                 lacking.extend(pending);
                 break;
@@ -147,7 +147,7 @@ pub(crate) async fn await_sites(
 }
 
 /// Warns about each site that lacks settings. If `is_required` is true, any such site is also an error.
-pub(crate) fn tell(lacking: &[SiteState], is_required: bool) -> anyhow::Result<()> {
+pub(crate) fn report_lacking(lacking: &[SiteState], is_required: bool) -> anyhow::Result<()> {
     for SiteState { stream, site, state, cause } in lacking {
         let cause = cause.as_deref().unwrap_or("it has not answered yet");
         complain("warning", &format!("the site {site} lacks the settings of {stream} ({state}): {cause}"));
@@ -183,5 +183,5 @@ pub(crate) fn print(out: &mut Out, info: &StreamInfo, all: &SiteData) -> anyhow:
         };
         [site, state, lag, cause.unwrap_or_else(|| "-".to_owned())].map(|text| escape(text.as_bytes())).to_vec()
     };
-    further_table(out, &["SITE", "STATE", "LAG", "CAUSE"], &Vec::from_iter(states(info).into_iter().map(row)))
+    print_further_table(out, &["SITE", "STATE", "LAG", "CAUSE"], &Vec::from_iter(states(info).into_iter().map(row)))
 }

@@ -85,7 +85,7 @@ impl Buckets<'_> {
         sites.check(self.home).await?;
         self.check_mark(&bucket, sites.mark(), update, mirror.is_some()).await?;
         let streams = &self.home.streams;
-        let about = self.home.placed(&format!("bucket {bucket}"));
+        let about = self.home.with_site_name(&format!("bucket {bucket}"));
         let (result, mut line) = match streams.bucket_info(self.kind, &bucket).await {
             Err(BucketError::NoBucket(_)) => match &mirror {
                 None => (streams.create_bucket(self.kind, &bucket, &config).await, format!("created {about}")),
@@ -119,8 +119,8 @@ impl Buckets<'_> {
             at_sites::mark_stream(self.home, &info.stream, is_marked).await?;
             line.push_str(if is_marked { ", at every site" } else { ", and goes to no further site" });
         }
-        let code = self.home.say(&members(&info), &line)?;
-        sites.conclude(self.home, &info.stream, update).await?;
+        let code = self.home.print_result(&bucket_json(&info), &line)?;
+        sites.wait_and_report(self.home, &info.stream, update).await?;
         if mirror.is_some() {
             copies::warn_of_origins(self.home, &info.stream).await;
         }
@@ -166,7 +166,7 @@ impl Buckets<'_> {
             return Ok(());
         }
         let Some(old) = old else { return Ok(()) };
-        if self.home.info_if_told(&old.stream).await.is_some_and(|info| site_mark::is_marked(&info.config)) {
+        if self.home.optional_stream_info(&old.stream).await.is_some_and(|info| site_mark::is_marked(&info.config)) {
             return Ok(());
         }
         Err(with_hint(anyhow!("bucket {bucket} exists with other settings: --at-sites"), "add --update to change them"))
@@ -188,9 +188,9 @@ impl Buckets<'_> {
         let mirrors = has_mirrors.then_some("MIRROR OF");
         let header: Vec<_> = ["BUCKET", "SIZE", "TTL"].into_iter().chain(mirrors).chain(["DESCRIPTION"]).collect();
         let create = format!("glocal {} create NAME{}", self.command(), self.home.site_flag());
-        let none = format!("{}; '{create}' makes one", self.home.placed("no buckets"));
+        let none = format!("{}; '{create}' makes one", self.home.with_site_name("no buckets"));
         warn_of_closed(self.home).await?;
-        print_list(self.home, &buckets.iter().map(members).collect::<Vec<_>>(), &header, row, &none)
+        print_list(self.home, &buckets.iter().map(bucket_json).collect::<Vec<_>>(), &header, row, &none)
     }
 
     /// Shows a bucket.
@@ -214,14 +214,14 @@ impl Buckets<'_> {
             ("max-value-bytes", config.max_value_bytes.map(show_size)),
             ("sealed", info.is_sealed.then(|| "yes".to_owned())),
         ];
-        let stream = self.home.repeat(bucket, || self.home.streams.stream_info(&info.stream)).await?;
+        let stream = self.home.with_retry(bucket, || self.home.streams.stream_info(&info.stream)).await?;
         let data = SiteData::of(self.home, &stream).await;
-        let mut all = members(&info);
+        let mut all = bucket_json(&info);
         if let Some((all, sites)) = all.as_object_mut().zip(data.added_to(&stream, "sites")) {
             all.insert("sites".to_owned(), sites);
         }
         output::print(self.home.json, &all, |out| {
-            out.table(&["", ""], &known(facts))?;
+            out.table(&["", ""], &known_fact_rows(facts))?;
             at_sites::print(out, &stream, &data)?;
             copies::print(out, &info.mirror, &data)
         })
@@ -244,11 +244,12 @@ impl Buckets<'_> {
         confirm(self.home, &format!("bucket {bucket} with all its contents"), is_confirmed)?;
         let info =
             self.home.streams.bucket_info(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?;
-        let stream = self.home.info_if_told(&info.stream).await;
+        let stream = self.home.optional_stream_info(&info.stream).await;
         self.home.streams.delete_bucket(self.kind, bucket).await.map_err(|error| self.advised(bucket, error))?;
         copies::warn_of_consumers(&info.mirror);
         at_sites::warn_of_namesakes(self.home, stream.as_ref());
-        self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {}", self.home.placed(bucket)))
+        self.home
+            .print_result(&json!({ "bucket": bucket }), &format!("deleted bucket {}", self.home.with_site_name(bucket)))
     }
 
     /// Removes the delete markers (tombstones) of a bucket. On a terminal, asks for confirmation first.
@@ -263,18 +264,18 @@ impl Buckets<'_> {
         };
         let markers = compacted.await.map_err(|error| self.advised(&bucket, error))?;
         let line = format!("removed {} of {bucket}", counted(markers, "marker"));
-        self.home.say(&json!({ "bucket": bucket, "markers": markers }), &line)
+        self.home.print_result(&json!({ "bucket": bucket, "markers": markers }), &line)
     }
 
     /// Adds a hint to an error about a bucket or its contents.
     pub(crate) fn advised(self, bucket: &str, error: BucketError) -> anyhow::Error {
         let hint = self.advice(bucket, &error);
-        self.home.set_in_vain(matches!(error, BucketError::NoBucket(_)));
+        self.home.set_may_be_wrong_store(matches!(error, BucketError::NoBucket(_)));
         match (error, hint) {
             (BucketError::Invalid(rule), _) => usage(rule, format!("see 'glocal {} --help'", self.command())),
             (BucketError::Stream(error), None) => self.home.advised(bucket, error),
             (BucketError::Stream(error), Some(hint)) => {
-                with_hint(anyhow!("{}: {error}", self.home.placed(bucket)), hint)
+                with_hint(anyhow!("{}: {error}", self.home.with_site_name(bucket)), hint)
             }
             (error, Some(hint)) => with_hint(error.into(), hint),
             (error, None) => error.into(),
@@ -343,15 +344,15 @@ pub(crate) fn print_facts<'k>(
     value: &Value,
     facts: impl IntoIterator<Item = (&'k str, Option<String>)>,
 ) -> anyhow::Result<ExitCode> {
-    output::print(home.json, value, |out| out.table(&["", ""], &known(facts)))
+    output::print(home.json, value, |out| out.table(&["", ""], &known_fact_rows(facts)))
 }
 
-fn known<'k>(facts: impl IntoIterator<Item = (&'k str, Option<String>)>) -> Vec<Vec<String>> {
+fn known_fact_rows<'k>(facts: impl IntoIterator<Item = (&'k str, Option<String>)>) -> Vec<Vec<String>> {
     facts.into_iter().filter_map(|(key, fact)| Some(vec![key.to_owned(), fact?])).collect()
 }
 
 /// Returns a bucket as a JSON object. Times are in nanoseconds, as for streams.
-fn members(info: &BucketInfo) -> Value {
+fn bucket_json(info: &BucketInfo) -> Value {
     let config = &info.config;
     without_nulls(json!({
         "bucket": info.name,
@@ -362,7 +363,7 @@ fn members(info: &BucketInfo) -> Value {
         "revision": info.revision,
         "sealed": info.is_sealed,
         "origin": info.origin.as_ref().map(Source::to_string),
-        "mirror": info.mirror.as_ref().map(copies::members),
+        "mirror": info.mirror.as_ref().map(copies::to_json),
         "description": config.description,
         "history": config.history,
         "ttl": config.ttl.map(nanos),

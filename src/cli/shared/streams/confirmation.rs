@@ -5,7 +5,7 @@ use crate::shared::terminal::input::{agrees, is_interactive};
 
 /// Asks for confirmation before `object` is deleted in the command's store. Fails if the user declines.
 pub(crate) fn confirm(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
-    confirm_named(home, &home.placed(object), is_confirmed)
+    confirm_named(home, &home.with_site_name(object), is_confirmed)
 }
 
 /// Like [`confirm`], but `object` already names its store. This is needed for a deletion through a mirror, which takes

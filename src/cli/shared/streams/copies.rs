@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::home::Home;
-use super::site_data::{Data, SiteData};
+use super::site_data::{ReplicationState, SiteData};
 use crate::shared::terminal::fields;
-use crate::shared::terminal::output::{Out, complain, escape, further_table};
+use crate::shared::terminal::output::{Out, complain, escape, print_further_table};
 
 /// Maximum wait for the first response from the origin of a new source or mirror.
-const FIRST_CONTACT: Duration = Duration::from_secs(2);
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Waits briefly for the origins of a stream, and warns about each origin that is not being replicated.
 pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
-    let ends_at = Instant::now() + FIRST_CONTACT;
+    let ends_at = Instant::now() + FIRST_CONTACT_TIMEOUT;
     let is_undecided = |copy: &CopyInfo| copy.cause.is_none() && copy.last_contact.is_none();
     let mut latest = None;
     // The stream exists already, so the command succeeds even if this request fails.
@@ -75,7 +75,7 @@ pub(crate) fn warn_of_consumers<'c>(ended: impl IntoIterator<Item = &'c CopyInfo
 }
 
 /// Warns about the sources that an update has removed, or has restarted with another filter.
-pub(crate) fn warn_of_ended(old: &StreamInfo, new: &StreamInfo) {
+pub(crate) fn warn_of_changed_sources(old: &StreamInfo, new: &StreamInfo) {
     let consumers: BTreeSet<_> = new.sources.iter().map(|copy| (copy.origin(), &copy.consumer)).collect();
     let ended: Vec<_> =
         old.sources.iter().filter(|copy| !consumers.contains(&(copy.origin(), &copy.consumer))).collect();
@@ -101,7 +101,7 @@ pub(crate) fn print<'c>(
     data: &SiteData,
 ) -> anyhow::Result<()> {
     let row = |copy: &CopyInfo| row(copy, copy.site.as_ref().and_then(|site| data.at(site, &copy.name)));
-    further_table(out, &HEADER, &copies.into_iter().map(row).collect::<Vec<_>>())
+    print_further_table(out, &HEADER, &copies.into_iter().map(row).collect::<Vec<_>>())
 }
 
 /// Prints a table with the sources and mirrors of several streams, if they have any.
@@ -109,11 +109,11 @@ pub(crate) fn print_all(out: &mut Out, streams: &[StreamInfo]) -> anyhow::Result
     let rows = streams.iter().flat_map(|info| {
         info.copies().map(|copy| [vec![escape(info.config.name.as_bytes())], row(copy, None)].concat())
     });
-    further_table(out, &[&["STREAM"][..], &HEADER[..]].concat(), &rows.collect::<Vec<_>>())
+    print_further_table(out, &[&["STREAM"][..], &HEADER[..]].concat(), &rows.collect::<Vec<_>>())
 }
 
 /// Returns a source or mirror as a JSON object, with the same field names as in a stream's information.
-pub(crate) fn members(copy: &CopyInfo) -> Value {
+pub(crate) fn to_json(copy: &CopyInfo) -> Value {
     let nanos = |since: Duration| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX);
     fields::without_nulls(json!({
         "name": copy.name,
@@ -135,7 +135,7 @@ const HEADER: [&str; 7] = ["ORIGIN", "STATE", "LAG", "CONTACT", "MISSED", "RESTA
 
 /// Returns the table row for a source or mirror. `origin` is the state that the origin has reported, which takes
 /// precedence over the local state.
-fn row(copy: &CopyInfo, origin: Option<&Data>) -> Vec<String> {
+fn row(copy: &CopyInfo, origin: Option<&ReplicationState>) -> Vec<String> {
     let (state, cause) = origin.map_or((&copy.state, &copy.cause), |data| (&data.state, &data.cause));
     // During an outage the lag is only a lower limit, because the origin may have stored more since the last contact.
     let lag = match (state.as_str(), copy.lag) {

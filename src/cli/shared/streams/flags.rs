@@ -41,7 +41,7 @@ impl<S: Settings, const ALL: bool> clap::FromArgMatches for Flags<S, ALL> {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         for Row { form, flag, off, .. } in Self::rows() {
             if let Some(flag) = flag {
-                take(&form, matches, flag.name, &mut self.0);
+                apply_flag(&form, matches, flag.name, &mut self.0);
             }
             if off.is_some_and(|off| matches.get_flag(off.name)) {
                 turn_off(&form, &mut self.0);
@@ -91,7 +91,7 @@ fn with_parser<S>(form: &Form<S>, flag: Arg) -> Arg {
 }
 
 /// Stores the value of a flag. Returns `None` if the flag is not given.
-fn take<S>(form: &Form<S>, matches: &ArgMatches, id: &str, given: &mut S) -> Option<()> {
+fn apply_flag<S>(form: &Form<S>, matches: &ArgMatches, id: &str, given: &mut S) -> Option<()> {
     fn all<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Option<Vec<T>> {
         Some(matches.get_many::<T>(id)?.cloned().collect())
     }

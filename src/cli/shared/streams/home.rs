@@ -13,7 +13,7 @@ use indicatif::{ProgressBar, ProgressFinish};
 use serde_json::Value;
 
 use self::outage::Outage;
-use super::local::{site_of_broker, sites_with_devices};
+use super::local::{site_of_broker, sites_serving_mqtt};
 use crate::shared::connection::connect::ConnectArgs;
 use crate::shared::messages::outages;
 use crate::shared::terminal::failure::{may_have_arrived, outcome_unknown, rehint, with_hint};
@@ -34,13 +34,13 @@ pub(crate) const NO_SITE: &str = "the broker of the site must be up, and the edg
 const OPTIONAL_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Wait for a response after which a terminal shows a spinner.
-const LONG_WAIT: Duration = Duration::from_secs(3);
+const SPINNER_DELAY: Duration = Duration::from_secs(3);
 
 /// Interval at which the spinner is redrawn.
 const SPINNER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Longest time without progress for a command without `--timeout`.
-const STALL: Duration = Duration::from_secs(15);
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of one command, and the flags of all commands that talk to the home.
 #[derive(Debug, clap::Args)]
@@ -79,7 +79,7 @@ impl<A: clap::Args> Remote<A> {
         block_on(async move {
             let client = self.connect.connect(self.reconnects).await?;
             let outage = if self.reconnects { Some(Outage::default()) } else { None };
-            let timeout = self.timeout.unwrap_or(STALL);
+            let timeout = self.timeout.unwrap_or(STALL_TIMEOUT);
             let mut streams = client.streams(timeout);
             if self.timeout.is_none() {
                 streams = streams.patient();
@@ -87,7 +87,7 @@ impl<A: clap::Args> Remote<A> {
             if let Some(site) = self.site {
                 streams = streams.at_site(&site)?;
             }
-            let home = Home { streams, client, json: self.json, timeout, outage, is_in_vain: Cell::new(false) };
+            let home = Home { streams, client, json: self.json, timeout, outage, may_be_wrong_store: Cell::new(false) };
             let result = match command(&home, *self.args).await {
                 Err(error) => Err(home.with_site_in_hint(error).await),
                 done => done,
@@ -109,13 +109,20 @@ pub(crate) struct Home {
     /// State of the current outage. `None` if the command fails instead of waiting out an outage.
     outage: Option<Outage>,
     /// True if the store was unreachable or lacked the stream, so the user may have meant another store.
-    is_in_vain: Cell<bool>,
+    may_be_wrong_store: Cell<bool>,
 }
 
 impl Home {
     /// Returns the connection of a command that uses only the home, and fails in an outage.
     pub(crate) fn new(client: Client, timeout: Duration, json: bool) -> Self {
-        Self { streams: client.streams(timeout), client, json, timeout, outage: None, is_in_vain: Cell::new(false) }
+        Self {
+            streams: client.streams(timeout),
+            client,
+            json,
+            timeout,
+            outage: None,
+            may_be_wrong_store: Cell::new(false),
+        }
     }
 
     /// Returns the site that the command uses. Returns `None` for the home.
@@ -129,7 +136,7 @@ impl Home {
     }
 
     /// Returns the name of an object, followed by its site if the command uses one.
-    pub(crate) fn placed(&self, object: &str) -> String {
+    pub(crate) fn with_site_name(&self, object: &str) -> String {
         self.site().map_or_else(|| object.to_owned(), |site| format!("{object} at site {site}"))
     }
 
@@ -139,8 +146,8 @@ impl Home {
     }
 
     /// Records whether the command's error could be avoided by selecting another store with `--site`.
-    pub(crate) fn set_in_vain(&self, is_in_vain: bool) {
-        self.is_in_vain.set(is_in_vain);
+    pub(crate) fn set_may_be_wrong_store(&self, is_in_vain: bool) {
+        self.may_be_wrong_store.set(is_in_vain);
     }
 
     /// Adds `--site` to the hint of an error. If the command uses a site, the commands in the hint need the flag too.
@@ -156,7 +163,7 @@ impl Home {
                 hint.map(|hint| if needs_site(&hint) { format!("{hint} (with --site {site})") } else { hint })
             });
         }
-        if self.streams.site_name().is_some() || !self.is_in_vain.get() {
+        if self.streams.site_name().is_some() || !self.may_be_wrong_store.get() {
             return error;
         }
         let Some(site) = site_of_broker(&self.client).await else { return error };
@@ -171,7 +178,7 @@ impl Home {
     /// because relays forward only whole messages.
     pub(crate) async fn with_spinner<T>(&self, transfer: impl Future<Output = T>) -> T {
         let mut transfer = Box::pin(transfer);
-        if let Ok(result) = tokio::time::timeout(LONG_WAIT, &mut transfer).await {
+        if let Ok(result) = tokio::time::timeout(SPINNER_DELAY, &mut transfer).await {
             return result;
         }
         let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
@@ -182,11 +189,11 @@ impl Home {
 
     /// Sends a request of the JetStream API.
     pub(crate) async fn ask(&self, about: &str, request: &str, body: Value) -> anyhow::Result<Value> {
-        self.repeat(about, || self.streams.api(request, body.clone())).await
+        self.with_retry(about, || self.streams.api(request, body.clone())).await
     }
 
     /// Converts an error of the kind `missing` to `None`, and adds a hint to any other error.
-    pub(crate) fn found<T>(
+    pub(crate) fn none_if_missing<T>(
         &self,
         about: &str,
         answer: Result<T, StreamError>,
@@ -200,28 +207,28 @@ impl Home {
 
     /// Returns all items of a paged list.
     pub(crate) async fn list(&self, about: &str, request: &str, key: &str) -> anyhow::Result<Vec<Value>> {
-        self.repeat(about, || self.streams.list(request, key)).await
+        self.with_retry(about, || self.streams.list(request, key)).await
     }
 
     /// Sends a request. A reconnecting command retries it until an outage is over.
-    pub(crate) async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> anyhow::Result<T>
+    pub(crate) async fn with_retry<T, F>(&self, about: &str, request: impl Fn() -> F) -> anyhow::Result<T>
     where
         F: Future<Output = Result<T, StreamError>>,
     {
         loop {
             match request().await {
                 Ok(response) => {
-                    self.note_answer();
+                    self.note_response();
                     return Ok(response);
                 }
-                Err(error) => self.outlast(about, error).await?,
+                Err(error) => self.wait_for_retry(about, error).await?,
             }
         }
     }
 
     /// Pauses before a retry if the error is an outage and the command waits out outages. Otherwise returns the error
     /// with a hint.
-    pub(crate) async fn outlast(&self, about: &str, error: StreamError) -> anyhow::Result<()> {
+    pub(crate) async fn wait_for_retry(&self, about: &str, error: StreamError) -> anyhow::Result<()> {
         if self.waits_out(&error).await { Ok(()) } else { Err(self.advised(about, error)) }
     }
 
@@ -239,7 +246,7 @@ impl Home {
     }
 
     /// Records that the store has responded, which ends any outage.
-    pub(crate) fn note_answer(&self) {
+    pub(crate) fn note_response(&self) {
         if let Some(outage) = &self.outage {
             outage.end(self);
         }
@@ -247,7 +254,7 @@ impl Home {
 
     /// Returns a stream's information, or `None` on any error or timeout. Use this only for warnings, because the
     /// client may lack the permission for the request.
-    pub(crate) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
+    pub(crate) async fn optional_stream_info(&self, stream: &str) -> Option<StreamInfo> {
         let info = tokio::time::timeout(OPTIONAL_ANSWER_TIMEOUT, self.streams.stream_info(stream)).await;
         info.ok()?.ok()
     }
@@ -256,7 +263,7 @@ impl Home {
     /// site, or if the search times out.
     pub(crate) async fn site_without_stream(&self, subjects: &[String]) -> Option<String> {
         let search = async {
-            for site in sites_with_devices(&self.client).await {
+            for site in sites_serving_mqtt(&self.client).await {
                 let streams = self.streams.at_site(&site).ok()?;
                 for subject in subjects {
                     if matches!(streams.stream_of(subject).await, Ok(None)) {
@@ -286,23 +293,23 @@ impl Home {
 
     /// Returns the name of the stream that stores a subject.
     pub(crate) async fn stream_of(&self, subject: &str) -> anyhow::Result<Option<String>> {
-        self.repeat(subject, || self.streams.stream_of(subject)).await
+        self.with_retry(subject, || self.streams.stream_of(subject)).await
     }
 
     /// Prints the store's response if `--json` is given, and `line` otherwise.
-    pub(crate) fn say(&self, answer: &Value, line: &str) -> anyhow::Result<ExitCode> {
+    pub(crate) fn print_result(&self, answer: &Value, line: &str) -> anyhow::Result<ExitCode> {
         output::print(self.json, answer, |out| out.line(&escape(line.as_bytes())))
     }
 
     /// Adds the object of the request and a hint to an error.
     pub(crate) fn advised(&self, about: &str, error: StreamError) -> anyhow::Error {
-        self.set_in_vain(error.is_outage() || error.kind() == Some(ErrorKind::StreamNotFound));
+        self.set_may_be_wrong_store(error.is_outage() || error.kind() == Some(ErrorKind::StreamNotFound));
         if matches!(error, StreamError::Request(RequestError::NoResponders(_))) {
-            if let Some(outage) = outages::unanswered(&self.client, &self.silence()) {
+            if let Some(outage) = outages::unanswered(&self.client, &self.no_response_text()) {
                 return outage;
             }
             if self.site().is_some() {
-                return with_hint(anyhow!(self.silence()), NO_SITE);
+                return with_hint(anyhow!(self.no_response_text()), NO_SITE);
             }
         }
         if matches!(error, StreamError::Request(RequestError::NoResponders(_)))
@@ -318,7 +325,7 @@ impl Home {
         let named = match error.kind() {
             // The refusal names the sites itself.
             Some(ErrorKind::UnknownSite | ErrorKind::WrongSite) => anyhow!("{about}: {error}"),
-            _ => anyhow!("{}: {error}", self.placed(about)),
+            _ => anyhow!("{}: {error}", self.with_site_name(about)),
         };
         match self.advice(&error) {
             Some(hint) => with_hint(named, hint),
@@ -332,7 +339,7 @@ impl Home {
     }
 
     /// Returns the error text for a store that does not respond.
-    pub(crate) fn silence(&self) -> String {
+    pub(crate) fn no_response_text(&self) -> String {
         let store = if self.site().is_some() { self.store() } else { "the home of the streams".to_owned() };
         format!("{store} does not answer")
     }

@@ -20,7 +20,7 @@ pub(crate) async fn site_of_broker(client: &Client) -> Option<String> {
 
 /// Returns the tenant's sites that serve MQTT and respond in time. Only the first sites, which the client's broker
 /// lists, are queried.
-pub(crate) async fn sites_with_devices(client: &Client) -> Vec<String> {
+pub(crate) async fn sites_serving_mqtt(client: &Client) -> Vec<String> {
     let brokers = ask(client, &client.whoami().node).await.unwrap_or_default().site_brokers;
     let responses = join_all(brokers.iter().map(|broker| ask(client, broker))).await;
     responses

@@ -22,7 +22,7 @@ pub(crate) async fn list(home: &Home, stream: Option<String>, filter: &str) -> a
 
 /// Returns the names of the streams that allow schedules.
 async fn streams_with_schedules(home: &Home) -> anyhow::Result<Vec<String>> {
-    let streams = home.repeat("streams", || home.streams.list_streams()).await?;
+    let streams = home.with_retry("streams", || home.streams.list_streams()).await?;
     Ok(streams.into_iter().filter(|info| info.config.allow_msg_schedules).map(|info| info.config.name).collect())
 }
 

@@ -20,7 +20,7 @@ const CURRENT: &str = "current";
 
 /// State of the messages of one stream at one site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Data {
+pub(crate) struct ReplicationState {
     /// The state of the source or mirror, or `refusing`, or `unknown`.
     pub(crate) state: String,
     /// Number of messages that have not been replicated yet, if it is known.
@@ -30,9 +30,9 @@ pub(crate) struct Data {
 
 /// Replication state of a stream's origins in other stores and of its mirrors at the sites, by site and stream name.
 #[derive(Debug, Default)]
-pub(crate) struct SiteData(BTreeMap<(String, String), Data>);
+pub(crate) struct SiteData(BTreeMap<(String, String), ReplicationState>);
 
-impl Data {
+impl ReplicationState {
     fn of_copy(copy: &CopyInfo) -> Self {
         let is_known =
             copy.last_contact.is_some() && !matches!(copy.state.as_str(), "unreachable" | "connecting" | "missing");
@@ -56,7 +56,7 @@ impl Data {
     }
 
     /// Returns the state as a JSON object.
-    pub(crate) fn members(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         json!({ "state": self.state, "lag": self.lag, "cause": self.cause })
     }
 }
@@ -80,7 +80,7 @@ impl SiteData {
         Self(origins.into_iter().chain(mirrors).collect())
     }
 
-    pub(crate) fn at(&self, site: &str, stream: &str) -> Option<&Data> {
+    pub(crate) fn at(&self, site: &str, stream: &str) -> Option<&ReplicationState> {
         self.0.get(&(site.to_owned(), stream.to_owned()))
     }
 
@@ -92,7 +92,7 @@ impl SiteData {
             let text = |key| entry.get(key).and_then(Value::as_str);
             let data = text("site").and_then(|site| self.at(site, text("name").unwrap_or(&info.config.name)));
             if let Some(data) = data {
-                entry.insert("data".to_owned(), data.members());
+                entry.insert("data".to_owned(), data.to_json());
             }
         }
         Some(entries)
@@ -107,8 +107,8 @@ async fn ask(home: &Home, site: &str, stream: &str) -> Result<Value, StreamError
     streams_at(home, site)?.api(&format!("STREAM.INFO.{stream}"), json!({ "glocal_refusal": true })).await
 }
 
-async fn of_origin(home: &Home, site: &str, copy: &CopyInfo) -> Data {
-    let known = Data::of_copy(copy);
+async fn of_origin(home: &Home, site: &str, copy: &CopyInfo) -> ReplicationState {
+    let known = ReplicationState::of_copy(copy);
     if matches!(copy.state.as_str(), "unreachable" | "missing") {
         return known;
     }
@@ -118,24 +118,24 @@ async fn of_origin(home: &Home, site: &str, copy: &CopyInfo) -> Data {
                 let also =
                     known.cause.map(|cause| format!("; the copy is {}: {cause}", known.state)).unwrap_or_default();
                 let cause = Some(format!("it refuses new messages: {reason}{also}"));
-                Data { state: "refusing".to_owned(), lag: known.lag, cause }
+                ReplicationState { state: "refusing".to_owned(), lag: known.lag, cause }
             }
             None => known,
         },
         // A known replication fault is more informative than the failed query.
         Err(_) if known.cause.is_some() => known,
-        Err(error) => Data::of_failure(&error),
+        Err(error) => ReplicationState::of_failure(&error),
     }
 }
 
-async fn of_mirror(home: &Home, site: &str, origin: &StreamInfo) -> Data {
+async fn of_mirror(home: &Home, site: &str, origin: &StreamInfo) -> ReplicationState {
     let name = &origin.config.name;
     let response = match ask(home, site, name).await {
         Ok(response) => response,
-        Err(error) => return Data::of_failure(&error),
+        Err(error) => return ReplicationState::of_failure(&error),
     };
     let Ok(mirror) = CopyInfo::deserialize(at(&response, "/mirror")) else {
-        return Data::unknown("its stream is no mirror of this one, and is not collected");
+        return ReplicationState::unknown("its stream is no mirror of this one, and is not collected");
     };
     // The lag that the mirror reports dates from its last contact, so compute the current lag from the sequences.
     let mut lag = origin.state.last_seq.saturating_sub(number(&response, "/state/last_seq"));
@@ -148,5 +148,9 @@ async fn of_mirror(home: &Home, site: &str, origin: &StreamInfo) -> Data {
     }
     let lag = lag.max(mirror.lag);
     let is_behind = lag > 0 && matches!(mirror.state.as_str(), CURRENT | "quiet");
-    Data { state: if is_behind { "copying".to_owned() } else { mirror.state }, lag: Some(lag), cause: mirror.cause }
+    ReplicationState {
+        state: if is_behind { "copying".to_owned() } else { mirror.state },
+        lag: Some(lag),
+        cause: mirror.cause,
+    }
 }

@@ -16,7 +16,7 @@ const SIGNAL_EXIT_BASE: i32 = 128;
 static COMMAND_HANDLES_SIGNALS: AtomicBool = AtomicBool::new(false);
 
 /// Makes SIGTERM and SIGINT terminate this process, if it is process 1.
-pub(crate) fn end_on_signals() {
+pub(crate) fn exit_on_signals() {
     if std::process::id() == 1
         && let Err(error) = watch()
     {

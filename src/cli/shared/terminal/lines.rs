@@ -18,8 +18,8 @@ const UTF32_LITTLE_ENDIAN_MARK: &[u8] = b"\xff\xfe\0\0";
 const UTF32_BIG_ENDIAN_MARK: &[u8] = b"\0\0\xfe\xff";
 /// Bytes of a line that are not its payload: a byte order mark and CRLF, in UTF-16.
 const FRAMING_BYTES: usize = 6;
-const OTHER_ENCODING: &str = "convert the input to UTF-8, for example with iconv, or add --raw to keep its bytes";
-const UNMARKED: &str = "looks like UTF-16 without a byte order mark";
+const OTHER_ENCODING_HINT: &str = "convert the input to UTF-8, for example with iconv, or add --raw to keep its bytes";
+const UNMARKED_UTF16: &str = "looks like UTF-16 without a byte order mark";
 
 /// Payload of one message.
 pub(crate) struct Line {
@@ -52,7 +52,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
                 && !self.is_raw
                 && begins_as_utf16(self.input.fill_buf().await.context("standard input")?)
             {
-                return Err(self.other_encoding(UNMARKED));
+                return Err(self.encoding_error(UNMARKED_UTF16));
             }
             let mut bytes = Vec::new();
             if self.read_to_line_feed(&mut bytes).await? == 0 {
@@ -62,7 +62,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
                 bytes.pop_if(|last| *last == b'\n');
                 bytes
             } else {
-                self.text(bytes).await?
+                self.decode_line(bytes).await?
             };
             if payload.len() > self.payload_max {
                 return Err(self.too_large());
@@ -87,22 +87,24 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     }
 
     /// Returns the payload of the line that begins with `bytes`.
-    async fn text(&mut self, mut bytes: Vec<u8>) -> anyhow::Result<Vec<u8>> {
+    async fn decode_line(&mut self, mut bytes: Vec<u8>) -> anyhow::Result<Vec<u8>> {
         if self.number == 1 {
             if bytes.starts_with(UTF32_LITTLE_ENDIAN_MARK) || bytes.starts_with(UTF32_BIG_ENDIAN_MARK) {
-                return Err(self.other_encoding("is in UTF-32"));
+                return Err(self.encoding_error("is in UTF-32"));
             }
             self.utf16 = ByteOrder::of_mark(&bytes);
         }
         // Check every line, because the input may be a concatenation of files in different encodings.
         if self.utf16.is_none() && is_latin_in_utf16(&bytes) {
-            return Err(self.other_encoding(UNMARKED));
+            return Err(self.encoding_error(UNMARKED_UTF16));
         }
         if let Some(order) = self.utf16 {
             self.complete_utf16(&mut bytes, order).await?;
             let invalid = |_| anyhow!("line {} of standard input is not valid UTF-16", self.number);
-            bytes =
-                order.decode(&bytes).map_err(|broken| with_hint(invalid(broken.before), OTHER_ENCODING))?.into_bytes();
+            bytes = order
+                .decode(&bytes)
+                .map_err(|broken| with_hint(invalid(broken.before), OTHER_ENCODING_HINT))?
+                .into_bytes();
         }
         self.check_line_end(&bytes)?;
         bytes.pop_if(|last| *last == b'\n');
@@ -125,8 +127,8 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         Err(with_hint(error, r"convert the line ends, for example with tr '\r' '\n', or add --raw to keep the bytes"))
     }
 
-    fn other_encoding(&self, finding: &str) -> anyhow::Error {
-        with_hint(anyhow!("line {} of standard input {finding}", self.number), OTHER_ENCODING)
+    fn encoding_error(&self, finding: &str) -> anyhow::Error {
+        with_hint(anyhow!("line {} of standard input {finding}", self.number), OTHER_ENCODING_HINT)
     }
 
     /// Reads the rest of a UTF-16 line. In UTF-16 the byte 0x0a is only half of a code unit, which need not be a line

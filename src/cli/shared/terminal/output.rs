@@ -198,7 +198,7 @@ fn tabbed(rows: &[Vec<String>]) -> String {
 }
 
 /// Writes a table below an empty line, if it has any rows.
-pub(crate) fn further_table(out: &mut Out, header: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
+pub(crate) fn print_further_table(out: &mut Out, header: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
     if rows.is_empty() {
         return Ok(());
     }

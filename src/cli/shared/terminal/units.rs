@@ -20,7 +20,7 @@ pub(crate) fn days(text: &str) -> Result<u32, String> {
 }
 
 /// Parses the validity of the certificates that a token issues. A number alone means days.
-pub(crate) fn long_life(text: &str) -> Result<u32, String> {
+pub(crate) fn token_validity_days(text: &str) -> Result<u32, String> {
     days_up_to(text, LONG_LIFE_DAYS_MAX)
 }
 

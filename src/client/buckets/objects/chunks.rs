@@ -16,7 +16,7 @@ use crate::buckets::BucketError;
 use crate::buckets::retry::RetryBudget;
 use crate::error::{RequestError, StreamError};
 use crate::message::Publish;
-use crate::request::token;
+use crate::request::random_token;
 use crate::streams::Storing;
 
 /// The chunks of one upload. Dropping this value spawns a task that deletes them, unless [`Self::keep`] was called.
@@ -44,7 +44,7 @@ pub(super) struct Chunks {
 
 impl Chunks {
     pub(super) fn new(store: ObjectStore) -> Self {
-        Self::with_id(store, token() + &token())
+        Self::with_id(store, random_token() + &random_token())
     }
 
     fn with_id(store: ObjectStore, id: String) -> Self {
@@ -106,7 +106,7 @@ impl Chunks {
             return self.store.warn_of_unused_chunks("the store does not respond");
         }
         // The purge request could overtake chunks that are still in flight.
-        self.await_answers().await;
+        self.drain_acks().await;
         self.store.discard_chunks(&self.id).await;
     }
 
@@ -114,7 +114,7 @@ impl Chunks {
     async fn settle(&mut self, unconfirmed_max: usize) -> Result<(), BucketError> {
         let mut budget = RetryBudget::of(&self.store.bucket.streams);
         let mut confirmed = self.confirmed;
-        while let Err(error) = self.advance(unconfirmed_max).await {
+        while let Err(error) = self.try_settle(unconfirmed_max).await {
             if self.confirmed > confirmed {
                 // The upload has made progress, so this is a new outage with a fresh retry budget.
                 confirmed = self.confirmed;
@@ -122,8 +122,8 @@ impl Chunks {
             }
             self.is_in_doubt = true;
             self.was_in_doubt = true;
-            if let Err(error) = budget.outlast(error).await {
-                self.is_store_away = error.may_pass();
+            if let Err(error) = budget.pause_before_retry(error).await {
+                self.is_store_away = error.is_transient();
                 return Err(error);
             }
         }
@@ -131,7 +131,7 @@ impl Chunks {
     }
 
     /// Makes one attempt of [`Self::settle`].
-    async fn advance(&mut self, unconfirmed_max: usize) -> Result<(), BucketError> {
+    async fn try_settle(&mut self, unconfirmed_max: usize) -> Result<(), BucketError> {
         if self.is_in_doubt {
             self.delete_unconfirmed().await?;
             self.is_in_doubt = false;
@@ -144,7 +144,7 @@ impl Chunks {
         while !self.unconfirmed.is_empty() {
             // Process acknowledgements that have already arrived, so that a refusal stops a slow upload early.
             let must_wait = self.unconfirmed.len() > unconfirmed_max;
-            let ack = if must_wait { Some(self.next_answer().await) } else { self.next_answer().now_or_never() };
+            let ack = if must_wait { Some(self.next_ack().await) } else { self.next_ack().now_or_never() };
             let Some(seq) = ack.transpose()? else { break };
             if seq <= self.last_seq {
                 return Err(StreamError::Malformed.into());
@@ -159,7 +159,7 @@ impl Chunks {
     }
 
     /// Waits for the acknowledgement of the oldest chunk in flight, and returns the chunk's sequence.
-    async fn next_answer(&mut self) -> Result<u64, StreamError> {
+    async fn next_ack(&mut self) -> Result<u64, StreamError> {
         let storing = self.answers.front_mut().ok_or(StreamError::Malformed)?;
         storing.renew(self.store.bucket.streams.timeout);
         let ack = storing.answer().await;
@@ -173,15 +173,15 @@ impl Chunks {
     }
 
     /// Waits until no chunk is in flight, and ignores the results.
-    async fn await_answers(&mut self) {
+    async fn drain_acks(&mut self) {
         while !self.answers.is_empty() {
-            let _ = self.next_answer().await;
+            let _ = self.next_ack().await;
         }
     }
 
     /// Deletes every chunk of this upload that the stream has after the last confirmed one.
     async fn delete_unconfirmed(&mut self) -> Result<(), BucketError> {
-        self.await_answers().await;
+        self.drain_acks().await;
         let bucket = &self.store.bucket;
         let later = json!({ "seq": self.last_seq + 1, "next_by_subj": self.store.chunk_subject(&self.id) });
         while let Some((seq, _)) = bucket.locate(later.clone()).await? {

@@ -74,14 +74,14 @@ impl Download {
                 State::Wrong(reason) => {
                     let reason = reason.clone();
                     self.reader.close().await;
-                    return Err(self.store.explain(&self.info, reason).await);
+                    return Err(self.store.mismatch_error(&self.info, reason).await);
                 }
             }
             let Some(message) = self.reader.next_stored().await? else {
                 self.state = State::Wrong(format!("it ends after {} of {} bytes", self.received_bytes, self.info.size));
                 continue;
             };
-            self.state = self.count(&message.payload);
+            self.state = self.verify_chunk(&message.payload);
             if !matches!(self.state, State::Wrong(_)) {
                 return Ok(Some(message.payload));
             }
@@ -89,7 +89,7 @@ impl Download {
     }
 
     /// Adds a chunk to the running size and digest, and returns the resulting state.
-    fn count(&mut self, chunk: &[u8]) -> State {
+    fn verify_chunk(&mut self, chunk: &[u8]) -> State {
         self.digest.update(chunk);
         self.received_bytes += chunk.len() as u64;
         if self.received_bytes < self.info.size {

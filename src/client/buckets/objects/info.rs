@@ -99,7 +99,7 @@ impl ObjectInfo {
     pub(in crate::buckets) fn read(bucket: &str, message: &StoredMessage) -> Result<Option<Self>, BucketError> {
         // Take the name from the subject and not from the JSON, because clients look objects up by subject.
         let token = message.subject.rsplit('.').next().unwrap_or_default();
-        let name = decode(token).map(name_of);
+        let name = decode(token).map(name_from_bytes);
         let damaged = |reason: &str| BucketError::Damaged {
             name: name.clone().unwrap_or_else(|| token.to_owned()),
             reason: reason.to_owned(),
@@ -136,7 +136,7 @@ impl ObjectInfo {
             meta,
             size: stored.size.unwrap_or(0),
             chunks: stored.chunks.unwrap_or(0),
-            sha256: stored.digest.as_deref().and_then(sha256_of),
+            sha256: stored.digest.as_deref().and_then(parse_digest),
             time: message.time,
             link,
             id,
@@ -174,7 +174,7 @@ pub(super) fn is_id(id: &str) -> bool {
     !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_graphic() && !b".*>".contains(&byte))
 }
 
-fn sha256_of(digest: &str) -> Option<[u8; 32]> {
+fn parse_digest(digest: &str) -> Option<[u8; 32]> {
     let (prefix, text) = digest.split_at_checked(DIGEST_PREFIX.len())?;
     if !prefix.eq_ignore_ascii_case(DIGEST_PREFIX) {
         return None;
@@ -188,7 +188,7 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Returns the name with these bytes. nats.js encodes names in Latin-1, and other clients in UTF-8.
-fn name_of(bytes: Vec<u8>) -> String {
+fn name_from_bytes(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect())
 }
 

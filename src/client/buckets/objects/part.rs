@@ -60,7 +60,7 @@ impl Part {
             Some(reader) => reader,
             None => self.seek().await?,
         };
-        let Some(message) = reader.next_stored().await? else { return Err(self.ended().await) };
+        let Some(message) = reader.next_stored().await? else { return Err(self.truncation_error().await) };
         let chunk = message.payload;
         let index = |position: u64| {
             usize::try_from(position.saturating_sub(self.position)).unwrap_or(usize::MAX).min(chunk.len())
@@ -100,7 +100,7 @@ impl Part {
             }
             self.position = end;
         }
-        Err(self.ended().await)
+        Err(self.truncation_error().await)
     }
 
     /// Selects the object's chunks from the sequence `seq` on, with their payloads.
@@ -115,12 +115,12 @@ impl Part {
             return Ok(());
         }
         let reason = format!("the bucket has {found} of its chunks instead of {}", self.info.chunks);
-        Err(self.store.explain(&self.info, reason).await)
+        Err(self.store.mismatch_error(&self.info, reason).await)
     }
 
     /// Returns the error for an object whose chunks end before its stated size.
-    async fn ended(&self) -> BucketError {
+    async fn truncation_error(&self) -> BucketError {
         let reason = format!("it ends after {} of {} bytes", self.position, self.info.size);
-        self.store.explain(&self.info, reason).await
+        self.store.mismatch_error(&self.info, reason).await
     }
 }

@@ -61,7 +61,7 @@ impl Upload {
     /// # Errors
     /// [`BucketError::NotStored`]. After an error, or if the future is dropped, the upload cannot be finished.
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), BucketError> {
-        self.begin()?;
+        self.begin_write()?;
         self.digest.update(bytes);
         self.size += bytes.len() as u64;
         while let Some((head, rest)) = bytes.split_at_checked(self.chunk_bytes - self.buffer.len()) {
@@ -79,7 +79,7 @@ impl Upload {
     /// # Errors
     /// As [`Self::write`].
     pub async fn flush(&mut self) -> Result<(), BucketError> {
-        self.begin()?;
+        self.begin_write()?;
         if !self.buffer.is_empty() {
             self.send_buffer().await?;
         }
@@ -112,7 +112,7 @@ impl Upload {
             }
         };
         self.chunks.keep();
-        match self.describe(&info, &holds).await {
+        match self.store_description(&info, &holds).await {
             Ok(Some(old_id)) => self.store.discard_chunks(&old_id).await,
             Ok(None) => {}
             Err(error @ BucketError::NotStored(_)) => {
@@ -130,7 +130,7 @@ impl Upload {
     }
 
     /// Marks the upload as broken until the write succeeds. Fails if an earlier write has not succeeded.
-    fn begin(&mut self) -> Result<(), BucketError> {
+    fn begin_write(&mut self) -> Result<(), BucketError> {
         if std::mem::replace(&mut self.is_broken, true) {
             return Err(not_stored(BucketError::Invalid("an earlier write has not succeeded".to_owned())));
         }
@@ -164,7 +164,7 @@ impl Upload {
     }
 
     /// Stores the description, with retries. Returns the chunk id of the replaced object, if there was one.
-    async fn describe(
+    async fn store_description(
         &self,
         info: &ObjectInfo,
         holds: &impl Fn(Option<&ObjectInfo>) -> bool,
@@ -174,12 +174,12 @@ impl Upload {
         loop {
             let error = match self.attempt(info, holds, &mut unacknowledged).await {
                 Ok(old_id) => return Ok(old_id),
-                // Either another client has written first, or an unacknowledged attempt was stored after all. The next attempt
-                // distinguishes the two.
+                // Either another client has written first, or an unacknowledged attempt was stored after all. The next
+                // attempt distinguishes the two.
                 Err(BucketError::Changed(_)) if budget.check().is_ok() => continue,
                 Err(error) => error,
             };
-            match budget.outlast(error).await {
+            match budget.pause_before_retry(error).await {
                 Ok(()) => {}
                 Err(error) if unacknowledged.is_some() => return Err(error),
                 Err(error) => return Err(not_stored(error)),
@@ -196,7 +196,7 @@ impl Upload {
         unacknowledged: &mut Option<Attempt>,
     ) -> Result<Option<String>, BucketError> {
         let name = &info.meta.name;
-        let current = self.store.description(name).await?;
+        let current = self.store.fetch_description(name).await?;
         let old = current.as_ref().and_then(|message| ObjectInfo::read(&info.bucket, message).ok().flatten());
         let is_expected = holds(old.as_ref());
         let attempt =
@@ -216,7 +216,7 @@ impl Upload {
             return Err(BucketError::Unexpected(name.clone()));
         }
 
-        match self.store.describe(name, &info.description(self.chunk_bytes), current.as_ref()).await {
+        match self.store.store_description(name, &info.description(self.chunk_bytes), current.as_ref()).await {
             Ok(_) => Ok(attempt.old_id),
             Err(error) => {
                 if error.may_be_stored() {

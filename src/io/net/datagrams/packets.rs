@@ -11,7 +11,7 @@ const TYPE_BITS: u8 = 0x30;
 const INITIAL: u8 = 0x00;
 const HANDSHAKE: u8 = 0x20;
 /// Position of the length of the connection id in a long header, after the first byte and the version.
-const ID_AT: usize = 5;
+const ID_LENGTH_OFFSET: usize = 5;
 
 /// Returns the length of the first part of a datagram. The caller treats the rest as a separate datagram.
 ///
@@ -41,7 +41,7 @@ pub(super) fn separate(datagram: &mut [u8]) -> usize {
 }
 
 fn long_header_id(packet: &[u8]) -> Option<&[u8]> {
-    let (length, rest) = packet.get(ID_AT..)?.split_first()?;
+    let (length, rest) = packet.get(ID_LENGTH_OFFSET..)?.split_first()?;
     rest.get(..usize::from(*length))
 }
 
@@ -49,7 +49,7 @@ fn long_header_id(packet: &[u8]) -> Option<&[u8]> {
 /// rest of the datagram.
 fn long_packet_bytes(packet: &[u8]) -> Option<usize> {
     let form = packet.first().filter(|form| *form & LONG_HEADER != 0)?;
-    let mut rest = packet.get(ID_AT..)?;
+    let mut rest = packet.get(ID_LENGTH_OFFSET..)?;
     // Skip the destination and source connection ids.
     for _ in 0..2 {
         let (length, after) = rest.split_first()?;

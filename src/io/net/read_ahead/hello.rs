@@ -32,13 +32,13 @@ impl Default for Hello {
 
 impl Hello {
     /// Inspects the next bytes of the stream.
-    pub(super) fn pass(&mut self, bytes: &[u8]) {
+    pub(super) fn feed(&mut self, bytes: &[u8]) {
         let Self::Arriving(first) = self else { return };
         first.extend(bytes.iter().take(SEARCHED_BYTES - first.len()));
         let Some(&[_, _, _, high, low]) = first.first_chunk() else { return };
         let record_bytes = RECORD_HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]));
         if let Some(record) = first.get(..record_bytes.min(SEARCHED_BYTES)) {
-            *self = Self::Read(asked(record));
+            *self = Self::Read(requested_record_bytes(record));
         }
     }
 
@@ -52,7 +52,7 @@ impl Hello {
 
 /// Returns the smallest record size that the hello's extensions request. `record` may be truncated. The hello is not
 /// validated, because TLS itself refuses a malformed one.
-fn asked(record: &[u8]) -> Option<usize> {
+fn requested_record_bytes(record: &[u8]) -> Option<usize> {
     let mut rest = record.get(FIXED_BYTES..)?;
     let _session_id = take_list(&mut rest, 1)?;
     let _cipher_suites = take_list(&mut rest, 2)?;
@@ -98,7 +98,7 @@ mod tests {
             let stream = [record(extensions), b"\0\x01\0\x01\x01".to_vec()].concat();
             for piece_bytes in [1, 7, 20_000] {
                 let mut hello = Hello::default();
-                stream.chunks(piece_bytes).for_each(|piece| hello.pass(piece));
+                stream.chunks(piece_bytes).for_each(|piece| hello.feed(piece));
                 assert!(matches!(hello, Hello::Read(found) if found == expected), "{hello:?} instead of {expected:?}");
             }
         }

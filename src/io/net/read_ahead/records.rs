@@ -15,7 +15,7 @@ pub(super) struct Records {
 
 impl Records {
     /// Moves the position past the next bytes of the stream.
-    pub(super) fn pass(&mut self, mut bytes: &[u8]) {
+    pub(super) fn advance(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let (part, rest) = bytes.split_at(self.missing_bytes().min(bytes.len()));
             if let Some(header) = self.header.get_mut(self.begun..self.begun + part.len()) {

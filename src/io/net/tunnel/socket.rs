@@ -15,7 +15,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::Ends;
+use super::TunnelAddresses;
 use super::frames::{self, BadLength, FULL_FRAME_BYTES, Frames};
 
 /// Maximum number of bytes that wait in the broker for one tunnel's socket, before and after their encryption.
@@ -29,10 +29,10 @@ type Input = Box<dyn AsyncRead + Send + Unpin>;
 
 /// Socket with one peer. It hides stream errors from quinn, which would otherwise lose the peer's close reason.
 pub(super) struct Socket {
-    pub(super) ends: Ends,
+    pub(super) ends: TunnelAddresses,
     /// Read half of the stream with its buffer; `None` once the stream has closed.
     input: Mutex<Option<(Input, Frames)>>,
-    end: OnceLock<io::Error>,
+    close_reason: OnceLock<io::Error>,
     ended: CancellationToken,
     output: Mutex<Output>,
     /// Wakes the task that writes.
@@ -54,11 +54,11 @@ impl Output {
 }
 
 impl Socket {
-    pub(super) fn new(input: Input, ends: Ends) -> Self {
+    pub(super) fn new(input: Input, ends: TunnelAddresses) -> Self {
         Self {
             ends,
             input: Mutex::new(Some((input, Frames::new()))),
-            end: OnceLock::new(),
+            close_reason: OnceLock::new(),
             ended: CancellationToken::new(),
             output: Mutex::default(),
             filled: Notify::new(),
@@ -67,8 +67,8 @@ impl Socket {
     }
 
     /// Returns the reason if the stream has closed.
-    pub(super) fn end(&self) -> Option<&io::Error> {
-        self.end.get()
+    pub(super) fn close_reason(&self) -> Option<&io::Error> {
+        self.close_reason.get()
     }
 
     /// Waits until the stream has closed, and QUIC has taken all its packets.
@@ -146,7 +146,7 @@ impl AsyncUdpSocket for Socket {
             }
         };
         *open = None;
-        let _ = self.end.set(error);
+        let _ = self.close_reason.set(error);
         self.ended.cancel();
         Poll::Pending
     }

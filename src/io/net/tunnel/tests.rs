@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt as _, DuplexStream, duplex};
 use super::socket::TUNNEL_QUEUE_BYTES_MAX;
 use super::*;
 
-fn ends() -> Ends {
-    Ends { local: ([127, 0, 0, 1], 1).into(), remote: ([127, 0, 0, 1], 2).into(), is_lossy: Arc::default() }
+fn ends() -> TunnelAddresses {
+    TunnelAddresses { local: ([127, 0, 0, 1], 1).into(), remote: ([127, 0, 0, 1], 2).into(), is_lossy: Arc::default() }
 }
 
 /// Returns the accepting and the dialling tunnel, each with its connection.
@@ -66,7 +66,7 @@ async fn the_connection_ends_with_its_stream() {
     relay.abort();
     for (tunnel, connection) in both {
         assert_eq!(connection.closed().await, quinn::ConnectionError::LocallyClosed);
-        assert_eq!(tunnel.end().unwrap().kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(tunnel.close_reason().unwrap().kind(), io::ErrorKind::UnexpectedEof);
     }
 }
 
@@ -77,7 +77,7 @@ async fn a_bad_length_closes_the_stream() {
         let tunnel = Tunnel::start(near, ends(), None, &TaskTracker::new(), ()).unwrap();
         far.write_u16(length).await.unwrap();
         assert_eq!(far.read(&mut [0]).await.unwrap(), 0);
-        assert_eq!(tunnel.end().unwrap().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(tunnel.close_reason().unwrap().kind(), io::ErrorKind::InvalidData);
     }
 }
 

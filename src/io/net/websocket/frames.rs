@@ -12,16 +12,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
-use super::rules::{CONTROL_BYTES, Messages, NORMAL_CLOSURE, Violation, answer_close};
+use super::rules::{CONTROL_BYTES, Messages, NORMAL_CLOSURE, Violation, close_response};
 use crate::read_ahead::Transport;
 
 /// Maximum number of queued bytes of pongs. A client that does not read its pongs receives no further ones (RFC 6455
 /// section 5.5.3).
-const ANSWERS_BYTES: usize = 1024;
+const CONTROL_QUEUE_BYTES_MAX: usize = 1024;
 /// Maximum payload of a sent frame in bytes.
-const FRAME_BYTES: usize = 64 * 1024;
+const FRAME_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of parts in one write.
-const WRITE_PARTS: usize = 64;
+const WRITE_PARTS_MAX: usize = 64;
 
 /// Size of the part of a frame's header before the extended length, in bytes (RFC 6455 section 5.2).
 const BASE_HEADER_BYTES: usize = 2;
@@ -64,7 +64,7 @@ impl Incoming {
 pub struct Frames<S> {
     stream: S,
     /// Received part of the next header, or of a control frame's payload.
-    head: BytesMut,
+    partial_input: BytesMut,
     incoming: Option<Incoming>,
     messages: Messages,
     /// True if the client has sent its last frame, or has broken the protocol.
@@ -75,11 +75,11 @@ pub struct Frames<S> {
     /// True if nothing more is sent. Reads then return the raw bytes of the stream, which the caller discards.
     is_shut: bool,
     /// Control frames to send between two messages.
-    answers: BytesMut,
+    control_queue: BytesMut,
     /// Unsent rest of the current message's header.
-    header: BytesMut,
+    unsent_header: BytesMut,
     /// Number of unsent payload bytes of the current message.
-    outgoing: usize,
+    unsent_payload_bytes: usize,
 }
 
 /// Appends the header of a frame that a server sends.
@@ -96,15 +96,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     pub fn new(stream: S) -> Self {
         Self {
             stream,
-            head: BytesMut::new(),
+            partial_input: BytesMut::new(),
             incoming: None,
             messages: Messages::default(),
             is_closed: false,
             close_payload: Some(NORMAL_CLOSURE.to_be_bytes().to_vec()),
             is_shut: false,
-            answers: BytesMut::new(),
-            header: BytesMut::new(),
-            outgoing: 0,
+            control_queue: BytesMut::new(),
+            unsent_header: BytesMut::new(),
+            unsent_payload_bytes: 0,
         }
     }
 
@@ -123,41 +123,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     }
 
     /// Reads until `partial_input` has this number of bytes. Returns false at the end of the stream.
-    fn poll_head(&mut self, cx: &mut TaskContext<'_>, bytes: usize) -> Poll<io::Result<bool>> {
-        while self.head.len() < bytes {
+    fn poll_partial_input(&mut self, cx: &mut TaskContext<'_>, bytes: usize) -> Poll<io::Result<bool>> {
+        while self.partial_input.len() < bytes {
             let mut part = [0; CONTROL_BYTES];
-            let part = part.get_mut(..bytes - self.head.len()).unwrap_or_default();
+            let part = part.get_mut(..bytes - self.partial_input.len()).unwrap_or_default();
             let mut part = ReadBuf::new(part);
             ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
             if part.filled().is_empty() {
                 return Poll::Ready(Ok(false));
             }
-            self.head.extend_from_slice(part.filled());
+            self.partial_input.extend_from_slice(part.filled());
         }
         Poll::Ready(Ok(true))
     }
 
     /// Reads the header of the next frame. Returns false at the end of the stream.
     fn poll_header(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<bool>> {
-        if self.head.len() < BASE_HEADER_BYTES {
-            if !ready!(self.poll_head(cx, BASE_HEADER_BYTES))? {
+        if self.partial_input.len() < BASE_HEADER_BYTES {
+            if !ready!(self.poll_partial_input(cx, BASE_HEADER_BYTES))? {
                 return Poll::Ready(Ok(false));
             }
-            if let [first, second] = self.head[..] {
+            if let [first, second] = self.partial_input[..] {
                 self.messages.begin_frame(first, second).map_err(|violation| self.fail(violation))?;
             }
         }
 
-        let length = self.head.get(1).map_or(0, |byte| byte & super::rules::LENGTH_BITS);
+        let length = self.partial_input.get(1).map_or(0, |byte| byte & super::rules::LENGTH_BITS);
         let extended_bytes = match length {
             LENGTH_IS_U16 => size_of::<u16>(),
             LENGTH_IS_U64 => size_of::<u64>(),
             _ => 0,
         };
-        if !ready!(self.poll_head(cx, BASE_HEADER_BYTES + extended_bytes + MASK_BYTES))? {
+        if !ready!(self.poll_partial_input(cx, BASE_HEADER_BYTES + extended_bytes + MASK_BYTES))? {
             return Poll::Ready(Ok(false));
         }
-        let parsed = FrameHeader::parse(&mut Cursor::new(std::mem::take(&mut self.head))).ok().flatten();
+        let parsed = FrameHeader::parse(&mut Cursor::new(std::mem::take(&mut self.partial_input))).ok().flatten();
         // The highest bit of a length must be 0.
         let Some((header @ FrameHeader { mask: Some(mask), .. }, left @ ..0x8000_0000_0000_0000)) = parsed else {
             return Poll::Ready(Err(self.fail(Violation::Protocol("a frame with an invalid length"))));
@@ -168,22 +168,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
 
     /// Reads the payload of a control frame, and queues the response.
     fn poll_control(&mut self, cx: &mut TaskContext<'_>, control: Control, bytes: usize) -> Poll<io::Result<()>> {
-        if !ready!(self.poll_head(cx, bytes))? {
+        if !ready!(self.poll_partial_input(cx, bytes))? {
             self.is_closed = true;
             return Poll::Ready(Ok(()));
         }
-        let mut payload = std::mem::take(&mut self.head);
+        let mut payload = std::mem::take(&mut self.partial_input);
         if let Some(mut incoming) = self.incoming.take() {
             incoming.unmask(&mut payload);
         }
         match control {
             Control::Close => {
-                self.close_payload = Some(answer_close(&payload).map_err(|violation| self.fail(violation))?);
+                self.close_payload = Some(close_response(&payload).map_err(|violation| self.fail(violation))?);
                 self.is_closed = true;
             }
-            Control::Ping if self.answers.len() < ANSWERS_BYTES => {
-                header_into(&mut self.answers, OpCode::Control(Control::Pong), payload.len());
-                self.answers.extend_from_slice(&payload);
+            Control::Ping if self.control_queue.len() < CONTROL_QUEUE_BYTES_MAX => {
+                header_into(&mut self.control_queue, OpCode::Control(Control::Pong), payload.len());
+                self.control_queue.extend_from_slice(&payload);
             }
             _ => {}
         }
@@ -191,18 +191,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     }
 
     /// Sends the queued control frames, unless a message is being sent.
-    fn poll_answers(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
-        if self.outgoing > 0 || self.answers.is_empty() {
+    fn poll_control_queue(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
+        if self.unsent_payload_bytes > 0 || self.control_queue.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        while !self.answers.is_empty() {
-            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.answers))?;
+        while !self.control_queue.is_empty() {
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.control_queue))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.answers.advance(written);
+            self.control_queue.advance(written);
         }
-        self.answers = BytesMut::new();
+        self.control_queue = BytesMut::new();
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 }
@@ -229,7 +229,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Frames<S> {
         }
         loop {
             // Control frames that cannot be sent now are sent before the next message, or at the next read.
-            if let Poll::Ready(Err(error)) = this.poll_answers(cx) {
+            if let Poll::Ready(Err(error)) = this.poll_control_queue(cx) {
                 return Poll::Ready(Err(error));
             }
             if this.is_closed || out.remaining() == 0 {
@@ -245,14 +245,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Frames<S> {
                 OpCode::Data(_) if left == 0 => {
                     this.incoming = None;
                     let ends_frame = true;
-                    this.messages.take(&[], ends_frame).map_err(|violation| this.fail(violation))?;
+                    this.messages.check_payload(&[], ends_frame).map_err(|violation| this.fail(violation))?;
                 }
                 OpCode::Data(_) => {
                     let mut part = ReadBuf::new(out.initialize_unfilled_to(left.min(out.remaining())));
                     ready!(Pin::new(&mut this.stream).poll_read(cx, &mut part))?;
                     let bytes = part.filled().len();
                     incoming.unmask(part.filled_mut());
-                    this.messages.take(part.filled(), bytes == left).map_err(|violation| this.fail(violation))?;
+                    this.messages
+                        .check_payload(part.filled(), bytes == left)
+                        .map_err(|violation| this.fail(violation))?;
                     out.advance(bytes);
                     return Poll::Ready(Ok(()));
                 }
@@ -272,26 +274,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        ready!(this.poll_answers(cx))?;
+        ready!(this.poll_control_queue(cx))?;
         // The header needs one of the slices.
-        let parts = parts.get(..WRITE_PARTS - 1).unwrap_or(parts);
-        if this.outgoing == 0 {
+        let parts = parts.get(..WRITE_PARTS_MAX - 1).unwrap_or(parts);
+        if this.unsent_payload_bytes == 0 {
             // Put all parts of this write into one message.
-            this.outgoing = parts.iter().map(|part| part.len()).sum::<usize>().min(FRAME_BYTES);
-            if this.outgoing == 0 {
+            this.unsent_payload_bytes = parts.iter().map(|part| part.len()).sum::<usize>().min(FRAME_BYTES_MAX);
+            if this.unsent_payload_bytes == 0 {
                 return Poll::Ready(Ok(0));
             }
-            header_into(&mut this.header, OpCode::Data(Data::Binary), this.outgoing);
+            header_into(&mut this.unsent_header, OpCode::Data(Data::Binary), this.unsent_payload_bytes);
         }
         loop {
-            let mut slices = [IoSlice::new(&[]); WRITE_PARTS];
-            let mut remaining = this.outgoing;
+            let mut slices = [IoSlice::new(&[]); WRITE_PARTS_MAX];
+            let mut remaining = this.unsent_payload_bytes;
             let payload = parts.iter().map(|part| {
                 let part = part.get(..remaining).unwrap_or(part);
                 remaining -= part.len();
                 IoSlice::new(part)
             });
-            let all = std::iter::once(IoSlice::new(&this.header)).chain(payload);
+            let all = std::iter::once(IoSlice::new(&this.unsent_header)).chain(payload);
             for (slot, part) in slices.iter_mut().zip(all) {
                 *slot = part;
             }
@@ -299,12 +301,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            let of_header = written.min(this.header.len());
-            this.header.advance(of_header);
+            let of_header = written.min(this.unsent_header.len());
+            this.unsent_header.advance(of_header);
             // Returning 0 would signal a closed stream, so keep looping until some payload has been written.
             if written > of_header {
-                this.header = BytesMut::new();
-                this.outgoing -= written - of_header;
+                this.unsent_header = BytesMut::new();
+                this.unsent_payload_bytes -= written - of_header;
                 return Poll::Ready(Ok(written - of_header));
             }
         }
@@ -321,10 +323,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if let Some(payload) = this.close_payload.take() {
-            header_into(&mut this.answers, OpCode::Control(Control::Close), payload.len());
-            this.answers.extend_from_slice(&payload);
+            header_into(&mut this.control_queue, OpCode::Control(Control::Close), payload.len());
+            this.control_queue.extend_from_slice(&payload);
         }
-        ready!(this.poll_answers(cx))?;
+        ready!(this.poll_control_queue(cx))?;
         this.is_shut = true;
         Pin::new(&mut this.stream).poll_shutdown(cx)
     }
@@ -384,7 +386,7 @@ mod tests {
         while let Some((header, length)) = FrameHeader::parse(&mut cursor).unwrap() {
             let at = usize::try_from(cursor.position()).unwrap();
             let length = usize::try_from(length).unwrap();
-            assert!(length <= FRAME_BYTES && header.is_final && header.mask.is_none());
+            assert!(length <= FRAME_BYTES_MAX && header.is_final && header.mask.is_none());
             if header.opcode == OpCode::Control(Control::Close) {
                 break;
             }

@@ -94,7 +94,7 @@ impl Messages {
     }
 
     /// Checks the next bytes of a data frame's payload (section 8.1). `ends_frame` is true for its last bytes.
-    pub(super) fn take(&mut self, mut bytes: &[u8], ends_frame: bool) -> Result<(), Violation> {
+    pub(super) fn check_payload(&mut self, mut bytes: &[u8], ends_frame: bool) -> Result<(), Violation> {
         if !self.is_text {
             return Ok(());
         }
@@ -123,7 +123,7 @@ fn incomplete_end(bytes: &[u8]) -> Result<&[u8], Violation> {
 }
 
 /// Checks the payload of a close frame (sections 5.5.1 and 7.4). Returns the payload of the close frame to send back.
-pub(super) fn answer_close(payload: &[u8]) -> Result<Vec<u8>, Violation> {
+pub(super) fn close_response(payload: &[u8]) -> Result<Vec<u8>, Violation> {
     if payload.is_empty() {
         return Ok(Vec::new());
     }

@@ -67,7 +67,7 @@ enum Refusal {
 }
 
 impl Refusal {
-    fn answer(self) -> String {
+    fn http_response(self) -> String {
         let (status, fields) = match self {
             Self::Origin => ("403 Forbidden", "Connection: close"),
             Self::Method => ("405 Method Not Allowed", "Allow: GET\r\nConnection: close"),
@@ -87,7 +87,7 @@ impl Refusal {
 
     /// Sends the HTTP error response, and closes the connection. Returns the error for the log.
     async fn send(self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Error {
-        if stream.write_all(self.answer().as_bytes()).await.is_ok() && stream.shutdown().await.is_ok() {
+        if stream.write_all(self.http_response().as_bytes()).await.is_ok() && stream.shutdown().await.is_ok() {
             let _ = tokio::time::timeout(LINGER, tokio::io::copy(stream, &mut tokio::io::sink())).await;
         }
         io::Error::new(io::ErrorKind::InvalidData, self)
@@ -112,8 +112,9 @@ pub async fn accept(
         }
         // Parse only the first piece and a piece that completes the headers, so that many small pieces cannot cause
         // quadratic work.
-        let should_parse = known == 0 || has_end(bytes.get(known.saturating_sub(OVERLAP_BYTES)..).unwrap_or_default());
-        if should_parse && let Some(verdict) = judge(&bytes, service, &admits).transpose() {
+        let should_parse =
+            known == 0 || has_end_of_headers(bytes.get(known.saturating_sub(OVERLAP_BYTES)..).unwrap_or_default());
+        if should_parse && let Some(verdict) = validate_request(&bytes, service, &admits).transpose() {
             break verdict;
         }
         if bytes.len() >= WEBSOCKET_REQUEST_BYTES_MAX {
@@ -130,13 +131,17 @@ pub async fn accept(
 }
 
 /// Returns true if the bytes have an empty line after a line with text. Empty lines may also precede a request.
-fn has_end(bytes: &[u8]) -> bool {
+fn has_end_of_headers(bytes: &[u8]) -> bool {
     let bytes: Vec<u8> = bytes.iter().copied().filter(|byte| *byte != b'\r').collect();
     bytes.windows(3).any(|three| matches!(three, [text, b'\n', b'\n'] if *text != b'\n'))
 }
 
 /// Validates a request. Returns the response that accepts it, or `None` if the request is incomplete.
-fn judge(bytes: &[u8], service: Service, admits: impl Fn(Caller<'_>) -> bool) -> Result<Option<String>, Refusal> {
+fn validate_request(
+    bytes: &[u8],
+    service: Service,
+    admits: impl Fn(Caller<'_>) -> bool,
+) -> Result<Option<String>, Refusal> {
     let mut headers = [EMPTY_HEADER; WEBSOCKET_HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     let length = match request.parse(bytes) {

@@ -62,9 +62,9 @@ pub use home::{Cell, Home};
 pub use lines::{LineRate, StatedLines};
 pub use mqtt::{MqttTerms, RetainedTerms};
 pub use older::NotInForce;
-pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_pause_ms, successor};
+pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_backoff_ms, successor};
 pub use rules::Extent;
-pub(crate) use rules::ruled;
+pub(crate) use rules::subject_for_rules;
 pub use sealing::{KeyCopy, Member, Sealing, TenantKeyId};
 pub use sites::{Site, Store};
 pub use streams::StreamTerms;
@@ -156,7 +156,7 @@ impl Head {
     }
 
     /// Replaces the digest and the id of a changed section. An entry without an id stays without one.
-    pub fn replace(&mut self, old: &SectionDigest, new: SectionDigest, id: SectionId) {
+    pub fn replace_section(&mut self, old: &SectionDigest, new: SectionDigest, id: SectionId) {
         for entry in &mut self.sections {
             if entry.digest == *old {
                 *entry = SectionEntry { digest: new, id: entry.id.and(Some(id)) };
@@ -166,7 +166,7 @@ impl Head {
     }
 
     /// Replaces the head's list of sections with entries for `sections`.
-    pub fn list<'s>(&mut self, sections: impl IntoIterator<Item = (SectionDigest, &'s Section)>) {
+    pub fn set_sections<'s>(&mut self, sections: impl IntoIterator<Item = (SectionDigest, &'s Section)>) {
         let entry = |(digest, section): (_, &Section)| SectionEntry { digest, id: Some(section.id()) };
         self.sections = sections.into_iter().map(entry).collect();
         self.sections.sort_unstable_by_key(|entry| entry.digest);

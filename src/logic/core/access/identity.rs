@@ -8,7 +8,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use crate::hash::fnv1a;
-use crate::limits::ENDING_SECONDS_MAX;
+use crate::limits::EXPIRES_SOON_SECONDS_MAX;
 use crate::name::{Label, NodeId, TenantId};
 use crate::text::{Hex, hex};
 use crate::time::UnixTime;
@@ -71,12 +71,12 @@ macro_rules! hex_impls {
 }
 hex_impls!(KeyId, Fingerprint);
 
-/// Returns true in the last quarter of a certificate's lifetime, but at most [`ENDING_SECONDS_MAX`] before it expires.
-/// A client that renews automatically has a new certificate by then.
+/// Returns true in the last quarter of a certificate's lifetime, but at most [`EXPIRES_SOON_SECONDS_MAX`] before it
+/// expires. A client that renews automatically has a new certificate by then.
 #[must_use]
-pub fn ends_soon(not_before: UnixTime, not_after: UnixTime, now: UnixTime) -> bool {
+pub fn expires_soon(not_before: UnixTime, not_after: UnixTime, now: UnixTime) -> bool {
     let quarter = not_after.0.saturating_sub(not_before.0) / 4;
-    not_after.0.saturating_sub(now.0) < quarter.min(ENDING_SECONDS_MAX)
+    not_after.0.saturating_sub(now.0) < quarter.min(EXPIRES_SOON_SECONDS_MAX)
 }
 
 /// Role of a principal.
@@ -177,7 +177,7 @@ impl Principal {
 
     /// Changes the role, as the local configuration demands.
     #[must_use]
-    pub fn in_role(self, role: Role) -> Self {
+    pub fn with_role(self, role: Role) -> Self {
         Self { role, ..self }
     }
 
@@ -261,9 +261,9 @@ impl Principal {
     }
 
     /// Returns the expiry, if the certificate [expires soon](ends_soon).
-    pub fn ending(&self, now: UnixTime) -> Option<UnixTime> {
+    pub fn imminent_expiry(&self, now: UnixTime) -> Option<UnixTime> {
         let not_after = self.not_after?;
-        if ends_soon(self.not_before?, not_after, now) { Some(not_after) } else { None }
+        if expires_soon(self.not_before?, not_after, now) { Some(not_after) } else { None }
     }
 
     /// Returns true if both principals are equal except for their expiry, which changes when a CA's certificate is

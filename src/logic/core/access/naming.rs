@@ -100,7 +100,7 @@ impl<'t> Translated<'t> {
     pub fn filter(&self, own: &TenantId) -> Result<Filter, Deny> {
         let filter = Filter::qualify(own, &self.text)?;
         Ok(match self.form {
-            Some(form) => filter.read_as(form),
+            Some(form) => filter.with_form(form),
             None => filter,
         })
     }
@@ -119,7 +119,7 @@ impl Naming {
 
     /// Removes shared names that belong to a tenant or are the inbox of an agent, and returns them. They would open the
     /// flat names of this tenant or agent to all tenants.
-    pub fn close(&mut self, is_tenant: impl Fn(&str) -> bool) -> Vec<String> {
+    pub fn remove_owned_shared_names(&mut self, is_tenant: impl Fn(&str) -> bool) -> Vec<String> {
         let names = std::mem::take(&mut self.shared);
         let is_owned = |name: &String| {
             let first = name.split('.').next().unwrap_or(name);
@@ -141,7 +141,7 @@ impl Naming {
     }
 
     /// Returns true if flat names are mapped or refused, instead of being read as raw names.
-    pub(crate) fn knows_flat_names(&self) -> bool {
+    pub(crate) fn recognises_flat_names(&self) -> bool {
         self.mode != NamingMode::Namespaced
     }
 

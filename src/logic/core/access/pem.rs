@@ -12,7 +12,7 @@ use crate::text::decode;
 ///
 /// The group bits are ignored: volume managers share secrets through a group, and an ACL shows its mask there.
 #[must_use]
-pub const fn is_open_to_everybody(mode: u32) -> bool {
+pub const fn is_world_accessible(mode: u32) -> bool {
     const OTHERS_READ_WRITE: u32 = 0o006;
     mode & OTHERS_READ_WRITE != 0
 }
@@ -22,12 +22,12 @@ pub const fn is_open_to_everybody(mode: u32) -> bool {
 #[must_use]
 pub fn looks_like_key(text: &str) -> bool {
     /// Length of the shortest key in base64, one for Ed25519.
-    const SHORTEST: usize = 64;
+    const KEY_BYTES_MIN: usize = 64;
     let text = text.trim();
     let is_base64 = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/= \r\n".contains(&byte));
     // In base64, DER begins with "M", and the dashes of PEM with "LS0t".
     let begins_like_key = text.starts_with('M') || text.starts_with("LS0t");
-    text.contains("-----BEGIN ") || (is_base64 && begins_like_key && text.len() >= SHORTEST)
+    text.contains("-----BEGIN ") || (is_base64 && begins_like_key && text.len() >= KEY_BYTES_MIN)
 }
 
 /// Error in a PEM text. Lines count from 1.

@@ -117,13 +117,13 @@ impl Sink {
             Access::Read => !write,
             Access::Any => true,
         };
-        is_allowed && fits(&self.source, tenant, |_| true)
+        is_allowed && glob_matches(&self.source, tenant, |_| true)
     }
 
     /// Returns true if the permission includes the published subject `text`.
     #[must_use]
-    pub fn names(&self, text: &str) -> bool {
-        fits(&self.destination, text, |_| true)
+    pub fn matches(&self, text: &str) -> bool {
+        glob_matches(&self.destination, text, |_| true)
     }
 
     /// Returns true if the permission includes every subject that `filter` matches. The check is conservative: it has
@@ -132,7 +132,7 @@ impl Sink {
     /// A wildcard of a filter stands for any characters, so only a `*` of the destination may cover it.
     #[must_use]
     pub fn covers(&self, filter: &str) -> bool {
-        fits(&self.destination, filter, |c| c != '*' && c != '>')
+        glob_matches(&self.destination, filter, |c| c != '*' && c != '>')
     }
 }
 
@@ -147,7 +147,7 @@ impl fmt::Display for Sink {
 /// After a mismatch, the search backtracks only to the last `*`, which consumes one more character. Earlier wildcards
 /// need not change, because the last one can consume all characters that they would. So the work is at most the product
 /// of both lengths.
-fn fits(pattern: &str, text: &str, is_literal: impl Fn(char) -> bool) -> bool {
+fn glob_matches(pattern: &str, text: &str, is_literal: impl Fn(char) -> bool) -> bool {
     let mut pattern = pattern.chars();
     let mut text = text.chars();
     // Pattern after its last `*`, and the text that follows the characters of this `*`.

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::mesh::{Carried, EdgeState, carried};
+use super::mesh::{Carried, EdgeState, carried_edges};
 use super::{Control, SubRecord};
 use crate::access::bundle::Head;
 use crate::deny::Deny;
@@ -21,7 +21,7 @@ use crate::time::Time;
 
 /// Subscription that was removed because the newer policy refuses it.
 #[derive(Debug)]
-pub struct Refused {
+pub struct RefusedSubscription {
     /// The session.
     pub session: Arc<SessionHandle>,
     /// The client's number for the subscription.
@@ -52,7 +52,7 @@ impl Control {
         edges: Vec<Arc<Edge>>,
         policy: &Policy,
         now: Time,
-    ) -> (Vec<Refused>, Vec<Narrowed>) {
+    ) -> (Vec<RefusedSubscription>, Vec<Narrowed>) {
         self.adopt_carried(head, policy);
         self.mesh.topology.renew(head, brokers);
         let previous_tenants = std::mem::replace(&mut self.mesh.tables.tenants, Arc::clone(policy.tenants()));
@@ -69,13 +69,13 @@ impl Control {
         for tenant in previous_tenants.iter().filter(|tenant| policy.tenants().by_id(tenant.id().as_str()).is_none()) {
             self.presence.forget_tenant(tenant.key());
             self.interest.forget_tenant(tenant.key());
-            self.mesh.tables.empty(tenant);
+            self.mesh.tables.clear_tenant(tenant);
         }
         self.presence.keep_exclusions(&self.mesh.carried);
 
         // `released_tenants` reads the old routes, so it must run before `reroute`.
         let released = self.released_tenants();
-        self.recarried.extend(released);
+        self.changed_paths.extend(released);
         self.reroute();
         for edge in keys {
             self.presence.announce_exclusions(&self.mesh, edge);
@@ -85,16 +85,16 @@ impl Control {
 
     /// Adopts the edges that may carry each tenant, and records the tenants for which they have changed.
     fn adopt_carried(&mut self, head: &Head, policy: &Policy) {
-        let carried = carried(policy.tenants());
+        let carried = carried_edges(policy.tenants());
         let version = (head.epoch, head.version);
         if self.version != version {
             self.version = version;
-            self.recarried.clear();
+            self.changed_paths.clear();
         }
         for (tenant, Carried { edges: allowed, .. }) in &carried {
             let is_unchanged = self.mesh.carried.get(tenant).is_some_and(|before| before.edges == *allowed);
             if !is_unchanged {
-                self.recarried.insert(*tenant);
+                self.changed_paths.insert(*tenant);
             }
         }
         self.mesh.carried = carried;
@@ -105,20 +105,20 @@ impl Control {
     pub fn edge_change(&mut self, edge: EdgeKey, sends: TenantSet, accepts: TenantSet, now: Time) -> Vec<Narrowed> {
         let Some(handle) = self.mesh.live(edge).map(|state| Arc::clone(&state.edge)) else { return Vec::new() };
         let accepts = self.mesh.allowed(&handle, &accepts);
-        let sends = sends.and(&accepts);
+        let sends = sends.intersection(&accepts);
         let Some(state) = self.mesh.live_mut(edge) else { return Vec::new() };
         let sent = handle.effective();
         let accepted = handle.accepted();
-        let no_longer_accepted: Vec<_> = accepted.minus(&accepts).iter().collect();
-        let no_longer_sent: Vec<_> = sent.minus(&sends).iter().collect();
-        let newly_accepted: Vec<_> = accepts.minus(&accepted).iter().collect();
-        let newly_sent: Vec<_> = sends.minus(&sent).iter().collect();
+        let no_longer_accepted: Vec<_> = accepted.difference(&accepts).iter().collect();
+        let no_longer_sent: Vec<_> = sent.difference(&sends).iter().collect();
+        let newly_accepted: Vec<_> = accepts.difference(&accepted).iter().collect();
+        let newly_sent: Vec<_> = sends.difference(&sent).iter().collect();
         handle.change(sends, accepts, now);
 
         // Update the record of the peer's presence lists. An edge that had all lists stays complete when it loses a
         // tenant.
         if !no_longer_accepted.is_empty() {
-            state.complete |= state.has_all();
+            state.is_complete |= state.has_all_lists();
         }
         for tenant in &no_longer_accepted {
             state.finished.remove(tenant);
@@ -130,7 +130,7 @@ impl Control {
         }
 
         for tenant in no_longer_accepted.iter().chain(&no_longer_sent) {
-            self.presence.interrupt(edge, Some(*tenant));
+            self.presence.drop_queued(edge, Some(*tenant));
         }
         if !no_longer_accepted.is_empty() || !newly_accepted.is_empty() {
             self.reroute();
@@ -138,7 +138,7 @@ impl Control {
         }
         // A full list replaces any changes that are queued for the tenant.
         for tenant in newly_sent {
-            self.presence.interrupt(edge, Some(tenant));
+            self.presence.drop_queued(edge, Some(tenant));
             self.presence.send_lists(&self.mesh, edge, tenant, true);
         }
         no_longer_sent.into_iter().map(|tenant| Narrowed { edge, tenant }).collect()
@@ -149,7 +149,7 @@ impl Control {
     pub fn peer_has_bundle(&mut self, edge: EdgeKey) {
         // An edge that is down carries no tenant.
         let sends = self.mesh.carries(edge);
-        for tenant in self.recarried.iter().filter(|tenant| sends.contains(**tenant)) {
+        for tenant in self.changed_paths.iter().filter(|tenant| sends.contains(**tenant)) {
             self.presence.send_lists(&self.mesh, edge, *tenant, false);
         }
     }
@@ -195,16 +195,16 @@ impl Control {
         let accepted = state.edge.accepted();
         let sends = self.mesh.allowed(&state.edge, &sent);
         let accepts = self.mesh.allowed(&state.edge, &accepted);
-        if accepted.minus(&accepts).is_empty() && sent.minus(&sends).is_empty() {
+        if accepted.difference(&accepts).is_empty() && sent.difference(&sends).is_empty() {
             // The peer may still have the older bundle.
-            state.edge.excuse(now);
+            state.edge.begin_grace_period(now);
             return Vec::new();
         }
         self.edge_change(key, sends, accepts, now)
     }
 
     /// Checks every existing subscription against the policy, and removes the refused ones.
-    fn reauthorize(&mut self, policy: &Policy) -> Vec<Refused> {
+    fn reauthorize(&mut self, policy: &Policy) -> Vec<RefusedSubscription> {
         let mut refused = Vec::new();
         for (record, decision) in self.subscriptions.reauthorize(policy) {
             match decision {
@@ -213,7 +213,7 @@ impl Control {
                     let session = Arc::clone(record.sub.session());
                     let filter = record.sub.filter().to_string();
                     self.forget(&record);
-                    refused.push(Refused { session, sid: record.sub.sid(), filter, reason });
+                    refused.push(RefusedSubscription { session, sid: record.sub.sid(), filter, reason });
                 }
             }
         }
@@ -225,10 +225,10 @@ impl Control {
         let before: BTreeSet<_> = record.reach.tenants().iter().collect();
         let after: BTreeSet<_> = tenants.iter().collect();
         for tenant in before.difference(&after) {
-            self.stop_reaching(**tenant, record);
+            self.remove_from_tenant(**tenant, record);
         }
         for tenant in after.difference(&before) {
-            self.reach(**tenant, record);
+            self.add_to_tenant(**tenant, record);
         }
     }
 }

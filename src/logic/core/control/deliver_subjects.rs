@@ -40,17 +40,17 @@ struct Subject {
     /// Origin of each interest list that has the subject. An origin appears twice while it retransmits its list.
     announcements: Vec<BrokerIndex>,
     /// Subscriptions that listen, by session and number.
-    subs: BTreeMap<(u64, u32), Arc<Subscription>>,
+    subscriptions: BTreeMap<(u64, u32), Arc<Subscription>>,
 }
 
 impl Subject {
     fn add(&mut self, tenant: &Tenant, sub: &Arc<Subscription>) {
-        if self.subs.len() >= SUBJECT_LISTENERS_MAX {
+        if self.subscriptions.len() >= SUBJECT_LISTENERS_MAX {
             tenant.counters().class(Class::Ctrl).dropped(Drop::Interest, 1);
             return;
         }
         let session = sub.session();
-        self.subs.insert((session.id(), sub.sid()), Arc::clone(sub));
+        self.subscriptions.insert((session.id(), sub.sid()), Arc::clone(sub));
         session.open_pulls(tenant.memory()).lock().listeners.add(self.listener(sub));
         session.retry();
     }
@@ -59,7 +59,7 @@ impl Subject {
         Listener { subject: sub.raw().clone(), group: sub.queue().cloned(), site: self.site }
     }
 
-    fn release(&self, sub: &Subscription) {
+    fn remove_listener(&self, sub: &Subscription) {
         if let Some(pulls) = sub.session().pulls() {
             pulls.lock().listeners.remove(self.listener(sub));
             sub.session().retry();
@@ -79,7 +79,7 @@ impl DeliverSubjects {
             subject.announcements.push(by.broker);
             return;
         }
-        let mut subject = Subject { site: by.site, announcements: vec![by.broker], subs: BTreeMap::new() };
+        let mut subject = Subject { site: by.site, announcements: vec![by.broker], subscriptions: BTreeMap::new() };
         // Taking one subscription more than the limit makes `add` count the overflow as a drop.
         for sub in table.exact_subscriptions(filter).take(SUBJECT_LISTENERS_MAX + 1).filter(|sub| sub.may_listen()) {
             subject.add(tenant, sub);
@@ -98,7 +98,7 @@ impl DeliverSubjects {
             }
         }
         for ended in stores.extract_if(.., |subject| subject.announcements.is_empty()) {
-            ended.subs.values().for_each(|sub| ended.release(sub));
+            ended.subscriptions.values().for_each(|sub| ended.remove_listener(sub));
         }
         if stores.is_empty() {
             self.0.remove(&key);
@@ -115,8 +115,8 @@ impl DeliverSubjects {
     /// Removes a subscription that was passed to [`Self::subscribe`].
     pub(super) fn unsubscribe(&mut self, tenant: TenantKey, sub: &Subscription) {
         for subject in self.0.get_mut(&(tenant, sub.raw().clone())).into_iter().flatten() {
-            if subject.subs.remove(&(sub.session().id(), sub.sid())).is_some() {
-                subject.release(sub);
+            if subject.subscriptions.remove(&(sub.session().id(), sub.sid())).is_some() {
+                subject.remove_listener(sub);
             }
         }
     }

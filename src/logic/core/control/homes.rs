@@ -54,7 +54,7 @@ pub(super) fn active_remote_home(mesh: &Mesh, tenant: TenantKey) -> Option<Broke
 }
 
 /// Returns true if an edge that is down separates this broker from the tenant's home.
-pub(super) fn is_cut_from_home(mesh: &Mesh, tenant: TenantKey) -> bool {
+pub(super) fn is_partitioned_from_home(mesh: &Mesh, tenant: TenantKey) -> bool {
     find_home_broker(mesh, tenant)
-        .is_some_and(|home_broker| mesh.tables.routes(tenant).cuts().edge(home_broker.broker).is_some())
+        .is_some_and(|home_broker| mesh.tables.routes(tenant).outages().edge(home_broker.broker).is_some())
 }

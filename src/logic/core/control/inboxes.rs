@@ -21,7 +21,9 @@ pub(super) fn is_announced(permit: &Permit<Read>) -> bool {
     *permit.rule() == Rule::Own
         && is_inbox(filter.raw().as_str())
         && filter.classes() == ClassSet::ALL
-        && permit.tenant().is_some_and(|tenant| !tenant.section().is_only_for_answers(permit.principal(), filter.raw()))
+        && permit
+            .tenant()
+            .is_some_and(|tenant| !tenant.section().is_only_for_responses(permit.principal(), filter.raw()))
 }
 
 impl Control {
@@ -71,14 +73,14 @@ impl Control {
     }
 
     /// Records that a publisher of `tenant` replies to a remote inbox. The publisher must wait until
-    /// [`Self::knows_inboxes`] returns true.
+    /// [`Self::are_inboxes_ready`] returns true.
     pub fn reply_from(&mut self, tenant: TenantKey) {
         self.interest.reply_from(&mut self.mesh, &self.presence, tenant);
     }
 
     /// Returns true if the inboxes of all reachable brokers are known, or were requested at least `wait_ms` ago.
     #[must_use]
-    pub fn knows_inboxes(&self, tenant: TenantKey, wait_ms: u64) -> bool {
-        self.interest.knows_inboxes(&self.mesh, tenant, wait_ms)
+    pub fn are_inboxes_ready(&self, tenant: TenantKey, wait_ms: u64) -> bool {
+        self.interest.are_inboxes_ready(&self.mesh, tenant, wait_ms)
     }
 }

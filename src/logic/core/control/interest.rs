@@ -18,7 +18,9 @@ use std::sync::Arc;
 
 use super::RecordError;
 use super::deliver_subjects::Announcer;
-use super::homes::{awaits_takeover, find_home_broker, is_cut_from_home, may_be_site, remote_homes, remote_sites};
+use super::homes::{
+    awaits_takeover, find_home_broker, is_partitioned_from_home, may_be_site, remote_homes, remote_sites,
+};
 use super::mesh::Mesh;
 use super::presence::{PresenceChange, Presences};
 use super::stream_subjects::StreamSubjects;
@@ -29,7 +31,7 @@ use crate::keys::TenantKey;
 use crate::limits::{INTEREST_FILTERS_MAX, INTEREST_PULLERS_MAX, PUBLISH_WAIT_MS, PUBLISHER_IDLE_MS};
 use crate::mesh::interest::pulled::{RemoteInterest, Trust, UpdateOutcome};
 use crate::mesh::interest::stream::{Pull, Streams, Update};
-use crate::mesh::interest::{Change, Interest, Local};
+use crate::mesh::interest::{Change, Interest, LocalInterest};
 use crate::mesh::routes::BrokerIndex;
 use crate::name::Class;
 use crate::table::Resync;
@@ -67,25 +69,26 @@ impl RoutedControl {
 /// Interest in one tenant.
 #[derive(Debug, Default)]
 struct TenantInterest {
-    local: Local,
+    local: LocalInterest,
     streams: Streams,
     /// True if the list includes the interest of observers of all tenants. The first follower's request sets it.
-    joined: bool,
+    includes_observers: bool,
     following: Option<Following>,
     /// Number of subscriptions here that may listen to a push consumer.
-    candidates: usize,
+    listener_candidates: usize,
 }
 
 impl TenantInterest {
     /// Returns true if a subscription here may listen to a push consumer on another broker.
     fn needs_home(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
-        self.candidates > 0 && !(remote_homes(mesh, tenant).is_empty() && remote_sites(mesh, tenant).is_empty())
+        self.listener_candidates > 0
+            && !(remote_homes(mesh, tenant).is_empty() && remote_sites(mesh, tenant).is_empty())
     }
 
     /// Returns the tenant's next deadline.
     fn wakes_at(&self) -> Option<Time> {
         let origins = self.following.iter().flat_map(|following| following.origins.values());
-        let requests = origins.filter(|followed| followed.in_reach).map(|followed| followed.pulled.wakes_at());
+        let requests = origins.filter(|followed| followed.is_reachable).map(|followed| followed.pulled.wakes_at());
         requests.chain(self.following.as_ref().and_then(Following::ends_at)).chain(self.streams.wakes_at()).min()
     }
 }
@@ -94,7 +97,7 @@ impl TenantInterest {
 #[derive(Debug)]
 struct Following {
     /// True if all present brokers are followed, and false if only the home is.
-    is_whole: bool,
+    follows_all: bool,
     /// Time at which following began, or was extended to all brokers.
     since: Time,
     /// Time of the first reply for another broker. From then on, brokers without presence are followed for their
@@ -104,7 +107,7 @@ struct Following {
     publishers: BTreeSet<u64>,
     /// Time of the latest reason to keep following: a publisher closed, the home sent a presence record, or an origin
     /// became reachable again.
-    idle: Time,
+    idle_since: Time,
     origins: BTreeMap<BrokerIndex, FollowedOrigin>,
     /// Broker of the home at the last refresh.
     home_broker: Option<HomeBroker>,
@@ -113,11 +116,11 @@ struct Following {
 impl Following {
     const fn of_home(now: Time) -> Self {
         Self {
-            is_whole: false,
+            follows_all: false,
             since: now,
             replies_since: None,
             publishers: BTreeSet::new(),
-            idle: now,
+            idle_since: now,
             origins: BTreeMap::new(),
             home_broker: None,
         }
@@ -130,7 +133,7 @@ impl Following {
             && before != home_broker
             && let Some(followed) = self.origins.get_mut(&broker)
         {
-            followed.pulled.doubt();
+            followed.pulled.mark_incomplete();
             // The list that the broker had as a standby lacks the streams and stored sessions.
             followed.pulled.set_baseline(false);
         }
@@ -139,12 +142,12 @@ impl Following {
     /// Follows `origin` for this purpose. An origin that is followed already keeps its list.
     fn follow(&mut self, mesh: &Mesh, tenant: TenantKey, origin: BrokerIndex, purpose: Purpose, homes: &[BrokerIndex]) {
         // If publishers have already proceeded without an origin, all its subscriptions count as new to them.
-        let is_publishing = self.is_whole && mesh.now >= self.since.plus_millis(PUBLISH_WAIT_MS);
+        let is_publishing = self.follows_all && mesh.now >= self.since.plus_millis(PUBLISH_WAIT_MS);
         let followed = self.origins.entry(origin).or_insert_with(|| {
             let account = mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
             let mut pulled = RemoteInterest::new(mesh.tables.list_number(tenant, origin), account);
             pulled.set_baseline(is_publishing && !homes.contains(&origin));
-            FollowedOrigin { pulled, in_reach: mesh.tables.routes(tenant).hop(origin).is_some(), purpose }
+            FollowedOrigin { pulled, is_reachable: mesh.tables.routes(tenant).hop(origin).is_some(), purpose }
         });
         followed.purpose = purpose;
     }
@@ -169,7 +172,7 @@ impl Following {
     /// Returns the origins whose lists lack only new subscriptions.
     fn outdated(&self) -> BTreeMap<BrokerIndex, Resync> {
         let outdated = |(origin, followed): (&BrokerIndex, &FollowedOrigin)| match followed.pulled.trust() {
-            Trust::Outdated(resync) if followed.counts() => Some((*origin, resync)),
+            Trust::Outdated(resync) if followed.is_required() => Some((*origin, resync)),
             _ => None,
         };
         self.origins.iter().filter_map(outdated).collect()
@@ -177,7 +180,7 @@ impl Following {
 
     /// Returns the time at which following stops, or `None` while there are publishers.
     fn ends_at(&self) -> Option<Time> {
-        if self.publishers.is_empty() { Some(self.idle.plus_millis(PUBLISHER_IDLE_MS)) } else { None }
+        if self.publishers.is_empty() { Some(self.idle_since.plus_millis(PUBLISHER_IDLE_MS)) } else { None }
     }
 }
 
@@ -185,7 +188,7 @@ impl Following {
 #[derive(Debug)]
 struct FollowedOrigin {
     pulled: RemoteInterest,
-    in_reach: bool,
+    is_reachable: bool,
     purpose: Purpose,
 }
 
@@ -202,14 +205,14 @@ enum Purpose {
 
 impl FollowedOrigin {
     /// Returns true if a complete view requires this origin's list.
-    const fn counts(&self) -> bool {
-        self.in_reach && matches!(self.purpose, Purpose::Subscribers)
+    const fn is_required(&self) -> bool {
+        self.is_reachable && matches!(self.purpose, Purpose::Subscribers)
     }
 
     /// Returns true if messages for the origin are filtered by its list. For an unreachable origin, the last complete
     /// list is the best one available.
     const fn is_known(&self) -> bool {
-        if self.in_reach {
+        if self.is_reachable {
             matches!(self.pulled.trust(), Trust::Current | Trust::Unconfirmed)
         } else {
             self.pulled.was_complete()
@@ -218,7 +221,7 @@ impl FollowedOrigin {
 
     /// Records that a request is sent to the origin. Each request replaces the lease.
     fn note_request(&mut self, mesh: &Mesh, origin: BrokerIndex) {
-        self.pulled.set_long_lease(mesh.metered_edges(origin).any(|state| state.up));
+        self.pulled.set_long_lease(mesh.metered_edges(origin).any(|state| state.is_up));
     }
 
     /// Replaces the origin's superseded lists in the routing table by its current list.
@@ -238,7 +241,7 @@ impl FollowedOrigin {
     /// Closes the update stream of an origin, and makes its list void. Adds the closing request to `routed`.
     fn end(&mut self, tables: &mut Tables, tenant: TenantKey, origin: BrokerIndex, routed: &mut Vec<RoutedControl>) {
         // An unreachable origin closes the stream itself, when the lease expires.
-        if self.in_reach
+        if self.is_reachable
             && let Some(pull) = self.pulled.end()
         {
             routed.push(RoutedControl::pull(tenant, origin, pull));
@@ -255,13 +258,13 @@ const STREAMS_PER_INCARNATION_BITS: u32 = 20;
 pub struct Interests {
     tenants: BTreeMap<TenantKey, TenantInterest>,
     /// Interest of the observers of all tenants here.
-    observers: Local,
+    observers: LocalInterest,
     /// The tenants for which sessions publish.
     publishing: BTreeMap<u64, BTreeSet<TenantKey>>,
     /// Tenants with pending updates for their followers.
-    busy: BTreeSet<TenantKey>,
+    has_updates: BTreeSet<TenantKey>,
     /// Tenants that may need new requests to other brokers.
-    curious: BTreeSet<TenantKey>,
+    needs_requests: BTreeSet<TenantKey>,
     /// Times at which [`Self::tick`] visits tenants. Every event of a tenant causes a visit, which sets the next time.
     visits: Timers<TenantKey>,
     routed: Vec<RoutedControl>,
@@ -286,7 +289,7 @@ impl Interests {
         self.change(tenant, |local| local.remove(interest));
     }
 
-    fn change(&mut self, tenant: TenantKey, change: impl FnOnce(&mut Local) -> Option<Change>) {
+    fn change(&mut self, tenant: TenantKey, change: impl FnOnce(&mut LocalInterest) -> Option<Change>) {
         let state = self.tenants.entry(tenant).or_default();
         let entries = state.local.sum().count;
         if let Some(change) = change(&mut state.local) {
@@ -294,8 +297,8 @@ impl Interests {
                 state.streams.count_entry(&change);
             }
             state.streams.changed(change);
-            self.visits.wake(tenant, Time::IMMEDIATELY);
-            self.busy.insert(tenant);
+            self.visits.set_if_earlier(tenant, Time::IMMEDIATELY);
+            self.has_updates.insert(tenant);
         }
     }
 
@@ -305,7 +308,7 @@ impl Interests {
     pub(super) fn observe(&mut self, interest: &Interest) -> bool {
         let was_none = self.observers.sum().count == 0;
         if self.observers.add(interest.clone()).is_some() {
-            self.change_joined(|local| local.add(interest.clone()));
+            self.change_observed_lists(|local| local.add(interest.clone()));
         }
         was_none
     }
@@ -314,14 +317,15 @@ impl Interests {
     pub(super) fn stop_observing(&mut self, interest: &Interest) -> bool {
         let is_removed = self.observers.remove(interest.clone()).is_some();
         if is_removed {
-            self.change_joined(|local| local.remove(interest.clone()));
+            self.change_observed_lists(|local| local.remove(interest.clone()));
         }
         is_removed && self.observers.sum().count == 0
     }
 
     /// Changes the lists that include the interest of observers of all tenants.
-    fn change_joined(&mut self, change: impl Fn(&mut Local) -> Option<Change>) {
-        let joined: Vec<_> = self.tenants.iter().filter(|(_, state)| state.joined).map(|(key, _)| *key).collect();
+    fn change_observed_lists(&mut self, change: impl Fn(&mut LocalInterest) -> Option<Change>) {
+        let joined: Vec<_> =
+            self.tenants.iter().filter(|(_, state)| state.includes_observers).map(|(key, _)| *key).collect();
         for tenant in joined {
             self.change(tenant, &change);
         }
@@ -358,7 +362,7 @@ impl Interests {
     }
 
     /// Updates the followed interest after the presence of a broker has changed.
-    pub(super) fn moved(
+    pub(super) fn on_presence_change(
         &mut self,
         mesh: &mut Mesh,
         presences: &Presences,
@@ -385,8 +389,8 @@ impl Interests {
         let following = state.following.get_or_insert_with(|| Following::of_home(now));
         following.publishers.insert(session);
         self.publishing.entry(session).or_default().insert(tenant);
-        if !following.is_whole {
-            following.is_whole = true;
+        if !following.follows_all {
+            following.follows_all = true;
             following.since = now;
             self.refresh(mesh, presences, tenant);
         }
@@ -395,12 +399,12 @@ impl Interests {
     /// Counts a subscription that may listen to a push consumer.
     pub(super) fn add_candidate(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         let state = self.tenants.entry(tenant).or_default();
-        state.candidates += 1;
-        if state.candidates > 1 {
+        state.listener_candidates += 1;
+        if state.listener_candidates > 1 {
             return;
         }
         // A broker that follows the home for its subjects does not follow the sites yet.
-        let lacks_sites = |following: &Following| !following.is_whole && !remote_sites(mesh, tenant).is_empty();
+        let lacks_sites = |following: &Following| !following.follows_all && !remote_sites(mesh, tenant).is_empty();
         if state.following.as_ref().is_none_or(lacks_sites) && state.needs_home(mesh, tenant) {
             self.refresh(mesh, presences, tenant);
         }
@@ -409,7 +413,7 @@ impl Interests {
     /// Reverses [`Self::add_candidate`] when the subscription is removed.
     pub(super) fn remove_candidate(&mut self, tenant: TenantKey) {
         if let Some(state) = self.tenants.get_mut(&tenant) {
-            state.candidates = state.candidates.saturating_sub(1);
+            state.listener_candidates = state.listener_candidates.saturating_sub(1);
         }
     }
 
@@ -420,10 +424,10 @@ impl Interests {
             return true;
         }
         // Right after a start, a message for a stream would fail although the edge to its home is about to come up.
-        if !mesh.is_started() && is_cut_from_home(mesh, tenant) {
+        if !mesh.is_started() && is_partitioned_from_home(mesh, tenant) {
             return false;
         }
-        let reachable = following.origins.values().filter(|followed| followed.in_reach);
+        let reachable = following.origins.values().filter(|followed| followed.is_reachable);
         let mut awaited = reachable.filter(|followed| followed.purpose != Purpose::Inboxes);
         self.is_view_complete(mesh, tenant) && awaited.all(|followed| followed.pulled.is_complete())
     }
@@ -441,8 +445,8 @@ impl Interests {
         for tenant in self.publishing.remove(&session).unwrap_or_default() {
             if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) {
                 following.publishers.remove(&session);
-                following.idle = now;
-                self.visits.wake(tenant, Time::IMMEDIATELY);
+                following.idle_since = now;
+                self.visits.set_if_earlier(tenant, Time::IMMEDIATELY);
             }
         }
     }
@@ -459,11 +463,11 @@ impl Interests {
         pull: Pull,
     ) -> Result<(), RecordError> {
         let state = self.tenants.entry(tenant).or_default();
-        self.visits.wake(tenant, Time::IMMEDIATELY);
-        if !state.joined {
-            state.joined = true;
+        self.visits.set_if_earlier(tenant, Time::IMMEDIATELY);
+        if !state.includes_observers {
+            state.includes_observers = true;
             // No broker follows the list yet, so the changes need not be sent.
-            for (interest, _) in self.observers.after(None) {
+            for (interest, _) in self.observers.entries_after(None) {
                 let _change = state.local.add(interest.clone());
             }
         }
@@ -476,7 +480,7 @@ impl Interests {
         // With short leases, each site would exchange renewals with all others all the time.
         let is_long = || mesh.is_calm() || mesh.has_metered_edge(tenant, puller);
         state.streams.extend_lease(puller, is_neighbour, is_long, mesh.now);
-        self.busy.insert(tenant);
+        self.has_updates.insert(tenant);
         Ok(())
     }
 
@@ -491,25 +495,25 @@ impl Interests {
     ) {
         let Some(followed) = self.followed(tenant, origin) else { return };
         let trust_before = followed.pulled.trust();
-        let outcome = followed.pulled.take(update, mesh.now, INTEREST_FILTERS_MAX);
+        let outcome = followed.pulled.on_update(update, mesh.now, INTEREST_FILTERS_MAX);
         let trust = followed.pulled.trust();
-        let UpdateOutcome { changes, list: number, answer, overfull, broken } = outcome;
-        if answer.is_some() {
+        let UpdateOutcome { changes, list: number, acknowledgement, is_overfull, is_broken } = outcome;
+        if acknowledgement.is_some() {
             followed.note_request(mesh, origin);
         }
-        let changes_streams = changes.iter().any(Change::is_of_home);
+        let changes_streams = changes.iter().any(Change::is_stream_subject);
         let announcer = Announcer::new(origin, may_be_site(mesh, tenant, origin));
         mesh.tables.change_remote(ListId { tenant, origin, number }, announcer, changes);
         followed.replace_ended(&mut mesh.tables, tenant, origin);
-        self.visits.wake(tenant, Time::IMMEDIATELY);
-        if overfull {
+        self.visits.set_if_earlier(tenant, Time::IMMEDIATELY);
+        if is_overfull {
             mesh.tables.count_drop(tenant, Class::Ctrl, Drop::Interest);
         }
-        if let Some(pull) = answer {
+        if let Some(pull) = acknowledgement {
             self.routed.push(RoutedControl::pull(tenant, origin, pull));
         }
-        if broken {
-            self.curious.insert(tenant);
+        if is_broken {
+            self.needs_requests.insert(tenant);
         }
         if trust == Trust::Current && (changes_streams || trust != trust_before) {
             self.note_stream_subjects(mesh, tenant, origin);
@@ -545,7 +549,7 @@ impl Interests {
         present: &mut Vec<BrokerIndex>,
     ) {
         let Some(state) = self.tenants.get_mut(&tenant) else { return };
-        let may_listen = state.candidates > 0;
+        let may_listen = state.listener_candidates > 0;
         let homes = remote_homes(mesh, tenant);
         let sites = if may_listen { remote_sites(mesh, tenant) } else { Vec::new() };
         // A home without streams is not present, so its tenant's subscribers cost it nothing.
@@ -564,7 +568,7 @@ impl Interests {
             .filter(|home| !present_stores.contains(home) && routes.hop(*home).is_some())
             .collect();
         let observing: BTreeSet<BrokerIndex> = related_brokers(mesh, tenant, mesh.topology.observing());
-        let wanted: BTreeSet<BrokerIndex> = if following.is_whole {
+        let wanted: BTreeSet<BrokerIndex> = if following.follows_all {
             // The home is followed even without subscriptions, so that it knows which brokers must learn of the first
             // stream.
             present.extend(absent_homes);
@@ -577,7 +581,7 @@ impl Interests {
                 .keys()
                 .copied()
                 .filter(|origin| routes.is_remembered(*origin) && present.binary_search(origin).is_ok());
-            let surveyed = if self.stream_subjects.is_doubted(tenant) { absent_homes } else { Vec::new() };
+            let surveyed = if self.stream_subjects.may_be_outdated(tenant) { absent_homes } else { Vec::new() };
             present_stores.into_iter().chain(remembered).chain(surveyed).collect()
         };
 
@@ -585,15 +589,15 @@ impl Interests {
         for origin in wanted {
             let purpose = if present.binary_search(&origin).is_ok() {
                 Purpose::Subscribers
-            } else if following.is_whole && !observing.contains(&origin) {
+            } else if following.follows_all && !observing.contains(&origin) {
                 Purpose::Inboxes
             } else {
                 Purpose::Observers
             };
             following.follow(mesh, tenant, origin, purpose, &homes);
         }
-        self.curious.insert(tenant);
-        self.visits.wake(tenant, Time::IMMEDIATELY);
+        self.needs_requests.insert(tenant);
+        self.visits.set_if_earlier(tenant, Time::IMMEDIATELY);
     }
 
     /// Calls [`Self::refresh`] for every tenant that is followed, or whose home may have to be.
@@ -607,39 +611,39 @@ impl Interests {
     }
 
     /// Sends requests again to origins that were unreachable, after the routes of a tenant have changed.
-    pub(super) fn rerouted(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
+    pub(super) fn on_rerouted(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         self.survey_reached_home(mesh, tenant);
         let routes = mesh.tables.routes(tenant);
         if let Some(state) = self.tenants.get_mut(&tenant)
             && !state.streams.is_empty()
             && state.streams.set_visibility(mesh.visibility(tenant), &state.local)
         {
-            self.visits.wake(tenant, Time::IMMEDIATELY);
-            self.busy.insert(tenant);
+            self.visits.set_if_earlier(tenant, Time::IMMEDIATELY);
+            self.has_updates.insert(tenant);
         }
         let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) else { return };
         for (origin, followed) in &mut following.origins {
             let in_reach = routes.hop(*origin).is_some();
-            if in_reach && !followed.in_reach {
+            if in_reach && !followed.is_reachable {
                 // Changes may have been lost while there was no route.
-                followed.pulled.doubt();
-                following.idle = mesh.now;
+                followed.pulled.mark_incomplete();
+                following.idle_since = mesh.now;
             }
-            followed.in_reach = in_reach;
+            followed.is_reachable = in_reach;
         }
         self.refresh(mesh, presences, tenant);
     }
 
     /// Sends the requests to reachable origins of `tenant` that are due.
-    fn ask(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
+    fn send_requests(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         let now = mesh.now;
         let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut()) else { return };
         let mut has_trust_changed = false;
-        for (origin, followed) in following.origins.iter_mut().filter(|(_, followed)| followed.in_reach) {
+        for (origin, followed) in following.origins.iter_mut().filter(|(_, followed)| followed.is_reachable) {
             let trust_before = followed.pulled.trust();
             let pull = if followed.pulled.is_due(now) {
                 self.next_stream += 1;
-                Some(followed.pulled.ask(self.next_stream, now))
+                Some(followed.pulled.begin_stream(self.next_stream, now))
             } else {
                 followed.pulled.tick(now)
             };
@@ -659,7 +663,7 @@ impl Interests {
     pub(super) fn tick(&mut self, mesh: &mut Mesh, presences: &Presences) {
         let tenants: Vec<TenantKey> = self.visits.due(mesh.now).collect();
         for tenant in tenants {
-            self.ask(mesh, presences, tenant);
+            self.send_requests(mesh, presences, tenant);
             self.tick_streams(tenant, mesh.now);
             self.expire_following(mesh, presences, tenant);
         }
@@ -671,12 +675,12 @@ impl Interests {
         let Some(state) = self.tenants.get_mut(&tenant) else { return };
         if !state.streams.is_empty() {
             state.streams.tick(now);
-            self.busy.insert(tenant);
+            self.has_updates.insert(tenant);
         }
-        if state.streams.is_empty() && state.joined {
-            state.joined = false;
+        if state.streams.is_empty() && state.includes_observers {
+            state.includes_observers = false;
             // No broker follows the list any more, so the changes need not be sent.
-            for (interest, _) in self.observers.after(None) {
+            for (interest, _) in self.observers.entries_after(None) {
                 let _change = state.local.remove(interest.clone());
             }
         }
@@ -705,15 +709,15 @@ impl Interests {
 
     /// Makes the next call of [`Self::take_routed`] send the lists that were held back for a tenant.
     pub(super) fn resume(&mut self, tenant: TenantKey) {
-        self.busy.insert(tenant);
+        self.has_updates.insert(tenant);
     }
 
     /// Returns the messages for brokers of the mesh.
     pub(super) fn take_routed(&mut self, mesh: &mut Mesh, presences: &Presences) -> Vec<RoutedControl> {
-        for tenant in std::mem::take(&mut self.curious) {
-            self.ask(mesh, presences, tenant);
+        for tenant in std::mem::take(&mut self.needs_requests) {
+            self.send_requests(mesh, presences, tenant);
         }
-        for tenant in std::mem::take(&mut self.busy) {
+        for tenant in std::mem::take(&mut self.has_updates) {
             // A list without the subjects of stored streams would keep their messages from the home.
             if mesh.tables.is_unopened(tenant) {
                 continue;
@@ -728,7 +732,7 @@ impl Interests {
 
     /// Returns the number of filters of other brokers that are stored for `tenant`.
     #[must_use]
-    pub fn remote_filters(&self, tenant: TenantKey) -> usize {
+    pub fn remote_filter_count(&self, tenant: TenantKey) -> usize {
         let Some(following) = self.following(tenant) else { return 0 };
         following.origins.values().map(|followed| followed.pulled.list().len()).sum()
     }
@@ -736,7 +740,7 @@ impl Interests {
     /// Returns true if the interest of other brokers in `tenant` is followed, because there is a publisher here.
     #[must_use]
     pub fn is_following(&self, tenant: TenantKey) -> bool {
-        self.following(tenant).is_some_and(|following| following.is_whole)
+        self.following(tenant).is_some_and(|following| following.follows_all)
     }
 
     /// Returns true if no request, response or acknowledgement is outstanding.
@@ -744,8 +748,9 @@ impl Interests {
         let mut followings = self.tenants.values().filter_map(|state| state.following.as_ref());
         self.routed.is_empty()
             && self.tenants.values().all(|state| state.streams.is_quiet())
-            && followings
-                .all(|following| following.origins.values().all(|origin| !origin.in_reach || origin.pulled.is_quiet()))
+            && followings.all(|following| {
+                following.origins.values().all(|origin| !origin.is_reachable || origin.pulled.is_quiet())
+            })
     }
 
     /// Returns true if all neighbours have sent their known presence, and all reachable brokers with subscribers have
@@ -753,8 +758,8 @@ impl Interests {
     fn is_view_complete(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
         let Some(following) = self.following(tenant) else { return false };
         mesh.is_presence_complete(tenant)
-            && following.is_whole
-            && following.origins.values().all(|origin| !origin.counts() || origin.pulled.is_complete())
+            && following.follows_all
+            && following.origins.values().all(|origin| !origin.is_required() || origin.pulled.is_complete())
     }
 }
 

@@ -20,23 +20,23 @@ use crate::time::Time;
 #[derive(Debug)]
 pub(super) struct EdgeState {
     pub(super) edge: Arc<Edge>,
-    pub(super) up: bool,
+    pub(super) is_up: bool,
     /// The incarnation in the peer's hello; zero while the bridge is down.
     pub(super) peer_incarnation: u64,
     /// Number of tenants for which the peer will send full presence lists.
-    pub(super) expected: Option<u32>,
+    pub(super) expected_lists: Option<u32>,
     /// Tenants for which the peer has sent the full list.
     pub(super) finished: BTreeSet<TenantKey>,
     /// True if the peer has sent all lists that it had when the bridge came up, even if the edge was narrowed since.
-    pub(super) complete: bool,
+    pub(super) is_complete: bool,
     /// Tenants that were added to the edge while the bridge was up, and whose lists the peer has not sent yet.
     pub(super) awaited: BTreeSet<TenantKey>,
     /// True if the peer's digest of presence differed at the last comparison.
-    pub(super) differs: bool,
+    pub(super) digest_differed: bool,
     /// Last digest of presence that was sent to the peer, if the bridge is metered.
     pub(super) last_digest: LastDigest,
     /// Position among the edge's tenants at which the next exchange of their digests begins.
-    pub(super) summed: usize,
+    pub(super) next_sum_position: usize,
     /// Tenants that the edge carried at the last comparison, and the sum of their shares in its digest.
     pub(super) root: (Arc<TenantSet>, u64),
 }
@@ -45,30 +45,30 @@ impl EdgeState {
     pub(super) fn new(edge: Arc<Edge>) -> Self {
         Self {
             edge,
-            up: false,
+            is_up: false,
             peer_incarnation: 0,
-            expected: None,
+            expected_lists: None,
             finished: BTreeSet::new(),
-            complete: false,
+            is_complete: false,
             awaited: BTreeSet::new(),
-            differs: false,
+            digest_differed: false,
             last_digest: LastDigest::default(),
-            summed: 0,
+            next_sum_position: 0,
             root: Default::default(),
         }
     }
 
-    pub(super) fn reset(&mut self, up: bool) {
-        *self = Self { up, ..Self::new(Arc::clone(&self.edge)) };
+    pub(super) fn reset(&mut self, is_up: bool) {
+        *self = Self { is_up, ..Self::new(Arc::clone(&self.edge)) };
     }
 
     /// Returns true if the peer has sent all lists that it had when the bridge came up.
-    pub(super) fn has_all(&self) -> bool {
-        self.complete || self.expected.is_some_and(|lists| self.finished.len() >= lists as usize)
+    pub(super) fn has_all_lists(&self) -> bool {
+        self.is_complete || self.expected_lists.is_some_and(|lists| self.finished.len() >= lists as usize)
     }
 
     fn in_sync(&self, tenant: TenantKey) -> bool {
-        !self.awaited.contains(&tenant) && (self.has_all() || self.finished.contains(&tenant))
+        !self.awaited.contains(&tenant) && (self.has_all_lists() || self.finished.contains(&tenant))
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) struct Carried {
 }
 
 /// Returns the edges of all tenants. Tenants with the same edges share them.
-pub(super) fn carried(tenants: &Tenants) -> BTreeMap<TenantKey, Carried> {
+pub(super) fn carried_edges(tenants: &Tenants) -> BTreeMap<TenantKey, Carried> {
     let mut sets: BTreeMap<BTreeSet<Label>, (usize, Arc<BTreeSet<Label>>)> = BTreeMap::new();
     let carried = |tenant: &Arc<Tenant>| {
         let edges: BTreeSet<Label> = tenant.section().edges.iter().cloned().collect();
@@ -104,7 +104,7 @@ pub(super) struct Mesh {
     pub(super) tables: Tables,
     pub(super) now: Time,
     /// True once the startup grace period for edges to come up is over.
-    pub(super) is_started: bool,
+    pub(super) is_grace_over: bool,
 }
 
 impl Mesh {
@@ -112,21 +112,21 @@ impl Mesh {
         Self {
             topology,
             edges: edges.into_iter().map(|edge| (edge.key(), EdgeState::new(edge))).collect(),
-            carried: carried(&tenants),
+            carried: carried_edges(&tenants),
             tables: Tables::new(tenants),
             now: Time::default(),
-            is_started: false,
+            is_grace_over: false,
         }
     }
 
     /// Returns the state of an edge that is up.
     pub(super) fn live(&self, edge: EdgeKey) -> Option<&EdgeState> {
-        self.edges.get(&edge).filter(|state| state.up)
+        self.edges.get(&edge).filter(|state| state.is_up)
     }
 
     /// Returns the state of an edge that is up.
     pub(super) fn live_mut(&mut self, edge: EdgeKey) -> Option<&mut EdgeState> {
-        self.edges.get_mut(&edge).filter(|state| state.up)
+        self.edges.get_mut(&edge).filter(|state| state.is_up)
     }
 
     /// Returns the metered edges to a broker. Only such an edge proves that the broker supports the long intervals of
@@ -194,11 +194,11 @@ impl Mesh {
 
     /// Returns true if all neighbours have sent the known presence of a tenant.
     pub(super) fn is_presence_complete(&self, tenant: TenantKey) -> bool {
-        self.edges.values().all(|state| !state.up || !state.edge.may_receive(tenant) || state.in_sync(tenant))
+        self.edges.values().all(|state| !state.is_up || !state.edge.may_receive(tenant) || state.in_sync(tenant))
     }
 
     /// Returns true if the startup grace period is over, or all edges are up.
     pub(super) fn is_started(&self) -> bool {
-        self.is_started || self.edges.values().all(|state| state.up)
+        self.is_grace_over || self.edges.values().all(|state| state.is_up)
     }
 }

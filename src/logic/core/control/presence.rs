@@ -18,7 +18,7 @@ mod edge_exclusions;
 mod incarnations;
 
 /// Returns the record for a statement.
-fn record(subject: &Subject, Presence { seq, present, .. }: Presence) -> Record {
+fn to_record(subject: &Subject, Presence { seq, present, .. }: Presence) -> Record {
     match subject {
         Subject::Subscribers(_) => Record::Presence { seq, present },
         Subject::Edge(exclusion) => Record::Exclusion { edge: exclusion.edge.clone(), seq, excluded: present },
@@ -29,7 +29,7 @@ fn record(subject: &Subject, Presence { seq, present, .. }: Presence) -> Record 
 #[derive(Debug, Default)]
 struct TenantPresence {
     /// Number of announced subscriptions here.
-    holders: usize,
+    subscription_count: usize,
     /// Sequence number of this broker's last statement; zero before the first one.
     seq: u64,
     /// True if this broker has announced that it has subscribers.
@@ -66,41 +66,41 @@ pub(super) struct PresenceChange {
 /// Presence of all tenants, and the records about it that are to be sent.
 #[derive(Debug, Default)]
 pub(super) struct Presences {
-    tenants: compare::Tracked,
+    tenants: compare::TrackedPresences,
     /// Incarnations of other brokers.
     incarnations: BTreeMap<BrokerIndex, u64>,
     /// Brokers whose incarnation has changed since the last call of [`Self::take_incarnations`].
     incarnations_changed: BTreeSet<BrokerIndex>,
     /// Tenants that have lost their last local subscriber, each with the time at which the loss is announced.
-    deserted: Timers<TenantKey>,
+    pending_withdrawals: Timers<TenantKey>,
     /// Tenants whose excluded edges have changed since the last call of [`Self::take_exclusions_changed`].
     exclusions_changed: BTreeSet<TenantKey>,
     outgoing: Vec<Outgoing>,
     /// Time of the last comparison with the neighbours.
-    compared: Time,
+    compared_at: Time,
 }
 
 impl Presences {
     /// Adds one announced subscription here.
-    pub(super) fn hold(&mut self, mesh: &Mesh, tenant: TenantKey) {
-        let state = self.tenants.open(tenant);
-        state.holders += 1;
+    pub(super) fn add_subscription(&mut self, mesh: &Mesh, tenant: TenantKey) {
+        let state = self.tenants.get_or_create(tenant);
+        state.subscription_count += 1;
         if !state.is_announced {
             self.announce(mesh, tenant, true);
         }
     }
 
     /// Removes one announced subscription here.
-    pub(super) fn release(&mut self, mesh: &Mesh, tenant: TenantKey) {
+    pub(super) fn remove_subscription(&mut self, mesh: &Mesh, tenant: TenantKey) {
         let Some(state) = self.tenants.change(tenant) else { return };
-        state.holders = state.holders.saturating_sub(1);
-        if state.holders == 0 {
-            self.deserted.set(tenant, Some(mesh.now.plus_millis(PRESENCE_END_MS)));
+        state.subscription_count = state.subscription_count.saturating_sub(1);
+        if state.subscription_count == 0 {
+            self.pending_withdrawals.set(tenant, Some(mesh.now.plus_millis(PRESENCE_END_MS)));
         }
     }
 
     /// Announces again that the tenant has subscribers here, unless this was announced a short time ago.
-    pub(super) fn repeat(&mut self, mesh: &Mesh, tenant: TenantKey) {
+    pub(super) fn announce_again(&mut self, mesh: &Mesh, tenant: TenantKey) {
         if let Some(state) = self.tenants.get(&tenant)
             && state.is_announced
             && mesh.now >= state.announced_at.plus_millis(PRESENCE_REPEAT_MS)
@@ -128,8 +128,8 @@ impl Presences {
     /// Withdraws the presence of tenants that have had no subscriber for [`PRESENCE_END_MS`]. Because of the delay, a
     /// subscriber that soon reconnects causes no traffic.
     pub(super) fn announce_unsubscribed(&mut self, mesh: &Mesh) {
-        while let Some(tenant) = self.deserted.pop(mesh.now) {
-            if self.tenants.get(&tenant).is_some_and(|state| state.holders == 0 && state.is_announced) {
+        while let Some(tenant) = self.pending_withdrawals.pop(mesh.now) {
+            if self.tenants.get(&tenant).is_some_and(|state| state.subscription_count == 0 && state.is_announced) {
                 self.announce(mesh, tenant, false);
             }
         }
@@ -137,7 +137,7 @@ impl Presences {
 
     /// Returns true if no withdrawal of presence is pending.
     pub(super) fn is_quiet(&self) -> bool {
-        self.deserted.first().is_none()
+        self.pending_withdrawals.first().is_none()
     }
 
     /// Returns the other brokers that are known to have subscribers of a tenant, sorted by index.
@@ -177,7 +177,7 @@ impl Presences {
     /// Sends a statement over every edge that allows the tenant, except `from`, the edge on which it arrived.
     fn flood(&mut self, mesh: &Mesh, tenant: TenantKey, subject: &Subject, presence: Presence, from: Option<EdgeKey>) {
         for state in mesh.edges.values() {
-            if state.up && Some(state.edge.key()) != from && state.edge.may_send(tenant) {
+            if state.is_up && Some(state.edge.key()) != from && state.edge.may_send(tenant) {
                 self.send(mesh, state.edge.key(), tenant, subject, presence);
             }
         }
@@ -188,7 +188,7 @@ impl Presences {
     fn send(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, subject: &Subject, presence: Presence) {
         let origin = subject.broker();
         if origin == mesh.topology.own() || mesh.tables.routes(tenant).may_announce(edge, origin) {
-            let record = record(subject, presence);
+            let record = to_record(subject, presence);
             self.outgoing.push(Outgoing { edge, tenant, origin, incarnation: presence.incarnation, record });
         }
     }
@@ -221,7 +221,7 @@ impl Presences {
 
     /// Drops the queued records for an edge: all of them if its bridge has closed, or those of a `tenant` that the edge
     /// no longer carries.
-    pub(super) fn interrupt(&mut self, edge: EdgeKey, tenant: Option<TenantKey>) {
+    pub(super) fn drop_queued(&mut self, edge: EdgeKey, tenant: Option<TenantKey>) {
         self.outgoing.retain(|record| record.edge != edge || tenant.is_some_and(|tenant| record.tenant != tenant));
     }
 
@@ -229,7 +229,7 @@ impl Presences {
     ///
     /// # Errors
     /// The reason for refusing the record. Nothing has changed in that case.
-    pub(super) fn record(
+    pub(super) fn on_record(
         &mut self,
         mesh: &mut Mesh,
         edge: EdgeKey,
@@ -251,7 +251,7 @@ impl Presences {
                 (Subject::Edge(EdgeExclusion { end: origin, edge }), seq, excluded)
             }
             Record::Sum { digest } => {
-                self.compared_of(mesh, edge, tenant, digest);
+                self.on_tenant_digest(mesh, edge, tenant, digest);
                 return Ok(None);
             }
             Record::End { .. } => {

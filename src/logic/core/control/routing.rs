@@ -10,13 +10,15 @@ use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
 use crate::limits::LINK_COST_MAX;
 use crate::mesh::edge::{Edge, EdgeKey};
-use crate::mesh::routes::{BrokerIndex, Confined, OriginsByEdge, PlannedEdge, RouteEdge, Routes, behind, compute};
+use crate::mesh::routes::{
+    BrokerIndex, Confined, OriginsByEdge, PlannedEdge, RouteEdge, Routes, compute_hops, compute_origins,
+};
 use crate::mesh::topology::Topology;
 use crate::name::Label;
 
 /// Set of edges that determines a tenant's routes. Tenants with equal sets form a [`Group`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Usable {
+struct UsableEdges {
     /// [`Carried::number`] of the edges that the bundle allows.
     allowed: usize,
     /// This node's edges that currently carry the tenant.
@@ -54,24 +56,24 @@ impl Group {
 /// The routes of all tenants. Each method that changes routes returns the affected tenants.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
-    groups: BTreeMap<Usable, Group>,
+    groups: BTreeMap<UsableEdges, Group>,
 }
 
 impl Routing {
     /// Computes all routes again, after the topology has changed. Tenants whose routes stay the same keep their tables.
     pub(super) fn recompute(&mut self, mesh: &mut Mesh) -> Vec<TenantKey> {
-        self.regroup(mesh, |_| true)
+        self.recompute_groups(mesh, |_| true)
     }
 
     /// Updates the routes in which a broker has been unreachable for so long that messages are no longer kept or
     /// counted as lost for it. Must be called about once a second.
-    pub(super) fn stop_missing(&mut self, mesh: &mut Mesh) -> Vec<TenantKey> {
+    pub(super) fn expire_missing_brokers(&mut self, mesh: &mut Mesh) -> Vec<TenantKey> {
         let now = mesh.now;
-        self.regroup(mesh, |group| group.routes.is_outdated(now))
+        self.recompute_groups(mesh, |group| group.routes.is_outdated(now))
     }
 
     /// Recomputes the routes of the groups for which `is_due` returns true.
-    fn regroup(&mut self, mesh: &mut Mesh, is_due: impl Fn(&Group) -> bool) -> Vec<TenantKey> {
+    fn recompute_groups(&mut self, mesh: &mut Mesh, is_due: impl Fn(&Group) -> bool) -> Vec<TenantKey> {
         let incarnations = signed_incarnations(&mesh.topology);
         let mut rerouted = Vec::new();
         for (usable, group) in self.groups.iter_mut().filter(|(_, group)| is_due(group)) {
@@ -89,11 +91,11 @@ impl Routing {
     pub(super) fn renew(&mut self, mesh: &mut Mesh, presences: &Presences) -> Vec<TenantKey> {
         self.groups.clear();
         let tenants = mesh.tables.tenants.iter().map(|tenant| tenant.key()).collect();
-        self.place(mesh, presences, tenants)
+        self.assign(mesh, presences, tenants)
     }
 
     /// Moves tenants to the groups that match their current edges.
-    pub(super) fn replace(
+    pub(super) fn reassign(
         &mut self,
         mesh: &mut Mesh,
         presences: &Presences,
@@ -106,15 +108,15 @@ impl Routing {
             group.tenants.retain(|tenant| !tenants.contains(tenant));
         }
         self.groups.retain(|_, group| !group.tenants.is_empty());
-        self.place(mesh, presences, tenants)
+        self.assign(mesh, presences, tenants)
     }
 
     /// Adds ungrouped tenants to their groups, and computes the routes of these groups.
-    fn place(&mut self, mesh: &mut Mesh, presences: &Presences, tenants: BTreeSet<TenantKey>) -> Vec<TenantKey> {
+    fn assign(&mut self, mesh: &mut Mesh, presences: &Presences, tenants: BTreeSet<TenantKey>) -> Vec<TenantKey> {
         let incarnations = signed_incarnations(&mesh.topology);
-        let mut moved: BTreeMap<Usable, (Arc<BTreeSet<Label>>, BTreeSet<TenantKey>)> = BTreeMap::new();
+        let mut moved: BTreeMap<UsableEdges, (Arc<BTreeSet<Label>>, BTreeSet<TenantKey>)> = BTreeMap::new();
         for tenant in tenants {
-            if let Some((usable, allowed)) = usable(mesh, presences, tenant) {
+            if let Some((usable, allowed)) = usable_edges(mesh, presences, tenant) {
                 let (_, members) = moved.entry(usable).or_insert_with(|| (allowed, BTreeSet::new()));
                 members.insert(tenant);
             }
@@ -150,17 +152,17 @@ fn merge_previous_routes(mesh: &Mesh, tenants: &BTreeSet<TenantKey>, mut routes:
 }
 
 /// Returns the edges that decide the routes of a tenant now.
-fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usable, Arc<BTreeSet<Label>>)> {
+fn usable_edges(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(UsableEdges, Arc<BTreeSet<Label>>)> {
     let unguarded = off(Guard::EdgeSender);
     // This reads the edge's tenant set instead of calling the receiver's check, so that each guard works without the
     // other.
     let carries = |edge: &Edge| edge.accepted().contains(tenant) || unguarded;
-    let own = mesh.edges.values().filter(|state| state.up && carries(&state.edge));
+    let own = mesh.edges.values().filter(|state| state.is_up && carries(&state.edge));
     let own = own.map(|state| state.edge.key()).collect();
     // Without the guard, every tenant may use every edge. No real set of edges has the number `usize::MAX`.
     if unguarded {
         let all = Arc::new(mesh.topology.edges().map(|(name, ..)| name.clone()).collect());
-        return Some((Usable { allowed: usize::MAX, own, excluded: BTreeSet::new(), confining: None }, all));
+        return Some((UsableEdges { allowed: usize::MAX, own, excluded: BTreeSet::new(), confining: None }, all));
     }
     let Carried { edges, number, .. } = mesh.carried.get(&tenant)?;
     // Announced exclusions of this broker's own edges are ignored, because it knows their state directly.
@@ -168,7 +170,7 @@ fn usable(mesh: &Mesh, presences: &Presences, tenant: TenantKey) -> Option<(Usab
     let excluded = presences.excluded(tenant).filter(|edge| !is_own(edge)).collect();
     let section = mesh.tables.tenants.by_key(tenant)?.section();
     let confining = if !section.sites().is_empty() && section.confines_sites() { Some(tenant) } else { None };
-    Some((Usable { allowed: *number, own, excluded, confining }, Arc::clone(edges)))
+    Some((UsableEdges { allowed: *number, own, excluded, confining }, Arc::clone(edges)))
 }
 
 fn confined_brokers(mesh: &Mesh, tenant: TenantKey) -> Option<Arc<Confined>> {
@@ -177,8 +179,8 @@ fn confined_brokers(mesh: &Mesh, tenant: TenantKey) -> Option<Arc<Confined>> {
 }
 
 /// Returns the next hops over edges that are allowed, not excluded, and up.
-fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<Vec<u64>>) -> Routes {
-    let Usable { own, excluded, .. } = usable;
+fn routes_over(mesh: &Mesh, usable: &UsableEdges, group: &Group, incarnations: &Arc<Vec<u64>>) -> Routes {
+    let UsableEdges { own, excluded, .. } = usable;
     // All tenants of a group have the same edges, so the section of any one names the metered ones.
     let any_tenant = group.tenants.first().and_then(|tenant| mesh.tables.tenants.by_key(*tenant));
     let section = any_tenant.map(|tenant| tenant.section());
@@ -190,24 +192,24 @@ fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<V
         Some(_) => announced.or(Some(UNIT_COST)),
         None => announced,
     });
-    let hops = compute(mesh.topology.brokers().len(), mesh.topology.own(), &links, group.confined.as_deref());
+    let hops = compute_hops(mesh.topology.brokers().len(), mesh.topology.own(), &links, group.confined.as_deref());
     Routes::new(hops, Arc::clone(&group.behind), Arc::clone(incarnations))
         .with_brokers(Arc::clone(mesh.topology.brokers()))
         .with_terms(mesh.topology.terms())
         .with_confined(group.confined.clone())
-        .with_cuts(mesh.topology.own(), planned(mesh, usable, &group.allowed))
+        .with_outages(mesh.topology.own(), planned_edges(mesh, usable, &group.allowed))
 }
 
 /// Returns the edges that would carry the tenants if they were up. Edges whose configuration excludes the tenants are
 /// omitted, because their absence is not an outage.
-fn planned<'m>(
+fn planned_edges<'m>(
     mesh: &'m Mesh,
-    usable: &'m Usable,
+    usable: &'m UsableEdges,
     allowed: &'m BTreeSet<Label>,
 ) -> impl Iterator<Item = PlannedEdge<'m>> {
     // A dedicated edge also lacks a tenant while that tenant's connection is down.
     let excludes_tenants =
-        |state: &&EdgeState| state.up && !state.edge.is_dedicated() && !usable.own.contains(&state.edge.key());
+        |state: &&EdgeState| state.is_up && !state.edge.is_dedicated() && !usable.own.contains(&state.edge.key());
     let excluded_here: BTreeSet<&Label> =
         mesh.edges.values().filter(excludes_tenants).map(|state| state.edge.name()).collect();
     let is_planned =
@@ -223,10 +225,10 @@ fn behind_edges(
     carrying: &BTreeSet<EdgeKey>,
     confined: Option<&Confined>,
 ) -> OriginsByEdge {
-    let may_have_carried = |(key, state): &(&EdgeKey, &EdgeState)| !state.up || carrying.contains(*key);
+    let may_have_carried = |(key, state): &(&EdgeKey, &EdgeState)| !state.is_up || carrying.contains(*key);
     let own = mesh.edges.iter().filter(may_have_carried).map(|(key, _)| *key).collect();
     let links = links(mesh, allowed, &BTreeSet::new(), &own, &BTreeSet::new(), |_, _| Some(UNIT_COST));
-    behind(mesh.topology.brokers().len(), mesh.topology.own(), &links, confined)
+    compute_origins(mesh.topology.brokers().len(), mesh.topology.own(), &links, confined)
 }
 
 /// Returns the usable edges with their costs. An edge of this node is included only if it is in `own`. `cost` maps an

@@ -23,18 +23,18 @@ pub type Subjects = Arc<[RawFilter]>;
 
 /// Cached subjects of one tenant.
 #[derive(Debug, Default)]
-struct Remembered {
+struct CachedSubjects {
     subjects: Subjects,
     /// True if the home may have changed its subjects since they were cached.
-    is_doubted: bool,
+    may_be_outdated: bool,
     /// True if a presence record of the home arrived while the home was unreachable.
     is_postponed: bool,
     memory: Option<Reserved>,
 }
 
-impl Remembered {
+impl CachedSubjects {
     fn state(&self) -> FarStreams {
-        if self.is_doubted {
+        if self.may_be_outdated {
             FarStreams::Unknown
         } else if self.subjects.is_empty() {
             FarStreams::Absent
@@ -47,7 +47,7 @@ impl Remembered {
 /// Cached subjects of all tenants.
 #[derive(Debug, Default)]
 pub(super) struct StreamSubjects {
-    tenants: BTreeMap<TenantKey, Remembered>,
+    tenants: BTreeMap<TenantKey, CachedSubjects>,
     /// Tenants that have changed since the last call of [`Self::take_changes`].
     changed: BTreeSet<TenantKey>,
 }
@@ -59,8 +59,8 @@ impl StreamSubjects {
     }
 
     /// Returns true if the home may have changed its subjects since they were last listed.
-    pub(super) fn is_doubted(&self, tenant: TenantKey) -> bool {
-        self.tenants.get(&tenant).is_some_and(|remembered| remembered.is_doubted)
+    pub(super) fn may_be_outdated(&self, tenant: TenantKey) -> bool {
+        self.tenants.get(&tenant).is_some_and(|remembered| remembered.may_be_outdated)
     }
 
     /// Records that the subjects must be requested once the home is reachable. Returns false if none are cached.
@@ -76,9 +76,9 @@ impl StreamSubjects {
     }
 
     /// Notes that the home may have changed its subjects.
-    pub(super) fn doubt(&mut self, tables: &mut Tables, tenant: TenantKey) {
+    pub(super) fn mark_outdated(&mut self, tables: &mut Tables, tenant: TenantKey) {
         let remembered = self.tenants.entry(tenant).or_default();
-        if std::mem::replace(&mut remembered.is_doubted, true) {
+        if std::mem::replace(&mut remembered.may_be_outdated, true) {
             return;
         }
         self.changed.insert(tenant);
@@ -96,19 +96,19 @@ impl StreamSubjects {
         subjects: impl ExactSizeIterator<Item = &'s RawFilter>,
     ) {
         if subjects.len() > STREAM_SUBJECTS_REMEMBERED_MAX {
-            return self.doubt(tables, tenant);
+            return self.mark_outdated(tables, tenant);
         }
         let subjects: Subjects = subjects.cloned().collect();
-        if self.tenants.get(&tenant).is_some_and(|known| !known.is_doubted && known.subjects == subjects) {
+        if self.tenants.get(&tenant).is_some_and(|known| !known.may_be_outdated && known.subjects == subjects) {
             return;
         }
         if !self.reserve(tables, tenant, &subjects) {
-            return self.doubt(tables, tenant);
+            return self.mark_outdated(tables, tenant);
         }
 
         let remembered = self.tenants.entry(tenant).or_default();
         let before = std::mem::replace(&mut remembered.subjects, Arc::clone(&subjects));
-        remembered.is_doubted = false;
+        remembered.may_be_outdated = false;
         self.changed.insert(tenant);
         let Some(table) = tables.change(tenant) else { return };
         table.set_far_streams(remembered.state());
@@ -138,7 +138,7 @@ impl StreamSubjects {
 
     /// Returns the tenants that have changed since the last call, each with its subjects if they are known.
     pub(super) fn take_changes(&mut self) -> Vec<(TenantKey, Option<Subjects>)> {
-        let known = |tenant| self.tenants.get(&tenant).filter(|remembered| !remembered.is_doubted);
+        let known = |tenant| self.tenants.get(&tenant).filter(|remembered| !remembered.may_be_outdated);
         let changed = std::mem::take(&mut self.changed).into_iter();
         changed.map(|tenant| (tenant, known(tenant).map(|remembered| Arc::clone(&remembered.subjects)))).collect()
     }

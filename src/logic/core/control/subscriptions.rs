@@ -111,13 +111,13 @@ impl ReachedTenants {
     }
 
     /// Returns true if the subscription observes all tenants and is announced to other brokers.
-    pub(super) fn is_everywhere(&self) -> bool {
+    pub(super) fn is_announced_for_all_tenants(&self) -> bool {
         matches!(self, Self::All(all) if all.announcement == Announcement::Interest)
     }
 }
 
 /// Sets a session's class weights to those of its tenant, or to the defaults if the tenant is unknown.
-fn weigh(tenants: &Tenants, session: &SessionHandle) {
+fn set_class_weights(tenants: &Tenants, session: &SessionHandle) {
     let terms = match tenants.by_id(session.principal().tenant().as_str()) {
         Some(tenant) => tenant.section().terms,
         None => EdgeTerms::DEFAULT,
@@ -156,7 +156,7 @@ impl Subscriptions {
             return Err(Deny::Memory);
         }
         if subs.is_empty() {
-            weigh(tenants, &session);
+            set_class_weights(tenants, &session);
         }
         let record = SubRecord { sub: Arc::new(sub), reach };
         subs.insert(record.sub.sid(), record.clone());
@@ -176,12 +176,12 @@ impl Subscriptions {
     }
 
     /// Returns the subscriptions of a session, by number.
-    pub(super) fn of(&self, session: u64) -> impl Iterator<Item = &Arc<Subscription>> {
+    pub(super) fn of_session(&self, session: u64) -> impl Iterator<Item = &Arc<Subscription>> {
         self.sessions.get(&session).into_iter().flat_map(BTreeMap::values).map(|record| &record.sub)
     }
 
     /// Removes and returns one subscription of a closed session. Removes the session's entry once it is empty.
-    pub(super) fn close(&mut self, session: u64) -> Option<SubRecord> {
+    pub(super) fn pop(&mut self, session: u64) -> Option<SubRecord> {
         let record = self.sessions.get_mut(&session).and_then(BTreeMap::pop_first);
         if self.sessions.get(&session).is_some_and(BTreeMap::is_empty) {
             self.sessions.remove(&session);
@@ -223,7 +223,7 @@ impl Subscriptions {
                 }
             });
             session.meter().set_subscriptions(subs.len());
-            weigh(policy.tenants(), &session);
+            set_class_weights(policy.tenants(), &session);
         }
         changed
     }

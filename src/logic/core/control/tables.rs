@@ -23,7 +23,7 @@ pub(super) struct ListId {
 }
 
 /// Returns the entry of a list in the table.
-fn entry(list: ListId, interest: Interest, members: Members) -> (RawFilter, RemoteInterest) {
+fn table_entry(list: ListId, interest: Interest, members: Members) -> (RawFilter, RemoteInterest) {
     let Interest { filter, classes, queue, observer } = interest;
     (filter, RemoteInterest { broker: list.origin, queue, classes, observer, members, list: list.number })
 }
@@ -50,19 +50,19 @@ impl Tables {
     /// Returns the table of a tenant, to be changed.
     pub(super) fn change(&mut self, key: TenantKey) -> Option<&mut Table> {
         let generation = self.tenants.by_key(key)?.table().generation() + 1;
-        let table = self.change_unseen(key)?;
+        let table = self.change_without_generation(key)?;
         table.set_generation(generation);
         Some(table)
     }
 
     /// Returns the table of a tenant, for changes that affect no lookup result. The table keeps its generation.
-    fn change_unseen(&mut self, key: TenantKey) -> Option<&mut Table> {
+    fn change_without_generation(&mut self, key: TenantKey) -> Option<&mut Table> {
         let tenant = self.tenants.by_key(key)?;
         Some(self.pending.entry(key).or_insert_with(|| Table::clone(&tenant.table())))
     }
 
     /// Empties the table of a tenant that has left the bundle.
-    pub(super) fn empty(&mut self, tenant: &Tenant) {
+    pub(super) fn clear_tenant(&mut self, tenant: &Tenant) {
         self.pending.insert(tenant.key(), tenant.table().emptied());
         self.void.retain(|(id, _)| id.tenant != tenant.key());
         self.deliver_subjects.forget_tenant(tenant.key());
@@ -156,10 +156,10 @@ impl Tables {
             return;
         }
         let is_current = self.list_number(list.tenant, list.origin) == list.number;
-        let table = if is_current { self.change(list.tenant) } else { self.change_unseen(list.tenant) };
+        let table = if is_current { self.change(list.tenant) } else { self.change_without_generation(list.tenant) };
         let Some(table) = table else { return };
         for Change { add, interest, members } in changes {
-            let (filter, interest) = entry(list, interest, members);
+            let (filter, interest) = table_entry(list, interest, members);
             if add { table.add_remote(&filter, &interest) } else { table.remove_remote(&filter, &interest) }
         }
     }
@@ -177,7 +177,7 @@ impl Tables {
 
     /// Returns the number of the current list of an origin.
     pub(super) fn list_number(&self, tenant: TenantKey, origin: BrokerIndex) -> u8 {
-        self.read(tenant, |table| table.list(origin)).unwrap_or_default()
+        self.read(tenant, |table| table.current_list(origin)).unwrap_or_default()
     }
 
     /// Removes up to [`VOID_REMOVED_MAX`] entries of a void list. Lookups already skip these entries, so the table
@@ -189,8 +189,8 @@ impl Tables {
                 self.deliver_subjects.withdraw(id.tenant, &interest.filter, id.origin);
                 continue;
             }
-            let Some(table) = self.change_unseen(id.tenant) else { return };
-            let (filter, interest) = entry(id, interest, members);
+            let Some(table) = self.change_without_generation(id.tenant) else { return };
+            let (filter, interest) = table_entry(id, interest, members);
             table.remove_remote(&filter, &interest);
         }
         if !list.is_empty() {

@@ -146,7 +146,7 @@ impl World {
             self.tell_link_state();
             for (i, node) in self.nodes.iter_mut().enumerate() {
                 queue.extend(node.commit().into_iter().map(|out| (i, out)));
-                routed.extend(node.routed().into_iter().map(|routed| (i, routed)));
+                routed.extend(node.take_routed().into_iter().map(|routed| (i, routed)));
             }
             let Some((from, out)) = queue.pop_front() else {
                 match routed.pop_front() {
@@ -159,7 +159,7 @@ impl World {
             let to = if a == from { b } else { a };
             let tenant = self.tenants[from].by_key(out.tenant).unwrap().id().to_string();
             self.crossed.push((out.edge.0 as usize, tenant));
-            self.nodes[to].record(out.edge, out.tenant, out.origin, out.incarnation, out.record).unwrap();
+            self.nodes[to].on_record(out.edge, out.tenant, out.origin, out.incarnation, out.record).unwrap();
         }
     }
 
@@ -169,9 +169,9 @@ impl World {
         while std::mem::take(&mut told) {
             for (key, (_, a, b)) in (0u32..).map(EdgeKey).zip(self.layout) {
                 for (from, to) in [(*a, *b), (*b, *a)] {
-                    for message in self.nodes[from].topology_mut().take(key, 100) {
+                    for message in self.nodes[from].topology_mut().take_messages(key, 100) {
                         told = true;
-                        let taken = self.nodes[to].link_message(key, message);
+                        let taken = self.nodes[to].on_link_message(key, message);
                         // A signature of an earlier incarnation proves nothing once its key is forgotten.
                         assert!(matches!(taken, Ok(()) | Err(LinkError::NoKey)), "{taken:?}");
                     }
@@ -340,13 +340,13 @@ fn records_from_where_an_origin_cannot_be_are_refused() {
     let own = world.nodes[1].brokers().own().unwrap();
     let far = world.nodes[1].brokers().index(&node(NODES[2])).unwrap();
     let at = &mut world.nodes[1];
-    assert_eq!(at.record(EdgeKey(0), a, own, 1, record()), Err(RecordError::Origin), "one's own name");
-    assert_eq!(at.record(EdgeKey(0), b, far, 1, record()), Err(RecordError::Tenant));
-    assert_eq!(at.record(EdgeKey(9), a, far, 1, record()), Err(RecordError::EdgeDown));
-    assert_eq!(at.record(EdgeKey(0), a, far, 1, record()), Ok(()));
+    assert_eq!(at.on_record(EdgeKey(0), a, own, 1, record()), Err(RecordError::Origin), "one's own name");
+    assert_eq!(at.on_record(EdgeKey(0), b, far, 1, record()), Err(RecordError::Tenant));
+    assert_eq!(at.on_record(EdgeKey(9), a, far, 1, record()), Err(RecordError::EdgeDown));
+    assert_eq!(at.on_record(EdgeKey(0), a, far, 1, record()), Ok(()));
     let region_a = world.nodes[0].brokers().index(&node(NODES[1])).unwrap();
     let hub = &mut world.nodes[0];
-    assert_eq!(hub.record(EdgeKey(1), a, region_a, 1, record()), Err(RecordError::Origin), "not behind that edge");
+    assert_eq!(hub.on_record(EdgeKey(1), a, region_a, 1, record()), Err(RecordError::Origin), "not behind that edge");
 }
 
 #[test]
@@ -459,7 +459,7 @@ fn changes_for_a_lost_bridge_are_not_sent_over_the_next() {
     world.up(1);
     let b = world.subscriber(2, "tenantA", "first");
     world.try_subscribe(2, &b, 2, "second", None).unwrap();
-    let _lost_with_the_old_bridge = (world.nodes[2].commit(), world.nodes[2].routed());
+    let _lost_with_the_old_bridge = (world.nodes[2].commit(), world.nodes[2].take_routed());
     world.try_subscribe(2, &b, 3, "third", None).unwrap();
     // The third is still to be handed out when a new bridge takes over.
     world.up(1);

@@ -32,7 +32,7 @@ pub const CLASSES: [Class; 2] = [Class::Live, Class::Tele];
 
 /// Interval between queries after [`LOSS_REPORT_GIVE_UP_MS`] without a response, in milliseconds. It is long because
 /// the earlier queries are probably still in a lane.
-const UNANSWERED_PAUSE_MS: u64 = 30_000;
+const UNANSWERED_INTERVAL_MS: u64 = 30_000;
 
 /// Copies for one target broker.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ pub struct Sent {
     /// Incarnation of the target in its last response; zero before the first one.
     incarnation: u64,
     /// Copies that arrived at earlier incarnations of the target.
-    earlier: u64,
+    arrived_earlier: u64,
     arrived: u64,
     lost: u64,
     /// Copies that were missing in the last response and do not count as lost yet.
@@ -49,9 +49,9 @@ pub struct Sent {
     /// Number of copies that the last response covers.
     covered: u64,
     /// Time of the last query.
-    asked: Time,
+    queried_at: Time,
     /// Time of the first query since the last response.
-    waiting: Option<Time>,
+    unanswered_since: Option<Time>,
 }
 
 impl Sent {
@@ -62,16 +62,16 @@ impl Sent {
 
     /// Returns true if every copy is known to have arrived or to be lost.
     pub const fn is_settled(&self) -> bool {
-        self.open() == 0
+        self.outstanding() == 0
     }
 
     /// Returns the number of copies that are neither known to have arrived nor lost.
-    const fn open(&self) -> u64 {
+    const fn outstanding(&self) -> u64 {
         self.copies.saturating_sub(self.arrived.saturating_add(self.lost))
     }
 
     /// Returns the numbers of all copies, of those known to have arrived, and of lost ones.
-    pub const fn account(&self) -> (u64, u64, u64) {
+    pub const fn totals(&self) -> (u64, u64, u64) {
         (self.copies, self.arrived, self.lost)
     }
 
@@ -79,30 +79,30 @@ impl Sent {
     #[must_use]
     pub fn is_due(&self, now: Time) -> bool {
         let pause = if self.is_overdue(now) {
-            UNANSWERED_PAUSE_MS
+            UNANSWERED_INTERVAL_MS
         } else if self.missing > 0 {
             LOSS_REPORT_AGAIN_MS
         } else {
             LOSS_REPORT_MS
         };
-        !self.is_settled() && now.0 >= self.asked.plus_millis(pause).0
+        !self.is_settled() && now.0 >= self.queried_at.plus_millis(pause).0
     }
 
     fn is_overdue(&self, now: Time) -> bool {
-        self.waiting.is_some_and(|since| now >= since.plus_millis(LOSS_REPORT_GIVE_UP_MS))
+        self.unanswered_since.is_some_and(|since| now >= since.plus_millis(LOSS_REPORT_GIVE_UP_MS))
     }
 
     /// Records a query, and returns the number of copies so far. Must be called under the lock of the lane in which the
     /// query is queued.
-    pub fn ask(&mut self, now: Time) -> u64 {
-        self.asked = now;
-        self.waiting.get_or_insert(now);
+    pub fn record_query(&mut self, now: Time) -> u64 {
+        self.queried_at = now;
+        self.unanswered_since.get_or_insert(now);
         self.copies
     }
 
     /// Processes the response of the target in `incarnation`: `received` copies have arrived, of the `copies` that were
     /// sent before the query. Returns the number of newly lost copies, or `None` if the response is inconsistent.
-    pub fn answer(&mut self, incarnation: u64, copies: u64, received: u64) -> Option<u64> {
+    pub fn on_response(&mut self, incarnation: u64, copies: u64, received: u64) -> Option<u64> {
         if copies > self.copies || received > self.copies {
             return None;
         }
@@ -113,11 +113,11 @@ impl Sent {
         if incarnation > self.incarnation {
             // The target counts from zero again.
             self.incarnation = incarnation;
-            self.earlier = self.arrived;
+            self.arrived_earlier = self.arrived;
         }
         self.covered = copies;
-        self.waiting = None;
-        self.arrived = self.arrived.max(self.earlier.saturating_add(received)).min(self.copies);
+        self.unanswered_since = None;
+        self.arrived = self.arrived.max(self.arrived_earlier.saturating_add(received)).min(self.copies);
         let missing = copies.saturating_sub(self.arrived.saturating_add(self.lost));
         // Copies on another path may still arrive: only those that are missing twice are lost.
         let lost = missing.min(self.missing);
@@ -131,10 +131,10 @@ impl Sent {
         if !self.is_overdue(now) {
             return 0;
         }
-        let lost = self.open();
+        let lost = self.outstanding();
         self.lost += lost;
         self.missing = 0;
-        self.waiting = None;
+        self.unanswered_since = None;
         lost
     }
 }
@@ -156,7 +156,7 @@ pub struct LossReports {
 }
 
 /// Returns the index of a class in [`CLASSES`], or `None` for a class with acknowledgements.
-fn place(class: Class) -> Option<usize> {
+fn class_index(class: Class) -> Option<usize> {
     CLASSES.iter().position(|known| *known == class)
 }
 
@@ -164,7 +164,7 @@ impl LossReports {
     /// Counts `copies` that are queued for each of `targets`. Returns true if the tenant had no outstanding copies
     /// before. The caller must then start sending queries for the tenant.
     pub fn send(&self, class: Class, targets: impl Iterator<Item = BrokerIndex>, copies: u64) -> bool {
-        let Some(sent) = place(class).and_then(|index| self.sent.get(index)) else { return false };
+        let Some(sent) = class_index(class).and_then(|index| self.sent.get(index)) else { return false };
         let mut sent = sent.lock();
         for target in targets {
             sent.entry(target).or_default().add(copies);
@@ -173,12 +173,12 @@ impl LossReports {
     }
 
     /// Calls `visit` with the copies of one class by target. Returns `None` for a class with acknowledgements.
-    pub fn sent<R>(&self, class: Class, visit: impl FnOnce(&mut BTreeMap<BrokerIndex, Sent>) -> R) -> Option<R> {
-        place(class).and_then(|index| self.sent.get(index)).map(|sent| visit(&mut sent.lock()))
+    pub fn with_sent<R>(&self, class: Class, visit: impl FnOnce(&mut BTreeMap<BrokerIndex, Sent>) -> R) -> Option<R> {
+        class_index(class).and_then(|index| self.sent.get(index)).map(|sent| visit(&mut sent.lock()))
     }
 
     /// Returns true if no copy is outstanding. The next [`Self::send`] then returns true again.
-    pub fn rest(&self) -> bool {
+    pub fn try_deactivate(&self) -> bool {
         // The flag is cleared before the check, so that a concurrently sent copy is not missed.
         self.active.store(false, Ordering::Relaxed);
         let is_settled = self.is_settled();
@@ -190,7 +190,7 @@ impl LossReports {
     /// copies of the last incarnation that are not known to have arrived, in the order of [`CLASSES`].
     #[must_use]
     pub fn begin_incarnation(&self) -> [u64; CLASSES.len()] {
-        self.sent.each_ref().map(|sent| std::mem::take(&mut *sent.lock()).values().map(Sent::open).sum())
+        self.sent.each_ref().map(|sent| std::mem::take(&mut *sent.lock()).values().map(Sent::outstanding).sum())
     }
 
     /// Forgets counts that refer to a later incarnation of a broker than `incarnation`, because that later incarnation
@@ -215,7 +215,7 @@ impl LossReports {
     /// Returns the counters for copies from one incarnation of a broker. A later incarnation starts at zero; copies of
     /// an earlier one are not counted.
     #[must_use]
-    pub fn of(&self, origin: BrokerIndex, incarnation: u64) -> Counts {
+    pub fn counts_of(&self, origin: BrokerIndex, incarnation: u64) -> Counts {
         let mut received = self.received.lock();
         match received.get(&origin) {
             Some((known, _)) if *known > incarnation => Arc::default(),
@@ -234,7 +234,7 @@ impl LossReports {
         let received = self.received.lock();
         match received.get(&origin) {
             Some((known, counts)) if *known == incarnation => {
-                place(class).and_then(|index| counts.get(index)).map_or(0, Counter::value)
+                class_index(class).and_then(|index| counts.get(index)).map_or(0, Counter::value)
             }
             _ => 0,
         }
@@ -242,8 +242,8 @@ impl LossReports {
 }
 
 /// Counts an arrived copy, if its class is not acknowledged.
-pub fn arrived(counts: &Received, class: Class) {
-    if let Some(count) = place(class).and_then(|index| counts.get(index)) {
+pub fn count_arrival(counts: &Received, class: Class) {
+    if let Some(count) = class_index(class).and_then(|index| counts.get(index)) {
         count.add(1);
     }
 }
@@ -264,37 +264,41 @@ mod tests {
     fn only_copies_missing_twice_are_lost() {
         let mut sent = sent(10);
         assert!(sent.is_due(Time::from_millis(LOSS_REPORT_MS)) && !sent.is_due(LATER));
-        assert_eq!(sent.ask(Time(7)), 10);
-        assert_eq!(sent.answer(1, 10, 8), Some(0), "they may be on another way");
+        assert_eq!(sent.record_query(Time(7)), 10);
+        assert_eq!(sent.on_response(1, 10, 8), Some(0), "they may be on another way");
         assert!(sent.is_due(Time(7).plus_millis(LOSS_REPORT_AGAIN_MS)));
-        assert_eq!(sent.answer(1, 10, 9), Some(1), "one came late, one is lost");
+        assert_eq!(sent.on_response(1, 10, 9), Some(1), "one came late, one is lost");
         assert!(sent.is_settled() && !sent.is_due(Time::from_millis(LOSS_REPORT_MS * 9)));
         sent.add(5);
-        assert_eq!((sent.answer(1, 15, 14), sent.is_settled()), (Some(0), true), "the lost one is counted once");
+        assert_eq!((sent.on_response(1, 15, 14), sent.is_settled()), (Some(0), true), "the lost one is counted once");
     }
 
     #[test]
     fn a_new_incarnation_of_the_target_counts_from_zero() {
         let mut sent = sent(10);
-        assert_eq!(sent.answer(1, 10, 10), Some(0));
+        assert_eq!(sent.on_response(1, 10, 10), Some(0));
         sent.add(10);
-        assert_eq!(sent.answer(2, 20, 4), Some(0));
-        assert_eq!(sent.answer(1, 20, 10), Some(0), "an answer of the dead");
-        assert_eq!(sent.answer(2, 20, 4), Some(6));
+        assert_eq!(sent.on_response(2, 20, 4), Some(0));
+        assert_eq!(sent.on_response(1, 20, 10), Some(0), "an answer of the dead");
+        assert_eq!(sent.on_response(2, 20, 4), Some(6));
         assert!(sent.is_settled());
     }
 
     #[test]
     fn answers_that_cannot_be_change_nothing_and_silence_has_an_end() {
         let mut sent = sent(3);
-        sent.ask(Time(5));
-        assert_eq!((sent.answer(1, 4, 0), sent.answer(1, 3, 4)), (None, None));
+        sent.record_query(Time(5));
+        assert_eq!((sent.on_response(1, 4, 0), sent.on_response(1, 3, 4)), (None, None));
         assert_eq!(sent.give_up(Time(5).plus_millis(LOSS_REPORT_GIVE_UP_MS - 1)), 0);
         assert_eq!(sent.give_up(Time(5).plus_millis(LOSS_REPORT_GIVE_UP_MS)), 3);
         assert_eq!((sent.give_up(Time(u64::MAX)), sent.is_settled()), (0, true));
-        assert_eq!(sent.answer(1, 3, 3), Some(0), "they came after all: nothing is taken back, nothing counted twice");
+        assert_eq!(
+            sent.on_response(1, 3, 3),
+            Some(0),
+            "they came after all: nothing is taken back, nothing counted twice"
+        );
         sent.add(1);
-        assert_eq!(sent.answer(1, 4, 4), Some(0));
+        assert_eq!(sent.on_response(1, 4, 4), Some(0));
     }
 
     #[test]
@@ -303,13 +307,14 @@ mod tests {
         let target = || std::iter::once(BrokerIndex(3));
         assert!(!loss_reports.send(Class::Ctrl, target(), 1), "these are acknowledged");
         assert!(loss_reports.send(Class::Live, target(), 2) && !loss_reports.send(Class::Tele, target(), 1));
-        assert!(!loss_reports.rest());
+        assert!(!loss_reports.try_deactivate());
         let answer = |class, copies| {
-            loss_reports
-                .sent(class, |sent| sent.get_mut(&BrokerIndex(3)).and_then(|sent| sent.answer(1, copies, copies)))
+            loss_reports.with_sent(class, |sent| {
+                sent.get_mut(&BrokerIndex(3)).and_then(|sent| sent.on_response(1, copies, copies))
+            })
         };
         assert_eq!((answer(Class::Live, 2), answer(Class::Tele, 1)), (Some(Some(0)), Some(Some(0))));
-        assert!(loss_reports.rest() && loss_reports.is_settled());
+        assert!(loss_reports.try_deactivate() && loss_reports.is_settled());
         assert!(loss_reports.send(Class::Live, target(), 1), "again");
     }
 
@@ -318,8 +323,8 @@ mod tests {
         let loss_reports = LossReports::default();
         let _ = loss_reports.send(Class::Live, [BrokerIndex(3), BrokerIndex(4)].into_iter(), 2);
         let arrived =
-            |sent: &mut BTreeMap<_, Sent>| sent.get_mut(&BrokerIndex(3)).and_then(|sent| sent.answer(1, 2, 2));
-        assert_eq!(loss_reports.sent(Class::Live, arrived).flatten(), Some(0));
+            |sent: &mut BTreeMap<_, Sent>| sent.get_mut(&BrokerIndex(3)).and_then(|sent| sent.on_response(1, 2, 2));
+        assert_eq!(loss_reports.with_sent(Class::Live, arrived).flatten(), Some(0));
         assert_eq!((loss_reports.begin_incarnation(), loss_reports.begin_incarnation()), ([2, 0], [0, 0]));
         assert!(loss_reports.is_settled());
     }
@@ -328,17 +333,17 @@ mod tests {
     fn arrivals_are_counted_by_incarnation() {
         let loss_reports = LossReports::default();
         let origin = BrokerIndex(1);
-        let old = loss_reports.of(origin, 1);
-        let new = loss_reports.of(origin, 2);
+        let old = loss_reports.counts_of(origin, 1);
+        let new = loss_reports.counts_of(origin, 2);
         for (counts, class) in [(&old, Class::Live), (&new, Class::Live), (&new, Class::Tele), (&new, Class::Bulk)] {
-            arrived(counts, class);
+            count_arrival(counts, class);
         }
         assert_eq!(
             (loss_reports.received(Class::Live, origin, 1), loss_reports.received(Class::Live, origin, 2)),
             (0, 1)
         );
         assert_eq!(loss_reports.received(Class::Tele, origin, 2), 1);
-        arrived(&loss_reports.of(origin, 1), Class::Live);
+        count_arrival(&loss_reports.counts_of(origin, 1), Class::Live);
         assert_eq!(loss_reports.received(Class::Live, origin, 2), 1, "a straggler of the earlier incarnation");
     }
 
@@ -353,8 +358,8 @@ mod tests {
     let mut counted = 0;
     let mut truly = 0;
                 let ask = |sent: &mut Sent, received| {
-                    let copies = sent.ask(LATER);
-                    sent.answer(1, copies, received).unwrap()
+                    let copies = sent.record_query(LATER);
+                    sent.on_response(1, copies, received).unwrap()
                 };
                 for (copies, lost, slow) in steps {
                     let lost = lost.min(copies);

@@ -12,7 +12,8 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use crate::limits::{
-    REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTE_SHORT_MS, REPLY_ROUTES_MAX, REPLY_ROUTES_RESERVED_PARTS, SWEPT_ENTRIES_MAX,
+    REPLY_ROUTE_RESERVED_BYTES, REPLY_ROUTE_SHORT_MS, REPLY_ROUTES_MAX, REPLY_ROUTES_RESERVED_DIVISOR,
+    SWEPT_ENTRIES_MAX,
 };
 use crate::mesh::routes::BrokerIndex;
 use crate::quota::memory::{Account, Reserved, Trim as _};
@@ -63,7 +64,7 @@ pub struct ReplyRoutes {
 #[derive(Debug)]
 struct Entry {
     route: ReplyRoute,
-    used: Time,
+    used_at: Time,
     lifetime_ms: u64,
     is_answered: bool,
 }
@@ -71,12 +72,12 @@ struct Entry {
 impl Entry {
     /// Returns false if the route is unlikely to be used again.
     fn is_wanted(&self, now: Time) -> bool {
-        let is_done = self.is_answered && now >= self.used.plus_millis(REPLY_ROUTE_SHORT_MS);
+        let is_done = self.is_answered && now >= self.used_at.plus_millis(REPLY_ROUTE_SHORT_MS);
         !is_done && !self.is_expired(now)
     }
 
     fn is_expired(&self, now: Time) -> bool {
-        now >= self.used.plus_millis(self.lifetime_ms)
+        now >= self.used_at.plus_millis(self.lifetime_ms)
     }
 }
 
@@ -104,9 +105,9 @@ impl RouteMap {
         let kept_max = self.routes.len() * 3 / 4;
         let mut uses: HashMap<BrokerIndex, Vec<Time>> = HashMap::new();
         for entry in self.routes.values().filter(|entry| entry.is_wanted(now)) {
-            uses.entry(entry.route.origin).or_default().push(entry.used);
+            uses.entry(entry.route.origin).or_default().push(entry.used_at);
         }
-        let share = fair_part(uses.values().map(Vec::len).collect(), kept_max);
+        let share = fair_share(uses.values().map(Vec::len).collect(), kept_max);
         // For each broker above its share, find the last use of the newest route that must be evicted.
         let mut last_evicted: HashMap<BrokerIndex, Time> = HashMap::new();
         for (origin, uses) in uses.iter_mut().filter(|(_, uses)| uses.len() > share) {
@@ -114,21 +115,21 @@ impl RouteMap {
             last_evicted.insert(*origin, *cutoff);
         }
 
-        let is_recent = |entry: &Entry| last_evicted.get(&entry.route.origin).is_none_or(|last| entry.used > *last);
+        let is_recent = |entry: &Entry| last_evicted.get(&entry.route.origin).is_none_or(|last| entry.used_at > *last);
         self.retain(|entry| entry.is_wanted(now) && is_recent(entry));
         self.routes.shrink_to(2 * self.routes.len());
     }
 
     /// Reserves memory for the routes and `more` bytes. Returns false if the tenant has too little memory left.
     fn reserve(&mut self, more: usize) -> bool {
-        self.memory.as_mut().is_none_or(|memory| memory.cover(self.bytes + more))
+        self.memory.as_mut().is_none_or(|memory| memory.resize_in_steps(self.bytes + more))
     }
 
     /// Returns true if the limits allow one more route, and reserves its memory.
-    fn has_capacity(&mut self, subject: &str) -> bool {
+    fn try_reserve_route(&mut self, subject: &str) -> bool {
         let more = held_bytes(subject);
         let bytes_max = match &self.memory {
-            Some(memory) => memory.limit() / REPLY_ROUTES_RESERVED_PARTS,
+            Some(memory) => memory.limit() / REPLY_ROUTES_RESERVED_DIVISOR,
             None => usize::MAX,
         };
         self.routes.len() < REPLY_ROUTES_MAX && self.bytes + more <= bytes_max && self.reserve(more)
@@ -137,7 +138,7 @@ impl RouteMap {
 
 /// Returns the largest limit for each of `counts` with which their sum is at most `total`. This is their max-min fair
 /// share.
-fn fair_part(mut counts: Vec<usize>, mut total: usize) -> usize {
+fn fair_share(mut counts: Vec<usize>, mut total: usize) -> usize {
     counts.sort_unstable();
     let mut left = counts.len();
     for count in counts {
@@ -168,15 +169,15 @@ impl ReplyRoutes {
     pub fn remember(&self, subject: &str, route: ReplyRoute, lifetime_ms: u64, now: Time) -> bool {
         let mut held = self.held.lock();
         if !held.routes.contains_key(subject) {
-            if !held.has_capacity(subject) {
+            if !held.try_reserve_route(subject) {
                 held.evict(now);
-                if !held.has_capacity(subject) {
+                if !held.try_reserve_route(subject) {
                     return false;
                 }
             }
             held.bytes += held_bytes(subject);
         }
-        held.routes.insert(Box::from(subject), Entry { route, used: now, lifetime_ms, is_answered: false });
+        held.routes.insert(Box::from(subject), Entry { route, used_at: now, lifetime_ms, is_answered: false });
         self.len.store(held.routes.len(), Ordering::Release);
         true
     }
@@ -202,7 +203,7 @@ impl ReplyRoutes {
     /// Returns true if a requester at another broker waits for replies to `subject`.
     #[must_use]
     #[inline]
-    pub fn are_awaited(&self, subject: &str, now: Time) -> bool {
+    pub fn is_awaited(&self, subject: &str, now: Time) -> bool {
         // The check for an empty map avoids the lock.
         !self.is_empty() && self.held.lock().routes.get(subject).is_some_and(|entry| !entry.is_expired(now))
     }
@@ -210,7 +211,7 @@ impl ReplyRoutes {
     /// Returns the time since the route of `subject` was stored or last used, in milliseconds.
     #[must_use]
     pub fn idle_ms(&self, subject: &str, now: Time) -> Option<u64> {
-        self.held.lock().routes.get(subject).map(|entry| now.micros_since(entry.used) / 1000)
+        self.held.lock().routes.get(subject).map(|entry| now.micros_since(entry.used_at) / 1000)
     }
 
     /// Returns the route of `subject`, and restarts its lifetime.
@@ -228,7 +229,7 @@ impl ReplyRoutes {
             self.len.store(held.routes.len(), Ordering::Release);
             return None;
         }
-        entry.used = now;
+        entry.used_at = now;
         entry.is_answered = true;
         Some(entry.route)
     }
@@ -258,7 +259,7 @@ impl ReplyRoutes {
 mod tests {
     use super::*;
     use crate::keys::TenantKey;
-    use crate::quota::memory::{MemoryBounds, Pool};
+    use crate::quota::memory::{MemoryLimits, Pool};
 
     const LIFETIME_MS: u64 = REPLY_ROUTE_SHORT_MS;
     const ROUTE: ReplyRoute = ReplyRoute::direct(BrokerIndex(3), 9);
@@ -275,7 +276,7 @@ mod tests {
 
     #[test]
     fn reply_routes_leave_most_of_their_tenants_memory_to_sessions() {
-        let pool = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20)));
+        let pool = Arc::new(Pool::new(MemoryLimits::of_node(8 << 20)));
         let routes = ReplyRoutes::charged_to(pool.open(TenantKey(0)));
         let subject = |number: usize| format!("{number:0>1000}");
         assert!((0..5_000).all(|n| routes.remember(&subject(n), ROUTE, LIFETIME_MS, Time(n as u64))));
@@ -308,7 +309,7 @@ mod tests {
         let flood = 3 * REPLY_ROUTES_MAX as u64;
         assert!((0..flood).all(|n| routes.remember(&format!("r{n}"), ROUTE, IN_TRANSIT_MS, later(n))));
         let newest = format!("r{}", flood - 1);
-        let awaited = ["slow", "done", "r0", &newest].map(|subject| routes.are_awaited(subject, later(flood)));
+        let awaited = ["slow", "done", "r0", &newest].map(|subject| routes.is_awaited(subject, later(flood)));
         assert_eq!(awaited, [true, false, false, true]);
     }
 
@@ -321,7 +322,7 @@ mod tests {
         assert!(
             routes.remember("new", ROUTE, LIFETIME_MS, later) && routes.remember("newer", ROUTE, LIFETIME_MS, later)
         );
-        assert_eq!(["r1", "r60000", "new"].map(|subject| routes.are_awaited(subject, later)), [false, true, true]);
+        assert_eq!(["r1", "r60000", "new"].map(|subject| routes.is_awaited(subject, later)), [false, true, true]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ pub const NOTE_HEADER: &str = "Glocal-Forward-Note";
 /// Value of [`NOTE_HEADER`] from a forward that is not blocked.
 pub const NO_NOTE: &str = "none";
 /// Time after which a store discards a note that was not renewed, in milliseconds.
-pub const NOTE_LIFE_MS: u64 = 60_000;
+pub const NOTE_LIFETIME_MS: u64 = 60_000;
 /// Key in the metadata of each consumer that a forward has created. Its value identifies the receiver's fabric.
 pub const ROOT_KEY: &str = "forward_root";
 

@@ -12,7 +12,7 @@ pub const CALM_PROBE_MS: u64 = 10_000;
 /// at once, and each closed bridge would add to its load.
 pub const CALM_PATH_DEAD_MS_MIN: u64 = 30_000;
 /// Time without new messages after which replication starts to pause between its requests, in milliseconds.
-pub const CALM_COPY_IDLE_MS: u64 = 30_000;
+pub const CALM_REPLICATION_IDLE_MS: u64 = 30_000;
 /// Pause between the requests of an idle replication, in milliseconds. The origin still sends each new message at once,
-/// for [`super::COPY_RUN_MS`] after a request.
-pub const CALM_COPY_REST_MS: u64 = 24_000;
+/// for [`super::REPLICATION_LEASE_MS`] after a request.
+pub const CALM_REPLICATION_PAUSE_MS: u64 = 24_000;

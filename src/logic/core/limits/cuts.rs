@@ -2,7 +2,7 @@
 
 /// Time for which a broker remembers the subscribers of an unreachable broker, in milliseconds: a day. During this
 /// time, messages for these subscribers count as lost.
-pub const CUT_REMEMBERED_MS: u64 = 24 * 60 * 60 * 1_000;
+pub const OUTAGE_REMEMBERED_MS: u64 = 24 * 60 * 60 * 1_000;
 /// Maximum number of subjects of one tenant's streams that other brokers cache. Above this limit, they assume that
 /// every subject is stored.
 pub const STREAM_SUBJECTS_REMEMBERED_MAX: usize = 4_096;

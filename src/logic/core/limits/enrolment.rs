@@ -19,4 +19,4 @@ pub const AGENT_KEYS_MAX: usize = 8;
 /// Longest lifetime of a client certificate that a plan can allow, in days. A region CA is valid for one more day.
 pub const LONG_LIFE_DAYS_MAX: u32 = 1_825;
 /// Longest time before its expiry at which a client certificate counts as expiring soon, in seconds.
-pub const ENDING_SECONDS_MAX: i64 = 60 * 86_400;
+pub const EXPIRES_SOON_SECONDS_MAX: i64 = 60 * 86_400;

@@ -7,7 +7,7 @@ pub const SLICE_BYTES_MAX: usize = 16 * 1024;
 pub const PATH_PROBE_MS: u64 = 500;
 /// Maximum number of a peer's probes that await their responses: four for each stream, although an honest peer needs
 /// only one.
-pub const PATH_ANSWERS_MAX: usize = 64;
+pub const PATH_RESPONSES_MAX: usize = 64;
 /// Data streams per bridge and direction.
 pub const BRIDGE_STREAMS: usize = 16;
 /// Number of refused slices and lanes after which a bridge is closed. A race with a reload can cause a few refusals,

@@ -14,9 +14,9 @@ pub const METERED_IDLE_MS_MAX: u64 = 90_000;
 pub const METERED_PROBE_MS: u64 = 60_000;
 /// Interval of the exchanges that only detect lost state, in milliseconds: digests, and renewals of interest and of
 /// idle replications.
-pub const METERED_REST_MS: u64 = 600_000;
+pub const METERED_REFRESH_MS: u64 = 600_000;
 /// Time without a renewal after which a broker drops the peer's interest or replication, in milliseconds.
-pub const METERED_LEASE_MS: u64 = 3 * METERED_REST_MS;
+pub const METERED_LEASE_MS: u64 = 3 * METERED_REFRESH_MS;
 /// Time between two batches of a source or of a site's MQTT messages that are not full, in milliseconds. A batch and
 /// its confirmation cost several packets besides their messages.
 pub const METERED_LINGER_MS: u64 = 4_000;

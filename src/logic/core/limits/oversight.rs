@@ -6,7 +6,7 @@
 pub const PROBLEM_RECENT_MS: u64 = 15 * 60 * 1000;
 /// Time after a failure for which its cause counts as ongoing, in milliseconds, unless the broker's state shows whether
 /// it persists. Most clients retry sooner.
-pub const PROBLEM_LASTING_MS: u64 = 60_000;
+pub const PROBLEM_ONGOING_MS: u64 = 60_000;
 /// Maximum size of the names in the text of one problem, in bytes. It leaves space in a report for the suggested
 /// remedy.
 pub const PROBLEM_NAMES_BYTES_MAX: usize = 200;

@@ -5,7 +5,7 @@
 //! adds the higher of the two metrics to the measured distance, and signs the result. All brokers route by that one
 //! number, so routes have no loops, and a broker need not know the parts.
 
-use crate::access::bundle::lines::lower;
+use crate::access::bundle::lines::lower_limit;
 use crate::access::bundle::{StatedLines, TrafficByEnd};
 use crate::limits::{DRAIN_METRIC, LINK_COST_MICROS};
 use crate::name::{Label, NodeId};
@@ -37,7 +37,7 @@ impl StatedCost {
 
     /// Returns the addition for the stated rate. A measured rate never counts, because it depends on the load.
     #[must_use]
-    pub fn rate(&self) -> u32 {
+    pub fn rate_cost(&self) -> u32 {
         let Some(bits_per_s) = self.bits_per_s else { return 0 };
         let micros = TYPICAL_BITS * 1_000_000 / bits_per_s.max(1);
         // Round to the nearest unit.
@@ -46,14 +46,14 @@ impl StatedCost {
 
     /// Returns the addition for a drain.
     #[must_use]
-    pub const fn drain(&self) -> u32 {
+    pub const fn drain_cost(&self) -> u32 {
         if self.is_drained { DRAIN_METRIC } else { 0 }
     }
 
     /// Returns the sum of all parts.
     #[must_use]
     pub fn sum(&self) -> u32 {
-        self.metric.saturating_add(self.rate()).saturating_add(self.drain())
+        self.metric.saturating_add(self.rate_cost()).saturating_add(self.drain_cost())
     }
 }
 
@@ -61,9 +61,9 @@ impl StatedCost {
 #[must_use]
 pub fn planned_cost(traffic: &TrafficByEnd, lines: &StatedLines, edge: &Label, ends: [&NodeId; 2]) -> StatedCost {
     let [one, other] = ends.map(|end| traffic.get(&(edge.clone(), end.clone())).copied().unwrap_or_default());
-    let [one_line, other_line] = ends.map(|end| lines.of_end(edge, end).least_bits_per_s());
+    let [one_line, other_line] = ends.map(|end| lines.of_end(edge, end).min_bits_per_s());
     let stricter = one.stricter(other);
-    let bits_per_s = lower(stricter.rate_bits_per_s, lower(one_line, other_line));
+    let bits_per_s = lower_limit(stricter.rate_bits_per_s, lower_limit(one_line, other_line));
     StatedCost { metric: stricter.metric, bits_per_s, is_drained: stricter.is_drained }
 }
 

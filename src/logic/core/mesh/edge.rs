@@ -78,14 +78,14 @@ impl TenantSet {
 
     /// Returns the tenants that are in this set and not in `other`.
     #[must_use]
-    pub fn minus(&self, other: &Self) -> Self {
+    pub fn difference(&self, other: &Self) -> Self {
         let others = other.0.iter().copied().chain(std::iter::repeat(0));
         Self(self.0.iter().zip(others).map(|(mine, other)| mine & !other).collect())
     }
 
     /// Returns the tenants that are in both sets.
     #[must_use]
-    pub fn and(&self, other: &Self) -> Self {
+    pub fn intersection(&self, other: &Self) -> Self {
         Self(self.0.iter().zip(&other.0).map(|(mine, other)| mine & other).collect())
     }
 
@@ -127,13 +127,13 @@ pub struct Edge {
     /// Number of changes of the two sets. It is incremented after the sets are stored.
     version: AtomicU64,
     /// End of the time in which the two ends may have different bundles, by the clock of this node.
-    excused_until: AtomicU64,
+    grace_until: AtomicU64,
     /// Largest payload that both ends accept, in bytes.
     max_payload_bytes: AtomicU32,
     up: AtomicBool,
     retired: AtomicBool,
     /// Number of bridges that have ended.
-    bridges: AtomicU64,
+    ended_bridges: AtomicU64,
     /// Number of slices and lanes that were skipped on receipt, because the edge may not carry their tenants.
     pub refused: Counter,
 }
@@ -152,11 +152,11 @@ impl Edge {
             effective: ArcSwap::from_pointee(TenantSet::default()),
             accepted: ArcSwap::from_pointee(TenantSet::default()),
             version: AtomicU64::new(0),
-            excused_until: AtomicU64::new(0),
+            grace_until: AtomicU64::new(0),
             max_payload_bytes: AtomicU32::new(u32::MAX),
             up: AtomicBool::new(false),
             retired: AtomicBool::new(false),
-            bridges: AtomicU64::new(0),
+            ended_bridges: AtomicU64::new(0),
             refused: Counter::default(),
         }
     }
@@ -229,8 +229,8 @@ impl Edge {
     }
 
     /// Returns the number of bridges that have ended. Messages that an ended bridge had not delivered are lost.
-    pub fn bridge(&self) -> u64 {
-        self.bridges.load(Ordering::Acquire)
+    pub fn ended_bridges(&self) -> u64 {
+        self.ended_bridges.load(Ordering::Acquire)
     }
 
     /// Returns the tenants that may be sent now. The set is empty while the edge is down.
@@ -252,7 +252,7 @@ impl Edge {
 
     /// Returns the reason why [`Self::may_send`] refuses a message; `down` if the edge is down.
     #[must_use]
-    pub fn reason(&self, down: Drop) -> Drop {
+    pub fn drop_reason(&self, down: Drop) -> Drop {
         if self.is_up() { Drop::EdgeTenant } else { down }
     }
 
@@ -270,13 +270,13 @@ impl Edge {
     /// Returns true if the two ends may have different bundles. Frames of refused tenants are then skipped and counted,
     /// but are no protocol error.
     #[must_use]
-    pub fn is_excused(&self, now: Time) -> bool {
-        now.0 < self.excused_until.load(Ordering::Relaxed)
+    pub fn is_in_grace_period(&self, now: Time) -> bool {
+        now.0 < self.grace_until.load(Ordering::Relaxed)
     }
 
     /// Begins a time of [`NARROWING_MS_MAX`] in which the two ends may have different bundles.
-    pub fn excuse(&self, now: Time) {
-        self.excused_until.fetch_max(now.plus_millis(NARROWING_MS_MAX).0, Ordering::Relaxed);
+    pub fn begin_grace_period(&self, now: Time) {
+        self.grace_until.fetch_max(now.plus_millis(NARROWING_MS_MAX).0, Ordering::Relaxed);
     }
 
     /// Returns true if the edge was removed from this node. Its number is not used again.
@@ -285,7 +285,7 @@ impl Edge {
     }
 
     /// Removes the edge from this node, or adds it again.
-    pub fn retire(&self, retired: bool) {
+    pub fn set_retired(&self, retired: bool) {
         self.retired.store(retired, Ordering::Release);
     }
 
@@ -300,11 +300,11 @@ impl Edge {
         if !up {
             // The flag is cleared before the sets are emptied, so that a refused sender finds the edge down.
             self.up.store(false, Ordering::Release);
-            self.bridges.fetch_add(1, Ordering::AcqRel);
+            self.ended_bridges.fetch_add(1, Ordering::AcqRel);
         }
         self.accepted.store(Arc::new(set.clone()));
         self.effective.store(Arc::new(set));
-        self.excused_until.store(0, Ordering::Relaxed);
+        self.grace_until.store(0, Ordering::Relaxed);
         self.up.store(up, Ordering::Release);
         self.version.fetch_add(1, Ordering::Release);
     }
@@ -313,7 +313,7 @@ impl Edge {
     /// may still arrive.
     pub(crate) fn change(&self, sends: TenantSet, accepts: TenantSet, now: Time) {
         // This must come before the sets shrink, so that the peer is not blamed for messages in flight.
-        self.excuse(now);
+        self.begin_grace_period(now);
         self.effective.store(Arc::new(sends));
         self.accepted.store(Arc::new(accepts));
         self.version.fetch_add(1, Ordering::Release);
@@ -338,9 +338,9 @@ mod tests {
     fn sets_of_different_lengths_are_compared() {
         let small = TenantSet::from_iter([TenantKey(1)]);
         let large = TenantSet::from_iter([1, 900].map(TenantKey));
-        assert_eq!(large.minus(&small).iter().collect::<Vec<_>>(), [TenantKey(900)]);
-        assert!(small.minus(&large).is_empty());
-        assert_eq!(large.and(&small).iter().collect::<Vec<_>>(), [TenantKey(1)]);
+        assert_eq!(large.difference(&small).iter().collect::<Vec<_>>(), [TenantKey(900)]);
+        assert!(small.difference(&large).is_empty());
+        assert_eq!(large.intersection(&small).iter().collect::<Vec<_>>(), [TenantKey(1)]);
     }
 
     #[test]
@@ -351,14 +351,14 @@ mod tests {
         let version = edge.version();
         edge.set_effective(TenantSet::from_iter([one, two]), true);
         assert_ne!(edge.version(), version);
-        assert!(!edge.is_excused(Time(0)));
+        assert!(!edge.is_in_grace_period(Time(0)));
         edge.change(TenantSet::from_iter([one]), TenantSet::from_iter([one]), Time(0));
         assert!(edge.may_send(one) && !edge.may_send(two) && !edge.may_receive(two));
-        assert!(edge.is_excused(Time::from_millis(NARROWING_MS_MAX - 1)));
-        assert!(!edge.is_excused(Time::from_millis(NARROWING_MS_MAX)), "then it is a lie");
+        assert!(edge.is_in_grace_period(Time::from_millis(NARROWING_MS_MAX - 1)));
+        assert!(!edge.is_in_grace_period(Time::from_millis(NARROWING_MS_MAX)), "then it is a lie");
         edge.change(TenantSet::default(), TenantSet::default(), Time(0));
         edge.set_effective(TenantSet::default(), false);
-        assert!(!edge.is_excused(Time(0)), "a bridge that has ended excuses nothing");
+        assert!(!edge.is_in_grace_period(Time(0)), "a bridge that has ended excuses nothing");
     }
 
     #[test]

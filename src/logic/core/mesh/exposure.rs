@@ -9,7 +9,7 @@ use crate::name::{Label, NodeId, TenantId};
 use crate::text::first_few;
 
 /// Maximum number of brokers in one sentence.
-const NAMED_MAX: usize = 20;
+const LISTED_BROKERS_MAX: usize = 20;
 
 /// The unconfined brokers of a tenant outside the region of its home.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl Exposure {
     pub fn warning(&self) -> Option<String> {
         let first = self.leaves.first()?;
         let tenant = &self.tenant;
-        let brokers = first_few(self.leaves.iter(), NAMED_MAX);
+        let brokers = first_few(self.leaves.iter(), LISTED_BROKERS_MAX);
         Some(format!(
             "confine_sites of '{tenant}' does not confine {brokers}, so a thief there could act for the whole tenant. \
              Only a region with a site of '{tenant}' is confined; unless it must relay for others, the operator can run \
@@ -86,7 +86,7 @@ impl Exposure {
         if self.relays.is_empty() {
             return None;
         }
-        let brokers = first_few(self.relays.iter(), NAMED_MAX);
+        let brokers = first_few(self.relays.iter(), LISTED_BROKERS_MAX);
         Some(format!(
             "confine_sites of '{}' does not confine its relays, which stay trusted for the whole tenant: {brokers}",
             self.tenant

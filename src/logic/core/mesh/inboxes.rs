@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::routes::{BrokerIndex, Brokers};
 use crate::access::bundle::Section;
-use crate::call::is_answer;
+use crate::call::is_reply_subject;
 use crate::name::{Label, NodeId, REPLY_TOKEN};
 
 /// Returns true for the name or filter of a reply inbox: `_INBOX` and a literal second token. The replies to
@@ -22,7 +22,7 @@ use crate::name::{Label, NodeId, REPLY_TOKEN};
 pub fn is_inbox(text: &str) -> bool {
     let Some(rest) = text.strip_prefix(REPLY_TOKEN).and_then(|rest| rest.strip_prefix('.')) else { return false };
     let is_wildcard = matches!(rest.as_bytes(), [b'*' | b'>'] | [b'*', b'.', ..]);
-    !is_wildcard && !is_answer(text)
+    !is_wildcard && !is_reply_subject(text)
 }
 
 /// The brokers with which the local broker exchanges the inboxes of one tenant. All brokers derive their scopes from

@@ -92,7 +92,7 @@ impl Interest {
     }
 
     /// Returns the largest size of the entry in a frame, in bytes.
-    pub(crate) fn weight_bytes(&self) -> usize {
+    pub(crate) fn frame_bytes_max(&self) -> usize {
         self.filter.as_str().len() + self.queue.as_ref().map_or(0, |queue| queue.as_str().len()) + ENTRY_OVERHEAD_BYTES
     }
 }
@@ -138,19 +138,19 @@ pub struct Change {
 
 impl Change {
     /// Returns true if the change concerns the subjects of streams. Their home waits until other brokers have it.
-    pub(crate) fn is_of_home(&self) -> bool {
+    pub(crate) fn is_stream_subject(&self) -> bool {
         self.interest.queue.as_ref().and_then(HomeGroup::of).is_some()
     }
 
     /// Returns the largest size of the change in a frame, in bytes. A frame repeats an entry for each step of members.
-    pub(crate) fn weight_bytes(&self) -> usize {
-        self.interest.weight_bytes() * usize::from(self.members.step())
+    pub(crate) fn frame_bytes_max(&self) -> usize {
+        self.interest.frame_bytes_max() * usize::from(self.members.step())
     }
 }
 
 /// This broker's own interest for one tenant.
 #[derive(Debug, Default)]
-pub(crate) struct Local {
+pub(crate) struct LocalInterest {
     sum: Sum,
     /// Checksum of the entries that are no reply inboxes.
     sum_without_inboxes: Sum,
@@ -160,7 +160,7 @@ pub(crate) struct Local {
     large_groups: usize,
 }
 
-impl Local {
+impl LocalInterest {
     /// Counts one more subscriber. Returns the change of the list, if there is one: a new entry, or another step of
     /// members.
     pub(crate) fn add(&mut self, interest: Interest) -> Option<Change> {
@@ -218,7 +218,7 @@ impl Local {
     }
 
     /// Returns the entries after `last`, or all, in order and with their members.
-    pub(crate) fn after(&self, last: Option<&Interest>) -> impl Iterator<Item = (&Interest, Members)> {
+    pub(crate) fn entries_after(&self, last: Option<&Interest>) -> impl Iterator<Item = (&Interest, Members)> {
         let start = last.map_or(Bound::Unbounded, Bound::Excluded);
         let entries = self.counts.range::<Interest, _>((start, Bound::Unbounded));
         entries.map(|(interest, count)| (interest, members(interest, *count)))
@@ -254,7 +254,7 @@ impl List {
 
     /// Reserves memory for the list and `more` bytes. Returns false if the account has no capacity.
     fn reserve(&mut self, more: usize) -> bool {
-        self.memory.as_mut().is_none_or(|memory| memory.cover(self.held_bytes + more))
+        self.memory.as_mut().is_none_or(|memory| memory.resize_in_steps(self.held_bytes + more))
     }
 
     /// Adds or changes an entry. Returns the previous number of members, if the entry existed.

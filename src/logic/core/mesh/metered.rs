@@ -1,7 +1,7 @@
 //! Limits how often digests of routing state are sent over a *metered edge*, a connection that is paid by the byte. A
-//! digest is sent only if it has changed, or after [`METERED_REST_MS`].
+//! digest is sent only if it has changed, or after [`METERED_REFRESH_MS`].
 
-use crate::limits::METERED_REST_MS;
+use crate::limits::METERED_REFRESH_MS;
 use crate::time::Time;
 
 /// Last digest that was sent to a neighbour.
@@ -13,7 +13,7 @@ pub(crate) struct LastDigest {
 
 impl LastDigest {
     /// Returns true if the digest `root` has changed or is overdue, and then records it as sent.
-    pub(crate) fn renew(&mut self, root: u64, now: Time) -> bool {
+    pub(crate) fn take_due(&mut self, root: u64, now: Time) -> bool {
         let is_due = self.root != Some(root) || self.is_overdue(now);
         if is_due {
             *self = Self { root: Some(root), sent: now };
@@ -22,7 +22,7 @@ impl LastDigest {
     }
 
     pub(crate) fn is_overdue(&self, now: Time) -> bool {
-        now >= self.sent.plus_millis(METERED_REST_MS)
+        now >= self.sent.plus_millis(METERED_REFRESH_MS)
     }
 
     /// Makes the next digest due.
@@ -38,9 +38,9 @@ mod tests {
     #[test]
     fn an_equal_digest_waits_and_a_new_one_does_not() {
         let mut last = LastDigest::default();
-        let rounds = [(1, 0), (1, METERED_REST_MS - 1), (1, METERED_REST_MS), (2, METERED_REST_MS)];
-        assert_eq!(rounds.map(|(root, ms)| last.renew(root, Time::from_millis(ms))), [true, false, true, true]);
+        let rounds = [(1, 0), (1, METERED_REFRESH_MS - 1), (1, METERED_REFRESH_MS), (2, METERED_REFRESH_MS)];
+        assert_eq!(rounds.map(|(root, ms)| last.take_due(root, Time::from_millis(ms))), [true, false, true, true]);
         last.forget();
-        assert!(last.renew(2, Time::from_millis(METERED_REST_MS)));
+        assert!(last.take_due(2, Time::from_millis(METERED_REFRESH_MS)));
     }
 }

@@ -22,7 +22,7 @@ mod confined;
 mod cuts;
 
 pub use confined::Confined;
-pub use cuts::Cuts;
+pub use cuts::Outages;
 pub(crate) use cuts::PlannedEdge;
 
 /// Node-local number of a broker. On the wire it is replaced by a handle, which is announced for each lane.
@@ -149,9 +149,9 @@ pub struct EdgeTargets {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct OriginsByEdge {
     /// Brokers that the peer of an edge can reach without this node.
-    from: BTreeMap<EdgeKey, Vec<bool>>,
+    via_peer: BTreeMap<EdgeKey, Vec<bool>>,
     /// Brokers that this node can reach without the peer of an edge.
-    without: BTreeMap<EdgeKey, Vec<bool>>,
+    without_peer: BTreeMap<EdgeKey, Vec<bool>>,
 }
 
 /// Next hops for one set of usable edges.
@@ -166,7 +166,7 @@ pub struct Routes {
     terms: BTreeMap<BrokerIndex, u64>,
     /// Brokers that became unreachable a short time ago, each with the time of the loss.
     missed: BTreeMap<BrokerIndex, Time>,
-    cuts: Cuts,
+    outages: Outages,
     confined: Option<Arc<Confined>>,
     brokers: Option<Arc<Brokers>>,
 }
@@ -180,7 +180,7 @@ impl Routes {
 
     /// Adds the brokers that `own` would reach if all `edges` were up. The confined brokers must be set before.
     #[must_use]
-    pub(crate) fn with_cuts<'e>(self, own: BrokerIndex, edges: impl Iterator<Item = PlannedEdge<'e>>) -> Self {
+    pub(crate) fn with_outages<'e>(self, own: BrokerIndex, edges: impl Iterator<Item = PlannedEdge<'e>>) -> Self {
         let is_reached = |broker| broker == own || self.hop(broker).is_some();
         let mut edges: Vec<_> = edges.collect();
         if let Some(confined) = &self.confined {
@@ -191,8 +191,8 @@ impl Routes {
             let leads_on = |from, to| planned.contains(&from) && !is_reached(to) && transit.allows(from, to);
             edges.retain(|&(_, [a, b])| leads_on(a, b) || leads_on(b, a));
         }
-        let cuts = Cuts::find(edges.into_iter(), is_reached);
-        Self { cuts, ..self }
+        let cuts = Outages::find(edges.into_iter(), is_reached);
+        Self { outages: cuts, ..self }
     }
 
     /// Adds the confined brokers of the one tenant that has these routes.
@@ -256,8 +256,8 @@ impl Routes {
     }
 
     /// Returns the brokers that a partition makes unreachable.
-    pub const fn cuts(&self) -> &Cuts {
-        &self.cuts
+    pub const fn outages(&self) -> &Outages {
+        &self.outages
     }
 
     /// Adds the terms of the brokers that say that they are active in a cell.
@@ -287,7 +287,7 @@ impl Routes {
                 self.missed.entry(broker).or_insert(now);
             }
         }
-        self.cuts.continue_from(&before.cuts, now);
+        self.outages.continue_from(&before.outages, now);
         self
     }
 
@@ -314,13 +314,13 @@ impl Routes {
     /// Returns true if messages for the subscribers of the unreachable `broker` count as lost.
     #[must_use]
     pub fn is_remembered(&self, broker: BrokerIndex) -> bool {
-        self.is_missed(broker) || self.cuts.remembers(broker)
+        self.is_missed(broker) || self.outages.remembers(broker)
     }
 
     /// Returns true if the time for which a broker counts as missed or remembered has expired.
     #[must_use]
     pub(crate) fn is_outdated(&self, now: Time) -> bool {
-        self.missed.values().any(|since| now >= since.plus_millis(MISSED_MS_MAX)) || self.cuts.is_outdated(now)
+        self.missed.values().any(|since| now >= since.plus_millis(MISSED_MS_MAX)) || self.outages.is_outdated(now)
     }
 
     /// Returns true if both send every message over the same hops, to the same incarnations and terms of brokers.
@@ -337,7 +337,7 @@ impl Routes {
             && self.hops.iter().zip(&other.hops).all(same)
             && self.behind == other.behind
             && self.missed.keys().eq(other.missed.keys())
-            && self.cuts.is_same(&other.cuts)
+            && self.outages.is_same(&other.outages)
             && self.incarnations == other.incarnations
             && self.terms == other.terms
             && self.confined == other.confined
@@ -366,14 +366,14 @@ impl Routes {
     /// Only the bundle decides this, because the message may have used an edge that has failed since.
     #[must_use]
     pub fn is_behind(&self, edge: EdgeKey, origin: BrokerIndex) -> bool {
-        contains(&self.behind.from, edge, origin)
+        contains(&self.behind.via_peer, edge, origin)
     }
 
     /// Returns true if this node can reach `origin` without the peer of `edge`. Only then may it pass the presence
     /// records of `origin` on to that peer. The peer checks the same with [`Self::is_behind`].
     #[must_use]
     pub(crate) fn may_announce(&self, edge: EdgeKey, origin: BrokerIndex) -> bool {
-        contains(&self.behind.without, edge, origin)
+        contains(&self.behind.without_peer, edge, origin)
     }
 
     /// Groups target brokers by their next hop. Unreachable brokers are left out.
@@ -464,7 +464,12 @@ struct Path {
 /// Among paths of equal cost, the one whose first edge has the lesser name wins. No path leads through a confined
 /// region.
 #[must_use]
-pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: Option<&Confined>) -> Vec<Option<Hop>> {
+pub fn compute_hops(
+    brokers: usize,
+    own: BrokerIndex,
+    links: &[RouteEdge],
+    confined: Option<&Confined>,
+) -> Vec<Option<Hop>> {
     let adjacency = Adjacency::new(brokers, links);
     let transit = confined.map(|confined| Transit::new(own, confined.regions(), |from| adjacency.neighbours(from)));
     let mut exits = Vec::new();
@@ -504,26 +509,31 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: 
 
 /// Computes the possible origins of the messages that arrive over each of this node's edges, if they may use `links`.
 #[must_use]
-pub fn behind(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: Option<&Confined>) -> OriginsByEdge {
+pub fn compute_origins(
+    brokers: usize,
+    own: BrokerIndex,
+    links: &[RouteEdge],
+    confined: Option<&Confined>,
+) -> OriginsByEdge {
     let adjacency = Adjacency::new(brokers, links);
     let mut behind = OriginsByEdge::default();
     for (peer, link) in adjacency.of(own) {
         if let Some(edge) = &link.own {
-            behind.from.insert(edge.key(), reach_from(own, *peer, &adjacency, confined));
-            behind.without.insert(edge.key(), reach_from(*peer, own, &adjacency, confined));
+            behind.via_peer.insert(edge.key(), reachable_via(own, *peer, &adjacency, confined));
+            behind.without_peer.insert(edge.key(), reachable_via(*peer, own, &adjacency, confined));
         }
     }
     behind
 }
 
 /// Returns true if `links` have a path between two brokers.
-pub(crate) fn joins(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[RouteEdge]) -> bool {
-    reach(from, &Adjacency::new(brokers, links), |_, _| true).get(to.0 as usize) == Some(&true)
+pub(crate) fn are_connected(brokers: usize, [from, to]: [BrokerIndex; 2], links: &[RouteEdge]) -> bool {
+    reachable(from, &Adjacency::new(brokers, links), |_, _| true).get(to.0 as usize) == Some(&true)
 }
 
 /// Returns the brokers that `links` join with `from`, including itself.
-pub(crate) fn reached(brokers: usize, from: BrokerIndex, links: &[RouteEdge]) -> BTreeSet<BrokerIndex> {
-    let seen = reach(from, &Adjacency::new(brokers, links), |_, _| true);
+pub(crate) fn connected_brokers(brokers: usize, from: BrokerIndex, links: &[RouteEdge]) -> BTreeSet<BrokerIndex> {
+    let seen = reachable(from, &Adjacency::new(brokers, links), |_, _| true);
     (0..).map(BrokerIndex).zip(seen).filter(|(_, is_seen)| *is_seen).map(|(broker, _)| broker).collect()
 }
 
@@ -533,19 +543,19 @@ fn contains(sets: &BTreeMap<EdgeKey, Vec<bool>>, edge: EdgeKey, broker: BrokerIn
 }
 
 /// Returns the brokers that `start` can reach over its neighbour `first`, including that one.
-fn reach_from(
+fn reachable_via(
     start: BrokerIndex,
     first: BrokerIndex,
     adjacency: &Adjacency<'_>,
     confined: Option<&Confined>,
 ) -> Vec<bool> {
-    reach(first, adjacency, |from, to| {
+    reachable(first, adjacency, |from, to| {
         to != start && confined.is_none_or(|confined| confined.may_have_passed(start, from, to))
     })
 }
 
 /// Returns the brokers that `from` can reach by the steps that `may_step` allows, including itself.
-fn reach(
+fn reachable(
     from: BrokerIndex,
     adjacency: &Adjacency<'_>,
     may_step: impl Fn(BrokerIndex, BrokerIndex) -> bool,

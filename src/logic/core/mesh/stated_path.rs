@@ -4,14 +4,14 @@
 //! share, and the slow direction of a very asymmetric link.
 
 use crate::access::bundle::LineRate;
-use crate::access::bundle::lines::lower;
+use crate::access::bundle::lines::lower_limit;
 
 /// Number of edges from which a broker is a hub, whose line may be thin although no rate is stated.
 const HUB_EDGES_MIN: usize = 5;
 /// Part of a line for each edge below which frequent keep-alives would take a tenth of it, in bits per second.
 const CALM_BITS_MAX: u64 = 40_000;
 /// Part of a line for each edge below which probes are sent rarely, in bits per second.
-const SPARING_BITS_MAX: u64 = 256_000;
+const RARE_PROBES_BITS_MAX: u64 = 256_000;
 /// Ratio of the rates of both directions above which a link is asymmetric.
 const ASYMMETRY_MIN: u64 = 8;
 /// Number of packets for one acknowledgement on an asymmetric link.
@@ -52,8 +52,8 @@ impl StatedPath {
 
     /// Returns true if the bridge should probe its data streams only rarely.
     #[must_use]
-    pub fn spares_probes(&self) -> bool {
-        self.has_line_below(SPARING_BITS_MAX) || self.is_asymmetric()
+    pub fn has_rare_probes(&self) -> bool {
+        self.has_line_below(RARE_PROBES_BITS_MAX) || self.is_asymmetric()
     }
 
     /// Returns true if one direction is so much faster that its acknowledgements would fill the other one.
@@ -77,22 +77,22 @@ impl StatedPath {
 
     /// Returns the lowest rate that is stated for either direction, in bits per second.
     #[must_use]
-    pub fn least_bits_per_s(&self) -> Option<u64> {
-        let of_end = |end: StatedEnd| lower(end.rate_bits_per_s, end.line.least_bits_per_s());
-        lower(of_end(self.own), of_end(self.peer))
+    pub fn min_bits_per_s(&self) -> Option<u64> {
+        let of_end = |end: StatedEnd| lower_limit(end.rate_bits_per_s, end.line.min_bits_per_s());
+        lower_limit(of_end(self.own), of_end(self.peer))
     }
 
     /// Returns the rates from this broker and to it, in bits per second, if both are stated.
     fn rates(&self) -> Option<[u64; 2]> {
         let between = |from: StatedEnd, to: StatedEnd| {
-            lower(from.rate_bits_per_s, lower(from.line.uplink_bits_per_s, to.line.downlink_bits_per_s))
+            lower_limit(from.rate_bits_per_s, lower_limit(from.line.uplink_bits_per_s, to.line.downlink_bits_per_s))
         };
         Some([between(self.own, self.peer)?, between(self.peer, self.own)?])
     }
 
     fn has_line_below(&self, bits_per_edge: u64) -> bool {
         let is_below =
-            |end: StatedEnd| end.line.least_bits_per_s().is_some_and(|bits| bits < bits_per_edge * end.edges as u64);
+            |end: StatedEnd| end.line.min_bits_per_s().is_some_and(|bits| bits < bits_per_edge * end.edges as u64);
         is_below(self.own) || is_below(self.peer)
     }
 }
@@ -112,8 +112,8 @@ mod tests {
         assert!(path(1, 12, None).is_calm() && path(12, 1, None).is_calm());
         assert!(!path(1, 2, None).is_calm() && !path(2, 12, None).is_calm());
         assert!(path(2, 12, Some(256_000)).is_calm());
-        assert!(!path(2, 12, Some(2_000_000)).is_calm() && path(2, 12, Some(2_000_000)).spares_probes());
-        assert!(!path(2, 12, Some(20_000_000)).spares_probes());
+        assert!(!path(2, 12, Some(2_000_000)).is_calm() && path(2, 12, Some(2_000_000)).has_rare_probes());
+        assert!(!path(2, 12, Some(20_000_000)).has_rare_probes());
     }
 
     #[test]

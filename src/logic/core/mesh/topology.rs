@@ -42,14 +42,14 @@ mod record;
 mod review;
 mod silence;
 
-pub use certify::{LinkCertifier, rank};
+pub use certify::{LinkCertifier, certificate_rank};
 pub use digest::{BUCKETS, Digest};
 pub use home::HomeRecord;
 pub use incarnation::{Incarnations, NextIncarnation};
 pub use metric::Load;
 use metric::Quality;
 pub use notice::SilenceNotice;
-pub use observer::Observer;
+pub use observer::ObserverRecord;
 use patience::ProposalTimer;
 pub use record::{Consent, LinkCrypto, LinkKey, LinkRecord, LinkState, LinkStatement, PublicKey, Signature};
 
@@ -112,7 +112,7 @@ struct FabricEdge {
 
 impl FabricEdge {
     /// Returns true if `broker` has signed the known state in an incarnation for which `fits` returns true.
-    fn is_by(&self, broker: BrokerIndex, fits: impl Fn(u64) -> bool) -> bool {
+    fn is_signed_by(&self, broker: BrokerIndex, fits: impl Fn(u64) -> bool) -> bool {
         let signed = |end: usize, consent: &Consent| self.ends.get(end) == Some(&broker) && fits(consent.incarnation);
         match &self.state {
             Some(LinkState::Up { ends, .. }) => ends.iter().enumerate().any(|(end, consent)| signed(end, consent)),
@@ -127,7 +127,7 @@ impl FabricEdge {
 struct OwnEdge {
     name: Label,
     /// Index of the edge in [`Topology::edges`]. It is out of range if the bundle no longer has the edge.
-    place: usize,
+    index: usize,
     /// Index of this broker's end: 0 for the lesser one.
     end: usize,
     stated: StatedCost,
@@ -147,19 +147,19 @@ struct OwnEdge {
     /// Epoch that this end has last proposed or agreed to.
     proposed: u64,
     quality: Quality,
-    up: bool,
+    is_up: bool,
     /// True while the bridge is up, but the peer does not respond.
     is_silent: bool,
     /// True if an edge has come up, or this one has fallen silent, since the last search for a detour.
     seeks_detour: bool,
     /// Time at which routes last returned to this bridge after a silence.
-    returned: Option<Time>,
+    returned_at: Option<Time>,
     /// Pace of the current or next bridge.
     pace: Pace,
     /// Timer for the agreement of the two ends on an epoch.
     proposal_timer: ProposalTimer,
     /// Items that the neighbour must still receive.
-    dirty: BTreeSet<Item>,
+    unsent: BTreeSet<Item>,
     /// Hashes of the records that the neighbour has last listed as its own, in ascending order.
     inventory: Vec<u64>,
     /// True from the neighbour's first digest on. Until then, `unsent` waits, because the neighbour may have most of
@@ -243,21 +243,21 @@ pub struct Topology {
     edges: Vec<FabricEdge>,
     own_edges: BTreeMap<EdgeKey, OwnEdge>,
     keys: BTreeMap<BrokerIndex, LinkKey>,
-    observers: BTreeMap<BrokerIndex, Observer>,
+    observers: BTreeMap<BrokerIndex, ObserverRecord>,
     homes: BTreeMap<BrokerIndex, HomeRecord>,
     crypto: Box<dyn LinkCrypto>,
     brokers: Arc<Brokers>,
     changes: Changes,
     /// Time of the last digest for neighbours, or `None` if one is due at the next tick.
-    compared: Option<Time>,
+    compared_at: Option<Time>,
     /// Root of that digest.
     compared_root: u64,
     /// Wall clock at the last tick, in milliseconds since 1970.
     unix_ms: u64,
     /// Time of the last [`Topology::review`] in a tick.
-    reviewed: Time,
+    reviewed_at: Time,
     /// Time of the last tick.
-    ticked: Time,
+    ticked_at: Time,
     /// Time until which an edge of this broker counts as congested by its own load.
     congested_until: Time,
 }
@@ -288,12 +288,12 @@ impl Topology {
             crypto,
             brokers,
             changes: Changes { edges: true, ..Changes::default() },
-            compared: Some(Time(0)),
+            compared_at: Some(Time(0)),
             compared_root: 0,
             // An incarnation is at least the time at which it began.
             unix_ms: incarnation,
-            reviewed: Time(0),
-            ticked: Time(0),
+            reviewed_at: Time(0),
+            ticked_at: Time(0),
             congested_until: Time(0),
         }
     }
@@ -322,12 +322,12 @@ impl Topology {
         self.keys.insert(own, self.crypto.own_key());
         // The previous incarnation may be the greater one, if it began while the clock was ahead.
         for edge in &mut self.edges {
-            if edge.is_by(own, |other| other != incarnation) {
+            if edge.is_signed_by(own, |other| other != incarnation) {
                 edge.state = None;
             }
         }
         if let Some(present) = self.observers.get(&own).map(|record| record.present) {
-            self.observe(present);
+            self.announce_observer(present);
         }
         if let Some(term) = self.homes.get(&own).map(|record| record.term) {
             self.announce_term(term);
@@ -350,7 +350,7 @@ impl Topology {
 
         let edge = OwnEdge {
             name: name.clone(),
-            place: index,
+            index,
             end,
             stated,
             metric: stated.sum(),
@@ -362,13 +362,13 @@ impl Topology {
             first_epoch: None,
             proposed: 0,
             quality: Quality::default(),
-            up: false,
+            is_up: false,
             is_silent: false,
             seeks_detour: false,
-            returned: None,
+            returned_at: None,
             pace: Pace::Fast,
             proposal_timer: ProposalTimer::new(Pace::Fast),
-            dirty: BTreeSet::new(),
+            unsent: BTreeSet::new(),
             inventory: Vec::new(),
             has_compared: false,
             up_since: Time(0),
@@ -401,9 +401,9 @@ impl Topology {
         let edge_count = self.edges.len();
         for own in self.own_edges.values_mut() {
             // An edge that the bundle no longer has gets an index behind the last one, which finds nothing.
-            own.place = self.names.get(&own.name).copied().unwrap_or(edge_count);
+            own.index = self.names.get(&own.name).copied().unwrap_or(edge_count);
             // Indexes have changed. The comparison of digests finds the records that were not sent.
-            own.dirty.clear();
+            own.unsent.clear();
             // The newer bundle may admit a peer whose consent was refused.
             own.proposal_timer.shorten();
             own.quality.has_alternative = None;
@@ -411,7 +411,7 @@ impl Topology {
                 last_digest.forget();
             }
         }
-        self.compared = None;
+        self.compared_at = None;
         self.changes.edges = true;
     }
 
@@ -468,18 +468,18 @@ impl Topology {
 
     /// Returns true if there are messages for a neighbour.
     #[must_use]
-    pub fn is_waiting(&self, key: EdgeKey) -> bool {
-        let has_any = |own: &OwnEdge| !own.messages.is_empty() || (own.has_compared && !own.dirty.is_empty());
-        self.own_edges.get(&key).is_some_and(|own| own.up && has_any(own))
+    pub fn has_messages(&self, key: EdgeKey) -> bool {
+        let has_any = |own: &OwnEdge| !own.messages.is_empty() || (own.has_compared && !own.unsent.is_empty());
+        self.own_edges.get(&key).is_some_and(|own| own.is_up && has_any(own))
     }
 
     /// Returns the next messages for an edge, at most `max`.
-    pub fn take(&mut self, key: EdgeKey, max: usize) -> Vec<LinkMessage> {
-        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return Vec::new() };
+    pub fn take_messages(&mut self, key: EdgeKey, max: usize) -> Vec<LinkMessage> {
+        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_up) else { return Vec::new() };
         let mut out = std::mem::take(&mut own.messages);
         let has_compared = own.has_compared;
         while has_compared && out.len() < max {
-            let Some(item) = self.own_edges.get_mut(&key).and_then(|own| own.dirty.pop_first()) else { break };
+            let Some(item) = self.own_edges.get_mut(&key).and_then(|own| own.unsent.pop_first()) else { break };
             if self.is_listed(key, item) {
                 continue;
             }
@@ -510,7 +510,7 @@ impl Topology {
     /// # Errors
     /// The reason for a refusal. Nothing has changed then.
     pub(crate) fn on_message(&mut self, key: EdgeKey, message: LinkMessage) -> Result<(), LinkError> {
-        if !self.own_edges.get(&key).is_some_and(|own| own.up) {
+        if !self.own_edges.get(&key).is_some_and(|own| own.is_up) {
             return Ok(());
         }
         match message {
@@ -551,7 +551,7 @@ impl Topology {
 
         // States that were signed in an earlier incarnation are void.
         for edge in &mut self.edges {
-            if edge.is_by(broker, |incarnation| incarnation < link_key.incarnation) {
+            if edge.is_signed_by(broker, |incarnation| incarnation < link_key.incarnation) {
                 edge.state = None;
             }
         }
@@ -588,9 +588,9 @@ impl Topology {
     fn on_known_record(&mut self, from: EdgeKey, item: Item, is_duplicate: bool) {
         let Some(own) = self.own_edges.get_mut(&from) else { return };
         if is_duplicate {
-            own.dirty.remove(&item);
+            own.unsent.remove(&item);
         } else {
-            own.dirty.insert(item);
+            own.unsent.insert(item);
         }
     }
 
@@ -619,7 +619,7 @@ impl Topology {
     fn adopt(&mut self, index: usize, state: LinkState, from: Option<EdgeKey>) {
         if let LinkState::Up { epoch, .. } = state {
             self.note_up(index);
-            for own in self.own_edges.values_mut().filter(|own| own.place == index && own.epoch == Some(epoch)) {
+            for own in self.own_edges.values_mut().filter(|own| own.index == index && own.epoch == Some(epoch)) {
                 own.proposal_timer.note_agreement();
             }
         }
@@ -633,8 +633,8 @@ impl Topology {
     /// Queues an item for every neighbour with a bridge, except the one that it came `from`.
     fn flood(&mut self, item: Item, from: Option<EdgeKey>) {
         for (key, own) in &mut self.own_edges {
-            if own.up && Some(*key) != from {
-                own.dirty.insert(item);
+            if own.is_up && Some(*key) != from {
+                own.unsent.insert(item);
             }
         }
     }

@@ -184,7 +184,7 @@ pub enum StoredReceivers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// Sessions that must ignore the copy.
-    pub takers: StoredReceivers,
+    pub receivers: StoredReceivers,
     /// Session of the publisher, or 0 for a store. It voids the mark if a subscriber republishes the same headers.
     pub session: u64,
     /// Id that the live copy shares with the queued copy, or 0.
@@ -194,9 +194,9 @@ pub struct Mark {
 /// Returns a header block whose last header is the mark. Its value is `a` for all sessions or `p` for persistent ones,
 /// followed by `<session>.<id>` in hex digits.
 #[must_use]
-pub fn marked(block: &[u8], Mark { takers, session, id }: Mark) -> Vec<u8> {
+pub fn marked(block: &[u8], Mark { receivers, session, id }: Mark) -> Vec<u8> {
     let start = block.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
-    let letter = if takers == StoredReceivers::All { 'a' } else { 'p' };
+    let letter = if receivers == StoredReceivers::All { 'a' } else { 'p' };
     [start, format!("{QUEUED_HEADER}: {letter}{session:x}.{id:x}\r\n\r\n").as_bytes()].concat()
 }
 
@@ -205,22 +205,22 @@ pub fn marked(block: &[u8], Mark { takers, session, id }: Mark) -> Vec<u8> {
 #[must_use]
 pub fn mark_of(block: &[u8]) -> Option<Mark> {
     let lines = block.strip_suffix(b"\r\n\r\n")?;
-    let last = lines.get(last_line_at(lines)?..)?;
+    let last = lines.get(last_line_offset(lines)?..)?;
     let (letter, numbers) = last.strip_prefix(QUEUED_HEADER.as_bytes())?.strip_prefix(b": ")?.split_first()?;
     let (session, id) = std::str::from_utf8(numbers).ok()?.split_once('.')?;
-    let takers = if *letter == b'a' { StoredReceivers::All } else { StoredReceivers::Persistent };
-    Some(Mark { takers, session: u64::from_str_radix(session, 16).ok()?, id: u64::from_str_radix(id, 16).ok()? })
+    let receivers = if *letter == b'a' { StoredReceivers::All } else { StoredReceivers::Persistent };
+    Some(Mark { receivers, session: u64::from_str_radix(session, 16).ok()?, id: u64::from_str_radix(id, 16).ok()? })
 }
 
 /// Returns the offset of the mark in a header block that has one.
 #[must_use]
-pub fn mark_at(block: &[u8]) -> Option<usize> {
+pub fn mark_offset(block: &[u8]) -> Option<usize> {
     mark_of(block)?;
-    last_line_at(block.strip_suffix(b"\r\n\r\n")?)
+    last_line_offset(block.strip_suffix(b"\r\n\r\n")?)
 }
 
 #[inline]
-fn last_line_at(lines: &[u8]) -> Option<usize> {
+fn last_line_offset(lines: &[u8]) -> Option<usize> {
     Some(memchr::memrchr(b'\n', lines)? + 1)
 }
 
@@ -241,13 +241,13 @@ mod tests {
 
     #[test]
     fn only_the_last_header_is_a_mark() {
-        let first = Mark { takers: StoredReceivers::All, session: 0xab, id: 0xc };
-        let second = Mark { takers: StoredReceivers::Persistent, session: 7, id: 0 };
+        let first = Mark { receivers: StoredReceivers::All, session: 0xab, id: 0xc };
+        let second = Mark { receivers: StoredReceivers::Persistent, session: 7, id: 0 };
         let once = marked(b"", first);
         assert_eq!(once, b"NATS/1.0\r\nGlocal-Mqtt-Queued: aab.c\r\n\r\n");
         assert_eq!([mark_of(&once), mark_of(&marked(&once, second))], [Some(first), Some(second)]);
         assert_eq!(mark_of(b"NATS/1.0\r\nGlocal-Mqtt-Queued: a1.2\r\nA: b\r\n\r\n"), None);
         assert_eq!(mark_of(b""), None);
-        assert_eq!([mark_at(&once), mark_at(b"NATS/1.0\r\nA: b\r\n\r\n")], [Some(10), None]);
+        assert_eq!([mark_offset(&once), mark_offset(b"NATS/1.0\r\nA: b\r\n\r\n")], [Some(10), None]);
     }
 }

@@ -18,7 +18,7 @@ use crate::time::Time;
 pub const REFUSABLE_SUBJECT: &str = "$JS.API.GLOCAL.MQTT.SESSION";
 
 /// Subject of all other requests. They wait for a slow store, and are retried after a failed commit.
-pub const PATIENT_SUBJECT: &str = "$JS.MQTT.SESSION";
+pub const UNREFUSABLE_SUBJECT: &str = "$JS.MQTT.SESSION";
 
 /// Number of packet ids for the entries of a queue. The higher ids are for messages that are not stored.
 pub const STORED_PACKET_IDS: u16 = 32_767;
@@ -135,7 +135,7 @@ pub struct NewSubscription {
     /// Filter and options.
     pub subscription: Subscription,
     /// True if the client needs the retained messages that match.
-    pub needs_values: bool,
+    pub needs_retained: bool,
 }
 
 /// Will of a persistent session.
@@ -291,7 +291,7 @@ pub enum Request {
 impl Request {
     /// Returns the subject under which the store gets the request.
     pub const fn subject(&self) -> &'static str {
-        if matches!(self, Self::Open(..) | Self::Publish(_)) { REFUSABLE_SUBJECT } else { PATIENT_SUBJECT }
+        if matches!(self, Self::Open(..) | Self::Publish(_)) { REFUSABLE_SUBJECT } else { UNREFUSABLE_SUBJECT }
     }
 
     /// Returns true if the request must stay behind earlier publishes of its session.
@@ -300,7 +300,7 @@ impl Request {
     }
 
     /// Returns true for a publish with QoS 0.
-    pub fn is_unpromised(&self) -> bool {
+    pub fn is_qos0_publish(&self) -> bool {
         let Self::Publish(publish) = self else { return false };
         Message::decode(&publish.message).is_some_and(|message| message.qos == 0)
     }
@@ -345,7 +345,7 @@ pub struct Delivery {
     /// True if the message gets the header with its sender.
     pub wants_sender: bool,
     /// True if an earlier connection may have received the message.
-    pub is_repeat: bool,
+    pub is_duplicate: bool,
     /// True if the entry was queued no later than the retained values for the newest subscription.
     pub is_initial: bool,
     /// Time at which the store created the event. The event then waits for a commit.

@@ -259,7 +259,7 @@ pub struct Destination<'a> {
     tenant: &'a str,
     class: Class,
     raw: RawName<'a>,
-    qualified: bool,
+    is_qualified: bool,
 }
 
 impl<'a> Destination<'a> {
@@ -271,7 +271,7 @@ impl<'a> Destination<'a> {
     pub fn qualify(own: &'a TenantId, class: Class, text: &'a [u8]) -> Result<Self, NameError> {
         match qualified_rest(text) {
             Some(rest) => Self::parse_rest(rest),
-            None => Ok(Self { tenant: own.as_str(), class, raw: RawName::parse(text)?, qualified: false }),
+            None => Ok(Self { tenant: own.as_str(), class, raw: RawName::parse(text)?, is_qualified: false }),
         }
     }
 
@@ -296,13 +296,13 @@ impl<'a> Destination<'a> {
         // The id is only checked and stays borrowed, because a `TenantId` would allocate.
         TenantId::check_namespace(tenant)?;
         let class = std::str::from_utf8(class).ok().and_then(Class::from_name).ok_or(NameError::UnknownClass)?;
-        Ok(Self { tenant, class, raw: RawName::parse(raw)?, qualified: true })
+        Ok(Self { tenant, class, raw: RawName::parse(raw)?, is_qualified: true })
     }
 
     /// Returns the destination of `raw` in `tenant` and `class`, for relays and the node's own components.
     #[must_use]
     pub fn of(tenant: &'a TenantId, class: Class, raw: RawName<'a>) -> Self {
-        Self { tenant: tenant.as_str(), class, raw, qualified: true }
+        Self { tenant: tenant.as_str(), class, raw, is_qualified: true }
     }
 
     /// Returns the tenant's id. It has the grammar of [`TenantId`] but may not exist in this fabric.
@@ -322,7 +322,7 @@ impl<'a> Destination<'a> {
 
     /// Returns true if the client used the qualified form.
     pub const fn is_qualified(&self) -> bool {
-        self.qualified
+        self.is_qualified
     }
 
     /// Formats the name for a client that expects `form`.

@@ -71,7 +71,7 @@ impl RawFilter {
 
     /// Returns the intersection of two filters. Returns `None` if it is empty, or too long for a filter.
     #[must_use]
-    pub fn common(&self, other: &Self) -> Option<Self> {
+    pub fn intersection(&self, other: &Self) -> Option<Self> {
         if !self.overlaps(other) {
             return None;
         }
@@ -171,7 +171,7 @@ impl Filter {
 
     /// Sets the form in which the client expects names.
     #[must_use]
-    pub fn read_as(self, form: NameForm) -> Self {
+    pub fn with_form(self, form: NameForm) -> Self {
         Self { form, ..self }
     }
 

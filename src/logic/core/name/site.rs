@@ -36,7 +36,7 @@ impl SiteName {
 
     /// Returns true if [`Self::parse_store`] accepts a text. It does not allocate.
     #[must_use]
-    pub fn is_store(text: &str) -> bool {
+    pub fn is_valid_store_name(text: &str) -> bool {
         text == Self::HOME || (!is_reserved(text) && super::label::has_label_form(text))
     }
 

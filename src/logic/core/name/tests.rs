@@ -182,7 +182,7 @@ proptest! {
     ) {
         let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).unwrap());
         let name = RawName::parse(name.as_bytes()).unwrap();
-        let is_common = one.common(&other).is_some_and(|common| common.matches(name));
+        let is_common = one.intersection(&other).is_some_and(|common| common.matches(name));
         prop_assert_eq!(is_common, one.matches(name) && other.matches(name));
     }
 }

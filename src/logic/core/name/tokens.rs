@@ -37,13 +37,13 @@ pub(crate) fn split_token(text: &str) -> (&str, Option<&str>) {
 /// Returns true if the tokens of a filter match those of a name.
 #[inline]
 pub(crate) fn matches<'f, 'n>(filter: impl Iterator<Item = &'f str>, name: impl Iterator<Item = &'n str>) -> bool {
-    fits(filter, name, |_| true)
+    tokens_match(filter, name, |_| true)
 }
 
 /// Returns true if a filter matches every name that the `other` one matches.
 pub(crate) fn covers<'f, 'o>(filter: impl Iterator<Item = &'f str>, other: impl Iterator<Item = &'o str>) -> bool {
     // A `>` of the other filter may stand for several tokens, so a `*` does not cover it.
-    fits(filter, other, |token| token != ">")
+    tokens_match(filter, other, |token| token != ">")
 }
 
 /// Returns true if there can be a name that both filters match.
@@ -64,7 +64,7 @@ pub(crate) fn overlaps<'f, 'o>(
 /// Returns true if `filter` matches the tokens `others`. A token for which `is_single` returns false may stand for
 /// several tokens, so only `>` matches it.
 #[inline]
-fn fits<'f, 'o>(
+fn tokens_match<'f, 'o>(
     mut filter: impl Iterator<Item = &'f str>,
     mut others: impl Iterator<Item = &'o str>,
     is_single: impl Fn(&str) -> bool,

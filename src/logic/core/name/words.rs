@@ -11,7 +11,7 @@ const HIGH_BITS: u64 = repeat(0x80);
 pub(super) fn find_dot(bytes: &[u8]) -> Option<usize> {
     let mut rest = bytes;
     while let Some((word, after)) = rest.split_first_chunk::<WORD_BYTES>() {
-        let mask = dots(u64::from_le_bytes(*word));
+        let mask = dot_mask(u64::from_le_bytes(*word));
         if mask != 0 {
             // The lowest set bit lies in the byte of the first dot.
             return Some(bytes.len() - rest.len() + mask.trailing_zeros() as usize / 8);
@@ -27,7 +27,7 @@ pub fn count_dots(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<WORD_BYTES>();
     // The first shift moves each dot's bit to the bottom of its byte. Multiplying by 0x0101… then sums all bytes of the
     // word into its highest byte, which the second shift extracts.
-    let count = |word: &[u8; WORD_BYTES]| (dots(u64::from_le_bytes(*word)) >> 7).wrapping_mul(repeat(1)) >> 56;
+    let count = |word: &[u8; WORD_BYTES]| (dot_mask(u64::from_le_bytes(*word)) >> 7).wrapping_mul(repeat(1)) >> 56;
     let in_words: u64 = words.iter().map(count).sum();
     let in_rest: usize = rest.iter().map(|byte| usize::from(*byte == b'.')).sum();
     usize::try_from(in_words).unwrap_or(usize::MAX) + in_rest
@@ -37,10 +37,10 @@ pub fn count_dots(bytes: &[u8]) -> usize {
 #[inline]
 pub(super) fn is_plain(bytes: &[u8]) -> bool {
     let Some(last) = bytes.last_chunk::<WORD_BYTES>() else { return false };
-    let mut invalid = flaws_of(u64::from_le_bytes(*last));
+    let mut invalid = invalid_mask(u64::from_le_bytes(*last));
     let mut rest = bytes;
     while let Some(word) = rest.first_chunk::<WORD_BYTES>() {
-        invalid |= flaws_of(u64::from_le_bytes(*word));
+        invalid |= invalid_mask(u64::from_le_bytes(*word));
         // The words overlap, so that each pair of bytes lies in one of them.
         (_, rest) = rest.split_at(WORD_BYTES - 1);
     }
@@ -48,16 +48,16 @@ pub(super) fn is_plain(bytes: &[u8]) -> bool {
 }
 
 /// Returns a mask that is not 0 if a word has two dots in a row, or a byte that is not graphic ASCII.
-const fn flaws_of(word: u64) -> u64 {
+const fn invalid_mask(word: u64) -> u64 {
     // The additions carry into the next byte only from a byte that is already invalid.
     let below = !word.wrapping_add(repeat(0x80 - b'!'));
     let above = word.wrapping_add(repeat(0x7f - b'~')) | word;
-    let dots = dots(word);
+    let dots = dot_mask(word);
     ((below | above) & HIGH_BITS) | (dots & (dots >> 8))
 }
 
 /// Returns the mask of the dots in a word.
-const fn dots(word: u64) -> u64 {
+const fn dot_mask(word: u64) -> u64 {
     // Dots become zero bytes. The addition sets the high bit of every byte whose low seven bits are not zero.
     let difference = word ^ repeat(b'.');
     !(((difference & !HIGH_BITS) + !HIGH_BITS) | difference) & HIGH_BITS

@@ -15,12 +15,12 @@ use crate::time::Time;
 /// Number of consecutive refusals after which a client is listed. A single mistyped command is not a problem.
 const REFUSALS_MIN: u32 = 3;
 /// Time for which a client with both accepted and refused publishes counts as working, in milliseconds.
-const WORKING_MS: u64 = 5 * 60 * 1000;
+const WORKING_GRACE_MS: u64 = 5 * 60 * 1000;
 /// Time for which refusals accumulate, in milliseconds. Some devices publish only once an hour.
-const COUNTED_MS: u64 = 24 * 60 * 60 * 1000;
+const REFUSALS_KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 /// Time after which another subject replaces an example that has not recurred, in milliseconds. Each change causes a
 /// new health report.
-const EXAMPLE_MS: u64 = 5 * 60 * 1000;
+const EXAMPLE_HOLD_MS: u64 = 5 * 60 * 1000;
 
 /// A client whose messages are never delivered.
 #[derive(Clone, Debug)]
@@ -112,7 +112,7 @@ impl FailingPublishers {
                 if all.len() >= REFUSED_CLIENTS_MAX && !all.contains_key(&hash) {
                     return;
                 }
-                let working_until = if is_working { now.plus_millis(WORKING_MS) } else { now };
+                let working_until = if is_working { now.plus_millis(WORKING_GRACE_MS) } else { now };
                 let example = FailingPublisher::new(name(), subject, now);
                 all.insert(hash, Refusals { example, count: 1, working_until, policy_epoch });
                 self.runs.fetch_add(1, Ordering::Relaxed);
@@ -138,7 +138,7 @@ impl FailingPublishers {
     pub fn refused(&self, now: Time) -> Vec<FailingPublisher> {
         let mut all = self.refused.lock();
         // A full map forgets its entries sooner, to free space for new clients.
-        let kept_ms = if all.len() < REFUSED_CLIENTS_MAX { COUNTED_MS } else { PROBLEM_RECENT_MS };
+        let kept_ms = if all.len() < REFUSED_CLIENTS_MAX { REFUSALS_KEPT_MS } else { PROBLEM_RECENT_MS };
         all.retain(|_, known| known.example.is_within(kept_ms, now));
         let mut failing = Vec::new();
         for known in all.values() {
@@ -153,14 +153,14 @@ impl FailingPublishers {
 
 impl FailingPublisher {
     fn new(client: String, subject: &[u8], now: Time) -> Self {
-        Self { client, subject: clipped(subject).into(), at: now }
+        Self { client, subject: truncated(subject).into(), at: now }
     }
 
     fn refresh(&mut self, subject: &[u8], now: Time) {
-        if *self.subject == *clipped(subject) {
+        if *self.subject == *truncated(subject) {
             self.at = now;
-        } else if !self.is_within(EXAMPLE_MS, now) {
-            self.subject = clipped(subject).into();
+        } else if !self.is_within(EXAMPLE_HOLD_MS, now) {
+            self.subject = truncated(subject).into();
             self.at = now;
         }
     }
@@ -171,7 +171,7 @@ impl FailingPublisher {
 }
 
 /// Truncates a subject to [`RAW_BYTES_MAX`], because a malformed subject can have any length.
-fn clipped(subject: &[u8]) -> &[u8] {
+fn truncated(subject: &[u8]) -> &[u8] {
     subject.get(..RAW_BYTES_MAX).unwrap_or(subject)
 }
 
@@ -199,10 +199,10 @@ mod tests {
         assert!(is_listed_after(0, 1, 0));
         publishers.note_accepted(PRESS, &mut seen_runs);
         assert!(!is_listed_after(9, 1, 0), "some of its topics work");
-        assert!(is_listed_after(1, 1, WORKING_MS));
+        assert!(is_listed_after(1, 1, WORKING_GRACE_MS));
         publishers.note_accepted(PRESS, &mut seen_runs);
-        assert!(is_listed_after(3, 2, WORKING_MS), "new rules refuse all of them");
-        assert!(!is_listed_after(0, 2, WORKING_MS + PROBLEM_RECENT_MS));
+        assert!(is_listed_after(3, 2, WORKING_GRACE_MS), "new rules refuse all of them");
+        assert!(!is_listed_after(0, 2, WORKING_GRACE_MS + PROBLEM_RECENT_MS));
     }
 
     #[test]

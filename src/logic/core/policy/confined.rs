@@ -19,7 +19,7 @@ impl Policy {
 
         let client: &Principal = &permit.principal;
         // True if the operation would also be allowed to an ordinary client, as which the outside brokers treat it.
-        let needs_no_role = || permit.object.decide(self, &client.clone().in_role(Role::Tenant)).is_ok();
+        let needs_no_role = || permit.object.decide(self, &client.clone().with_role(Role::Tenant)).is_ok();
         let works = match permit.rule {
             // The broker admits only the tenant's clients of its region. A client of another region can only appear in
             // a trace.

@@ -303,7 +303,7 @@ let narrow = filter(&narrow);
 #[test]
 fn sinks_of_the_broker_give_rights_in_each_spelling() {
     let sinks = ["acme->T.beta.public.*", "acme->T.beta.live.feed:read", "*->T.beta.r_*:any"];
-    let policy = policy().sinks(sinks.iter().map(|text| Sink::parse(text).unwrap()).collect());
+    let policy = policy().with_sinks(sinks.iter().map(|text| Sink::parse(text).unwrap()).collect());
     let alice = principal("acme", "r", "alice", Role::Tenant);
     let granted = |sink: &str| Ok(Rule::Grant(sink.into()));
     let write = |name: &str| write(&policy, &alice, name).map(|(_, rule)| rule);
@@ -428,7 +428,7 @@ fn no_client_reads_the_names_of_a_site_or_writes_those_of_copies() {
 
 #[test]
 fn a_closed_tenant_has_no_name_that_every_client_may_use() {
-    let policy = policy_with(|acme| acme.rules = AgentRule::closing());
+    let policy = policy_with(|acme| acme.rules = AgentRule::closing_rules());
     let alice = principal("acme", "r", "alice", Role::Tenant);
     let acme = policy.tenants().by_id("acme").unwrap().section();
     for name in [
@@ -469,8 +469,8 @@ fn a_marked_client_gets_only_the_answers_to_its_session_in_a_made_up_inbox() {
 
     let section = policy.tenants().by_id("acme").unwrap().section();
     let inbox = RawName::parse(b"_INBOX.Zr5Qq3nB8vK1xT7mW2cLd9.1").unwrap();
-    assert_eq!(section.check_answer(&alice, inbox), Ok(()));
-    assert_eq!(section.check_answer(&bob, inbox), Err(Deny::NotInAllowList));
+    assert_eq!(section.check_response(&alice, inbox), Ok(()));
+    assert_eq!(section.check_response(&bob, inbox), Err(Deny::NotInAllowList));
     assert_eq!(section.check_delivery(&alice, inbox), Err(Deny::NotInAllowList), "it may be the reply for another");
 
     assert!(section.explain_refusal(&bob, false, b"orders").unwrap().contains("not 'orders' itself"));

@@ -24,7 +24,7 @@ pub struct Claims(Mutex<Waiting>);
 /// State of [`Claims`], behind its lock.
 #[derive(Debug, Default)]
 struct Waiting {
-    newest: u64,
+    newest_number: u64,
     /// Claims by number, with the session to wake.
     claims: VecDeque<(u64, Option<Arc<SessionHandle>>)>,
 }
@@ -41,8 +41,8 @@ impl Claim {
     #[must_use]
     pub fn new(queue: &Arc<Claims>, session: Option<&Arc<SessionHandle>>) -> Self {
         let mut waiting = queue.0.lock();
-        waiting.newest += 1;
-        let number = waiting.newest;
+        waiting.newest_number += 1;
+        let number = waiting.newest_number;
         waiting.claims.push_back((number, session.cloned()));
         Self { queue: Arc::clone(queue), number }
     }

@@ -28,26 +28,26 @@ struct Inner<L> {
     /// Waker of the drainer while it waits. It is stored under the lock that protects the lanes, so no wake-up is lost.
     waker: Option<Waker>,
     /// True if the drainer left frames behind on purpose and returns by itself, so that pushes need not wake it.
-    paced: bool,
-    closed: bool,
+    is_paced: bool,
+    is_closed: bool,
 }
 
 impl<L: Lanes> Inbox<L> {
     /// Returns an open inbox.
     #[must_use]
     pub const fn new(lanes: L) -> Self {
-        Self { inner: Mutex::new(Inner { lanes, waker: None, paced: false, closed: false }) }
+        Self { inner: Mutex::new(Inner { lanes, waker: None, is_paced: false, is_closed: false }) }
     }
 
     /// Appends a batch under one lock: `push` gets the lanes and appends all frames. Wakes the drainer if it waits and
     /// there is something for it. Returns `None` without a call of `push` if the inbox is closed.
     pub fn push_batch<R>(&self, push: impl FnOnce(&mut L) -> R) -> Option<R> {
         let mut inner = self.inner.lock();
-        if inner.closed {
+        if inner.is_closed {
             return None;
         }
         let result = push(&mut inner.lanes);
-        if !inner.paced && !inner.lanes.is_empty() {
+        if !inner.is_paced && !inner.lanes.is_empty() {
             wake(inner);
         }
         Some(result)
@@ -68,16 +68,16 @@ impl<L: Lanes> Inbox<L> {
     pub fn poll_drain<R>(&self, cx: &Context<'_>, take: impl FnOnce(&mut L) -> Option<R>) -> Poll<Option<R>> {
         let mut inner = self.inner.lock();
         inner.waker = None;
-        inner.paced = false;
+        inner.is_paced = false;
         if !inner.lanes.is_empty()
             && let Some(taken) = take(&mut inner.lanes)
         {
             return Poll::Ready(Some(taken));
         }
-        if inner.closed && inner.lanes.is_empty() {
+        if inner.is_closed && inner.lanes.is_empty() {
             return Poll::Ready(None);
         }
-        inner.paced = !inner.lanes.is_empty();
+        inner.is_paced = !inner.lanes.is_empty();
         inner.waker = Some(cx.waker().clone());
         Poll::Pending
     }
@@ -88,7 +88,7 @@ impl<L: Lanes> Inbox<L> {
         if is_ready(&inner.lanes) {
             return Poll::Ready(());
         }
-        inner.paced = false;
+        inner.is_paced = false;
         inner.waker = Some(cx.waker().clone());
         Poll::Pending
     }
@@ -96,13 +96,13 @@ impl<L: Lanes> Inbox<L> {
     /// Refuses further batches and wakes the drainer. Queued frames can still be drained.
     pub fn close(&self) {
         let mut inner = self.inner.lock();
-        inner.closed = true;
+        inner.is_closed = true;
         wake(inner);
     }
 
     /// Returns true if the inbox is closed.
     pub fn is_closed(&self) -> bool {
-        self.inner.lock().closed
+        self.inner.lock().is_closed
     }
 
     /// Wakes the drainer even if nothing is queued: a weight, a shaper or other state has changed.

@@ -78,7 +78,7 @@ impl SessionListeners {
     }
 
     /// Makes [`Self::take_notice`] return each listener once more.
-    pub fn repeat(&mut self) {
+    pub fn announce_all_again(&mut self) {
         self.unannounced = self.states.keys().cloned().collect();
     }
 

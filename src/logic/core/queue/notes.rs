@@ -28,21 +28,21 @@ pub enum Note {
     },
     /// Response of a store.
     Answer {
-        /// Reply subject after [`crate::mqtt::ANSWER_PREFIX`].
+        /// Reply subject after [`crate::mqtt::REPLY_PREFIX`].
         key: Box<str>,
         /// Payload. It is empty if no stream stores the message.
         payload: Bytes,
     },
     /// The session store has committed a publish.
     Queued {
-        /// Reply subject after [`crate::mqtt::ANSWER_PREFIX`].
+        /// Reply subject after [`crate::mqtt::REPLY_PREFIX`].
         key: Box<str>,
         /// Result.
         queued: Enqueued,
     },
     /// Response of a store whose large payload was discarded, because the queue was nearly full.
     Discarded {
-        /// Reply subject after [`crate::mqtt::ANSWER_PREFIX`].
+        /// Reply subject after [`crate::mqtt::REPLY_PREFIX`].
         key: Box<str>,
         /// Size of the payload.
         bytes: usize,

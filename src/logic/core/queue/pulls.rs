@@ -46,7 +46,7 @@ impl Amount {
 /// Other lost pulls end with a status, and the client pulls again. But `fetch(1)` of nats-py ignores every status, and
 /// would wait for its whole time-out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Single {
+pub struct SinglePull {
     /// Time at which the client stops waiting.
     pub expires_at: Option<Time>,
     /// Time between heartbeats in nanoseconds, or 0.
@@ -55,25 +55,25 @@ pub struct Single {
 
 /// Waiting pulls with one reply subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expected {
+pub struct PendingPulls {
     /// `<stream>.<consumer>` of the latest pull.
     pub consumer: Arc<str>,
     /// Site of the latest pull; `None` for the home.
     pub site: Option<SiteName>,
     /// Unfilled part of all pulls.
-    pub rest: Amount,
+    pub unfilled: Amount,
     /// Time by which the home must have ended all pulls, unless one has no expiry.
     pub overdue_at: Option<Time>,
     /// Number of the connection to the home in which the first pull was sent. `None` if the home has given the pulls
     /// up.
-    pub era: Option<u64>,
+    pub connection: Option<u64>,
     /// The latest pull, if it is for one message and none has arrived since.
-    pub single: Option<Single>,
+    pub single: Option<SinglePull>,
 }
 
 #[derive(Debug)]
 struct Entry {
-    expected: Expected,
+    expected: PendingPulls,
     /// Size of the latest pull. A status without numbers most likely refuses that one.
     latest: Amount,
 }
@@ -117,24 +117,24 @@ impl SessionPulls {
 
     /// Notes a pull that is sent with a window of `window_bytes`. Above the limits it is not noted, and ends only at
     /// the home.
-    pub fn add(&mut self, inbox: &str, pull: Expected, window_bytes: u64) {
+    pub fn add(&mut self, inbox: &str, pull: PendingPulls, window_bytes: u64) {
         self.note_window(window_bytes);
         if let Some(Entry { expected, latest }) = self.inboxes.get_mut(inbox) {
-            *latest = pull.rest;
-            expected.rest = expected.rest.plus(pull.rest);
+            *latest = pull.unfilled;
+            expected.unfilled = expected.unfilled.plus(pull.unfilled);
             expected.overdue_at = expected.overdue_at.zip(pull.overdue_at).map(|(old, new)| old.max(new));
             expected.consumer = pull.consumer;
             expected.single = pull.single;
             if expected.site != pull.site {
                 expected.site = pull.site;
-                expected.era = pull.era;
+                expected.connection = pull.connection;
             }
             return;
         }
         let memory_bytes = self.memory_bytes + PULL_RESERVED_BYTES + inbox.len();
         if self.inboxes.len() < SESSION_INBOXES_MAX && self.memory.resize(memory_bytes) {
             self.memory_bytes = memory_bytes;
-            self.inboxes.insert(inbox.into(), Entry { latest: pull.rest, expected: pull });
+            self.inboxes.insert(inbox.into(), Entry { latest: pull.unfilled, expected: pull });
         }
     }
 
@@ -144,7 +144,7 @@ impl SessionPulls {
     }
 
     /// Notes a message of `bytes` bytes for an inbox, from the store at the broker `from`.
-    pub fn served(&mut self, inbox: &str, from: BrokerIndex, bytes: u64, now: Time) {
+    pub fn on_delivery(&mut self, inbox: &str, from: BrokerIndex, bytes: u64, now: Time) {
         let window_bytes = crate::home::window_bytes(bytes);
         self.owed_bytes += window_bytes;
         match self.owed_to.back_mut() {
@@ -157,30 +157,30 @@ impl SessionPulls {
             entry.expected.overdue_at =
                 entry.expected.overdue_at.map(|time| time.max(now.plus_millis(PULL_OVERDUE_MS)));
         }
-        self.ended(inbox, Some(Amount { messages: 1, bytes: Some(bytes) }));
+        self.on_pull_ended(inbox, Some(Amount { messages: 1, bytes: Some(bytes) }));
     }
 
     /// Notes that the home has given up the pulls of an inbox. Returns false if none of them can be repeated.
-    pub fn keep_for_repeat(&mut self, inbox: &str) -> bool {
+    pub fn keep_for_retry(&mut self, inbox: &str) -> bool {
         let Some(entry) = self.inboxes.get_mut(inbox) else { return false };
         if entry.expected.single.is_none() {
             return false;
         }
-        entry.expected.era = None;
+        entry.expected.connection = None;
         self.has_given_up = true;
         true
     }
 
-    /// Returns true if [`Self::keep_for_repeat`] has kept pulls since the last call.
+    /// Returns true if [`Self::keep_for_retry`] has kept pulls since the last call.
     pub fn take_given_up(&mut self) -> bool {
         std::mem::take(&mut self.has_given_up)
     }
 
     /// Notes the end of one pull, with its unfilled part if that is known.
-    pub fn ended(&mut self, inbox: &str, unfilled: Option<Amount>) {
+    pub fn on_pull_ended(&mut self, inbox: &str, unfilled: Option<Amount>) {
         let Some(Entry { expected, latest }) = self.inboxes.get_mut(inbox) else { return };
-        expected.rest = expected.rest.minus(unfilled.unwrap_or(*latest));
-        if expected.rest.messages == 0 || expected.rest.bytes == Some(0) {
+        expected.unfilled = expected.unfilled.minus(unfilled.unwrap_or(*latest));
+        if expected.unfilled.messages == 0 || expected.unfilled.bytes == Some(0) {
             self.remove(inbox);
         }
     }
@@ -195,27 +195,27 @@ impl SessionPulls {
 
     /// Returns the unfilled part of the pulls of an inbox.
     #[must_use]
-    pub fn rest(&self, inbox: &str) -> Amount {
-        self.inboxes.get(inbox).map(|entry| entry.expected.rest).unwrap_or_default()
+    pub fn unfilled(&self, inbox: &str) -> Amount {
+        self.inboxes.get(inbox).map(|entry| entry.expected.unfilled).unwrap_or_default()
     }
 
     /// Returns the first inbox after `last` that expects something.
     #[must_use]
-    pub fn after(&self, last: &str) -> Option<(Arc<str>, Expected)> {
+    pub fn next_after(&self, last: &str) -> Option<(Arc<str>, PendingPulls)> {
         let (inbox, entry) = self.inboxes.range::<str, _>((Bound::Excluded(last), Bound::Unbounded)).next()?;
         Some((Arc::clone(inbox), entry.expected.clone()))
     }
 
     /// Returns the credit that is due while the session's `bulk` lane holds `queued_bytes`.
     #[must_use]
-    pub fn credit(&self, queued_bytes: u64) -> Option<u64> {
+    pub fn due_credit(&self, queued_bytes: u64) -> Option<u64> {
         let due_bytes = self.owed_bytes.saturating_sub(queued_bytes);
         if due_bytes >= self.step_bytes { Some(due_bytes) } else { None }
     }
 
     /// Notes that credit is given. Returns the share of each broker: the oldest deliveries are those that have left the
     /// lane.
-    pub fn credited(&mut self, mut bytes: u64) -> BTreeMap<BrokerIndex, u64> {
+    pub fn on_credit_sent(&mut self, mut bytes: u64) -> BTreeMap<BrokerIndex, u64> {
         self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
         let mut shares = BTreeMap::new();
         while bytes > 0
@@ -237,16 +237,23 @@ impl SessionPulls {
 mod tests {
     use super::*;
     use crate::keys::TenantKey;
-    use crate::quota::memory::{MemoryBounds, Pool};
+    use crate::quota::memory::{MemoryLimits, Pool};
 
     fn empty() -> (SessionPulls, Arc<Pool>) {
-        let pool = Arc::new(Pool::new(MemoryBounds::of_node(1 << 30)));
+        let pool = Arc::new(Pool::new(MemoryLimits::of_node(1 << 30)));
         (SessionPulls::new(pool.open(TenantKey(0))), pool)
     }
 
-    fn pull(messages: u64, bytes: Option<u64>) -> Expected {
-        let rest = Amount { messages, bytes };
-        Expected { consumer: "S.C".into(), site: None, rest, overdue_at: None, era: Some(0), single: None }
+    fn pull(messages: u64, bytes: Option<u64>) -> PendingPulls {
+        let unfilled = Amount { messages, bytes };
+        PendingPulls {
+            consumer: "S.C".into(),
+            site: None,
+            unfilled,
+            overdue_at: None,
+            connection: Some(0),
+            single: None,
+        }
     }
 
     #[test]
@@ -254,12 +261,12 @@ mod tests {
         let (mut pulls, pool) = empty();
         pulls.add("a", pull(10, Some(1000)), 1 << 20);
         pulls.add("a", pull(5, Some(500)), 1 << 20);
-        pulls.served("a", BrokerIndex(0), 100, Time(0));
-        assert_eq!(pulls.rest("a"), Amount { messages: 14, bytes: Some(1400) });
-        pulls.ended("a", None);
-        assert_eq!(pulls.rest("a"), Amount { messages: 9, bytes: Some(900) });
-        pulls.ended("a", Some(Amount { messages: 9, bytes: Some(900) }));
-        assert_eq!(pulls.after(""), None);
+        pulls.on_delivery("a", BrokerIndex(0), 100, Time(0));
+        assert_eq!(pulls.unfilled("a"), Amount { messages: 14, bytes: Some(1400) });
+        pulls.on_pull_ended("a", None);
+        assert_eq!(pulls.unfilled("a"), Amount { messages: 9, bytes: Some(900) });
+        pulls.on_pull_ended("a", Some(Amount { messages: 9, bytes: Some(900) }));
+        assert_eq!(pulls.next_after(""), None);
         assert_eq!(pool.reserved(), 0);
     }
 
@@ -269,20 +276,20 @@ mod tests {
         for number in 0..=SESSION_INBOXES_MAX {
             pulls.add(&number.to_string(), pull(1, None), 1 << 20);
         }
-        assert_eq!(pulls.rest("0").messages, 1);
-        assert_eq!(pulls.rest(&SESSION_INBOXES_MAX.to_string()).messages, 0);
+        assert_eq!(pulls.unfilled("0").messages, 1);
+        assert_eq!(pulls.unfilled(&SESSION_INBOXES_MAX.to_string()).messages, 0);
     }
 
     #[test]
     fn only_bytes_that_have_left_the_lane_are_credited() {
         let (mut pulls, _pool) = empty();
         pulls.add("a", pull(1, None), 40_000);
-        pulls.served("a", BrokerIndex(0), 30_000, Time(0));
+        pulls.on_delivery("a", BrokerIndex(0), 30_000, Time(0));
         let owed = crate::home::window_bytes(30_000);
-        assert_eq!(pulls.credit(25_000), None);
-        assert_eq!(pulls.credit(15_000), Some(owed - 15_000));
-        pulls.credited(owed - 15_000);
-        assert_eq!(pulls.credit(0), Some(15_000));
+        assert_eq!(pulls.due_credit(25_000), None);
+        assert_eq!(pulls.due_credit(15_000), Some(owed - 15_000));
+        pulls.on_credit_sent(owed - 15_000);
+        assert_eq!(pulls.due_credit(0), Some(15_000));
     }
 
     #[test]
@@ -290,10 +297,10 @@ mod tests {
         let (mut pulls, _pool) = empty();
         let [home, site] = [0, 1].map(BrokerIndex);
         for from in [home, site, home, home] {
-            pulls.served("a", from, 1000, Time(0));
+            pulls.on_delivery("a", from, 1000, Time(0));
         }
         let one = crate::home::window_bytes(1000);
-        assert_eq!(pulls.credited(one + 5), BTreeMap::from([(home, one), (site, 5)]));
-        assert_eq!(pulls.credited(9 * one), BTreeMap::from([(home, 2 * one), (site, one - 5)]));
+        assert_eq!(pulls.on_credit_sent(one + 5), BTreeMap::from([(home, one), (site, 5)]));
+        assert_eq!(pulls.on_credit_sent(9 * one), BTreeMap::from([(home, 2 * one), (site, one - 5)]));
     }
 }

@@ -82,7 +82,7 @@ pub struct QueuedFrame {
     /// Large payload shared with other targets, sent after `bytes`.
     pub tail: Option<Bytes>,
     /// Time at which it was queued. Set by the push.
-    pub queued: Time,
+    pub queued_at: Time,
     /// Sequence number of the push into a session's lanes. It wraps around.
     pub arrival: u32,
     /// Milliseconds after `queued_at` at which a `live` frame expires, if it has its own limit.
@@ -91,7 +91,7 @@ pub struct QueuedFrame {
     /// dropped for another frame.
     pub pinned: bool,
     /// Position in the lane. It is [`Placement::Fifo`] unless the frame is pinned.
-    pub order: Placement,
+    pub placement: Placement,
     /// True if capacity was granted in advance. The frame is then queued even if the lane has filled up since.
     pub admitted: bool,
     /// Number of frames in the run.
@@ -109,11 +109,11 @@ impl QueuedFrame {
         Self {
             bytes,
             tail: None,
-            queued: Time(0),
+            queued_at: Time(0),
             arrival: 0,
             ttl_ms: None,
             pinned: false,
-            order: Placement::Fifo,
+            placement: Placement::Fifo,
             admitted: false,
             frames: 1,
             is_counted: false,
@@ -144,7 +144,7 @@ impl QueuedFrame {
 
     /// Returns the frame with the size of its payloads, if they count in the usage.
     #[must_use]
-    pub fn counting(mut self, payload_bytes: Option<usize>) -> Self {
+    pub fn with_counted_payload(mut self, payload_bytes: Option<usize>) -> Self {
         self.is_counted = payload_bytes.is_some();
         self.payload_bytes = payload_bytes.and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(0);
         self
@@ -152,7 +152,7 @@ impl QueuedFrame {
 
     /// Returns the frame with the flag `admitted`.
     #[must_use]
-    pub const fn admitted(mut self, admitted: bool) -> Self {
+    pub const fn with_admitted(mut self, admitted: bool) -> Self {
         self.admitted = admitted;
         self
     }
@@ -167,7 +167,7 @@ impl QueuedFrame {
     /// Returns the frame as a pinned one with a rule for its position.
     #[must_use]
     pub const fn pinned_as(mut self, order: Placement) -> Self {
-        self.order = order;
+        self.placement = order;
         self.pinned()
     }
 
@@ -267,7 +267,7 @@ impl Drops {
         self.taken.drain(..)
     }
 
-    fn take(&mut self, taken: Dequeued) {
+    fn add_taken(&mut self, taken: Dequeued) {
         if let Some(last) = self.taken.last_mut()
             && (last.tenant, last.class) == (taken.tenant, taken.class)
         {

@@ -50,9 +50,9 @@ pub struct SessionHandle {
     /// Account of its tenant, which pays for its subscriptions.
     account: Option<Arc<Account>>,
     /// True if the session waits for capacity to publish.
-    waits: AtomicBool,
+    is_waiting: AtomicBool,
     /// Set by [`Self::retry`], and cleared by [`Self::take_retry`].
-    retries: AtomicBool,
+    must_retry: AtomicBool,
     /// Subscriptions that the broker has ended, and that the session has yet to remove.
     ended: Mutex<Vec<Arc<Subscription>>>,
     /// Set after each push to `ended`, so that a poll needs no lock while the list is empty.
@@ -65,7 +65,7 @@ pub struct SessionHandle {
     is_disconnected: AtomicBool,
     is_parked: AtomicBool,
     /// Discriminant of the smallest [`StoredReceivers`] that include the session.
-    taker: AtomicU8,
+    receiver_group: AtomicU8,
     /// Value of [`Self::set_live_until`].
     live_until: AtomicU64,
     is_http: AtomicBool,
@@ -88,8 +88,8 @@ impl SessionHandle {
             resumed_by: Mutex::new(None),
             inbox,
             account: None,
-            waits: AtomicBool::new(false),
-            retries: AtomicBool::new(false),
+            is_waiting: AtomicBool::new(false),
+            must_retry: AtomicBool::new(false),
             ended: Mutex::default(),
             has_ended: AtomicBool::new(false),
             notes: Mutex::default(),
@@ -97,7 +97,7 @@ impl SessionHandle {
             meter: Arc::default(),
             is_disconnected: AtomicBool::new(false),
             is_parked: AtomicBool::new(false),
-            taker: AtomicU8::new(StoredReceivers::None as u8),
+            receiver_group: AtomicU8::new(StoredReceivers::None as u8),
             live_until: AtomicU64::new(0),
             is_http: AtomicBool::new(false),
             client_id: OnceLock::new(),
@@ -108,7 +108,7 @@ impl SessionHandle {
 
     /// Sets the format of frames.
     #[must_use]
-    pub fn speaking(self, dialect: Dialect) -> Self {
+    pub fn with_dialect(self, dialect: Dialect) -> Self {
         Self { dialect, ..self }
     }
 
@@ -217,7 +217,7 @@ impl SessionHandle {
     }
 
     /// Leaves a note for the session's machine, and wakes its task.
-    pub fn note(&self, note: Note) {
+    pub fn push_note(&self, note: Note) {
         self.notes.lock().push(note);
         self.inbox.wake();
     }
@@ -235,20 +235,20 @@ impl SessionHandle {
 
     /// Records that the session waits for capacity to publish. Returns false if it was waiting already.
     pub fn wait(&self) -> bool {
-        !self.waits.swap(true, Ordering::AcqRel)
+        !self.is_waiting.swap(true, Ordering::AcqRel)
     }
 
     /// Wakes the session's task to try again, since there may be capacity.
     pub fn retry(&self) {
-        self.waits.store(false, Ordering::Release);
-        self.retries.store(true, Ordering::Release);
+        self.is_waiting.store(false, Ordering::Release);
+        self.must_retry.store(true, Ordering::Release);
         self.inbox.wake();
     }
 
     /// Returns true if [`Self::retry`] was called since the last call.
     #[must_use]
     pub fn take_retry(&self) -> bool {
-        self.retries.load(Ordering::Acquire) && self.retries.swap(false, Ordering::AcqRel)
+        self.must_retry.load(Ordering::Acquire) && self.must_retry.swap(false, Ordering::AcqRel)
     }
 
     /// Tells the session's task to end the session.
@@ -274,15 +274,15 @@ impl SessionHandle {
 
     /// Sets the smallest group of receivers that includes an MQTT session, or [`StoredReceivers::None`] if no session
     /// store knows it.
-    pub fn set_taker(&self, group: StoredReceivers) {
-        self.taker.store(group as u8, Ordering::Release);
+    pub fn set_receiver_group(&self, group: StoredReceivers) {
+        self.receiver_group.store(group as u8, Ordering::Release);
     }
 
     /// Returns true if a session store gives the session the messages for `receivers`.
     #[inline]
     pub fn is_among(&self, receivers: StoredReceivers) -> bool {
         // Each group includes the smaller ones, except `None`.
-        (StoredReceivers::Persistent as u8..=receivers as u8).contains(&self.taker.load(Ordering::Acquire))
+        (StoredReceivers::Persistent as u8..=receivers as u8).contains(&self.receiver_group.load(Ordering::Acquire))
     }
 
     /// Sets the time until which an MQTT session takes the live copies from other brokers, although a session store
@@ -292,7 +292,7 @@ impl SessionHandle {
     }
 
     /// Returns true if the session takes a copy that has arrived at this time, see [`Self::set_live_until`].
-    pub fn takes_live(&self, arrived_at: Time) -> bool {
+    pub fn accepts_live_copy(&self, arrived_at: Time) -> bool {
         arrived_at.0 < self.live_until.load(Ordering::Acquire)
     }
 
@@ -321,7 +321,7 @@ impl SessionHandle {
     pub fn credit(&self) -> Option<u64> {
         let pulls = self.pulls()?;
         let queued_bytes = self.inbox.with(|lanes| lanes.bulk_bytes());
-        pulls.lock().credit(queued_bytes as u64)
+        pulls.lock().due_credit(queued_bytes as u64)
     }
 
     /// Returns the outgoing queue.
@@ -484,14 +484,14 @@ impl Subscription {
     }
 
     /// Ends the subscription after `max` deliveries in total. Returns true if this number was already reached.
-    pub fn limit(&self, max: u64) -> bool {
+    pub fn set_max(&self, max: u64) -> bool {
         self.max.store(max, Ordering::Relaxed);
         self.delivered.load(Ordering::Relaxed) >= max
     }
 
     /// Returns true if the maximum was reached. The subscription then receives nothing and must not be chosen for its
     /// group.
-    pub fn is_over(&self) -> bool {
+    pub fn has_reached_max(&self) -> bool {
         self.delivered.load(Ordering::Relaxed) >= self.max.load(Ordering::Relaxed)
     }
 
@@ -501,7 +501,7 @@ impl Subscription {
     }
 
     /// Returns true if there is no maximum.
-    pub fn is_endless(&self) -> bool {
+    pub fn is_unlimited(&self) -> bool {
         self.max.load(Ordering::Relaxed) == u64::MAX
     }
 

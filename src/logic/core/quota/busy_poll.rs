@@ -16,11 +16,11 @@ pub struct BusyPoll {
     has_received: bool,
     /// Time up to which the next message counts as quick.
     until: Option<Time>,
-    polls: bool,
+    is_polling: bool,
     /// Number of quick messages in a row.
-    quick: u32,
+    quick_count: u32,
     /// Number of quick messages in a row after which polling begins.
-    needed: u32,
+    quick_threshold: u32,
 }
 
 /// Result of polling.
@@ -34,7 +34,13 @@ pub enum Outcome {
 
 impl Default for BusyPoll {
     fn default() -> Self {
-        Self { has_received: false, until: None, polls: false, quick: 0, needed: BUSY_POLL_QUICK_MIN }
+        Self {
+            has_received: false,
+            until: None,
+            is_polling: false,
+            quick_count: 0,
+            quick_threshold: BUSY_POLL_QUICK_MIN,
+        }
     }
 }
 
@@ -44,11 +50,11 @@ impl BusyPoll {
         self.has_received = true;
         let until = self.until.take()?;
         let is_quick = now < until;
-        self.quick = if is_quick { self.quick.saturating_add(1) } else { 0 };
-        if !std::mem::take(&mut self.polls) {
+        self.quick_count = if is_quick { self.quick_count.saturating_add(1) } else { 0 };
+        if !std::mem::take(&mut self.is_polling) {
             return None;
         }
-        Some(self.finish(if is_quick { Outcome::Hit } else { Outcome::Miss }))
+        Some(self.adapt_threshold(if is_quick { Outcome::Hit } else { Outcome::Miss }))
     }
 
     /// Records a write to the peer. Returns true if polling for the next `window_micros` is worthwhile: the write was a
@@ -58,34 +64,34 @@ impl BusyPoll {
             return false;
         }
         self.until = Some(now.plus_micros(window_micros));
-        self.quick >= self.needed
+        self.quick_count >= self.quick_threshold
     }
 
     /// Begins to poll, if [`Self::on_written`] returned true.
     pub const fn begin(&mut self) {
-        self.polls = self.until.is_some();
+        self.is_polling = self.until.is_some();
     }
 
     /// Returns true while the peer is polled.
-    pub const fn polls(&self) -> bool {
-        self.polls
+    pub const fn is_polling(&self) -> bool {
+        self.is_polling
     }
 
     /// Stops polling if the window has expired, and then returns [`Outcome::Miss`].
-    pub fn look(&mut self, now: Time) -> Option<Outcome> {
-        if !self.polls || self.until.is_some_and(|until| now < until) {
+    pub fn check_expiry(&mut self, now: Time) -> Option<Outcome> {
+        if !self.is_polling || self.until.is_some_and(|until| now < until) {
             return None;
         }
-        self.polls = false;
+        self.is_polling = false;
         self.until = None;
-        self.quick = 0;
-        Some(self.finish(Outcome::Miss))
+        self.quick_count = 0;
+        Some(self.adapt_threshold(Outcome::Miss))
     }
 
-    fn finish(&mut self, outcome: Outcome) -> Outcome {
-        self.needed = match outcome {
-            Outcome::Hit => (self.needed / 2).max(BUSY_POLL_QUICK_MIN),
-            Outcome::Miss => (self.needed * 2).min(BUSY_POLL_QUICK_MAX),
+    fn adapt_threshold(&mut self, outcome: Outcome) -> Outcome {
+        self.quick_threshold = match outcome {
+            Outcome::Hit => (self.quick_threshold / 2).max(BUSY_POLL_QUICK_MIN),
+            Outcome::Miss => (self.quick_threshold * 2).min(BUSY_POLL_QUICK_MAX),
         };
         outcome
     }
@@ -106,12 +112,12 @@ mod tests {
             }
             let end = now.plus_micros(gap);
             while *now < end {
-                if let Some(miss) = busy.look(*now) {
+                if let Some(miss) = busy.check_expiry(*now) {
                     *now = end;
                     busy.on_read(end);
                     return Some(miss);
                 }
-                *now = if busy.polls() { now.plus_micros(1) } else { end };
+                *now = if busy.is_polling() { now.plus_micros(1) } else { end };
             }
             busy.on_read(end)
         };
@@ -174,7 +180,7 @@ mod tests {
         let (mut busy, mut now) = has_received();
         dialogue(&mut busy, &mut now, [30; 10]);
         assert!(busy.on_written(WINDOW, now));
-        assert_eq!((busy.look(now), busy.polls()), (None, false));
+        assert_eq!((busy.check_expiry(now), busy.is_polling()), (None, false));
         assert_eq!(busy.on_read(now), None);
     }
 }

@@ -38,13 +38,13 @@ impl From<IpAddr> for Network {
 /// Slot of one handshake in its pool, with a number that distinguishes it from other users of that slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    place: usize,
+    slot: usize,
     number: u64,
 }
 
 /// Reason why a handshake gets no slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoPlace {
+pub enum NoSlot {
     /// The pool is full, and no handshake can be evicted: none is idle or belongs to a network with more slots.
     Refused,
     /// Too many evicted handshakes have not terminated yet, and each still holds a file descriptor. Retry when one has
@@ -55,7 +55,7 @@ pub enum NoPlace {
 /// Unfinished handshakes. `T` is the caller's handle for one handshake.
 #[derive(Debug)]
 pub struct HandshakePool<T> {
-    places: Vec<Option<Held<T>>>,
+    slots: Vec<Option<Entry<T>>>,
     /// Indexes of empty slots.
     free: Vec<usize>,
     /// Number of slots that each network holds.
@@ -68,7 +68,7 @@ pub struct HandshakePool<T> {
 }
 
 #[derive(Debug)]
-struct Held<T> {
+struct Entry<T> {
     network: Network,
     number: u64,
     handshake: T,
@@ -77,7 +77,7 @@ struct Held<T> {
 impl<T> Default for HandshakePool<T> {
     fn default() -> Self {
         Self {
-            places: Vec::new(),
+            slots: Vec::new(),
             free: Vec::new(),
             networks: HashMap::new(),
             closing: 0,
@@ -90,7 +90,7 @@ impl<T> Default for HandshakePool<T> {
 impl<T> HandshakePool<T> {
     /// Number of handshakes in the pool.
     pub fn held(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len() - self.free.len()
     }
 
     /// Takes a slot for `handshake` in a pool of `max` slots. Returns its ticket and, if the pool was full, the evicted
@@ -100,7 +100,7 @@ impl<T> HandshakePool<T> {
     /// idle handshake can be evicted even by a network with equally many slots.
     ///
     /// # Errors
-    /// [`NoPlace`].
+    /// [`NoSlot`].
     pub fn enter(
         &mut self,
         network: Network,
@@ -108,27 +108,27 @@ impl<T> HandshakePool<T> {
         max: usize,
         now: Time,
         idle_from: impl Fn(&T) -> Option<Time>,
-    ) -> Result<(Ticket, Option<T>), NoPlace> {
+    ) -> Result<(Ticket, Option<T>), NoSlot> {
         let evicted = if self.held() < max {
             None
         } else if self.closing < max {
-            let ticket = self.victim(network, now, idle_from).ok_or(NoPlace::Refused)?;
-            let victim = self.remove(ticket).ok_or(NoPlace::Refused)?;
+            let ticket = self.victim(network, now, idle_from).ok_or(NoSlot::Refused)?;
+            let victim = self.remove(ticket).ok_or(NoSlot::Refused)?;
             self.closing += 1;
             Some(victim)
         } else {
-            return Err(NoPlace::Wait);
+            return Err(NoSlot::Wait);
         };
         let number = self.next_number;
         self.next_number += 1;
         *self.networks.entry(network).or_insert(0) += 1;
-        let held = Some(Held { network, number, handshake });
-        let slot = self.free.pop().unwrap_or(self.places.len());
-        match self.places.get_mut(slot) {
+        let held = Some(Entry { network, number, handshake });
+        let slot = self.free.pop().unwrap_or(self.slots.len());
+        match self.slots.get_mut(slot) {
             Some(free) => *free = held,
-            None => self.places.push(held),
+            None => self.slots.push(held),
         }
-        Ok((Ticket { place: slot, number }, evicted))
+        Ok((Ticket { slot, number }, evicted))
     }
 
     /// Releases the slot of a handshake that has terminated. Must also be called for an evicted handshake.
@@ -144,9 +144,9 @@ impl<T> HandshakePool<T> {
         let count = |source: Network| self.networks.get(&source).copied().unwrap_or(0) + usize::from(source == network);
 
         // Each search starts at the next offset, so that every slot becomes a candidate over time.
-        let step = (self.places.len() / HANDSHAKE_CANDIDATES_MAX).max(1);
+        let step = (self.slots.len() / HANDSHAKE_CANDIDATES_MAX).max(1);
         self.next_candidate = (self.next_candidate + 1) % step;
-        let slots = self.places.iter().enumerate().skip(self.next_candidate);
+        let slots = self.slots.iter().enumerate().skip(self.next_candidate);
         let candidates = slots.step_by(step).take(HANDSHAKE_CANDIDATES_MAX);
 
         // The smallest rank loses its slot: the largest network, then the longest idle time, then the oldest ticket.
@@ -156,12 +156,12 @@ impl<T> HandshakePool<T> {
             Some((std::cmp::Reverse(count(held.network)), idle_at, held.number, slot))
         });
         let (std::cmp::Reverse(victim_count), idle_at, number, slot) = ranks.min()?;
-        if count(network) < victim_count || idle_at <= now { Some(Ticket { place: slot, number }) } else { None }
+        if count(network) < victim_count || idle_at <= now { Some(Ticket { slot, number }) } else { None }
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<T> {
-        let held = self.places.get_mut(ticket.place)?.take_if(|held| held.number == ticket.number)?;
-        self.free.push(ticket.place);
+        let held = self.slots.get_mut(ticket.slot)?.take_if(|held| held.number == ticket.number)?;
+        self.free.push(ticket.slot);
         if let Some(count) = self.networks.get_mut(&held.network) {
             *count -= 1;
             if *count == 0 {
@@ -245,7 +245,7 @@ mod tests {
             pool.enter(network("10.0.0.1"), ("x", SILENT), 2, NOW, |(_, idle)| *idle).map(|(ticket, _)| ticket)
         };
         let tickets: Vec<_> = (0..4).map(|_| enter(&mut pool).unwrap()).collect();
-        assert_eq!(enter(&mut pool), Err(NoPlace::Wait), "two are held and two are closing");
+        assert_eq!(enter(&mut pool), Err(NoSlot::Wait), "two are held and two are closing");
         pool.leave(tickets[0]);
         assert!(enter(&mut pool).is_ok());
     }

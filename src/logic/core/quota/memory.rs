@@ -34,7 +34,8 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::keys::TenantKey;
 use crate::limits::{
-    BURST_PARTS, BURSTS_KEPT_PARTS, LIGHT_NODE_PARTS, MEMORY_BYTES_DEFAULT, MEMORY_STEP_BYTES, TIGHT_PARTS,
+    BURST_DIVISOR, BURSTS_KEPT_DIVISOR, COPY_FRAMES_DIVISOR, LIGHT_NODE_DIVISOR, MEMORY_BYTES_DEFAULT,
+    MEMORY_STEP_BYTES,
 };
 
 mod aside;
@@ -46,7 +47,7 @@ mod trim;
 pub use aside::{Loan, SetAside};
 use names::BytesByOwner;
 pub(crate) use names::ClaimOutcome;
-pub use names::{NameClaim, Owner};
+pub use names::{IdentityClaim, Owner};
 pub use reading::{ReadGrant, Reading};
 pub use reserved::Reserved;
 pub use trim::Trim;
@@ -56,14 +57,14 @@ const SHORTAGE_PARTS: usize = 8;
 
 /// Memory limits of a node and of any one tenant, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemoryBounds {
+pub struct MemoryLimits {
     /// Limit for the whole node.
     pub node_bytes: usize,
     /// Limit for each tenant.
     pub tenant_bytes: usize,
 }
 
-impl MemoryBounds {
+impl MemoryLimits {
     /// Returns limits for a node with this much memory. Each tenant may hold half of it.
     #[must_use]
     pub const fn of_node(node_bytes: usize) -> Self {
@@ -71,7 +72,7 @@ impl MemoryBounds {
     }
 }
 
-impl Default for MemoryBounds {
+impl Default for MemoryLimits {
     fn default() -> Self {
         Self::of_node(MEMORY_BYTES_DEFAULT)
     }
@@ -104,14 +105,14 @@ pub struct Pool {
 
 impl Default for Pool {
     fn default() -> Self {
-        Self::new(MemoryBounds::default())
+        Self::new(MemoryLimits::default())
     }
 }
 
 impl Pool {
     /// Returns an empty pool.
     #[must_use]
-    pub fn new(bounds: MemoryBounds) -> Self {
+    pub fn new(bounds: MemoryLimits) -> Self {
         Self {
             usage: Usage::default(),
             reading: AtomicUsize::new(0),
@@ -138,14 +139,14 @@ impl Pool {
     }
 
     /// Changes the limits. Sessions apply them from their next batch on.
-    pub fn set(&self, bounds: MemoryBounds) {
+    pub fn set(&self, bounds: MemoryLimits) {
         self.node_max.store(bounds.node_bytes, Ordering::Relaxed);
         self.tenant_max.store(bounds.tenant_bytes, Ordering::Relaxed);
     }
 
     /// Returns the current limits.
-    pub fn bounds(&self) -> MemoryBounds {
-        MemoryBounds {
+    pub fn limits(&self) -> MemoryLimits {
+        MemoryLimits {
             node_bytes: self.node_max.load(Ordering::Relaxed),
             tenant_bytes: self.tenant_max.load(Ordering::Relaxed),
         }
@@ -159,25 +160,25 @@ impl Pool {
     /// Returns the number of bytes below which a tenant is light. All light tenants together hold a small part of the
     /// pool.
     fn light_bytes(&self) -> usize {
-        self.bounds().node_bytes / LIGHT_NODE_PARTS / self.usage.holders.load(Ordering::Relaxed).max(1)
+        self.limits().node_bytes / LIGHT_NODE_DIVISOR / self.usage.holders.load(Ordering::Relaxed).max(1)
     }
 
     /// Returns the limit of one tenant: its configured limit, or an equal share of the pool if that is smaller and more
     /// than seven eighths of the pool are used.
     fn budget(&self, used: usize) -> usize {
         let node_bytes = self.unreserved();
-        let tenant_bytes = self.bounds().tenant_bytes;
+        let tenant_bytes = self.limits().tenant_bytes;
         if used <= node_bytes / SHORTAGE_PARTS * (SHORTAGE_PARTS - 1) {
             return tenant_bytes;
         }
-        tenant_bytes.min(shared_out(node_bytes) / self.usage.holders.load(Ordering::Relaxed).max(1))
+        tenant_bytes.min(long_queues_max(node_bytes) / self.usage.holders.load(Ordering::Relaxed).max(1))
     }
 }
 
 /// Returns the part of the memory for messages that long queues may take. Stalled sessions would otherwise use it all
 /// up, and leave no capacity for bursts to active sessions.
-const fn shared_out(pool_bytes: usize) -> usize {
-    pool_bytes - pool_bytes / BURSTS_KEPT_PARTS
+const fn long_queues_max(pool_bytes: usize) -> usize {
+    pool_bytes - pool_bytes / BURSTS_KEPT_DIVISOR
 }
 
 /// Memory in use by the holders of one tenant.
@@ -187,12 +188,12 @@ pub struct Account {
     usage: Usage,
     /// Limit from the tenant's section. The node's limit for any tenant applies, too.
     own_max: AtomicUsize,
-    /// True if each of the tenant's client identities may reserve only a share, see [`NameClaim`].
-    limits_names: AtomicBool,
+    /// True if each of the tenant's client identities may reserve only a share, see [`IdentityClaim`].
+    limits_identities: AtomicBool,
     /// Part of the reserved memory that has an owner.
-    names: Mutex<BytesByOwner>,
+    reserved_by_owner: Mutex<BytesByOwner>,
     /// Part of the charged memory for messages that sessions read.
-    readers: Mutex<BytesByOwner>,
+    reading_by_owner: Mutex<BytesByOwner>,
 }
 
 impl Account {
@@ -203,15 +204,15 @@ impl Account {
             pool,
             usage: Usage::default(),
             own_max: AtomicUsize::new(usize::MAX),
-            limits_names: AtomicBool::new(false),
-            names: Mutex::default(),
-            readers: Mutex::default(),
+            limits_identities: AtomicBool::new(false),
+            reserved_by_owner: Mutex::default(),
+            reading_by_owner: Mutex::default(),
         }
     }
 
     /// Changes the limit from the tenant's section, in bytes; `None` for no such limit. Sessions apply it from their
     /// next batch on.
-    pub(crate) fn set_own(&self, bytes: Option<u64>) {
+    pub(crate) fn set_own_max(&self, bytes: Option<u64>) {
         let bytes = match bytes {
             Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
             None => usize::MAX,
@@ -221,7 +222,7 @@ impl Account {
 
     /// Returns the tenant's limit in bytes: the lesser of the limits of node and section.
     pub fn max(&self) -> usize {
-        self.pool.bounds().tenant_bytes.min(self.own_max.load(Ordering::Relaxed))
+        self.pool.limits().tenant_bytes.min(self.own_max.load(Ordering::Relaxed))
     }
 
     /// Returns the number of charged bytes.
@@ -231,14 +232,14 @@ impl Account {
 
     /// Returns the number of bytes that one holder may have before its lanes count as full; `usize::MAX` if there is no
     /// shortage.
-    pub fn room(&self) -> usize {
+    pub fn holder_capacity(&self) -> usize {
         let pool_used = self.pool.used();
         let pool_bytes = self.pool.unreserved();
-        if pool_used <= shared_out(pool_bytes) || self.used() < self.pool.light_bytes() {
-            self.part(pool_used)
+        if pool_used <= long_queues_max(pool_bytes) || self.used() < self.pool.light_bytes() {
+            self.holder_share(pool_used)
         } else if pool_used < pool_bytes {
             // Only the memory for bursts is left, so queues must stay short.
-            self.part(pool_used).min(pool_bytes / BURST_PARTS).max(MEMORY_STEP_BYTES)
+            self.holder_share(pool_used).min(pool_bytes / BURST_DIVISOR).max(MEMORY_STEP_BYTES)
         } else {
             MEMORY_STEP_BYTES
         }
@@ -246,7 +247,7 @@ impl Account {
 
     /// Returns true if the tenant's queued frames must take no more memory than is charged for them.
     pub fn is_tight(&self) -> bool {
-        self.used() > 0 && self.pool.used() > self.pool.unreserved() / TIGHT_PARTS
+        self.used() > 0 && self.pool.used() > self.pool.unreserved() / COPY_FRAMES_DIVISOR
     }
 
     /// Returns the number of bytes that all holders of the tenant may have now.
@@ -256,8 +257,8 @@ impl Account {
 
     /// Returns the number of bytes that a holder may keep if it sends nothing; `usize::MAX` unless its tenant exceeds
     /// its limit.
-    pub fn keep(&self) -> usize {
-        self.part(self.pool.used())
+    pub fn stalled_holder_max(&self) -> usize {
+        self.holder_share(self.pool.used())
     }
 
     /// Returns the tenant's limit for messages, given the bytes that the whole pool has charged.
@@ -268,7 +269,7 @@ impl Account {
 
     /// Returns the limit of one holder: an equal share of the tenant's budget, or `usize::MAX` while the tenant is
     /// within that budget.
-    fn part(&self, pool_used: usize) -> usize {
+    fn holder_share(&self, pool_used: usize) -> usize {
         let budget = self.budget(pool_used);
         if self.used() <= budget {
             return usize::MAX;
@@ -284,7 +285,7 @@ impl Account {
         self.pool.usage.used.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn uncharge(&self, bytes: usize) {
         if self.usage.used.fetch_sub(bytes, Ordering::AcqRel) == bytes {
             self.pool.usage.holders.fetch_sub(1, Ordering::AcqRel);
         }
@@ -320,7 +321,7 @@ impl Charge {
             self.account.charge(due - before);
         } else if due < before {
             self.account.usage.holders.fetch_sub(usize::from(due == 0), Ordering::Relaxed);
-            self.account.give_back(before - due);
+            self.account.uncharge(before - due);
         }
     }
 }

@@ -2,7 +2,7 @@
 //! sessions of one tenant.
 
 use crate::limits::{
-    DESCRIPTORS_SPARE, HANDSHAKES_MAX, NODE_BYTES_PER_SESSION, SESSIONS_MAX, SESSIONS_PER_FREE_PLACE,
+    DESCRIPTORS_SPARE, HANDSHAKES_MAX, NODE_BYTES_PER_SESSION, SESSIONS_MAX, SESSIONS_PER_FREE_SLOT,
     SESSIONS_WITH_ANY_MEMORY, TENANT_SESSIONS_KEPT,
 };
 
@@ -14,14 +14,14 @@ const HANDSHAKE_PARTS: usize = 16;
 
 /// Maximum numbers of clients' connections, derived from the process's limits for file descriptors and memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Places {
+pub struct ConnectionLimits {
     /// Unfinished handshakes.
     pub handshakes: usize,
     /// Sessions.
     pub sessions: usize,
 }
 
-impl Places {
+impl ConnectionLimits {
     /// Divides `limit` file descriptors, of which the broker itself has opened `own`.
     ///
     /// Some descriptors are kept for files, name lookups and operators. A handshake may need two descriptors: one for
@@ -51,12 +51,12 @@ impl Places {
     pub fn admits(&self, held: usize, open: usize, tenants: impl ExactSizeIterator<Item = usize>) -> bool {
         let free = self.sessions.saturating_sub(open);
         // Only the slots that a single tenant would leave free are reserved, so idle tenants do not lower its limit.
-        let kept_max = self.sessions / (SESSIONS_PER_FREE_PLACE + 1);
+        let kept_max = self.sessions / (SESSIONS_PER_FREE_SLOT + 1);
         let kept_for_each = (kept_max / tenants.len().max(1)).clamp(1, TENANT_SESSIONS_KEPT);
         if held < kept_for_each {
             return free > 0;
         }
-        if held >= free.saturating_mul(SESSIONS_PER_FREE_PLACE) {
+        if held >= free.saturating_mul(SESSIONS_PER_FREE_SLOT) {
             return false;
         }
         if free > kept_max {
@@ -74,21 +74,24 @@ mod tests {
     #[test]
     fn every_use_has_its_part_of_the_file_descriptors() {
         for limit in [0, 1, 40, 256, 1_024, 20_000, 1_000_000, usize::MAX] {
-            let Places { handshakes, sessions } = Places::of(limit, 40);
+            let ConnectionLimits { handshakes, sessions } = ConnectionLimits::of(limit, 40);
             assert!(40 + 2 * handshakes + sessions <= limit.max(40), "{limit}");
             let spare = limit.saturating_sub(40 + 2 * handshakes + sessions);
             assert!(spare >= (limit.saturating_sub(40) / 4).min(DESCRIPTORS_SPARE), "{limit}");
         }
-        assert_eq!(Places::of(1_000_000, 40), Places { handshakes: HANDSHAKES_MAX, sessions: SESSIONS_MAX });
-        assert_eq!(Places::of(1_024, 40), Places { handshakes: 53, sessions: 750 });
+        assert_eq!(
+            ConnectionLimits::of(1_000_000, 40),
+            ConnectionLimits { handshakes: HANDSHAKES_MAX, sessions: SESSIONS_MAX }
+        );
+        assert_eq!(ConnectionLimits::of(1_024, 40), ConnectionLimits { handshakes: 53, sessions: 750 });
     }
 
-    fn admits(places: Places, held: &[usize], tenant: usize) -> bool {
+    fn admits(places: ConnectionLimits, held: &[usize], tenant: usize) -> bool {
         places.admits(held[tenant], held.iter().sum(), held.iter().copied())
     }
 
     /// Opens sessions for tenants in turn until all are refused. Returns the number of sessions of each.
-    fn fill(places: Places, tenants: usize) -> Vec<usize> {
+    fn fill(places: ConnectionLimits, tenants: usize) -> Vec<usize> {
         let mut held = vec![0; tenants];
         loop {
             let before = held.clone();
@@ -107,7 +110,7 @@ mod tests {
     fn the_sessions_of_any_number_of_tenants_leave_memory_for_messages_and_the_store() {
         use crate::limits::{SESSION_BUFFER_BYTES, SESSION_RESERVED_BYTES};
         let node_bytes = 128 << 20;
-        let open: usize = fill(Places::of(1_000_000, 40).within(node_bytes), 20).iter().sum();
+        let open: usize = fill(ConnectionLimits::of(1_000_000, 40).within(node_bytes), 20).iter().sum();
         assert!(
             (1_000..=node_bytes / 3 * 2 / (SESSION_RESERVED_BYTES + SESSION_BUFFER_BYTES)).contains(&open),
             "{open}"
@@ -116,7 +119,7 @@ mod tests {
 
     #[test]
     fn tenants_that_open_all_sessions_they_can_leave_places() {
-        let places = Places { handshakes: 0, sessions: 900 };
+        let places = ConnectionLimits { handshakes: 0, sessions: 900 };
         assert_eq!(fill(places, 1), [800]);
         let two = fill(places, 2);
         assert!(two.iter().all(|held| (420..=430).contains(held)), "{two:?}");
@@ -129,7 +132,7 @@ mod tests {
 
     /// Lets each tenant open all sessions that it can before the next one begins. Returns the number of sessions of
     /// each.
-    fn fill_one_by_one(places: Places, tenants: usize) -> Vec<usize> {
+    fn fill_one_by_one(places: ConnectionLimits, tenants: usize) -> Vec<usize> {
         let mut held = vec![0; tenants];
         for tenant in 0..tenants {
             while admits(places, &held, tenant) {
@@ -141,7 +144,7 @@ mod tests {
 
     #[test]
     fn the_last_of_many_greedy_tenants_still_gets_its_places() {
-        let places = Places { handshakes: 0, sessions: 900 };
+        let places = ConnectionLimits { handshakes: 0, sessions: 900 };
         for (tenants, least) in [(5, 6), (16, 6), (17, 5), (50, 2), (100, 1)] {
             let held = fill_one_by_one(places, tenants);
             assert_eq!(held[0], 800);

@@ -19,8 +19,8 @@ mod rest;
 pub use admission::Admission;
 pub use commands::{SessionCommands, TenantCommands};
 pub use ingress::Ingress;
-pub use limiter::{Excess, Over, RateLimiter};
-pub use limits::{RateBounds, RateLimits};
+pub use limiter::{Excess, OverLimit, RateLimiter};
+pub use limits::{RateCeilings, RateLimits};
 pub use lines::{LineLimit, RareLine, TenantLines, WaitingLines};
 pub use rest::BatchPause;
 
@@ -142,11 +142,11 @@ fn scaled(tokens: u64) -> i64 {
 /// Two buckets that grant together or not at all: one for messages and one for bytes. Every array of two amounts has
 /// this order.
 #[derive(Clone, Debug, Default)]
-struct Dual([Option<TokenBucket>; 2]);
+struct BucketPair([Option<TokenBucket>; 2]);
 
-impl Dual {
+impl BucketPair {
     /// Pairs each existing bucket with its amount.
-    fn with(&mut self, amounts: [u64; 2]) -> impl Iterator<Item = (&mut TokenBucket, u64)> {
+    fn zip_amounts(&mut self, amounts: [u64; 2]) -> impl Iterator<Item = (&mut TokenBucket, u64)> {
         self.0.iter_mut().zip(amounts).filter_map(|(bucket, n)| Some((bucket.as_mut()?, n)))
     }
 
@@ -154,7 +154,7 @@ impl Dual {
     /// also keep its floor for classes whose publishers cannot wait.
     fn wait_micros(&mut self, request: [u64; 2], keeps_floor: bool, now: Time) -> u64 {
         let mut longest_micros = 0;
-        for (bucket, tokens) in self.with(request) {
+        for (bucket, tokens) in self.zip_amounts(request) {
             if tokens > 0 {
                 let needed = tokens.saturating_add(bucket.floor(keeps_floor));
                 longest_micros = bucket.wait_micros(needed, now).max(longest_micros);
@@ -165,14 +165,14 @@ impl Dual {
 
     /// Takes from both even if a balance becomes negative.
     fn charge(&mut self, taken: [u64; 2], now: Time) {
-        for (bucket, tokens) in self.with(taken) {
+        for (bucket, tokens) in self.zip_amounts(taken) {
             bucket.charge(tokens, now);
         }
     }
 
     /// Returns unused tokens to both buckets.
     fn refund(&mut self, unused: [u64; 2]) {
-        for (bucket, tokens) in self.with(unused) {
+        for (bucket, tokens) in self.zip_amounts(unused) {
             bucket.refund(tokens);
         }
     }
@@ -188,7 +188,7 @@ impl Dual {
 
     /// Changes the limits, each a rate and a burst. Earned tokens stay, up to the new burst. A new limit begins with a
     /// full bucket.
-    fn adapt(&mut self, limits: [Option<(u64, u64)>; 2], now: Time) {
+    fn set_limits(&mut self, limits: [Option<(u64, u64)>; 2], now: Time) {
         for (bucket, limit) in self.0.iter_mut().zip(limits) {
             match (&mut *bucket, limit) {
                 (Some(bucket), Some((rate, burst))) => bucket.set(rate, burst, now),
@@ -249,16 +249,16 @@ mod tests {
 
     #[test]
     fn dual_takes_from_both_or_neither() {
-        let take = |dual: &mut Dual, request| {
+        let take = |dual: &mut BucketPair, request| {
             let wait = dual.wait_micros(request, false, Time(0));
             if wait == 0 {
                 dual.charge(request, Time(0));
             }
             wait
         };
-        let mut dual = Dual::default();
+        let mut dual = BucketPair::default();
         assert_eq!(take(&mut dual, [u64::MAX; 2]), 0);
-        dual.adapt([Some((10, 2)), Some((100, 100))], Time(0));
+        dual.set_limits([Some((10, 2)), Some((100, 100))], Time(0));
         let waits = [90, 20, 10, 0].map(|bytes| take(&mut dual, [1, bytes]));
         assert_eq!(waits, [0, 100_000, 0, 100_000]);
     }

@@ -42,14 +42,14 @@ const FRACTION_BITS: u32 = 20;
 /// connection.
 #[derive(Debug)]
 pub struct Turns<C> {
-    places: usize,
+    slots: usize,
     /// Number of slots that are taken.
     admitted: usize,
     payers: HashMap<Payer, Queue<C>>,
     /// Payers with a queue, ordered by a lower bound of their used time.
     order: BinaryHeap<Reverse<(VirtualTime, Payer)>>,
     /// Used time of the payer that received the latest slot.
-    level: VirtualTime,
+    virtual_now: VirtualTime,
     /// Number of payers above which idle ones are removed, except those that have used more time than `virtual_now`.
     payers_max: usize,
     /// Lowest weight of the tenants that were charged since the last change of a weight.
@@ -59,7 +59,7 @@ pub struct Turns<C> {
 #[derive(Debug)]
 struct Queue<C> {
     /// Processor time that the payer has used.
-    taken: VirtualTime,
+    used_time: VirtualTime,
     /// Weight of the tenant at its last charge.
     weight: Option<u32>,
     waiting: VecDeque<C>,
@@ -68,7 +68,7 @@ struct Queue<C> {
 
 impl<C> Queue<C> {
     fn new(used_time: VirtualTime) -> Self {
-        Self { taken: used_time, weight: None, waiting: VecDeque::new(), running: 0 }
+        Self { used_time, weight: None, waiting: VecDeque::new(), running: 0 }
     }
 }
 
@@ -80,11 +80,11 @@ impl<C> Turns<C> {
     #[must_use]
     pub fn new(slots: usize) -> Self {
         Self {
-            places: slots,
+            slots,
             admitted: 0,
             payers: HashMap::new(),
             order: BinaryHeap::new(),
-            level: 0,
+            virtual_now: 0,
             payers_max: Self::PAYERS_MIN,
             least_weight: None,
         }
@@ -96,32 +96,32 @@ impl<C> Turns<C> {
         let queue = self.payers.entry(payer).or_insert_with(|| Queue::new(0));
         if queue.waiting.is_empty() {
             if queue.running == 0 {
-                queue.taken = queue.taken.max(self.level);
+                queue.used_time = queue.used_time.max(self.virtual_now);
             }
-            self.order.push(Reverse((queue.taken, payer)));
+            self.order.push(Reverse((queue.used_time, payer)));
         }
         queue.waiting.push_back(connection);
     }
 
     /// Returns the next connection to run, if a slot is free; see [`Self::finish`] and [`Self::release`].
     pub fn admit(&mut self) -> Option<C> {
-        if self.admitted >= self.places {
+        if self.admitted >= self.slots {
             return None;
         }
         loop {
             let Reverse((known, payer)) = self.order.pop()?;
             let Some(queue) = self.payers.get_mut(&payer) else { continue };
-            if queue.taken > known {
+            if queue.used_time > known {
                 // The payer has used more time since this entry was made, so another one may have used less.
-                self.order.push(Reverse((queue.taken, payer)));
+                self.order.push(Reverse((queue.used_time, payer)));
                 continue;
             }
             let Some(connection) = queue.waiting.pop_front() else { continue };
             queue.running += 1;
             self.admitted += 1;
-            self.level = queue.taken;
+            self.virtual_now = queue.used_time;
             if !queue.waiting.is_empty() {
-                self.order.push(Reverse((queue.taken, payer)));
+                self.order.push(Reverse((queue.used_time, payer)));
             }
             return Some(connection);
         }
@@ -148,12 +148,12 @@ impl<C> Turns<C> {
         if nanos == 0 {
             return;
         }
-        let virtual_now = self.level;
+        let virtual_now = self.virtual_now;
         let mut queue = self.payers.entry(payer).or_insert_with(|| Queue::new(virtual_now));
         if payer.is_some() && queue.weight != Some(weight) {
             // Earlier charges were on another scale if this tenant's weight has changed, or if no weight was known.
             if queue.weight.is_some() || self.least_weight.is_none() {
-                self.cancel_leads();
+                self.reset_used_times();
             }
             self.least_weight = Some(self.least_weight.unwrap_or(weight).min(weight));
             queue = self.payers.entry(payer).or_insert_with(|| Queue::new(virtual_now));
@@ -161,7 +161,7 @@ impl<C> Turns<C> {
         }
 
         let weight = if payer.is_some() { weight } else { self.least_weight.unwrap_or(1) };
-        queue.taken += (VirtualTime::from(nanos) << FRACTION_BITS) / VirtualTime::from(weight.max(1));
+        queue.used_time += (VirtualTime::from(nanos) << FRACTION_BITS) / VirtualTime::from(weight.max(1));
         if self.payers.len() > self.payers_max {
             self.remove_idle_payers();
         }
@@ -170,18 +170,18 @@ impl<C> Turns<C> {
     /// Removes the idle payers that are not ahead of `virtual_now`. They would be raised to it anyway, so their
     /// entries hold no information.
     fn remove_idle_payers(&mut self) {
-        let virtual_now = self.level;
-        self.payers.retain(|_, queue| queue.running > 0 || !queue.waiting.is_empty() || queue.taken > virtual_now);
+        let virtual_now = self.virtual_now;
+        self.payers.retain(|_, queue| queue.running > 0 || !queue.waiting.is_empty() || queue.used_time > virtual_now);
         // Doubling the threshold makes the cost of this scan constant on average.
         self.payers_max = Self::PAYERS_MIN.max(2 * self.payers.len());
     }
 
     /// Resets the used time of all payers to `virtual_now`, and forgets their weights.
     #[cold]
-    fn cancel_leads(&mut self) {
-        let virtual_now = self.level;
+    fn reset_used_times(&mut self) {
+        let virtual_now = self.virtual_now;
         for queue in self.payers.values_mut() {
-            queue.taken = virtual_now;
+            queue.used_time = virtual_now;
             queue.weight = None;
         }
         self.order = self.order.drain().map(|Reverse((_, payer))| Reverse((virtual_now, payer))).collect();
@@ -194,7 +194,7 @@ impl<C> Turns<C> {
     }
 
     /// Returns true if nothing waits, and at most one slot is taken.
-    pub fn is_last(&self) -> bool {
+    pub fn is_last_turn(&self) -> bool {
         self.is_idle() && self.admitted <= 1
     }
 

@@ -111,7 +111,7 @@ impl Key {
 
     /// Returns the position of a broker among the members, or `None` if it is not one.
     #[must_use]
-    pub fn number_of(&self, node: &NodeId) -> Option<u8> {
+    pub fn member_index(&self, node: &NodeId) -> Option<u8> {
         u8::try_from(self.members.iter().position(|member| member == node)?).ok()
     }
 
@@ -171,7 +171,7 @@ impl Key {
     }
 
     fn receiving_from(&self, origin: &NodeId, lane: Lane) -> Option<&Mutex<Receiving>> {
-        let lanes = self.receiving.get(usize::from(self.number_of(origin)?))?;
+        let lanes = self.receiving.get(usize::from(self.member_index(origin)?))?;
         lanes.get_or_init(Box::default).get(lane.index())
     }
 

@@ -184,7 +184,7 @@ mod tests {
 
     use super::*;
     use crate::mesh::edge::{Edge, EdgeKey};
-    use crate::mesh::routes::{Brokers, RouteEdge, Routes, compute};
+    use crate::mesh::routes::{Brokers, RouteEdge, Routes, compute_hops};
     use crate::name::{Label, NodeId, QueueGroup};
 
     const OWN: BrokerIndex = BrokerIndex(0);
@@ -201,7 +201,7 @@ mod tests {
             RouteEdge { a: OWN, b: BrokerIndex(number), cost, own: Some(Arc::new(edge)), is_metered }
         };
         let links: Vec<_> = neighbours.iter().zip(1..).map(link).collect();
-        let hops = compute(brokers.len(), OWN, &links, None);
+        let hops = compute_hops(brokers.len(), OWN, &links, None);
         let routes = Routes::new(hops, Arc::default(), Arc::default()).with_brokers(Arc::new(brokers));
 
         let mut group = GroupMatch::new(QueueGroup::parse("w").unwrap());

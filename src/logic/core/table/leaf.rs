@@ -60,7 +60,7 @@ pub(super) fn key(sub: &Subscription) -> SubKey {
 }
 
 /// Returns the range of all keys after `after`, or of all keys for `None`.
-fn beyond<K>(after: Option<K>) -> (Bound<K>, Bound<K>) {
+fn range_after<K>(after: Option<K>) -> (Bound<K>, Bound<K>) {
     match after {
         Some(after) => (Bound::Excluded(after), Bound::Unbounded),
         None => (Bound::Unbounded, Bound::Unbounded),
@@ -73,7 +73,7 @@ impl Leaf {
         match self {
             Self::Empty => *self = Self::Local(sub),
             Self::Local(known) if key(known) == key(&sub) => *known = sub,
-            _ => self.many(|many| many.locals.insert_mut(key(&sub), Arc::clone(&sub))),
+            _ => self.update_many(|many| many.locals.insert_mut(key(&sub), Arc::clone(&sub))),
         }
     }
 
@@ -81,7 +81,7 @@ impl Leaf {
     pub(super) fn remove_local(&mut self, session: u64, sid: u32) {
         match self {
             Self::Local(known) if key(known) == (session, sid) => *self = Self::Empty,
-            Self::Many(_) => self.many(|many| _ = many.locals.remove_mut(&(session, sid))),
+            Self::Many(_) => self.update_many(|many| _ = many.locals.remove_mut(&(session, sid))),
             _ => {}
         }
     }
@@ -91,7 +91,7 @@ impl Leaf {
         match self {
             Self::Empty => *self = Self::Remote(interest.clone()),
             Self::Remote(known) if known == interest => {}
-            _ => self.many(|many| many.remotes.insert_mut(interest.clone(), ())),
+            _ => self.update_many(|many| many.remotes.insert_mut(interest.clone(), ())),
         }
     }
 
@@ -99,14 +99,14 @@ impl Leaf {
     pub(super) fn remove_remote(&mut self, interest: &RemoteInterest) {
         match self {
             Self::Remote(known) if known == interest => *self = Self::Empty,
-            Self::Many(_) => self.many(|many| _ = many.remotes.remove_mut(interest)),
+            Self::Many(_) => self.update_many(|many| _ = many.remotes.remove_mut(interest)),
             _ => {}
         }
     }
 
     /// Converts the leaf to [`Many`] and applies a change. Converts it back to a compact variant if at most one
     /// subscriber is left.
-    fn many(&mut self, change: impl FnOnce(&mut Many)) {
+    fn update_many(&mut self, change: impl FnOnce(&mut Many)) {
         let mut many = Arc::<Many>::default();
         match std::mem::take(self) {
             Self::Empty => {}
@@ -127,7 +127,7 @@ impl Leaf {
     pub(super) fn locals_after(&self, after: Option<SubKey>) -> impl Iterator<Item = &Arc<Subscription>> {
         let (one, many) = match self {
             Self::Local(sub) if after.is_none_or(|after| key(sub) > after) => (Some(sub), None),
-            Self::Many(many) => (None, Some(many.locals.range(beyond(after)))),
+            Self::Many(many) => (None, Some(many.locals.range(range_after(after)))),
             Self::Empty | Self::Local(_) | Self::Remote(_) => (None, None),
         };
         one.into_iter().chain(many.into_iter().flatten().map(|(_, sub)| sub))
@@ -143,7 +143,7 @@ impl Leaf {
     pub(super) fn remotes_after(&self, after: Option<&RemoteInterest>) -> impl Iterator<Item = &RemoteInterest> {
         let (one, many) = match self {
             Self::Remote(interest) if after.is_none_or(|after| interest > after) => (Some(interest), None),
-            Self::Many(many) => (None, Some(many.remotes.range::<RemoteInterest, _>(beyond(after)))),
+            Self::Many(many) => (None, Some(many.remotes.range::<RemoteInterest, _>(range_after(after)))),
             Self::Empty | Self::Local(_) | Self::Remote(_) => (None, None),
         };
         one.into_iter().chain(many.into_iter().flatten().map(|(interest, ())| interest))

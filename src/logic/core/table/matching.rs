@@ -109,7 +109,7 @@ impl Match {
     /// Returns true if an unreachable broker may have a stream for the name, because its subjects are not known here.
     #[must_use]
     pub fn may_be_stored_far(&self) -> bool {
-        self.far_streams == FarStreams::Unknown && !self.routes.cuts().is_empty()
+        self.far_streams == FarStreams::Unknown && !self.routes.outages().is_empty()
     }
 
     /// Returns true if a stream, a stored session or a subscriber wants the name, even if it is out of reach now.
@@ -199,13 +199,13 @@ impl<K> Default for ListIndex<K> {
 
 impl<K: Eq + Hash> ListIndex<K> {
     /// Maximum length of a list that is searched directly.
-    const FEW: usize = 8;
+    const LINEAR_SEARCH_MAX: usize = 8;
     /// Maximum number of items in one map.
-    const MANY: usize = 4_096;
+    const MAP_ITEMS_MAX: usize = 4_096;
 
     /// Returns the index of an item. The last item is tried first.
     fn find<T>(&self, items: &[T], key: &K, has_key: impl Fn(&T) -> bool) -> Option<usize> {
-        if items.len() <= Self::FEW {
+        if items.len() <= Self::LINEAR_SEARCH_MAX {
             return items.iter().rposition(has_key);
         }
         if items.last().is_some_and(has_key) {
@@ -216,13 +216,13 @@ impl<K: Eq + Hash> ListIndex<K> {
 
     /// Adds the last item to the index.
     fn add_last<T>(&mut self, items: &[T], key: impl Fn(&T) -> K) {
-        let unknown = match items.len().saturating_sub(Self::FEW) {
+        let unknown = match items.len().saturating_sub(Self::LINEAR_SEARCH_MAX) {
             0 => return,
             // The list has just become too long for a direct search, so none of its items is indexed yet.
             1 => items.len(),
             _ => 1,
         };
-        if self.0.last().is_none_or(|map| map.len() >= Self::MANY) {
+        if self.0.last().is_none_or(|map| map.len() >= Self::MAP_ITEMS_MAX) {
             self.0.push(HashMap::new());
         }
         if let Some(map) = self.0.last_mut() {
@@ -278,7 +278,7 @@ pub(super) struct Search<'t> {
     section: &'t Section,
     found: PartialMatch,
     /// Work that the search may still do before it pauses, in units.
-    left: u32,
+    work_left: u32,
 }
 
 impl<'t> Visitor<'t> for Search<'t> {
@@ -294,7 +294,7 @@ impl<'t> Visitor<'t> for Search<'t> {
         // A search that has paused among the remote entries has taken all local ones.
         if after_remote.is_none() {
             for sub in leaf.locals_after(after_local) {
-                if !(skips_streams && is_of_stream(sub.queue())) {
+                if !(skips_streams && is_stream_group(sub.queue())) {
                     self.add_local(sub);
                 }
                 if self.spend(work_found(sub.queue())).is_break() {
@@ -305,7 +305,7 @@ impl<'t> Visitor<'t> for Search<'t> {
         }
 
         for interest in leaf.remotes_after(after_remote.as_ref()) {
-            if !(skips_streams && (interest.broker == REMEMBERED || is_of_stream(interest.queue.as_ref()))) {
+            if !(skips_streams && (interest.broker == REMEMBERED || is_stream_group(interest.queue.as_ref()))) {
                 self.add_remote(interest);
             }
             if self.spend(work_found(interest.queue.as_ref())).is_break() {
@@ -317,7 +317,7 @@ impl<'t> Visitor<'t> for Search<'t> {
     }
 }
 
-fn is_of_stream(queue: Option<&QueueGroup>) -> bool {
+fn is_stream_group(queue: Option<&QueueGroup>) -> bool {
     queue.and_then(HomeGroup::of) == Some(HomeGroup::Serves)
 }
 
@@ -332,9 +332,9 @@ impl<'t> Search<'t> {
         (class, raw): (Class, RawName<'t>),
         section: &'t Section,
         found: PartialMatch,
-        left: u32,
+        work_left: u32,
     ) -> Self {
-        Self { table, class, raw, section, found, left }
+        Self { table, class, raw, section, found, work_left }
     }
 
     /// Searches until everything is found or the permitted work is done. Also returns the remaining work. With
@@ -344,7 +344,7 @@ impl<'t> Search<'t> {
         let raw = self.raw;
         let bookmark = self.found.bookmark;
         let ended = table.trie.search(raw, skips_leading_wildcards, bookmark, &mut self);
-        let left = self.left;
+        let left = self.work_left;
         match ended {
             ControlFlow::Continue(()) => (Ok(self.finish()), left),
             ControlFlow::Break(bookmark) => (Err(Box::new(PartialMatch { bookmark, ..self.found })), left),
@@ -352,10 +352,10 @@ impl<'t> Search<'t> {
     }
 
     const fn spend(&mut self, units: u32) -> ControlFlow<()> {
-        if self.left < units {
+        if self.work_left < units {
             return ControlFlow::Break(());
         }
-        self.left -= units;
+        self.work_left -= units;
         ControlFlow::Continue(())
     }
 
@@ -381,7 +381,7 @@ impl<'t> Search<'t> {
         self.found.matched.responders |= !sub.is_observer();
         self.found.matched.subscriptions += 1;
         match sub.queue() {
-            Some(name) => self.found.matched.add_to(name, |group| group.locals.push(Arc::clone(sub))),
+            Some(name) => self.found.matched.update_group(name, |group| group.locals.push(Arc::clone(sub))),
             None => self.found.add_plain(sub),
         }
     }
@@ -391,7 +391,7 @@ impl<'t> Search<'t> {
             self.found.matched.is_stored_far = true;
             return;
         }
-        let is_current = self.table.list(interest.broker) == interest.list;
+        let is_current = self.table.current_list(interest.broker) == interest.list;
         if !is_current || !interest.classes.contains(self.class) {
             return;
         }
@@ -401,7 +401,7 @@ impl<'t> Search<'t> {
         if !self.table.routes.may_read(interest.broker, self.raw) {
             return;
         }
-        if !self.is_wanted(interest.broker) {
+        if !self.receives_class(interest.broker) {
             return self.note_unreached(interest);
         }
 
@@ -410,7 +410,7 @@ impl<'t> Search<'t> {
         match &interest.queue {
             Some(name) => {
                 let remote = RemoteMembers::new(interest.broker, interest.members.count(), &self.table.routes);
-                self.found.matched.add_to(name, |group| group.add_remote(remote));
+                self.found.matched.update_group(name, |group| group.add_remote(remote));
             }
             None => {
                 self.found.brokers.push(interest.broker);
@@ -425,7 +425,7 @@ impl<'t> Search<'t> {
 
     /// Returns true if the broker gets messages of this class: it is reachable, or it became unreachable a short time
     /// ago and the class is acknowledged.
-    fn is_wanted(&self, broker: BrokerIndex) -> bool {
+    fn receives_class(&self, broker: BrokerIndex) -> bool {
         let routes = &self.table.routes;
         if self.class.is_reliable() { routes.is_routed_or_missed(broker) } else { routes.hop(broker).is_some() }
     }
@@ -438,7 +438,7 @@ impl<'t> Search<'t> {
         match &interest.queue {
             Some(name) => {
                 self.found.has_unreached_members = true;
-                self.found.matched.add_to(name, |group| group.unreached_at = Some(interest.broker));
+                self.found.matched.update_group(name, |group| group.unreached_at = Some(interest.broker));
             }
             None => {
                 self.found.unreached.insert(interest.broker);
@@ -479,8 +479,8 @@ impl<'t> Search<'t> {
         let unreached = self.take_unreached();
         let mut unsynced = self.unsynced_targets();
         self.add_presumed_homes(&unsynced);
-        // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all lossy,
-        // it must stay in `lossy`, so that it does not slow publishers.
+        // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all
+        // lossy, it must stay in `lossy`, so that it does not slow publishers.
         self.found.resolve_lossy();
 
         let Self { table, found, class, .. } = self;
@@ -587,7 +587,7 @@ impl Match {
     }
 
     /// Calls `add` to add members to a group.
-    fn add_to(&mut self, name: &QueueGroup, add: impl FnOnce(&mut GroupMatch)) {
+    fn update_group(&mut self, name: &QueueGroup, add: impl FnOnce(&mut GroupMatch)) {
         let known = self.group_index.find(&self.groups, name, |group| group.name == *name);
         let place = if let Some(place) = known {
             place
@@ -595,7 +595,7 @@ impl Match {
             self.groups.push(GroupMatch::new(name.clone()));
             self.group_index.add_last(&self.groups, |group| group.name.clone());
             if let Some(withheld) = &mut self.withheld {
-                withheld.serve(name);
+                withheld.mark_served(name);
             }
             self.groups.len() - 1
         };

@@ -13,8 +13,8 @@ use foldhash::fast::FixedState;
 /// Seed of the hash. It needs no secret: a tenant that produces collisions slows only its own table.
 const HASHER: FixedState = FixedState::with_seed(0x676c_6f63_616c_0001);
 /// Number of children of a branch, and of the hash bits that select one.
-const WAYS: usize = 4;
-const WAY_BITS: u32 = 2;
+const CHILDREN: usize = 4;
+const CHILD_BITS: u32 = 2;
 /// Maximum number of entries in a bucket. It is small because each change copies the bucket.
 const BUCKET_ENTRIES: usize = 8;
 /// Number of entries at or below which a branch becomes a bucket again. The gap to the limit above avoids frequent
@@ -42,7 +42,7 @@ pub(super) struct Entry<K, V> {
 }
 
 impl<K: Key, V> Entry<K, V> {
-    fn is(&self, hash: u32, text: &[u8]) -> bool {
+    fn has_key(&self, hash: u32, text: &[u8]) -> bool {
         self.hash == hash && self.key.text() == text
     }
 }
@@ -56,7 +56,7 @@ pub(super) enum Tree<K, V> {
     /// A few entries, unsorted. There may be more if their hashes are equal.
     Bucket(Arc<[Entry<K, V>]>),
     /// Subtrees, by the next bits of the hash.
-    Branch(Arc<[Self; WAYS]>),
+    Branch(Arc<[Self; CHILDREN]>),
 }
 
 fn hash(text: &[u8]) -> u32 {
@@ -65,9 +65,9 @@ fn hash(text: &[u8]) -> u32 {
 }
 
 /// Returns the index of the child at a branch; `None` if all bits of the hash are used.
-fn way(hash: u32, depth: u32) -> Option<usize> {
-    let shifted = hash.checked_shr(depth * WAY_BITS)?;
-    usize::try_from(shifted).ok().map(|bits| bits % WAYS)
+fn child_index(hash: u32, depth: u32) -> Option<usize> {
+    let shifted = hash.checked_shr(depth * CHILD_BITS)?;
+    usize::try_from(shifted).ok().map(|bits| bits % CHILDREN)
 }
 
 impl<K: Key, V: Value> Tree<K, V> {
@@ -88,9 +88,9 @@ impl<K: Key, V: Value> Tree<K, V> {
             match tree {
                 Self::Empty => return None,
                 Self::Bucket(entries) => {
-                    return entries.iter().find(|entry| entry.is(hash, text)).map(|entry| &entry.value);
+                    return entries.iter().find(|entry| entry.has_key(hash, text)).map(|entry| &entry.value);
                 }
-                Self::Branch(children) => tree = children.get(way(hash, depth)?)?,
+                Self::Branch(children) => tree = children.get(child_index(hash, depth)?)?,
             }
             depth += 1;
         }
@@ -114,7 +114,8 @@ impl<K: Key, V: Value> Tree<K, V> {
     fn update_at(&mut self, depth: u32, hash: u32, text: &[u8], key: &dyn Fn() -> K, change: &mut dyn FnMut(&mut V)) {
         match self {
             Self::Branch(children) => {
-                let Some(tree) = way(hash, depth).and_then(|index| Arc::make_mut(children).get_mut(index)) else {
+                let Some(tree) = child_index(hash, depth).and_then(|index| Arc::make_mut(children).get_mut(index))
+                else {
                     return;
                 };
                 tree.update_at(depth + 1, hash, text, key, change);
@@ -125,7 +126,7 @@ impl<K: Key, V: Value> Tree<K, V> {
                 return;
             }
             Self::Bucket(entries) => {
-                if let Some(at) = entries.iter().position(|entry| entry.is(hash, text)) {
+                if let Some(at) = entries.iter().position(|entry| entry.has_key(hash, text)) {
                     self.change_at(at, change);
                     return;
                 }
@@ -158,22 +159,24 @@ impl<K: Key, V: Value> Tree<K, V> {
         match self {
             Self::Empty => *self = Self::Bucket(Arc::from([entry])),
             // A full bucket still grows if all bits of the hash are used, because it cannot split.
-            Self::Bucket(entries) if entries.len() < BUCKET_ENTRIES || way(0, depth).is_none() => {
+            Self::Bucket(entries) if entries.len() < BUCKET_ENTRIES || child_index(0, depth).is_none() => {
                 let more = entries.iter().cloned().chain(std::iter::once(entry));
                 *self = Self::Bucket(more.collect());
             }
             Self::Bucket(entries) => {
                 // The bucket is full, so it splits into a branch.
-                let mut parts: [Vec<Entry<K, V>>; WAYS] = Default::default();
+                let mut parts: [Vec<Entry<K, V>>; CHILDREN] = Default::default();
                 for entry in entries.iter().cloned().chain(std::iter::once(entry)) {
-                    if let Some(part) = way(entry.hash, depth).and_then(|index| parts.get_mut(index)) {
+                    if let Some(part) = child_index(entry.hash, depth).and_then(|index| parts.get_mut(index)) {
                         part.push(entry);
                     }
                 }
-                *self = Self::Branch(Arc::new(parts.map(|part| Self::of(depth + 1, part))));
+                *self = Self::Branch(Arc::new(parts.map(|part| Self::from_entries(depth + 1, part))));
             }
             Self::Branch(children) => {
-                if let Some(tree) = way(entry.hash, depth).and_then(|index| Arc::make_mut(children).get_mut(index)) {
+                if let Some(tree) =
+                    child_index(entry.hash, depth).and_then(|index| Arc::make_mut(children).get_mut(index))
+                {
                     tree.insert(depth + 1, entry);
                 }
             }
@@ -181,7 +184,7 @@ impl<K: Key, V: Value> Tree<K, V> {
     }
 
     /// Returns a tree of these entries.
-    fn of(depth: u32, entries: Vec<Entry<K, V>>) -> Self {
+    fn from_entries(depth: u32, entries: Vec<Entry<K, V>>) -> Self {
         if entries.is_empty() {
             return Self::Empty;
         }
@@ -213,7 +216,7 @@ impl<K: Key, V: Value> Tree<K, V> {
         // So few entries fit into one bucket, so the depth does not matter.
         let buckets =
             children.iter().filter_map(|tree| if let Self::Bucket(entries) = tree { Some(entries) } else { None });
-        *self = Self::of(0, buckets.flat_map(|entries| entries.iter().cloned()).collect());
+        *self = Self::from_entries(0, buckets.flat_map(|entries| entries.iter().cloned()).collect());
     }
 }
 
@@ -323,7 +326,7 @@ mod tests {
         let mut at = &tree;
         let mut depth = 0;
         while let Tree::Branch(ways) = at {
-            at = &ways[way(7, depth).unwrap()];
+            at = &ways[child_index(7, depth).unwrap()];
             depth += 1;
         }
         assert!(matches!(at, Tree::Bucket(entries) if entries.len() == 2 * BUCKET_ENTRIES));

@@ -105,7 +105,7 @@ impl Child {
             _ => {
                 let mut node = self.take_node();
                 Arc::make_mut(&mut node).update(rest, change);
-                *self = Self::of(node);
+                *self = Self::compact(node);
             }
         }
     }
@@ -121,7 +121,7 @@ impl Child {
     }
 
     /// Returns the smallest form for the contents of a node.
-    fn of(node: Arc<Node>) -> Self {
+    fn compact(node: Arc<Node>) -> Self {
         if !(node.star.is_empty() && node.children.is_empty()) {
             return Self::Node(node);
         }
@@ -153,7 +153,7 @@ impl Node {
 pub(super) struct Trie {
     literals: Tree<RawFilter, Leaf>,
     /// Root of the trie of filters with wildcards.
-    wild: Child,
+    wildcards: Child,
     /// Number of non-empty leaves in `literals` and `wild` together.
     len: usize,
 }
@@ -181,7 +181,7 @@ impl Trie {
         if filter.is_literal() {
             self.literals.update(filter.text(), &|| filter.clone(), &mut counted);
         } else {
-            self.wild.update(Some(filter.as_str()), &mut counted);
+            self.wildcards.update(Some(filter.as_str()), &mut counted);
         }
         match (was_empty, is_empty) {
             (true, false) => self.len += 1,

@@ -69,7 +69,7 @@ impl Withheld {
     }
 
     /// Notes that the search has found the first member of a queue group that may take the message.
-    pub(super) fn serve(&mut self, name: &QueueGroup) {
+    pub(super) fn mark_served(&mut self, name: &QueueGroup) {
         let Some(member) = self.groups.get(name) else { return };
         if let Some(sum) = self.unserved.iter_mut().find(|sum| sum.reason == member.reason) {
             sum.copies = sum.copies.saturating_sub(1);

@@ -7,7 +7,7 @@ fn tenants(ids: &[&str]) -> Tenants {
 
 #[test]
 fn a_tenant_has_as_many_sessions_as_its_section_allows() {
-    let places = Places { handshakes: 0, sessions: 10_000 };
+    let places = ConnectionLimits { handshakes: 0, sessions: 10_000 };
     let others = tenants(&["beta"]);
     let mut section = section("acme", &[]);
     let free = Tenant::new(TenantKey(0), Arc::new(section.clone()), &Arc::default(), &Arc::default());
@@ -35,8 +35,8 @@ fn numbers_and_handles_outlive_changes_of_the_bundle() {
     assert_eq!(second.by_key(TenantKey(0)).unwrap().id().as_str(), "acme", "what is on its way can still be counted");
     let third = second.renew([section("zeta", &[]), section("acme", &[])].map(Arc::new)).unwrap();
     assert_eq!(third.by_id("acme").unwrap().key(), TenantKey(0), "a name that comes back has its number again");
-    assert_eq!(third.ever("beta").unwrap().key(), TenantKey(1));
-    assert!(third.ever("nobody").is_none());
+    assert_eq!(third.by_id_with_removed("beta").unwrap().key(), TenantKey(1));
+    assert!(third.by_id_with_removed("nobody").is_none());
 }
 
 // tier: complete
@@ -56,12 +56,12 @@ fn a_node_numbers_a_bounded_number_of_tenants() {
 
 #[test]
 fn memory_accounts_and_bounds_survive_changes_of_the_bundle() {
-    let bounds = MemoryBounds { node_bytes: 1 << 30, tenant_bytes: 1 << 20 };
-    let first = tenants(&["acme"]).holding(bounds);
+    let bounds = MemoryLimits { node_bytes: 1 << 30, tenant_bytes: 1 << 20 };
+    let first = tenants(&["acme"]).with_memory_limits(bounds);
     let mut charge = crate::quota::memory::Charge::new(Arc::clone(first.by_id("acme").unwrap().memory()));
     charge.set_held(1 << 20);
     let second = first.renew([section("acme", &[]), section("beta", &[])].map(Arc::new)).unwrap();
-    assert_eq!((second.memory().bounds(), second.memory().used()), (bounds, 1 << 20));
+    assert_eq!((second.memory().limits(), second.memory().used()), (bounds, 1 << 20));
     assert_eq!(second.by_id("acme").unwrap().memory().used(), 1 << 20);
     let mut new = crate::quota::memory::Charge::new(Arc::clone(second.by_id("beta").unwrap().memory()));
     new.set_held(1 << 20);
@@ -92,7 +92,7 @@ fn a_sweep_runs_twice_after_a_request_and_never_without_one() {
 fn a_tenant_counts_its_returns_to_the_bundle() {
     let acme = || [Arc::new(section("acme", &[]))];
     let stayed = Tenants::new(acme()).renew(acme()).unwrap();
-    assert_eq!(stayed.by_id("acme").unwrap().returns(), 0);
+    assert_eq!(stayed.by_id("acme").unwrap().readditions(), 0);
     let returned = stayed.renew([]).unwrap().renew(acme()).unwrap().renew(acme()).unwrap();
-    assert_eq!(returned.by_id("acme").unwrap().returns(), 1);
+    assert_eq!(returned.by_id("acme").unwrap().readditions(), 1);
 }

@@ -48,16 +48,16 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, DecodeError> {
         Some(order) => utf16(order, bytes)?,
         None => utf8_or_latin1(bytes),
     };
-    let text = plain_lines(&decoded.text);
+    let text = normalize_lines(&decoded.text);
     // Any bytes are valid Latin-1, so only a NUL reveals a binary file.
     if let Some((before, _)) = text.split_once('\0') {
-        return Err(DecodeError::Zero(last_line(before)));
+        return Err(DecodeError::Zero(last_line_number(before)));
     }
     Ok(Decoded { text, ..decoded })
 }
 
 fn utf16(order: ByteOrder, bytes: &[u8]) -> Result<Decoded, DecodeError> {
-    let error_after = |valid: &str| DecodeError::Utf16(last_line(&plain_lines(valid)));
+    let error_after = |valid: &str| DecodeError::Utf16(last_line_number(&normalize_lines(valid)));
     let text = order.decode(bytes).map_err(|broken| error_after(&broken.before))?;
     if ends_with_utf8_settings(bytes) {
         return Err(error_after(&text));
@@ -154,12 +154,12 @@ fn utf8_or_latin1(bytes: &[u8]) -> Decoded {
 }
 
 /// Ends all lines with `\n`. Removes byte order marks at the start of any line, because files may have been joined.
-fn plain_lines(text: &str) -> String {
+fn normalize_lines(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     text.split_inclusive('\n').map(|line| line.trim_start_matches('\u{feff}')).collect()
 }
 
-fn last_line(text: &str) -> usize {
+fn last_line_number(text: &str) -> usize {
     text.matches('\n').count() + 1
 }
 

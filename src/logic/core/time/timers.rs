@@ -33,7 +33,7 @@ impl<K: Copy + Ord> Timers<K> {
     }
 
     /// Sets the deadline of a key, unless it has an earlier one.
-    pub fn wake(&mut self, key: K, time: Time) {
+    pub fn set_if_earlier(&mut self, key: K, time: Time) {
         if self.times.get(&key).is_none_or(|old| time < *old) {
             self.set(key, Some(time));
         }
@@ -65,7 +65,7 @@ mod tests {
     fn each_key_has_one_deadline_and_waking_never_delays_it() {
         let mut timers = Timers::default();
         for (key, time) in [('a', 5), ('b', 7), ('b', 3), ('a', 9), ('c', 6)] {
-            timers.wake(key, Time(time));
+            timers.set_if_earlier(key, Time(time));
         }
         assert_eq!(timers.due(Time(5)).collect::<String>(), "ba");
         timers.set('a', Some(Time(8)));

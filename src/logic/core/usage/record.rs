@@ -13,7 +13,7 @@ use crate::limits::USAGE_PAUSE_DAYS_MAX;
 const MAGIC: &str = "glocal-usage ";
 const VERSION: u64 = 1;
 /// Longest name of a tenant, store or edge that a record may have, in bytes.
-const NAME_BYTES: usize = 200;
+const NAME_BYTES_MAX: usize = 200;
 
 /// Reason why a record was closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,14 +105,14 @@ pub(super) struct Line<'t> {
 impl<'t> Line<'t> {
     pub(super) fn parse(text: &'t str) -> Option<Self> {
         let mut words = text.split(' ');
-        let tenant = name(words.next()?)?;
+        let tenant = valid_name(words.next()?)?;
         let since = words.next()?.parse().ok()?;
         let mut counts = Counts::default();
         for count in &mut counts {
             *count = words.next()?.parse().ok()?;
         }
         let pair =
-            |word: &'t str| word.split_once('=').and_then(|(key, bytes)| Some((name(key)?, bytes.parse().ok()?)));
+            |word: &'t str| word.split_once('=').and_then(|(key, bytes)| Some((valid_name(key)?, bytes.parse().ok()?)));
         let stored = match words.next()? {
             "-" => None,
             word => Some(pair(word)?),
@@ -122,8 +122,8 @@ impl<'t> Line<'t> {
 }
 
 /// Returns the word if it is a valid name of a tenant, store or edge.
-fn name(word: &str) -> Option<&str> {
-    let is_valid = (1..=NAME_BYTES).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic());
+fn valid_name(word: &str) -> Option<&str> {
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic());
     if is_valid { Some(word) } else { None }
 }
 
@@ -147,7 +147,7 @@ pub(super) fn body(text: &str) -> Result<&str, RecordError> {
 }
 
 /// Parses a line as a heading. Returns `None` for any other line.
-pub(super) fn heading_in(line: &str) -> Option<Heading> {
+pub(super) fn parse_heading(line: &str) -> Option<Heading> {
     Heading::parse(line.strip_prefix("= ")?)
 }
 
@@ -195,7 +195,7 @@ impl Record {
         // Rows count only once a heading follows them, which completes a change.
         let mut unconfirmed = Vec::new();
         for line in body(text)?.split_inclusive('\n').map_while(|line| line.strip_suffix('\n')) {
-            if let Some(found) = heading_in(line) {
+            if let Some(found) = parse_heading(line) {
                 heading = Some(found);
                 rows.extend(unconfirmed.drain(..));
                 continue;
@@ -237,29 +237,29 @@ impl Record {
         }
         self.heading.revision += 1;
         let changed = std::mem::take(&mut self.changed);
-        Some(lines(changed.iter().filter_map(|key| self.rows.get_key_value(key))) + &self.heading.line())
+        Some(format_rows(changed.iter().filter_map(|key| self.rows.get_key_value(key))) + &self.heading.line())
     }
 
     /// Returns the whole text, with one line for each tenant.
     #[must_use]
     pub fn text(&self) -> String {
-        format!("{MAGIC}{VERSION}\n{}{}", lines(self.rows.iter()), self.heading.line())
+        format!("{MAGIC}{VERSION}\n{}{}", format_rows(self.rows.iter()), self.heading.line())
     }
 
     /// Returns records for the days between this record and `next`, on which the broker was not running. The stored
     /// sizes carry over.
-    pub fn fill_pause(&self, next: Day, mut random: impl FnMut() -> u32) -> Vec<Self> {
+    pub fn fill_downtime(&self, next: Day, mut random: impl FnMut() -> u32) -> Vec<Self> {
         if next.0 - self.heading.day.0 > USAGE_PAUSE_DAYS_MAX {
             return Vec::new();
         }
         let ending = if self.heading.ending == RecordEnd::Killed { RecordEnd::Unknown } else { RecordEnd::Stopped };
-        let of_day = |day| self.sizes_under(Heading { day, id: random(), ending, ..Heading::default() });
+        let of_day = |day| self.sizes_with_heading(Heading { day, id: random(), ending, ..Heading::default() });
         Day(self.heading.day.0 + 1).through(Day(next.0 - 1)).map(of_day).collect()
     }
 
     /// Returns a record with this heading that has only the stored sizes.
     #[must_use]
-    pub fn sizes_under(&self, heading: Heading) -> Self {
+    pub fn sizes_with_heading(&self, heading: Heading) -> Self {
         let stored =
             |(key, row): (&Key, &Row)| Some((key.clone(), Row { stored: Some(row.stored.clone()?), ..Row::default() }));
         Self { heading, rows: self.rows.iter().filter_map(stored).collect(), changed: BTreeSet::new() }
@@ -297,7 +297,7 @@ impl Record {
     }
 }
 
-fn lines<'r>(rows: impl Iterator<Item = (&'r Key, &'r Row)>) -> String {
+fn format_rows<'r>(rows: impl Iterator<Item = (&'r Key, &'r Row)>) -> String {
     let mut text = String::new();
     for ((tenant, since), Row { counts, stored, edges }) in rows {
         let _ = write!(text, "{tenant} {since}");

@@ -27,7 +27,7 @@ impl DaySizes {
         // Records for days of downtime are created closed, and never change.
         let is_downtime = heading.revision == 0 && matches!(heading.ending, RecordEnd::Stopped | RecordEnd::Unknown);
         if !is_downtime {
-            raise(self.measured.get_or_insert_default(), sizes);
+            raise_peaks(self.measured.get_or_insert_default(), sizes);
         } else if let Some(carried) = &mut self.carried {
             for (store, bytes) in carried {
                 *bytes = sizes.get(store).copied().unwrap_or(0).min(*bytes);
@@ -44,7 +44,7 @@ impl DaySizes {
 }
 
 /// Keeps the higher size of each store.
-pub(super) fn raise(peaks: &mut Sizes, sizes: impl IntoIterator<Item = ((usize, usize), u64)>) {
+pub(super) fn raise_peaks(peaks: &mut Sizes, sizes: impl IntoIterator<Item = ((usize, usize), u64)>) {
     for (store, bytes) in sizes {
         let peak = peaks.entry(store).or_default();
         *peak = bytes.max(*peak);

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use hashbrown::HashMap;
 
-use super::record::{Line, body, heading_in};
-use super::sizes::{DaySizes, Sizes, raise};
+use super::record::{Line, body, parse_heading};
+use super::sizes::{DaySizes, Sizes, raise_peaks};
 use super::{Counts, Day, Heading, RecordEnd};
 use crate::time::UnixTime;
 
 /// Division of a tenant's usage into rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names say it")]
-pub enum By {
+pub enum GroupBy {
     #[default]
     Tenant,
     Broker,
@@ -82,14 +82,14 @@ struct Part<'n> {
 /// Sums of records, which must be added in the order of their days.
 #[derive(Debug, Default)]
 pub struct Summary {
-    by: By,
+    by: GroupBy,
     /// The only tenant that is shown. The usage of a removed tenant with the same id is hidden from it.
-    only: Option<String>,
+    only_tenant: Option<String>,
     removals: BTreeMap<String, UnixTime>,
     names: Names,
     sums: Vec<Sum>,
     /// Index in `sums`, by tenant, removal and part.
-    places: HashMap<(usize, bool, usize), usize>,
+    sum_indexes: HashMap<(usize, bool, usize), usize>,
     day: Day,
     /// Stored sizes on `day`, by broker.
     sizes: HashMap<usize, DaySizes>,
@@ -100,8 +100,8 @@ pub struct Summary {
 impl Summary {
     /// Begins a summary. `removals` has the time at which each tenant was last removed.
     #[must_use]
-    pub fn new(by: By, only: Option<String>, removals: BTreeMap<String, UnixTime>) -> Self {
-        Self { by, only, removals, ..Self::default() }
+    pub fn new(by: GroupBy, only_tenant: Option<String>, removals: BTreeMap<String, UnixTime>) -> Self {
+        Self { by, only_tenant, removals, ..Self::default() }
     }
 
     /// Omits the stored sizes of future days, which only a wrong clock can produce.
@@ -117,9 +117,9 @@ impl Summary {
             self.day = day;
         }
         let part_name = match self.by {
-            By::Broker => broker.to_owned(),
-            By::Day => day.to_string(),
-            By::Tenant | By::Edge => String::new(),
+            GroupBy::Broker => broker.to_owned(),
+            GroupBy::Day => day.to_string(),
+            GroupBy::Tenant | GroupBy::Edge => String::new(),
         };
         let part = Part { number: self.names.number(&part_name), name: &part_name };
 
@@ -128,9 +128,9 @@ impl Summary {
         let mut is_shown = false;
         let mut sizes = Sizes::new();
         for line in body(text).unwrap_or_default().lines() {
-            if let Some(found) = heading_in(line) {
+            if let Some(found) = parse_heading(line) {
                 heading = Some(found);
-            } else if self.only.as_ref().is_none_or(|only| line.split(' ').next() == Some(only)) {
+            } else if self.only_tenant.as_ref().is_none_or(|only| line.split(' ').next() == Some(only)) {
                 match Line::parse(line) {
                     Some(line) => is_shown |= self.add_line(&line, part, &mut sizes),
                     None => is_intact = false,
@@ -153,35 +153,35 @@ impl Summary {
     /// Adds one tenant's row to its sum, and its stored size to `sizes`. Returns false if the row is hidden.
     fn add_line(&mut self, line: &Line<'_>, part: Part<'_>, sizes: &mut Sizes) -> bool {
         let is_removed = self.removals.get(line.tenant).is_some_and(|removal| line.since < removal.0);
-        if is_removed && self.only.is_some() {
+        if is_removed && self.only_tenant.is_some() {
             return false;
         }
 
-        if self.by == By::Edge {
+        if self.by == GroupBy::Edge {
             for (edge, bytes) in &line.edges {
                 let part = Part { number: self.names.number(edge), name: edge };
-                let index = self.place(line.tenant, is_removed, part);
+                let index = self.sum_index(line.tenant, is_removed, part);
                 if let Some(sum) = self.sums.get_mut(index) {
-                    grow(&mut sum.edge_bytes, *bytes);
+                    add_saturating(&mut sum.edge_bytes, *bytes);
                 }
             }
             return true;
         }
 
-        let index = self.place(line.tenant, is_removed, part);
+        let index = self.sum_index(line.tenant, is_removed, part);
         if let Some(sum) = self.sums.get_mut(index) {
-            sum.counts.iter_mut().zip(line.counts).for_each(|(count, more)| grow(count, more));
-            line.edges.iter().for_each(|(_, bytes)| grow(&mut sum.edge_bytes, *bytes));
+            sum.counts.iter_mut().zip(line.counts).for_each(|(count, more)| add_saturating(count, more));
+            line.edges.iter().for_each(|(_, bytes)| add_saturating(&mut sum.edge_bytes, *bytes));
         }
         if let Some((store, bytes)) = line.stored {
-            raise(sizes, [((index, self.names.number(store)), bytes)]);
+            raise_peaks(sizes, [((index, self.names.number(store)), bytes)]);
         }
         true
     }
 
     /// Returns the index of a sum in `sums`, and creates the sum if it is new.
-    fn place(&mut self, tenant: &str, is_removed: bool, part: Part<'_>) -> usize {
-        *self.places.entry((self.names.number(tenant), is_removed, part.number)).or_insert_with(|| {
+    fn sum_index(&mut self, tenant: &str, is_removed: bool, part: Part<'_>) -> usize {
+        *self.sum_indexes.entry((self.names.number(tenant), is_removed, part.number)).or_insert_with(|| {
             self.sums.push(Sum { tenant: tenant.to_owned(), is_removed, part: part.name.to_owned(), ..Sum::default() });
             self.sums.len() - 1
         })
@@ -192,16 +192,16 @@ impl Summary {
         // Both brokers of a cell may report the same store.
         let mut stores = Sizes::new();
         for (_, sizes) in self.sizes.drain() {
-            raise(&mut stores, sizes.chosen());
+            raise_peaks(&mut stores, sizes.chosen());
         }
         let mut stored = HashMap::<usize, u64>::new();
         for ((index, _), bytes) in stores {
-            grow(stored.entry(index).or_default(), bytes);
+            add_saturating(stored.entry(index).or_default(), bytes);
         }
         for (index, bytes) in stored {
             let Some(sum) = self.sums.get_mut(index) else { continue };
             sum.peak_stored_bytes = sum.peak_stored_bytes.max(bytes);
-            grow(&mut sum.stored_byte_days, bytes);
+            add_saturating(&mut sum.stored_byte_days, bytes);
         }
     }
 
@@ -214,7 +214,7 @@ impl Summary {
                 Some(headings) => headings.as_slice(),
                 None => &[],
             };
-            let Some(kind) = judge(headings, day >= today, latest > Some(day)) else { continue };
+            let Some(kind) = gap_kind(headings, day >= today, latest > Some(day)) else { continue };
             match gaps.last_mut().filter(|last| last.kind == kind && last.to.0 + 1 == day.0) {
                 Some(last) => last.to = day,
                 None => gaps.push(Gap { broker: broker.to_owned(), kind, from: day, to: day }),
@@ -233,13 +233,13 @@ impl Summary {
 }
 
 /// Adds with saturation, because a compromised broker can report any number.
-const fn grow(sum: &mut u64, more: u64) {
+const fn add_saturating(sum: &mut u64, more: u64) {
     *sum = sum.saturating_add(more);
 }
 
 /// Returns the kind of gap that the headings of one broker and day show, if any. `has_later` is true if the broker has
 /// records of later days.
-fn judge(headings: &[Heading], is_today: bool, has_later: bool) -> Option<GapKind> {
+fn gap_kind(headings: &[Heading], is_today: bool, has_later: bool) -> Option<GapKind> {
     let count = |ending| headings.iter().filter(|heading| heading.ending == ending).count();
     // A restored broker has no records of the days on which it ran after the backup, but the controller may have them.
     let is_unknown = count(RecordEnd::Unknown) > 0 && count(RecordEnd::Midnight) == 0;

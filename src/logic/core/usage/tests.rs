@@ -16,7 +16,7 @@ fn record(day: i64, messages: u64, stored: u64, ending: RecordEnd) -> Record {
     record
 }
 
-fn summary_of(by: By, records: &[(&str, &Record)]) -> Summary {
+fn summary_of(by: GroupBy, records: &[(&str, &Record)]) -> Summary {
     let mut summary = Summary::new(by, None, BTreeMap::new());
     for (broker, record) in records {
         summary.add(broker, record.heading.day, &record.text());
@@ -72,7 +72,7 @@ fn a_restored_record_never_lowers_the_figures() {
         later.heading.ending = ending;
         for result in [later.clone().merged(backup.clone()), backup.clone().merged(later.clone())] {
             assert_eq!(result.heading.ending, merged);
-            assert_eq!(summary_of(By::Tenant, &[("a", &result)]).finish()[0].counts[0], 6);
+            assert_eq!(summary_of(GroupBy::Tenant, &[("a", &result)]).finish()[0].counts[0], 6);
         }
     }
 }
@@ -80,26 +80,28 @@ fn a_restored_record_never_lowers_the_figures() {
 #[test]
 fn a_store_counts_once_a_day_also_in_a_pause_and_in_a_cell() {
     let stopped = record(1, 5, 100, RecordEnd::Stopped);
-    let pause = stopped.fill_pause(Day(3), || 1);
+    let pause = stopped.fill_downtime(Day(3), || 1);
     let (taken_over, last) = (record(1, 1, 90, RecordEnd::Midnight), record(3, 2, 40, RecordEnd::Open));
     let records = [("a", &stopped), ("b", &taken_over), ("a", &pause[0]), ("a", &last)];
-    let summary = summary_of(By::Tenant, &records);
+    let summary = summary_of(GroupBy::Tenant, &records);
     assert_eq!(gaps(&summary, 3), []);
     let sum = &summary.finish()[0];
     assert_eq!((sum.counts[0], sum.edge_bytes, sum.peak_stored_bytes, sum.stored_byte_days), (8, 80, 100, 240));
     let parts =
         |by| Vec::from_iter(summary_of(by, &records).finish().into_iter().map(|sum| (sum.part, sum.edge_bytes)));
-    assert_eq!(parts(By::Broker), [("a".to_owned(), 70), ("b".to_owned(), 10)]);
-    assert_eq!(parts(By::Edge), [("e".to_owned(), 80)]);
+    assert_eq!(parts(GroupBy::Broker), [("a".to_owned(), 70), ("b".to_owned(), 10)]);
+    assert_eq!(parts(GroupBy::Edge), [("e".to_owned(), 80)]);
 }
 
 #[test]
 fn only_days_with_unknown_counts_are_marked() {
     let killed = record(1, 5, 0, RecordEnd::Killed);
-    let unknown = killed.fill_pause(Day(4), || 1);
+    let unknown = killed.fill_downtime(Day(4), || 1);
     let (known, late) = (record(2, 1, 0, RecordEnd::Midnight), record(6, 1, 0, RecordEnd::Open));
-    let summary =
-        summary_of(By::Tenant, &[("a", &killed), ("a", &known), ("a", &unknown[0]), ("a", &unknown[1]), ("a", &late)]);
+    let summary = summary_of(
+        GroupBy::Tenant,
+        &[("a", &killed), ("a", &known), ("a", &unknown[0]), ("a", &unknown[1]), ("a", &late)],
+    );
     assert_eq!(gaps(&summary, 6), [(GapKind::Marked, 1, 1), (GapKind::Marked, 3, 3), (GapKind::Missing, 4, 5)]);
 }
 
@@ -109,7 +111,8 @@ fn a_tenant_sees_neither_another_nor_a_removed_one_with_its_name() {
     record.add("acme", 50, sample(1, 0));
     record.add("acme2", 0, sample(9, 0));
     let seen = |only: Option<&str>| {
-        let mut summary = Summary::new(By::Tenant, only.map(str::to_owned), [("acme".to_owned(), UnixTime(50))].into());
+        let mut summary =
+            Summary::new(GroupBy::Tenant, only.map(str::to_owned), [("acme".to_owned(), UnixTime(50))].into());
         summary.add("a", Day(1), &record.text());
         Vec::from_iter(summary.finish().into_iter().map(|sum| (sum.is_removed, sum.counts[0])))
     };
@@ -137,7 +140,7 @@ fn byte_days(days: &[(i64, u64, u64)]) -> u64 {
         let ended = record(day, 1, peak, RecordEnd::Midnight);
         match days.get(index + 1) {
             Some(next) => {
-                records.extend(calendar.turn(ended, &record(day, 0, last, RecordEnd::Open), Day(next.0), || 1));
+                records.extend(calendar.change_day(ended, &record(day, 0, last, RecordEnd::Open), Day(next.0), || 1));
             }
             None => records.push(ended),
         }

@@ -13,7 +13,7 @@ use glocal_core::mesh::edge::TenantSet;
 use glocal_core::time::Time;
 use glocal_wire::control::{AllowedApplied, AllowedSet, AllowedUpdate};
 
-use crate::bridge::handshake::{HandshakeError, Mac, PeerSet, in_parts};
+use crate::bridge::handshake::{HandshakeError, Mac, PeerSet, split_into_frames};
 use crate::limits::{ALLOWED_UPDATES_MAX, ALLOWED_UPDATES_PER_MINUTE_MAX};
 
 const MINUTE_MS: u64 = 60_000;
@@ -36,7 +36,7 @@ pub struct Allowance {
     /// Number of the peer's updates since `window_start`, for a fixed-window rate limit.
     updates: u32,
     /// Start of the current window of that limit.
-    minute: Time,
+    window_start: Time,
 }
 
 /// Incomplete set of the peer.
@@ -69,17 +69,17 @@ impl Allowance {
             peer,
             arriving: None,
             updates: 0,
-            minute: now,
+            window_start: now,
         }
     }
 
     /// Returns the tenants that this end accepts: those that both ends allow.
-    pub fn accepts(&self) -> TenantSet {
+    pub fn accepted_tenants(&self) -> TenantSet {
         self.own.iter().filter(|(_, mac)| self.peer.macs.contains(mac)).map(|(key, _)| *key).collect()
     }
 
     /// Returns the tenants for which this end may send: accepted ones that the peer has confirmed.
-    pub fn sends(&self) -> TenantSet {
+    pub fn sendable_tenants(&self) -> TenantSet {
         let sent = |mac: &Mac| self.peer.macs.contains(mac) && self.confirmed.contains(mac);
         self.own.iter().filter(|(_, mac)| sent(mac)).map(|(key, _)| *key).collect()
     }
@@ -108,7 +108,7 @@ impl Allowance {
         self.unconfirmed.push_back((self.generation, set));
         let generation = self.generation;
         let (epoch, version) = bundle;
-        in_parts(macs, |macs, last| AllowedUpdate { generation, epoch, version, macs, last })
+        split_into_frames(macs, |macs, last| AllowedUpdate { generation, epoch, version, macs, last })
     }
 
     /// Takes one frame of the peer's set. Returns the update after the last frame; then the accepted tenants have
@@ -128,8 +128,8 @@ impl Allowance {
             return Ok(None);
         }
 
-        if now >= self.minute.plus_millis(MINUTE_MS) {
-            self.minute = now;
+        if now >= self.window_start.plus_millis(MINUTE_MS) {
+            self.window_start = now;
             self.updates = 0;
         }
         self.updates += 1;

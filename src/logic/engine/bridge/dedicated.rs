@@ -20,7 +20,7 @@ pub struct Dedicated {
     /// Tenants that are still opening their first connection.
     waiting: BTreeSet<TenantKey>,
     /// End of the grace period.
-    until: Time,
+    grace_until: Time,
     up: BTreeSet<TenantKey>,
 }
 
@@ -28,8 +28,8 @@ impl Dedicated {
     /// Returns the state for a new bridge that may carry `allowed`.
     #[must_use]
     pub fn new(allowed: &TenantSet, now: Time) -> Self {
-        let until = now.plus_millis(TENANT_CONNECTION_MS_MAX);
-        Self { waiting: allowed.iter().collect(), until, up: BTreeSet::new() }
+        let grace_until = now.plus_millis(TENANT_CONNECTION_MS_MAX);
+        Self { waiting: allowed.iter().collect(), grace_until, up: BTreeSet::new() }
     }
 
     /// Notes that the tenant's connection is up.
@@ -51,7 +51,7 @@ impl Dedicated {
 
     /// Ends the grace period if it has expired. Returns true if some tenants are no longer carried as a result.
     pub fn tick(&mut self, now: Time) -> bool {
-        let is_over = now >= self.until && !self.waiting.is_empty();
+        let is_over = now >= self.grace_until && !self.waiting.is_empty();
         if is_over {
             self.waiting.clear();
         }
@@ -60,7 +60,7 @@ impl Dedicated {
 
     /// Returns the time at which [`Self::tick`] must be called, if there is one.
     pub fn wake_at(&self) -> Option<Time> {
-        if self.waiting.is_empty() { None } else { Some(self.until) }
+        if self.waiting.is_empty() { None } else { Some(self.grace_until) }
     }
 
     /// Returns the tenants of `set` that are carried.

@@ -82,12 +82,12 @@ pub struct Gossip {
     /// Digests whose requests have timed out. A busy peer still responds to each of them.
     overdue: HashSet<[u8; 32]>,
     /// Time of the last progress of the open requests.
-    since: Time,
+    last_progress: Time,
     arriving: Option<Arriving>,
     /// Open requests of the peer, at most [`BUNDLE_DIGESTS_MAX`].
     requests: VecDeque<[u8; 32]>,
     sending: Option<Sending>,
-    out: VecDeque<Control>,
+    outbox: VecDeque<Control>,
     patches: patches::Patches,
     /// Number of requests for sections that this edge may not carry.
     pub refused: u64,
@@ -108,11 +108,11 @@ impl Gossip {
             requested: HashSet::new(),
             requested_head: None,
             overdue: HashSet::new(),
-            since: now,
+            last_progress: now,
             arriving: None,
             requests: VecDeque::new(),
             sending: None,
-            out: VecDeque::new(),
+            outbox: VecDeque::new(),
             patches: patches::Patches::default(),
             refused: 0,
         }
@@ -121,13 +121,13 @@ impl Gossip {
     /// Queues the announcements, offers and requests that follow from the current bundle. Must be called when the
     /// bridge is up, after every change, and after a notice. `is_allowed` returns true for tenants that local
     /// configuration allows on the edge.
-    pub fn look(&mut self, holding: &HeldBundle, is_allowed: impl Fn(&TenantId) -> bool, now: Time) {
+    pub fn sync_with_bundle(&mut self, holding: &HeldBundle, is_allowed: impl Fn(&TenantId) -> bool, now: Time) {
         let signed = holding.signed();
         if self.announced != Some(signed.digest) {
             self.announced = Some(signed.digest);
             self.patches.requested.clear();
             let notice = BundleNotice { epoch: signed.head.epoch, version: signed.head.version, digest: signed.digest };
-            self.out.push_back(notice.into());
+            self.outbox.push_back(notice.into());
         }
 
         self.wanted.retain(|digest| holding.wants(digest));
@@ -140,7 +140,7 @@ impl Gossip {
                 }
             }
             for digests in fresh.chunks(BUNDLE_DIGESTS_MAX) {
-                self.out.push_back(SectionOffer { digests: digests.to_vec() }.into());
+                self.outbox.push_back(SectionOffer { digests: digests.to_vec() }.into());
             }
         }
         self.tick(holding, now);
@@ -148,7 +148,7 @@ impl Gossip {
 
     /// Queues the requests that are due. Must be called from time to time.
     pub fn tick(&mut self, holding: &HeldBundle, now: Time) {
-        if now >= self.since.plus_millis(BUNDLE_TRANSFER_MS_MAX) {
+        if now >= self.last_progress.plus_millis(BUNDLE_TRANSFER_MS_MAX) {
             if self.overdue.len() > BUNDLE_DIGESTS_MAX {
                 self.overdue.clear();
             }
@@ -157,7 +157,7 @@ impl Gossip {
             self.wanted.extend(self.requested.drain().filter(|digest| holding.wants(digest)));
             self.requested_head = None;
             self.arriving = None;
-            self.since = now;
+            self.last_progress = now;
         }
         self.request_missing(holding, now);
     }
@@ -175,7 +175,7 @@ impl Gossip {
     }
 
     /// Returns true if this end has no open request.
-    pub fn is_quiet(&self) -> bool {
+    pub fn has_no_open_request(&self) -> bool {
         self.requested.is_empty() && self.requested_head.is_none()
     }
 
@@ -185,7 +185,7 @@ impl Gossip {
             // Another head lists other sections, so earlier offers no longer count.
             self.offered.clear();
             // Queued offers would otherwise accumulate for a peer that changes its head faster than it reads.
-            self.out.retain(|control| !matches!(control, Control::SectionOffer(_)));
+            self.outbox.retain(|control| !matches!(control, Control::SectionOffer(_)));
         }
         self.peer = Some(notice);
         self.request_missing(holding, now);
@@ -233,12 +233,12 @@ impl Gossip {
             return Err(GossipFault::Unrequested);
         }
 
-        self.since = now;
+        self.last_progress = now;
         let total = total as usize;
         let offset = offset as usize;
         if total == 0 {
             // The peer no longer has it, or may not send it. A head is requested again later.
-            self.received(&digest);
+            self.close_request(&digest);
             if is_head {
                 self.reject(digest, now);
             }
@@ -256,7 +256,7 @@ impl Gossip {
         }
 
         let bytes = self.arriving.take().map(|whole| whole.bytes.freeze()).unwrap_or_default();
-        self.received(&digest);
+        self.close_request(&digest);
         Ok(Some(Arrival { digest, is_head, bytes }))
     }
 
@@ -272,13 +272,13 @@ impl Gossip {
     }
 
     /// Requests declined sections again, after this end's configuration of the edge has changed.
-    pub fn reconsider(&mut self) {
+    pub fn retry_declined(&mut self) {
         self.wanted.append(&mut self.declined);
     }
 
     /// Returns the next message for the peer, with at most one part of a bundle, or `None` if there is none.
     pub fn next(&mut self, holding: &HeldBundle, is_allowed: impl Fn(&TenantId) -> bool) -> Option<Control> {
-        if let Some(control) = self.out.pop_front() {
+        if let Some(control) = self.outbox.pop_front() {
             return Some(control);
         }
         if self.sending.is_none() {
@@ -308,7 +308,7 @@ impl Gossip {
 
     /// Returns true if [`Self::next`] has a message.
     pub fn has_next(&self) -> bool {
-        !(self.out.is_empty() && self.requests.is_empty() && self.sending.is_none())
+        !(self.outbox.is_empty() && self.requests.is_empty() && self.sending.is_none())
     }
 
     /// Returns the bytes to send for a requested digest. Returns `None` if they are missing, or may not cross the edge.
@@ -324,7 +324,7 @@ impl Gossip {
         }
 
         // Checked again, because the peer may request any digest of the head, offered or not.
-        let piece = holding.piece(digest)?;
+        let piece = holding.section(digest)?;
         if !is_allowed(&piece.section.tenant) || !holding.may_cross(&piece.section, &self.edge) {
             self.refused += 1;
             return None;
@@ -332,7 +332,7 @@ impl Gossip {
         Some(self.patched_section(piece))
     }
 
-    fn received(&mut self, digest: &[u8; 32]) {
+    fn close_request(&mut self, digest: &[u8; 32]) {
         self.requested.remove(digest);
         if self.requested_head == Some(*digest) {
             self.requested_head = None;
@@ -341,7 +341,7 @@ impl Gossip {
 
     /// Requests a newer head or, if there is none, the wanted sections.
     fn request_missing(&mut self, holding: &HeldBundle, now: Time) {
-        if !self.is_quiet() {
+        if !self.has_no_open_request() {
             return;
         }
         let Some(notice) = &self.peer else { return };
@@ -352,7 +352,7 @@ impl Gossip {
         let is_rejected = self.rejected.is_some_and(|(digest, until)| digest == notice.digest && now < until);
         if is_due && !is_rejected {
             self.requested_head = Some(notice.digest);
-            self.since = now;
+            self.last_progress = now;
             self.request(vec![notice.digest]);
             return;
         }
@@ -362,15 +362,15 @@ impl Gossip {
             return;
         }
         self.requested.extend(digests.iter().copied());
-        self.since = now;
+        self.last_progress = now;
         self.request(digests);
     }
 
     /// Queues a request. An earlier one that is still queued has ended: the peer has answered it before it was sent, or
     /// it has timed out.
     fn request(&mut self, digests: Vec<[u8; 32]>) {
-        self.out.retain(|control| !matches!(control, Control::BundleGet(_)));
-        self.out.push_back(BundleGet { digests }.into());
+        self.outbox.retain(|control| !matches!(control, Control::BundleGet(_)));
+        self.outbox.push_back(BundleGet { digests }.into());
     }
 }
 

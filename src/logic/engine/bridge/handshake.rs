@@ -155,12 +155,12 @@ pub const fn mode(is_dedicated: bool) -> &'static str {
 /// Returns this side's allowed tenants as frames.
 #[must_use]
 pub fn allowed_frames(macs: Vec<Mac>) -> Vec<AllowedSet> {
-    in_parts(macs, |macs, last| AllowedSet { macs, last })
+    split_into_frames(macs, |macs, last| AllowedSet { macs, last })
 }
 
 /// Divides a set of codes into frames, at least one, and marks the last. The codes are sorted, so that their order
 /// reveals nothing about the tenants.
-pub(crate) fn in_parts<F>(mut macs: Vec<Mac>, frame: impl Fn(Vec<Mac>, bool) -> F) -> Vec<F> {
+pub(crate) fn split_into_frames<F>(mut macs: Vec<Mac>, frame: impl Fn(Vec<Mac>, bool) -> F) -> Vec<F> {
     macs.sort_unstable();
     let parts = macs.len().div_ceil(ALLOWED_SET_MACS_MAX).max(1);
     let part = |at| macs.iter().copied().skip(at * ALLOWED_SET_MACS_MAX).take(ALLOWED_SET_MACS_MAX).collect();

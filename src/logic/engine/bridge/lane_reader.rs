@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use glocal_core::delivery::loss_report::Counts;
 use glocal_core::delivery::reliable::incoming::Deliverer;
-use glocal_core::limits::{BRIDGE_REFUSALS_MAX, PATH_ANSWERS_MAX};
+use glocal_core::limits::{BRIDGE_REFUSALS_MAX, PATH_RESPONSES_MAX};
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
@@ -106,7 +106,7 @@ pub struct Arrivals {
     pub commands: Vec<Command>,
     /// Refused tenants, for the log. Their grammar makes escaping unnecessary.
     pub refused: Vec<String>,
-    /// Probes to acknowledge on the control stream, at most [`PATH_ANSWERS_MAX`]. Further probes are ignored.
+    /// Probes to acknowledge on the control stream, at most [`PATH_RESPONSES_MAX`]. Further probes are ignored.
     pub probes: Vec<u64>,
     /// Senders to free.
     pub forgotten: Forgotten,
@@ -206,18 +206,18 @@ pub struct LaneReader {
     /// Highest lane number so far. Numbers must increase, so that the number of a closed lane is never used again.
     newest_lane: u32,
     /// Bytes held by the lanes of this stream. They are part of [`Incoming::held_bytes`] until the reader is dropped.
-    held: usize,
+    held_bytes: usize,
     deliverer: Deliverer,
     /// Queue of lanes that need more turns for data that has arrived.
     behind: VecDeque<u32>,
     /// Queue in which the lanes wait if their tenant has no memory for a list of subscribers.
-    lists: Arc<Claims>,
+    claims: Arc<Claims>,
 }
 
 impl Drop for LaneReader {
     fn drop(&mut self) {
         self.incoming.lanes.fetch_sub(self.lanes.len(), Ordering::Relaxed);
-        self.incoming.held_bytes.fetch_sub(self.held, Ordering::Relaxed);
+        self.incoming.held_bytes.fetch_sub(self.held_bytes, Ordering::Relaxed);
     }
 }
 
@@ -231,9 +231,9 @@ impl LaneReader {
             slices: SliceReader::new(),
             lanes: HashMap::new(),
             newest_lane: 0,
-            held: 0,
+            held_bytes: 0,
             behind: VecDeque::new(),
-            lists: Arc::default(),
+            claims: Arc::default(),
         }
     }
 
@@ -243,7 +243,7 @@ impl LaneReader {
     /// # Errors
     /// The reason to close the bridge. `arrivals` holds the results up to the error.
     pub fn on_chunk(&mut self, mut chunk: Bytes, now: Time, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
-        self.incoming.now.store(now.0, Ordering::Relaxed);
+        self.incoming.last_arrival.store(now.0, Ordering::Relaxed);
         arrivals.batch.reserve_for_input(chunk.len());
         while let Some(event) = self.slices.next_event(&mut chunk)? {
             match event {
@@ -252,7 +252,7 @@ impl LaneReader {
                     self.open(lane, class, &tenant, is_granted, arrivals)?;
                 }
                 SliceEvent::Reset { lane } => self.close(lane, &mut arrivals.forgotten)?,
-                SliceEvent::Probe { id } if arrivals.probes.len() < PATH_ANSWERS_MAX => arrivals.probes.push(id),
+                SliceEvent::Probe { id } if arrivals.probes.len() < PATH_RESPONSES_MAX => arrivals.probes.push(id),
                 SliceEvent::Probe { .. } => {}
                 SliceEvent::Data { lane, bytes } => {
                     self.give_turn(lane, bytes, now, arrivals)?;
@@ -304,7 +304,7 @@ impl LaneReader {
         };
 
         lane.settle_caches(&mut arrivals.batch.work);
-        lane.backlog.worked(now, arrivals.batch.work);
+        lane.backlog.record_work(now, arrivals.batch.work);
         if lane.is_behind() && !lane.backlog.is_listed {
             lane.backlog.is_listed = true;
             self.behind.push_back(id);
@@ -356,7 +356,7 @@ impl LaneReader {
                 buffer: LaneBuffer::new(limits),
                 brokers: BTreeMap::new(),
                 senders: BTreeMap::new(),
-                cache: MatchCache::new(account.clone(), Arc::clone(&self.lists), None),
+                cache: MatchCache::new(account.clone(), Arc::clone(&self.claims), None),
                 route_cache: RouteCache::new(account, Owner::OtherBrokers),
                 backlog: LaneBacklog::default(),
                 is_freeing_cache: false,
@@ -393,7 +393,7 @@ impl LaneReader {
     fn account(&mut self, before: usize, after: usize) -> Result<(), BridgeFault> {
         // Wraps around if less is held than before.
         let change = after.wrapping_sub(before);
-        self.held = self.held.wrapping_add(change);
+        self.held_bytes = self.held_bytes.wrapping_add(change);
         let held = self.incoming.held_bytes.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
         if after >= before && held > BRIDGE_HELD_BYTES_MAX { Err(BridgeFault::Held) } else { Ok(()) }
     }

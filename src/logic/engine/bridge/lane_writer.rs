@@ -53,7 +53,7 @@ pub enum Due {
 #[derive(Debug)]
 struct OutLane {
     id: u32,
-    used: Time,
+    last_used: Time,
     deltas: DeltaWriter,
 }
 
@@ -68,7 +68,7 @@ pub struct LaneWriter {
     /// Headers and small parts that are not yet in a [`StreamWrite`]. [`Self::fill`] leaves it empty.
     joined: BytesMut,
     /// Bytes of slice headers written since the last [`Self::next`].
-    head_bytes: usize,
+    header_bytes: usize,
     /// `Some` on a metered edge.
     linger: Option<Linger>,
     writes_deltas: bool,
@@ -108,7 +108,7 @@ impl LaneWriter {
             linger.wrote(lanes.is_empty(), now);
         }
 
-        let slice_headers = std::mem::take(&mut self.head_bytes);
+        let slice_headers = std::mem::take(&mut self.header_bytes);
         if lanes.sched().shaped_rate().is_some() {
             // The scheduler has charged the content of the slices. Slice headers and packet overhead come on top.
             let bytes: usize = writes.iter().flat_map(|write| &write.parts).map(Bytes::len).sum();
@@ -145,7 +145,7 @@ impl LaneWriter {
             let Some(slice) = lanes.next_slice(now, &mut self.parts) else { break };
             let may_send = |key| checked == Some(key) || link.edge().may_send(key);
             let Some(tenant) = tenants.by_key(slice.tenant).filter(|tenant| may_send(tenant.key())) else {
-                self.finish_part(writes.last_mut());
+                self.flush_joined(writes.last_mut());
                 self.refuse_slice(link, lanes, &tenants, &slice, &mut writes);
                 continue;
             };
@@ -156,7 +156,7 @@ impl LaneWriter {
             let key = slice.tenant.own();
             let is_same_stream = |last: &StreamWrite| last.stream == stream && (!is_dedicated || last.tenant == key);
             if !writes.last().is_some_and(is_same_stream) {
-                self.finish_part(writes.last_mut());
+                self.flush_joined(writes.last_mut());
                 writes.push(StreamWrite { tenant: key, stream, parts: Vec::new() });
             }
 
@@ -168,10 +168,10 @@ impl LaneWriter {
             let before = self.joined.len();
             self.write_header(slice.tenant, slice.class, tenant.id().as_str(), slice.bytes, now);
             filled += self.joined.len() - before + slice.bytes;
-            self.join(writes.last_mut());
+            self.append_parts(writes.last_mut());
         }
 
-        self.finish_part(writes.last_mut());
+        self.flush_joined(writes.last_mut());
         lanes.count_drops(&tenants);
         link.request_credit(lanes, shared);
         writes
@@ -184,8 +184,8 @@ impl LaneWriter {
             return false;
         }
         let Some(lane) = self.lanes.get_mut(&(slice.tenant, slice.class)) else { return false };
-        lane.used = now;
-        self.head_bytes += SLICE_HEADER_BYTES;
+        lane.last_used = now;
+        self.header_bytes += SLICE_HEADER_BYTES;
         let written = lane.deltas.write(lane.id, &self.parts.concat(), &mut self.joined);
         debug_assert!(written.is_ok(), "slices are cut to leave room for the open header: {written:?}");
         true
@@ -212,13 +212,13 @@ impl LaneWriter {
     }
 
     /// Appends the parts of one slice after its header: small parts joined, large parts as they are.
-    fn join(&mut self, mut write: Option<&mut StreamWrite>) {
+    fn append_parts(&mut self, mut write: Option<&mut StreamWrite>) {
         let mut parts = std::mem::take(&mut self.parts);
         for part in parts.drain(..) {
             if part.len() < SHARED_PAYLOAD_BYTES_MIN {
                 self.joined.extend_from_slice(&part);
             } else {
-                self.finish_part(write.as_deref_mut());
+                self.flush_joined(write.as_deref_mut());
                 if let Some(write) = write.as_deref_mut() {
                     write.parts.push(part);
                 }
@@ -229,7 +229,7 @@ impl LaneWriter {
     }
 
     /// Moves the joined bytes to the end of `write`.
-    fn finish_part(&mut self, write: Option<&mut StreamWrite>) {
+    fn flush_joined(&mut self, write: Option<&mut StreamWrite>) {
         if let Some(write) = write
             && !self.joined.is_empty()
         {
@@ -243,12 +243,12 @@ impl LaneWriter {
         let open = OpenHeader { class, tenant: id };
         let (lane, kind, extra) = match self.lanes.get_mut(&(tenant, class)) {
             Some(lane) => {
-                lane.used = now;
+                lane.last_used = now;
                 (lane.id, SliceKind::Data, 0)
             }
             None => {
                 self.newest_lane += 1;
-                let lane = OutLane { id: self.newest_lane, used: now, deltas: DeltaWriter::default() };
+                let lane = OutLane { id: self.newest_lane, last_used: now, deltas: DeltaWriter::default() };
                 self.lanes.insert((tenant, class), lane);
                 let kind = if tenant.is_granted() { SliceKind::OpenGranted } else { SliceKind::Open };
                 (self.newest_lane, kind, open.encoded_bytes())
@@ -257,7 +257,7 @@ impl LaneWriter {
         let len = u32::try_from(bytes + extra).unwrap_or(u32::MAX);
         let encoded = SliceHeader { lane, len, kind }.encode_into(out);
         debug_assert!(encoded.is_ok(), "slices are cut to leave room for the open header: {encoded:?}");
-        self.head_bytes += SLICE_HEADER_BYTES + extra;
+        self.header_bytes += SLICE_HEADER_BYTES + extra;
         if extra > 0 {
             let encoded = open.encode_into(out);
             debug_assert!(encoded.is_ok(), "tenant ids have the form of lane tenants: {encoded:?}");
@@ -293,7 +293,7 @@ impl LaneWriter {
         let tenants = shared.tenants();
         let mut writes = self.reset_purged(lanes, &tenants);
         let is_idle = |(tenant, class): &(TenantKey, Class), lane: &mut OutLane| {
-            now >= lane.used.plus_millis(LANE_IDLE_MS) && lanes.sched().lane_backlog(*tenant, *class) == 0
+            now >= lane.last_used.plus_millis(LANE_IDLE_MS) && lanes.sched().lane_backlog(*tenant, *class) == 0
         };
         let mut idle: Vec<_> = self.lanes.extract_if(is_idle).collect();
         // Sorted, because the order of the map differs between processes.
@@ -309,7 +309,7 @@ impl LaneWriter {
     }
 
     /// Returns the number of open lanes.
-    pub fn lanes(&self) -> usize {
+    pub fn lane_count(&self) -> usize {
         self.lanes.len()
     }
 }

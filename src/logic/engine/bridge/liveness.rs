@@ -39,7 +39,7 @@ const OVERHEAD_DIVISOR: u64 = 4;
 
 /// State of a peer, by the time since its last frame or by its responses to probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pulse {
+pub enum PeerState {
     /// The peer responds.
     Heard,
     /// Routes should avoid it, but the link may only have stalled.
@@ -103,7 +103,7 @@ impl Liveness {
 
     /// Returns the time since the last call of [`Self::check`].
     #[must_use]
-    pub fn passed_micros(&self, now: Time) -> u64 {
+    pub fn elapsed_micros(&self, now: Time) -> u64 {
         now.micros_since(self.checked)
     }
 
@@ -111,13 +111,13 @@ impl Liveness {
     /// did not run or the link has stalled.
     #[must_use]
     pub fn pause_micros(&self, now: Time) -> u64 {
-        let elapsed = self.passed_micros(now);
+        let elapsed = self.elapsed_micros(now);
         let is_stalled = self.silent_micros > STALLED_MS * 1000;
         if is_stalled { elapsed } else { elapsed.saturating_sub(LIVENESS_GAP_MS_MAX * 1000) }
     }
 
     /// Returns the state of the peer. `received` is the total number of frames received from it.
-    pub fn check(&mut self, received: u64, rtt_micros: u64, now: Time) -> Pulse {
+    pub fn check(&mut self, received: u64, rtt_micros: u64, now: Time) -> PeerState {
         let elapsed = now.micros_since(self.checked).min(LIVENESS_GAP_MS_MAX * 1000);
         self.checked = now;
 
@@ -139,11 +139,11 @@ impl Liveness {
         // grow with it.
         let is_rtt_invalid = rtt_micros > METERED_IDLE_MS_MAX * 1000;
         if is_rtt_invalid || exceeds(outage_micros, DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
-            Pulse::Dead
+            PeerState::Dead
         } else if exceeds(self.silent_micros, SILENT_MS_MIN, SILENT_ROUND_TRIPS) {
-            Pulse::Silent
+            PeerState::Silent
         } else {
-            Pulse::Heard
+            PeerState::Heard
         }
     }
 }
@@ -168,7 +168,7 @@ pub struct PathProbes {
     /// True if the edge shares a thin line, which frequent probes would fill.
     is_sparing: bool,
     /// Time of the last response, or of the last data on any stream.
-    progressed: Time,
+    last_progress: Time,
     /// Time since which a probe is overdue.
     overdue_since: Option<Time>,
 }
@@ -188,7 +188,7 @@ struct PathProbe {
     used: bool,
     /// Earliest time of the next probe.
     due: Time,
-    asked: Option<PendingProbe>,
+    pending: Option<PendingProbe>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -197,9 +197,9 @@ struct PendingProbe {
     /// Total bytes written and transmitted before the probe was written.
     before: Totals,
     /// Number of transmitted bytes at which the probe has left the machine.
-    left_at: u64,
+    sent_at_bytes: u64,
     /// Time at which the probe was found to have left the machine.
-    left: Option<Time>,
+    sent_at: Option<Time>,
     /// Total of lost packets before the probe was written.
     lost_before: u64,
 }
@@ -219,7 +219,7 @@ impl PathProbes {
             lost_packets: 0,
             pace: Pace::Fast,
             is_sparing: false,
-            progressed: Time(0),
+            last_progress: Time(0),
             overdue_since: None,
         }
     }
@@ -248,13 +248,13 @@ impl PathProbes {
 
     /// Notes that data has arrived on a data stream of the peer.
     pub const fn note_data(&mut self, now: Time) {
-        self.progressed = now;
+        self.last_progress = now;
     }
 
     /// Extends the time of the open probes by a pause in which no response could be read.
-    pub fn excuse(&mut self, pause_micros: u64) {
-        for probe in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
-            probe.left = probe.left.map(|sent_at| sent_at.plus_micros(pause_micros));
+    pub fn extend_deadlines(&mut self, pause_micros: u64) {
+        for probe in self.streams.iter_mut().filter_map(|stream| stream.pending.as_mut()) {
+            probe.sent_at = probe.sent_at.map(|sent_at| sent_at.plus_micros(pause_micros));
         }
     }
 
@@ -264,11 +264,11 @@ impl PathProbes {
     }
 
     /// Counts bytes written to the control stream. They leave before all probes that still wait.
-    pub fn overtake(&mut self, bytes: usize) {
+    pub fn note_control_write(&mut self, bytes: usize) {
         let bytes = bytes as u64;
         self.written = self.written.saturating_add(bytes);
-        for probe in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
-            probe.left_at = probe.left_at.saturating_add(bytes + bytes / OVERHEAD_DIVISOR);
+        for probe in self.streams.iter_mut().filter_map(|stream| stream.pending.as_mut()) {
+            probe.sent_at_bytes = probe.sent_at_bytes.saturating_add(bytes + bytes / OVERHEAD_DIVISOR);
         }
     }
 
@@ -282,7 +282,7 @@ impl PathProbes {
 
     /// Returns the streams that need a probe now, with the probes' numbers. Each used stream has at most one open
     /// probe.
-    pub fn ask(&mut self, transmitted: u64, now: Time) -> Vec<(usize, u64)> {
+    pub fn start_due_probes(&mut self, transmitted: u64, now: Time) -> Vec<(usize, u64)> {
         let before = Totals { written: self.written, transmitted };
         let sent = transmitted.saturating_sub(self.base.transmitted);
         let waiting = self.written.saturating_sub(self.base.written).saturating_sub(sent);
@@ -290,13 +290,13 @@ impl PathProbes {
 
         let mut started = Vec::new();
         for (index, stream) in self.streams.iter_mut().enumerate() {
-            if stream.used && stream.asked.is_none() && now >= stream.due {
+            if stream.used && stream.pending.is_none() && now >= stream.due {
                 self.newest += 1;
-                stream.asked = Some(PendingProbe {
+                stream.pending = Some(PendingProbe {
                     id: self.newest,
                     before,
-                    left_at: sent_at_bytes,
-                    left: None,
+                    sent_at_bytes,
+                    sent_at: None,
                     lost_before: self.lost_packets,
                 });
                 started.push((index, self.newest));
@@ -307,9 +307,9 @@ impl PathProbes {
 
     /// Processes a response. The response to an unknown probe has no effect.
     pub fn on_answer(&mut self, id: u64, now: Time) {
-        let probed = self.streams.iter_mut().find(|stream| stream.asked.is_some_and(|probe| probe.id == id));
+        let probed = self.streams.iter_mut().find(|stream| stream.pending.is_some_and(|probe| probe.id == id));
         let Some(stream) = probed else { return };
-        if let Some(probe) = stream.asked.take() {
+        if let Some(probe) = stream.pending.take() {
             let pace = if self.is_sparing && self.pace == Pace::Fast { Pace::Calm } else { self.pace };
             stream.due = now.plus_millis(match pace {
                 Pace::Fast => PATH_PROBE_MS,
@@ -320,33 +320,33 @@ impl PathProbes {
                 // The stream gets its next probe only after new data.
                 stream.used = false;
             }
-            self.progressed = now;
+            self.last_progress = now;
             self.base = self.base.max(probe.before);
         }
     }
 
     /// Returns the state of the peer by its responses.
-    pub fn check(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> Pulse {
-        if !self.is_stuck(transmitted, rtt_micros, now) {
+    pub fn check(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> PeerState {
+        if !self.check_overdue(transmitted, rtt_micros, now) {
             self.overdue_since = None;
-            return Pulse::Heard;
+            return PeerState::Heard;
         }
         let since = *self.overdue_since.get_or_insert(now);
-        let is_idle = now >= since.max(self.progressed).plus_millis(OVERDUE_IDLE_MS_MAX);
-        if is_idle || now >= since.plus_millis(OVERDUE_MS_MAX) { Pulse::Dead } else { Pulse::Silent }
+        let is_idle = now >= since.max(self.last_progress).plus_millis(OVERDUE_IDLE_MS_MAX);
+        if is_idle || now >= since.plus_millis(OVERDUE_MS_MAX) { PeerState::Dead } else { PeerState::Silent }
     }
 
     /// Notes which probes have left the machine. Returns true if the response to one is overdue.
-    fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
-        for probe in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
-            if probe.left.is_none() && transmitted >= probe.left_at {
-                probe.left = Some(now);
+    fn check_overdue(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
+        for probe in self.streams.iter_mut().filter_map(|stream| stream.pending.as_mut()) {
+            if probe.sent_at.is_none() && transmitted >= probe.sent_at_bytes {
+                probe.sent_at = Some(now);
             }
             // Each lost packet before the probe, and each loss of its retransmission, costs another round trip.
             let round_trips =
                 if self.lost_packets > probe.lost_before { LOSSY_PROBE_ROUND_TRIPS } else { DEAD_ROUND_TRIPS };
             let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(round_trips));
-            if probe.left.is_some_and(|sent_at| now >= sent_at.plus_micros(timeout)) {
+            if probe.sent_at.is_some_and(|sent_at| now >= sent_at.plus_micros(timeout)) {
                 return true;
             }
         }
@@ -364,7 +364,7 @@ mod tests {
         let mut times = (100..60_000).step_by(100);
         let mut until =
             |state| times.find(|ms| liveness.check(received, rtt_micros, checked.plus_millis(*ms)) == state);
-        [until(Pulse::Silent).unwrap(), until(Pulse::Dead).unwrap()]
+        [until(PeerState::Silent).unwrap(), until(PeerState::Dead).unwrap()]
     }
 
     #[test]
@@ -372,8 +372,8 @@ mod tests {
         let mut liveness = Liveness::new(7, Time(0));
         assert_eq!(silent_and_dead_after(liveness, 0), [1_000, 5_000]);
         let states = [250, 500, 750, 1_000].map(|ms| liveness.check(7, 0, Time::from_millis(ms)));
-        assert_eq!(states, [Pulse::Heard, Pulse::Heard, Pulse::Heard, Pulse::Silent]);
-        assert_eq!(liveness.check(8, 0, Time::from_millis(1_100)), Pulse::Heard, "it has sent something");
+        assert_eq!(states, [PeerState::Heard, PeerState::Heard, PeerState::Heard, PeerState::Silent]);
+        assert_eq!(liveness.check(8, 0, Time::from_millis(1_100)), PeerState::Heard, "it has sent something");
         assert_eq!(silent_and_dead_after(liveness, 250_000), [1_000, 5_000]);
         assert_eq!(silent_and_dead_after(liveness, 600_000), [2_400, 6_000]);
     }
@@ -381,15 +381,15 @@ mod tests {
     #[test]
     fn time_in_which_this_process_stood_still_does_not_kill_the_peer() {
         let mut liveness = Liveness::new(1, Time(0));
-        assert_eq!(liveness.check(1, 0, Time::from_millis(30_000)), Pulse::Heard, "what has come is not read yet");
+        assert_eq!(liveness.check(1, 0, Time::from_millis(30_000)), PeerState::Heard, "what has come is not read yet");
         assert_eq!(silent_and_dead_after(liveness, 0), [800, 4_800], "the pause counts as 250 ms");
     }
 
     #[test]
     fn a_bridge_ends_if_a_pause_has_spoilt_its_round_trip_time() {
         let mut liveness = Liveness::new(1, Time(0));
-        assert_eq!(liveness.check(2, 20_000_000, Time::from_millis(100)), Pulse::Heard);
-        assert_eq!(liveness.check(3, 20_000_000_000, Time::from_millis(200)), Pulse::Dead);
+        assert_eq!(liveness.check(2, 20_000_000, Time::from_millis(100)), PeerState::Heard);
+        assert_eq!(liveness.check(3, 20_000_000_000, Time::from_millis(200)), PeerState::Dead);
     }
 
     #[test]
@@ -397,12 +397,12 @@ mod tests {
         let mut liveness = Liveness::new(1, Time(0));
         let mut path = PathProbes::new(0, 1);
         path.wrote(0, 100);
-        path.ask(200, Time(0));
+        path.start_due_probes(200, Time(0));
         let stuck = |ms: &u64| {
             let now = Time::from_millis(*ms);
-            path.excuse(liveness.pause_micros(now));
+            path.extend_deadlines(liveness.pause_micros(now));
             liveness.check(if *ms < 4_000 { 1 } else { *ms }, 0, now);
-            path.is_stuck(200, 0, now)
+            path.check_overdue(200, 0, now)
         };
         assert_eq!((0..9_000).step_by(100).find(stuck), Some(5_500));
     }
@@ -411,23 +411,23 @@ mod tests {
     fn a_used_stream_without_a_probe_answer_is_stuck_after_two_seconds() {
         let mut path = PathProbes::new(1_000, 20_000);
         let ms = Time::from_millis;
-        assert_eq!(path.ask(1_000, ms(0)), [], "no stream is used");
+        assert_eq!(path.start_due_probes(1_000, ms(0)), [], "no stream is used");
         path.wrote(3, 100);
         path.wrote(5, 100);
-        assert_eq!(path.ask(1_300, ms(10)), [(3, 1), (5, 2)]);
-        assert_eq!(path.ask(1_400, ms(600)), [], "one at a time");
-        assert!(!path.is_stuck(1_400, 0, ms(10)));
+        assert_eq!(path.start_due_probes(1_300, ms(10)), [(3, 1), (5, 2)]);
+        assert_eq!(path.start_due_probes(1_400, ms(600)), [], "one at a time");
+        assert!(!path.check_overdue(1_400, 0, ms(10)));
         path.on_answer(1, ms(20));
-        assert_eq!(path.ask(1_400, ms(519)), []);
-        assert_eq!(path.ask(1_400, ms(520)), [(3, 3)]);
+        assert_eq!(path.start_due_probes(1_400, ms(519)), []);
+        assert_eq!(path.start_due_probes(1_400, ms(520)), [(3, 3)]);
         path.on_answer(3, ms(530));
         path.on_answer(99, ms(540));
-        assert!(!path.is_stuck(1_500, 0, ms(2_009)), "the other one answers, this one has time yet");
-        assert!(path.is_stuck(1_500, 0, ms(2_010)));
-        assert!(!path.is_stuck(1_500, 1_000_000, ms(10_009)), "a long way takes its time");
-        assert!(path.is_stuck(1_500, 1_000_000, ms(10_010)));
+        assert!(!path.check_overdue(1_500, 0, ms(2_009)), "the other one answers, this one has time yet");
+        assert!(path.check_overdue(1_500, 0, ms(2_010)));
+        assert!(!path.check_overdue(1_500, 1_000_000, ms(10_009)), "a long way takes its time");
+        assert!(path.check_overdue(1_500, 1_000_000, ms(10_010)));
         path.on_answer(2, ms(10_020));
-        assert!(!path.is_stuck(1_500, 0, ms(60_000)));
+        assert!(!path.check_overdue(1_500, 0, ms(60_000)));
     }
 
     #[test]
@@ -436,11 +436,11 @@ mod tests {
         let liveness = Liveness::new(1, ms(0));
         let mut path = PathProbes::new(0, 1);
         path.wrote(0, 100);
-        path.ask(200, ms(0));
-        assert!(!path.is_stuck(200, 0, ms(0)));
+        path.start_due_probes(200, ms(0));
+        assert!(!path.check_overdue(200, 0, ms(0)));
         assert_eq!(liveness.pause_micros(ms(200)), 0);
-        path.excuse(liveness.pause_micros(ms(3_000)));
-        assert_eq!([3_000, 4_749, 4_750].map(|now| path.is_stuck(200, 0, ms(now))), [false, false, true]);
+        path.extend_deadlines(liveness.pause_micros(ms(3_000)));
+        assert_eq!([3_000, 4_749, 4_750].map(|now| path.check_overdue(200, 0, ms(now))), [false, false, true]);
     }
 
     #[test]
@@ -449,7 +449,7 @@ mod tests {
         let mut idle = |sent, received, from: u64| {
             (from..from + 20_000).step_by(100).all(|ms| {
                 liveness.note_sent(sent);
-                liveness.check(received, 0, Time::from_millis(ms)) == Pulse::Heard
+                liveness.check(received, 0, Time::from_millis(ms)) == PeerState::Heard
             })
         };
         assert!(idle(3, 7, 0));
@@ -463,7 +463,7 @@ mod tests {
         let mut liveness = Liveness::new(7, Time(0)).with_pace(Pace::Calm, 3);
         for ms in (100..=1_200).step_by(100) {
             liveness.note_sent(3);
-            assert_eq!(liveness.check(7, 0, Time::from_millis(ms)), Pulse::Heard);
+            assert_eq!(liveness.check(7, 0, Time::from_millis(ms)), PeerState::Heard);
         }
         liveness.note_sent(4);
         assert_eq!(silent_and_dead_after(liveness, 0), [1_000, 5_000 - 1_200]);
@@ -474,8 +474,8 @@ mod tests {
         let ms = Time::from_millis;
         let mut path = PathProbes::new(0, 1).with_pace(Pace::Calm);
         path.wrote(0, 100);
-        assert_eq!(path.ask(200, ms(0)), [(0, 1)]);
-        assert_eq!([0, 29_999, 30_000].map(|at| path.is_stuck(300, 0, ms(at))), [false, false, true]);
+        assert_eq!(path.start_due_probes(200, ms(0)), [(0, 1)]);
+        assert_eq!([0, 29_999, 30_000].map(|at| path.check_overdue(300, 0, ms(at))), [false, false, true]);
     }
 
     #[test]
@@ -483,12 +483,12 @@ mod tests {
         let ms = Time::from_millis;
         let mut path = PathProbes::new(0, 1).with_pace(Pace::Metered);
         path.wrote(0, 100);
-        assert_eq!(path.ask(200, ms(0)), [(0, 1)]);
+        assert_eq!(path.start_due_probes(200, ms(0)), [(0, 1)]);
         path.on_answer(1, ms(0));
-        assert_eq!(path.ask(300, ms(METERED_PROBE_MS)), []);
+        assert_eq!(path.start_due_probes(300, ms(METERED_PROBE_MS)), []);
         path.wrote(0, 100);
-        assert_eq!(path.ask(500, ms(METERED_PROBE_MS - 1)), []);
-        assert_eq!(path.ask(500, ms(METERED_PROBE_MS)), [(0, 2)]);
+        assert_eq!(path.start_due_probes(500, ms(METERED_PROBE_MS - 1)), []);
+        assert_eq!(path.start_due_probes(500, ms(METERED_PROBE_MS)), [(0, 2)]);
     }
 
     #[test]
@@ -496,17 +496,17 @@ mod tests {
         assert_eq!(silent_and_dead_after(Liveness::new(7, Time(0)).with_grace(3_000), 0), [4_000, 8_000]);
         let mut path = PathProbes::new(0, 1).with_grace(3_000);
         path.wrote(0, 100);
-        path.ask(200, Time(0));
-        assert_eq!([0, 4_999, 5_000].map(|ms| path.is_stuck(200, 0, Time::from_millis(ms))), [false, false, true]);
+        path.start_due_probes(200, Time(0));
+        assert_eq!([0, 4_999, 5_000].map(|ms| path.check_overdue(200, 0, Time::from_millis(ms))), [false, false, true]);
     }
 
     #[test]
     fn lost_packets_extend_the_deadline() {
         let mut path = PathProbes::new(0, 1);
         path.wrote(0, 100);
-        path.ask(200, Time(0));
+        path.start_due_probes(200, Time(0));
         path.note_lost(1);
-        let is_stuck = |ms| path.is_stuck(200, 1_000_000, Time::from_millis(ms));
+        let is_stuck = |ms| path.check_overdue(200, 1_000_000, Time::from_millis(ms));
         assert_eq!([0, 39_999, 40_000].map(is_stuck), [false, false, true]);
     }
 
@@ -515,7 +515,7 @@ mod tests {
         for (data_until_s, dead_at_s) in [(0, 62), (100, 160), (1_000, 302)] {
             let mut path = PathProbes::new(0, 1);
             path.wrote(0, 100);
-            path.ask(200, Time(0));
+            path.start_due_probes(200, Time(0));
             let mut states = (0..=dead_at_s).map(|second| {
                 let now = Time::from_millis(second * 1_000);
                 if second <= data_until_s {
@@ -523,9 +523,9 @@ mod tests {
                 }
                 path.check(200, 0, now)
             });
-            assert!(states.by_ref().take(2).all(|state| state == Pulse::Heard));
-            assert_eq!(states.position(|state| state != Pulse::Silent), usize::try_from(dead_at_s - 2).ok());
-            assert_eq!(path.check(200, 0, Time::from_millis(dead_at_s * 1_000)), Pulse::Dead);
+            assert!(states.by_ref().take(2).all(|state| state == PeerState::Heard));
+            assert_eq!(states.position(|state| state != PeerState::Silent), usize::try_from(dead_at_s - 2).ok());
+            assert_eq!(path.check(200, 0, Time::from_millis(dead_at_s * 1_000)), PeerState::Dead);
         }
     }
 
@@ -534,10 +534,10 @@ mod tests {
         let ms = Time::from_millis;
         let mut path = PathProbes::new(0, 1);
         path.wrote(0, 100);
-        path.ask(200, ms(0));
-        assert_eq!([0, 50_000].map(|at| path.check(200, 0, ms(at))), [Pulse::Heard, Pulse::Silent]);
+        path.start_due_probes(200, ms(0));
+        assert_eq!([0, 50_000].map(|at| path.check(200, 0, ms(at))), [PeerState::Heard, PeerState::Silent]);
         path.on_answer(1, ms(51_000));
-        assert_eq!(path.check(200, 0, ms(200_000)), Pulse::Heard);
+        assert_eq!(path.check(200, 0, ms(200_000)), PeerState::Heard);
     }
 
     #[test]
@@ -546,17 +546,20 @@ mod tests {
         let mut path = PathProbes::new(0, 1);
         path.set_sparing(true);
         path.wrote(0, 100);
-        assert_eq!(path.ask(200, ms(0)), [(0, 1)]);
+        assert_eq!(path.start_due_probes(200, ms(0)), [(0, 1)]);
         path.on_answer(1, ms(0));
-        assert_eq!(path.ask(300, ms(CALM_PROBE_MS)), []);
+        assert_eq!(path.start_due_probes(300, ms(CALM_PROBE_MS)), []);
     }
 
     #[test]
     fn many_tenants_extend_the_deadline() {
         let mut path = PathProbes::new(0, 100_000);
         path.wrote(0, 100);
-        path.ask(200, Time(0));
-        assert_eq!([0, 9_999, 10_000].map(|ms| path.is_stuck(200, 0, Time::from_millis(ms))), [false, false, true]);
+        path.start_due_probes(200, Time(0));
+        assert_eq!(
+            [0, 9_999, 10_000].map(|ms| path.check_overdue(200, 0, Time::from_millis(ms))),
+            [false, false, true]
+        );
     }
 
     #[test]
@@ -564,30 +567,30 @@ mod tests {
         let mut path = PathProbes::new(0, 1);
         let ms = Time::from_millis;
         path.wrote(0, 1_000_000);
-        assert_eq!(path.ask(200_000, ms(0)), [(0, 1)], "800 000 bytes wait before it");
+        assert_eq!(path.start_due_probes(200_000, ms(0)), [(0, 1)], "800 000 bytes wait before it");
         for second in 1..20u64 {
             let transmitted = 200_000 + second * 50_000;
-            assert!(!path.is_stuck(transmitted, 0, ms(second * 1000)), "after {second} s");
+            assert!(!path.check_overdue(transmitted, 0, ms(second * 1000)), "after {second} s");
         }
-        assert!(!path.is_stuck(1_200_000, 0, ms(20_000)), "now it has left");
-        assert!(path.is_stuck(1_200_000, 0, ms(22_000)));
+        assert!(!path.check_overdue(1_200_000, 0, ms(20_000)), "now it has left");
+        assert!(path.check_overdue(1_200_000, 0, ms(22_000)));
         // An answer shows that all data written before the probe has arrived.
         path.on_answer(1, ms(22_100));
         path.wrote(0, 10);
-        assert_eq!(path.ask(1_200_100, ms(23_000)), [(0, 2)]);
-        assert!(!path.is_stuck(1_200_100, 0, ms(23_000)));
-        assert!(path.is_stuck(1_200_100, 0, ms(25_000)));
+        assert_eq!(path.start_due_probes(1_200_100, ms(23_000)), [(0, 2)]);
+        assert!(!path.check_overdue(1_200_100, 0, ms(23_000)));
+        assert!(path.check_overdue(1_200_100, 0, ms(25_000)));
     }
 
     #[test]
     fn a_probe_behind_link_state_has_not_left() {
         let mut probes = PathProbes::new(0, 1);
         probes.wrote(0, 100);
-        assert_eq!(probes.ask(0, Time(0)).len(), 1);
-        probes.overtake(100_000);
+        assert_eq!(probes.start_due_probes(0, Time(0)).len(), 1);
+        probes.note_control_write(100_000);
         let second = |number: u64| Time(number * 1_000_000);
         // The link carries 16 kB a second.
-        assert!((0..=9).all(|number| !probes.is_stuck(number * 16_000, 1000, second(number))));
-        assert!(probes.is_stuck(160_000, 1000, second(10)));
+        assert!((0..=9).all(|number| !probes.check_overdue(number * 16_000, 1000, second(number))));
+        assert!(probes.check_overdue(160_000, 1000, second(10)));
     }
 }

@@ -30,7 +30,7 @@ const UDP_TRIAL_MS: Backoff<u64> = Backoff { first: UDP_TRIAL_MS_MIN, longest: U
 pub struct Redial {
     pause_ms: u64,
     /// True if another broker used this broker's name in the last attempt.
-    duplicate: bool,
+    has_duplicate_name: bool,
     /// Time for which the edge has had no bridge that lasted, in milliseconds.
     failing_ms: u64,
     /// Number of bridges over UDP in a row that fell silent soon after their start.
@@ -44,7 +44,7 @@ impl Default for Redial {
     fn default() -> Self {
         Self {
             pause_ms: REDIAL_MS_MIN,
-            duplicate: false,
+            has_duplicate_name: false,
             failing_ms: 0,
             short_lives: 0,
             tunnel_first_until: Time(0),
@@ -55,9 +55,9 @@ impl Default for Redial {
 
 impl Redial {
     /// Resets the back-off when the edge is up.
-    pub const fn up(&mut self) {
+    pub const fn on_up(&mut self) {
         self.pause_ms = REDIAL_MS_MIN;
-        self.duplicate = false;
+        self.has_duplicate_name = false;
         self.failing_ms = 0;
     }
 
@@ -65,8 +65,8 @@ impl Redial {
     /// doubles after a quick failure. It starts again from the minimum after a long-lived bridge, and after a dial
     /// without a response, which has waited long enough. It is longest if another broker uses the same name
     /// (`duplicate`).
-    pub fn ended(&mut self, duplicate: bool, lived_ms: u64) {
-        self.duplicate = duplicate;
+    pub fn on_closed(&mut self, duplicate: bool, lived_ms: u64) {
+        self.has_duplicate_name = duplicate;
         self.pause_ms = if lived_ms >= DIAL_MS_MAX { REDIAL_MS_MIN } else { REDIAL_MS.after(self.pause_ms) };
     }
 
@@ -84,7 +84,7 @@ impl Redial {
     /// Notes the end of a bridge over UDP. Returns true if dials begin to prefer the tunnel. That follows several
     /// short-lived bridges, because some firewalls pass a handshake and drop what follows. Only silence counts: a peer
     /// that restarts or refuses says nothing about the path.
-    pub fn udp_ended(&mut self, fell_silent: bool, began: Time, now: Time) -> bool {
+    pub fn on_udp_closed(&mut self, fell_silent: bool, began: Time, now: Time) -> bool {
         if now >= began.plus_millis(UDP_SHORT_LIFE_MS) {
             self.short_lives = 0;
             self.tunnel_first_ms = TUNNEL_FIRST_MS;
@@ -109,7 +109,7 @@ impl Redial {
 
     /// Notes that a working tunnel is given up for UDP. If that bridge has a short life, the tunnel is preferred at
     /// once.
-    pub const fn leaves_tunnel(&mut self) {
+    pub const fn on_tunnel_left(&mut self) {
         self.short_lives = UDP_SHORT_LIVES_MAX - 1;
     }
 
@@ -124,7 +124,7 @@ impl Redial {
     /// [`DUPLICATE_NODE_MS`].
     #[must_use]
     pub const fn pause_ms(&self, random: u64) -> u64 {
-        if self.duplicate {
+        if self.has_duplicate_name {
             return DUPLICATE_NODE_MS + random % (DUPLICATE_NODE_MS / 2 + 1);
         }
         self.pause_ms / 2 + random % (self.pause_ms / 2 + 1)
@@ -141,7 +141,7 @@ mod tests {
         let mut redial = Redial::default();
         let mut before = 0;
         for _ in 0..20 {
-            redial.ended(false, 0);
+            redial.on_closed(false, 0);
             let least = redial.pause_ms(0);
             let most = redial.pause_ms(redial.pause_ms / 2);
             assert_eq!(most, 2 * least);
@@ -150,7 +150,7 @@ mod tests {
             before = most;
         }
         assert_eq!(before, REDIAL_MS_MAX);
-        redial.ended(false, REDIAL_MS_MAX + 1);
+        redial.on_closed(false, REDIAL_MS_MAX + 1);
         assert_eq!(redial, Redial::default(), "one that lived starts afresh");
     }
 
@@ -158,7 +158,7 @@ mod tests {
     fn a_silent_peer_is_dialled_without_back_off() {
         let mut redial = Redial::default();
         for _ in 0..20 {
-            redial.ended(false, DIAL_MS_MAX);
+            redial.on_closed(false, DIAL_MS_MAX);
             assert!((0..1000).all(|random| redial.pause_ms(random) <= REDIAL_MS_MIN));
         }
     }
@@ -170,14 +170,14 @@ mod tests {
             let mut redial = Redial::default();
             let (mut now_ms, mut dials) = (0, 0);
             while now_ms < 86_400_000 {
-                redial.ended(false, lived_ms);
+                redial.on_closed(false, lived_ms);
                 let pause_ms = redial.metered_pause_ms(lived_ms, dials * 7919);
                 assert!(pause_ms <= if now_ms < 30_000 { REDIAL_MS_MAX } else { METERED_RETRY_MS_MAX });
                 now_ms += lived_ms + pause_ms;
                 dials += 1;
             }
             assert!(dials < 2_100, "{dials}");
-            redial.ended(false, UDP_SHORT_LIFE_MS);
+            redial.on_closed(false, UDP_SHORT_LIFE_MS);
             assert!(redial.metered_pause_ms(UDP_SHORT_LIFE_MS, 1) <= REDIAL_MS_MIN);
         }
     }
@@ -187,8 +187,8 @@ mod tests {
     fn live(redial: &mut Redial, lives: &[(u64, bool)]) -> Time {
         lives.iter().fold(Time(0), |began, (seconds, fell_silent)| {
             let now = began.plus_millis(seconds * 1_000);
-            assert_eq!(redial.udp_ended(*fell_silent, began, now), redial.prefers_tunnel(now));
-            redial.ended(false, seconds * 1_000);
+            assert_eq!(redial.on_udp_closed(*fell_silent, began, now), redial.prefers_tunnel(now));
+            redial.on_closed(false, seconds * 1_000);
             now
         })
     }
@@ -197,11 +197,11 @@ mod tests {
     fn three_short_lives_prefer_the_tunnel_for_an_hour() {
         let mut redial = Redial::default();
         let now = live(&mut redial, &[(5, true), (29, true), (1, false), (3, true)]);
-        redial.up();
+        redial.on_up();
         assert!(redial.prefers_tunnel(now.plus_millis(3_599_999)));
         let later = now.plus_millis(3_600_000);
         assert!(!redial.prefers_tunnel(later));
-        assert!(!redial.udp_ended(true, later, later), "the count begins afresh");
+        assert!(!redial.on_udp_closed(true, later, later), "the count begins afresh");
     }
 
     #[test]
@@ -212,16 +212,16 @@ mod tests {
 
         let mut now = Time(0);
         for hours in [1, 2, 4, 8, 16, 24, 24] {
-            redial.leaves_tunnel();
-            assert!(redial.udp_ended(true, now, now));
+            redial.on_tunnel_left();
+            assert!(redial.on_udp_closed(true, now, now));
             assert_eq!(redial.udp_trial_ms(0, now), hours * 3_600_000);
             now = now.plus_millis(hours * 3_600_000);
         }
-        redial.leaves_tunnel();
+        redial.on_tunnel_left();
         let later = now.plus_millis(UDP_SHORT_LIFE_MS);
-        assert!(!redial.udp_ended(true, now, later), "UDP has worked");
-        redial.leaves_tunnel();
-        assert!(redial.udp_ended(true, later, later));
+        assert!(!redial.on_udp_closed(true, now, later), "UDP has worked");
+        redial.on_tunnel_left();
+        assert!(redial.on_udp_closed(true, later, later));
         assert_eq!(redial.udp_trial_ms(0, later), TUNNEL_FIRST_MS);
     }
 
@@ -238,9 +238,9 @@ mod tests {
     #[test]
     fn a_duplicate_waits_for_half_a_minute_at_least() {
         let mut redial = Redial::default();
-        redial.ended(true, 0);
+        redial.on_closed(true, 0);
         assert!((0..1000).map(|random| redial.pause_ms(random * 104_729)).all(|p| (30_000..=45_000).contains(&p)));
-        redial.up();
+        redial.on_up();
         assert_eq!(redial, Redial::default());
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::GrantAccess;
-use glocal_core::call::{AnswerName, is_answer};
+use glocal_core::call::{ReplySubject, is_reply_subject};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::guard::{Guard, off};
 use glocal_core::limits::WORK_TABLE_NODE;
@@ -27,28 +27,30 @@ use crate::shared::calls::Call;
 /// Returns true if messages to `name` use the tenant's lanes for granted messages. Only replies do, and only if the
 /// tenant grants requests. Otherwise it could use such names to get the extra bandwidth of these lanes.
 pub(crate) fn is_granted(tenant: &Tenant, name: &str) -> bool {
-    is_answer(name) && tenant.section().grants.iter().any(|grant| grant.access == GrantAccess::Request)
+    is_reply_subject(name) && tenant.section().grants.iter().any(|grant| grant.access == GrantAccess::Request)
 }
 
 /// Returns the other broker that waits for a reply. A broker that the tenant has never reached is treated as one that
 /// does not exist.
 #[cold]
-pub(crate) fn broker(shared: &Shared, routes: &Routes, name: &str) -> Option<BrokerIndex> {
-    let broker = shared.brokers().index(&AnswerName::parse(name)?.broker)?;
-    let is_known = routes.is_routed_or_missed(broker) || routes.cuts().edge(broker).is_some();
+pub(crate) fn caller_broker(shared: &Shared, routes: &Routes, name: &str) -> Option<BrokerIndex> {
+    let broker = shared.brokers().index(&ReplySubject::parse(name)?.broker)?;
+    let is_known = routes.is_routed_or_missed(broker) || routes.outages().edge(broker).is_some();
     (broker != shared.own && is_known).then_some(broker)
 }
 
 /// Hands a message to its caller, if it replies to a call from this broker. Returns true if the caller got a copy.
 #[inline]
 pub(crate) fn hand_over(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> bool {
-    is_answer(message.destination.raw().as_str()) && !message.groups_only && answer_call(shared, message, now, batch)
+    is_reply_subject(message.destination.raw().as_str())
+        && !message.groups_only
+        && answer_call(shared, message, now, batch)
 }
 
 #[cold]
 /// Takes the open call that a reply names, and delivers the reply if the owner still grants that call.
 fn answer_call(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> bool {
-    let Some(name) = AnswerName::parse(message.destination.raw().as_str()) else { return false };
+    let Some(name) = ReplySubject::parse(message.destination.raw().as_str()) else { return false };
     if name.broker != shared.node {
         return false;
     }

@@ -221,7 +221,7 @@ impl Batch {
         let (reserved, free) = target.reliable(class);
         // The known free space is used up first, so that a lane is not locked for every message.
         if *free < bytes {
-            *free = session.inbox().with(|lanes| lanes.ask(class, bytes, *reserved, now));
+            *free = session.inbox().with(|lanes| lanes.free_capacity(class, bytes, *reserved, now));
         }
         *free >= bytes
     }
@@ -301,12 +301,12 @@ impl Batch {
             // A closed inbox does not call the function, and the items stay here.
             let mut items = Some(items);
             let pushed = target.to.inbox().push_batch(|lanes| {
-                lanes.begin();
+                lanes.refresh_limits();
                 for item in items.take().into_iter().flatten() {
                     let (class, frame, tenant) = item.into_frame(&mut chunk);
                     let frames = frame.frames;
-                    let pushed = lanes.push_of(tenant.key().own(), class, frame, now);
-                    target.to.lost.add(count(&tenant, class, pushed, lanes.lost_by(), frames));
+                    let pushed = lanes.push_for_tenant(tenant.key().own(), class, frame, now);
+                    target.to.lost.add(count(&tenant, class, pushed, lanes.last_drop_reason(), frames));
                 }
                 lanes.charge_memory();
                 lanes.slows_publishers(now)
@@ -346,7 +346,7 @@ impl Batch {
                     // Checked again under the lock, since the edge may have changed after the copy was collected.
                     if link.edge().may_send(tenant.key()) {
                         let pushed = lanes.push(tenant.key(), class, frame, &handles, &shared.brokers(), now);
-                        let reason = lanes.sched().lost_by();
+                        let reason = lanes.sched().last_drop_reason();
                         let lost = count(&tenant, class, pushed, reason, frames);
                         lanes.note_lost(tenant.key(), class, reason, lost);
                         given += u64::from(frames);
@@ -421,7 +421,7 @@ fn collect(
         let whole = bytes + tail.as_ref().map_or(0, |tail| tail.len()) + QUEUED_FRAME_OVERHEAD_BYTES;
         target.reserve(class, whole);
     }
-    let (is_counted, payload_bytes) = (message.is_counted(), message.payload.len());
+    let (is_counted, payload_bytes) = (message.counts_as_usage(), message.payload.len());
     let frame = Frame { bytes, tail, ttl_ms: message.ttl_ms, admitted, seq: 0, is_counted, payload_bytes };
     append(&mut target.items, frame, message.tenant, class, |()| true, || ());
     bytes + QUEUED_FRAME_OVERHEAD_BYTES

@@ -16,17 +16,19 @@
 //! Records of presence need no check here: routes accept them only from brokers that lie behind their edge.
 
 use glocal_core::access::bundle::Region;
-use glocal_core::call::{AnswerName, is_answer};
+use glocal_core::call::{ReplySubject, is_reply_subject};
 use glocal_core::delivery::replies::{IN_TRANSIT_MS, ReplyRoute};
 use glocal_core::deny::Deny;
 use glocal_core::guard::{Guard, off};
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, is_for_home};
 use glocal_core::mesh::routes::{BrokerIndex, Confined};
-use glocal_core::mqtt::{ANSWER_PREFIX, PAGE_REQUEST, RETAIN_REQUEST};
+use glocal_core::mqtt::{PAGE_REQUEST, REPLY_PREFIX, RETAIN_REQUEST};
 use glocal_core::name::{NodeId, REPLY_TOKEN, RawName, SiteName};
 use glocal_core::policy::{Rule, Write};
 use glocal_core::sender;
-use glocal_core::site::{Addressed, COPY_INBOX_PREFIX, COPY_PREFIX, home_form, is_of_bucket, is_of_copy};
+use glocal_core::site::{
+    Addressed, COPY_INBOX_PREFIX, COPY_PREFIX, home_form, is_bucket_subject, is_replication_subject,
+};
 use glocal_core::time::Time;
 use glocal_wire::control::Control;
 
@@ -35,7 +37,7 @@ use crate::shared::Shared;
 
 /// Kind of a message from a confined region, by what its frame claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outward {
+enum OutboundKind {
     /// A client's publish or reply.
     Publish,
     /// Flow control or a request about retained messages, which a broker sends for one of its sessions.
@@ -50,7 +52,7 @@ enum Outward {
     OfBroker,
 }
 
-impl Outward {
+impl OutboundKind {
     fn of(message: &Message<'_>, region: Region<'_>) -> Self {
         let name = message.destination.raw().as_str();
         if message.shown.is_some() {
@@ -59,10 +61,10 @@ impl Outward {
         if message.sender.is_nameless() {
             return if is_for_home(name) { Self::CopyRequest } else { Self::OfBroker };
         }
-        let is_flow = home_form(name).starts_with(FLOW_PREFIX) && !is_of_copy(name);
+        let is_flow = home_form(name).starts_with(FLOW_PREFIX) && !is_replication_subject(name);
         if is_flow || name == RETAIN_REQUEST || name == PAGE_REQUEST {
             Self::ForSession
-        } else if message.groups_only && message.reply.is_empty() && region.has_session(name) {
+        } else if message.groups_only && message.reply.is_empty() && region.is_own_session_subject(name) {
             Self::Takeover
         } else {
             Self::Publish
@@ -80,16 +82,16 @@ pub(crate) fn may_leave(shared: &Shared, confined: &Confined, region: Region<'_>
     let is_of_tenant = claimed.tenant == message.tenant.id().as_str();
     let is_of_region = claimed.region.as_deref() == Some(region.name().as_str());
     let is_store = is_of_tenant && message.sender.is_nameless();
-    match Outward::of(message, region) {
-        Outward::Publish if is_of_tenant => is_of_region && may_publish(shared, message),
-        Outward::Publish => is_of_region && region.may_write(name) && may_publish(shared, message),
-        Outward::ForSession | Outward::Takeover => is_of_tenant && is_of_region,
-        Outward::CopyRequest => is_store && is_copy_from_home(name.as_str()),
-        Outward::Answer => {
+    match OutboundKind::of(message, region) {
+        OutboundKind::Publish if is_of_tenant => is_of_region && may_publish(shared, message),
+        OutboundKind::Publish => is_of_region && region.may_write(name) && may_publish(shared, message),
+        OutboundKind::ForSession | OutboundKind::Takeover => is_of_tenant && is_of_region,
+        OutboundKind::CopyRequest => is_store && is_replication_from_home(name.as_str()),
+        OutboundKind::Answer => {
             is_store && may_answer(region, message) && is_harmless_reply(confined, region, message.reply)
         }
-        Outward::OfBroker => {
-            let has_true_sender = message.seal.is_some() || sender::names_only(region, message.headers);
+        OutboundKind::OfBroker => {
+            let has_true_sender = message.seal.is_some() || sender::claims_only_region(region, message.headers);
             let may_send = region.may_store(name) || is_reply(name.as_str());
             is_store && may_send && has_true_sender && is_harmless_reply(confined, region, message.reply)
         }
@@ -111,9 +113,10 @@ pub(crate) fn note_request(confined: &Confined, target: BrokerIndex, message: &M
 
 /// Returns true if a client of a region sends a reply to this broker, which has sent no such request there. The reply
 /// may take another path than the request, so no relay could tell. The reply to a call has a ticket of its own.
-pub(crate) fn is_unasked(region: Region<'_>, message: &Message<'_>, now: Time) -> bool {
+pub(crate) fn is_unsolicited_reply(region: Region<'_>, message: &Message<'_>, now: Time) -> bool {
     let name = message.destination.raw().as_str();
-    let needs_request = is_reply(name) && !is_answer(name) && Outward::of(message, region) == Outward::Publish;
+    let needs_request =
+        is_reply(name) && !is_reply_subject(name) && OutboundKind::of(message, region) == OutboundKind::Publish;
     needs_request && message.tenant.replies().find(&request_key(region, name), now).is_none() && !off(Guard::Outwards)
 }
 
@@ -126,21 +129,21 @@ fn request_key(region: Region<'_>, reply: &str) -> String {
 fn may_publish(shared: &Shared, message: &Message<'_>) -> bool {
     let Ok(client) = message.sender.principal() else { return false };
     let policy = shared.policy();
-    let rule = match policy.authorize_entered(client, Write(message.destination)) {
+    let rule = match policy.authorize_in_mesh(client, Write(message.destination)) {
         Ok(permit) => permit.rule().clone(),
         // A broker that only relays a sealed tenant gets these refusals only after the rules have allowed the name.
         Err(Deny::SealedElsewhere | Deny::NoKey) => Rule::Own,
         Err(_) => return false,
     };
     // The broker generates these reply subjects, and only a store or a called service can answer them.
-    let is_generated = |reply: &str| reply.starts_with(ANSWER_PREFIX) || is_answer(reply);
+    let is_generated = |reply: &str| reply.starts_with(REPLY_PREFIX) || is_reply_subject(reply);
     message.reply.is_empty()
         || str::from_utf8(message.reply).is_ok_and(is_generated)
         || policy.check_reply(client, message.tenant, &rule, message.destination.class(), message.reply).is_ok()
 }
 
 /// Returns true for a replication request to the home. Another site may run a release that would not check the request.
-fn is_copy_from_home(name: &str) -> bool {
+fn is_replication_from_home(name: &str) -> bool {
     home_form(name).starts_with(COPY_PREFIX) && Addressed::parse(name).is_none_or(|name| name.store == SiteName::HOME)
 }
 
@@ -151,7 +154,7 @@ fn may_answer(region: Region<'_>, message: &Message<'_>) -> bool {
     let is_permitted_name =
         is_reply(name.as_str()) || name.as_str().starts_with(COPY_INBOX_PREFIX) || region.may_write(name);
     let may_show =
-        |shown: &str| is_of_bucket(shown) || RawName::parse_text(shown).is_ok_and(|shown| region.may_store(shown));
+        |shown: &str| is_bucket_subject(shown) || RawName::parse_text(shown).is_ok_and(|shown| region.may_store(shown));
     is_permitted_name && message.shown.is_none_or(|shown| shown.is_empty() || may_show(shown))
 }
 
@@ -205,7 +208,7 @@ pub(crate) fn may_enter(shared: &Shared, confined: &Confined, target: BrokerInde
     // Stores respond only to requesters, and the name of a request chooses its store. No subscription attracts either.
     if message.shown.is_some() || is_for_home(name.as_str()) || off(Guard::Inwards) {
         true
-    } else if let Some(answer) = AnswerName::parse(name.as_str()) {
+    } else if let Some(answer) = ReplySubject::parse(name.as_str()) {
         answer.broker.region() == region.name()
     } else if is_reply(name.as_str()) {
         // The request may have taken another path. So a relay decides only if the reply would leave it for the region.

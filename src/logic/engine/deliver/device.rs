@@ -44,7 +44,7 @@ impl<'d> Device<'d> {
     ///
     /// # Errors
     /// [`Full`]. Then the session is woken when there may be capacity.
-    pub(crate) fn ask_home(
+    pub(crate) fn request_home(
         self,
         name: &str,
         reply: &str,
@@ -81,7 +81,7 @@ impl<'d> Device<'d> {
 
     /// Sends a takeover message to the session with this name at another broker. Returns false if there is no route or
     /// the send window is full.
-    pub(crate) fn tell(
+    pub(crate) fn send_takeover(
         self,
         broker: BrokerIndex,
         name: RawName<'_>,
@@ -116,7 +116,7 @@ impl<'d> Device<'d> {
         batch.work.add(WORK_DECISION + WORK_KEPT);
         batch.work.add_many(found.weight(), WORK_FOUND);
 
-        let is_other = |sub: &Subscription| !sub.is_over() && sub.session().id() != session.id();
+        let is_other = |sub: &Subscription| !sub.has_reached_max() && sub.session().id() != session.id();
         let health = |broker| health::of_path(shared, tenant, class, broker, now);
         let seed = mix(session.id()).wrapping_add(turn);
         let member = found.group(&group).and_then(|members| choose(members, seed, is_other, health));
@@ -127,7 +127,7 @@ impl<'d> Device<'d> {
             payload: record.payload,
             redelivered: true,
             groups_only: true,
-            ..Message::pattern(tenant, Destination::of(tenant.id(), class, name), sender, shared.incarnation())
+            ..Message::template(tenant, Destination::of(tenant.id(), class, name), sender, shared.incarnation())
         };
         batch.begin();
         match member {
@@ -143,7 +143,7 @@ impl<'d> Device<'d> {
 
     fn message(self, name: RawName<'d>, payload: &'d [u8]) -> Message<'d> {
         let destination = Destination::of(self.tenant.id(), Class::Ctrl, name);
-        let pattern = Message::pattern(self.tenant, destination, self.sender, self.shared.incarnation());
+        let pattern = Message::template(self.tenant, destination, self.sender, self.shared.incarnation());
         Message { payload, groups_only: true, ..pattern }
     }
 }

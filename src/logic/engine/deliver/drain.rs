@@ -18,7 +18,7 @@ use crate::shared::Shared;
 pub struct Drain {
     /// The drain waits for messages that were accepted until this time. The broker still relays and replicates, so a
     /// wait for later messages might never end.
-    until: Time,
+    cutoff: Time,
     /// True before the first count, and if the last count has found deferred messages.
     has_deferred: bool,
 }
@@ -40,7 +40,7 @@ impl Drain {
     /// Begins to wait for the messages that were accepted until `now`.
     #[must_use]
     pub const fn begin(now: Time) -> Self {
-        Self { until: now, has_deferred: true }
+        Self { cutoff: now, has_deferred: true }
     }
 
     /// Returns true if nothing is left that a longer wait could deliver.
@@ -48,7 +48,7 @@ impl Drain {
         let is_awaited = self.unacknowledged(shared, now).iter().any(|left| left.is_reachable);
         let links = shared.links();
         let mut working = links.iter().filter(|link| link.edge().is_up() && !link.is_silent());
-        !is_awaited && !working.any(|link| link.inbox().with(|lanes| lanes.holds_back(self.until)))
+        !is_awaited && !working.any(|link| link.inbox().with(|lanes| lanes.has_unsent_from(self.cutoff)))
     }
 
     /// Returns the messages that would be lost if the broker stopped now, by tenant and target.
@@ -73,7 +73,7 @@ impl Drain {
     fn count(&mut self, shared: &Shared, now: Time) -> BTreeMap<(TenantKey, BrokerIndex), usize> {
         // A deferred message gets its time only when it enters the window, which may have been just now.
         if self.has_deferred {
-            self.until = now;
+            self.cutoff = now;
         }
         self.has_deferred = false;
 
@@ -84,7 +84,7 @@ impl Drain {
                 let deferred = flow.deferred.lock();
                 self.has_deferred |= !deferred.is_empty();
                 let outgoing = flow.outgoing.lock();
-                let copies = deferred.awaited().map(|target| (target, 1)).chain(outgoing.awaited(self.until));
+                let copies = deferred.awaited().map(|target| (target, 1)).chain(outgoing.awaited(self.cutoff));
                 for (target, messages) in copies {
                     *counts.entry((key.own(), target)).or_default() += messages;
                 }

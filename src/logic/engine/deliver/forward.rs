@@ -42,7 +42,7 @@ pub(crate) fn relay_to(
     let mut reached = 0;
     while let Some(first) = targets.first() {
         let Some(hop) = routes.hop(first.broker) else {
-            counters.dropped(without_route(message), 1);
+            counters.dropped(no_route_reason(message), 1);
             targets.remove(0);
             continue;
         };
@@ -86,11 +86,11 @@ fn relay_over(
     batch: &mut Batch,
 ) -> usize {
     if !edge.may_send(message.tenant.key()) {
-        message.counters().dropped(edge.reason(without_route(message)), targets.len() as u64);
+        message.counters().dropped(edge.drop_reason(no_route_reason(message)), targets.len() as u64);
         return 0;
     }
     let Some(link) = shared.link(edge.key()) else {
-        message.counters().dropped(without_route(message), targets.len() as u64);
+        message.counters().dropped(no_route_reason(message), targets.len() as u64);
         return 0;
     };
 
@@ -101,7 +101,7 @@ fn relay_over(
     let mut reached = 0;
     let mut rest = targets;
     while !rest.is_empty() {
-        let (chunk, after) = rest.split_at(frame_targets(rest, 0));
+        let (chunk, after) = rest.split_at(targets_per_frame(rest, 0));
         batch.relay(&link, chunk, message);
         reached += chunk.iter().filter(|target| target.counts).count();
         rest = after;
@@ -111,12 +111,12 @@ fn relay_over(
 
 /// Returns the reason under which a copy without a path is counted. In a reliable class its origin sends it again, and
 /// counts it as lost only when it gives the target up.
-fn without_route(message: &Message<'_>) -> DropReason {
+fn no_route_reason(message: &Message<'_>) -> DropReason {
     if message.destination.class().is_reliable() { DropReason::Unsaid } else { DropReason::NoRoute }
 }
 
 /// Returns the number of `targets` that fit into one frame, if each takes `more_bytes` in the seal; at least one.
-fn frame_targets(targets: &[TargetGroups<'_>], more_bytes: usize) -> usize {
+fn targets_per_frame(targets: &[TargetGroups<'_>], more_bytes: usize) -> usize {
     /// Size of a target without its groups: its entry in the list, its step and its incarnation.
     const TARGET_BYTES: usize = 5 + 4 + 8;
 

@@ -38,7 +38,7 @@ pub(crate) fn of_path(shared: &Shared, tenant: &Tenant, class: Class, target: Br
 
     // Only acknowledgements show a queue at a later hop.
     if class.is_reliable()
-        && let Some(flows) = shared.reliable.known(tenant.key())
+        && let Some(flows) = shared.reliable.existing_flows(tenant.key())
     {
         let outgoing = flows.of(class).outgoing.lock();
         let (_, lag_ms) = outgoing.lag(target, now);

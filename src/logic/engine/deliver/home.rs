@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::Home;
-use glocal_core::call::is_answer;
+use glocal_core::call::is_reply_subject;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{HomeGroup, is_for_home, may_be_stored};
 use glocal_core::home_broker::HomeBroker;
@@ -50,13 +50,13 @@ pub(crate) struct HomeCopy {
     pub(crate) group: HomeGroup,
     pub(crate) class: Class,
     /// True if no reachable broker can take the message.
-    pub(crate) is_away: bool,
+    pub(crate) is_unavailable: bool,
     /// True if the home is unreachable, and the subjects of its streams are not known here.
     pub(crate) is_presumed: bool,
     /// True if the home gets the copy only because this broker's list of its filters is not in sync. No known stream
     /// has the name, so during an outage it would count as not stored.
-    pub(crate) is_guess: bool,
-    pub(crate) taker: ReceivingStore,
+    pub(crate) is_speculative: bool,
+    pub(crate) store: ReceivingStore,
 }
 
 /// Store that gets a copy.
@@ -77,7 +77,15 @@ pub(crate) enum ReceivingStore {
 
 impl HomeCopy {
     const fn new(broker: BrokerIndex, group: HomeGroup, class: Class) -> Self {
-        Self { broker, group, class, is_away: false, is_presumed: false, is_guess: false, taker: ReceivingStore::Home }
+        Self {
+            broker,
+            group,
+            class,
+            is_unavailable: false,
+            is_presumed: false,
+            is_speculative: false,
+            store: ReceivingStore::Home,
+        }
     }
 
     /// Returns true if an edge that is down separates this broker from the tenant's home.
@@ -85,7 +93,7 @@ impl HomeCopy {
         let section = tenant.section();
         let home_broker =
             section.streams.as_ref().and_then(|terms| HomeBroker::find(&terms.home, &shared.brokers(), routes));
-        home_broker.is_some_and(|home_broker| routes.cuts().edge(home_broker.broker).is_some())
+        home_broker.is_some_and(|home_broker| routes.outages().edge(home_broker.broker).is_some())
     }
 
     /// Returns the copy for a name that is published at this broker and has the subscribers `found`. Returns `None` if
@@ -94,12 +102,12 @@ impl HomeCopy {
     pub(crate) fn of(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let own = if found.homes.is_empty() { None } else { Self::for_own_site(shared, tenant, name, found) };
         let copy = own.or_else(|| Self::from_anywhere(shared, tenant, name, found));
-        if found.has_lost_streams { Self::after_loss(shared, tenant, name, found, copy) } else { copy }
+        if found.has_lost_streams { Self::for_lost_streams(shared, tenant, name, found, copy) } else { copy }
     }
 
     /// Returns `copy` if a known stream takes it. Otherwise the message counts as one that has missed its stream.
     #[cold]
-    fn after_loss(
+    fn for_lost_streams(
         shared: &Shared,
         tenant: &Tenant,
         name: RawName<'_>,
@@ -114,7 +122,7 @@ impl HomeCopy {
             return copy;
         }
         let missed = Self::new(shared.own, HomeGroup::Unknown, Class::Bulk);
-        Some(Self { is_away: true, is_presumed: true, taker: ReceivingStore::Lost, ..missed })
+        Some(Self { is_unavailable: true, is_presumed: true, store: ReceivingStore::Lost, ..missed })
     }
 
     /// Returns the copy for the home, or for the store or broker that the name addresses. It ignores the streams of the
@@ -148,7 +156,7 @@ impl HomeCopy {
         let broker = home_broker.broker;
         let is_reachable = broker == shared.own || found.routes.hop(broker).is_some();
         if is_for_home(name.as_str()) {
-            return Some(Self { is_away: !is_reachable, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
+            return Some(Self { is_unavailable: !is_reachable, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
         }
         if !is_reachable {
             return Self::for_unreachable_home(shared, home, broker, name, found);
@@ -167,7 +175,7 @@ impl HomeCopy {
         };
         let is_unlisted = found.far_streams != FarStreams::Unknown && !found.is_stored_far;
         let is_speculative = is_unlisted && !home_broker.is_standby() && tenant.table().unsynced().contains(&broker);
-        Some(Self { is_away: is_unavailable, is_guess: is_speculative, ..Self::new(broker, group, Class::Bulk) })
+        Some(Self { is_unavailable, is_speculative, ..Self::new(broker, group, Class::Bulk) })
     }
 
     /// Returns the copy that an unreachable home misses, if it is known or presumed to store the name.
@@ -180,10 +188,10 @@ impl HomeCopy {
     ) -> Option<Self> {
         let is_stored = group_for_refusal(shared, home, found) == HomeGroup::Serves;
         let has_unknown_streams =
-            found.far_streams == FarStreams::Unknown && found.routes.cuts().edge(broker).is_some();
+            found.far_streams == FarStreams::Unknown && found.routes.outages().edge(broker).is_some();
         // Few streams store advisories, and each connection would count as a loss.
         let is_presumed = !is_stored && has_unknown_streams && name.tokens().next() != Some(ADVISORY_TOKEN);
-        let copy = Self { is_away: true, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
+        let copy = Self { is_unavailable: true, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
         (is_stored || is_presumed).then_some(copy)
     }
 }
@@ -249,10 +257,10 @@ pub(crate) fn accept(
 /// [`Full`].
 pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> Result<bool, Full> {
     if let Some(key) = message.destination.raw().as_str().strip_prefix(glocal_core::site::COPY_INBOX_PREFIX) {
-        shared.reliable.home.push_stream_copy(shared, message, key)?;
+        shared.reliable.home.push_replication_response(shared, message, key)?;
         return Ok(true);
     }
-    if is_answer(message.destination.raw().as_str()) {
+    if is_reply_subject(message.destination.raw().as_str()) {
         // `hand_over` counts a loss itself.
         answer::hand_over(shared, message, now, batch);
         return Ok(true);
@@ -278,14 +286,14 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
 
     let moved = moved_pulls(session, message);
     if let Some(pulls) = moved
-        && pulls.lock().keep_for_repeat(inbox.as_str())
+        && pulls.lock().keep_for_retry(inbox.as_str())
     {
         session.retry();
         return Ok(true);
     }
     // The home has lost count of these pulls. So this broker replaces the status with a timeout that names their
     // unfilled part.
-    let replaced = moved.map(|pulls| timeout(pulls.lock().rest(inbox.as_str())));
+    let replaced = moved.map(|pulls| timeout(pulls.lock().unfilled(inbox.as_str())));
     let headers = match &replaced {
         Some(status) => status.as_bytes(),
         None => message.headers,
@@ -309,7 +317,7 @@ fn is_withheld(session: &SessionHandle, message: &Message<'_>, now: Time) -> boo
         && let Err(reason) = section.check_delivery(session.principal(), shown)
     {
         (shown, reason)
-    } else if let Err(reason) = section.check_answer(session.principal(), inbox) {
+    } else if let Err(reason) = section.check_response(session.principal(), inbox) {
         (inbox, reason)
     } else {
         return false;
@@ -331,10 +339,10 @@ fn count_answer(session: &SessionHandle, message: &Message<'_>, now: Time) {
     let inbox = message.destination.raw().as_str();
     if let Some(subject) = message.shown.filter(|subject| !subject.is_empty()) {
         let bytes = subject.len() + message.reply.len() + message.headers.len() + message.payload.len();
-        pulls.lock().served(inbox, message.sender.origin(), bytes as u64, now);
+        pulls.lock().on_delivery(inbox, message.sender.origin(), bytes as u64, now);
         message.tenant.ingress().note_delivery();
     } else if let Some(Status::Ended(unfilled)) = Status::parse(message.headers) {
-        pulls.lock().ended(inbox, unfilled);
+        pulls.lock().on_pull_ended(inbox, unfilled);
     }
 }
 

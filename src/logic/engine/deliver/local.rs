@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::call::is_answer;
+use glocal_core::call::is_reply_subject;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
@@ -22,7 +22,7 @@ use glocal_core::table::{Match, SessionTarget, choose_local};
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::queued::{marked_takers, takes_from_store};
+use crate::deliver::queued::{marked_receivers, takes_from_store};
 use crate::message::matches::Pause;
 use crate::message::{Full, Message, encoder};
 use crate::shared::flows::LocalDelivery;
@@ -57,7 +57,7 @@ impl<'f> DeliveryStep<'f> {
 }
 
 /// Queue group and its chosen member here, if it has one.
-pub(crate) type Served<'f> = (&'f QueueGroup, Option<&'f Arc<Subscription>>);
+pub(crate) type GroupChoice<'f> = (&'f QueueGroup, Option<&'f Arc<Subscription>>);
 
 /// Chooses a member here for each queue group that a message of another broker names.
 pub(crate) fn members<'f>(
@@ -65,10 +65,10 @@ pub(crate) fn members<'f>(
     groups: &'f [QueueGroup],
     message: &Message<'_>,
     work: &mut Work,
-) -> impl Iterator<Item = Served<'f>> + use<'f> {
+) -> impl Iterator<Item = GroupChoice<'f>> + use<'f> {
     work.add_many(groups.len(), WORK_GROUP_NAMED);
     let seed = if groups.is_empty() { 0 } else { message.seed() };
-    let member = move |name| choose_local(found.group(name)?, seed, |sub| !sub.is_over());
+    let member = move |name| choose_local(found.group(name)?, seed, |sub| !sub.has_reached_max());
     groups.iter().map(move |name| (name, member(name)))
 }
 
@@ -109,8 +109,8 @@ impl LocalDelivery {
         mut may_continue: impl FnMut(&mut Batch) -> bool,
     ) -> bool {
         let mut may_follow = true;
-        let marked = marked_takers(message);
-        let takers = self.takers.max(marked);
+        let marked = marked_receivers(message);
+        let takers = self.stored_receivers.max(marked);
         // A marked copy has an id, so its time need not be exact.
         let arrived_at = self.arrived_at.or((marked != StoredReceivers::None).then_some(Time::IMMEDIATELY));
         for DeliveryStep { session, form, subs, is_first, plain } in pieces.skip(self.pieces) {
@@ -125,7 +125,7 @@ impl LocalDelivery {
 
             // An MQTT session that gets the message from the session store needs no live copy, but counts as reached.
             let is_served_by_store = plain.is_some_and(|plain| takes_from_store(takers, session, plain))
-                && !arrived_at.is_some_and(|at| session.takes_live(at));
+                && !arrived_at.is_some_and(|at| session.accepts_live_copy(at));
             let is_delivered = is_served_by_store || batch.deliver(session, form, subs.iter(), message);
 
             // A session with several pieces counts once.
@@ -144,7 +144,7 @@ impl LocalDelivery {
     pub(crate) fn finish<'f>(
         &mut self,
         found: &Match,
-        members: impl Iterator<Item = Served<'f>>,
+        members: impl Iterator<Item = GroupChoice<'f>>,
         message: &Message<'_>,
         now: Time,
         batch: &mut Batch,
@@ -181,7 +181,7 @@ impl LocalDelivery {
 #[inline]
 fn remember_reply_route(found: &Match, message: &Message<'_>, now: Time) {
     let Ok(reply) = RawName::parse(message.reply) else { return };
-    if is_for_home(reply.as_str()) || is_answer(reply.as_str()) {
+    if is_for_home(reply.as_str()) || is_reply_subject(reply.as_str()) {
         return;
     }
 

@@ -41,9 +41,9 @@ pub(crate) fn tick(shared: &Shared, now: Time) {
     let mut still_open = Vec::new();
     for tenant in open.into_iter().filter_map(|key| tenants.by_key(key)) {
         for class in CLASSES {
-            ask(shared, tenant, class, now);
+            send_queries(shared, tenant, class, now);
         }
-        if !tenant.loss_reports().rest() {
+        if !tenant.loss_reports().try_deactivate() {
             still_open.push(tenant.key());
         }
     }
@@ -60,18 +60,18 @@ pub(crate) fn begin_incarnation(shared: &Shared) {
 }
 
 /// Forgets counts for incarnations after the given one, which `broker` never had.
-pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u64) {
+pub(crate) fn forget_later_incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u64) {
     for tenant in shared.tenants().iter().flat_map(|tenant| tenant.handles()) {
         tenant.loss_reports().forget_later_incarnation(broker, incarnation);
     }
 }
 
 /// Gives up the copies for targets that have been unreachable for too long, and sends the due queries of one lane.
-fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
+fn send_queries(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
     let mut due = Vec::new();
     let mut lost = 0;
     let routes = Arc::clone(tenant.table().routes());
-    tenant.loss_reports().sent(class, |sent| {
+    tenant.loss_reports().with_sent(class, |sent| {
         for (target, sent) in sent.iter_mut() {
             if routes.hop(*target).is_none() {
                 lost += sent.give_up(now);
@@ -86,13 +86,14 @@ fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
     for target in due {
         // Built under the lock of the lane, so that it counts exactly the copies ahead of it.
         let query = || {
-            let copies = tenant.loss_reports().sent(class, |sent| sent.get_mut(&target).map(|sent| sent.ask(now)));
+            let copies =
+                tenant.loss_reports().with_sent(class, |sent| sent.get_mut(&target).map(|sent| sent.record_query(now)));
             let copies = copies.flatten().unwrap_or(0);
             Control::from(LossQuery { class: class.code(), incarnation: shared.incarnation(), copies })
         };
         if !routed::send_behind(shared, tenant, class, target, query, now) {
             // The target is unreachable. Its response timeout starts now.
-            tenant.loss_reports().sent(class, |sent| sent.get_mut(&target).map(|sent| sent.ask(now)));
+            tenant.loss_reports().with_sent(class, |sent| sent.get_mut(&target).map(|sent| sent.record_query(now)));
         }
     }
 }
@@ -119,8 +120,8 @@ pub(crate) fn on_routed(
                 return None;
             }
             let counters = tenant.counters().class(class);
-            let answer = |sent: &mut Sent| sent.answer(answered_in, copies, received);
-            match tenant.loss_reports().sent(class, |sent| sent.get_mut(&from).and_then(answer)).flatten() {
+            let answer = |sent: &mut Sent| sent.on_response(answered_in, copies, received);
+            match tenant.loss_reports().with_sent(class, |sent| sent.get_mut(&from).and_then(answer)).flatten() {
                 Some(lost) => counters.lost.add(lost),
                 None => counters.dropped(DropReason::BadTarget, 1),
             }

@@ -65,7 +65,7 @@ pub(crate) struct Publisher<'p> {
     /// subscribers.
     pub(crate) is_granted: bool,
     /// Facts about the publisher that the session store needs. `None` if the broker sends its own message.
-    pub(crate) entering: Option<&'p Ingress<'p>>,
+    pub(crate) ingress: Option<&'p Ingress<'p>>,
 }
 
 impl Publisher<'_> {
@@ -138,11 +138,11 @@ impl Progress {
     }
 
     /// Sets the receivers of a copy for the session store, and those that have the message from an `earlier` publish.
-    pub(crate) const fn planning(mut self, queued: Option<Queued>, earlier: ServedReceivers) -> Self {
+    pub(crate) const fn with_receivers(mut self, queued: Option<Queued>, earlier: ServedReceivers) -> Self {
         self.earlier = earlier;
         self.reached.wanted = earlier.subscribers;
-        if earlier.queues {
-            self.local.takers = earlier.takers.here;
+        if earlier.session_store {
+            self.local.stored_receivers = earlier.served_by_store.here;
         } else {
             self.unqueued = queued;
         }
@@ -150,8 +150,8 @@ impl Progress {
     }
 
     /// Returns the sessions that get the message from session stores, by this publish or an earlier one.
-    fn takers(&self) -> Option<Queued> {
-        if self.earlier.queues { Some(self.earlier.takers) } else { self.queued }
+    fn stored_receivers(&self) -> Option<Queued> {
+        if self.earlier.session_store { Some(self.earlier.served_by_store) } else { self.queued }
     }
 
     /// Returns the receivers of the copy that the session store was given.
@@ -188,7 +188,7 @@ pub(crate) struct Reached {
     /// True if the acknowledgement comes later, after those of other brokers.
     pub(crate) pending: bool,
     /// Number of further sequence numbers that were used, for the message's later parts.
-    pub(crate) further: u64,
+    pub(crate) extra_seqs: u64,
     /// Brokers that the message has missed, if the publish has no number and the session must tell its client.
     pub(crate) missed: Option<Missed>,
 }
@@ -221,11 +221,11 @@ pub(crate) fn publish(
         publish_to_home(publisher, &found.routes, home, message, progress, now, batch)?;
     }
     if progress.unqueued.is_some() {
-        publish_to_sessions(publisher, message, progress, now, batch)?;
+        publish_to_session_store(publisher, message, progress, now, batch)?;
     }
 
     // The mark tells sessions at other brokers to ignore the live copy if they get the message from a store.
-    let mark = progress.takers().and_then(|takers| takers.mark(publisher.session));
+    let mark = progress.stored_receivers().and_then(|takers| takers.mark(publisher.session));
     let marked = mark.map(|mark| marked(message.headers, mark));
     let headers = marked.as_deref().unwrap_or(message.headers);
     let inherited = if message.reply.is_empty() { None } else { choose::inherited_route(found, message) };
@@ -267,7 +267,7 @@ fn publish_part(
     let reply_route = reachable_reply_route(shared, found, message, progress, now);
     let as_reply = reply_route.map(|route| Message { reply_token: Some(route.token), ..*message });
     let message = as_reply.as_ref().unwrap_or(message);
-    let sessions = choose::sessions(publisher, found, message, &progress.members, progress.local.takers);
+    let sessions = choose::sessions(publisher, found, message, &progress.members, progress.local.stored_receivers);
     let mut brokers = TargetBrokers::new();
     choose::brokers(found, message, progress, reply_route, &mut brokers);
 
@@ -345,8 +345,8 @@ fn report_losses(
         message.tenant.counters().class(home.class).dropped(DropReason::NoRoute, 1);
         progress.reached.wanted = true;
     }
-    if !found.routes.cuts().is_empty() || found.unreached.is_some() || home.is_some_and(|home| home.is_away) {
-        tell_missed(publisher, found, home, message, progress);
+    if !found.routes.outages().is_empty() || found.unreached.is_some() || home.is_some_and(|home| home.is_unavailable) {
+        notify_missed(publisher, found, home, message, progress);
     }
 }
 
@@ -363,7 +363,7 @@ fn count_unreached(found: &Match, message: &Message<'_>, requester: Option<Broke
 /// Tells the publisher of the brokers that its message has missed. This precedes [`finish`], after which another task
 /// may send the acknowledgement.
 #[cold]
-fn tell_missed(
+fn notify_missed(
     publisher: &Publisher<'_>,
     found: &Match,
     home: Option<&HomeCopy>,
@@ -375,7 +375,7 @@ fn tell_missed(
         return;
     }
 
-    let is_lost = progress.has_missed_home && home.is_some_and(|home| home.taker == ReceivingStore::Lost);
+    let is_lost = progress.has_missed_home && home.is_some_and(|home| home.store == ReceivingStore::Lost);
     let missed = if is_granted && is_lost {
         Some(Missed::stream_under_grant(shared))
     } else if is_granted {
@@ -408,21 +408,21 @@ fn finish(message: &Message<'_>, progress: &mut Progress, batch: &mut Batch) -> 
         wanted: wanted || targets + sessions > 0,
         responders: responders || sessions > 0,
         pending: pending && !is_acknowledged,
-        further: progress.part as u64,
+        extra_seqs: progress.part as u64,
         missed,
     }
 }
 
 /// Gives the session store its copy.
 #[inline(never)]
-fn publish_to_sessions(
+fn publish_to_session_store(
     publisher: &Publisher<'_>,
     message: &Message<'_>,
     progress: &mut Progress,
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    let (Some(ingress), Some(queued)) = (publisher.entering, progress.unqueued) else { return Ok(()) };
+    let (Some(ingress), Some(queued)) = (publisher.ingress, progress.unqueued) else { return Ok(()) };
     let queued = queued.with_id(publisher.session, message);
     batch.work.add(WORK_KEPT);
     batch.work.add_bytes(message.payload.len());
@@ -435,7 +435,7 @@ fn publish_to_sessions(
     let commits = &publisher.shared.devices.commits;
     let part = if publisher.awaits_sessions() { progress.awaited.add_part(publisher) } else { None };
     // The wait must not end early if it includes the home's acknowledgement of its own copy.
-    let may_end_early = queued.is_far() && !progress.reached.pending;
+    let may_end_early = queued.is_for_other_stores() && !progress.reached.pending;
     let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
     if let Err(Full) = ingress.queue(message, queued, ticket, now) {
         if let Some(ticket) = ticket {
@@ -447,7 +447,7 @@ fn publish_to_sessions(
     progress.reached.pending |= ticket.is_some();
     progress.unqueued = None;
     progress.queued = Some(queued);
-    progress.local.takers = queued.here;
+    progress.local.stored_receivers = queued.here;
     if queued.is_wanted() {
         // A stored session may get the message long after all live copies have failed.
         progress.reached.wanted = true;
@@ -477,13 +477,13 @@ fn publish_to_home(
     };
     let reply = if is_mqtt { commit.as_deref().unwrap_or_default().as_bytes() } else { message.reply };
 
-    if home.taker == ReceivingStore::Lost {
+    if home.store == ReceivingStore::Lost {
         // The sender of a request notices the loss itself, because no stream responds.
         progress.has_missed_home = is_mqtt || reply.is_empty();
         return Ok(());
     }
     if reply.is_empty() && home.group != HomeGroup::Serves {
-        progress.has_missed_home = home.is_away;
+        progress.has_missed_home = home.is_unavailable;
         return Ok(());
     }
 
@@ -532,9 +532,9 @@ fn queue_for_remote_home(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    let is_speculative = home.is_guess && message.tenant.table().outdated().contains_key(&home.broker);
+    let is_speculative = home.is_speculative && message.tenant.table().outdated().contains_key(&home.broker);
     if is_speculative {
-        match speculate::judge(publisher.shared, home.broker, copy, now) {
+        match speculate::decide(publisher.shared, home.broker, copy, now) {
             Verdict::Send => {}
             Verdict::Wait => return Err(Full),
             Verdict::Drop => {
@@ -560,7 +560,7 @@ fn queue_for_remote_home(
     // A publisher without a number opens no receipt, so its acknowledgement does not wait for this copy.
     let publisher = Publisher { number: if is_awaited { publisher.number } else { None }, ..*publisher };
     batch.begin();
-    queue::acknowledged(&publisher, routes, copy, &mut brokers, &mut progress.awaited, now, batch);
+    queue::for_brokers_reliably(&publisher, routes, copy, &mut brokers, &mut progress.awaited, now, batch);
 
     progress.is_at_home = true;
     progress.reached.targets = 1;
@@ -583,7 +583,7 @@ pub(crate) fn publish_to_broker(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    let publisher = Publisher { shared, session, number: None, is_granted: false, entering: None };
+    let publisher = Publisher { shared, session, number: None, is_granted: false, ingress: None };
     reserve::in_windows(&publisher, std::slice::from_ref(&broker), routes, || false, message, now)?;
     queue_for_broker(shared, session, routes, broker, message, now, batch);
     Ok(())
@@ -599,9 +599,9 @@ pub(crate) fn queue_for_broker(
     now: Time,
     batch: &mut Batch,
 ) {
-    let publisher = Publisher { shared, session, number: None, is_granted: false, entering: None };
+    let publisher = Publisher { shared, session, number: None, is_granted: false, ingress: None };
     let mut brokers = TargetBrokers::new();
     brokers.push(broker);
     batch.begin();
-    queue::acknowledged(&publisher, routes, message, &mut brokers, &mut Awaited::default(), now, batch);
+    queue::for_brokers_reliably(&publisher, routes, message, &mut brokers, &mut Awaited::default(), now, batch);
 }

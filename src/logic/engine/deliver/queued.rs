@@ -44,7 +44,7 @@ pub(crate) struct MqttFacts<'m> {
     /// Packet id by which the store recognises a duplicate.
     pub(crate) packet_id: Option<OpenId>,
     /// Present if an earlier attempt has sent the live copy: the sessions that have ignored it.
-    pub(crate) earlier_takers: Option<Queued>,
+    pub(crate) earlier_receivers: Option<Queued>,
     /// See [`Publish::follows_since`].
     pub(crate) follows_since: Option<Time>,
 }
@@ -139,8 +139,8 @@ impl Ingress<'_> {
         if self.mqtt.is_some_and(|mqtt| mqtt.is_for_all) {
             queued.here = StoredReceivers::All;
         }
-        if let Some(&MqttFacts { earlier_takers: Some(earlier), writer, .. }) = self.mqtt {
-            queued = for_repeat(queued, earlier, writer.is_some());
+        if let Some(&MqttFacts { earlier_receivers: Some(earlier), writer, .. }) = self.mqtt {
+            queued = receivers_of_duplicate(queued, earlier, writer.is_some());
         }
         // Without a mark, sessions at other stores would get both the live copy and the stored one.
         if message.headers.len() + MARK_BYTES > HEADERS_BYTES_MAX {
@@ -189,7 +189,7 @@ impl Ingress<'_> {
         if let Some(will) = self.mqtt.filter(|mqtt| mqtt.is_will) {
             let caller = Caller::new(Arc::clone(message.sender), Arc::clone(message.tenant));
             let request = Request::Will { publish, connection: will.connection };
-            home.tell_sessions(self.shared, &caller, request, pending, true, now);
+            home.push_session_control(self.shared, &caller, request, pending, true, now);
             return Ok(());
         }
         home.push_for_sessions(message, Request::Publish(publish), pending, Some(self.session), now)
@@ -234,16 +234,20 @@ pub(crate) fn queue_arrived(
 
 /// Returns the sessions here that must ignore a message because of its mark.
 #[inline]
-pub(crate) fn marked_takers(message: &Message<'_>) -> StoredReceivers {
+pub(crate) fn marked_receivers(message: &Message<'_>) -> StoredReceivers {
     if message.headers.is_empty() {
         return StoredReceivers::None;
     }
     let sender = message.sender;
     match mark_of(message.headers) {
         // The broker's own messages have no session, which the number 0 stands for.
-        Some(Mark { takers, session: 0, .. }) if sender.is_nameless() => takers,
+        Some(Mark { receivers: takers, session: 0, .. }) if sender.is_nameless() => takers,
         // The mark of a publisher here is for other brokers.
-        Some(Mark { takers, session, .. }) if session == sender.info.session && !sender.is_session(session) => takers,
+        Some(Mark { receivers: takers, session, .. })
+            if session == sender.info.session && !sender.is_session(session) =>
+        {
+            takers
+        }
         _ => StoredReceivers::None,
     }
 }
@@ -270,7 +274,7 @@ const fn receivers_if(is_wanted: bool, receivers: StoredReceivers) -> StoredRece
 ///
 /// A persistent session here that has subscribed since has had no copy. A retained message must reach the tables of the
 /// other stores.
-fn for_repeat(planned: Queued, earlier: Queued, is_retained: bool) -> Queued {
+fn receivers_of_duplicate(planned: Queued, earlier: Queued, is_retained: bool) -> Queued {
     let here = earlier.here.max(planned.here.min(StoredReceivers::Persistent));
     let elsewhere = if is_retained { earlier.elsewhere.max(planned.elsewhere) } else { earlier.elsewhere };
     Queued { here, elsewhere, ..earlier }
@@ -279,7 +283,7 @@ fn for_repeat(planned: Queued, earlier: Queued, is_retained: bool) -> Queued {
 /// Returns true if a message has a topic, and no session store has it already.
 fn is_for_sessions(message: &Message<'_>) -> bool {
     !names::is_reserved(message.destination.raw().as_str().as_bytes())
-        && marked_takers(message) == StoredReceivers::None
+        && marked_receivers(message) == StoredReceivers::None
 }
 
 fn copy_of<'m>(message: &Message<'m>, author: &'m [u8]) -> message::Message<'m> {

@@ -39,8 +39,8 @@ pub(crate) mod windows;
 
 pub(crate) use arrival::{Arrived, arrive, arrive_with};
 pub(crate) use prepared::PreparedPublisher;
-pub(crate) use request::{is_kept, unserved};
-pub(crate) use retransmit::{Retransmitter, begin_incarnation, incarnations, no_responders, on_routed};
+pub(crate) use request::{is_kept, report_unserved};
+pub(crate) use retransmit::{Retransmitter, begin_incarnation, no_responders, on_routed, set_incarnation};
 pub use retransmit::{poll_work, tick};
 
 /// Queues everything in a batch for its targets. Then sends acknowledgements and refusals to the origins of the
@@ -63,7 +63,7 @@ pub(crate) fn flush_if_large(batch: &mut Batch, shared: &Shared, now: Time) {
 }
 
 /// Flushes a large batch between two copies of a message. Returns false if the turn is over.
-pub(crate) fn goes_on(batch: &mut Batch, shared: &Shared, now: Time) -> bool {
+pub(crate) fn may_continue(batch: &mut Batch, shared: &Shared, now: Time) -> bool {
     flush_if_large(batch, shared, now);
     !batch.work.is_spent()
 }
@@ -159,7 +159,7 @@ fn refuse(shared: &Shared, refused: Refused, now: Time) {
         return;
     }
 
-    let Some(flows) = shared.reliable.known(tenant.key()) else { return };
+    let Some(flows) = shared.reliable.existing_flows(tenant.key()) else { return };
     let flow = flows.of(class);
     if never.is_empty() {
         flow.outgoing.lock().dropped(seq, now);
@@ -171,13 +171,13 @@ fn refuse(shared: &Shared, refused: Refused, now: Time) {
 }
 
 /// Returns the first hop towards a broker, if its edge carries the tenant now.
-pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: BrokerIndex) -> Option<FirstHop> {
+pub(crate) fn first_hop(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: BrokerIndex) -> Option<FirstHop> {
     let edge = &routes.hop(broker)?.edge;
     let link = shared.link(edge.key())?;
     if !link.edge().may_send(tenant) {
         return None;
     }
-    Some(FirstHop { edge: edge.key(), bridge: edge.bridge() })
+    Some(FirstHop { edge: edge.key(), bridge: edge.ended_bridges() })
 }
 
 /// Acknowledges completed publishes to their sessions.

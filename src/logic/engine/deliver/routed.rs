@@ -84,7 +84,7 @@ pub(crate) fn send_behind<C: Borrow<Control>>(
 /// frame was queued.
 pub(crate) fn pass_on(shared: &Shared, tenant: &Tenant, class: Class, ends: Ends, routed: Routed, now: Time) -> bool {
     if routed.hops >= HOPS_MAX {
-        return lose(tenant, class, DropReason::HopLimit);
+        return count_loss(tenant, class, DropReason::HopLimit);
     }
     let make = || Some(Routed { target: ends.target.0, origin: ends.origin.0, hops: routed.hops + 1, ..routed });
     queue(shared, tenant, class, ends, make, now)
@@ -92,7 +92,7 @@ pub(crate) fn pass_on(shared: &Shared, tenant: &Tenant, class: Class, ends: Ends
 
 /// Counts a lost control frame and returns false. In the lane of another class it does not count as a lost message of
 /// that class.
-fn lose(tenant: &Tenant, class: Class, reason: DropReason) -> bool {
+fn count_loss(tenant: &Tenant, class: Class, reason: DropReason) -> bool {
     let reason = if class == Class::Ctrl { reason } else { DropReason::Unsaid };
     tenant.counters().class(class).dropped(reason, 1);
     false
@@ -108,7 +108,7 @@ fn queue(
     now: Time,
 ) -> bool {
     let Ends { target, origin, incarnation } = ends;
-    let lost = |reason| lose(tenant, class, reason);
+    let lost = |reason| count_loss(tenant, class, reason);
     let routes = Arc::clone(tenant.table().routes());
     let Some(hop) = routes.hop(target) else { return lost(DropReason::Unsaid) };
     let Some(link) = shared.link(hop.edge.key()) else { return lost(DropReason::Unsaid) };
@@ -139,7 +139,7 @@ fn queue(
         }
         if let Pushed::DroppedOldest { frames, .. } = pushed {
             // The frame has displaced messages, which are lost under their own reason.
-            let reason = lanes.sched().lost_by();
+            let reason = lanes.sched().last_drop_reason();
             lanes.note_lost(tenant.key(), class, reason, frames);
             tenant.counters().class(class).dropped(reason, frames);
         }

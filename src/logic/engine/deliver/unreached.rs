@@ -45,7 +45,7 @@ impl Missed {
     /// Returns the brokers that are unreachable when a message is published. For a reply, `requester` is the broker of
     /// the request, if that broker is unreachable.
     pub(crate) fn at_origin(found: &Match, home: Option<&HomeCopy>, requester: Option<BrokerIndex>) -> Option<Self> {
-        let home = home.filter(|home| home.is_away);
+        let home = home.filter(|home| home.is_unavailable);
         let subscribed = found.unreached.as_deref();
         let is_subscribed = |broker| subscribed.is_some_and(|unreached| unreached.contains(broker));
         let known = subscribed.into_iter().flat_map(|unreached| &unreached.known).copied();
@@ -83,7 +83,7 @@ impl Missed {
     /// Accounts for the copy that a session store has queued. It may reach all subscribers behind the partition later,
     /// so their loss is only presumed.
     pub(crate) fn queued(self, queued: Queued) -> Self {
-        let is_presumed = self.is_presumed || (queued.is_far() && !self.is_stream);
+        let is_presumed = self.is_presumed || (queued.is_for_other_stores() && !self.is_stream);
         Self { is_delivered: self.is_delivered || queued.is_wanted(), is_presumed, ..self }
     }
 
@@ -96,7 +96,7 @@ impl Missed {
     pub(crate) fn notice(self, shared: &Shared, routes: &Routes, seq: u64) -> Unreached {
         let brokers = shared.brokers();
         let broker = self.named.and_then(|broker| brokers.name(broker));
-        let edge = self.named.and_then(|broker| routes.cuts().edge(broker));
+        let edge = self.named.and_then(|broker| routes.outages().edge(broker));
         Unreached {
             seq,
             messages: 1,

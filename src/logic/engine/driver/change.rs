@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::Bundle;
-use glocal_core::control::{Narrowed, Refused};
+use glocal_core::control::{Narrowed, RefusedSubscription};
 use glocal_core::deny::Access;
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
 use glocal_core::mesh::routes::Brokers;
@@ -112,12 +112,12 @@ impl Driver {
         self.purge(&narrowed);
         self.shared.lines.forgive_debts();
         for link in self.shared.links().iter() {
-            link.inbox().with(|lanes| lanes.agree(policy.tenants(), now));
+            link.inbox().with(|lanes| lanes.apply_terms(policy.tenants(), now));
             // A tenant that was above its cap may have something to send now.
             link.inbox().wake();
         }
         for subscription in refused {
-            self.end_subscription(subscription, now);
+            self.revoke_subscription(subscription, now);
         }
     }
 
@@ -132,14 +132,14 @@ impl Driver {
         }
     }
 
-    fn end_subscription(&mut self, refused: Refused, now: Time) {
-        let Refused { session, sid, filter, reason } = refused;
+    fn revoke_subscription(&mut self, refused: RefusedSubscription, now: Time) {
+        let RefusedSubscription { session, sid, filter, reason } = refused;
         let tenants = self.shared.tenants();
         let principal = session.principal();
         // The tenant may have left the bundle with this change.
-        let tenant = tenants.ever(principal.tenant().as_str());
+        let tenant = tenants.by_id_with_removed(principal.tenant().as_str());
         let line = DenyLine { access: Access::Read, destination: filter.as_bytes(), principal, reason };
-        if let Some(line) = tenant.and_then(|tenant| line.within_limit(tenant, now)) {
+        if let Some(line) = tenant.and_then(|tenant| line.record(tenant, now)) {
             self.denials.push((Arc::clone(&session), line));
         }
         self.refuse_subscription(session, sid, filter, reason);

@@ -21,7 +21,7 @@ const START_NONE: u8 = 0;
 const START_KEPT: u8 = 2;
 
 /// Returns the frame of a record for a neighbour, and the handles that it uses.
-pub(crate) fn frame(outgoing: &Outgoing) -> (BytesMut, Handles) {
+pub(crate) fn encode_record(outgoing: &Outgoing) -> (BytesMut, Handles) {
     let mut handles = Handles::default();
     let origin = outgoing.origin.0;
     let incarnation = outgoing.incarnation;
@@ -45,11 +45,11 @@ pub(crate) fn frame(outgoing: &Outgoing) -> (BytesMut, Handles) {
 }
 
 /// Encodes a message for a broker of the mesh.
-pub(crate) fn body(message: &Message) -> wire::Control {
+pub(crate) fn encode_message(message: &Message) -> wire::Control {
     match message {
         Message::Pull(pull) => {
-            let Pull { stream, taken, have, end } = *pull;
-            wire::InterestPull { stream, taken, have: sum(have), end }.into()
+            let Pull { stream, received: taken, have, end } = *pull;
+            wire::InterestPull { stream, taken, have: encode_sum(have), end }.into()
         }
         Message::Update(update) => wire::InterestUpdate {
             stream: update.stream,
@@ -59,20 +59,20 @@ pub(crate) fn body(message: &Message) -> wire::Control {
                 Some(Start::Anew) => START_ANEW,
                 Some(Start::Kept) => START_KEPT,
             },
-            changes: update.changes.iter().flat_map(changes).collect(),
-            complete: update.complete.map(sum),
+            changes: update.changes.iter().flat_map(encode_change).collect(),
+            complete: update.complete.map(encode_sum),
         }
         .into(),
     }
 }
 
-const fn sum(sum: Sum) -> wire::InterestSum {
+const fn encode_sum(sum: Sum) -> wire::InterestSum {
     wire::InterestSum { digest: sum.digest, count: sum.count }
 }
 
 /// Encodes a change. For an added interest, the number of equal entries encodes the number of queue group members, see
 /// `Members::step`.
-fn changes(change: &Change) -> impl Iterator<Item = wire::InterestChange> + use<> {
+fn encode_change(change: &Change) -> impl Iterator<Item = wire::InterestChange> + use<> {
     let interest = &change.interest;
     let entry = wire::InterestChange {
         add: change.add,
@@ -85,17 +85,17 @@ fn changes(change: &Change) -> impl Iterator<Item = wire::InterestChange> + use<
 }
 
 /// Decodes another broker's request for this broker's interest.
-pub(crate) const fn pull(body: &wire::InterestPull) -> Pull {
+pub(crate) const fn decode_pull(body: &wire::InterestPull) -> Pull {
     let have = Sum { digest: body.have.digest, count: body.have.count };
-    Pull { stream: body.stream, taken: body.taken, have, end: body.end }
+    Pull { stream: body.stream, received: body.taken, have, end: body.end }
 }
 
 /// Decodes an update of another broker's interest. Returns `None` if an interest in it is invalid.
-pub(crate) fn update(body: &wire::InterestUpdate) -> Option<Update> {
+pub(crate) fn decode_update(body: &wire::InterestUpdate) -> Option<Update> {
     let mut changes = Vec::new();
     // The number of members is encoded as repetitions of the same entry.
     for repeated in body.changes.chunk_by(|one, next| one.add && one == next) {
-        changes.push(change(repeated.first()?, Members::from_step(repeated.len()))?);
+        changes.push(decode_change(repeated.first()?, Members::from_step(repeated.len()))?);
     }
     Some(Update {
         stream: body.stream,
@@ -111,7 +111,7 @@ pub(crate) fn update(body: &wire::InterestUpdate) -> Option<Update> {
 }
 
 /// Decodes one change. Returns `None` if its interest is invalid.
-fn change(entry: &wire::InterestChange, members: Members) -> Option<Change> {
+fn decode_change(entry: &wire::InterestChange, members: Members) -> Option<Change> {
     // Observers are in no queue group.
     if entry.observer && entry.queue.is_some() {
         return None;

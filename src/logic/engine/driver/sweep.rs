@@ -74,7 +74,7 @@ mod tests {
                 inbox: name.clone(),
                 of_session: Arc::clone(&of_session),
             };
-            node.shared.calls.open(node.shared.numbers.ticket(1), call, now).unwrap();
+            node.shared.calls.open(node.shared.numbers.next_ticket(1), call, now).unwrap();
         }
         move || Arc::strong_count(&of_session) - 1
     }

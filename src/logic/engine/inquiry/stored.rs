@@ -47,9 +47,9 @@ pub struct EndCommand {
 
 impl EndCommand {
     /// Queues the request, and closes the connections. Only the task of the store may call this.
-    pub fn give(self, shared: &Shared, now: Time) {
+    pub fn execute(self, shared: &Shared, now: Time) {
         let caller = Port::open(shared, self.tenant).caller();
-        shared.reliable.home.tell_sessions(shared, &caller, Request::End(Arc::new(self.end)), None, false, now);
+        shared.reliable.home.push_session_control(shared, &caller, Request::End(Arc::new(self.end)), None, false, now);
         for handle in self.in_memory {
             handle.disconnect();
         }
@@ -72,7 +72,7 @@ impl Selection {
     /// Returns the command for this broker's store, whose response carries the `ticket`. This scans all sessions of the
     /// tenant.
     #[must_use]
-    pub fn order(&self, shared: &Shared, tenant: Arc<Tenant>, ticket: u64, by: &str) -> EndCommand {
+    pub fn command(&self, shared: &Shared, tenant: Arc<Tenant>, ticket: u64, by: &str) -> EndCommand {
         // A session without a connection can have a part in memory, too: its shared subscriptions, or its delayed will.
         let in_memory = shared.session_registry.handles(tenant.key(), |handle| self.includes(handle));
         let owner = format!("{}/{}", tenant.id(), self.agent).into();

@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 use super::QuestionError;
 use super::reach::{Edges, cuts, unconnected};
 use super::usage::{session_name, shown_filter};
-use super::{Asker, Rank, agent_name};
+use super::{InquiryRequester, Rank, agent_name};
 use crate::deliver::home::{HomeCopy, ReceivingStore};
 use crate::limits::TRACE_LISTED_MAX;
 use crate::session::nats::USER_INFO;
@@ -168,7 +168,7 @@ pub struct Tracer<'t> {
     /// Tenant of the inquiry.
     pub tenant: &'t Arc<Tenant>,
     /// Requester, which must be allowed to trace the probe.
-    pub asker: &'t Asker,
+    pub asker: &'t InquiryRequester,
     /// Role of the tenant's agents on this broker.
     pub role: Role,
     /// Edges of the fabric.
@@ -215,7 +215,7 @@ impl Tracer<'_> {
             class: class.as_str().to_owned(),
             ..Step::default()
         };
-        if let Err(reason) = self.follow(&publisher, class, probe, &mut step) {
+        if let Err(reason) = self.dry_run(&publisher, class, probe, &mut step) {
             let text = format!("the broker refuses the publish: {} ({reason})", reason.text(self.tenant.id().as_str()));
             step.stop("refused", text);
         }
@@ -230,7 +230,7 @@ impl Tracer<'_> {
 
     /// Adds a warning to the first step if the probe names an agent without a session here. Rules apply to any name,
     /// even a mistyped one.
-    pub fn doubt_publisher(&self, probe: &Probe, bundle: &Bundle, step: &mut Step) {
+    pub fn warn_of_absent_publisher(&self, probe: &Probe, bundle: &Bundle, step: &mut Step) {
         if probe.agent.is_none() || probe.targets.is_some() {
             return;
         }
@@ -259,11 +259,11 @@ impl Tracer<'_> {
             .map_err(|_| QuestionError::Publisher(self.tenant.id().to_string()))?;
         let region = name.region().clone();
         let agent = name.agent().clone();
-        Ok(Arc::new(Principal::announced(self.tenant.id().clone(), Some(region), Some(agent)).in_role(self.role)))
+        Ok(Arc::new(Principal::announced(self.tenant.id().clone(), Some(region), Some(agent)).with_role(self.role)))
     }
 
     /// Authorises and routes the message as a publish would, and records the results in `step`.
-    fn follow(&self, publisher: &Arc<Principal>, class: Class, probe: &Probe, step: &mut Step) -> Result<(), Deny> {
+    fn dry_run(&self, publisher: &Arc<Principal>, class: Class, probe: &Probe, step: &mut Step) -> Result<(), Deny> {
         let policy = self.shared.policy();
         let translated = policy.translate(publisher, Some(class), probe.subject.as_bytes())?;
         let destination = Destination::qualify(publisher.tenant(), class, &translated.text)?;
@@ -277,7 +277,7 @@ impl Tracer<'_> {
                 return Ok(());
             }
             Err(Deny::CrossTenant) => {
-                step.notes.push(grants::MISSING.to_owned());
+                step.notes.push(grants::MISSING_GRANT_NOTE.to_owned());
                 return Err(Deny::CrossTenant);
             }
             Err(reason @ (Deny::DenyList | Deny::NotInAllowList)) => {
@@ -350,13 +350,13 @@ impl Tracer<'_> {
             HomeCopy::of(self.shared, self.tenant, name, found)?
         } else {
             let copy = HomeCopy::from_anywhere(self.shared, self.tenant, name, found);
-            copy.filter(|copy| !probe.has_site || copy.taker != ReceivingStore::Home)?
+            copy.filter(|copy| !probe.has_site || copy.store != ReceivingStore::Home)?
         };
         // Showing the store for an inquiry's subject would reveal whether a broker of that name exists.
-        if (copy.group != HomeGroup::Serves && copy.taker != ReceivingStore::Lost) || is_inquiry(name.as_str()) {
+        if (copy.group != HomeGroup::Serves && copy.store != ReceivingStore::Lost) || is_inquiry(name.as_str()) {
             return None;
         }
-        let obstacle = match copy.taker {
+        let obstacle = match copy.store {
             ReceivingStore::Undecided => "this site has not read its streams yet, so the publisher waits",
             ReceivingStore::Lost => {
                 "this broker has lost its streams, so the publish fails until its operator has settled that"
@@ -407,7 +407,7 @@ impl Tracer<'_> {
     }
 
     /// Returns true if the requester may see the identity of a subscriber.
-    fn may_know(&self, subscriber: &Principal) -> bool {
+    fn may_see(&self, subscriber: &Principal) -> bool {
         let is_itself = subscriber.named().is_some() && subscriber.named() == self.asker.principal.named();
         subscriber.tenant() == self.tenant.id() && (is_itself || self.asker.rank >= Rank::Administrator)
     }
@@ -422,7 +422,7 @@ impl Tracer<'_> {
             step.member_count += usize::from(sub.queue().is_some());
             let session = sub.session();
             let backlog = session.inbox().with(|lanes| lanes.backlog(class));
-            let is_known = self.may_know(session.principal());
+            let is_known = self.may_see(session.principal());
             if self.is_behind(backlog) {
                 let who = match agent_name(session.principal()) {
                     Some(agent) if is_known => {
@@ -457,7 +457,7 @@ impl Tracer<'_> {
         let withheld = found.withheld.iter().flat_map(|withheld| withheld.at_origin());
         for copy in withheld.filter(|copy| matches!(copy.reason, Deny::DenyList | Deny::NotInAllowList)) {
             let who = match agent_name(&copy.subscriber) {
-                Some(agent) if self.may_know(&copy.subscriber) => agent,
+                Some(agent) if self.may_see(&copy.subscriber) => agent,
                 _ => "a subscriber".to_owned(),
             };
             let others = if copy.copies > 1 { format!(" and {} more", copy.copies - 1) } else { String::new() };
@@ -531,7 +531,7 @@ impl Tracer<'_> {
 /// Returns the matching subscriptions on this broker, with all members of queue groups.
 fn local_subscriptions(found: &Match) -> impl Iterator<Item = &Arc<Subscription>> {
     let plain = found.sessions.iter().flat_map(|target| &target.subs);
-    plain.chain(found.groups.iter().flat_map(|group| &group.locals)).filter(|sub| !sub.is_over())
+    plain.chain(found.groups.iter().flat_map(|group| &group.locals)).filter(|sub| !sub.has_reached_max())
 }
 
 const fn is_for_stored_sessions(found: &Match, class: Class) -> bool {

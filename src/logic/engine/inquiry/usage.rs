@@ -259,7 +259,7 @@ impl Report {
 
     /// Sorts and truncates the lists about stores. Sessions are sorted by their drops or their backlogs. In a tie, the
     /// queues for other stores come first.
-    pub fn cut_stored(&mut self, query: Query) {
+    pub fn truncate_stored(&mut self, query: Query) {
         let size = |row: &Stored| if query.sort == Sort::Drops { row.dropped } else { row.backlog_bytes };
         self.stored.sort_by_key(|row| (Reverse(size(row)), row.peer.is_none()));
         self.holders.sort_by_key(Holder::rank);
@@ -274,9 +274,9 @@ impl Report {
     /// are omitted.
     #[must_use]
     pub fn of(shared: &Shared, samples: &[Arc<Sample>], query: Query, now: Time) -> Self {
-        let (tenant_count, tenants) = first(samples, |sample| std::slice::from_ref(&sample.tenant), query);
-        let (agent_count, agents) = first(samples, |sample| &sample.agents, query);
-        let (session_count, sessions) = first(samples, |sample| &sample.sessions, query);
+        let (tenant_count, tenants) = top_rows(samples, |sample| std::slice::from_ref(&sample.tenant), query);
+        let (agent_count, agents) = top_rows(samples, |sample| &sample.agents, query);
+        let (session_count, sessions) = top_rows(samples, |sample| &sample.sessions, query);
 
         let sum = |(_, line): (_, &UsageRow)| Row { figures: line.figures, ..Row::of(shared, &line.principal) };
         let session = |(tenant, line): (_, &UsageRow)| {
@@ -320,14 +320,14 @@ impl Report {
         // A tenant or an agent at several brokers gets one row, and counts once.
         for (rows, count) in [(&mut all.tenants, &mut all.counts.tenants), (&mut all.agents, &mut all.counts.agents)] {
             let listed = rows.len();
-            *rows = sums(std::mem::take(rows));
+            *rows = merge_rows(std::mem::take(rows));
             *count = count.saturating_sub(listed - rows.len());
         }
         for rows in [&mut all.tenants, &mut all.agents, &mut all.sessions] {
             rows.sort_by_key(|row| Reverse(query.sort.key(&row.figures)));
             rows.truncate(query.limit);
         }
-        all.cut_stored(query);
+        all.truncate_stored(query);
         all
     }
 }
@@ -344,7 +344,7 @@ impl Row {
         let session = Session {
             name: session_name(shared, handle.id()),
             id: handle.id(),
-            run: run_mark(shared),
+            run: run_id(shared),
             protocol: handle.protocol().to_owned(),
             client_id: handle.client_id().map(str::to_owned),
             remote: handle.remote().map(|remote| remote.to_string()),
@@ -359,13 +359,13 @@ impl Row {
 
 /// Returns the identifier of this broker's run: the last six hex digits of its incarnation, which counts milliseconds.
 #[must_use]
-pub fn run_mark(shared: &Shared) -> String {
+pub fn run_id(shared: &Shared) -> String {
     format!("{:06x}", shared.incarnation() & 0xff_ffff)
 }
 
 /// Returns `<region>/<broker>:<number>.<run>` for a session of this broker.
 pub(super) fn session_name(shared: &Shared, number: u64) -> String {
-    format!("{}:{number}.{}", shared.node, run_mark(shared))
+    format!("{}:{number}.{}", shared.node, run_id(shared))
 }
 
 /// Returns the filter of a subscription for reports. Reply subjects are masked, because a client that knows one can
@@ -385,7 +385,7 @@ pub fn shown_filter(sub: &Subscription, may_travel: bool) -> String {
 }
 
 /// Returns the total length of one list over all samples, and its top rows in sort order.
-fn first(
+fn top_rows(
     samples: &[Arc<Sample>],
     list: fn(&Sample) -> &[UsageRow],
     query: Query,
@@ -409,7 +409,7 @@ fn first(
 }
 
 /// Adds up the rows that have the same tenant and agent.
-fn sums(rows: Vec<Row>) -> Vec<Row> {
+fn merge_rows(rows: Vec<Row>) -> Vec<Row> {
     let mut sums = BTreeMap::new();
     for Row { tenant, agent, nodes, figures, .. } in rows {
         let sum =

@@ -3,7 +3,7 @@
 //!
 //! Publishes of other protocols use them, too, while they wait for the store of MQTT sessions.
 
-use glocal_core::mqtt::ANSWER_PREFIX;
+use glocal_core::mqtt::REPLY_PREFIX;
 
 /// Number of the publish of a will. Other brokers confirm it, but no stream responds to it.
 pub(crate) const WILL_NUMBER: u64 = u64::MAX;
@@ -39,10 +39,10 @@ impl PendingRequest {
             Self::Open(number) => ('o', number),
             Self::Ticket(number) => ('t', number),
         };
-        format!("{ANSWER_PREFIX}{kind}{number}")
+        format!("{REPLY_PREFIX}{kind}{number}")
     }
 
-    /// Reads the rest of a reply subject after [`ANSWER_PREFIX`].
+    /// Reads the rest of a reply subject after [`REPLY_PREFIX`].
     pub(crate) fn parse(key: &str) -> Option<Self> {
         let (kind, number) = key.split_at_checked(1)?;
         let number = number.parse().ok()?;

@@ -121,18 +121,18 @@ pub(crate) struct Cache<V> {
     /// Position of the last entry that was found or added.
     last: usize,
     /// Position of the next entry to evict.
-    next: usize,
+    next_victim: usize,
     /// Size in bytes of all entries.
     bytes: usize,
     memory: Option<Reserved>,
     /// True if the tenant had no memory for the newest entry. That entry is then the only one, and is not charged.
-    is_unpaid: bool,
+    is_uncharged: bool,
     recent_names: RecentNames,
     /// True if the next new entry replaces the last one.
     is_last_on_trial: bool,
     /// Removed entries that must still be dropped, and their size in bytes.
-    forgotten: Vec<Entry<V>>,
-    forgotten_bytes: usize,
+    removed: Vec<Entry<V>>,
+    removed_bytes: usize,
 }
 
 impl<V: Value> Cache<V> {
@@ -143,20 +143,20 @@ impl<V: Value> Cache<V> {
             index: HashTable::new(),
             hasher: DefaultHashBuilder::default(),
             last: 0,
-            next: 0,
+            next_victim: 0,
             bytes: 0,
             memory: account.map(|account| Reserved::owned_by(account, owner)),
-            is_unpaid: false,
+            is_uncharged: false,
             recent_names: RecentNames::default(),
             is_last_on_trial: false,
-            forgotten: Vec::new(),
-            forgotten_bytes: 0,
+            removed: Vec::new(),
+            removed_bytes: 0,
         }
     }
 
     /// Returns the position of a key.
     #[inline(always)]
-    pub(crate) fn place(&mut self, key: Key<'_>) -> Option<usize> {
+    pub(crate) fn position(&mut self, key: Key<'_>) -> Option<usize> {
         // Messages in a row mostly have the same name.
         match self.entries.get(self.last) {
             Some(last) if last.number == key.0 && *last.text == *key.1 => Some(self.last),
@@ -189,19 +189,19 @@ impl<V: Value> Cache<V> {
     }
 
     /// Adds a value of `bytes` bytes, or replaces the one with the same key, and returns its position. If the tenant
-    /// has no memory left, the value is the only entry until [`Self::forget_unpaid`]. Earlier removed entries must have
-    /// been dropped ([`Self::drop_forgotten`]).
+    /// has no memory left, the value is the only entry until [`Self::drop_uncharged`]. Earlier removed entries must
+    /// have been dropped ([`Self::drop_removed`]).
     pub(crate) fn put(&mut self, key: Key<'_>, value: V, bytes: usize) -> usize {
         let bytes = bytes + size_of::<Entry<V>>() + key.1.len();
         if self.is_last_on_trial {
             self.is_last_on_trial = false;
-            self.forget(self.entries.len().saturating_sub(1));
+            self.remove(self.entries.len().saturating_sub(1));
         }
-        let replaced = self.place(key);
+        let replaced = self.position(key);
         if let Some(place) = replaced {
-            self.forget(place);
+            self.remove(place);
         }
-        self.forget_next_if_unused();
+        self.evict_next_if_unused();
 
         let hash = self.hasher.hash_one(key);
         let may_stay = replaced.is_some() || self.entries.len() < CACHE_ENTRIES_AT_ONCE;
@@ -222,11 +222,11 @@ impl<V: Value> Cache<V> {
     }
 
     /// Moves on to the next entry, and evicts it if it was not used during a whole period.
-    fn forget_next_if_unused(&mut self) {
-        self.next = if self.next + 1 < self.entries.len() { self.next + 1 } else { 0 };
+    fn evict_next_if_unused(&mut self) {
+        self.next_victim = if self.next_victim + 1 < self.entries.len() { self.next_victim + 1 } else { 0 };
         let period = self.recent_names.period;
-        if self.entries.get(self.next).is_some_and(|entry| period.wrapping_sub(entry.used_in) > 1) {
-            self.forget(self.next);
+        if self.entries.get(self.next_victim).is_some_and(|entry| period.wrapping_sub(entry.used_in) > 1) {
+            self.remove(self.next_victim);
         }
     }
 
@@ -234,62 +234,62 @@ impl<V: Value> Cache<V> {
     fn evict_for(&mut self, bytes: usize, entries_max: usize) {
         for _ in 0..CACHE_EVICTED_MAX {
             let fits = self.entries.len() < entries_max && self.bytes + bytes <= CACHE_BYTES_MAX;
-            if self.entries.is_empty() || (fits && self.cover(self.bytes + bytes)) {
+            if self.entries.is_empty() || (fits && self.reserve(self.bytes + bytes)) {
                 break;
             }
-            if self.next >= self.entries.len() {
-                self.next = 0;
+            if self.next_victim >= self.entries.len() {
+                self.next_victim = 0;
             }
-            self.forget(self.next);
-            self.next += 1;
+            self.remove(self.next_victim);
+            self.next_victim += 1;
         }
-        if self.bytes + bytes > CACHE_BYTES_MAX || !self.cover(self.bytes + bytes) {
+        if self.bytes + bytes > CACHE_BYTES_MAX || !self.reserve(self.bytes + bytes) {
             self.clear();
-            self.is_unpaid = !self.cover(bytes);
+            self.is_uncharged = !self.reserve(bytes);
         }
     }
 
     /// Returns true if the only entry is not charged to the tenant.
-    pub(crate) const fn is_unpaid(&self) -> bool {
-        self.is_unpaid
+    pub(crate) const fn is_uncharged(&self) -> bool {
+        self.is_uncharged
     }
 
     /// Reserves `more` bytes beside the entries until the next one is added. Returns false and changes nothing if the
     /// tenant has no memory left.
     pub(crate) fn keep_capacity(&mut self, more: usize) -> bool {
-        self.cover(self.bytes + more)
+        self.reserve(self.bytes + more)
     }
 
     /// Removes an entry that is not charged to the tenant, after its use. Then drops entries as
-    /// [`Self::drop_forgotten`] does.
+    /// [`Self::drop_removed`] does.
     #[inline]
-    pub(crate) fn forget_unpaid(&mut self, work: &mut Work) -> bool {
-        if self.is_unpaid {
+    pub(crate) fn drop_uncharged(&mut self, work: &mut Work) -> bool {
+        if self.is_uncharged {
             self.clear();
         }
-        self.drop_forgotten(work)
+        self.drop_removed(work)
     }
 
     /// Drops removed entries, as many as the current turn has time for. Returns true if more are left.
     #[inline]
-    pub(crate) fn drop_forgotten(&mut self, work: &mut Work) -> bool {
-        while let Some(last) = self.forgotten.last_mut() {
+    pub(crate) fn drop_removed(&mut self, work: &mut Work) -> bool {
+        while let Some(last) = self.removed.last_mut() {
             if last.value.dismantle(work) || work.is_spent() {
                 return true;
             }
             work.add(WORK_EVICTED);
-            self.forgotten.pop();
-            self.forgotten.trim();
+            self.removed.pop();
+            self.removed.trim();
         }
-        if self.forgotten_bytes > 0 {
-            self.forgotten_bytes = 0;
-            self.give_back();
+        if self.removed_bytes > 0 {
+            self.removed_bytes = 0;
+            self.release_memory();
         }
         false
     }
 
     /// Removes the entry at a position. The last entry moves there.
-    fn forget(&mut self, place: usize) {
+    fn remove(&mut self, place: usize) {
         let Some(last) = self.entries.last().map(|entry| entry.hash) else { return };
         let Some(hash) = self.entries.get(place).map(|entry| entry.hash) else { return };
 
@@ -307,8 +307,8 @@ impl<V: Value> Cache<V> {
         self.trim();
         // A small entry is dropped at once. Dropping a large one may take longer than a turn.
         if removed.bytes > CACHE_DROPPED_BYTES_MAX {
-            self.forgotten_bytes += removed.bytes;
-            self.forgotten.push(removed);
+            self.removed_bytes += removed.bytes;
+            self.removed.push(removed);
         }
     }
 
@@ -324,30 +324,30 @@ impl<V: Value> Cache<V> {
 
     /// Removes all entries.
     pub(crate) fn clear(&mut self) {
-        self.forgotten.append(&mut self.entries);
-        if !self.is_unpaid {
-            self.forgotten_bytes += self.bytes;
+        self.removed.append(&mut self.entries);
+        if !self.is_uncharged {
+            self.removed_bytes += self.bytes;
         }
         self.entries = Vec::new();
         self.index = HashTable::new();
         self.bytes = 0;
-        self.is_unpaid = false;
+        self.is_uncharged = false;
         self.recent_names = RecentNames::default();
         self.is_last_on_trial = false;
-        self.give_back();
+        self.release_memory();
     }
 
     /// Gives back the memory of dropped entries.
-    fn give_back(&mut self) {
-        let is_given_back = self.is_unpaid || self.cover(self.bytes);
+    fn release_memory(&mut self) {
+        let is_given_back = self.is_uncharged || self.reserve(self.bytes);
         debug_assert!(is_given_back, "less is always granted");
     }
 
     /// Charges memory above the free part of each session to the account. Removed entries count until they are dropped.
     /// Returns false if there is none left.
-    fn cover(&mut self, bytes: usize) -> bool {
-        let bytes = bytes + self.forgotten_bytes + self.recent_names.bytes();
-        self.memory.as_mut().is_none_or(|memory| memory.cover(bytes.saturating_sub(CACHE_BYTES_FREE)))
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let bytes = bytes + self.removed_bytes + self.recent_names.bytes();
+        self.memory.as_mut().is_none_or(|memory| memory.resize_in_steps(bytes.saturating_sub(CACHE_BYTES_FREE)))
     }
 }
 
@@ -355,7 +355,7 @@ impl<V: Value> Cache<V> {
 mod tests {
     use glocal_core::keys::TenantKey;
     use glocal_core::limits::TURN_WORK;
-    use glocal_core::quota::memory::{MemoryBounds, Pool};
+    use glocal_core::quota::memory::{MemoryLimits, Pool};
 
     use super::*;
 
@@ -375,7 +375,7 @@ mod tests {
     }
 
     fn get(cache: &mut Cache<usize>, n: usize) -> Option<usize> {
-        cache.place((1, n.to_string().as_bytes())).and_then(|place| cache.get(place).copied())
+        cache.position((1, n.to_string().as_bytes())).and_then(|place| cache.get(place).copied())
     }
 
     #[test]
@@ -383,7 +383,7 @@ mod tests {
         let mut cache = Cache::new(None, CLIENT);
         put_twice(&mut cache, 1_000);
         assert!((0..1_000).all(|n| get(&mut cache, n) == Some(n)));
-        assert_eq!((get(&mut cache, 1_000), cache.place((2, b"1"))), (None, None));
+        assert_eq!((get(&mut cache, 1_000), cache.position((2, b"1"))), (None, None));
         assert!(
             cache.put((1, b"7"), 77, 20) < 1_000 && get(&mut cache, 7) == Some(77) && get(&mut cache, 8) == Some(8)
         );
@@ -439,7 +439,7 @@ mod tests {
 
     #[test]
     fn the_tenant_pays_and_without_room_nothing_is_kept_for_long() {
-        let pool = Arc::new(Pool::new(MemoryBounds::of_node(4 * 1024 * 1024)));
+        let pool = Arc::new(Pool::new(MemoryLimits::of_node(4 * 1024 * 1024)));
         let account = pool.open(TenantKey(1));
         let mut cache = Cache::new(Some(Arc::clone(&account)), CLIENT);
         put(&mut cache, 0, 100);
@@ -453,14 +453,14 @@ mod tests {
         put(&mut cache, 0, 3_000_000);
         assert_eq!((get(&mut cache, 0), cache.entries.len()), (Some(0), 1));
         assert!(account.reserved() > 400_000, "removed entries still take memory: {}", account.reserved());
-        assert!(!cache.forget_unpaid(&mut Work::default()));
+        assert!(!cache.drop_uncharged(&mut Work::default()));
         assert_eq!((account.reserved(), cache.entries.len()), (0, 0));
     }
 
     #[test]
     fn the_caches_of_one_owner_leave_memory_for_the_sessions_of_others() {
         for owner in [CLIENT, Owner::OtherBrokers] {
-            let account = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20))).open(TenantKey(1));
+            let account = Arc::new(Pool::new(MemoryLimits::of_node(8 << 20))).open(TenantKey(1));
             let mut caches: Vec<_> = (0..4).map(|_| Cache::new(Some(Arc::clone(&account)), owner)).collect();
             for cache in &mut caches {
                 for n in 0..4_000 {
@@ -490,10 +490,10 @@ mod tests {
         for bytes in [CACHE_DROPPED_BYTES_MAX, 1] {
             cache.put((1, b"a"), Large(3 * turn), bytes);
         }
-        let turns = |cache: &mut Cache<Large>| (0..).take_while(|_| cache.forget_unpaid(&mut Work::default())).count();
+        let turns = |cache: &mut Cache<Large>| (0..).take_while(|_| cache.drop_uncharged(&mut Work::default())).count();
         assert_eq!(turns(&mut cache), 3, "the first one was replaced");
         cache.clear();
-        assert_eq!((turns(&mut cache), cache.forgotten.len()), (3, 0));
+        assert_eq!((turns(&mut cache), cache.removed.len()), (3, 0));
     }
 
     #[test]
@@ -501,14 +501,14 @@ mod tests {
         let mut cache = Cache::new(None, CLIENT);
         put_twice(&mut cache, 1_000);
         for _ in 0..990 {
-            cache.forget(0);
+            cache.remove(0);
         }
         assert!(cache.entries.capacity() <= 128 && cache.index.capacity() <= 256);
         assert_eq!((0..1_000).filter_map(|number| get(&mut cache, number)).count(), 10);
 
         put_twice(&mut cache, 1_000);
         cache.clear();
-        while cache.drop_forgotten(&mut Work::default()) {}
-        assert!(cache.forgotten.capacity() <= 128, "{}", cache.forgotten.capacity());
+        while cache.drop_removed(&mut Work::default()) {}
+        assert!(cache.removed.capacity() <= 128, "{}", cache.removed.capacity());
     }
 }

@@ -44,9 +44,9 @@ pub(crate) struct MatchCache<V> {
     /// Session that is woken if it waits in that queue.
     waiter: Option<Arc<SessionHandle>>,
     /// Claim for the current search.
-    claim: Option<Claim>,
+    search_claim: Option<Claim>,
     /// Claim for the entry that is not charged, until it is dropped.
-    list: Option<Claim>,
+    uncharged_claim: Option<Claim>,
     /// True if the last request must be repeated.
     is_unfinished: bool,
 }
@@ -61,21 +61,21 @@ impl<V: Value> MatchCache<V> {
             search: Search::default(),
             claims,
             waiter,
-            claim: None,
-            list: None,
+            search_claim: None,
+            uncharged_claim: None,
             is_unfinished: false,
         }
     }
 
     /// Returns true if the cache belongs to an MQTT session.
-    pub(crate) fn is_of_mqtt(&self) -> bool {
+    pub(crate) fn is_mqtt(&self) -> bool {
         self.waiter.as_ref().is_some_and(|session| session.dialect() == Dialect::Mqtt)
     }
 
     /// Returns the entry under a key, even if it is outdated.
     #[inline]
     pub(crate) fn get_mut(&mut self, key: Key<'_>) -> Option<&mut V> {
-        let place = self.entries.place(key)?;
+        let place = self.entries.position(key)?;
         self.entries.get_mut(place)
     }
 
@@ -91,7 +91,7 @@ impl<V: Value> MatchCache<V> {
         work: &mut Work,
         decide: impl FnOnce(&mut Search, &mut Work) -> Result<(V, usize), E>,
     ) -> Result<(&V, bool), E> {
-        let cached = self.entries.place(key).filter(|position| self.entries.get(*position).is_some_and(is_valid));
+        let cached = self.entries.position(key).filter(|position| self.entries.get(*position).is_some_and(is_valid));
         let position = match cached {
             Some(position) => position,
             None => self.decide_and_put(key, work, decide)?,
@@ -111,7 +111,7 @@ impl<V: Value> MatchCache<V> {
         if self.drop_lists(work) {
             return Err(Pause::Turn.into());
         }
-        if self.claim.as_ref().is_some_and(|claim| !claim.is_due()) {
+        if self.search_claim.as_ref().is_some_and(|claim| !claim.is_due()) {
             return Err(Pause::Memory.into());
         }
 
@@ -130,8 +130,8 @@ impl<V: Value> MatchCache<V> {
     /// Reserves memory for the rest of a paused search. Returns false if there is none and the search's claim is not
     /// due. The search is then dropped, and begins again when the claim is due.
     fn keep_search(&mut self) -> bool {
-        let bytes_max = self.search.begun.as_ref().map_or(0, |begun| begun.room);
-        let is_kept = self.entries.keep_capacity(bytes_max) || self.is_due();
+        let bytes_max = self.search.begun.as_ref().map_or(0, |begun| begun.result_bytes_max);
+        let is_kept = self.entries.keep_capacity(bytes_max) || self.acquire_claim();
         if !is_kept {
             // This was the first turn, so there is little to drop.
             self.search.begun = None;
@@ -142,32 +142,32 @@ impl<V: Value> MatchCache<V> {
     /// Adds an entry. Without memory, it is dropped again unless its claim is due.
     fn put(&mut self, key: Key<'_>, entry: V, bytes: usize, work: &mut Work) -> Result<usize, Pause> {
         let place = self.entries.put(key, entry, bytes);
-        if self.entries.is_unpaid() && !self.is_due() {
+        if self.entries.is_uncharged() && !self.acquire_claim() {
             // The list is dropped at once, since the next turn may be far away. It was found in one turn.
             let mut dropping = Work::default();
-            self.entries.forget_unpaid(&mut dropping);
+            self.entries.drop_uncharged(&mut dropping);
             work.add(dropping.units());
             self.is_unfinished = true;
             return Err(Pause::Turn);
         }
         // A list that is charged needs no claim, and its place in the queue goes to the next one.
-        let claim = self.claim.take();
-        self.list = if self.entries.is_unpaid() { claim } else { None };
+        let claim = self.search_claim.take();
+        self.uncharged_claim = if self.entries.is_uncharged() { claim } else { None };
         Ok(place)
     }
 
     /// Joins the queue of claims. Returns true if a list may exist without memory. Otherwise the session is woken when
     /// it may.
-    fn is_due(&mut self) -> bool {
-        self.claim.get_or_insert_with(|| Claim::new(&self.claims, self.waiter.as_ref())).is_due()
+    fn acquire_claim(&mut self) -> bool {
+        self.search_claim.get_or_insert_with(|| Claim::new(&self.claims, self.waiter.as_ref())).is_due()
     }
 
     /// Drops removed entries and the one that is not charged. Returns true if another turn is needed.
     #[inline]
     fn drop_lists(&mut self, work: &mut Work) -> bool {
-        let has_more = self.entries.forget_unpaid(work);
+        let has_more = self.entries.drop_uncharged(work);
         if !has_more {
-            self.list = None;
+            self.uncharged_claim = None;
         }
         has_more
     }
@@ -179,7 +179,7 @@ impl<V: Value> MatchCache<V> {
         if self.is_unfinished {
             return false;
         }
-        self.claim = None;
+        self.search_claim = None;
         self.drop_lists(work)
     }
 
@@ -232,21 +232,21 @@ impl MatchCache<Match> {
 #[derive(Debug, Default)]
 pub(crate) struct Search {
     /// Search to continue.
-    begun: Option<Begun>,
+    begun: Option<PausedSearch>,
     /// Search that has paused in this turn.
-    paused: Option<Begun>,
+    paused: Option<PausedSearch>,
 }
 
 /// Search that takes more than one turn.
 #[derive(Debug)]
-struct Begun {
+struct PausedSearch {
     tenant: TenantKey,
     class: Class,
     name: OwnedName,
     table: Arc<Table>,
     found: PartialMatch,
     /// Largest memory that the result may need, in bytes.
-    room: usize,
+    result_bytes_max: usize,
 }
 
 impl Search {
@@ -262,10 +262,10 @@ impl Search {
         work: &mut Work,
     ) -> Result<Match, Pause> {
         let key = tenant.key();
-        let is_same = |begun: &Begun| (begun.tenant, begun.class, begun.name.name()) == (key, class, name);
+        let is_same = |begun: &PausedSearch| (begun.tenant, begun.class, begun.name.name()) == (key, class, name);
         let current = tenant.table();
         let (table, found, bytes_max) = match self.begun.take().filter(is_same) {
-            Some(begun) => (Some(begun.table), begun.found, begun.room),
+            Some(begun) => (Some(begun.table), begun.found, begun.result_bytes_max),
             None => (None, PartialMatch::new(current.routes()), tenant.memory().reserved() / LIST_PARTS),
         };
         let table = table.as_ref().unwrap_or(&current);
@@ -275,8 +275,14 @@ impl Search {
             Err(found) => {
                 // The search keeps its snapshot of the table, and continues there in the next turn.
                 let name = OwnedName::from(name);
-                self.paused =
-                    Some(Begun { tenant: key, class, name, table: Arc::clone(table), found: *found, room: bytes_max });
+                self.paused = Some(PausedSearch {
+                    tenant: key,
+                    class,
+                    name,
+                    table: Arc::clone(table),
+                    found: *found,
+                    result_bytes_max: bytes_max,
+                });
                 Err(Pause::Turn)
             }
         }

@@ -24,7 +24,7 @@ pub(crate) struct Copies {
     pub(crate) is_at_home: bool,
     /// True if the home has got that copy only because this broker's list of its filters is not in sync. No known
     /// stream has the name.
-    pub(crate) is_guess: bool,
+    pub(crate) is_speculative: bool,
     /// Receivers of the copy that the session store was given.
     pub(crate) queued: Option<Queued>,
 }
@@ -33,17 +33,17 @@ impl Queued {
     pub(crate) const NOBODY: Self = Self { here: StoredReceivers::None, elsewhere: StoredReceivers::None, id: 0 };
 
     pub(crate) fn is_wanted(self) -> bool {
-        self.here != StoredReceivers::None || self.is_far()
+        self.here != StoredReceivers::None || self.is_for_other_stores()
     }
 
     /// Returns true if the store keeps the message for the sessions of other stores.
-    pub(crate) fn is_far(self) -> bool {
+    pub(crate) fn is_for_other_stores(self) -> bool {
         self.elsewhere != StoredReceivers::None
     }
 
     /// Adds the id, if the message needs a mark. A duplicate keeps the id of its first attempt.
     pub(crate) fn with_id(self, publisher: &SessionHandle, message: &Message<'_>) -> Self {
-        if self.id != 0 || !self.is_far() {
+        if self.id != 0 || !self.is_for_other_stores() {
             return self;
         }
         let numbers = [message.incarnation, publisher.id(), message.destination.class().index() as u64];
@@ -54,9 +54,9 @@ impl Queued {
 
     /// Returns the mark for the live copy of a session's message, if it needs one.
     pub(crate) fn mark(self, publisher: &SessionHandle) -> Option<Mark> {
-        if !self.is_far() {
+        if !self.is_for_other_stores() {
             return None;
         }
-        Some(Mark { takers: self.elsewhere, session: publisher.id(), id: self.id })
+        Some(Mark { receivers: self.elsewhere, session: publisher.id(), id: self.id })
     }
 }

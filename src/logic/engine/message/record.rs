@@ -115,8 +115,8 @@ impl<'r> Record<'r> {
     /// Appends all that precedes name, reply subject, headers and payload.
     pub(crate) fn encode_head_into(&self, out: &mut impl BufMut) {
         put_varying(out, self.reply, self.headers, self.payload);
-        out.put_u16(short(self.name));
-        out.put_u16(short(self.ids));
+        out.put_u16(short_len(self.name));
+        out.put_u16(short_len(self.ids));
         let flags = match self.share {
             Some(Share { has_sender: true, .. }) => IS_SHARED | HAS_SENDER,
             Some(_) => IS_SHARED,
@@ -125,7 +125,7 @@ impl<'r> Record<'r> {
         out.put_slice(&[self.qos as u8, self.retain as u8 | flags]);
         out.put_slice(self.ids);
         if let Some(Share { group, .. }) = self.share {
-            out.put_u16(short(group));
+            out.put_u16(short_len(group));
             out.put_slice(group);
         }
     }
@@ -190,11 +190,11 @@ impl RecordTemplate {
 #[inline]
 fn put_varying(out: &mut impl BufMut, reply: &[u8], headers: &[u8], payload: &[u8]) {
     let payload_bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-    out.put_u64(u64::from(payload_bytes) << 32 | u64::from(short(reply)) << 16 | u64::from(short(headers)));
+    out.put_u64(u64::from(payload_bytes) << 32 | u64::from(short_len(reply)) << 16 | u64::from(short_len(headers)));
 }
 
 /// Returns the length of a part whose limit is below 64 KiB.
 #[inline]
-fn short(part: &[u8]) -> u16 {
+fn short_len(part: &[u8]) -> u16 {
     u16::try_from(part.len()).unwrap_or(u16::MAX)
 }

@@ -2,9 +2,9 @@
 //! it.
 //!
 //! This is authenticated encryption with associated data (AEAD). Headers and payload are encrypted. The tag also covers
-//! the other fields that a target uses, with two exceptions: [`Message::inherited`] (see [`associate`]), and the order
-//! of `ctrl` and `bulk` (`Step::back`), with which a relay can only cause a loss. Tenant, origin and lane select the
-//! derived key. Names stand for handles, because handles change at each hop.
+//! the other fields that a target uses, with two exceptions: [`Message::inherited`] (see [`append_associated_data`]),
+//! and the order of `ctrl` and `bulk` (`Step::back`), with which a relay can only cause a loss. Tenant, origin and lane
+//! select the derived key. Names stand for handles, because handles change at each hop.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::name::{NodeId, QueueGroup};
@@ -17,17 +17,17 @@ use smallvec::SmallVec;
 use crate::message::Message;
 
 /// Encoded seal or associated data. Usual ones need no allocation.
-pub(crate) type Short = SmallVec<[u8; 512]>;
+pub(crate) type SealBuffer = SmallVec<[u8; 512]>;
 
 /// Encrypts `text`, which is a copy of the message's headers and payload, and returns the seal. Returns `None` if the
 /// cryptographic library fails.
-pub(crate) fn seal(key: &Key, message: &Message<'_>, addressees: &[Addressee], text: &mut [u8]) -> Option<Short> {
+pub(crate) fn seal(key: &Key, message: &Message<'_>, addressees: &[Addressee], text: &mut [u8]) -> Option<SealBuffer> {
     // The associated data counts against the key's limit, too. Its usual size is close enough.
-    let Sealer { salt, counter, cipher } = key.sealer(lane(message), text.len() + size_of::<Short>())?;
-    let mut bytes = Short::new();
+    let Sealer { salt, counter, cipher } = key.sealer(lane(message), text.len() + size_of::<SealBuffer>())?;
+    let mut bytes = SealBuffer::new();
     Seal::begin(&mut bytes, key.id(), &salt, counter, addressees);
     let covered = bytes.len();
-    associate(&mut bytes, message);
+    append_associated_data(&mut bytes, message);
     let tag = cipher.seal(counter, &bytes, text)?;
     bytes.truncate(covered);
     bytes.extend_from_slice(&tag);
@@ -57,11 +57,11 @@ pub(crate) fn open(
     let keys = message.tenant.seal().keys();
     let key = keys.as_ref().and_then(|keys| keys.find(seal.key_id, now)).ok_or(DropReason::NoKey)?;
     let groups = digest(key, target.groups.iter());
-    let addressee = key.number_of(target.node).and_then(|member| seal.addressee(member));
+    let addressee = key.member_index(target.node).and_then(|member| seal.addressee(member));
     let addressee = addressee.filter(|addressee| addressee.groups == groups).ok_or(DropReason::BadSeal)?;
 
-    let mut associated = Short::from_slice(seal.covered);
-    associate(&mut associated, message);
+    let mut associated = SealBuffer::from_slice(seal.covered);
+    append_associated_data(&mut associated, message);
     let position = (message.incarnation, seal.counter);
     key.open(origin, lane(message), seal.salt, position, |cipher| {
         cipher.open(seal.counter, &associated, &seal.tag, text)
@@ -71,9 +71,9 @@ pub(crate) fn open(
 
 /// Returns the digest of a target's queue groups.
 pub(crate) fn digest<'g>(key: &Key, groups: impl Iterator<Item = &'g QueueGroup>) -> Digest {
-    let mut bytes = Short::new();
+    let mut bytes = SealBuffer::new();
     for group in groups {
-        put(&mut bytes, group.as_str().as_bytes());
+        put_name(&mut bytes, group.as_str().as_bytes());
     }
     if bytes.is_empty() { Digest::default() } else { key.digest(&bytes) }
 }
@@ -84,7 +84,7 @@ fn lane(message: &Message<'_>) -> Lane {
 
 /// Appends the fields of a message to the bytes of its seal. The length of those bytes comes last, so that no two
 /// different frames have the same associated data.
-fn associate(out: &mut Short, message: &Message<'_>) {
+fn append_associated_data(out: &mut SealBuffer, message: &Message<'_>) {
     // No `..`: a new field must be added here, or be left out on purpose.
     let Message {
         tenant: _,
@@ -128,16 +128,16 @@ fn associate(out: &mut Short, message: &Message<'_>) {
         payload.len() as u64,
     ];
     out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
-    put(out, destination.raw().as_str().as_bytes());
-    put(out, reply);
+    put_name(out, destination.raw().as_str().as_bytes());
+    put_name(out, reply);
     for text in [*shown, Some(tenant), region.as_deref(), agent.as_deref(), Some(uid)] {
-        put(out, text.unwrap_or_default().as_bytes());
+        put_name(out, text.unwrap_or_default().as_bytes());
     }
     out.extend_from_slice(&seal_bytes.to_le_bytes());
 }
 
 /// Appends a name after its length. The limits of frames keep all names below 64 KiB.
-fn put(out: &mut Short, name: &[u8]) {
+fn put_name(out: &mut SealBuffer, name: &[u8]) {
     out.extend_from_slice(&u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes());
     out.extend_from_slice(name);
 }

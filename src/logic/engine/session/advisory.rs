@@ -51,21 +51,21 @@ pub enum Next {
     Turn,
     /// A receiver's queue is full. The next turn is due at this time, or when the publisher's session is woken.
     Wait(Time),
-    /// The queue is empty. The caller must pass the publisher to [`Advisor::rest`].
+    /// The queue is empty. The caller must pass the publisher to [`Advisor::park`].
     Rest,
 }
 
 /// Kind of a queue. The queues are separate, so that a flood of republished messages delays no advisory about a
 /// session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Topic {
+enum QueueKind {
     Sessions,
     Streams,
 }
 
 #[derive(Debug, Default)]
 struct Queues {
-    all: HashMap<(TenantKey, Topic), Box<Queue>>,
+    all: HashMap<(TenantKey, QueueKind), Box<Queue>>,
     /// Publishers that have received messages since the last poll.
     woken: Vec<AdvisoryPublisher>,
 }
@@ -101,7 +101,7 @@ impl Queue {
         if !self.limiter.allow(now) {
             return None;
         }
-        Some(self.limiter.take_left_out() + std::mem::take(&mut self.unqueued))
+        Some(self.limiter.take_omitted() + std::mem::take(&mut self.unqueued))
     }
 
     fn set_bytes(&mut self, bytes: usize) {
@@ -125,29 +125,29 @@ impl Advisor {
             return;
         }
         drop(table);
-        let admitted = self.queues.with(|queues| self.queue(queues, &tenant, Topic::Sessions, now).admit(now));
+        let admitted = self.queues.with(|queues| self.queue(queues, &tenant, QueueKind::Sessions, now).admit(now));
         let Some(omitted) = admitted else { return };
         let payload = payload(&self.shared, principal, session, event, omitted).to_string().into();
         let advisory = Queued { name: name(principal, event), class: Class::Ctrl, headers: Bytes::new(), payload };
-        self.push(&tenant, Topic::Sessions, advisory, now);
+        self.push(&tenant, QueueKind::Sessions, advisory, now);
     }
 
     /// Queues an advisory of a tenant's home.
     pub fn publish(&self, tenant: &Arc<Tenant>, name: String, payload: Bytes, now: Time) {
-        self.push(tenant, Topic::Streams, Queued { name, class: Class::Ctrl, headers: Bytes::new(), payload }, now);
+        self.push(tenant, QueueKind::Streams, Queued { name, class: Class::Ctrl, headers: Bytes::new(), payload }, now);
     }
 
     /// Queues a message that a stream has stored, for the class `bulk`.
     pub fn republish(&self, tenant: &Arc<Tenant>, name: &str, headers: Bytes, payload: Bytes, now: Time) {
         // The subject is qualified, because a raw name could be mistaken for one that tenants share.
         let name = format!("T.{}.bulk.{name}", tenant.id());
-        self.push(tenant, Topic::Streams, Queued { name, class: Class::Bulk, headers, payload }, now);
+        self.push(tenant, QueueKind::Streams, Queued { name, class: Class::Bulk, headers, payload }, now);
     }
 
     /// Returns the size of the messages of a tenant's streams that are not published yet, in bytes.
     #[must_use]
     pub fn unsent_bytes(&self, tenant: TenantKey) -> usize {
-        self.queues.with(|queues| queues.all.get(&(tenant, Topic::Streams)).map_or(0, |queue| queue.bytes))
+        self.queues.with(|queues| queues.all.get(&(tenant, QueueKind::Streams)).map_or(0, |queue| queue.bytes))
     }
 
     /// Waits for publishers that have received messages. The caller must give each of them [turns](Self::turn).
@@ -158,25 +158,25 @@ impl Advisor {
     /// Publishes messages for one turn. The caller must flush `effects`, and apply their commands.
     pub fn turn(&self, publisher: &mut AdvisoryPublisher, now: Time, effects: &mut Effects) -> Next {
         effects.begin(0);
-        let next = publisher.owed.take().unwrap_or_else(|| self.publish_queue(publisher, now, effects));
+        let next = publisher.deferred_result.take().unwrap_or_else(|| self.publish_queue(publisher, now, effects));
         // A waiting or idle publisher must not keep an uncharged list of subscribers, so it first needs turns to free
         // the list.
         if publisher.client.settle(&mut effects.batch.work) {
-            publisher.owed = Some(next);
+            publisher.deferred_result = Some(next);
             return Next::Turn;
         }
         next
     }
 
     /// Parks a publisher whose queue was empty. It is woken again at once if a message has arrived since its last turn.
-    pub fn rest(&self, publisher: AdvisoryPublisher) {
-        self.queues.push_batch(|queues| match queues.all.get_mut(&(publisher.tenant().key(), publisher.topic)) {
+    pub fn park(&self, publisher: AdvisoryPublisher) {
+        self.queues.push_batch(|queues| match queues.all.get_mut(&(publisher.tenant().key(), publisher.kind)) {
             Some(queue) if queue.messages.is_empty() => queue.publisher = Some(publisher),
             _ => queues.woken.push(publisher),
         });
     }
 
-    fn push(&self, tenant: &Arc<Tenant>, kind: Topic, message: Queued, now: Time) {
+    fn push(&self, tenant: &Arc<Tenant>, kind: QueueKind, message: Queued, now: Time) {
         self.queues.push_batch(|queues| {
             let queue = self.queue(queues, tenant, kind, now);
             queue.set_bytes(queue.bytes + message.bytes());
@@ -187,7 +187,7 @@ impl Advisor {
     }
 
     /// Returns a tenant's queue, which is created at its first use.
-    fn queue<'q>(&self, queues: &'q mut Queues, tenant: &Arc<Tenant>, kind: Topic, now: Time) -> &'q mut Queue {
+    fn queue<'q>(&self, queues: &'q mut Queues, tenant: &Arc<Tenant>, kind: QueueKind, now: Time) -> &'q mut Queue {
         queues.all.entry((tenant.key(), kind)).or_insert_with(|| {
             Box::new(Queue {
                 messages: VecDeque::new(),
@@ -217,7 +217,7 @@ impl Advisor {
     /// Frees the charge for a publisher's last message, and takes its next one.
     fn take(&self, publisher: &AdvisoryPublisher, published_bytes: usize) -> Option<Queued> {
         self.queues.with(|queues| {
-            let queue = queues.all.get_mut(&(publisher.tenant().key(), publisher.topic))?;
+            let queue = queues.all.get_mut(&(publisher.tenant().key(), publisher.kind))?;
             queue.set_bytes(queue.bytes - published_bytes);
             queue.messages.trim();
             queue.messages.pop_front()

@@ -227,13 +227,14 @@ impl Client {
         now: Time,
     ) -> Self {
         let shared = &identity.shared;
-        let handle = shared.numbers.sender();
+        let handle = shared.numbers.next_sender();
         let account = Some(Arc::clone(tenant.memory()));
-        let inbox = Inbox::new(SessionLanes::default().charged_to(account.clone()).of(tenant.key()));
+        let inbox = Inbox::new(SessionLanes::default().charged_to(account.clone()).for_tenant(tenant.key()));
         let session = SessionHandle::new(identity.id, Arc::clone(&identity.principal), echo, inbox);
         let accepted = Accepted::new(Arc::clone(&tenant), Arc::clone(session.meter()), identity.principal.owner_hash());
         let lists = Arc::clone(tenant.claims());
-        let session = Arc::new(session.speaking(dialect).charged_to(account.clone()).connected_from(identity.remote));
+        let session =
+            Arc::new(session.with_dialect(dialect).charged_to(account.clone()).connected_from(identity.remote));
         Self {
             sender: Sender::local(handle, shared.own, identity.id, &identity.principal),
             session: Arc::clone(&session),
@@ -344,7 +345,7 @@ impl Client {
         let bytes = name.len() + headers.len() + payload.len();
         // Payment comes last, so that a message that takes the general path for another reason is not charged here.
         if self.publishes.announced_last != Some(tenant.key().own())
-            || tenant.replies().are_awaited(resolution.name.name().as_str(), now)
+            || tenant.replies().is_awaited(resolution.name.name().as_str(), now)
             || effects.batch.must_wait(&self.quota.tenant, now).is_some()
             || self.quota.limiter.pay(class, bytes as u64, now).is_err()
         {
@@ -362,7 +363,7 @@ impl Client {
             let publisher =
                 PreparedPublisher { shared, session: &self.session, prepared, routes: &resolution.found.routes };
             let Ok(is_wanted) = publisher.publish(&plain, &whole(), now, &mut effects.batch) else { return false };
-            self.publishes.waiting = None;
+            self.publishes.waiting_since = None;
             is_wanted
         } else {
             effects.batch.send(prepared, &plain, whole)

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
-use glocal_core::home::{HomeGroup, may_be_stored, push_group, subject_takes};
+use glocal_core::home::{HomeGroup, may_be_stored, push_group, subject_captures};
 use glocal_core::limits::{GRANTED_SHARE_DIVISOR, HEADERS_BYTES_MAX, HOME_MESSAGE_OVERHEAD_BYTES, TRANSIT_WAIT_MS_MAX};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -122,7 +122,7 @@ pub struct Port {
     /// Responses that wait for capacity, each with its deadline.
     outboxes: BTreeMap<(BrokerIndex, Lane), VecDeque<(Time, Response)>>,
     /// Size of the responses in `outboxes`, in bytes.
-    bytes: usize,
+    outbox_bytes: usize,
     /// Responses that were deferred because the turn's work budget was spent.
     unsent: VecDeque<Response>,
     unsent_bytes: usize,
@@ -144,13 +144,13 @@ impl Port {
     /// Opens a session without subscriptions.
     #[must_use]
     pub fn open(shared: &Shared, tenant: Arc<Tenant>) -> Self {
-        let id = shared.numbers.session(tenant.id());
+        let id = shared.numbers.next_session(tenant.id());
         let principal = Arc::new(Principal::internal(tenant.id().clone()));
         // Messages for the home wait in its queues, not in the lanes of this session.
         let inbox = Inbox::new(SessionLanes::default());
         inbox.close();
         Self {
-            sender: Sender::local(shared.numbers.sender(), shared.own, id, &principal),
+            sender: Sender::local(shared.numbers.next_sender(), shared.own, id, &principal),
             session: Arc::new(SessionHandle::new(id, principal, false, inbox)),
             subscribed: Vec::new(),
             announced: BTreeMap::new(),
@@ -158,7 +158,7 @@ impl Port {
             last_sid: 0,
             has_lost_streams: false,
             outboxes: BTreeMap::new(),
-            bytes: 0,
+            outbox_bytes: 0,
             unsent: VecDeque::new(),
             unsent_bytes: 0,
             is_retrying: false,
@@ -177,7 +177,7 @@ impl Port {
     pub fn subscribe(&mut self, shared: &Shared, filters: Option<&[RawFilter]>) -> Vec<Command> {
         let is_site = self.tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some());
         if is_site {
-            shared.reliable.home.note_port(self.tenant.key(), self.session.id());
+            shared.reliable.home.note_site_session(self.tenant.key(), self.session.id());
         }
         let mut wanted: BTreeSet<_> =
             filters.into_iter().flatten().map(|filter| (HomeGroup::Serves, filter.clone())).collect();
@@ -190,7 +190,7 @@ impl Port {
         let ended: Vec<_> = self.subscribed.extract_if(.., |(known, _)| !wanted.remove(known)).collect();
         let mut commands = Vec::new();
         for (group, raw) in wanted {
-            let Some(command) = self.join(shared, raw.as_str(), group.name()) else { continue };
+            let Some(command) = self.subscribe_in_group(shared, raw.as_str(), group.name()) else { continue };
             commands.push(command);
             self.subscribed.push(((group, raw), self.last_sid));
         }
@@ -209,13 +209,16 @@ impl Port {
 
     /// Returns true if only a lost stream could store a subject.
     #[must_use]
-    pub fn is_of_lost_stream(&self, subject: &str) -> bool {
+    pub fn matches_only_lost_stream(&self, subject: &str) -> bool {
         if !self.has_lost_streams {
             return false;
         }
         let Ok(name) = RawName::parse(subject.as_bytes()) else { return false };
         may_be_stored(name)
-            && !self.subscribed.iter().any(|((group, raw), _)| *group == HomeGroup::Serves && subject_takes(raw, name))
+            && !self
+                .subscribed
+                .iter()
+                .any(|((group, raw), _)| *group == HomeGroup::Serves && subject_captures(raw, name))
     }
 
     /// Returns the command that announces a deliver subject, or withdraws it if `is_used` is false. Returns `None` if
@@ -228,13 +231,13 @@ impl Port {
         if self.announced.contains_key(&subject) {
             return None;
         }
-        let command = self.join(shared, &subject, push_group())?;
+        let command = self.subscribe_in_group(shared, &subject, push_group())?;
         self.announced.insert(subject, self.last_sid);
         Some(command)
     }
 
     /// Returns the command for a subscription with the next number. Returns `None` if the tenant has left the bundle.
-    fn join(&mut self, shared: &Shared, filter: &str, group: &QueueGroup) -> Option<Command> {
+    fn subscribe_in_group(&mut self, shared: &Shared, filter: &str, group: &QueueGroup) -> Option<Command> {
         let filter = Filter::qualify(self.tenant.id(), filter.as_bytes()).ok()?;
         let permit = shared.policy().authorize(self.session.principal(), Read(filter)).ok()?;
         self.last_sid = self.last_sid.wrapping_add(1);
@@ -276,7 +279,7 @@ impl Port {
         }
         self.unsent_bytes += response.bytes();
         self.unsent.push_back(response);
-        self.charge.set_held(self.bytes + self.unsent_bytes);
+        self.charge.set_held(self.outbox_bytes + self.unsent_bytes);
     }
 
     /// Sends a response, or queues it behind the waiting responses for the same broker and lane.
@@ -288,15 +291,15 @@ impl Port {
         if is_first && let Ok(lost) = self.try_send(shared, &response, now, batch) {
             return self.finish(response, lost);
         }
-        if !is_first && self.bytes + response.bytes() > self.outbox_bytes_max(lane) {
+        if !is_first && self.outbox_bytes + response.bytes() > self.outbox_bytes_max(lane) {
             return self.finish(response, Some(DropReason::Congested));
         }
 
         if is_first && response.is_delivery {
             self.reports.push(Report::Congested(response.to.origin, true));
         }
-        self.bytes += response.bytes();
-        self.charge.set_held(self.bytes + self.unsent_bytes);
+        self.outbox_bytes += response.bytes();
+        self.charge.set_held(self.outbox_bytes + self.unsent_bytes);
         self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), response));
     }
 
@@ -319,7 +322,7 @@ impl Port {
     /// Starts tracking a broker that has sent a pull, and reports changes of its reachability. The caller must then
     /// call [`Self::follow_routes`] after every change of the routes.
     pub fn watch(&mut self, shared: &Shared, origin: BrokerIndex) {
-        let incarnation = self.reach(origin);
+        let incarnation = self.reachable_incarnation(origin);
         let link = self.tenant.table().routes().hop(origin).and_then(|hop| shared.link(hop.edge.key()));
         let is_silent = link.is_some_and(|link| link.is_silent()) || shared.reliable.silenced.read().contains(&origin);
         let has_silence_changed = if is_silent { self.silent.insert(origin) } else { self.silent.remove(&origin) };
@@ -343,7 +346,7 @@ impl Port {
     }
 
     /// Returns the incarnation of a broker, if a route leads to it.
-    fn reach(&self, origin: BrokerIndex) -> Option<u64> {
+    fn reachable_incarnation(&self, origin: BrokerIndex) -> Option<u64> {
         let table = self.tenant.table();
         table.routes().hop(origin).map(|_| table.routes().incarnation(origin))
     }
@@ -372,10 +375,10 @@ impl Port {
     /// Sends waiting responses for one turn.
     pub fn retry(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
         batch.work.begin();
-        let before = self.bytes;
+        let before = self.outbox_bytes;
         self.retry_outboxes(shared, now, batch);
         // Another turn follows at once only if this one made progress, and left responses for lack of time.
-        self.is_retrying = !has_time(batch) && (1..before).contains(&self.bytes);
+        self.is_retrying = !has_time(batch) && (1..before).contains(&self.outbox_bytes);
 
         // At least one deferred response is sent, even if the outboxes have used the whole budget.
         while let Some(response) = self.unsent.pop_front() {
@@ -386,7 +389,7 @@ impl Port {
             }
         }
         self.unsent.trim();
-        self.charge.set_held(self.bytes + self.unsent_bytes);
+        self.charge.set_held(self.outbox_bytes + self.unsent_bytes);
     }
 
     /// Sends the responses that fit now, and drops those that have waited too long.
@@ -406,7 +409,7 @@ impl Port {
                         break;
                     }
                 };
-                self.bytes -= response.bytes();
+                self.outbox_bytes -= response.bytes();
                 self.finish(response, lost);
             }
             if !outbox.is_empty() {
@@ -450,7 +453,7 @@ impl Port {
         };
         let destination = Destination::of(self.tenant.id(), response.class(), inbox);
         let tenant = if self.lane(response) == Lane::Granted { self.tenant.granted() } else { &self.tenant };
-        let pattern = Message::pattern(tenant, destination, &self.sender, shared.incarnation());
+        let pattern = Message::template(tenant, destination, &self.sender, shared.incarnation());
         let message = Message {
             reply: reply.as_bytes(),
             headers,

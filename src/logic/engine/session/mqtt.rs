@@ -7,7 +7,7 @@
 //!
 //! - It reads its own lanes, which hold records and not packets. All its output is in [`Effects::replies`]. The caller
 //!   waits for [`MqttSession::poll_work`] and [`MqttSession::wakes_at`], and then calls [`MqttSession::work`].
-//! - It outlives its connection. After [`MqttSession::part`], the caller keeps calling those three methods until
+//! - It outlives its connection. After [`MqttSession::detach`], the caller keeps calling those three methods until
 //!   [`MqttSession::is_over`]. Meanwhile the will is published, and a persistent session is parked. A new connection
 //!   takes over the parked state.
 //!
@@ -90,14 +90,14 @@ pub struct MqttSession {
     /// Source of the client id for a client without one.
     random: u64,
     /// Options from the client's `CONNECT`, as far as the packet has been read.
-    terms: ConnectOptions,
+    options: ConnectOptions,
     handle: Option<Arc<SessionHandle>>,
     /// The session's state while this connection is open, and again after the session has ended.
     state: Option<Box<State>>,
     parked_state: Arc<ParkedState>,
     parked_index: u64,
     parked_sessions: Arc<ParkedSessions>,
-    has_parted: bool,
+    is_detached: bool,
 }
 
 impl MqttSession {
@@ -116,24 +116,24 @@ impl MqttSession {
         Self {
             identity: Identity::new(shared, principal, remote),
             random,
-            terms: ConnectOptions::unknown(Version::V3),
+            options: ConnectOptions::defaults(Version::V3),
             handle: None,
             state: None,
             parked_state,
             parked_index,
             parked_sessions,
-            has_parted: false,
+            is_detached: false,
         }
     }
 
     /// Reads the protocol version from the first bytes of a refused client, so that the refusal can use that version.
-    pub fn learn_level(&mut self, first_bytes: &[u8]) {
+    pub fn detect_version(&mut self, first_bytes: &[u8]) {
         if let Some(version) = version_of(first_bytes) {
-            self.terms.version = version;
+            self.options.version = version;
         }
     }
 
-    /// Returns true from the `CONNACK` that accepts the client until [`Self::part`].
+    /// Returns true from the `CONNACK` that accepts the client until [`Self::detach`].
     pub fn is_connected(&self) -> bool {
         self.state.as_ref().is_some_and(|state| matches!(state.phase, Phase::Connected))
     }
@@ -141,16 +141,16 @@ impl MqttSession {
     /// Returns the time without a packet after which the client is disconnected, in milliseconds; `None` if the client
     /// has disabled Keep Alive.
     pub fn silence_ms(&self) -> Option<u64> {
-        if self.terms.keep_alive == 0 {
+        if self.options.keep_alive == 0 {
             return None;
         }
-        Some(u64::from(self.terms.keep_alive) * SILENCE_MS_PER_KEEP_ALIVE_SECOND)
+        Some(u64::from(self.options.keep_alive) * SILENCE_MS_PER_KEEP_ALIVE_SECOND)
     }
 
     /// Waits until [`Self::work`] has something to do, or until input that waits may be passed again. `has_capacity` is
     /// true if the connection can take more output.
     pub fn poll_work(&self, cx: &Context<'_>, has_capacity: bool) -> Poll<()> {
-        if !self.has_parted {
+        if !self.is_detached {
             let Some(state) = self.state.as_ref() else { return Poll::Pending };
             return state.poll_work(cx, has_capacity);
         }
@@ -165,16 +165,16 @@ impl MqttSession {
 
     /// Returns the time at which [`Self::work`] must be called even without an event.
     pub fn wakes_at(&self) -> Option<Time> {
-        if self.has_parted { self.parked_state.lock().as_ref()?.wakes_at() } else { self.state.as_ref()?.wakes_at() }
+        if self.is_detached { self.parked_state.lock().as_ref()?.wakes_at() } else { self.state.as_ref()?.wakes_at() }
     }
 
     /// Does one turn of work: appends acknowledgements, and about `capacity_bytes` of messages, to the replies.
     ///
     /// # Errors
-    /// The reason to close the connection. There is none after [`Self::part`].
+    /// The reason to close the connection. There is none after [`Self::detach`].
     pub fn work(&mut self, capacity_bytes: usize, now: Time, effects: &mut Effects) -> Result<(), MqttEnd> {
         effects.batch.work.begin();
-        if !self.has_parted {
+        if !self.is_detached {
             let Some(state) = self.state.as_mut() else { return Ok(()) };
             return state.work(capacity_bytes, now, effects);
         }
@@ -186,13 +186,13 @@ impl MqttSession {
     }
 
     /// Informs the machine that its connection has closed. A later call can discard a parked session.
-    pub fn part(&mut self, disconnect_kind: DisconnectKind, now: Time) {
+    pub fn detach(&mut self, disconnect_kind: DisconnectKind, now: Time) {
         let mut parked_state = self.parked_state.lock();
-        if !std::mem::replace(&mut self.has_parted, true) {
+        if !std::mem::replace(&mut self.is_detached, true) {
             *parked_state = self.state.take();
         }
         if let Some(state) = parked_state.as_mut() {
-            state.part(disconnect_kind, now);
+            state.detach_connection(disconnect_kind, now);
         }
     }
 
@@ -201,10 +201,10 @@ impl MqttSession {
         self.parked_state.lock().as_ref().is_some_and(|state| state.is_kept())
     }
 
-    /// Returns true if nothing is left to do after [`Self::part`]: the session has ended, or another connection has
+    /// Returns true if nothing is left to do after [`Self::detach`]: the session has ended, or another connection has
     /// taken it over.
     pub fn is_over(&self) -> bool {
-        self.has_parted && self.parked_state.lock().is_none()
+        self.is_detached && self.parked_state.lock().is_none()
     }
 
     /// Processes the `CONNECT`, if it is still due, and then the packets that follow it. Returns their length in bytes.
@@ -219,11 +219,11 @@ impl MqttSession {
 
     /// Appends the last packet of a connection.
     fn write_last(&self, code: Code, text: &str, out: &mut BytesMut) {
-        let reason = self.terms.reason(text, 0);
+        let reason = self.options.reason(text, 0);
         if self.is_connected() {
-            encode::disconnect(out, self.terms.version, end::for_disconnect(code), reason.bytes());
+            encode::disconnect(out, self.options.version, end::for_disconnect(code), reason.bytes());
         } else {
-            encode::connack(out, self.terms.version, false, end::for_connack(code), reason.bytes());
+            encode::connack(out, self.options.version, false, end::for_connack(code), reason.bytes());
         }
     }
 }

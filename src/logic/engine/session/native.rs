@@ -254,7 +254,7 @@ impl NativeSession {
             self.reports_input_at = None;
             append(&mut effects.replies, &Pong { token: PONG_IN_TRANSIT }.into());
         }
-        self.reports_input_at.get_or_insert(now.plus_millis(transit::REPEAT_MS));
+        self.reports_input_at.get_or_insert(now.plus_millis(transit::NOTICE_INTERVAL_MS));
     }
 
     /// Tells a client that messages for which it may be waiting are delayed between brokers.
@@ -298,7 +298,7 @@ impl NativeSession {
                 self.on_subscribe(&subscribe, now, effects);
             }
             (Control::Unsubscribe(body), Some(client)) => {
-                client.unsubscribes();
+                client.note_unsubscribe();
                 effects.batch.work.add(WORK_SUBSCRIPTION);
                 effects.commands.push(Command::Unsubscribe { session: self.id(), sid: body.sid, max: body.max });
             }

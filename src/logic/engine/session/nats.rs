@@ -160,11 +160,11 @@ impl NatsSession {
         let tenant = self.identity.tenant().ok_or(NatsError::BeforeConnect)?;
         let dialect = Dialect::Nats { headers: self.options.headers };
         self.client = Some(Client::open(&self.identity, tenant, dialect, Class::Live, self.options.echo, now));
-        self.ok(effects);
+        self.write_ok(effects);
         Ok(())
     }
 
-    fn ok(&self, effects: &mut Effects) {
+    fn write_ok(&self, effects: &mut Effects) {
         if self.options.verbose {
             effects.replies.extend_from_slice(OK);
         }
@@ -173,7 +173,7 @@ impl NatsSession {
     fn on_sub(&mut self, subject: &[u8], queue: &[u8], sid: &[u8], now: Time, effects: &mut Effects) {
         let Some(client) = &self.client else { return };
         if self.subscriptions.contains_key(sid) {
-            return self.ok(effects);
+            return self.write_ok(effects);
         }
         let qualified = advisory_filter(self.identity.principal.tenant().as_str(), subject);
         let text = qualified.as_deref().unwrap_or(subject);
@@ -192,7 +192,7 @@ impl NatsSession {
                 self.subscriptions.insert(Box::from(sid), self.next_sid);
                 self.next_sid = self.next_sid.wrapping_add(1);
                 self.has_new_inbox |= is_inbox;
-                self.ok(effects);
+                self.write_ok(effects);
             }
             Err(reason) => {
                 let text = self.identity.refuse(Access::Read, subject, reason, now, effects);
@@ -210,10 +210,10 @@ impl NatsSession {
                 self.subscriptions.remove(sid);
             }
             if let Some(client) = &mut self.client {
-                client.unsubscribes();
+                client.note_unsubscribe();
             }
         }
-        self.ok(effects);
+        self.write_ok(effects);
     }
 
     /// Forgets subscriptions that were refused or have reached their maximum. The client may then reuse their ids.
@@ -236,7 +236,7 @@ impl NatsSession {
         if !reply.is_empty() && subject == USER_INFO {
             effects.batch.work.add(WORK_USER_INFO);
             self.answer_user_info(reply, now, effects);
-            self.ok(effects);
+            self.write_ok(effects);
             return true;
         }
 
@@ -248,7 +248,7 @@ impl NatsSession {
         let published = match checked {
             Ok(class) => {
                 outgoing.class = class;
-                client.offer_near(&self.identity, &outgoing, now, effects)
+                client.offer_preferring_site(&self.identity, &outgoing, now, effects)
             }
             // An invalid publish also takes tokens from the rate limiter.
             Err(reason) => match client.pay(&outgoing, now) {
@@ -262,7 +262,7 @@ impl NatsSession {
 
         match published {
             Ok(published) => {
-                self.ok(effects);
+                self.write_ok(effects);
                 if published.no_responders && self.options.no_responders {
                     let write = |out: &mut BytesMut, sid: &[u8]| encode_no_responders_into(out, reply, sid, subject);
                     self.answer_request(reply, published.class, now, effects, write);

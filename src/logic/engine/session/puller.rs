@@ -6,7 +6,7 @@
 //!   therefore states a window, and the home sends more only after the session has written earlier deliveries.
 //! - **Worker gone.** If an inbox loses its subscription, the puller cancels its pulls at the home.
 //! - **Home lost.** If the home has restarted, reconnected or changed, the client gets status 408. A pull for one
-//!   message is retransmitted instead, see [`Single`].
+//!   message is retransmitted instead, see [`SinglePull`].
 //! - **Push consumers.** The puller reports subscriptions to deliver subjects to the home, see [`listeners`].
 //!
 //! Credit and cancellations travel to the home in order with the pulls. A home of an older release ignores them.
@@ -20,7 +20,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::home::{END_PREFIX, PULL_PREFIX};
 use glocal_core::limits::{PULL_OVERDUE_MS, RELIABLE_TICK_MS, TRANSIT_WAIT_MS_MAX, WORK_TABLE_NODE};
 use glocal_core::name::{Class, Destination, RawName, SiteName};
-use glocal_core::queue::pulls::{Amount, Expected, SessionPulls, Single};
+use glocal_core::queue::pulls::{Amount, PendingPulls, SessionPulls, SinglePull};
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::home::deliver;
-use crate::deliver::home::pull::{Pull, repetition, timeout, with_window};
+use crate::deliver::home::pull::{Pull, retry_body, timeout, with_window};
 use crate::limits::{PULL_REPEAT_MS, PULL_REVIEW_INBOXES_MAX};
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};
@@ -45,7 +45,7 @@ const PULL_REVIEW_MS_MIN: u64 = 1_000;
 
 /// Control message that the broker sends to a store on behalf of a session.
 #[derive(Clone, Copy, Debug, Default)]
-struct Note<'a> {
+struct StoreMessage<'a> {
     /// Destination site, or `None` for the home.
     site: Option<&'a SiteName>,
     /// Subject in the form that the home uses, without a site prefix.
@@ -67,13 +67,13 @@ pub(crate) struct Puller {
     /// Stores at which the session has pulled or listened. `None` is the home.
     stores: BTreeMap<Option<SiteName>, StoreContact>,
     /// Generation number of the newest connection to any of the stores.
-    era: u64,
+    generation: u64,
     /// Last inbox that the running review has visited.
     reviewed: Option<Arc<str>>,
     /// Start of the next review.
     reviews_at: Option<Time>,
     /// Time at which all listeners are reported to the home again.
-    repeats_at: Option<Time>,
+    refreshes_listeners_at: Option<Time>,
     /// A reply subject of the session. Credit needs one, because the home learns a sender's session from it.
     inbox: String,
 }
@@ -93,10 +93,10 @@ impl Puller {
             sender: Arc::clone(sender),
             pulls: Arc::clone(session.open_pulls(tenant.memory())),
             stores: BTreeMap::new(),
-            era: 0,
+            generation: 0,
             reviewed: None,
             reviews_at: None,
-            repeats_at: None,
+            refreshes_listeners_at: None,
             inbox: String::new(),
         }
     }
@@ -107,18 +107,24 @@ impl Puller {
         let expires_at = pull.expires_ms.map(|expires_ms| now.plus_millis(expires_ms));
         let overdue_at = expires_at.map(|time| time.plus_millis(PULL_OVERDUE_MS));
         let single = if pull.wanted == Amount::ONE {
-            Some(Single { expires_at, heartbeat_ns: pull.heartbeat_ns })
+            Some(SinglePull { expires_at, heartbeat_ns: pull.heartbeat_ns })
         } else {
             None
         };
-        let expected =
-            Expected { consumer: pull.consumer.into(), site, rest: pull.wanted, overdue_at, era: Some(era), single };
+        let expected = PendingPulls {
+            consumer: pull.consumer.into(),
+            site,
+            unfilled: pull.wanted,
+            overdue_at,
+            connection: Some(era),
+            single,
+        };
         self.record(inbox, expected, self.window_bytes());
         inbox.clone_into(&mut self.inbox);
     }
 
     /// Adds a pull to those of its inbox, and plans a review for the time at which it is overdue.
-    fn record(&mut self, inbox: &str, expected: Expected, window_bytes: u64) {
+    fn record(&mut self, inbox: &str, expected: PendingPulls, window_bytes: u64) {
         let overdue_at = expected.overdue_at;
         self.pulls.lock().add(inbox, expected, window_bytes);
         if let Some(time) = overdue_at {
@@ -135,7 +141,7 @@ impl Puller {
 
     /// Removes the record of a pull that was not sent.
     pub(crate) fn withdraw(&self, inbox: &str, pull: Pull<'_>) {
-        self.pulls.lock().ended(inbox, Some(pull.wanted));
+        self.pulls.lock().on_pull_ended(inbox, Some(pull.wanted));
     }
 
     /// Schedules a review of all inboxes by [`Self::tend`], at `time` or earlier.
@@ -158,7 +164,7 @@ impl Puller {
         }
         for _ in 0..PULL_REVIEW_INBOXES_MAX {
             let Some(last) = self.reviewed.take() else { break };
-            let Some((inbox, expected)) = self.pulls.lock().after(&last) else { break };
+            let Some((inbox, expected)) = self.pulls.lock().next_after(&last) else { break };
             self.review(&inbox, &expected, now, batch);
             self.reviewed = Some(inbox);
         }
@@ -169,12 +175,12 @@ impl Puller {
     }
 
     /// Cancels the pulls of an inbox if its worker has unsubscribed, or if no response can be expected.
-    fn review(&mut self, inbox: &str, expected: &Expected, now: Time, batch: &mut Batch) {
+    fn review(&mut self, inbox: &str, expected: &PendingPulls, now: Time, batch: &mut Batch) {
         if !self.is_subscribed(inbox, batch) {
-            return self.end(inbox, expected, now, batch);
+            return self.cancel(inbox, expected, now, batch);
         }
-        let era = self.stores.get(&expected.site).and_then(StoreContact::era_in_reach);
-        let is_lost = era.is_some() && expected.era != era;
+        let connection = self.stores.get(&expected.site).and_then(StoreContact::reachable_generation);
+        let is_lost = connection.is_some() && expected.connection != connection;
         let is_overdue = self.is_overdue(expected, now);
         // A review visits all inboxes, so it must not follow each single expiry.
         let next_review = now.plus_millis(PULL_REVIEW_MS_MIN);
@@ -185,22 +191,22 @@ impl Puller {
             return;
         }
         let retry_body = match expected.single {
-            Some(single) if is_lost => repetition(single, now),
+            Some(single) if is_lost => retry_body(single, now),
             _ => None,
         };
-        let messages = expected.rest.messages.saturating_sub(u64::from(retry_body.is_some()));
-        if messages > 0 && self.tell_client(inbox, Amount { messages, ..expected.rest }, now, batch).is_err() {
+        let messages = expected.unfilled.messages.saturating_sub(u64::from(retry_body.is_some()));
+        if messages > 0 && self.send_timeout(inbox, Amount { messages, ..expected.unfilled }, now, batch).is_err() {
             return self.review_at(next_review);
         }
         // The home may still have the pulls, so they are cancelled before one is retransmitted.
-        self.end(inbox, expected, now, batch);
+        self.cancel(inbox, expected, now, batch);
         if let Some(body) = retry_body {
-            self.repeat(inbox, &Expected { era, ..expected.clone() }, &body, now, batch);
+            self.retransmit(inbox, &PendingPulls { connection, ..expected.clone() }, &body, now, batch);
         }
     }
 
     /// Returns true if the store should have ended the pulls, and its response is not merely delayed.
-    fn is_overdue(&self, expected: &Expected, now: Time) -> bool {
+    fn is_overdue(&self, expected: &PendingPulls, now: Time) -> bool {
         let Some(overdue_at) = expected.overdue_at else { return false };
         if now < overdue_at {
             return false;
@@ -211,26 +217,31 @@ impl Puller {
     }
 
     /// Cancels the pulls of an inbox, locally and at the store.
-    fn end(&self, inbox: &str, expected: &Expected, now: Time, batch: &mut Batch) {
+    fn cancel(&self, inbox: &str, expected: &PendingPulls, now: Time, batch: &mut Batch) {
         self.pulls.lock().remove(inbox);
         let subject = format!("{END_PREFIX}{}", expected.consumer);
-        let note = Note { site: expected.site.as_ref(), subject: &subject, inbox, ..Note::default() };
-        if self.tell_store(note, now, batch).is_err() {
+        let note = StoreMessage { site: expected.site.as_ref(), subject: &subject, inbox, ..StoreMessage::default() };
+        if self.send_to_store(note, now, batch).is_err() {
             // The store then cancels the pulls when its next delivery finds no subscription.
             self.tenant.counters().class(Class::Ctrl).dropped(DropReason::Unsaid, 1);
         }
     }
 
     /// Sends the latest pull of an inbox again.
-    fn repeat(&mut self, inbox: &str, lost: &Expected, body: &str, now: Time, batch: &mut Batch) {
+    fn retransmit(&mut self, inbox: &str, lost: &PendingPulls, body: &str, now: Time, batch: &mut Batch) {
         let window_bytes = self.window_bytes();
-        let expected = Expected { rest: Amount::ONE, ..lost.clone() };
+        let expected = PendingPulls { unfilled: Amount::ONE, ..lost.clone() };
         self.record(inbox, expected, window_bytes);
         let subject = format!("{PULL_PREFIX}{}", lost.consumer);
         let headers = with_window(b"", window_bytes).unwrap_or_default();
-        let pull =
-            Note { site: lost.site.as_ref(), subject: &subject, inbox, headers: &headers, payload: body.as_bytes() };
-        if self.tell_store(pull, now, batch).is_err() && self.pulls.lock().keep_for_repeat(inbox) {
+        let pull = StoreMessage {
+            site: lost.site.as_ref(),
+            subject: &subject,
+            inbox,
+            headers: &headers,
+            payload: body.as_bytes(),
+        };
+        if self.send_to_store(pull, now, batch).is_err() && self.pulls.lock().keep_for_retry(inbox) {
             self.review_at(now.plus_millis(PULL_REPEAT_MS));
         }
     }
@@ -244,18 +255,18 @@ impl Puller {
     }
 
     /// Sends the client the status that ends its pulls, behind the messages that have arrived.
-    fn tell_client(&self, inbox: &str, unfilled: Amount, now: Time, batch: &mut Batch) -> Result<(), Full> {
+    fn send_timeout(&self, inbox: &str, unfilled: Amount, now: Time, batch: &mut Batch) -> Result<(), Full> {
         let Ok(name) = RawName::parse(inbox.as_bytes()) else { return Ok(()) };
         let headers = timeout(unfilled);
         let reply_token = Some(token(self.session.id(), self.shared.incarnation()));
-        let pattern = self.pattern(Class::Bulk, name);
+        let pattern = self.template(Class::Bulk, name);
         let status = Message { headers: headers.as_bytes(), reply_token, shown: Some(""), ..pattern };
         deliver(&self.shared, &status, now, batch).map(drop)
     }
 
-    fn pattern<'m>(&'m self, class: Class, name: RawName<'m>) -> Message<'m> {
+    fn template<'m>(&'m self, class: Class, name: RawName<'m>) -> Message<'m> {
         let destination = Destination::of(self.tenant.id(), class, name);
-        Message::pattern(&self.tenant, destination, &self.sender, self.shared.incarnation())
+        Message::template(&self.tenant, destination, &self.sender, self.shared.incarnation())
     }
 }
 

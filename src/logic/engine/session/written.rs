@@ -79,12 +79,12 @@ mod tests {
             let counters = tenant.counters().class(Class::Live);
             (counters.written.value(), counters.drops(DropReason::Gone))
         };
-        let mut lanes = SessionLanes::default().of(own.key());
+        let mut lanes = SessionLanes::default().for_tenant(own.key());
         let mut take = |own_messages, other_messages| {
             for (tenant, messages) in [(&own, own_messages), (&other, other_messages)] {
                 let frames = QueuedFrame::new(Bytes::from(vec![0; 10 * messages as usize])).with_frames(messages);
                 assert_eq!(
-                    lanes.push_of(tenant.key(), Class::Live, frames, NOW),
+                    lanes.push_for_tenant(tenant.key(), Class::Live, frames, NOW),
                     glocal_core::queue::sched::Pushed::Queued
                 );
             }

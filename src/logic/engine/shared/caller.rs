@@ -129,8 +129,8 @@ impl Caller {
 
     /// Returns true if the tenant's rules restrict the sender to its own consumers.
     #[must_use]
-    pub fn keeps_to_own(&self) -> bool {
-        self.sender.principal().is_ok_and(|principal| self.tenant.section().keeps_to_own(principal))
+    pub fn is_restricted_to_own(&self) -> bool {
+        self.sender.principal().is_ok_and(|principal| self.tenant.section().has_own_mark(principal))
     }
 
     /// Returns true if the sender belongs to another tenant, and may subscribe to a filter. `role_of` gives the role of
@@ -138,10 +138,10 @@ impl Caller {
     #[must_use]
     pub fn observes(&self, shared: &Shared, filter: &RawFilter, role_of: impl FnOnce(&TenantId) -> Role) -> bool {
         let (Err(_), Ok(principal)) = (self.check_own(), self.sender.principal()) else { return false };
-        let principal = Arc::new(principal.as_ref().clone().in_role(role_of(principal.tenant())));
+        let principal = Arc::new(principal.as_ref().clone().with_role(role_of(principal.tenant())));
         let text = format!("T.{}.*.{filter}", self.tenant.id());
         let Ok(filter) = Filter::qualify(principal.tenant(), text.as_bytes()) else { return false };
-        shared.policy().authorize_entered(&principal, Read(filter)).is_ok_and(|permit| permit.rule().is_observer())
+        shared.policy().authorize_in_mesh(&principal, Read(filter)).is_ok_and(|permit| permit.rule().is_observer())
     }
 
     /// Checks that the sender may read all stored messages that a filter matches.
@@ -159,7 +159,7 @@ impl Caller {
     /// The reason for refusing.
     pub fn check_write(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
         let destination = Destination::of(self.tenant.id(), Class::Bulk, name);
-        shared.policy().authorize_entered(self.sender.principal()?, Write(destination)).map(drop)
+        shared.policy().authorize_in_mesh(self.sender.principal()?, Write(destination)).map(drop)
     }
 
     /// Checks that the author of a queued message may publish it now.
@@ -170,7 +170,7 @@ impl Caller {
         let author = Arc::new(author);
         let destination = Destination::of(self.tenant.id(), Class::Ctrl, RawName::parse(message.name.as_bytes())?);
         let policy = shared.policy();
-        let permit = policy.authorize_entered(&author, Write(destination))?;
+        let permit = policy.authorize_in_mesh(&author, Write(destination))?;
         // An author of another tenant did not choose the reply subject. The author's broker generated it for a call.
         if message.reply.is_empty() || author.tenant() != self.tenant.id() {
             return Ok(());
@@ -207,8 +207,7 @@ impl Caller {
     pub fn refuse(&self, access: Access, name: &str, reason: Deny, now: Time) -> Option<String> {
         self.tenant.counters().deny(access, reason);
         let principal = self.sender.principal().ok()?;
-        let line =
-            DenyLine { access, destination: name.as_bytes(), principal, reason }.within_limit(&self.tenant, now)?;
+        let line = DenyLine { access, destination: name.as_bytes(), principal, reason }.record(&self.tenant, now)?;
         Some(format!("{line} (streams of '{}', uid {})", self.tenant.id(), Escaped(self.sender.uid().as_bytes())))
     }
 }

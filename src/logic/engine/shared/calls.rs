@@ -62,14 +62,14 @@ struct Table {
 #[derive(Debug)]
 struct Account {
     /// Tickets in the order of their expiry.
-    ends: BTreeSet<(Time, Ticket)>,
+    expiries: BTreeSet<(Time, Ticket)>,
     bytes: usize,
     reserved: Reserved,
 }
 
 impl Account {
     fn first_expired(&self, now: Time) -> Option<Ticket> {
-        let (expires_at, ticket) = self.ends.first()?;
+        let (expires_at, ticket) = self.expiries.first()?;
         if *expires_at <= now { Some(*ticket) } else { None }
     }
 }
@@ -89,19 +89,19 @@ impl Calls {
         }
         let memory = call.tenant.memory();
         let account = table.callers.entry(tenant).or_insert_with(|| Account {
-            ends: BTreeSet::new(),
+            expiries: BTreeSet::new(),
             bytes: 0,
             reserved: Reserved::new(Arc::clone(memory)),
         });
         let wanted = account.bytes + call.bytes();
         // Calls may use only half of the tenant's memory, so that the rest stays free for sessions and subscriptions.
-        if wanted > account.reserved.half_of_limit() || !account.reserved.cover(wanted) {
+        if wanted > account.reserved.half_of_limit() || !account.reserved.resize_in_steps(wanted) {
             return Err(Deny::Memory);
         }
 
         account.bytes = wanted;
         let expires_at = now.plus_millis(CALL_MS);
-        account.ends.insert((expires_at, ticket));
+        account.expiries.insert((expires_at, ticket));
         table.calls.insert(ticket, (expires_at, call));
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Calls {
     /// Returns the tenants with expired calls.
     pub(crate) fn expired(&self, now: Time) -> Vec<TenantKey> {
         let mut table = self.0.lock();
-        table.callers.retain(|_, account| !account.ends.is_empty());
+        table.callers.retain(|_, account| !account.expiries.is_empty());
         let expired = table.callers.iter().filter(|(_, account)| account.first_expired(now).is_some());
         expired.map(|(tenant, _)| *tenant).collect()
     }
@@ -148,10 +148,10 @@ impl Table {
     fn remove(&mut self, ticket: Ticket) -> Option<Call> {
         let (expires_at, call) = self.calls.remove(&ticket)?;
         if let Some(account) = self.callers.get_mut(&call.tenant.key()) {
-            account.ends.remove(&(expires_at, ticket));
+            account.expiries.remove(&(expires_at, ticket));
             account.bytes -= call.bytes();
             // A smaller reservation always fits.
-            let _ = account.reserved.cover(account.bytes);
+            let _ = account.reserved.resize_in_steps(account.bytes);
         }
         Some(call)
     }

@@ -39,7 +39,7 @@ struct Publish {
     waiting: Waiting,
     since: Time,
     /// The publish's tenant, if the wait for other brokers may be cut short.
-    brief_for: Option<TenantKey>,
+    short_wait_tenant: Option<TenantKey>,
 }
 
 /// Result of a publish at the session store.
@@ -58,7 +58,7 @@ impl Commits {
         while pop_older(&mut table.waiting, MQTT_COMMIT_MS_MAX, now).is_some() {}
         table.last_ticket += 1;
         let ticket = table.last_ticket;
-        table.waiting.insert(ticket, Publish { waiting, since: now, brief_for: short_wait_tenant });
+        table.waiting.insert(ticket, Publish { waiting, since: now, short_wait_tenant });
         ticket
     }
 
@@ -88,7 +88,7 @@ impl Commits {
         }
         if let Some(targets) = waiting.finish(0) {
             encoder::answer(&waiting.session, &Ack { seq: waiting.number, targets }.into());
-        } else if publish.brief_for.is_some() && outcome == Outcome::Queued {
+        } else if publish.short_wait_tenant.is_some() && outcome == Outcome::Queued {
             self.add_committed(ticket, publish);
         }
     }
@@ -116,7 +116,7 @@ impl Commits {
     /// Removes a committed publish that has waited too long for other brokers, and returns it with its tenant.
     pub(crate) fn take_late(&self, now: Time) -> Option<(Waiting, TenantKey)> {
         let publish = pop_older(&mut self.0.lock().committed, MQTT_QUEUED_ACK_MS_MAX, now)?;
-        Some((publish.waiting, publish.brief_for?))
+        Some((publish.waiting, publish.short_wait_tenant?))
     }
 }
 

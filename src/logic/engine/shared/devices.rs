@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::access::identity::Principal;
 use glocal_core::keys::TenantKey;
-use glocal_core::mqtt::ANSWER_PREFIX;
+use glocal_core::mqtt::REPLY_PREFIX;
 use glocal_core::mqtt::stored::{Attachment, Enqueued, Event};
 use glocal_core::name::TenantId;
 use glocal_core::queue::notes::Note;
@@ -24,7 +24,7 @@ use super::commits::{Commits, Outcome};
 use crate::message::asked::PendingRequest;
 
 /// Time before a home that does not support retained messages is tried again, in milliseconds.
-const MQTT_RETAIN_AGAIN_MS: u64 = 60_000;
+const MQTT_RETAIN_RETRY_MS: u64 = 60_000;
 
 /// Tenant, agent and client id of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -108,7 +108,7 @@ impl Devices {
         if let Some(entry) = table.entries.get_mut(key) {
             if entry.claim < Some(claim) {
                 entry.claim = Some(claim);
-                entry.session.note(Note::Claimed);
+                entry.session.push_note(Note::Claimed);
             }
             return Err(entry.parked_index);
         }
@@ -145,7 +145,7 @@ impl Devices {
     /// publish.
     #[inline]
     pub(crate) fn answer(&self, session: u64, tenant: &Tenant, inbox: &str, payload: &[u8]) -> bool {
-        let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return false };
+        let Some(key) = inbox.strip_prefix(REPLY_PREFIX) else { return false };
         if let Some(PendingRequest::Ticket(ticket)) = PendingRequest::parse(key) {
             let outcome = if payload.is_empty() { Outcome::NoStore } else { Outcome::Refused };
             self.commits.answer(session, ticket, outcome);
@@ -154,26 +154,26 @@ impl Devices {
         if let Some(session) = self.session(session)
             && session.principal().tenant() == tenant.id()
         {
-            session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
+            session.push_note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
         }
         true
     }
 
     /// Notifies a session that its publish is committed, unless the session has ended.
-    pub(crate) fn tell_queued(&self, session: u64, inbox: &str, queued: Enqueued) {
-        let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return };
+    pub(crate) fn notify_queued(&self, session: u64, inbox: &str, queued: Enqueued) {
+        let Some(key) = inbox.strip_prefix(REPLY_PREFIX) else { return };
         if let Some(PendingRequest::Ticket(ticket)) = PendingRequest::parse(key) {
             return self.commits.answer(session, ticket, Outcome::Queued);
         }
         if let Some(session) = self.session(session) {
-            session.note(Note::Queued { key: key.into(), queued });
+            session.push_note(Note::Queued { key: key.into(), queued });
         }
     }
 
     /// Passes an event of a session store to its session, unless the session has ended.
-    pub(crate) fn tell(&self, attachment: Attachment, event: Event) {
+    pub(crate) fn notify(&self, attachment: Attachment, event: Event) {
         if let Some(session) = self.session(attachment.session) {
-            session.note(Note::Store(attachment.attempt, event));
+            session.push_note(Note::Store(attachment.attempt, event));
         }
     }
 
@@ -202,6 +202,6 @@ impl Devices {
 
     /// Records that the home of a tenant has not understood a request about retained messages.
     pub(crate) fn note_old_home(&self, tenant: &Tenant, now: Time) {
-        self.table.lock().old_homes.insert(tenant.key(), now.plus_millis(MQTT_RETAIN_AGAIN_MS));
+        self.table.lock().old_homes.insert(tenant.key(), now.plus_millis(MQTT_RETAIN_RETRY_MS));
     }
 }

@@ -23,7 +23,7 @@ pub struct FarTopics(Mutex<HashMap<TenantKey, VecDeque<Box<str>>>>);
 impl FarTopics {
     /// Records the subject of a device's message, if the broker `node` is a site and only the home stores the subject.
     pub(crate) fn note(&self, tenant: &Tenant, node: &NodeId, name: RawName<'_>, found: &Match) {
-        if !is_far(found) || tenant.section().store_at(node).is_none_or(|store| store.site.is_none()) {
+        if !is_stored_only_remotely(found) || tenant.section().store_at(node).is_none_or(|store| store.site.is_none()) {
             return;
         }
         let mut tenants = self.0.lock();
@@ -40,13 +40,13 @@ impl FarTopics {
         let table = tenant.table();
         let section = tenant.section();
         let names = names.iter().filter_map(|name| RawName::parse(name.as_bytes()).ok());
-        let far = names.filter(|name| is_far(&table.find(Class::Ctrl, *name, &section)));
+        let far = names.filter(|name| is_stored_only_remotely(&table.find(Class::Ctrl, *name, &section)));
         let subjects = far.filter_map(|name| table.far_subjects().iter().find(|subject| subject.matches(name)));
         subjects.map(|subject| subject.as_str().to_owned()).collect()
     }
 }
 
 /// Returns true if a stream at another broker stores the name, and none at this broker does.
-fn is_far(found: &Match) -> bool {
+fn is_stored_only_remotely(found: &Match) -> bool {
     found.is_stored_far && found.homes.iter().all(|(at, _)| at.is_some())
 }

@@ -23,7 +23,7 @@ use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::{Class, Destination, RawName};
 use glocal_core::queue::claims::Claims;
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::{Account, MemoryBounds, Pool, Reserved};
+use glocal_core::quota::memory::{Account, MemoryLimits, Pool, Reserved};
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -75,7 +75,7 @@ pub(crate) struct StoredMessage {
 #[derive(Debug, Default)]
 pub(crate) struct LocalDelivery {
     /// MQTT sessions that get the message from the session store of this broker instead.
-    pub(crate) takers: StoredReceivers,
+    pub(crate) stored_receivers: StoredReceivers,
     /// Time at which `stored_receivers` was determined, for a message of another broker in a reliable class.
     pub(crate) arrived_at: Option<Time>,
     /// Number of delivered pieces in the current list.
@@ -95,18 +95,22 @@ pub(crate) struct Requester {
     pub(crate) number: u64,
     /// Number of replies that are still possible: one for the plain subscribers of each broker, one for each queue
     /// group, and an extra one until all copies have been sent.
-    pub(crate) left: Arc<AtomicUsize>,
+    pub(crate) possible_replies: Arc<AtomicUsize>,
 }
 
 impl Requester {
     pub(crate) fn new(session: &Arc<SessionHandle>, number: Option<u64>) -> Self {
-        Self { session: Arc::clone(session), number: number.unwrap_or(0), left: Arc::new(AtomicUsize::new(1)) }
+        Self {
+            session: Arc::clone(session),
+            number: number.unwrap_or(0),
+            possible_replies: Arc::new(AtomicUsize::new(1)),
+        }
     }
 
     /// Records that a copy may have been delivered. This adds a possible reply that is never subtracted, so the request
     /// can no longer fail except by a timeout.
     pub(crate) fn keep_waiting(&self) {
-        self.left.fetch_add(1, Ordering::Relaxed);
+        self.possible_replies.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Subtracts `lost` possible replies. Returns true if none remains.
@@ -115,7 +119,7 @@ impl Requester {
             return false;
         }
         // The update fails at zero, so only one caller ever gets true, and the requester is informed once.
-        let before = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+        let before = self.possible_replies.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
             if left > 0 { Some(left.saturating_sub(lost)) } else { None }
         });
         before.is_ok_and(|left| left <= lost)
@@ -217,7 +221,7 @@ pub(crate) struct Flow {
     /// Deliveries of messages in `incoming`, by origin and its incarnation. It is locked after `incoming`.
     pub(crate) deliveries: Mutex<HashMap<(BrokerIndex, u64), StoredDelivery>>,
     /// Queue in which these deliveries wait if the tenant has no memory for their lists of subscribers.
-    pub(crate) lists: Arc<Claims>,
+    pub(crate) claims: Arc<Claims>,
     /// Sessions that wait for capacity.
     pub(crate) waiters: Mutex<Vec<Arc<SessionHandle>>>,
     /// Copies for targets that have restarted or were abandoned. The next ticks find other targets for them.
@@ -233,7 +237,7 @@ impl Flow {
             outgoing: Mutex::default(),
             incoming: Mutex::default(),
             deliveries: Mutex::default(),
-            lists: Arc::default(),
+            claims: Arc::default(),
             waiters: Mutex::default(),
             orphans: Mutex::default(),
         })
@@ -324,7 +328,7 @@ impl Reliable {
     /// Returns an empty set of flows. Their memory is charged to the tenants' accounts in `memory`.
     #[must_use]
     pub fn new(memory: Arc<Pool>) -> Self {
-        let bounds = MemoryBounds { node_bytes: RELIABLE_NODE_BYTES_MAX, tenant_bytes: RELIABLE_NODE_BYTES_MAX };
+        let bounds = MemoryLimits { node_bytes: RELIABLE_NODE_BYTES_MAX, tenant_bytes: RELIABLE_NODE_BYTES_MAX };
         Self {
             tenants: RwLock::default(),
             active: RwLock::default(),
@@ -357,7 +361,7 @@ impl Reliable {
     /// Returns the windows towards brokers that have not acknowledged all messages of a tenant.
     #[must_use]
     pub fn windows(&self, tenant: TenantKey, now: Time) -> Vec<(Class, Snapshot)> {
-        let Some(flows) = self.known(tenant) else { return Vec::new() };
+        let Some(flows) = self.existing_flows(tenant) else { return Vec::new() };
         let mut windows = Vec::new();
         for flow in flows.both() {
             windows.extend(flow.outgoing.lock().snapshots(now).map(|snapshot| (flow.class, snapshot)));
@@ -367,8 +371,8 @@ impl Reliable {
 
     /// Returns true if a copy that was accepted at or before `until` still waits to be sent to a reachable broker.
     pub(crate) fn holds_back(&self, tenant: TenantKey, class: Class, until: Time) -> bool {
-        let Some(flows) = self.known(tenant) else { return false };
-        class.is_reliable() && flows.of(class).outgoing.lock().holds_back(until)
+        let Some(flows) = self.existing_flows(tenant) else { return false };
+        class.is_reliable() && flows.of(class).outgoing.lock().has_unsent_copies(until)
     }
 
     /// Returns the incarnation of another broker, or zero if it is unknown.
@@ -406,7 +410,7 @@ impl Reliable {
     }
 
     /// Stops the periodic processing of a tenant's flows if they are idle. [`Self::flows`] resumes it.
-    pub(crate) fn rest(&self, tenant: TenantKey) {
+    pub(crate) fn deactivate(&self, tenant: TenantKey) {
         let _tenants = self.tenants.write();
         let mut active = self.active.write();
         // A task that holds a reference, besides those of the two maps, may be about to add work.
@@ -419,7 +423,7 @@ impl Reliable {
     }
 
     /// Returns a tenant's flows, if there are any.
-    pub(crate) fn known(&self, tenant: TenantKey) -> Option<Arc<Flows>> {
+    pub(crate) fn existing_flows(&self, tenant: TenantKey) -> Option<Arc<Flows>> {
         self.tenants.read().get(&tenant).cloned()
     }
 }
@@ -499,7 +503,7 @@ impl Requests {
     /// Reserves memory for the requests plus `more` bytes. Returns false if the tenant has too little free memory.
     pub(crate) fn reserve(&mut self, tenant: &Tenant, more: usize) -> bool {
         let memory = self.memory.get_or_insert_with(|| Reserved::new(Arc::clone(tenant.memory())));
-        memory.cover(self.bytes + more)
+        memory.resize_in_steps(self.bytes + more)
     }
 
     /// Removes expired requests.

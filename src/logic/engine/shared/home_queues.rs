@@ -52,9 +52,9 @@ pub enum Arrival {
 impl Arrival {
     /// Returns the drop reason to count if the home does not accept this arrival. The loss of a copy for stored
     /// sessions has its own reason, because only its publisher is acknowledged without a response from the home.
-    fn reason_of_loss(&self) -> DropReason {
+    fn drop_reason(&self) -> DropReason {
         match self {
-            Self::Request(Request { mqtt: Some(copy), reply: None, .. }) if !copy.is_unpromised() => {
+            Self::Request(Request { mqtt: Some(copy), reply: None, .. }) if !copy.is_qos0_publish() => {
                 DropReason::NotQueued
             }
             _ => DropReason::Congested,
@@ -81,7 +81,7 @@ pub struct Request {
 
 /// Response of a store to a request of a source or mirror, which replicates one of the store's streams.
 #[derive(Debug)]
-pub struct StreamCopyAnswer {
+pub struct ReplicationResponse {
     /// Tenant.
     pub tenant: TenantKey,
     /// Key of the request.
@@ -98,7 +98,7 @@ pub struct StreamCopyAnswer {
     pub(crate) token: u64,
 }
 
-impl StreamCopyAnswer {
+impl ReplicationResponse {
     fn bytes(&self) -> usize {
         self.key.len() + self.headers.len() + self.payload.len() + HOME_MESSAGE_OVERHEAD_BYTES
     }
@@ -113,7 +113,7 @@ pub struct HomeEvents {
     pub is_rerouted: bool,
     /// The next batch of each tenant's replication responses, in order. They bypass the publishers' queues, and use
     /// none of their capacity.
-    pub copied: Vec<StreamCopyAnswer>,
+    pub replication_responses: Vec<ReplicationResponse>,
 }
 
 /// Arrivals of one tenant.
@@ -124,9 +124,9 @@ pub struct TenantArrivals {
     /// Time of the oldest request or acknowledgement in `arrivals`.
     pub since: Option<Time>,
     /// Time of the oldest request or acknowledgement that remains in the queue.
-    pub left_since: Option<Time>,
+    pub remaining_since: Option<Time>,
     /// True if the queue is not empty yet.
-    pub is_left: bool,
+    pub has_more: bool,
     /// True if republished messages have filled the queue far beyond its limit. The home must then not republish more
     /// than it consumes.
     pub is_overfull: bool,
@@ -139,35 +139,35 @@ pub struct Queues(Inbox<Tenants>);
 #[derive(Debug, Default)]
 struct Tenants {
     queues: HashMap<TenantKey, Queue>,
-    news: HomeEvents,
+    events: HomeEvents,
     /// Queued replication responses, by tenant.
-    copied: BTreeMap<TenantKey, StreamCopyQueue>,
+    replication_responses: BTreeMap<TenantKey, ReplicationQueue>,
     /// Latest session with which each tenant's site on this broker has subscribed to the subjects of its streams.
-    ports: HashMap<TenantKey, u64>,
+    site_sessions: HashMap<TenantKey, u64>,
     /// Only tenants with mirrored buckets have an entry.
     bucket_origins: HashMap<TenantKey, BucketOrigins>,
 }
 
 impl Lanes for Tenants {
     fn is_empty(&self) -> bool {
-        self.news.tenants.is_empty() && !self.news.is_rerouted && self.copied.is_empty()
+        self.events.tenants.is_empty() && !self.events.is_rerouted && self.replication_responses.is_empty()
     }
 }
 
 #[derive(Debug)]
-struct StreamCopyQueue {
-    answers: VecDeque<StreamCopyAnswer>,
+struct ReplicationQueue {
+    responses: VecDeque<ReplicationResponse>,
     bytes: usize,
     charge: Charge,
 }
 
-impl StreamCopyQueue {
+impl ReplicationQueue {
     /// Moves a batch of responses to `taken`. The batch has the size that [`Queues::take`] allows for both classes
     /// together.
-    fn take(&mut self, taken: &mut Vec<StreamCopyAnswer>) {
+    fn take(&mut self, taken: &mut Vec<ReplicationResponse>) {
         let rest = self.bytes.saturating_sub(2 * HOME_TAKEN_BYTES_MAX);
         while self.bytes > rest
-            && let Some(answer) = self.answers.pop_front()
+            && let Some(answer) = self.responses.pop_front()
         {
             self.bytes -= answer.bytes();
             taken.push(answer);
@@ -181,7 +181,7 @@ struct Queue {
     ctrl: Lane,
     bulk: Lane,
     /// Number of the last arrival.
-    newest: u64,
+    last_number: u64,
     charge: Charge,
     /// Time since which a lane is full and the home has taken nothing.
     full_since: Option<Time>,
@@ -194,7 +194,7 @@ impl Queue {
         Self {
             ctrl: Lane::default(),
             bulk: Lane::default(),
-            newest: 0,
+            last_number: 0,
             charge: Charge::new(Arc::clone(tenant.memory())),
             full_since: None,
             waiters: Vec::new(),
@@ -271,7 +271,12 @@ impl<'r> QueueLimit<'r> {
 }
 
 /// Wraps a request for the session store. If `asked` is set, the store responds to the caller's session.
-fn for_sessions(caller: Caller, incarnation: u64, request: stored::Request, asked: Option<PendingRequest>) -> Arrival {
+fn session_store_arrival(
+    caller: Caller,
+    incarnation: u64,
+    request: stored::Request,
+    asked: Option<PendingRequest>,
+) -> Arrival {
     let origin = caller.sender.origin();
     let token = token(caller.sender.info.session, incarnation);
     Arrival::Request(Request {
@@ -292,12 +297,12 @@ impl Default for Queues {
 
 impl Queues {
     /// Waits for events.
-    pub fn poll_news(&self, cx: &Context<'_>) -> Poll<HomeEvents> {
+    pub fn poll_events(&self, cx: &Context<'_>) -> Poll<HomeEvents> {
         let take = |tenants: &mut Tenants| {
-            let mut news = std::mem::take(&mut tenants.news);
-            tenants.copied.retain(|_, queue| {
-                queue.take(&mut news.copied);
-                !queue.answers.is_empty()
+            let mut news = std::mem::take(&mut tenants.events);
+            tenants.replication_responses.retain(|_, queue| {
+                queue.take(&mut news.replication_responses);
+                !queue.responses.is_empty()
             });
             Some(news)
         };
@@ -306,22 +311,22 @@ impl Queues {
 
     /// Notifies the home that routes have changed.
     pub(crate) fn note_rerouted(&self) {
-        self.0.push_batch(|tenants| tenants.news.is_rerouted = true);
+        self.0.push_batch(|tenants| tenants.events.is_rerouted = true);
     }
 
     /// Makes the home open a tenant, as a message would, because another broker waits for the subjects of its streams.
     pub(crate) fn note_wanted(&self, tenant: TenantKey) {
-        self.0.push_batch(|tenants| tenants.news.tenants.push(tenant));
+        self.0.push_batch(|tenants| tenants.events.tenants.push(tenant));
     }
 
     /// Records the session with which a tenant's site subscribes to the subjects of its streams.
-    pub(crate) fn note_port(&self, tenant: TenantKey, session: u64) {
-        self.0.with(|tenants| tenants.ports.insert(tenant, session));
+    pub(crate) fn note_site_session(&self, tenant: TenantKey, session: u64) {
+        self.0.with(|tenants| tenants.site_sessions.insert(tenant, session));
     }
 
     /// Returns the session that was last recorded for a tenant's site. The session may have closed since.
-    pub(crate) fn port_of(&self, tenant: TenantKey) -> Option<u64> {
-        self.0.with(|tenants| tenants.ports.get(&tenant).copied())
+    pub(crate) fn site_session(&self, tenant: TenantKey) -> Option<u64> {
+        self.0.with(|tenants| tenants.site_sessions.get(&tenant).copied())
     }
 
     /// Records the buckets that a tenant's site on this broker mirrors.
@@ -352,8 +357,8 @@ impl Queues {
             queue.full_since = None;
             let left = queue.ctrl.bytes + queue.bulk.bytes;
             queue.charge.set_held(left);
-            taken.left_since = queue.ctrl.since();
-            taken.is_left = left > 0;
+            taken.remaining_since = queue.ctrl.since();
+            taken.has_more = left > 0;
             taken.is_overfull = queue.bulk.bytes > HOME_OVERFULL_BYTES;
             if left == 0 {
                 tenants.queues.remove(&tenant);
@@ -408,13 +413,13 @@ impl Queues {
     ) -> Result<(), Full> {
         let caller = Caller { sender: Arc::clone(message.sender), tenant: Arc::clone(message.tenant) };
         let bytes = request.bytes();
-        let make = || for_sessions(caller, message.incarnation, request, asked);
+        let make = || session_store_arrival(caller, message.incarnation, request, asked);
         self.add(message.tenant, Class::Bulk, bytes, QueueLimit::of(waiter), now, make)
     }
 
     /// Queues a control request for the session store. No limit applies, because each session has only a few such
     /// requests. A request that must follow earlier publishes uses their lane, so that it cannot overtake them.
-    pub(crate) fn tell_sessions(
+    pub(crate) fn push_session_control(
         &self,
         shared: &Shared,
         caller: &Caller,
@@ -425,7 +430,7 @@ impl Queues {
     ) {
         let class = if follows_publishes || request.follows_publishes() { Class::Bulk } else { Class::Ctrl };
         let bytes = request.bytes();
-        let make = || for_sessions(caller.clone(), shared.incarnation(), request, asked);
+        let make = || session_store_arrival(caller.clone(), shared.incarnation(), request, asked);
         let _ = self.add(&caller.tenant, class, bytes, QueueLimit::Unlimited, now, make);
     }
 
@@ -434,7 +439,12 @@ impl Queues {
     ///
     /// # Errors
     /// [`Full`]. The mesh then buffers the response, and its origin waits.
-    pub(crate) fn push_stream_copy(&self, shared: &Shared, message: &Message<'_>, key: &str) -> Result<(), Full> {
+    pub(crate) fn push_replication_response(
+        &self,
+        shared: &Shared,
+        message: &Message<'_>,
+        key: &str,
+    ) -> Result<(), Full> {
         let Message { tenant, destination, headers, payload, sender, reply_token, .. } = *message;
         let caller = Caller { sender: Arc::clone(sender), tenant: Arc::clone(tenant) };
         if caller.check_store(shared).is_err() {
@@ -442,7 +452,7 @@ impl Queues {
             message.counters().dropped(DropReason::Gone, 1);
             return Ok(());
         }
-        let answer = StreamCopyAnswer {
+        let answer = ReplicationResponse {
             tenant: tenant.key(),
             key: key.into(),
             headers: Bytes::copy_from_slice(headers),
@@ -451,19 +461,19 @@ impl Queues {
             origin: sender.origin(),
             token: reply_token.unwrap_or(0),
         };
-        let added = self.0.push_batch(|Tenants { copied, .. }| {
+        let added = self.0.push_batch(|Tenants { replication_responses: copied, .. }| {
             let memory = tenant.memory();
-            let queue = copied.entry(tenant.key()).or_insert_with(|| StreamCopyQueue {
-                answers: VecDeque::new(),
+            let queue = copied.entry(tenant.key()).or_insert_with(|| ReplicationQueue {
+                responses: VecDeque::new(),
                 bytes: 0,
                 charge: Charge::new(Arc::clone(memory)),
             });
-            if queue.bytes > 0 && queue.bytes + answer.bytes() > HOME_QUEUE_BYTES_MAX.min(memory.room()) {
+            if queue.bytes > 0 && queue.bytes + answer.bytes() > HOME_QUEUE_BYTES_MAX.min(memory.holder_capacity()) {
                 return Err(Full);
             }
             queue.bytes += answer.bytes();
             queue.charge.set_held(queue.bytes);
-            queue.answers.push_back(answer);
+            queue.responses.push_back(answer);
             Ok(())
         });
         added.unwrap_or(Ok(()))
@@ -492,21 +502,21 @@ impl Queues {
         let key = tenant.key().own();
         let bytes = bytes + HOME_MESSAGE_OVERHEAD_BYTES;
         let (bytes_max, waiter) = match limit {
-            QueueLimit::Shared(waiter) => (HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()), waiter),
+            QueueLimit::Shared(waiter) => (HOME_QUEUE_BYTES_MAX.min(tenant.memory().holder_capacity()), waiter),
             QueueLimit::Own(session) => (HOME_REPUBLISHED_BYTES_MAX, Some(session)),
             QueueLimit::Unlimited => (usize::MAX, None),
         };
-        let added = self.0.push_batch(|Tenants { queues, news, .. }| {
+        let added = self.0.push_batch(|Tenants { queues, events, .. }| {
             let queue = queues.entry(key).or_insert_with(|| {
-                news.tenants.push(key);
+                events.tenants.push(key);
                 Queue::new(tenant)
             });
             let lane = if class == Class::Bulk { &mut queue.bulk } else { &mut queue.ctrl };
             // An empty lane accepts a message of any size, so that a large message cannot wait forever.
             if lane.bytes == 0 || lane.bytes + bytes <= bytes_max {
-                queue.newest += 1;
+                queue.last_number += 1;
                 lane.bytes += bytes;
-                lane.arrivals.push_back(Queued { number: queue.newest, bytes, time: now, arrival: make() });
+                lane.arrivals.push_back(Queued { number: queue.last_number, bytes, time: now, arrival: make() });
                 queue.charge.set_held(queue.ctrl.bytes + queue.bulk.bytes);
             } else if now < queue.full_since.get_or_insert(now).plus_millis(SLOW_CONSUMER_MS_MAX) {
                 if let Some(session) = waiter
@@ -517,7 +527,7 @@ impl Queues {
                 return Err(Full);
             } else {
                 // A stalled home must not block the other subscribers, so drop the message.
-                tenant.counters().class(class).dropped(make().reason_of_loss(), 1);
+                tenant.counters().class(class).dropped(make().drop_reason(), 1);
             }
             Ok(())
         });

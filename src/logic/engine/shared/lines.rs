@@ -20,7 +20,7 @@ use super::Shared;
 use super::link::meter::Meter;
 
 /// Maximum number of grants that are issued while a line's lock is held.
-const GRANTS_AT_ONCE_MAX: usize = 256;
+const GRANTS_PER_LOCK_MAX: usize = 256;
 
 /// Both directions of a broker's line.
 #[derive(Debug)]
@@ -64,12 +64,12 @@ impl Default for Lines {
 impl Lines {
     /// Sets the rate of a direction in bytes per second. Without a rate, all requests are granted at once.
     pub fn set_rate(&self, direction: Direction, bytes_per_s: Option<u64>, now: Time) {
-        self.of(direction).with(|state| state.line.set_rate(bytes_per_s, now));
+        self.inbox(direction).with(|state| state.line.set_rate(bytes_per_s, now));
     }
 
     /// Returns the load of a direction, or `None` if it has no stated rate.
     pub fn load(&self, direction: Direction) -> Option<LineLoad> {
-        self.of(direction).with(|state| {
+        self.inbox(direction).with(|state| {
             let rate = state.line.rate()?;
             let wire_bytes_per_s = state.wire.loads(|_| true).values().map(|load| load.bytes_per_s).sum();
             let loads = state.granted.loads(|_| true).into_iter();
@@ -80,16 +80,16 @@ impl Lines {
 
     /// Waits until a direction has requests. Only one task may wait for each direction.
     pub fn poll_requests(&self, direction: Direction, cx: &Context<'_>) -> Poll<()> {
-        self.of(direction).poll_until(cx, |state| !state.is_empty())
+        self.inbox(direction).poll_until(cx, |state| !state.is_empty())
     }
 
     pub(crate) fn request(&self, direction: Direction, edge: EdgeKey, credit: LaneCredit) {
-        self.of(direction).push_batch(|state| state.line.request(edge, credit));
+        self.inbox(direction).push_batch(|state| state.line.request(edge, credit));
     }
 
     /// Charges bytes that were transferred on the wire to one direction. See [`Line::report`].
     pub(crate) fn report(&self, direction: Direction, wire_bytes: u64, now: Time) {
-        self.of(direction).with(|state| {
+        self.inbox(direction).with(|state| {
             state.line.report(wire_bytes, now);
             state.wire.count_sent(ALL_TENANTS, wire_bytes, 0);
         });
@@ -119,7 +119,7 @@ impl Lines {
         }
     }
 
-    const fn of(&self, direction: Direction) -> &Inbox<MeteredLine> {
+    const fn inbox(&self, direction: Direction) -> &Inbox<MeteredLine> {
         direction.of(&self.0)
     }
 }
@@ -129,8 +129,8 @@ impl Lines {
 pub fn grant(shared: &Shared, direction: Direction, now: Time) -> Option<Time> {
     let tenants = shared.tenants();
     let mut grants = Vec::new();
-    let ready_at = shared.lines.of(direction).with(|state| {
-        while grants.len() < GRANTS_AT_ONCE_MAX
+    let ready_at = shared.lines.inbox(direction).with(|state| {
+        while grants.len() < GRANTS_PER_LOCK_MAX
             && let Some((edge, credit)) = state.line.grant(now, |tenant| weights_of(&tenants, tenant))
         {
             state.granted.count_sent(credit.tenant, credit.wire_bytes() as u64, 0);

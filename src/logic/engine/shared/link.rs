@@ -143,24 +143,24 @@ impl Announced {
     }
 
     #[inline]
-    fn knows(&self, handles: &Handles) -> bool {
-        self.knows_brokers(handles)
+    fn contains(&self, handles: &Handles) -> bool {
+        self.contains_brokers(handles)
             && handles.sender.as_ref().is_none_or(|sender| self.senders.contains(&sender.handle()))
     }
 
     #[inline]
-    fn knows_brokers(&self, handles: &Handles) -> bool {
-        handles.brokers.iter().all(|(broker, incarnation)| self.knows_broker(broker.0, *incarnation))
+    fn contains_brokers(&self, handles: &Handles) -> bool {
+        handles.brokers.iter().all(|(broker, incarnation)| self.contains_broker(broker.0, *incarnation))
     }
 
-    fn knows_broker(&self, handle: u32, incarnation: u64) -> bool {
+    fn contains_broker(&self, handle: u32, incarnation: u64) -> bool {
         self.brokers.get(&handle).is_some_and(|known| incarnation == ANY_INCARNATION || *known == incarnation)
     }
 
     /// Appends announcements for the `handles` that this lane has not announced yet.
     fn write_missing(&self, handles: &Handles, brokers: &Brokers, frames: &mut BytesMut) {
         for &(broker, incarnation) in &handles.brokers {
-            if !self.knows_broker(broker.0, incarnation)
+            if !self.contains_broker(broker.0, incarnation)
                 && let Some(name) = brokers.name(broker)
             {
                 append(frames, &AnnounceBroker { handle: broker.0, node: name.to_string(), incarnation }.into());
@@ -198,7 +198,7 @@ pub struct EdgeLanes {
     /// Frames that were dropped to free space for announcements.
     displaced: Vec<DropRecord>,
     /// Number of frames lost at this edge since the start, by tenant, class and reason.
-    lost: Lost,
+    lost: LostFrames,
     meter: Meter,
     /// Purged tenants with lanes that are not yet reset on the wire; see [`Self::purge`].
     purged: BTreeSet<TenantKey>,
@@ -265,7 +265,7 @@ impl EdgeLanes {
             self.displaced.push(DropRecord {
                 tenant: Some(tenant),
                 class,
-                reason: self.sched.lost_by(),
+                reason: self.sched.last_drop_reason(),
                 frames,
                 bytes,
             });
@@ -276,7 +276,7 @@ impl EdgeLanes {
     /// Queues the announcements of the handles that are new to the lane. Returns `Queued` if there are none.
     fn announce(&mut self, tenant: TenantKey, class: Class, handles: &Handles, brokers: &Brokers, now: Time) -> Pushed {
         let lane = self.announced.entry((tenant, class)).or_default();
-        if lane.knows(handles) {
+        if lane.contains(handles) {
             return Pushed::Queued;
         }
 
@@ -295,7 +295,7 @@ impl EdgeLanes {
         }
 
         // Urgent frames use the handles of brokers, so they must not overtake a change to those handles.
-        let is_barrier = class == Class::Ctrl && (is_full || !lane.knows_brokers(handles));
+        let is_barrier = class == Class::Ctrl && (is_full || !lane.contains_brokers(handles));
         let order = if is_barrier { Placement::Barrier } else { Placement::Fifo };
         let announcement = QueuedFrame::new(frames.freeze()).pinned_as(order);
         let pushed = self.sched.push(tenant, class, announcement, now, &mut self.drops);
@@ -337,7 +337,7 @@ impl EdgeLanes {
         self.count_drops(tenants);
         self.sched.purge(tenant, &mut self.drops);
         for record in self.drops.drain() {
-            count(tenants, &mut self.lost, &record, DropReason::EdgeTenant);
+            count_drop(tenants, &mut self.lost, &record, DropReason::EdgeTenant);
         }
         for (key, class) in tenant.lanes() {
             self.forget_lane(key, class);
@@ -350,14 +350,14 @@ impl EdgeLanes {
         std::mem::take(&mut self.purged)
     }
 
-    /// Sets the maximum rate of each tenant at this edge. It takes effect at the next [`Self::agree`].
+    /// Sets the maximum rate of each tenant at this edge. It takes effect at the next [`Self::apply_terms`].
     pub const fn set_tenant_cap(&mut self, bytes_per_s: Option<u64>) {
         self.tenant_bytes_per_s = bytes_per_s;
     }
 
     /// Sets the weight and terms of every tenant from its section of the bundle. They take effect at the tenant's next
     /// turn.
-    pub fn agree(&mut self, tenants: &Tenants, now: Time) {
+    pub fn apply_terms(&mut self, tenants: &Tenants, now: Time) {
         for tenant in tenants.iter() {
             let section = tenant.section();
             self.sched.set_weight(tenant.key(), section.weight);
@@ -395,7 +395,7 @@ impl EdgeLanes {
     }
 
     /// Returns true if a frame that was queued at or before `until` has not been sent yet.
-    pub(crate) fn holds_back(&self, until: Time) -> bool {
+    pub(crate) fn has_unsent_from(&self, until: Time) -> bool {
         self.sched.waiting_since().any(|(_, since)| since <= until)
     }
 
@@ -441,18 +441,18 @@ impl EdgeLanes {
     /// Counts the drops since the last call.
     pub fn count_drops(&mut self, tenants: &Tenants) {
         for record in self.drops.drain().chain(self.displaced.drain(..)) {
-            count(tenants, &mut self.lost, &record, record.reason);
+            count_drop(tenants, &mut self.lost, &record, record.reason);
         }
     }
 
     /// Counts lost frames for the edge. The caller counts them for the tenant.
     pub(crate) fn note_lost(&mut self, tenant: TenantKey, class: Class, reason: DropReason, frames: u64) {
-        note(&mut self.lost, tenant, class, reason, frames);
+        count_for_edge(&mut self.lost, tenant, class, reason, frames);
     }
 
     /// Counts frames of a tenant that the edge does not carry now.
     pub(crate) fn count_refused(&mut self, edge: &Edge, tenant: &Tenant, class: Class, frames: u64) {
-        let reason = edge.reason(DropReason::Gone);
+        let reason = edge.drop_reason(DropReason::Gone);
         count_for_tenant(tenant, class, reason, frames);
         self.note_lost(tenant.key(), class, reason, frames);
     }
@@ -464,22 +464,22 @@ impl EdgeLanes {
 }
 
 /// Number of lost frames by tenant, class and the code of the drop reason.
-type Lost = HashMap<(TenantKey, Class, &'static str), u64>;
+type LostFrames = HashMap<(TenantKey, Class, &'static str), u64>;
 
 /// Counts lost frames for the edge.
-fn note(lost: &mut Lost, tenant: TenantKey, class: Class, reason: DropReason, frames: u64) {
+fn count_for_edge(lost: &mut LostFrames, tenant: TenantKey, class: Class, reason: DropReason, frames: u64) {
     if frames > 0 {
         *lost.entry((tenant.own(), class, reason.code())).or_default() += frames;
     }
 }
 
 /// Counts lost frames for the tenant and the edge.
-fn count(tenants: &Tenants, lost: &mut Lost, record: &DropRecord, reason: DropReason) {
+fn count_drop(tenants: &Tenants, lost: &mut LostFrames, record: &DropRecord, reason: DropReason) {
     let Some(key) = record.tenant else { return };
     if let Some(tenant) = tenants.by_key(key) {
         count_for_tenant(tenant, record.class, reason, record.frames);
     }
-    note(lost, key, record.class, reason, record.frames);
+    count_for_edge(lost, key, record.class, reason, record.frames);
 }
 
 /// Counts lost frames for the tenant, unless they were lost when their bridge closed. Such frames are treated like

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::mesh::topology::{
-    Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, Load, NeighbourMessage, Observer,
+    Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, Load, NeighbourMessage, ObserverRecord,
     SilenceNotice,
 };
 use glocal_core::name::{Label, NodeId};
@@ -36,7 +36,7 @@ impl Lanes for Outbox {
 
 impl Outbox {
     /// Returns the number of frames that still fit into the queue.
-    pub fn room(&self) -> usize {
+    pub fn free_capacity(&self) -> usize {
         LINK_RECORDS_AT_ONCE.saturating_sub(self.0.len())
     }
 
@@ -97,7 +97,7 @@ pub fn to_wire(message: LinkMessage) -> Control {
             wire::LinkKey { node: node.to_string(), incarnation, key, chain, signature }.into()
         }
         LinkMessage::Record(LinkRecord::State { edge, state }) => state_to_wire(edge.to_string(), state),
-        LinkMessage::Record(LinkRecord::Observer(Observer { node, seq, present, end })) => {
+        LinkMessage::Record(LinkRecord::Observer(ObserverRecord { node, seq, present, end })) => {
             let Consent { incarnation, signature } = end;
             wire::LinkObserver { node: node.to_string(), incarnation, seq, present, signature }.into()
         }
@@ -160,26 +160,26 @@ pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, 
         }
         Control::PresenceRoot(wire::PresenceRoot { root }) => neighbour(NeighbourMessage::Presence { root }),
         Control::LinkKey(wire::LinkKey { node, incarnation, key, chain, signature }) => {
-            Ok(of_node(&node, |node| LinkRecord::Key(LinkKey { node, incarnation, key, chain, signature })))
+            Ok(node_record(&node, |node| LinkRecord::Key(LinkKey { node, incarnation, key, chain, signature })))
         }
         Control::LinkObserver(wire::LinkObserver { node, incarnation, seq, present, signature }) => {
             let end = Consent { incarnation, signature };
-            Ok(of_node(&node, |node| LinkRecord::Observer(Observer { node, seq, present, end })))
+            Ok(node_record(&node, |node| LinkRecord::Observer(ObserverRecord { node, seq, present, end })))
         }
         Control::LinkHome(wire::LinkHome { node, incarnation, seq, term, signature }) => {
             let end = Consent { incarnation, signature };
-            Ok(of_node(&node, |node| LinkRecord::Home(HomeRecord { node, seq, term, end })))
+            Ok(node_record(&node, |node| LinkRecord::Home(HomeRecord { node, seq, term, end })))
         }
         Control::LinkUp(wire::LinkUp { edge, epoch, revision, cost, incarnations, signatures: [first, second] }) => {
             let ends = [
                 Consent { incarnation: incarnations[0], signature: first },
                 Consent { incarnation: incarnations[1], signature: second },
             ];
-            Ok(of_edge(&edge, LinkState::Up { epoch, revision, cost, ends }))
+            Ok(edge_record(&edge, LinkState::Up { epoch, revision, cost, ends }))
         }
         Control::LinkDown(wire::LinkDown { edge, epoch, by, incarnation, signature }) => {
             let end = Consent { incarnation, signature };
-            Ok(of_edge(&edge, LinkState::Down { epoch, by: usize::from(by), end }))
+            Ok(edge_record(&edge, LinkState::Down { epoch, by: usize::from(by), end }))
         }
         Control::LinkSilence(wire::LinkSilence { edge, epoch, by, number, incarnation, signature }) => {
             let end = Consent { incarnation, signature };
@@ -190,11 +190,11 @@ pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, 
     }
 }
 
-fn of_node(node: &str, record: impl FnOnce(NodeId) -> LinkRecord) -> Result<LinkMessage, &'static str> {
+fn node_record(node: &str, record: impl FnOnce(NodeId) -> LinkRecord) -> Result<LinkMessage, &'static str> {
     NodeId::parse(node).map(|node| LinkMessage::Record(record(node))).map_err(|_| "node")
 }
 
-fn of_edge(edge: &str, state: LinkState) -> Result<LinkMessage, &'static str> {
+fn edge_record(edge: &str, state: LinkState) -> Result<LinkMessage, &'static str> {
     let edge = Label::parse(edge).map_err(|_| "edge")?;
     Ok(LinkMessage::Record(LinkRecord::State { edge, state }))
 }
@@ -216,7 +216,7 @@ mod tests {
         };
         let edge = label("e");
         let up = LinkState::Up { epoch: 1, revision: 2, cost: 3, ends: [consent(1), consent(2)] };
-        let observer = Observer { node: node("r/n"), seq: 2, present: true, end: consent(5) };
+        let observer = ObserverRecord { node: node("r/n"), seq: 2, present: true, end: consent(5) };
         let messages = [
             LinkMessage::Record(LinkRecord::Observer(observer)),
             LinkMessage::Record(LinkRecord::Silence(SilenceNotice {

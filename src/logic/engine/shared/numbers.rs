@@ -14,12 +14,12 @@ use glocal_core::name::TenantId;
 use parking_lot::Mutex;
 
 /// Number of session numbers in a block.
-const BLOCK: u64 = 100_000;
+const BLOCK_SIZE: u64 = 100_000;
 /// Possible indexes of a tenant's first block. The range keeps numbers short, and is far larger than the number of
 /// tenants on a broker.
-const FIRST_PLACES: Range<u64> = 100_000..1_000_000;
+const FIRST_BLOCK_INDEXES: Range<u64> = 100_000..1_000_000;
 /// Possible indexes of a tenant's further blocks.
-const LATER_PLACES: Range<u64> = 1_000_000..10_000_000_000;
+const LATER_BLOCK_INDEXES: Range<u64> = 1_000_000..10_000_000_000;
 
 /// Source of the numbers of one node.
 #[derive(Debug, Default)]
@@ -47,11 +47,11 @@ impl Numbers {
     }
 
     /// Returns the number of a new session of a tenant. It is never 0.
-    pub fn session(&self, tenant: &TenantId) -> u64 {
+    pub fn next_session(&self, tenant: &TenantId) -> u64 {
         let mut sessions = self.sessions.lock();
         let number = match sessions.last.get(tenant).copied() {
-            None => sessions.take_block(tenant, 0, &FIRST_PLACES),
-            Some(last) if (last + 1) % BLOCK == 0 => sessions.take_block(tenant, last, &LATER_PLACES),
+            None => sessions.take_block(tenant, 0, &FIRST_BLOCK_INDEXES),
+            Some(last) if (last + 1) % BLOCK_SIZE == 0 => sessions.take_block(tenant, last, &LATER_BLOCK_INDEXES),
             Some(last) => last + 1,
         };
         sessions.last.insert(tenant.clone(), number);
@@ -60,7 +60,7 @@ impl Numbers {
 
     /// Returns the ticket of a new call. Without the secret, a ticket cannot be guessed and reveals nothing about other
     /// calls.
-    pub(crate) fn ticket(&self, incarnation: u64) -> Ticket {
+    pub(crate) fn next_ticket(&self, incarnation: u64) -> Ticket {
         let mut hasher = DefaultHasher::new();
         let mut sessions = self.sessions.lock();
         sessions.tickets += 1;
@@ -74,7 +74,7 @@ impl Numbers {
 
     /// Returns a new sender handle, which only brokers see. Handles wrap around after 2³² senders. A lane that still
     /// has the old handle would then mistake the new sender for the old one.
-    pub(crate) fn sender(&self) -> u32 {
+    pub(crate) fn next_sender(&self) -> u32 {
         self.sender.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
 }
@@ -88,7 +88,7 @@ impl Sessions {
         loop {
             let index = indexes.start + hasher.finish() % (indexes.end - indexes.start);
             if self.taken.insert(index) {
-                return index * BLOCK + 1;
+                return index * BLOCK_SIZE + 1;
             }
             // The block is taken, so change the hash and try again.
             hasher.write_u8(0);
@@ -109,8 +109,8 @@ mod tests {
         let numbers_beside = |others: usize| {
             let numbers = Numbers::default();
             let next = |_| {
-                (0..others).for_each(|other| _ = numbers.session(&tenant(&format!("other{}", other % 5))));
-                numbers.session(&tenant("acme"))
+                (0..others).for_each(|other| _ = numbers.next_session(&tenant(&format!("other{}", other % 5))));
+                numbers.next_session(&tenant("acme"))
             };
             (0..3).map(next).collect::<Vec<_>>()
         };
@@ -121,9 +121,9 @@ mod tests {
     fn numbers_never_repeat_when_blocks_end_or_tenants_meet() {
         let numbers = Numbers::default();
         let busy = tenant("busy");
-        let of_busy = (0..BLOCK + 9).map(|_| numbers.session(&busy));
+        let of_busy = (0..BLOCK_SIZE + 9).map(|_| numbers.next_session(&busy));
         // So many tenants draw the same place several times.
-        let of_others = (0..4000).map(|other| numbers.session(&tenant(&format!("other{other}"))));
+        let of_others = (0..4000).map(|other| numbers.next_session(&tenant(&format!("other{other}"))));
         let mut all: Vec<u64> = of_busy.chain(of_others).collect();
         all.sort_unstable();
         assert!(all.is_sorted_by(|one, next| one < next));

@@ -35,29 +35,34 @@ pub(crate) struct ServedReceivers {
     /// True if the stream has stored the message.
     pub(crate) store: bool,
     /// True if the home has retained the message.
-    pub(crate) retaining: bool,
+    pub(crate) retained_store: bool,
     /// True if the session store has queued the message.
-    pub(crate) queues: bool,
+    pub(crate) session_store: bool,
     /// Sessions that ignore the live copy, and get the message from a session store. The retransmission must use the
     /// same set. Otherwise a session would get the message on both paths, or on neither.
-    pub(crate) takers: Queued,
+    pub(crate) served_by_store: Queued,
 }
 
 impl ServedReceivers {
-    pub(crate) const ALL: Self =
-        Self { subscribers: true, store: true, retaining: true, queues: true, takers: Queued::NOBODY };
+    pub(crate) const ALL: Self = Self {
+        subscribers: true,
+        store: true,
+        retained_store: true,
+        session_store: true,
+        served_by_store: Queued::NOBODY,
+    };
 
     pub(crate) const fn is_all(self) -> bool {
-        self.subscribers && self.store && self.retaining && self.queues
+        self.subscribers && self.store && self.retained_store && self.session_store
     }
 
     /// Returns true if a message with the retain flag has reached the home, or a session store that retains it.
     pub(crate) fn is_retained(self) -> bool {
-        self.retaining || (self.queues && self.takers.here == StoredReceivers::All)
+        self.retained_store || (self.session_store && self.served_by_store.here == StoredReceivers::All)
     }
 
     pub(crate) const fn is_any(self) -> bool {
-        self.subscribers || self.store || self.retaining || self.queues
+        self.subscribers || self.store || self.retained_store || self.session_store
     }
 }
 
@@ -66,12 +71,12 @@ pub(crate) type PublishKey = (u16, u64);
 
 /// Unacknowledged publishes of ended sessions: by tenant, and then by agent and the client id that the client has sent.
 #[derive(Debug, Default)]
-pub(crate) struct Repeats(Mutex<HashMap<TenantKey, HashMap<SessionKey, Client>>>);
+pub(crate) struct UnackedPublishes(Mutex<HashMap<TenantKey, HashMap<SessionKey, Client>>>);
 
 #[derive(Debug)]
 struct Client {
     publishes: BTreeMap<PublishKey, ServedReceivers>,
-    until: Time,
+    expires_at: Time,
     memory: Reserved,
 }
 
@@ -81,12 +86,12 @@ impl Client {
     }
 }
 
-impl Repeats {
+impl UnackedPublishes {
     /// Returns true if a client has recorded publishes. Also removes the expired records of the tenant's clients.
-    pub(crate) fn knows(&self, tenant: &Tenant, key: &SessionKey, now: Time) -> bool {
+    pub(crate) fn has_records(&self, tenant: &Tenant, key: &SessionKey, now: Time) -> bool {
         let mut tenants = self.0.lock();
         let Some(clients) = tenants.get_mut(&tenant.key()) else { return false };
-        clients.retain(|_, client| now < client.until);
+        clients.retain(|_, client| now < client.expires_at);
         let is_known = clients.contains_key(key);
         if clients.is_empty() {
             tenants.remove(&tenant.key());
@@ -104,7 +109,7 @@ impl Repeats {
     ) -> Option<ServedReceivers> {
         let mut tenants = self.0.lock();
         let clients = tenants.get_mut(&tenant.key())?;
-        let client = clients.get_mut(key).filter(|client| now < client.until)?;
+        let client = clients.get_mut(key).filter(|client| now < client.expires_at)?;
         let served = client.publishes.remove(&publish);
         if client.publishes.is_empty() {
             clients.remove(key);
@@ -114,7 +119,7 @@ impl Repeats {
 
     /// Records the publishes of a closing session, up to the memory limit, and extends the lifetime of the client's
     /// earlier records.
-    pub(crate) fn leave(
+    pub(crate) fn record(
         &self,
         tenant: &Tenant,
         key: &SessionKey,
@@ -127,10 +132,10 @@ impl Repeats {
         let free_bytes = MQTT_REPEATS_BYTES_MAX.saturating_sub(clients.values().map(Client::bytes).sum());
         let mut client = known.unwrap_or_else(|| Client {
             publishes: BTreeMap::new(),
-            until: now,
+            expires_at: now,
             memory: Reserved::new(Arc::clone(tenant.memory())),
         });
-        client.until = now.plus_millis(MQTT_REPEAT_MS_MAX);
+        client.expires_at = now.plus_millis(MQTT_REPEAT_MS_MAX);
         let publishes_max = free_bytes.saturating_sub(client.bytes()) / PUBLISH_BYTES;
         client.publishes.extend(publishes.into_iter().take(publishes_max));
         // If the tenant has no memory left, the records are dropped, and the retransmissions become duplicates.

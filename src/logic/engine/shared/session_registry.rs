@@ -122,7 +122,7 @@ pub struct SessionRegistry {
     /// Locked before the members of a tenant, and never while waiting for them.
     tenants: Mutex<BTreeMap<TenantKey, Arc<Mutex<Members>>>>,
     /// Time of the last request for the samples of one tenant, or of all tenants (`None`).
-    asked: Mutex<BTreeMap<Option<TenantKey>, Time>>,
+    requested_at: Mutex<BTreeMap<Option<TenantKey>, Time>>,
 }
 
 #[derive(Debug)]
@@ -148,10 +148,10 @@ struct Entry {
 
 impl SessionRegistry {
     /// Adds a session.
-    pub fn enter(&self, tenant: TenantKey, handle: &Arc<SessionHandle>, now: Time) {
+    pub fn register(&self, tenant: TenantKey, handle: &Arc<SessionHandle>, now: Time) {
         // A new tenant's first interval begins at the last request for samples, so that the tenant is in the next
         // report.
-        let read_at = self.asked_at(Some(tenant), now).unwrap_or(now);
+        let read_at = self.last_request_at(Some(tenant), now).unwrap_or(now);
         let members = Arc::clone(self.tenants.lock().entry(tenant).or_insert_with(|| {
             Arc::new(Mutex::new(Members { open: BTreeMap::new(), ended: Vec::new(), read_at, sample: None }))
         }));
@@ -159,10 +159,10 @@ impl SessionRegistry {
         members.lock().open.entry(handle.id()).or_insert(entry).holders += 1;
     }
 
-    /// Releases one registration of a session. The session is removed when each [`Self::enter`] has been released.
-    pub fn leave(&self, tenant: TenantKey, session: u64, now: Time) {
+    /// Releases one registration of a session. The session is removed when each [`Self::register`] has been released.
+    pub fn unregister(&self, tenant: TenantKey, session: u64, now: Time) {
         if let Some(members) = self.members(tenant) {
-            let is_watched = self.asked_at(Some(tenant), now).is_some();
+            let is_watched = self.last_request_at(Some(tenant), now).is_some();
             members.lock().remove(session, is_watched);
         }
         self.forget_if_idle(tenant, now);
@@ -203,7 +203,7 @@ impl SessionRegistry {
 
     /// Returns the principals of a tenant's sessions that have lost messages because their queues were full.
     #[must_use]
-    pub fn losing(&self, tenant: TenantKey) -> Vec<Arc<Principal>> {
+    pub fn principals_with_losses(&self, tenant: TenantKey) -> Vec<Arc<Principal>> {
         let Some(members) = self.members(tenant) else { return Vec::new() };
         let members = members.lock();
         let losing = members.open.values().map(|entry| &entry.handle).filter(|handle| handle.lost.value() > 0);
@@ -223,10 +223,10 @@ impl SessionRegistry {
     #[must_use]
     pub fn sample(&self, one: Option<TenantKey>, now: Time) -> Samples {
         // The first request waits even if no session is open, because short-lived sessions may appear in the interval.
-        let is_first_request = self.asked_at(one, now).is_none();
+        let is_first_request = self.last_request_at(one, now).is_none();
         let complete_at = if is_first_request { Some(now.plus_millis(USAGE_READING_MS)) } else { None };
         let mut samples = Samples { ready: Vec::new(), complete_at };
-        let mut asked = self.asked.lock();
+        let mut asked = self.requested_at.lock();
         asked.retain(|_, time| is_recent(*time, now));
         asked.insert(one, now);
         drop(asked);
@@ -246,8 +246,8 @@ impl SessionRegistry {
     }
 
     /// Returns the time of the last request that covered `one` tenant (or all tenants), unless that request is stale.
-    fn asked_at(&self, one: Option<TenantKey>, now: Time) -> Option<Time> {
-        let asked = self.asked.lock();
+    fn last_request_at(&self, one: Option<TenantKey>, now: Time) -> Option<Time> {
+        let asked = self.requested_at.lock();
         asked.get(&one).max(asked.get(&None)).copied().filter(|time| is_recent(*time, now))
     }
 
@@ -268,7 +268,7 @@ impl SessionRegistry {
 impl Samples {
     /// Keeps only the agents and sessions for which `keep` returns true. The totals of their tenants are not changed.
     #[must_use]
-    pub fn of_agents(self, keep: impl Fn(&Principal) -> bool) -> Self {
+    pub fn retain_agents(self, keep: impl Fn(&Principal) -> bool) -> Self {
         let kept = |rows: &[UsageRow]| rows.iter().filter(|row| keep(&row.principal)).cloned().collect();
         let narrowed = self.ready.iter().map(|sample| Sample {
             key: sample.key,
@@ -311,7 +311,7 @@ impl Members {
             self.ended = Vec::new();
             self.sample = None;
         } else if self.ended.len() < USAGE_ENDED_MAX {
-            let counts = read(&entry.handle).total.zip(entry.last, u64::saturating_sub);
+            let counts = read_figures(&entry.handle).total.zip(entry.last, u64::saturating_sub);
             self.ended.push((Arc::clone(entry.handle.principal()), counts));
         }
     }
@@ -343,7 +343,7 @@ impl Members {
         // high.
         let mut sessions = Vec::with_capacity(self.open.len() + self.ended.len());
         for (session, entry) in &mut self.open {
-            let mut figures = read(&entry.handle);
+            let mut figures = read_figures(&entry.handle);
             figures.per_s = figures.total.zip(entry.last, u64::saturating_sub);
             entry.last = figures.total;
             sessions.push(UsageRow { principal: Arc::clone(entry.handle.principal()), session: *session, figures });
@@ -379,7 +379,7 @@ fn is_recent(time: Time, now: Time) -> bool {
 }
 
 /// Returns the figures of a session, without rates.
-fn read(handle: &SessionHandle) -> Figures {
+fn read_figures(handle: &SessionHandle) -> Figures {
     let meter = handle.meter();
     let output = handle.inbox().with(|lanes| lanes.output());
     Figures {

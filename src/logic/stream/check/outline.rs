@@ -20,17 +20,17 @@ impl Outline {
                 self.0.remove(&key);
             }
         }
-        self.0.extend(written.iter().map(|row| row.key).filter(|key| is_outlined(key.kind)));
+        self.0.extend(written.iter().map(|row| row.key).filter(|key| has_dependencies(key.kind)));
     }
 
     /// Returns the key of a missing row on which another row depends, if any.
     pub fn missing(&self) -> Option<Key> {
-        self.0.iter().flat_map(|key| needed_by(*key)).find(|needed| !self.0.contains(needed))
+        self.0.iter().flat_map(|key| dependencies_of(*key)).find(|needed| !self.0.contains(needed))
     }
 }
 
 /// Returns true if rows of this kind take part in dependencies between rows.
-pub(super) const fn is_outlined(kind: Kind) -> bool {
+pub(super) const fn has_dependencies(kind: Kind) -> bool {
     matches!(
         kind,
         Kind::Tenant | Kind::Stream | Kind::State | Kind::Consumer | Kind::Position | Kind::Open | Kind::Source
@@ -38,7 +38,7 @@ pub(super) const fn is_outlined(kind: Kind) -> bool {
 }
 
 /// Returns the keys of the rows that must exist whenever the row with `key` exists.
-pub(super) fn needed_by(key: Key) -> Vec<Key> {
+pub(super) fn dependencies_of(key: Key) -> Vec<Key> {
     let of_stream = |kind| Key::new(kind, key.stream, 0, 0);
     let of_consumer = |kind| Key::new(kind, key.stream, key.a, 0);
     match key.kind {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::outline::{TENANT_KEY, is_outlined, needed_by};
+use super::outline::{TENANT_KEY, dependencies_of, has_dependencies};
 use crate::key::{Key, Kind};
 use crate::rows::{INDEX_BLOCK, StateRow, TenantRow, decode_block_at};
 use crate::store::KeyRange;
@@ -54,7 +54,7 @@ pub struct RowCounter {
 struct StreamCounts {
     state: Option<StateRow>,
     /// Key of the first row of the index or of a message.
-    first: Option<Key>,
+    first_row: Option<Key>,
     /// Messages in the index.
     listed: Sequences,
     /// Messages with a row.
@@ -63,14 +63,14 @@ struct StreamCounts {
 }
 
 impl RowCounter {
-    /// Returns true if [`Self::note`] and [`Discrepancy::settle`] read the values of this kind.
-    pub const fn reads(kind: Kind) -> bool {
+    /// Returns true if [`Self::note`] and [`Discrepancy::confirm`] read the values of this kind.
+    pub const fn needs_value(kind: Kind) -> bool {
         matches!(kind, Kind::Tenant | Kind::State | Kind::Index)
     }
 
     /// Counts a row. `value` is `None` if it does not decrypt.
     pub fn note(&mut self, key: Key, value: Option<&Bytes>) {
-        if is_outlined(key.kind) {
+        if has_dependencies(key.kind) {
             self.catalog.insert(key);
         }
         if key == TENANT_KEY {
@@ -84,13 +84,13 @@ impl RowCounter {
             Kind::State => counts.state = value.and_then(|value| StateRow::decode(value)),
             Kind::Subject => counts.subjects += 1,
             Kind::Index => {
-                counts.first.get_or_insert(key);
+                counts.first_row.get_or_insert(key);
                 for entry in value.and_then(|value| decode_block_at(key, value)).unwrap_or_default() {
                     counts.listed.push(entry.seq);
                 }
             }
             _ => {
-                counts.first.get_or_insert(key);
+                counts.first_row.get_or_insert(key);
                 counts.stored.push(key.a);
             }
         }
@@ -101,24 +101,24 @@ impl RowCounter {
         // Maps each required row to one existing row that depends on it.
         let mut witnesses = BTreeMap::new();
         for present in &self.catalog {
-            witnesses.extend(needed_by(*present).into_iter().map(|wanted| (wanted, *present)));
+            witnesses.extend(dependencies_of(*present).into_iter().map(|wanted| (wanted, *present)));
         }
         // Index and message rows also depend on their stream's row.
         if self.catalog.contains(&TENANT_KEY) {
-            let firsts = self.streams.values().filter_map(|counts| counts.first);
+            let firsts = self.streams.values().filter_map(|counts| counts.first_row);
             witnesses.extend(firsts.map(|first| (Key::new(Kind::Stream, first.stream, 0, 0), first)));
         }
         witnesses.retain(|wanted, _| !self.catalog.contains(wanted));
 
         let mut discrepancies: Vec<_> =
-            witnesses.into_iter().map(|(wanted, present)| Question::Pair { present, wanted }).collect();
+            witnesses.into_iter().map(|(wanted, present)| Mismatch::Pair { present, wanted }).collect();
         for (stream, counts) in &self.streams {
-            discrepancies.extend(counts.questions(*stream));
+            discrepancies.extend(counts.mismatches(*stream));
         }
         // Publishes between the reads of the tenant's row and of the states can hide a mismatch, so the usage is always
         // rechecked.
         if self.has_usage {
-            discrepancies.push(Question::Usage);
+            discrepancies.push(Mismatch::Usage);
         }
         discrepancies.into_iter().map(Discrepancy).collect()
     }
@@ -126,7 +126,7 @@ impl RowCounter {
 
 impl StreamCounts {
     /// Returns the mismatches between the stream's state, its index, and its message and subject rows.
-    fn questions(&self, stream: u32) -> Vec<Question> {
+    fn mismatches(&self, stream: u32) -> Vec<Mismatch> {
         let Some(state) = self.state else { return Vec::new() };
         let mut questions = Vec::new();
         let mut messages = 0;
@@ -137,7 +137,7 @@ impl StreamCounts {
             let stored = self.stored.mask(block) & live;
             messages += u64::from((listed | stored).count_ones());
             if listed != stored {
-                questions.push(Question::Block { stream, block, mask: listed ^ stored });
+                questions.push(Mismatch::Block { stream, block, mask: listed ^ stored });
             }
         }
         // The subject rows of a deleted stream are removed without an update of its state.
@@ -147,7 +147,7 @@ impl StreamCounts {
         {
             if counted > found {
                 let gap = Gap::Count { kind, stream, rows: counted - found };
-                questions.push(Question::Count { stream, state: Box::new(state), gap });
+                questions.push(Mismatch::Count { stream, state: Box::new(state), gap });
             }
         }
         questions
@@ -165,10 +165,10 @@ fn live_mask(state: &StateRow, block: u64) -> u64 {
 
 /// Mismatch that suggests missing rows, and that must be confirmed by a second read.
 #[derive(Debug)]
-pub struct Discrepancy(Question);
+pub struct Discrepancy(Mismatch);
 
 #[derive(Debug)]
-enum Question {
+enum Mismatch {
     /// The row `present` depends on the row `wanted`, which was not found.
     Pair { present: Key, wanted: Key },
     /// The index and the message rows differ in the sequences `mask` of a block.
@@ -180,15 +180,15 @@ enum Question {
 }
 
 impl Discrepancy {
-    /// Returns the key ranges that must be reread for [`Self::settle`], in ascending order.
+    /// Returns the key ranges that must be reread for [`Self::confirm`], in ascending order.
     pub fn ranges(&self) -> Vec<KeyRange> {
         let keys = match self.0 {
-            Question::Usage => return [Kind::Tenant, Kind::Stream, Kind::State].map(all_of).into(),
-            Question::Pair { present, wanted } => vec![present.min(wanted), present.max(wanted)],
-            Question::Count { stream, .. } => vec![state_key(stream)],
-            Question::Block { stream, block, mask } => {
+            Mismatch::Usage => return [Kind::Tenant, Kind::Stream, Kind::State].map(range_of_kind).into(),
+            Mismatch::Pair { present, wanted } => vec![present.min(wanted), present.max(wanted)],
+            Mismatch::Count { stream, .. } => vec![state_key(stream)],
+            Mismatch::Block { stream, block, mask } => {
                 let first = [state_key(stream), Key::new(Kind::Index, stream, block, 0)];
-                first.into_iter().chain(messages(stream, block, mask)).collect()
+                first.into_iter().chain(message_keys(stream, block, mask)).collect()
             }
         };
         keys.into_iter().map(|key| KeyRange::new(key, key.next())).collect()
@@ -196,19 +196,19 @@ impl Discrepancy {
 
     /// Returns the confirmed gaps. `rows` holds the existing rows in [`Self::ranges`], with `None` for a value that
     /// does not decrypt.
-    pub fn settle(&self, rows: &BTreeMap<Key, Option<Bytes>>) -> Vec<Gap> {
+    pub fn confirm(&self, rows: &BTreeMap<Key, Option<Bytes>>) -> Vec<Gap> {
         let state_of = |stream| StateRow::decode(rows.get(&state_key(stream))?.as_ref()?);
         match &self.0 {
-            Question::Pair { present, wanted } if rows.contains_key(present) && !rows.contains_key(wanted) => {
+            Mismatch::Pair { present, wanted } if rows.contains_key(present) && !rows.contains_key(wanted) => {
                 vec![Gap::Row(*wanted)]
             }
-            Question::Count { stream, state, gap } if state_of(*stream) == Some(**state) => vec![*gap],
-            Question::Block { stream, block, mask } => {
+            Mismatch::Count { stream, state, gap } if state_of(*stream) == Some(**state) => vec![*gap],
+            Mismatch::Block { stream, block, mask } => {
                 let live = state_of(*stream).map_or(0, |state| live_mask(&state, *block));
                 gaps_in_block(rows, Key::new(Kind::Index, *stream, *block, 0), mask & live)
             }
-            Question::Usage => Vec::from_iter(lost_streams(rows)),
-            Question::Pair { .. } | Question::Count { .. } => Vec::new(),
+            Mismatch::Usage => Vec::from_iter(lost_streams(rows)),
+            Mismatch::Pair { .. } | Mismatch::Count { .. } => Vec::new(),
         }
     }
 }
@@ -224,14 +224,14 @@ fn lost_streams(rows: &BTreeMap<Key, Option<Bytes>>) -> Option<Gap> {
     if lost > 0 { Some(Gap::Count { kind: Kind::Message, stream: 0, rows: lost }) } else { None }
 }
 
-const fn all_of(kind: Kind) -> KeyRange {
+const fn range_of_kind(kind: Kind) -> KeyRange {
     KeyRange::new(Key::new(kind, 0, 0, 0), Key::new(kind, u32::MAX, 0, 0))
 }
 
 /// Returns the missing rows among the sequences `mask` of one index block: the index row itself, or messages that it
 /// lists.
 fn gaps_in_block(rows: &BTreeMap<Key, Option<Bytes>>, index: Key, mask: u64) -> Vec<Gap> {
-    let mut suspects = messages(index.stream, index.a, mask);
+    let mut suspects = message_keys(index.stream, index.a, mask);
     let Some(value) = rows.get(&index) else {
         let has_message = suspects.any(|key| rows.contains_key(&key));
         return if has_message { vec![Gap::Row(index)] } else { Vec::new() };
@@ -246,7 +246,7 @@ const fn state_key(stream: u32) -> Key {
     Key::new(Kind::State, stream, 0, 0)
 }
 
-fn messages(stream: u32, block: u64, mask: u64) -> impl Iterator<Item = Key> {
+fn message_keys(stream: u32, block: u64, mask: u64) -> impl Iterator<Item = Key> {
     let bits = (0..INDEX_BLOCK).filter(move |bit| mask & (1 << bit) != 0);
     bits.map(move |bit| Key::new(Kind::Message, stream, block * INDEX_BLOCK + bit, 0))
 }
@@ -333,7 +333,7 @@ mod tests {
         }
         let settle = |discrepancy: Discrepancy| {
             let found = discrepancy.ranges().into_iter().flat_map(|range| later.range(range.start..range.end));
-            discrepancy.settle(&found.map(|(key, value)| (*key, value.clone())).collect())
+            discrepancy.confirm(&found.map(|(key, value)| (*key, value.clone())).collect())
         };
         row_counter.discrepancies().into_iter().flat_map(settle).collect()
     }

@@ -24,14 +24,14 @@ pub struct Salvage {
 impl Salvage {
     /// Records the key range of a damaged page. Returns false if it includes catalog rows, without which a home cannot
     /// open the tenant.
-    pub fn can_spare(&mut self, lost: KeyRange) -> bool {
+    pub fn record_lost_page(&mut self, lost: KeyRange) -> bool {
         self.lost.push(lost);
         !Kind::ALL.iter().any(|kind| kind.is_catalog() && (lost.start.kind..=lost.end.kind).contains(kind))
     }
 
     /// Returns an unreadable placeholder for each lost index block that covers a message in `rows`. A home rebuilds an
     /// unreadable index row.
-    pub fn stand_ins(&self, rows: &[Row]) -> Vec<Row> {
+    pub fn placeholders(&self, rows: &[Row]) -> Vec<Row> {
         let messages = rows.iter().map(|row| row.key).filter(|key| key.kind == Kind::Message);
         let blocks = messages.map(|key| Key::new(Kind::Index, key.stream, key.a / INDEX_BLOCK, 0));
         let lost: BTreeSet<_> = blocks.filter(|key| self.overlaps(KeyRange::new(*key, key.next()))).collect();

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::jetstream::{ApiError, DEAD_LETTER_KEY, ErrorKind, ORDER_KEY, SYNC_KEY, is_name};
+use glocal_core::jetstream::{ApiError, DEAD_LETTER_KEY, ErrorKind, ORDER_KEY, SYNC_KEY, is_valid_name};
 use glocal_core::limits::ACK_PENDING_MAX;
 use glocal_core::name::RawFilter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::ignored::{is_from_server, replaced};
-use super::{Retention, StreamConfig, UNLIMITED, is_default, literal, parse_filters};
+use super::ignored::{is_from_server, overridden_keys};
+use super::{Retention, StreamConfig, UNLIMITED, is_default, parse_filters, parse_literal_subject};
 use crate::clock;
 use crate::limits::LEASE_MS_MIN;
 
@@ -166,7 +166,7 @@ const FENCED_KEY: &str = "glocal.fenced";
 /// Selects which responses of a consumer wait until their changes are on stable storage. All other changes are stored
 /// shortly after the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Synced {
+pub(crate) enum SyncPolicy {
     /// Deliveries, and the responses to acknowledgements.
     All,
     /// Only the responses to acknowledgements.
@@ -174,7 +174,7 @@ pub(crate) enum Synced {
     Nothing,
 }
 
-impl Synced {
+impl SyncPolicy {
     fn parse(text: &str) -> Option<Self> {
         match text {
             "all" => Some(Self::All),
@@ -191,7 +191,7 @@ impl ConsumerConfig {
 
     /// Removes `ORDER_KEY` from an update's metadata, if the update changes `max_ack_pending_per_subject` to `written`
     /// while leaving that key unchanged. The key sets the same limit, and would otherwise override the change.
-    pub(crate) fn yield_order(&self, written: Option<&Value>, update: &mut Map<String, Value>) {
+    pub(crate) fn drop_stale_order_key(&self, written: Option<&Value>, update: &mut Map<String, Value>) {
         let is_changed = written.is_some_and(|max| max.as_i64().unwrap_or(0) != self.max_ack_pending_per_subject);
         if let Some(metadata) = update.get_mut("metadata").and_then(Value::as_object_mut)
             && is_changed
@@ -220,7 +220,7 @@ impl ConsumerConfig {
             }
             self.name = self.durable_name.clone();
         }
-        if !is_name(&self.name) {
+        if !is_valid_name(&self.name) {
             return Err(ApiError::consumer_config("a consumer's name is one word without '.', '*', '>' and slashes"));
         }
 
@@ -237,18 +237,18 @@ impl ConsumerConfig {
         if self.inactive_threshold == 0 {
             self.inactive_threshold = limits.inactive_threshold.unwrap_or(0);
         }
-        self.fill()?;
+        self.fill_defaults()?;
         // The checks see the defaults too, because those are stored like any other value.
         self.check_limits(stream)?;
         self.check(stream)?;
         Ok(self)
     }
 
-    fn fill(&mut self) -> Result<(), ApiError> {
+    fn fill_defaults(&mut self) -> Result<(), ApiError> {
         /// Default of `ack_wait`, as in nats-server.
         const ACK_WAIT_NS: u64 = 30_000_000_000;
         /// Default of `inactive_threshold` for a consumer that is not durable, as in nats-server.
-        const EPHEMERAL_NS: u64 = 5_000_000_000;
+        const INACTIVE_THRESHOLD_NS: u64 = 5_000_000_000;
         // With a backoff, `ack_wait` only reports the length of the first lease.
         if let Some(first) = self.backoff.first() {
             self.ack_wait = *first;
@@ -267,9 +267,9 @@ impl ConsumerConfig {
         self.max_waiting = self.max_waiting.min(PULLS_WAITING_MAX);
         if acknowledges {
             /// Default of `max_ack_pending`, as in nats-server.
-            const PENDING: i64 = 1000;
+            const ACK_PENDING_DEFAULT: i64 = 1000;
             self.max_ack_pending = match self.max_ack_pending {
-                0 => PENDING,
+                0 => ACK_PENDING_DEFAULT,
                 pending if (1..=ACK_PENDING_MAX).contains(&pending) => pending,
                 // Unacknowledged messages are tracked in memory, so even "no limit" is capped.
                 _ => ACK_PENDING_MAX,
@@ -283,7 +283,7 @@ impl ConsumerConfig {
         self.max_ack_pending_per_subject = self.max_ack_pending_per_subject.max(0);
         // No client resumes a consumer that is not durable, so it must expire.
         if self.durable_name.is_empty() && self.inactive_threshold == 0 {
-            self.inactive_threshold = EPHEMERAL_NS;
+            self.inactive_threshold = INACTIVE_THRESHOLD_NS;
         }
         // A client that sends back the configuration from a response must get an equal configuration.
         self.metadata.retain(|key, _| !is_from_server(key));
@@ -292,7 +292,7 @@ impl ConsumerConfig {
 
     fn check(&self, stream: &StreamConfig) -> Result<(), ApiError> {
         let is_limited = self.max_deliver != UNLIMITED;
-        if is_limited && self.max_deliver < count(self.backoff.len()) {
+        if is_limited && self.max_deliver < saturating_i64(self.backoff.len()) {
             return Err(ApiError::backoff_too_long());
         }
         self.check_deliver_policy()?;
@@ -310,10 +310,10 @@ impl ConsumerConfig {
                 return Err(ApiError::queue_deliver_all());
             }
         }
-        if self.dead_letter().is_some_and(|text| literal(text).is_none()) {
+        if self.dead_letter().is_some_and(|text| parse_literal_subject(text).is_none()) {
             return Err(ApiError::consumer_config(format!("the metadata '{DEAD_LETTER_KEY}' is not a subject")));
         }
-        if self.metadata.get(SYNC_KEY).is_some_and(|text| Synced::parse(text).is_none()) {
+        if self.metadata.get(SYNC_KEY).is_some_and(|text| SyncPolicy::parse(text).is_none()) {
             return Err(ApiError::consumer_config(format!(
                 "the metadata '{SYNC_KEY}' must be 'all', 'acks' or 'none'"
             )));
@@ -379,9 +379,9 @@ impl ConsumerConfig {
     }
 
     /// Returns the names of the settings in a request that this completed configuration has lowered or overridden.
-    pub(crate) fn replaced(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
+    pub(crate) fn overridden_settings(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
         let keys = ["max_ack_pending", "max_waiting", "ack_wait", "max_ack_pending_per_subject", "inactive_threshold"];
-        let mut names = replaced(settings, self, &keys);
+        let mut names = overridden_keys(settings, self, &keys);
         // For the other settings, a negative number selects the default.
         names.retain(|name| *name == "max_ack_pending" || settings.get(*name).is_some_and(Value::is_u64));
         names
@@ -398,7 +398,7 @@ impl ConsumerConfig {
             ("sample_freq", !self.sample_freq.is_empty()),
             ("deliver_group", !self.deliver_group.is_empty() && !self.is_push()),
             ("num_replicas", self.num_replicas > 1),
-            ("mem_storage", self.mem_storage && !self.is_plain_reader()),
+            ("mem_storage", self.mem_storage && !self.is_ephemeral_without_acks()),
         ];
         settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name)
     }
@@ -454,7 +454,7 @@ impl ConsumerConfig {
     }
 
     /// Returns true if a message has been delivered as often as is allowed.
-    pub(crate) fn is_last(&self, deliveries: u32) -> bool {
+    pub(crate) fn is_delivery_limit_reached(&self, deliveries: u32) -> bool {
         self.max_deliver > 0 && i64::from(deliveries) >= self.max_deliver
     }
 
@@ -464,7 +464,7 @@ impl ConsumerConfig {
     }
 
     /// Returns the maximum number of unacknowledged messages of one subject.
-    pub(crate) fn per_subject(&self) -> Option<u32> {
+    pub(crate) fn pending_per_subject_max(&self) -> Option<u32> {
         if self.ack_policy == AckPolicy::None {
             return None;
         }
@@ -476,11 +476,11 @@ impl ConsumerConfig {
     /// previous one.
     pub(crate) fn is_fenced(&self) -> bool {
         let is_on = |value: &String| !["false", "0"].contains(&value.as_str());
-        self.per_subject().is_some() || self.metadata.get(FENCED_KEY).is_some_and(is_on)
+        self.pending_per_subject_max().is_some() || self.metadata.get(FENCED_KEY).is_some_and(is_on)
     }
 
-    pub(crate) fn synced(&self) -> Synced {
-        self.metadata.get(SYNC_KEY).and_then(|text| Synced::parse(text)).unwrap_or(Synced::All)
+    pub(crate) fn sync_policy(&self) -> SyncPolicy {
+        self.metadata.get(SYNC_KEY).and_then(|text| SyncPolicy::parse(text)).unwrap_or(SyncPolicy::All)
     }
 
     /// Returns true if the consumer is deleted when it is not used.
@@ -499,12 +499,12 @@ impl ConsumerConfig {
     }
 
     /// Sets a name that the home has generated, unless the configuration already has one.
-    pub(crate) fn named(self, name: &str) -> Self {
+    pub(crate) fn with_generated_name(self, name: &str) -> Self {
         if self.name.is_empty() && self.durable_name.is_empty() { Self { name: name.to_owned(), ..self } } else { self }
     }
 }
 
-fn count(number: usize) -> i64 {
+fn saturating_i64(number: usize) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
@@ -566,7 +566,7 @@ mod tests {
     fn leases_follow_the_backoff() {
         let config = read(r#"{"name":"C","ack_policy":"explicit","backoff":[1,20,300],"max_deliver":5}"#, LOG).unwrap();
         assert_eq!([1, 2, 3, 4].map(|deliveries| config.lease_ns(deliveries)), [1, 20, 300, 300]);
-        assert_eq!([4, 5].map(|deliveries| config.is_last(deliveries)), [false, true]);
+        assert_eq!([4, 5].map(|deliveries| config.is_delivery_limit_reached(deliveries)), [false, true]);
         assert_eq!(config.ack_wait, 1);
     }
 }

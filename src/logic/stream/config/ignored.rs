@@ -11,11 +11,11 @@ const UNKNOWN_SETTINGS_MAX: usize = 32;
 const UNKNOWN_SETTING_CHARS_MAX: usize = 32;
 
 /// Key of the metadata that names the settings without effect. It is never stored.
-const IGNORED: &str = "glocal.ignored";
+const IGNORED_KEY: &str = "glocal.ignored";
 
 /// Returns true for a key of the metadata that a server has added, and that a client only sends back.
 pub(super) fn is_from_server(key: &str) -> bool {
-    key == IGNORED || key.starts_with("_nats.")
+    key == IGNORED_KEY || key.starts_with("_nats.")
 }
 
 /// Returns true if a value differs from the usual defaults. Clients send many settings with their default values.
@@ -36,7 +36,11 @@ pub(super) fn first_used<'k>(settings: &Map<String, Value>, keys: &[&'k str]) ->
 }
 
 /// Returns the `keys` whose values in a request's settings differ from those in the completed configuration.
-pub(super) fn replaced<'k>(settings: &Map<String, Value>, config: &impl Serialize, keys: &[&'k str]) -> Vec<&'k str> {
+pub(super) fn overridden_keys<'k>(
+    settings: &Map<String, Value>,
+    config: &impl Serialize,
+    keys: &[&'k str],
+) -> Vec<&'k str> {
     let config = serde_json::to_value(config).unwrap_or_default();
     let differs =
         |key: &&str| settings.get(*key).is_some_and(|asked| is_used(asked) && config.get(*key) != Some(asked));
@@ -92,16 +96,16 @@ pub fn find_mistake<T: Serialize + DeserializeOwned>(settings: &Map<String, Valu
     Some(format!("the setting '{unknown}' is unknown or not supported"))
 }
 
-/// Lists `names` under the metadata key [`IGNORED`] in the information about a stream or consumer.
-pub(crate) fn name_ignored(mut info: Value, names: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
+/// Lists `names` under the metadata key [`IGNORED_KEY`] in the information about a stream or consumer.
+pub(crate) fn list_ignored(mut info: Value, names: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
     for name in names {
         let Some(config) = info.get_mut("config").and_then(Value::as_object_mut) else { break };
         let Value::Object(metadata) = config.entry("metadata").or_insert_with(|| Map::new().into()) else { break };
-        let list = match metadata.get(IGNORED).and_then(Value::as_str) {
+        let list = match metadata.get(IGNORED_KEY).and_then(Value::as_str) {
             Some(earlier) => format!("{earlier}, {}", name.as_ref()),
             None => name.as_ref().to_owned(),
         };
-        metadata.insert(IGNORED.to_owned(), list.into());
+        metadata.insert(IGNORED_KEY.to_owned(), list.into());
     }
     info
 }

@@ -1,7 +1,7 @@
 //! Parses and validates an entry of a stream's `sources` or `mirror`. The entry names the stream to replicate (the
 //! *origin*), its store, and the messages to take.
 
-use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
+use glocal_core::jetstream::{ApiError, ErrorKind, is_valid_name};
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::site::{ALL_SITES, api_prefix, store_of_api};
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub(crate) struct Origin {
     pub(crate) subject_transforms: Vec<SubjectTransform>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) external: Option<External>,
-    /// Short form of `external`. [`Self::fill`] converts it to `external`.
+    /// Short form of `external`. [`Self::normalise`] converts it to `external`.
     #[serde(skip_serializing_if = "is_default")]
     domain: String,
 }
@@ -52,7 +52,7 @@ pub(crate) struct External {
 
 /// Error kinds for an entry. nats-server uses different error codes for mirrors and for sources.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Errors {
+pub(super) struct OriginErrorKinds {
     name: ErrorKind,
     two_starts: ErrorKind,
     two_filters: ErrorKind,
@@ -61,7 +61,7 @@ pub(super) struct Errors {
     transform: ErrorKind,
 }
 
-impl Errors {
+impl OriginErrorKinds {
     pub(super) const SOURCE: Self = Self {
         name: ErrorKind::SourceName,
         two_starts: ErrorKind::InvalidStreamConfig,
@@ -94,19 +94,19 @@ impl Origin {
     }
 
     /// Normalises the entry, so that equivalent entries compare equal.
-    pub(super) fn fill(&mut self) {
+    pub(super) fn normalise(&mut self) {
         self.external.take_if(|external| is_default(external));
         if self.external.is_none() && !self.domain.is_empty() {
             let api = api_prefix(&std::mem::take(&mut self.domain));
             self.external = Some(External { api, deliver: String::new() });
         }
         if let Some(ns) = self.opt_start_time.as_deref().and_then(clock::parse) {
-            self.opt_start_time = if ns == 0 { None } else { Some(clock::text_of(ns)) };
+            self.opt_start_time = if ns == 0 { None } else { Some(clock::format_rfc3339(ns)) };
         }
     }
 
-    pub(super) fn check(&self, errors: Errors) -> Result<(), ApiError> {
-        if !is_name(&self.name) {
+    pub(super) fn check(&self, errors: OriginErrorKinds) -> Result<(), ApiError> {
+        if !is_valid_name(&self.name) {
             return Err(errors.name.into());
         }
         if !self.domain.is_empty() {
@@ -142,10 +142,10 @@ impl Origin {
 
     /// Returns the transforms of a validated entry. An entry without a filter has the single rule `>`.
     pub(crate) fn transforms(&self) -> Result<Vec<Transform>, ApiError> {
-        self.parse_transforms(Errors::SOURCE)
+        self.parse_transforms(OriginErrorKinds::SOURCE)
     }
 
-    fn parse_transforms(&self, errors: Errors) -> Result<Vec<Transform>, ApiError> {
+    fn parse_transforms(&self, errors: OriginErrorKinds) -> Result<Vec<Transform>, ApiError> {
         let refusal = |kind: ErrorKind, text: &str, reason: &str| {
             ApiError::new(kind, format!("{}: '{}' {reason}", kind.description(), text.escape_debug()))
         };
@@ -182,7 +182,7 @@ impl Origin {
     }
 
     /// Returns a hash of the entry's rules. The origin uses it to distinguish this replica from others.
-    pub(crate) fn selection(&self) -> u64 {
+    pub(crate) fn rules_hash(&self) -> u64 {
         let lines: Vec<_> = self.rules().map(|rule| <[&str; 2]>::from(rule).join(" ")).collect();
         SipHasher13::new().hash(lines.join("\n").as_bytes())
     }
@@ -193,7 +193,7 @@ impl Origin {
         store_of_api(&self.external.as_ref()?.api)
     }
 
-    pub(crate) fn is_of_all_sites(&self) -> bool {
+    pub(crate) fn is_for_all_sites(&self) -> bool {
         self.store() == Some(ALL_SITES)
     }
 
@@ -223,7 +223,7 @@ impl Origin {
     }
 
     /// Returns true if two entries replicate the same messages of the same stream, ignoring their start positions.
-    pub(super) fn is_same(&self, other: &Self) -> bool {
+    pub(super) fn has_same_selection(&self, other: &Self) -> bool {
         self.name == other.name && self.store() == other.store() && self.rules().eq(other.rules())
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use glocal_core::home::EVENT_PREFIX;
-use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
+use glocal_core::jetstream::{ApiError, ErrorKind, is_valid_name};
 use glocal_core::limits::{
     ACK_PENDING_MAX, DUPLICATE_WINDOW_NS_DEFAULT, DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN,
 };
@@ -13,9 +13,9 @@ use glocal_core::sender::SENDER_KEY;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::ignored::{first_used, is_from_server, replaced};
+use super::ignored::{first_used, is_from_server, overridden_keys};
 use super::mapping::{Mapping, Mappings};
-use super::origin::{Errors, Origin};
+use super::origin::{Origin, OriginErrorKinds};
 use super::{UNLIMITED, is_default, parse_filters, read_json};
 use crate::limits::{FIRST_SEQUENCE_MAX, TTL_NS_MIN};
 
@@ -81,15 +81,15 @@ enum PersistMode {
 /// Setting that most streams leave at its default. It then takes only the memory of a pointer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "T")]
-struct Rare<T: Default + PartialEq>(Option<Box<T>>);
+struct BoxedSetting<T: Default + PartialEq>(Option<Box<T>>);
 
-impl<T: Default + PartialEq> From<T> for Rare<T> {
+impl<T: Default + PartialEq> From<T> for BoxedSetting<T> {
     fn from(value: T) -> Self {
         if is_default(&value) { Self(None) } else { Self(Some(Box::new(value))) }
     }
 }
 
-impl<T: Default + PartialEq + Serialize> Serialize for Rare<T> {
+impl<T: Default + PartialEq + Serialize> Serialize for BoxedSetting<T> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.as_deref().unwrap_or(&T::default()).serialize(serializer)
     }
@@ -102,7 +102,7 @@ pub struct StreamConfig {
     /// Name, unique in the tenant.
     pub name: String,
     #[serde(skip_serializing_if = "is_default")]
-    description: Rare<String>,
+    description: BoxedSetting<String>,
     /// Subjects whose messages are stored. A stream that only replicates others has none.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     pub subjects: Box<[String]>,
@@ -131,7 +131,7 @@ pub struct StreamConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub duplicate_window: u64,
     #[serde(skip_serializing_if = "is_default")]
-    placement: Rare<Value>,
+    placement: BoxedSetting<Value>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) mirror: Option<Box<Origin>>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -159,7 +159,7 @@ pub struct StreamConfig {
     /// True if a full subject refuses new messages.
     #[serde(skip_serializing_if = "is_default")]
     pub discard_new_per_subject: bool,
-    consumer_limits: Rare<BTreeMap<String, Value>>,
+    consumer_limits: BoxedSetting<BTreeMap<String, Value>>,
     /// True if messages may have the header `Nats-TTL`.
     pub allow_msg_ttl: bool,
     /// Time to live in nanoseconds of the marker that replaces the last message of a subject when it expires, or 0.
@@ -180,7 +180,7 @@ pub struct StreamConfig {
     #[serde(skip_serializing_if = "is_default")]
     persist_mode: PersistMode,
     #[serde(skip_serializing_if = "is_default")]
-    metadata: Rare<BTreeMap<String, String>>,
+    metadata: BoxedSetting<BTreeMap<String, String>>,
 }
 
 /// Settings that this version cannot honour. A configuration that uses one is refused.
@@ -206,7 +206,7 @@ impl StreamConfig {
         }
         let mut config: Self = read_json(body)?;
         Origin::check_keys(&settings)?;
-        config.fill();
+        config.fill_defaults();
         config.check()?;
         config.check_origins()?;
         config.check_counters()?;
@@ -252,7 +252,7 @@ impl StreamConfig {
     }
 
     /// Returns true for a mirror, and for a stream with sources.
-    pub(crate) fn is_copy(&self) -> bool {
+    pub(crate) fn is_replica(&self) -> bool {
         self.origins().next().is_some()
     }
 
@@ -270,7 +270,7 @@ impl StreamConfig {
         self.num_replicas
     }
 
-    fn fill(&mut self) {
+    fn fill_defaults(&mut self) {
         let limits = [
             &mut self.max_consumers,
             &mut self.max_msgs,
@@ -285,9 +285,9 @@ impl StreamConfig {
             }
         }
         for origin in self.mirror.as_deref_mut().into_iter().chain(&mut self.sources) {
-            origin.fill();
+            origin.normalise();
         }
-        if self.subjects.is_empty() && !self.is_copy() {
+        if self.subjects.is_empty() && !self.is_replica() {
             self.subjects = [self.name.clone()].into();
         }
         self.fill_republish();
@@ -310,12 +310,12 @@ impl StreamConfig {
         }
         self.num_replicas = self.num_replicas.max(1);
         if self.duplicate_window == 0 {
-            self.duplicate_window = self.default_window();
+            self.duplicate_window = self.default_duplicate_window();
         }
         // A client that sends back the configuration from a response must get an equal configuration.
         let mut metadata = self.metadata.0.take().unwrap_or_default();
         metadata.retain(|key, _| !is_from_server(key));
-        self.metadata = Rare::from(*metadata);
+        self.metadata = BoxedSetting::from(*metadata);
     }
 
     fn fill_republish(&mut self) {
@@ -335,7 +335,7 @@ impl StreamConfig {
     }
 
     fn check(&self) -> Result<(), ApiError> {
-        if !is_name(&self.name) {
+        if !is_valid_name(&self.name) {
             return Err(ApiError::stream_config("a stream's name is one word without '.', '*', '>' and slashes"));
         }
         self.check_ranges()?;
@@ -351,9 +351,9 @@ impl StreamConfig {
     /// Checks that the durations and the first sequence are within their limits.
     fn check_ranges(&self) -> Result<(), ApiError> {
         /// Smallest `max_age`, as in nats-server.
-        const SHORTEST_NS: u64 = 100_000_000;
+        const MAX_AGE_NS_MIN: u64 = 100_000_000;
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
-        if self.max_age != 0 && self.max_age < SHORTEST_NS {
+        if self.max_age != 0 && self.max_age < MAX_AGE_NS_MIN {
             return refuse("max age needs to be >= 100ms");
         }
         if (1..DUPLICATE_WINDOW_NS_MIN).contains(&self.duplicate_window) {
@@ -430,7 +430,7 @@ impl StreamConfig {
     fn check_mappings(&self) -> Result<(), ApiError> {
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
         let Mappings { input, output } = self.mappings()?;
-        if input.is_some() && self.is_copy() {
+        if input.is_some() && self.is_replica() {
             return refuse(
                 "'subject_transform' does not apply to copies: use 'subject_transforms' of the source or mirror",
             );
@@ -452,7 +452,7 @@ impl StreamConfig {
             return Err(ApiError::stream_config(format!("a stream has at most {SOURCES_MAX} sources")));
         }
         Origin::check_count(self.origins())?;
-        if self.sealed && self.is_copy() {
+        if self.sealed && self.is_replica() {
             return Err(ApiError::stream_config("a mirror or a stream with sources can not be sealed"));
         }
         if let Some(mirror) = &self.mirror {
@@ -462,7 +462,7 @@ impl StreamConfig {
         if self.allow_msg_schedules && self.subjects.is_empty() {
             return Err(ApiError::source_with_schedules());
         }
-        self.sources.iter().try_for_each(|source| source.check(Errors::SOURCE))
+        self.sources.iter().try_for_each(|source| source.check(OriginErrorKinds::SOURCE))
     }
 
     /// Refuses the settings that would give a mirror a second writer, or other sequences than those of its origin.
@@ -483,10 +483,10 @@ impl StreamConfig {
             Err(ErrorKind::MirrorWithFastBatches.into())
         } else if self.subject_delete_marker_ttl > 0 {
             Err(ApiError::stream_config("subject delete markers forbidden on mirrors"))
-        } else if mirror.is_of_all_sites() {
+        } else if mirror.is_for_all_sites() {
             Err(ApiError::stream_config("a mirror has one origin: name its site instead of '*', or use 'sources'"))
         } else {
-            mirror.check(Errors::MIRROR)
+            mirror.check(OriginErrorKinds::MIRROR)
         }
     }
 
@@ -507,16 +507,16 @@ impl StreamConfig {
     }
 
     /// Returns the names of the settings in a request that `sealed` has overridden.
-    pub(crate) fn replaced(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
-        if self.sealed { replaced(settings, self, &["max_age", "allow_rollup_hdrs"]) } else { Vec::new() }
+    pub(crate) fn overridden_settings(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
+        if self.sealed { overridden_keys(settings, self, &["max_age", "allow_rollup_hdrs"]) } else { Vec::new() }
     }
 
-    /// Returns true if `duplicate_window` is not the one that [`Self::fill`] chooses.
-    fn has_own_window(&self) -> bool {
-        self.duplicate_window != self.default_window()
+    /// Returns true if `duplicate_window` is not the one that [`Self::fill_defaults`] chooses.
+    fn has_custom_duplicate_window(&self) -> bool {
+        self.duplicate_window != self.default_duplicate_window()
     }
 
-    fn default_window(&self) -> u64 {
+    fn default_duplicate_window(&self) -> u64 {
         // Replicated messages are never duplicates, so a stream without subjects needs no window.
         if self.subjects.is_empty() {
             return 0;
@@ -535,7 +535,7 @@ impl StreamConfig {
             ("placement", self.placement.0.is_some()),
             ("mirror_direct", self.mirror_direct && self.mirror.is_none()),
             // Replicated messages are never duplicates.
-            ("duplicate_window", !self.sources.is_empty() && self.has_own_window() && !self.is_at_sites()),
+            ("duplicate_window", !self.sources.is_empty() && self.has_custom_duplicate_window() && !self.is_at_sites()),
             ("deliver", self.origins().any(|origin| origin.external.as_ref().is_some_and(|to| !to.deliver.is_empty()))),
             ("consumer_limits", self.consumer_limits().max_ack_pending.is_some_and(|max| max > ACK_PENDING_MAX)),
             // A time to live has whole seconds.
@@ -556,7 +556,7 @@ impl StreamConfig {
             return Err(ApiError::mirror_fixed());
         }
         let has_new_start = |source: &Origin| {
-            new.sources.iter().any(|updated| updated.is_same(source) && updated.start() != source.start())
+            new.sources.iter().any(|updated| updated.has_same_selection(source) && updated.start() != source.start())
         };
         if self.sources.iter().any(has_new_start) {
             return refuse("the start of a source can not be updated: remove the source, and add it again");

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use glocal_core::home::may_be_stored;
 use glocal_core::name::{RawFilter, RawName};
 
-use super::literal;
+use super::parse_literal_subject;
 
 /// Token of a new subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Transform {
         if destination.is_empty() {
             return Ok(Self { to: from.clone(), from, tokens: Vec::new() });
         }
-        let tokens = destination.split('.').map(|text| token(text, &from)).collect::<Result<Vec<_>, _>>()?;
+        let tokens = destination.split('.').map(|text| parse_token(text, &from)).collect::<Result<Vec<_>, _>>()?;
         if from.tokens().any(|token| token == ">") && !matches!(tokens.last(), Some(Token::From(_))) {
             return Err("must end with '>', as its source does".to_owned());
         }
@@ -71,7 +71,7 @@ impl Transform {
     }
 
     /// Returns true if both rules may store one message under the same subject.
-    pub(crate) fn repeats(&self, other: &Self) -> bool {
+    pub(crate) fn may_duplicate(&self, other: &Self) -> bool {
         self.from.overlaps(&other.from) && self.to.overlaps(&other.to)
     }
 
@@ -83,13 +83,13 @@ impl Transform {
     /// Returns the new subject for a subject that the rule matches. Returns `None` if no stream can store the result.
     pub(crate) fn apply(&self, subject: &Arc<str>) -> Option<Arc<str>> {
         let new = if self.renames() { self.rename(subject)?.into() } else { Arc::clone(subject) };
-        if literal(&new).is_some_and(may_be_stored) { Some(new) } else { None }
+        if parse_literal_subject(&new).is_some_and(may_be_stored) { Some(new) } else { None }
     }
 
     /// Returns a filter, without `>`, for all subjects that the rule turns into `renamed`. A hash cannot be reversed,
     /// so the filter may match other subjects too.
-    pub(crate) fn origins(&self, renamed: &str) -> Option<RawFilter> {
-        if !self.to.matches(literal(renamed)?) {
+    pub(crate) fn original_subjects(&self, renamed: &str) -> Option<RawFilter> {
+        if !self.to.matches(parse_literal_subject(renamed)?) {
             return None;
         }
         if !self.renames() {
@@ -103,7 +103,7 @@ impl Transform {
         }
         let origins = origins.join(".");
         // A filter without wildcards is a single subject, which can be verified by applying the rule.
-        if literal(&origins).is_some() && self.rename(&origins)? != renamed {
+        if parse_literal_subject(&origins).is_some() && self.rename(&origins)? != renamed {
             return None;
         }
         RawFilter::parse(origins.as_bytes()).ok()
@@ -121,7 +121,7 @@ impl Transform {
 }
 
 /// Parses one token of a destination. Wildcard references are resolved against the filter `from`.
-fn token(text: &str, from: &RawFilter) -> Result<Token, String> {
+fn parse_token(text: &str, from: &RawFilter) -> Result<Token, String> {
     if text == ">" {
         let index = from.tokens().position(|token| token == ">");
         return index.map(Token::From).ok_or_else(|| "has '>', but its source has none".to_owned());
@@ -134,7 +134,7 @@ fn token(text: &str, from: &RawFilter) -> Result<Token, String> {
     }
     let unknown =
         || "may have only words, '{{wildcard(n)}}', '$n', '{{partition(count,n,…)}}' and a last '>'".to_owned();
-    let (function, numbers) = call(text).ok_or_else(unknown)?;
+    let (function, numbers) = parse_call(text).ok_or_else(unknown)?;
     match (function.as_str(), numbers.as_slice()) {
         ("wildcard", [number]) => star_index(from, *number).map(Token::At),
         ("partition", [count, stars @ ..]) => Ok(Token::Partition {
@@ -153,7 +153,7 @@ fn star_index(from: &RawFilter, number: u32) -> Result<usize, String> {
 }
 
 /// Returns the function in lower case, and the arguments, of a token such as `{{partition(3,1)}}`.
-fn call(text: &str) -> Option<(String, Vec<u32>)> {
+fn parse_call(text: &str) -> Option<(String, Vec<u32>)> {
     let call = text.strip_prefix("{{")?.strip_suffix("}}")?.trim().strip_suffix(')')?;
     let (function, arguments) = call.split_once('(')?;
     let numbers = arguments.split(',').map(|number| number.trim().parse().ok()).collect::<Option<_>>()?;

@@ -27,7 +27,7 @@ const LONG_CYCLE_FACTOR: u64 = 4;
 /// far below [`COMMIT_SLOW_MS`].
 const LONG_COMMIT_US_MAX: u64 = 50_000;
 /// Time for which long cycles are disabled after a sparse commit has overlapped a backlog, in milliseconds.
-const LONG_CYCLE_REST_MS: u64 = 10_000;
+const LONG_CYCLE_COOLDOWN_MS: u64 = 10_000;
 
 /// One of the two commits that can run at once. They have no tenant in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(super) struct Commits {
 }
 
 impl Commits {
-    pub(super) fn has(&self, tenant: TenantKey) -> bool {
+    pub(super) fn contains(&self, tenant: TenantKey) -> bool {
         self.next.tenants.contains(&tenant) || self.running.contains_key(&tenant)
     }
 
@@ -113,7 +113,7 @@ impl Tracks {
 
     /// Adds a tenant to the next commit of a track.
     pub(super) fn join(&mut self, tenant: TenantKey, track: Track) -> &mut Cycle {
-        let cycle = if track == Track::Backlog || self.backlog.has(tenant) {
+        let cycle = if track == Track::Backlog || self.backlog.contains(tenant) {
             self.sparse.next.tenants.remove(&tenant);
             &mut self.backlog.next
         } else {
@@ -129,7 +129,7 @@ impl Tracks {
     }
 
     /// Records that the commit of `cycle` begins, which delays the next commit with the same pace.
-    pub(super) fn move_pace(&mut self, cycle: &Cycle, now: Time) {
+    pub(super) fn advance_pace(&mut self, cycle: &Cycle, now: Time) {
         if cycle.is_short {
             self.short_pace.begin(cycle.operations, self.cost, now);
         } else if !cycle.is_full() {
@@ -149,7 +149,7 @@ impl Tracks {
 
     /// Records that a tenant with little work commits concurrently with a backlog.
     pub(super) const fn note_sharing(&mut self, now: Time) {
-        self.long_from = now.plus_millis(LONG_CYCLE_REST_MS);
+        self.long_from = now.plus_millis(LONG_CYCLE_COOLDOWN_MS);
     }
 
     /// Returns true if the next cycle of the backlog track may be long.
@@ -163,7 +163,7 @@ impl Tracks {
     ///
     /// Sparse commits can follow each other without a gap. To avoid starvation, the backlog does not yield to a new
     /// sparse commit once it has waited for [`GIVE_WAY_TIMEOUT_US`].
-    pub(super) fn gives_way_until(&self, track: Track) -> Time {
+    pub(super) fn yields_until(&self, track: Track) -> Time {
         let next = &self.backlog.next;
         let is_within_timeout =
             next.ready_since.is_some_and(|since| self.sparse.began < since.plus_micros(GIVE_WAY_TIMEOUT_US));

@@ -11,7 +11,7 @@ use glocal_core::time::Time;
 
 use super::unsent::Unsent;
 use crate::Now;
-use crate::keeper::{Answer, AuditPace, Deadline, Keeper, Operation, Step, apply_changes};
+use crate::keeper::{Answer, AuditPacer, Deadline, Keeper, Operation, Step, apply_changes};
 use crate::key::Key;
 use crate::limits::{
     COMMIT_OPERATIONS_MAX, COMMIT_SLOW_MS, DEFERRED_MS_MAX, HOME_UNSENT_BYTES_MAX, SPARSE_BYTES_MAX,
@@ -21,7 +21,7 @@ use crate::load::LARGE_VALUE_BYTES;
 use crate::store::{CommitError, KeyRange, Row, Term};
 
 /// Minimum interval between two log lines about a tenant's lost messages, in milliseconds.
-const LOST_LOG_MS: u64 = 60_000;
+const LOST_LOG_INTERVAL_MS: u64 = 60_000;
 /// Maximum number of operations in a tenant's queue: those of two commits.
 const QUEUED_OPERATIONS_MAX: usize = 2 * COMMIT_OPERATIONS_MAX;
 /// Time without a decision after which a tenant's waiting operations are refused, in milliseconds.
@@ -77,7 +77,7 @@ pub(super) struct Member {
     /// True if the last commit failed with [`CommitError::Deposed`].
     pub(super) was_deposed: bool,
     /// True if the tenant waits for a turn.
-    pub(super) has_turn: bool,
+    pub(super) awaits_turn: bool,
     pub(super) unsent: Unsent,
     /// Number of lost operations that the log has reported.
     lost_logged: u64,
@@ -93,12 +93,12 @@ pub(super) struct Member {
 #[derive(Debug)]
 pub(super) struct Audited {
     rows: BTreeMap<Key, Bytes>,
-    pace: AuditPace,
+    pace: AuditPacer,
 }
 
 impl Audited {
     pub(super) fn new(rows: BTreeMap<Key, Bytes>) -> Self {
-        Self { rows, pace: AuditPace::default() }
+        Self { rows, pace: AuditPacer::default() }
     }
 
     /// Applies the changes that a keeper has just returned, and panics if they leave a wrong count.
@@ -128,7 +128,7 @@ impl Member {
             is_draining: false,
             changes_cost: 0,
             was_deposed: false,
-            has_turn: false,
+            awaits_turn: false,
             unsent: Unsent::default(),
             lost_logged: 0,
             logs_lost_at: Time::IMMEDIATELY,
@@ -164,13 +164,13 @@ impl Member {
     }
 
     /// Returns true if the tenant must pause until more of its outgoing messages have been sent.
-    pub(super) fn is_held(&self) -> bool {
+    pub(super) fn is_backpressured(&self) -> bool {
         self.unsent.bytes() > HOME_UNSENT_BYTES_MAX.min(self.keeper.memory_bytes_max / UNSENT_MEMORY_DIVISOR)
     }
 
     /// Returns true if the tenant has work, and no backlog.
     pub(super) fn is_sparse(&self, now: Time) -> bool {
-        !self.has_turn && self.has_short_queue() && self.wakes_at().is_some_and(|time| time <= now)
+        !self.awaits_turn && self.has_short_queue() && self.wakes_at().is_some_and(|time| time <= now)
     }
 
     /// Returns true if the waiting operations fit the sparse track. Atomic batches count, too, because a single step
@@ -205,7 +205,7 @@ impl Member {
     }
 
     /// Reserves the keeper's memory in the tenant's account, and updates the keeper's memory limit.
-    pub(super) fn account(&mut self) {
+    pub(super) fn reserve_memory(&mut self) {
         self.memory.force(usize::try_from(self.keeper.reserved_bytes()).unwrap_or(usize::MAX));
         self.keeper.memory_bytes_max = self.memory.half_of_limit() as u64;
     }
@@ -262,7 +262,7 @@ impl Member {
     /// others stay, and their senders wait when the queue is full. Returns the refusals.
     pub(super) fn refuse(&mut self, refuses: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();
-        for Queued { arrival, operation } in self.take_unbegun() {
+        for Queued { arrival, operation } in self.take_unstarted() {
             if refuses(&operation)
                 && let Some(refusal) = self.keeper.refusal(&operation, &ApiError::unavailable())
             {
@@ -279,7 +279,7 @@ impl Member {
     /// This keeps a tenant with unusable rows from blocking its plain subscribers. Returns the refusals.
     pub(super) fn shed(&mut self, sheds: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();
-        for Queued { arrival, operation } in self.take_unbegun() {
+        for Queued { arrival, operation } in self.take_unstarted() {
             // `has_capacity` must stay true, so that the caller keeps taking the tenant's messages.
             let fits = self.queue.len() + 1 < QUEUED_OPERATIONS_MAX
                 && self.queue_bytes + operation.bytes() < UNDECIDED_BYTES_MAX;
@@ -293,7 +293,7 @@ impl Member {
     }
 
     /// Empties the queue. An operation that has begun stays, because it may have changed rows already.
-    fn take_unbegun(&mut self) -> VecDeque<Queued> {
+    fn take_unstarted(&mut self) -> VecDeque<Queued> {
         let mut taken = std::mem::take(&mut self.queue);
         self.queue_bytes = 0;
         if self.keeper.has_begun()
@@ -326,7 +326,7 @@ impl Member {
         }
         let count = self.keeper.lost.total() - self.lost_logged;
         self.lost_logged += count;
-        self.logs_lost_at = now.plus_millis(LOST_LOG_MS);
+        self.logs_lost_at = now.plus_millis(LOST_LOG_INTERVAL_MS);
         Some(format!(
             "publishes or acknowledgements were dropped without an answer: {count}; a publisher with a reply subject learns the cause"
         ))
@@ -391,7 +391,7 @@ impl Member {
             self.queue.push_front(Queued { arrival: Time::default(), operation });
         }
         self.access = Access::Wanted(from);
-        self.unsent.forget();
+        self.unsent.clear_awaiting_commit();
         self.audited = None;
         self.keeper.reset(lost)
     }

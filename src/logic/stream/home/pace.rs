@@ -17,7 +17,7 @@ use crate::limits::COMMIT_PAUSE_US_MAX;
 /// accumulate even without a pause.
 const COMMIT_COST_US_MAX: u64 = 150;
 /// Lifetime of a measurement of the fastest commit, in milliseconds. Afterwards, a slower commit may replace it.
-const COMMIT_COST_MS: u64 = 1000;
+const COMMIT_COST_LIFETIME_MS: u64 = 1000;
 /// Number of operations in a commit above which the pause grows no more.
 const PACED_OPERATIONS_MAX: u64 = COMMIT_PAUSE_US_MAX.div_ceil(COMMIT_COST_US_MAX);
 /// Credit that an idle home accumulates, in microseconds of pause, so that a short burst waits only for the disk.
@@ -35,7 +35,7 @@ impl CommitCost {
     pub(super) fn measure(&mut self, micros: u64, now: Time) {
         if micros <= self.micros || now >= self.expires {
             self.micros = micros.min(COMMIT_COST_US_MAX);
-            self.expires = now.plus_millis(COMMIT_COST_MS);
+            self.expires = now.plus_millis(COMMIT_COST_LIFETIME_MS);
         }
     }
 }

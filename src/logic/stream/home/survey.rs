@@ -58,7 +58,7 @@ impl Survey {
     }
 
     /// Sorts the ranked lists, and truncates each to its limit.
-    fn cut(&mut self) {
+    fn sort_and_truncate(&mut self) {
         self.queues.sort_by_key(|(_, queue)| queue.backlog.urgency());
         self.queues.truncate(SURVEY_QUEUES_MAX);
         self.copies.sort_by_key(|(_, copy)| copy.urgency());
@@ -89,7 +89,7 @@ impl Home {
         for (tenant, member) in self.members.range_mut(TenantKey(survey.next)..) {
             if items >= SURVEY_STEP_ITEMS as u64 {
                 survey.next = tenant.0;
-                survey.cut();
+                survey.sort_and_truncate();
                 return;
             }
             items += 1;
@@ -119,7 +119,7 @@ impl Home {
                 survey.streams.extend(streams.into_iter().map(|stream| (*tenant, stream)));
             }
         }
-        survey.cut();
+        survey.sort_and_truncate();
         survey.damaged = self.faults.damaged;
         survey.lost = self.faults().lost.total();
         survey.is_complete = true;
@@ -130,7 +130,7 @@ impl Home {
 mod tests {
     use std::sync::Arc;
 
-    use glocal_core::quota::memory::{Account, MemoryBounds, Pool};
+    use glocal_core::quota::memory::{Account, MemoryLimits, Pool};
     use glocal_core::time::Time;
 
     use super::*;
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn many_tenants_take_several_steps_and_their_losses_count() {
-        let memory = Arc::new(Account::new(Arc::new(Pool::new(MemoryBounds::of_node(1 << 30)))));
+        let memory = Arc::new(Account::new(Arc::new(Pool::new(MemoryLimits::of_node(1 << 30)))));
         let quota = Quota {
             bytes: 1,
             streams: 1,

@@ -14,14 +14,14 @@ use glocal_core::keys::TenantKey;
 
 use super::{Changes, Track};
 use crate::key::Kind;
-use crate::load::{LARGE_VALUE_BYTES, Load, SEPARATED_BYTES};
+use crate::load::{LARGE_VALUE_BYTES, LOG_BYPASS_BYTES_MIN, Load};
 
 /// Capacity that a store has left when it falls behind, in bytes: about one memtable.
 const BACKLOG_CAPACITY_BYTES: u64 = 1024 * 1024;
 /// A tenant waits for the checkpoint once it has written the free capacity divided by this number.
-const BACKLOG_CAPACITY_PARTS: u64 = 4;
+const TENANT_SHARE_DIVISOR: u64 = 4;
 /// Minimum capacity that a row of weight 1 uses, in bytes, because a memtable also limits its number of rows.
-const BEHIND_ROW_BYTES_MIN: u64 = 256;
+const ROW_BYTES_MIN: u64 = 256;
 
 /// Rows of the commit of one publish: usage, state, index and message. Only the last one is new.
 const SPARSE_COMMIT_ROWS: u64 = 4;
@@ -40,7 +40,7 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) const fn apply(&mut self) {
+    pub(super) const fn enable(&mut self) {
         self.is_on = true;
     }
 
@@ -63,7 +63,7 @@ impl Throttle {
         if !self.is_on {
             return;
         }
-        let load = Load::default().with(&changes.deleted, &changes.written);
+        let load = Load::default().with_changes(&changes.deleted, &changes.written);
         let (bytes, total) = match track {
             Track::Sparse => (sparse_capacity_for(load), &mut self.sparse_total),
             Track::Backlog => {
@@ -76,8 +76,8 @@ impl Throttle {
         *total += bytes;
         // One commit of large messages can exceed the capacity, but it goes to a segment. The lower limit keeps such a
         // commit from pausing the other tenants.
-        let free = BACKLOG_CAPACITY_BYTES.saturating_sub(*total).max(BACKLOG_CAPACITY_BYTES / BACKLOG_CAPACITY_PARTS);
-        if *written >= free / BACKLOG_CAPACITY_PARTS {
+        let free = BACKLOG_CAPACITY_BYTES.saturating_sub(*total).max(BACKLOG_CAPACITY_BYTES / TENANT_SHARE_DIVISOR);
+        if *written >= free / TENANT_SHARE_DIVISOR {
             self.held.insert(changes.tenant);
         }
     }
@@ -86,7 +86,7 @@ impl Throttle {
 /// Returns the capacity that changes use in a memtable, in bytes. A memtable is limited both by the size of its values
 /// and by the weight of its rows.
 fn capacity_for(load: Load) -> u64 {
-    load.bytes.max(load.rows * BEHIND_ROW_BYTES_MIN)
+    load.bytes.max(load.rows * ROW_BYTES_MIN)
 }
 
 /// Like [`capacity_for`], for a commit on the sparse track. Most of its rows overwrite those of the previous commit,
@@ -99,7 +99,7 @@ fn sparse_capacity_for(load: Load) -> u64 {
 fn separated_bytes(changes: &Changes) -> u64 {
     let messages = changes.written.iter().filter(|row| row.key.kind == Kind::Message);
     let bytes: usize = messages.map(|row| row.value.len()).filter(|bytes| *bytes >= LARGE_VALUE_BYTES).sum();
-    if bytes >= SEPARATED_BYTES { bytes as u64 } else { 0 }
+    if bytes >= LOG_BYPASS_BYTES_MIN { bytes as u64 } else { 0 }
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
 
     fn is_held_after(deleted: Vec<KeyRange>, written: Vec<Row>) -> bool {
         let mut throttle = Throttle::default();
-        throttle.apply();
+        throttle.enable();
         throttle.charge(Track::Backlog, &Changes { tenant: TENANT, term: Term(1), deleted, written });
         throttle.holds(TENANT)
     }

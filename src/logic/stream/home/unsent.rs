@@ -11,36 +11,36 @@ use crate::keeper::{Answer, Target};
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Unsent {
     /// Bytes of the published messages that wait for a commit.
-    inside: u64,
+    awaiting_commit: u64,
     /// Bytes of the messages that the home's caller has not sent yet.
-    outside: u64,
+    at_caller: u64,
 }
 
 impl Unsent {
     pub(super) const fn bytes(self) -> u64 {
-        self.inside + self.outside
+        self.awaiting_commit + self.at_caller
     }
 
     /// Counts the messages that a step has produced.
     pub(super) fn add(&mut self, answers: &[Answer]) {
-        self.inside += published_bytes(answers);
+        self.awaiting_commit += published_bytes(answers);
     }
 
     /// Subtracts messages that are passed to the caller.
     pub(super) fn remove(&mut self, answers: &[Answer]) {
-        if self.inside > 0 {
-            self.inside = self.inside.saturating_sub(published_bytes(answers));
+        if self.awaiting_commit > 0 {
+            self.awaiting_commit = self.awaiting_commit.saturating_sub(published_bytes(answers));
         }
     }
 
     /// Resets the count after the keeper has discarded its pending messages.
-    pub(super) const fn forget(&mut self) {
-        self.inside = 0;
+    pub(super) const fn clear_awaiting_commit(&mut self) {
+        self.awaiting_commit = 0;
     }
 
     /// Updates the caller's count. Returns true if it has decreased.
-    pub(super) const fn set_outside(&mut self, bytes: u64) -> bool {
-        std::mem::replace(&mut self.outside, bytes) > bytes
+    pub(super) const fn set_at_caller(&mut self, bytes: u64) -> bool {
+        std::mem::replace(&mut self.at_caller, bytes) > bytes
     }
 }
 

@@ -11,7 +11,7 @@ use glocal_core::access::bundle::{Confinement, Region};
 use glocal_core::guard::{Guard, off};
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::SiteName;
-use glocal_core::site::{Addressed, BucketOrigins, is_of_bucket, site_form};
+use glocal_core::site::{Addressed, BucketOrigins, is_bucket_subject, site_form};
 
 use crate::keeper::{Answer, Keeper, Operation, SiteBroker};
 
@@ -57,7 +57,7 @@ impl Sites {
     }
 
     /// Converts the subject of an acknowledgement or a flow control response to the form that routes to this store.
-    pub(in crate::keeper) fn own_form(&self, home_form: String) -> String {
+    pub(in crate::keeper) fn to_own_form(&self, home_form: String) -> String {
         match &self.own {
             Some(site) => site_form(site.as_str(), &home_form),
             None => home_form,
@@ -105,8 +105,8 @@ impl Keeper {
 
     /// Responds to a publish to a bucket that this store lacks. With sites, such a publish can address one store, and
     /// then has no other responder.
-    pub(in crate::keeper) fn answer_without_bucket(&mut self, operation: &Operation) {
-        if self.sites.all.is_empty() || !is_of_bucket(&operation.subject) {
+    pub(in crate::keeper) fn refuse_missing_bucket(&mut self, operation: &Operation) {
+        if self.sites.all.is_empty() || !is_bucket_subject(&operation.subject) {
             return;
         }
         let Some(to) = operation.reply.clone() else {

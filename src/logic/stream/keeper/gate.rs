@@ -52,7 +52,7 @@ use glocal_core::access::bundle::Extent;
 use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::HEADERS_BYTES_MAX;
-use glocal_core::mqtt::{RETAINED_PREFIX, ruled_name};
+use glocal_core::mqtt::{RETAINED_PREFIX, name_for_rules};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 
@@ -63,11 +63,11 @@ pub(super) use self::quarantine::QuarantineTurn;
 use super::bounds::budget::{Amount, Work};
 use super::bounds::ledger::AccountId;
 use super::publishing::directives::{Directives, Header};
-use super::requests::answers::rewrite;
+use super::requests::answers::rewrite_headers;
 use super::writers::WRITER_HEADER;
 use super::{Author, ConsumerId, Keeper, Owner, Permissions, StreamId};
-use crate::config::literal;
-use crate::limits::OUTBOX_WAIT_MS;
+use crate::config::parse_literal_subject;
+use crate::limits::OUTBOX_POLL_MS;
 use crate::rows::Stored;
 
 /// Proof that a message may enter a stream.
@@ -203,7 +203,7 @@ impl Keeper {
         if message.headers.len() + WRITER_HEADER.len() + value.len() + FRAME_BYTES > HEADERS_BYTES_MAX {
             return Err(ApiError::message_too_large());
         }
-        Ok(Stored { headers: rewrite(&message.headers, &[(WRITER_HEADER, &value)], &[]), ..message })
+        Ok(Stored { headers: rewrite_headers(&message.headers, &[(WRITER_HEADER, &value)], &[]), ..message })
     }
 
     /// Charges a message that is being appended.
@@ -227,15 +227,15 @@ impl Keeper {
 
     /// Makes the store's own work wait for the tenant's rate limit.
     fn await_turn(&mut self, work: Work, owner: Owner, stream: StreamId, bytes: u64) -> Result<Payment, Stop> {
-        if self.lacks_outbox(stream) {
-            return Err(Stop::Waits(self.now.plus_millis(OUTBOX_WAIT_MS)));
+        if self.is_outbox_full(stream) {
+            return Err(Stop::Waits(self.now.plus_millis(OUTBOX_POLL_MS)));
         }
         self.budget.await_turn(work, owner, bytes, self.now).map_err(Stop::Waits)?;
         Ok(Payment::InTurn(work, owner))
     }
 
     /// Returns true if a stream republishes, and too many such messages wait for the tenant's rate.
-    fn lacks_outbox(&self, stream: StreamId) -> bool {
+    fn is_outbox_full(&self, stream: StreamId) -> bool {
         self.outbox.bytes() >= self.outbox_bytes_max()
             && self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.republish.is_some())
     }
@@ -252,22 +252,22 @@ pub(super) fn name_of(permissions: &dyn Permissions) -> &str {
 /// Returns true if an agent may send `$JS.API.STREAM.<action>.<stream>`. A denial is not logged.
 pub(super) fn may_request(permissions: &dyn Permissions, action: &str, stream: &str) -> bool {
     matches!(permissions.author(), Author::Agent(_))
-        && writes(permissions, &format!("$JS.API.STREAM.{action}.{stream}"))
+        && may_write_all(permissions, &format!("$JS.API.STREAM.{action}.{stream}"))
 }
 
 /// Returns true if an agent may write all subjects of a filter. A denial is not logged.
-fn writes(permissions: &dyn Permissions, filter: &str) -> bool {
+fn may_write_all(permissions: &dyn Permissions, filter: &str) -> bool {
     RawFilter::parse(filter.as_bytes()).is_ok_and(|filter| permissions.writes_all(&filter))
 }
 
 /// Returns true if a sender may read the messages of a subject. A denial is not logged.
-fn sees(permissions: &dyn Permissions, subject: &str) -> bool {
+fn may_read_all(permissions: &dyn Permissions, subject: &str) -> bool {
     RawFilter::parse(subject.as_bytes()).is_ok_and(|filter| permissions.readable(&filter) == Extent::All)
 }
 
 /// Checks that a sender may write a subject.
 fn check_write(permissions: &dyn Permissions, subject: &str) -> Result<(), ApiError> {
-    if literal(subject).is_some_and(|name| permissions.may_write(name)) {
+    if parse_literal_subject(subject).is_some_and(|name| permissions.may_write(name)) {
         Ok(())
     } else {
         Err(ApiError::not_permitted())
@@ -286,7 +286,7 @@ fn check_move(permissions: &dyn Permissions, subject: &str, headers: &[u8]) -> R
 fn check_retained(permissions: &dyn Permissions, subject: &str, directives: &Directives<'_>) -> Result<(), ApiError> {
     check_write(permissions, subject)?;
     // Inbox subjects must not be stored, because readers of stored messages are not checked for inbox ownership.
-    let is_storable = literal(ruled_name(subject)).is_some_and(may_be_stored);
+    let is_storable = parse_literal_subject(name_for_rules(subject)).is_some_and(may_be_stored);
     let may_respond_to =
         |text: &str| RawName::parse(text.as_bytes()).is_ok_and(|name| permissions.may_deliver_to(name));
     if is_storable && directives.texts(Header::Response).all(may_respond_to) {

@@ -163,8 +163,8 @@ impl Operation {
     /// Returns the size with which the operation counts in its tenant's queue, in bytes.
     pub fn bytes(&self) -> u64 {
         /// Fixed size that each operation counts in addition to its contents, in bytes.
-        const OVERHEAD: usize = 64;
-        (self.subject.len() + self.headers.len() + self.payload.len() + self.mqtt_bytes() + OVERHEAD) as u64
+        const OVERHEAD_BYTES: usize = 64;
+        (self.subject.len() + self.headers.len() + self.payload.len() + self.mqtt_bytes() + OVERHEAD_BYTES) as u64
     }
 
     fn mqtt_bytes(&self) -> usize {
@@ -199,7 +199,7 @@ impl Operation {
     }
 
     /// Returns true for the request of a source or mirror, see [`crate::protocol`].
-    pub fn is_copy(&self) -> bool {
+    pub fn is_replication_request(&self) -> bool {
         self.subject.starts_with(COPY_PREFIX)
     }
 
@@ -215,7 +215,7 @@ impl Operation {
 
     /// Returns true for an API request. Pulls and replication requests do not count.
     pub(super) fn is_request(&self) -> bool {
-        !self.is_publish() && !self.is_copy() && self.mqtt.is_none() && self.can_be_refused()
+        !self.is_publish() && !self.is_replication_request() && self.mqtt.is_none() && self.can_be_refused()
     }
 
     /// Returns true if clients understand an error as the response. For acknowledgements and pulls, they do not.

@@ -11,7 +11,7 @@ use glocal_core::name::RawFilter;
 
 use super::state::catalog::Stream;
 use super::{Keeper, Permissions, StreamId};
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 
 impl Keeper {
     /// Checks that an agent may search a stream with some filters.
@@ -71,7 +71,7 @@ impl Keeper {
         if may_read_in_stream(filter) {
             return Ok(true);
         }
-        if literal(filter.as_str()).is_some() {
+        if parse_literal_subject(filter.as_str()).is_some() {
             return Ok(false);
         }
         let subjects = &stream.filters;
@@ -79,7 +79,8 @@ impl Keeper {
         const CHECK_VISITS: usize = 4;
         self.cache.visit(CHECK_VISITS * subjects.len());
         let mut parts = subjects.iter().filter(|subject| subject_overlaps(subject, filter)).peekable();
-        let is_readable = |subject: &RawFilter| subject.common(filter).is_some_and(|part| may_read_in_stream(&part));
+        let is_readable =
+            |subject: &RawFilter| subject.intersection(filter).is_some_and(|part| may_read_in_stream(&part));
         // A filter outside the stream's subjects is refused, because it can match messages of former subjects.
         Ok(parts.peek().is_some() && parts.all(is_readable))
     }

@@ -27,9 +27,9 @@ pub struct Rehearsal {
 }
 
 /// Permissions that allow everything.
-struct Owner;
+struct AllowAll;
 
-impl Permissions for Owner {
+impl Permissions for AllowAll {
     fn is_own(&self) -> bool {
         true
     }
@@ -99,7 +99,7 @@ impl Rehearsal {
             headers,
             payload: body.into(),
             reply,
-            permissions: Arc::new(Owner),
+            permissions: Arc::new(AllowAll),
             mqtt: None,
         }));
         let answers = std::mem::take(&mut self.keeper.output).answers;

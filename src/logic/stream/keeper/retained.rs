@@ -10,7 +10,8 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::Provenance;
 use glocal_core::mqtt::{
-    ANSWER_PREFIX, PAGE_FILTERS, Page, PageRequest, RETAINED_PREFIX, RETAINED_STREAM, Retained, Unread, ruled_name,
+    PAGE_FILTERS, Page, PageRequest, REPLY_PREFIX, RETAINED_PREFIX, RETAINED_STREAM, Retained, UnreadRange,
+    name_for_rules,
 };
 use glocal_core::name::RawFilter;
 use serde_json::json;
@@ -22,7 +23,7 @@ use super::publishing::messages::READ_AHEAD;
 use super::reading::walk::Walk;
 use super::writers::WRITER_HEADER;
 use super::{Answer, Keeper, Operation, Owner, Permissions, Progress, StepError, StreamId, done};
-use crate::config::{StreamConfig, literal};
+use crate::config::{StreamConfig, parse_literal_subject};
 use crate::limits::{COMMIT_QUANTUM_BYTES, MQTT_PAGE_BYTES};
 use crate::rows::{Stored, StreamRow};
 
@@ -30,18 +31,18 @@ use crate::rows::{Stored, StreamRow};
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Page that a request has collected so far.
 #[derive(Debug)]
-pub(super) struct Collected {
+pub(super) struct PartialPage {
     stream: StreamId,
     /// Range of sequences that remains to be searched.
-    unread: Unread,
+    unread: UnreadRange,
     /// Encoded messages.
     messages: Vec<u8>,
 }
 
 impl Operation {
     /// Returns true if an MQTT session waits for the response. It needs a response even where NATS clients get none.
-    pub(super) fn is_of_device(&self) -> bool {
-        self.reply.as_ref().is_some_and(|to| to.inbox.starts_with(ANSWER_PREFIX))
+    pub(super) fn is_from_mqtt_session(&self) -> bool {
+        self.reply.as_ref().is_some_and(|to| to.inbox.starts_with(REPLY_PREFIX))
     }
 }
 
@@ -65,7 +66,7 @@ impl Keeper {
             payload: request.payload.slice_ref(message.payload),
             ..request.clone()
         };
-        if literal(&publish.subject).is_none() || message.headers.len() > HEADERS_BYTES_MAX {
+        if parse_literal_subject(&publish.subject).is_none() || message.headers.len() > HEADERS_BYTES_MAX {
             return Err(ApiError::message_too_large().into());
         }
         check_retained_publish(&publish, &Directives::parse(&publish.headers))?;
@@ -107,13 +108,16 @@ impl Keeper {
             Ok(stream) if !filters.is_empty() => stream,
             _ => {
                 // Nothing can match. An empty range tells the session that no page follows.
-                self.answer(operation, Page { unread: Unread { first: 1, last: 0 }, messages: &[] }.encode().into());
+                self.answer(
+                    operation,
+                    Page { unread: UnreadRange { first: 1, last: 0 }, messages: &[] }.encode().into(),
+                );
                 return Ok(Progress::Done(()));
             }
         };
         let job = self.job();
-        job.turn_to(Owner::Stream(stream));
-        let mut page = match job.take_state::<Collected>().filter(|page| page.stream == stream) {
+        job.set_search_owner(Owner::Stream(stream));
+        let mut page = match job.take_state::<PartialPage>().filter(|page| page.stream == stream) {
             Some(page) => page,
             None => done!(self.begin_page(stream, request.unread, &filters, &*operation.permissions)?),
         };
@@ -133,29 +137,29 @@ impl Keeper {
     fn begin_page(
         &mut self,
         stream: StreamId,
-        asked: Unread,
+        asked: UnreadRange,
         filters: &[RawFilter],
         permissions: &dyn Permissions,
-    ) -> Result<Progress<Collected>, StepError> {
+    ) -> Result<Progress<PartialPage>, StepError> {
         // Until the stream is settled, a subject may still have its replaced message.
         done!(self.settle(stream)?);
-        let mut unread = Unread { first: asked.first.max(1), last: asked.last.min(self.state(stream)?.last) };
+        let mut unread = UnreadRange { first: asked.first.max(1), last: asked.last.min(self.state(stream)?.last) };
         if let [only] = filters
-            && literal(only.as_str()).is_some()
+            && parse_literal_subject(only.as_str()).is_some()
         {
             // The response reveals this sequence, so a denied topic must look like a topic without a message.
             let seq = if permissions.may_read(only) { done!(self.last_of(stream, only.as_str(), true)?) } else { None };
             // No message has the sequence 0, so it makes the range empty.
             let seq = seq.unwrap_or(0);
-            unread = Unread { first: unread.first.max(seq), last: unread.last.min(seq) };
+            unread = UnreadRange { first: unread.first.max(seq), last: unread.last.min(seq) };
         }
-        Ok(Progress::Done(Collected { stream, unread, messages: Vec::new() }))
+        Ok(Progress::Done(PartialPage { stream, unread, messages: Vec::new() }))
     }
 
     /// Adds messages to a page until it is full, the range is exhausted, or the step has used its share of work.
     fn fill_page(
         &mut self,
-        page: &mut Collected,
+        page: &mut PartialPage,
         filters: &[RawFilter],
         permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
@@ -192,9 +196,14 @@ impl Keeper {
     }
 
     fn as_retained<'m>(&self, stored: &'m Stored) -> Retained<'m> {
-        let age_ns = self.clock.ns.saturating_sub(self.clock.past(stored.ns));
+        let age_ns = self.clock.ns.saturating_sub(self.clock.age_start_ns(stored.ns));
         let age_seconds = u32::try_from(age_ns / NANOS_PER_SECOND).unwrap_or(u32::MAX);
-        Retained { name: ruled_name(&stored.subject), headers: &stored.headers, payload: &stored.payload, age_seconds }
+        Retained {
+            name: name_for_rules(&stored.subject),
+            headers: &stored.headers,
+            payload: &stored.payload,
+            age_seconds,
+        }
     }
 
     /// Sends a response to an operation, if it has a reply subject.

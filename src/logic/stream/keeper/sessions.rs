@@ -124,7 +124,7 @@ pub(super) struct Sessions {
     /// Unfinished scans for the retained messages of new filters, by session.
     scans: BTreeMap<Number, Scans>,
     /// Unfinished scans that were loaded from the rows, and that the start has yet to resume.
-    owed: Vec<(Number, OwedValues)>,
+    loaded_scans: Vec<(Number, OwedValues)>,
     /// Sessions that may be able to send.
     ready: BTreeSet<Number>,
     /// Sessions that are blocked until their account has fewer bytes in flight.
@@ -156,7 +156,7 @@ impl Sessions {
             debts: Debts::default(),
             newcomers: Newcomers::default(),
             scans: BTreeMap::new(),
-            owed: Vec::new(),
+            loaded_scans: Vec::new(),
             ready: BTreeSet::new(),
             waiting: BTreeSet::new(),
             inbound: BTreeSet::new(),
@@ -172,12 +172,12 @@ impl Sessions {
             done!(self.catch_up(keeper)?);
         }
         if matches!(request, Request::Open(..) | Request::Subscribe(..)) {
-            done!(self.make_way(keeper));
+            done!(self.reclaim_memory(keeper));
         }
         match request {
             Request::Publish(publish) => return self.publish(keeper, publish, operation),
             Request::Will { publish, connection } => {
-                return Ok(self.take_will(keeper, publish, *connection, operation));
+                return Ok(self.accept_will(keeper, publish, *connection, operation));
             }
             Request::Open(attachment, open) => return self.open(keeper, *attachment, open),
             Request::Subscribe(attachment, added) => return Ok(self.subscribe(keeper, *attachment, added)),
@@ -247,7 +247,7 @@ impl Sessions {
 
 /// Turns a refusal into `None`. The refusal comes from a damaged row, and background work has no client to report it
 /// to.
-fn tolerate<T>(result: Result<T, StepError>) -> Result<Option<T>, MissingRows> {
+fn ignore_refusal<T>(result: Result<T, StepError>) -> Result<Option<T>, MissingRows> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(StepError::Refused(_)) => Ok(None),

@@ -160,7 +160,7 @@ pub(super) struct Home {
     pub(super) damaged: Option<Key>,
     /// True if the test has made the rows contradict each other, so that commits are not audited.
     pub(super) is_forged: bool,
-    pub(super) audit_pace: AuditPace,
+    pub(super) audit_pace: AuditPacer,
     /// Keys of a damaged page, and those among them that were written or deleted since.
     pub(super) lost: Option<(KeyRange, Vec<KeyRange>)>,
     /// Highest cost of one step.
@@ -215,7 +215,7 @@ impl Home {
             is_cold: false,
             damaged: None,
             is_forged: false,
-            audit_pace: AuditPace::default(),
+            audit_pace: AuditPacer::default(),
             lost: None,
             largest_step: 0,
             start_ns: START_NS,

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use glocal_core::limits::{COPY_PATH_MAX, HEADERS_BYTES_MAX, RAW_BYTES_MAX};
 use glocal_core::name::RawName;
 
-use super::request::{choice, text};
-use super::{OriginState, Position, list, shared, write_position};
+use super::request::{read_choice, read_text};
+use super::{OriginState, Position, read_list, read_shared, write_position};
 use crate::codec::{Read, Write};
 use crate::limits::COPY_BATCH_ITEMS_MAX;
 
@@ -20,7 +20,7 @@ const MESSAGE_HEAD_BYTES: usize = 30;
 pub struct CopyBatch {
     /// Number of the request.
     pub number: u64,
-    /// Checksum of the position before the batch, see [`Position::mark`].
+    /// Checksum of the position before the batch, see [`Position::checksum`].
     pub(crate) previous: u64,
     /// Position after the batch.
     pub position: Position,
@@ -95,7 +95,7 @@ impl CopyBatch {
     /// Returns true if the batch continues exactly at a position.
     #[must_use]
     pub fn follows(&self, position: Option<&Position>) -> bool {
-        self.previous == Position::mark(position)
+        self.previous == Position::checksum(position)
     }
 
     /// Returns the position of a copy that has stored the first `count` messages, and has counted `missed` and
@@ -143,16 +143,16 @@ impl CopyBatch {
         let batch = Self {
             number: read.number()?,
             previous: read.number()?,
-            restart: choice(&mut read, &RESTARTS)?,
+            restart: read_choice(&mut read, &RESTARTS)?,
             lag: read.number()?,
             missed: read.number()?,
             position: Position::decode(read.bytes()?)?,
-            upstream: list(&mut read, COPY_PATH_MAX, |read| text(read, RAW_BYTES_MAX))?,
-            deleted: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
-            messages: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
-            origin_state: if read.is_over() { None } else { Some(OriginState::read(&mut read)?) },
+            upstream: read_list(&mut read, COPY_PATH_MAX, |read| read_text(read, RAW_BYTES_MAX))?,
+            deleted: read_list(&mut read, COPY_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
+            messages: read_list(&mut read, COPY_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
+            origin_state: if read.is_empty() { None } else { Some(OriginState::read(&mut read)?) },
         };
-        if read.is_over() && batch.is_ordered() { Some(batch) } else { None }
+        if read.is_empty() && batch.is_ordered() { Some(batch) } else { None }
     }
 
     /// Returns true if the messages and the deleted ranges are ascending, and do not lie after the position.
@@ -176,7 +176,7 @@ pub(super) fn read_message(read: &mut Read<'_>, whole: &Bytes) -> Option<Message
         seq: read.number()?,
         ns: read.number()?,
         subject: Arc::from(RawName::parse(read.bytes()?).ok()?.as_str()),
-        headers: shared(read, whole).filter(|headers| headers.len() <= HEADERS_BYTES_MAX)?,
-        payload: shared(read, whole)?,
+        headers: read_shared(read, whole).filter(|headers| headers.len() <= HEADERS_BYTES_MAX)?,
+        payload: read_shared(read, whole)?,
     })
 }

@@ -8,8 +8,8 @@ use glocal_core::limits::STREAM_REQUEST_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::request::text;
-use super::{VERSION, open};
+use super::request::read_text;
+use super::{VERSION, read_versioned};
 use crate::codec::Write;
 use crate::limits::{COPY_CREATOR_BYTES_MAX, MOVING_STREAMS_MAX};
 
@@ -57,7 +57,7 @@ pub(crate) enum Verdict {
 
 impl Definition {
     /// Returns true if the payload of a store's request claims to be a definition.
-    pub(crate) fn is_in(payload: &[u8]) -> bool {
+    pub(crate) fn is_definition(payload: &[u8]) -> bool {
         payload.starts_with(&[VERSION, PURPOSE])
     }
 
@@ -81,19 +81,19 @@ impl Definition {
 
     /// Returns `None` if the payload is malformed, or exceeds a limit.
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
-        let mut read = open(payload)?;
+        let mut read = read_versioned(payload)?;
         if read.number()? != u64::from(PURPOSE) {
             return None;
         }
         let changed_ns = read.number()?;
-        let author = text(&mut read, COPY_CREATOR_BYTES_MAX)?;
+        let author = read_text(&mut read, COPY_CREATOR_BYTES_MAX)?;
         let settings = read.bytes().filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX)?;
         let mut settings: Map<String, Value> = serde_json::from_slice(settings).ok()?;
         let is_yielding = settings.remove(YIELDING_KEY).is_some();
         let companions = settings.remove(COMPANIONS_KEY).map(serde_json::from_value).transpose().ok()?;
         let companions: BTreeMap<_, _> = companions.unwrap_or_default();
         // The stream itself and its companions together must not exceed the limit.
-        if !read.is_over() || companions.len() >= MOVING_STREAMS_MAX {
+        if !read.is_empty() || companions.len() >= MOVING_STREAMS_MAX {
             return None;
         }
         Some(Self { changed_ns, author, settings, companions, is_yielding })

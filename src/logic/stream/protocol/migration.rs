@@ -7,7 +7,7 @@ use bytes::Bytes;
 use glocal_core::limits::MIGRATION_BATCH_ITEMS_MAX;
 
 use super::batch::{read_message, write_message};
-use super::{Message, VERSION, digest, list, open};
+use super::{Message, VERSION, digest, read_list, read_versioned};
 use crate::codec::Write;
 
 /// Body of `MIGRATE.STORE`: changes that make a closed stream equal to the one on another server. Applying a batch is
@@ -58,14 +58,14 @@ impl MigrationBatch {
     }
 
     pub(crate) fn decode(encoded: &Bytes) -> Option<Self> {
-        let mut read = open(encoded)?;
+        let mut read = read_versioned(encoded)?;
         let batch = Self {
             after: read.number()?,
             held: read.number()?,
-            deleted: list(&mut read, MIGRATION_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
-            messages: list(&mut read, MIGRATION_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
+            deleted: read_list(&mut read, MIGRATION_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
+            messages: read_list(&mut read, MIGRATION_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
         };
         let is_ascending = batch.messages.is_sorted_by(|a, b| a.seq < b.seq);
-        if read.is_over() && is_ascending { Some(batch) } else { None }
+        if read.is_empty() && is_ascending { Some(batch) } else { None }
     }
 }

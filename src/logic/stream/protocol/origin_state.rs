@@ -2,8 +2,8 @@
 //! (the *origin*).
 //!
 //! Release 0.6.0 refuses a batch with this trailer. The origin therefore adds it only if the number of the request has
-//! the bit [`Request::TAKES_OUTLOOK`](super::Request::TAKES_OUTLOOK). An origin of release 0.6.0 treats the bit as a
-//! part of the number.
+//! the bit [`Request::TAKES_ORIGIN_STATE`](super::Request::TAKES_OUTLOOK). An origin of release 0.6.0 treats the bit as
+//! a part of the number.
 
 use super::Lives;
 use crate::codec::{Read, Write};
@@ -16,12 +16,12 @@ pub(crate) struct OriginState {
     /// Upper bound for the matching messages after the request's position that the origin still has from the epochs
     /// (*lives*) in that position. If the copy expects more, a restore has lost the rest. It is set only in the first
     /// batch of a run.
-    pub(crate) kept: Option<u64>,
+    pub(crate) kept_messages_max: Option<u64>,
     /// Number of deleted messages for which the origin cannot determine whether they matched the filters. It is nonzero
     /// only in the first batch of a run.
-    pub(crate) gaps: u64,
+    pub(crate) uncertain_deletions: u64,
     /// Number of messages that the mirror of a bucket may have, if deletions are yet to be reported.
-    pub(crate) holds: Option<u64>,
+    pub(crate) mirror_messages_max: Option<u64>,
     /// All lives that the origin remembers. It is set only if the batch changes the lives in the position.
     pub(crate) lives: Lives,
 }
@@ -30,16 +30,19 @@ impl OriginState {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         // An optional number is encoded as 0 if it is absent, and as its successor otherwise.
         let optional = |number: Option<u64>| number.map_or(0, |number| number.saturating_add(1));
-        out.number(self.clock_ns).number(optional(self.kept)).number(self.gaps).number(optional(self.holds));
+        out.number(self.clock_ns)
+            .number(optional(self.kept_messages_max))
+            .number(self.uncertain_deletions)
+            .number(optional(self.mirror_messages_max));
         self.lives.write(out);
     }
 
     pub(super) fn read(read: &mut Read<'_>) -> Option<Self> {
         Some(Self {
             clock_ns: read.number()?,
-            kept: read.number()?.checked_sub(1),
-            gaps: read.number()?,
-            holds: read.number()?.checked_sub(1),
+            kept_messages_max: read.number()?.checked_sub(1),
+            uncertain_deletions: read.number()?,
+            mirror_messages_max: read.number()?.checked_sub(1),
             lives: Lives::read(read)?,
         })
     }

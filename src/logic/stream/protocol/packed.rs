@@ -69,7 +69,7 @@ impl Packer {
         }
 
         self.cost += START_COST + plain.len() as u64 / PACKED_BYTES_PER_COST;
-        let packed = shrink(plain);
+        let packed = compress(plain);
         if packed.is_some() {
             self.pause_bytes = 0;
             self.pause_batches = 0;
@@ -119,7 +119,7 @@ impl Packed {
 }
 
 /// Compresses a batch. Returns `None` if the saving is not worth the receiver's work.
-fn shrink(plain: &[u8]) -> Option<Vec<u8>> {
+fn compress(plain: &[u8]) -> Option<Vec<u8>> {
     // The library stops at the end of the capacity.
     let mut frame = Vec::with_capacity(plain.len() - plain.len() * PACKED_SAVING_PERCENT_MIN / 100);
     zstd_safe::compress(&mut frame, plain, LEVEL).ok()?;

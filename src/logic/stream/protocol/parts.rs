@@ -107,7 +107,7 @@ impl Assembly {
     /// Processes the payload of the next message from the origin.
     pub fn take(&mut self, payload: &Bytes) -> Reply {
         if payload.starts_with(b"{") {
-            return refusal(payload).map_or(Reply::Unreadable, Reply::Refusal);
+            return parse_refusal(payload).map_or(Reply::Unreadable, Reply::Refusal);
         }
         let reply = self.read(payload);
         if !matches!(reply, Some(Reply::Part)) {
@@ -129,7 +129,7 @@ impl Assembly {
         let mut read = Read(rest);
         let batch_bytes = read.number()?;
         if batch_bytes == u64::from(WHOLE_BATCH) {
-            complete(*version, &payload.slice_ref(read.0))
+            decode_whole(*version, &payload.slice_ref(read.0))
         } else {
             self.add(*version, batch_bytes, read)
         }
@@ -151,11 +151,11 @@ impl Assembly {
             return Some(Reply::Part);
         }
         let contents = Bytes::from(std::mem::take(&mut self.contents));
-        if digest(&contents) == checksum { complete(version, &contents) } else { None }
+        if digest(&contents) == checksum { decode_whole(version, &contents) } else { None }
     }
 }
 
-fn complete(version: u8, contents: &Bytes) -> Option<Reply> {
+fn decode_whole(version: u8, contents: &Bytes) -> Option<Reply> {
     if version == PACKED_VERSION {
         Packed::parse(contents).map(Reply::Packed)
     } else {
@@ -164,7 +164,7 @@ fn complete(version: u8, contents: &Bytes) -> Option<Reply> {
 }
 
 /// Returns the error in a store's response, or `None` if the response is not an error.
-pub(crate) fn refusal(payload: &[u8]) -> Option<ApiError> {
+pub(crate) fn parse_refusal(payload: &[u8]) -> Option<ApiError> {
     if payload.len() > STREAM_REQUEST_BYTES_MAX {
         return None;
     }

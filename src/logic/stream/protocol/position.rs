@@ -5,7 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{VERSION, digest, list, open};
+use super::{VERSION, digest, read_list, read_versioned};
 use crate::codec::{Read, Write};
 use crate::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 
@@ -90,16 +90,16 @@ impl Position {
     }
 
     /// Invalidates the position. It then has no history in common with the origin, which responds with a restart.
-    pub(crate) fn void(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.lives.clear();
     }
 
-    pub(crate) const fn is_void(&self) -> bool {
+    pub(crate) const fn is_invalidated(&self) -> bool {
         self.lives.is_empty()
     }
 
     /// Returns true if both positions list the same lives, ignoring their ends.
-    pub(crate) fn has_lives_of(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_lives(&self, other: &Self) -> bool {
         self.lives.iter().map(|life| life.id).eq(other.lives.iter().map(|life| life.id))
     }
 
@@ -119,20 +119,21 @@ impl Position {
     /// Decodes a position. Returns `None` if it is malformed.
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
-        let mut read = open(encoded)?;
+        let mut read = read_versioned(encoded)?;
         let is_small = |number: &u64| *number < NUMBER_BOUND;
         let through = read.number().filter(is_small)?;
         let stream = read.number()?;
         let match_count = MatchCount { id: read.number()?, messages: read.number().filter(is_small)? };
         let report = Report { id: read.number()?, is_partial: read.number()? != 0 };
         let erased = Erased { since_ns: read.number()?, count: read.number()? };
-        let lives =
-            list(&mut read, RESUMPTIONS_MAX, |read| Some(HistoryEpoch { id: read.number()?, end: read.number()? }))?;
-        if read.is_over() { Some(Self { through, stream, lives, match_count, report, erased }) } else { None }
+        let lives = read_list(&mut read, RESUMPTIONS_MAX, |read| {
+            Some(HistoryEpoch { id: read.number()?, end: read.number()? })
+        })?;
+        if read.is_empty() { Some(Self { through, stream, lives, match_count, report, erased }) } else { None }
     }
 
     /// Returns the checksum by which a batch identifies the position that it follows, or 0 for no position.
-    pub(crate) fn mark(position: Option<&Self>) -> u64 {
+    pub(crate) fn checksum(position: Option<&Self>) -> u64 {
         position.map_or(0, |position| digest(&position.encode()))
     }
 }
@@ -154,7 +155,7 @@ impl Lives {
 
     pub(super) fn read(read: &mut Read<'_>) -> Option<Self> {
         let mut end = 0_u64;
-        let lives = list(read, LIVES_MAX + RESUMPTIONS_MAX, |read| {
+        let lives = read_list(read, LIVES_MAX + RESUMPTIONS_MAX, |read| {
             let id = read.number()?;
             end = end.wrapping_add(read.number()?);
             Some(HistoryEpoch { id, end })

@@ -1,10 +1,10 @@
 //! Encodes the replication requests that a source or mirror sends to the stream that it replicates (its *origin*).
 
-use glocal_core::jetstream::is_name;
+use glocal_core::jetstream::is_valid_name;
 use glocal_core::limits::RAW_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::{Position, VERSION, list, open, write_position};
+use super::{Position, VERSION, read_list, read_versioned, write_position};
 use crate::codec::{Read, Write};
 use crate::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX};
 
@@ -22,7 +22,7 @@ const START_TIME: u64 = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     /// Purpose of the request.
-    pub want: RequestPurpose,
+    pub purpose: RequestPurpose,
     /// Store of the copy: the name of its site, or `home`.
     pub store: String,
     /// Name of the replicating stream.
@@ -102,7 +102,7 @@ impl Request {
 
     /// Bit in the number of a run whose copy can read the origin's state of a batch. The numbers of release 0.6.0 are
     /// far lower.
-    pub const TAKES_OUTLOOK: u64 = 1 << 62;
+    pub const TAKES_ORIGIN_STATE: u64 = 1 << 62;
 
     /// Bit in the number of a run whose copy accepts packed batches. An origin of release 0.6.0 treats it as a part of
     /// the number.
@@ -132,7 +132,7 @@ impl Request {
         };
 
         let mut out = vec![VERSION];
-        match self.want {
+        match self.purpose {
             RequestPurpose::Messages => out.number(PURPOSE_MESSAGES),
             RequestPurpose::End => out.number(PURPOSE_END),
             RequestPurpose::Purge { keep } => out.number(PURPOSE_PURGE).number(keep),
@@ -155,45 +155,45 @@ impl Request {
     /// Decodes a request. Returns `None` if it is malformed, exceeds a limit, or has an unknown version.
     #[must_use]
     pub fn decode(payload: &[u8]) -> Option<Self> {
-        let mut read = open(payload)?;
+        let mut read = read_versioned(payload)?;
         let request = Self {
-            want: match read.number()? {
+            purpose: match read.number()? {
                 PURPOSE_MESSAGES => RequestPurpose::Messages,
                 PURPOSE_END => RequestPurpose::End,
                 PURPOSE_PURGE => RequestPurpose::Purge { keep: read.number()? },
                 PURPOSE_CLAIM => RequestPurpose::Claim,
                 _ => return None,
             },
-            store: read.text().filter(|name| is_name(name))?.to_owned(),
-            stream: read.text().filter(|name| is_name(name))?.to_owned(),
+            store: read.text().filter(|name| is_valid_name(name))?.to_owned(),
+            stream: read.text().filter(|name| is_valid_name(name))?.to_owned(),
             created_ns: read.number()?,
             copy: read.number()?,
             number: read.number()?,
             window_bytes: read.number()?,
-            creator: text(&mut read, COPY_CREATOR_BYTES_MAX)?,
-            mode: choice(&mut read, &[Mode::Source, Mode::Mirror, Mode::Bucket])?,
+            creator: read_text(&mut read, COPY_CREATOR_BYTES_MAX)?,
+            mode: read_choice(&mut read, &[Mode::Source, Mode::Mirror, Mode::Bucket])?,
             start: match (read.number()?, read.number()?) {
                 (START_FIRST, _) => Start::First,
                 (START_SEQUENCE, seq) => Start::Sequence(seq),
                 (START_TIME, ns) => Start::Time(ns),
                 _ => return None,
             },
-            filters: list(&mut read, CONFIG_FILTERS_MAX, |read| text(read, RAW_BYTES_MAX))?,
-            renamed: list(&mut read, CONFIG_FILTERS_MAX, |read| text(read, RAW_BYTES_MAX))?,
+            filters: read_list(&mut read, CONFIG_FILTERS_MAX, |read| read_text(read, RAW_BYTES_MAX))?,
+            renamed: read_list(&mut read, CONFIG_FILTERS_MAX, |read| read_text(read, RAW_BYTES_MAX))?,
             position: match read.bytes()? {
                 [] => None,
                 encoded => Some(Position::decode(encoded)?),
             },
         };
-        if read.is_over() { Some(request) } else { None }
+        if read.is_empty() { Some(request) } else { None }
     }
 }
 
 /// Reads an index, and returns that element of `values`.
-pub(super) fn choice<T: Copy>(read: &mut Read<'_>, values: &[T]) -> Option<T> {
+pub(super) fn read_choice<T: Copy>(read: &mut Read<'_>, values: &[T]) -> Option<T> {
     values.get(usize::try_from(read.number()?).ok()?).copied()
 }
 
-pub(super) fn text(read: &mut Read<'_>, bytes_max: usize) -> Option<String> {
+pub(super) fn read_text(read: &mut Read<'_>, bytes_max: usize) -> Option<String> {
     read.text().filter(|text| text.len() <= bytes_max).map(str::to_owned)
 }

@@ -48,8 +48,8 @@ fn join(parts: &[Bytes]) -> Option<CopyBatch> {
 
 #[test]
 fn requests_survive_and_no_beginning_of_one_is_a_request() {
-    let purge = Request { want: RequestPurpose::Purge { keep: 3 }, ..request() };
-    for request in [request(), Request { want: RequestPurpose::End, position: None, ..request() }, purge] {
+    let purge = Request { purpose: RequestPurpose::Purge { keep: 3 }, ..request() };
+    for request in [request(), Request { purpose: RequestPurpose::End, position: None, ..request() }, purge] {
         let encoded = request.encode();
         assert_eq!(Request::decode(&encoded), Some(request));
         assert!((0..encoded.len()).all(|end| Request::decode(&encoded[..end]).is_none()));
@@ -65,7 +65,13 @@ fn the_largest_message_travels_in_parts_that_fit() {
         ..message(9, vec![1; MAX_PAYLOAD_BYTES_CEILING as usize])
     };
     let lives = Lives(position().lives);
-    let origin_state = Some(OriginState { clock_ns: 5, kept: Some(0), gaps: 3, holds: None, lives });
+    let origin_state = Some(OriginState {
+        clock_ns: 5,
+        kept_messages_max: Some(0),
+        uncertain_deletions: 3,
+        mirror_messages_max: None,
+        lives,
+    });
     let deletions = CopyBatch { deleted: vec![1..=1, 3..=9], origin_state, ..batch(vec![]) };
     for (batch, max, count) in [(batch(vec![largest]), MAX_PAYLOAD_BYTES_CEILING as usize, 2), (deletions, 1024, 1)] {
         let parts = batch.encode(max);

@@ -62,7 +62,7 @@ impl SiteBroker {
     }
 
     /// Returns true if this is still the broker that has sent a message, and no later revocation can apply to it.
-    pub(crate) fn has_spared(&self, sender: &Self) -> bool {
+    pub(crate) fn still_trusts(&self, sender: &Self) -> bool {
         self.name == sender.name
             && self.revoked_before <= sender.revoked_before
             && self.revoked_serials == sender.revoked_serials
@@ -91,7 +91,10 @@ mod tests {
     fn a_revocation_of_dates_before_all_certificates_spares_the_sender() {
         let broker = |revoked_before| SiteBroker { name: "plant/b1".to_owned(), revoked_before, revoked_serials: None };
         let sender = broker(None).as_sender(Some(100));
-        assert_eq!([None, Some(100), Some(101)].map(|before| broker(before).has_spared(&sender)), [true, true, false]);
+        assert_eq!(
+            [None, Some(100), Some(101)].map(|before| broker(before).still_trusts(&sender)),
+            [true, true, false]
+        );
     }
 
     #[test]

@@ -60,8 +60,8 @@ impl SourceRow {
             missed: read.number()?,
             looped: read.number()?,
             restarts: read.number()?,
-            lag: if read.is_over() { 0 } else { read.number()? },
+            lag: if read.is_empty() { 0 } else { read.number()? },
         };
-        if read.is_over() { Some(row) } else { None }
+        if read.is_empty() { Some(row) } else { None }
     }
 }

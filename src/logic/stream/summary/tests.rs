@@ -75,10 +75,10 @@ fn large_subjects_give_a_small_summary_or_none() {
 fn a_count_goes_down_to_zero_and_no_further() {
     let mut value = span(|_| "s".to_owned());
     for left in (0..SPAN).rev() {
-        value = without(&value, "s").unwrap();
+        value = without_message(&value, "s").unwrap();
         assert_eq!(count(&value, "s"), Some(left));
     }
-    assert_eq!(without(&value, "s"), None);
+    assert_eq!(without_message(&value, "s"), None);
 }
 
 /// Returns subjects with 1 to 4 tokens. Each position has its own number of different tokens, and long or short ones.
@@ -110,7 +110,7 @@ proptest! {
         let mut value = summarize(&subjects).unwrap();
         let all = subjects.clone();
         for subject in subjects.drain(..deleted.min(all.len())) {
-            value = without(&value, &subject).unwrap();
+            value = without_message(&value, &subject).unwrap();
         }
         prop_assert_eq!(Summary::decode(&value).unwrap().messages, subjects.len() as u64);
         for choices in filters {
@@ -135,7 +135,7 @@ proptest! {
             *index.get_mut(&mut value[..24]) = byte;
         }
         if Summary::decode(&value).is_some() {
-            let _ = (count(&value, "s.77"), count(&value, "*.1"), without(&value, "s.77"));
+            let _ = (count(&value, "s.77"), count(&value, "*.1"), without_message(&value, "s.77"));
         }
     }
 }

@@ -109,7 +109,7 @@ impl Layout for FirstSection {
             return Err(Fault::Form(form));
         }
         let tenant = TenantId::read(from)?;
-        let mut section = Section::new(tenant, widened(Form::read(from)?));
+        let mut section = Section::new(tenant, pad_nonce(Form::read(from)?));
         section.issuers = Form::read(from)?;
         section.edges = Form::read(from)?;
         section.grants = Vec::<FirstGrant>::read(from)?.into_iter().map(Grant::from).collect();
@@ -131,7 +131,7 @@ impl Layout for FirstSection {
 
 /// Pads a nonce of the first layout with zeros. The fabric tool derives the same first half for the second layout, so
 /// the section keeps its id, and stays in force until its successor arrives.
-fn widened(short: [u8; 16]) -> [u8; 32] {
+fn pad_nonce(short: [u8; 16]) -> [u8; 32] {
     let mut nonce = [0; 32];
     nonce[..16].copy_from_slice(&short);
     nonce
@@ -151,6 +151,6 @@ impl From<FirstNode> for NodeEntry {
 
 impl From<FirstGrant> for Grant {
     fn from(FirstGrant { name, tenant, write, filter }: FirstGrant) -> Self {
-        Self { name, tenant, access: GrantAccess::of(!write, write), filter, expires: None }
+        Self { name, tenant, access: GrantAccess::from_permissions(!write, write), filter, expires: None }
     }
 }

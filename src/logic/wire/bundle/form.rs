@@ -88,7 +88,7 @@ impl Layout for Section {
             // Restore the fields whose values are carried by extensions.
             section.complete_home();
             section.complete_sites();
-            section.complete_rules();
+            section.decode_fleet_rules();
         }
         Ok(section)
     }
@@ -295,7 +295,7 @@ impl Form for Grant {
         let grant = Self {
             name: Form::read(from)?,
             tenant: Form::read(from)?,
-            access: GrantAccess::of(Form::read(from)?, Form::read(from)?),
+            access: GrantAccess::from_permissions(Form::read(from)?, Form::read(from)?),
             filter: Form::read(from)?,
             expires: Form::read(from)?,
         };

@@ -51,15 +51,15 @@ fn length(text: &Option<String>) -> usize {
 pub(super) fn check(control: &Control) -> Checked {
     match control {
         Control::Hello(body) => {
-            versions(&body.versions)?;
+            check_versions(&body.versions)?;
             at_most("client", body.client.len(), CLIENT_NAME_BYTES_MAX)?;
             ensure("default_class", Class::from_code(body.default_class).is_some())
         }
         Control::Welcome(body) => {
             at_most("node", body.node.len(), NODE_ID_BYTES_MAX)?;
             at_most("role", body.role.len(), ROLE_BYTES_MAX)?;
-            identity(&body.tenant, &body.region, &body.agent, &body.uid)?;
-            max_payload(body.max_payload)?;
+            check_identity(&body.tenant, &body.region, &body.agent, &body.uid)?;
+            check_max_payload(body.max_payload)?;
             // Clients append a token to the prefix, so it must end with a dot.
             ensure("inbox", body.inbox.len() <= INBOX_PREFIX_BYTES_MAX && body.inbox.ends_with('.'))
         }
@@ -70,7 +70,7 @@ pub(super) fn check(control: &Control) -> Checked {
         Control::Denied(body) => {
             ensure("access", body.access <= BINARY_CODE_MAX)?;
             at_most("subject", body.subject.len(), QUALIFIED_BYTES_MAX)?;
-            reason(&body.code, &body.text)
+            check_reason(&body.code, &body.text)
         }
         Control::NoResponders(body) => {
             at_most("subject", body.subject.len(), QUALIFIED_BYTES_MAX)?;
@@ -80,8 +80,8 @@ pub(super) fn check(control: &Control) -> Checked {
             at_most("broker", body.broker.len(), NODE_ID_BYTES_MAX)?;
             at_most("edge", body.edge.len(), LABEL_BYTES_MAX)
         }
-        Control::Goodbye(body) => reason(&body.code, &body.text),
-        Control::Error(body) => reason(&body.code, &body.text),
+        Control::Goodbye(body) => check_reason(&body.code, &body.text),
+        Control::Error(body) => check_reason(&body.code, &body.text),
         Control::Subscribed(_) | Control::Unsubscribe(_) | Control::Ack(_) | Control::Ping(_) | Control::Pong(_) => {
             Ok(())
         }
@@ -93,18 +93,18 @@ pub(super) fn check(control: &Control) -> Checked {
 fn check_bridge(control: &Control) -> Checked {
     match control {
         Control::BridgeHello(body) => {
-            versions(&body.versions)?;
+            check_versions(&body.versions)?;
             at_most("fabric", body.fabric.len(), LABEL_BYTES_MAX)?;
             at_most("node", body.node.len(), NODE_ID_BYTES_MAX)?;
             at_most("edge", body.edge.len(), LABEL_BYTES_MAX)?;
-            max_payload(body.max_payload)?;
+            check_max_payload(body.max_payload)?;
             ensure("tenant_id_form", body.tenant_id_form <= BINARY_CODE_MAX)
         }
-        Control::BridgeError(body) => reason(&body.code, &body.text),
+        Control::BridgeError(body) => check_reason(&body.code, &body.text),
         Control::AllowedSet(AllowedSet { macs, .. }) | Control::AllowedUpdate(AllowedUpdate { macs, .. }) => {
             at_most("macs", macs.len(), ALLOWED_SET_MACS_MAX)
         }
-        Control::AnnounceSender(body) => identity(&body.tenant, &body.region, &body.agent, &body.uid),
+        Control::AnnounceSender(body) => check_identity(&body.tenant, &body.region, &body.agent, &body.uid),
         Control::AnnounceBroker(AnnounceBroker { node, .. })
         | Control::LinkObserver(LinkObserver { node, .. })
         | Control::LinkHome(LinkHome { node, .. }) => at_most("node", node.len(), NODE_ID_BYTES_MAX),
@@ -149,21 +149,23 @@ fn check_bridge(control: &Control) -> Checked {
 /// Checks fields of bodies about delivery and interest.
 fn check_lane(control: &Control) -> Checked {
     match control {
-        Control::Delivered(Delivered { class, .. }) | Control::Overflowed(Overflowed { class, .. }) => reliable(*class),
+        Control::Delivered(Delivered { class, .. }) | Control::Overflowed(Overflowed { class, .. }) => {
+            check_reliable_class(*class)
+        }
         Control::LossQuery(LossQuery { class, .. }) | Control::LossReport(LossReport { class, .. }) => {
-            unacknowledged(*class)
+            check_unacknowledged_class(*class)
         }
         Control::Unserved(body) => {
-            unacknowledged(body.class)?;
+            check_unacknowledged_class(body.class)?;
             at_most("groups", body.groups.len(), UNSERVED_GROUPS_MAX)?;
             at_most("groups", body.groups.iter().map(String::len).max().unwrap_or(0), QUEUE_GROUP_BYTES_MAX)
         }
         Control::Unsendable(body) => {
-            reliable(body.class)?;
+            check_reliable_class(body.class)?;
             at_most("target", body.target.len(), NODE_ID_BYTES_MAX)
         }
         Control::Memberless(body) => {
-            reliable(body.class)?;
+            check_reliable_class(body.class)?;
             ensure("group", (1..=QUEUE_GROUP_BYTES_MAX).contains(&body.group.len()))
         }
         Control::Undelivered(body) => {
@@ -185,30 +187,30 @@ fn check_lane(control: &Control) -> Checked {
     }
 }
 
-fn versions(versions: &[u16]) -> Checked {
+fn check_versions(versions: &[u16]) -> Checked {
     ensure("versions", (1..=HELLO_VERSIONS_MAX).contains(&versions.len()))
 }
 
-fn max_payload(bytes: u32) -> Checked {
+fn check_max_payload(bytes: u32) -> Checked {
     ensure("max_payload", bytes <= MAX_PAYLOAD_BYTES_CEILING)
 }
 
-fn identity(tenant: &str, region: &Option<String>, agent: &Option<String>, uid: &str) -> Checked {
+fn check_identity(tenant: &str, region: &Option<String>, agent: &Option<String>, uid: &str) -> Checked {
     at_most("tenant", tenant.len(), LABEL_BYTES_MAX)?;
     at_most("region", length(region), LABEL_BYTES_MAX)?;
     at_most("agent", length(agent), LABEL_BYTES_MAX)?;
     at_most("uid", uid.len(), UID_BYTES_MAX)
 }
 
-fn reason(code: &str, text: &str) -> Checked {
+fn check_reason(code: &str, text: &str) -> Checked {
     at_most("code", code.len(), CODE_BYTES_MAX)?;
     at_most("text", text.len(), TEXT_BYTES_MAX)
 }
 
-fn reliable(class: u8) -> Checked {
+fn check_reliable_class(class: u8) -> Checked {
     ensure("class", Class::from_code(class).is_some_and(Class::is_reliable))
 }
 
-fn unacknowledged(class: u8) -> Checked {
+fn check_unacknowledged_class(class: u8) -> Checked {
     ensure("class", Class::from_code(class).is_some_and(|class| !class.is_reliable()))
 }

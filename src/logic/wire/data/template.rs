@@ -67,14 +67,14 @@ impl DataTemplate {
     }
 }
 
-/// A complete relayed frame without reply subject and time to live. [`Self::fixed`] and [`Self::middle`] determine its
-/// route.
+/// A complete relayed frame without reply subject and time to live. [`Self::prefix_fields`] and [`Self::ext_and_name`]
+/// determine its route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlainRelay<'a> {
     /// Kind, class, hops and the lengths of extensions and name.
-    pub fixed: u64,
+    pub prefix_fields: u64,
     /// Extensions and name.
-    pub middle: &'a [u8],
+    pub ext_and_name: &'a [u8],
     /// Sequence number.
     pub seq: u64,
     /// Header block.
@@ -99,13 +99,13 @@ impl<'a> PlainRelay<'a> {
         let Prefix { frame_bytes, payload_bytes, headers_bytes, name_bytes, ext_bytes, .. } =
             Prefix::read(prefix).ok().filter(|prefix| limits.has_capacity_for(prefix.payload_bytes))?;
         let (seq, rest) = rest.split_first_chunk::<SEQ_BYTES>()?;
-        let (middle, rest) = rest.split_at_checked(ext_bytes + name_bytes)?;
+        let (ext_and_name, rest) = rest.split_at_checked(ext_bytes + name_bytes)?;
         let (headers, rest) = rest.split_at_checked(headers_bytes)?;
         let payload = rest.get(..payload_bytes)?;
         // The lengths of the frame and of its headers are left out, because they vary between messages of one sender
         // and name.
-        let fixed = u64::from_le_bytes([kind, class, hops, n0, n1, e0, e1, 0]);
-        Some(Self { fixed, middle, seq: u64::from_le_bytes(*seq), headers, payload, frame_bytes })
+        let prefix_fields = u64::from_le_bytes([kind, class, hops, n0, n1, e0, e1, 0]);
+        Some(Self { prefix_fields, ext_and_name, seq: u64::from_le_bytes(*seq), headers, payload, frame_bytes })
     }
 }
 
@@ -192,7 +192,7 @@ mod tests {
                 let frame = DataFrame::decode(&written).unwrap();
                 prop_assert_eq!((split.seq, split.frame_bytes), (seq, written.len()));
                 prop_assert_eq!((split.headers, split.payload), (frame.headers, frame.payload));
-                prop_assert_eq!(split.middle, [frame.ext.bytes(), frame.name].concat());
+                prop_assert_eq!(split.ext_and_name, [frame.ext.bytes(), frame.name].concat());
                 prop_assert!((0..written.len()).all(|len| PlainRelay::split(&written[..len], &LIMITS).is_none()));
             }
         }

@@ -31,9 +31,9 @@ fn every_prefix_of_a_frame_asks_for_more() {
                 Ok(Next::Need(bytes)) => assert!(bytes > cut && bytes <= frame.len(), "{bytes} at {cut}"),
                 other => panic!("{other:?} at {cut}"),
             }
-            assert!(peek(&frame[..cut], &OPEN).is_ok_and(|bytes| bytes > cut));
+            assert!(needed_bytes(&frame[..cut], &OPEN).is_ok_and(|bytes| bytes > cut));
         }
-        assert_eq!(peek(&frame, &OPEN), Ok(frame.len()));
+        assert_eq!(needed_bytes(&frame, &OPEN), Ok(frame.len()));
     }
 }
 
@@ -108,7 +108,7 @@ fn data_waits_for_the_hello() {
     for limits in [FrameLimits::BEFORE_HELLO, FrameLimits::CONTROL_ONLY] {
         let frame = publish(None, 1);
         assert_eq!(next_frame(&frame[..8], &limits), Err(FrameError::UnexpectedData));
-        assert_eq!(peek(&frame, &limits), Err(FrameError::UnexpectedData));
+        assert_eq!(needed_bytes(&frame, &limits), Err(FrameError::UnexpectedData));
         assert_eq!(next_frame(&[12, 0, 0, 0, 0x7f, 0, 0, 0], &limits), Err(FrameError::UnknownKind(0x7f)));
     }
 }

@@ -36,7 +36,7 @@ mod connect_flag {
     pub(super) const USER: u8 = 0x80;
 }
 /// Properties that `CONNECT` may have.
-const OF_CONNECT: &[u8] = &[
+const CONNECT_PROPERTIES: &[u8] = &[
     id::SESSION_EXPIRY,
     id::RECEIVE_MAXIMUM,
     id::MAXIMUM_PACKET_SIZE,
@@ -47,7 +47,7 @@ const OF_CONNECT: &[u8] = &[
     id::AUTHENTICATION_DATA,
 ];
 /// Properties that a will may have.
-const OF_WILL: &[u8] = &[
+const WILL_PROPERTIES: &[u8] = &[
     id::WILL_DELAY,
     id::PAYLOAD_FORMAT,
     id::MESSAGE_EXPIRY,
@@ -56,7 +56,7 @@ const OF_WILL: &[u8] = &[
     id::CORRELATION_DATA,
 ];
 /// Properties that a client's `PUBLISH` may have.
-const OF_PUBLISH: &[u8] = &[
+const PUBLISH_PROPERTIES: &[u8] = &[
     id::TOPIC_ALIAS,
     id::PAYLOAD_FORMAT,
     id::MESSAGE_EXPIRY,
@@ -65,7 +65,7 @@ const OF_PUBLISH: &[u8] = &[
     id::CORRELATION_DATA,
 ];
 /// Properties that `DISCONNECT` may have.
-const OF_DISCONNECT: &[u8] = &[id::SESSION_EXPIRY, id::REASON_STRING, id::SERVER_REFERENCE];
+const DISCONNECT_PROPERTIES: &[u8] = &[id::SESSION_EXPIRY, id::REASON_STRING, id::SERVER_REFERENCE];
 
 /// Decodes a packet from its first byte and its complete body.
 #[inline]
@@ -82,7 +82,7 @@ pub(super) fn packet<'b>(first: u8, body: Reader<'b>, limits: &Limits) -> Result
         (kind::UNSUBSCRIBE, QOS_1_FLAGS, Some(version)) => unsubscribe(body, version),
         (kind::PINGREQ, 0, _) => body.end().map(|()| Packet::Ping),
         (kind::DISCONNECT, 0, Some(version)) => {
-            let (code, properties) = reason(body, version, OF_DISCONNECT)?;
+            let (code, properties) = reason(body, version, DISCONNECT_PROPERTIES)?;
             Ok(Packet::Disconnect { code, session_expiry: properties.number(id::SESSION_EXPIRY) })
         }
         // In MQTT 3.1, these packets have QoS 1, so their retransmissions have the DUP flag, which is ignored.
@@ -111,7 +111,7 @@ fn publish<'b>(flags: u8, mut body: Reader<'b>, version: Version, limits: &Limit
     }
     let topic = body.text()?;
     let id = if qos == Qos::Zero { 0 } else { body.packet_id()? };
-    let properties = properties(&mut body, version, OF_PUBLISH)?;
+    let properties = properties(&mut body, version, PUBLISH_PROPERTIES)?;
     Ok(Publish { topic, qos, retain, is_duplicate, id, properties, payload: within_limit(body.0, limits)? })
 }
 
@@ -161,11 +161,11 @@ fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, Mqt
     }
 
     let keep_alive = body.u16()?;
-    let connect_properties = properties(&mut body, version, OF_CONNECT)?;
+    let connect_properties = properties(&mut body, version, CONNECT_PROPERTIES)?;
     let client_id = body.text()?;
     let mut will = None;
     if has_will {
-        let properties = properties(&mut body, version, OF_WILL)?;
+        let properties = properties(&mut body, version, WILL_PROPERTIES)?;
         let topic = body.text()?;
         let payload = within_limit(body.binary()?, limits)?;
         will = Some(Publish { topic, qos, retain, is_duplicate: false, id: 0, properties, payload });
@@ -214,17 +214,17 @@ fn subscribe(mut body: Reader<'_>, version: Version) -> Result<Packet<'_>, MqttE
     let id = body.packet_id()?;
     let subscription_id = properties(&mut body, version, &[id::SUBSCRIPTION_ID])?.number(id::SUBSCRIPTION_ID);
     let option_bits = Some(if version == Version::V5 { OPTION_BITS_V5 } else { OPTION_BITS_V3 });
-    Ok(Packet::Subscribe { id, subscription_id, filters: checked(Filters { rest: body, option_bits })? })
+    Ok(Packet::Subscribe { id, subscription_id, filters: check_filters(Filters { rest: body, option_bits })? })
 }
 
 fn unsubscribe(mut body: Reader<'_>, version: Version) -> Result<Packet<'_>, MqttError> {
     let id = body.packet_id()?;
     properties(&mut body, version, &[])?;
-    Ok(Packet::Unsubscribe { id, filters: checked(Filters { rest: body, option_bits: None })? })
+    Ok(Packet::Unsubscribe { id, filters: check_filters(Filters { rest: body, option_bits: None })? })
 }
 
 /// Checks that all filters of a packet decode, and that there are at most [`MQTT_FILTERS_MAX`].
-fn checked(filters: Filters<'_>) -> Result<Filters<'_>, MqttError> {
+fn check_filters(filters: Filters<'_>) -> Result<Filters<'_>, MqttError> {
     let mut unread = filters;
     for _ in 0..MQTT_FILTERS_MAX {
         unread.read()?;

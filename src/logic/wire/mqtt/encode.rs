@@ -29,7 +29,7 @@ pub fn reason(text: &str) -> PropertyWriter {
 
 /// Appends `CONNACK`. Appends nothing if MQTT 3.1.1 has no code for the refusal.
 pub fn connack(out: &mut BytesMut, version: Version, is_present: bool, code: Code, properties: &[u8]) {
-    let code = if version == Version::V5 { Some(code as u8) } else { code.of_connack_v3() };
+    let code = if version == Version::V5 { Some(code as u8) } else { code.connack_code_v3() };
     if let Some(code) = code {
         packet(out, kind::CONNACK << 4, &[is_present.into(), code], version, properties, &[]);
     }

@@ -82,7 +82,7 @@ impl Code {
 
     /// Returns the return code of a `CONNACK` in MQTT 3.1.1, or `None` for an invalid packet, to which that version
     /// sends no `CONNACK`.
-    pub(super) const fn of_connack_v3(self) -> Option<u8> {
+    pub(super) const fn connack_code_v3(self) -> Option<u8> {
         match self {
             Self::Success => Some(return_code::ACCEPTED),
             Self::UnsupportedVersion => Some(return_code::UNACCEPTABLE_VERSION),

@@ -20,7 +20,7 @@ const SHARE_PREFIX: &str = "$share/";
 /// refusing these topics would keep it from connecting.
 const BRIDGES_PREFIX: &str = "$SYS/broker/connection/";
 /// Topic levels that have a special meaning as the first token of a name. Their first letter is escaped.
-const TAKEN_LEVELS: [&str; 3] = ["T", INBOX_TOKEN, ADVISORY_TOKEN];
+const SPECIAL_LEVELS: [&str; 3] = ["T", INBOX_TOKEN, ADVISORY_TOKEN];
 
 /// Reason why a topic or filter has no name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +46,7 @@ pub enum TopicError {
 pub fn name_into(topic: &str, name: &mut Vec<u8>) -> Result<(), TopicError> {
     name.clear();
     let bytes = topic.as_bytes();
-    if is_plain(bytes, b'/') && !has_taken_start(bytes, b'/') {
+    if is_plain(bytes, b'/') && !has_special_start(bytes, b'/') {
         name.extend(bytes.iter().map(|byte| if *byte == b'/' { b'.' } else { *byte }));
         return Ok(());
     }
@@ -65,7 +65,7 @@ pub fn topic_into(name: &[u8], topic: &mut Vec<u8>) -> bool {
     topic.clear();
     if is_plain(name, b'.') {
         topic.extend(name.iter().map(|byte| if *byte == b'.' { b'/' } else { *byte }));
-        return !has_taken_start(name, b'.');
+        return !has_special_start(name, b'.');
     }
     for token in name.split(|byte| *byte == b'.') {
         put_token(token, topic);
@@ -183,7 +183,7 @@ pub fn space_warning(topic: &str) -> Option<String> {
 fn check(text: &str) -> Result<(), TopicError> {
     match text.as_bytes() {
         [] => Err(TopicError::Invalid),
-        [b'$', ..] if is_of_broker(text) => Err(TopicError::Reserved),
+        [b'$', ..] if is_broker_topic(text) => Err(TopicError::Reserved),
         _ if text.len() > RAW_BYTES_MAX => Err(TopicError::TooLong),
         _ => Ok(()),
     }
@@ -191,16 +191,16 @@ fn check(text: &str) -> Result<(), TopicError> {
 
 /// Returns true if a topic begins with a word such as `$SYS`, `$JS` or `$share`. Its name would be harmless, but the
 /// client expects a service of the broker, and must get an error because there is none.
-fn is_of_broker(text: &str) -> bool {
+fn is_broker_topic(text: &str) -> bool {
     let word = text.split(['/', '.']).next().unwrap_or_default();
     let is_capitals = word.len() > 1 && word.bytes().skip(1).all(|byte| byte.is_ascii_uppercase());
     (is_capitals || word == "$share") && !text.starts_with(BRIDGES_PREFIX)
 }
 
-/// Returns true if a topic or name begins with `$` or with one of the [`TAKEN_LEVELS`].
+/// Returns true if a topic or name begins with `$` or with one of the [`SPECIAL_LEVELS`].
 #[inline]
-fn has_taken_start(text: &[u8], separator: u8) -> bool {
-    text.starts_with(b"$") || TAKEN_LEVELS.iter().any(|level| begins_with(text, level, separator))
+fn has_special_start(text: &[u8], separator: u8) -> bool {
+    text.starts_with(b"$") || SPECIAL_LEVELS.iter().any(|level| begins_with(text, level, separator))
 }
 
 #[inline]
@@ -245,7 +245,7 @@ fn put_levels(text: &str, name: &mut Vec<u8>) {
             "+" => name.push(b'*'),
             "#" => name.push(b'>'),
             "*" | ">" => put_escaped(level.as_bytes(), name),
-            _ if index == 0 && has_taken_start(level.as_bytes(), b'/') => {
+            _ if index == 0 && has_special_start(level.as_bytes(), b'/') => {
                 put_escaped(level.as_bytes().get(..1).unwrap_or_default(), name);
                 level.chars().skip(1).for_each(|character| put_character(character, name));
             }
@@ -402,7 +402,7 @@ mod tests {
     proptest! {
         #[test]
         fn every_topic_returns_unchanged_and_is_a_literal_raw_name(text in r"(inbox|advisory)?[T/.%*>a2E $\x01\u{a0}ü]{1,8}|[^+#\x00]{1,40}") {
-            prop_assume!(!(text.starts_with('$') && is_of_broker(&text)));
+            prop_assume!(!(text.starts_with('$') && is_broker_topic(&text)));
             let name = name(&text).unwrap();
             let raw = RawName::parse(name.as_bytes()).unwrap();
             prop_assert!(raw.tokens().all(|token| token != "*" && token != ">") && !is_special(&name));

@@ -55,7 +55,7 @@ impl<'b> Properties<'b> {
         // One bit for each identifier. The parser accepts none above 63.
         let mut seen = 0u64;
         while !rest.0.is_empty() {
-            let (id, _) = next(&mut rest)?;
+            let (id, _) = read_property(&mut rest)?;
             if id == id::USER_PROPERTY {
                 continue;
             }
@@ -77,7 +77,7 @@ impl<'b> Properties<'b> {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u8, Value<'b>)> + use<'b> {
         let mut rest = self.0;
-        std::iter::from_fn(move || if rest.0.is_empty() { None } else { next(&mut rest).ok() })
+        std::iter::from_fn(move || if rest.0.is_empty() { None } else { read_property(&mut rest).ok() })
     }
 
     /// Returns the value of a property that is a number.
@@ -102,7 +102,7 @@ impl<'b> Properties<'b> {
 }
 
 /// Reads one property that a client may send, and checks its value.
-fn next<'b>(reader: &mut Reader<'b>) -> Result<(u8, Value<'b>), MqttError> {
+fn read_property<'b>(reader: &mut Reader<'b>) -> Result<(u8, Value<'b>), MqttError> {
     let id = reader.u8()?;
     let value = match id {
         id::PAYLOAD_FORMAT | id::REQUEST_PROBLEM_INFORMATION | id::REQUEST_RESPONSE_INFORMATION => {

@@ -5,7 +5,7 @@ use bytes::BufMut;
 use super::error::MqttError;
 
 /// Error for a read past the end of the packet.
-const SHORT: MqttError = MqttError::Malformed("a field is longer than the packet");
+const TRUNCATED: MqttError = MqttError::Malformed("a field is longer than the packet");
 
 /// Each byte of a variable byte integer holds this many bits of the value, the lowest first.
 const VALUE_BITS: u32 = 7;
@@ -21,12 +21,12 @@ pub(super) struct Reader<'b>(pub(super) &'b [u8]);
 impl<'b> Reader<'b> {
     #[inline]
     pub(super) fn take(&mut self, bytes: usize) -> Result<&'b [u8], MqttError> {
-        self.0.split_off(..bytes).ok_or(SHORT)
+        self.0.split_off(..bytes).ok_or(TRUNCATED)
     }
 
     #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N], MqttError> {
-        let (array, rest) = self.0.split_first_chunk().ok_or(SHORT)?;
+        let (array, rest) = self.0.split_first_chunk().ok_or(TRUNCATED)?;
         self.0 = rest;
         Ok(*array)
     }
@@ -61,7 +61,7 @@ impl<'b> Reader<'b> {
 
     #[inline]
     pub(super) fn length(&mut self) -> Result<usize, MqttError> {
-        self.partial_length()?.ok_or(SHORT)
+        self.partial_length()?.ok_or(TRUNCATED)
     }
 
     #[inline]

@@ -6,7 +6,7 @@
 use bytes::BytesMut;
 
 pub use super::Next as ServerNext;
-use super::encode::{argument, decimal_into};
+use super::encode::{check_argument, decimal_into};
 use super::line::{self, Tokens};
 use super::{ConnectOptions, Decoded, NatsEncodeError, NatsError};
 
@@ -180,7 +180,7 @@ fn arguments_into(out: &mut BytesMut, name: &[u8], parts: &[(&'static str, &[u8]
     let is_given = |(part, text): &&(&str, &[u8])| !text.is_empty() || matches!(*part, "subject" | "sid");
     // All arguments are checked before the first write, so that an error leaves `out` unchanged.
     for (part, text) in parts.iter().filter(is_given) {
-        argument(part, text)?;
+        check_argument(part, text)?;
     }
     out.extend_from_slice(name);
     for (_, text) in parts.iter().filter(is_given) {

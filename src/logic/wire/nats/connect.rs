@@ -10,7 +10,7 @@ use super::NatsError;
 use crate::control::clip;
 
 /// Newest client protocol version. Version 1 accepts further INFO lines.
-const PROTOCOL: i64 = 1;
+const PROTOCOL_MAX: i64 = 1;
 
 /// Options of CONNECT that this server uses.
 ///
@@ -66,7 +66,7 @@ impl ConnectOptions {
         // The error of serde is dropped, because it can quote the input, and a CONNECT may hold a password.
         let Unchecked { mut options, protocol } = serde_json::from_slice(json).map_err(|_| NatsError::BadConnect)?;
         options.protocol = match u8::try_from(protocol) {
-            Ok(known) if protocol <= PROTOCOL => known,
+            Ok(known) if protocol <= PROTOCOL_MAX => known,
             _ => return Err(NatsError::ClientProtocol(protocol)),
         };
         // The no-responders notice is a status in a header block, which a client without header support cannot read.
@@ -110,9 +110,9 @@ impl<'de> Visitor<'de> for OptionsVisitor {
                 "no_responders" => set(&mut options.no_responders, map.next_value()?),
                 "tls_required" => set(&mut options.tls_required, map.next_value()?),
                 "protocol" => set(&mut protocol, map.next_value()?),
-                "name" => set(&mut options.name, label(map.next_value()?)),
-                "lang" => set(&mut options.lang, label(map.next_value()?)),
-                "version" => set(&mut options.version, label(map.next_value()?)),
+                "name" => set(&mut options.name, clipped(map.next_value()?)),
+                "lang" => set(&mut options.lang, clipped(map.next_value()?)),
+                "version" => set(&mut options.version, clipped(map.next_value()?)),
                 _ => {
                     map.next_value::<IgnoredAny>()?;
                 }
@@ -130,6 +130,6 @@ fn set<T>(option: &mut T, value: Option<T>) {
 }
 
 /// Truncates a string to the maximum length of a client's name.
-fn label(text: Option<String>) -> Option<String> {
+fn clipped(text: Option<String>) -> Option<String> {
     text.map(|text| clip(text.as_bytes(), CLIENT_NAME_BYTES_MAX))
 }

@@ -12,11 +12,11 @@ pub const PING: &[u8] = b"PING\r\n";
 pub const PONG: &[u8] = b"PONG\r\n";
 
 /// Maximum number of digits of a `usize`.
-const DIGITS: usize = 20;
+const DIGITS_MAX: usize = 20;
 
 const LINE_END_BYTES: usize = b"\r\n".len();
 /// Maximum length of the two sizes of a message with the space between them, in bytes.
-const SIZES_BYTES_MAX: usize = 2 * DIGITS + 1;
+const SIZES_BYTES_MAX: usize = 2 * DIGITS_MAX + 1;
 /// Maximum length of a message's line without its subjects and subscription id, in bytes. Each of these three is
 /// followed by a space.
 const LINE_OVERHEAD_BYTES_MAX: usize = b"HMSG ".len() + 3 + SIZES_BYTES_MAX + LINE_END_BYTES;
@@ -63,8 +63,8 @@ impl MsgTemplate {
     /// # Errors
     /// [`NatsEncodeError::BadArgument`].
     pub fn new(subject: &[u8], sid: &[u8]) -> Result<Self, NatsEncodeError> {
-        argument("subject", subject)?;
-        argument("sid", sid)?;
+        check_argument("subject", subject)?;
+        check_argument("sid", sid)?;
         Ok(Self { line: [b"HMSG ", subject, b" ", sid, b" "].concat().into() })
     }
 
@@ -124,7 +124,7 @@ pub fn encode_no_responders_into(
     sid: &[u8],
     subject: &[u8],
 ) -> Result<(), NatsEncodeError> {
-    argument("subject", subject)?;
+    check_argument("subject", subject)?;
     let mut headers = BytesMut::new();
     no_responders_headers_into(&mut headers, subject);
     encode_msg_into(out, reply, sid, b"", &headers, b"")
@@ -150,10 +150,10 @@ fn prefix_into(
     payload_bytes: usize,
     reserve: usize,
 ) -> Result<(), NatsEncodeError> {
-    argument("subject", subject)?;
-    argument("sid", sid)?;
+    check_argument("subject", subject)?;
+    check_argument("sid", sid)?;
     if !reply.is_empty() {
-        argument("reply subject", reply)?;
+        check_argument("reply subject", reply)?;
     }
     out.reserve(LINE_OVERHEAD_BYTES_MAX + subject.len() + sid.len() + reply.len() + reserve);
     out.extend_from_slice(if headers_bytes == 0 { b"MSG " } else { b"HMSG " });
@@ -177,7 +177,7 @@ fn prefix_into(
 /// Rejects an argument that is empty or contains a space or control character. This prevents a client from injecting an
 /// operation into another client's input.
 #[inline]
-pub(super) fn argument(part: &'static str, text: &[u8]) -> Result<(), NatsEncodeError> {
+pub(super) fn check_argument(part: &'static str, text: &[u8]) -> Result<(), NatsEncodeError> {
     // There is no early exit, so that the compiler can compare many bytes at once.
     if text.is_empty() || text.iter().fold(false, |bad, byte| bad | (*byte <= b' ')) {
         return Err(NatsEncodeError::BadArgument { part });
@@ -188,7 +188,7 @@ pub(super) fn argument(part: &'static str, text: &[u8]) -> Result<(), NatsEncode
 /// Appends a decimal number without `core::fmt`.
 #[inline]
 pub(super) fn decimal_into(out: &mut BytesMut, number: usize) {
-    let mut digits = [0; DIGITS];
+    let mut digits = [0; DIGITS_MAX];
     let begin = digits_of(number, &mut digits);
     out.extend_from_slice(digits.get(begin..).unwrap_or_default());
 }
@@ -196,8 +196,8 @@ pub(super) fn decimal_into(out: &mut BytesMut, number: usize) {
 /// Appends a decimal number and CR LF.
 #[inline]
 fn size_into(out: &mut BytesMut, number: usize) {
-    let mut line = [0; DIGITS + LINE_END_BYTES];
-    let (digits, end) = line.split_at_mut(DIGITS);
+    let mut line = [0; DIGITS_MAX + LINE_END_BYTES];
+    let (digits, end) = line.split_at_mut(DIGITS_MAX);
     end.copy_from_slice(b"\r\n");
     let begin = digits_of(number, digits);
     out.extend_from_slice(line.get(begin..).unwrap_or_default());

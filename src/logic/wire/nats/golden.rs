@@ -39,7 +39,7 @@ pub(super) fn info() -> ServerInfo {
 }
 
 /// Returns all encoded output by name.
-fn written() -> Vec<(&'static str, BytesMut)> {
+fn encoded_samples() -> Vec<(&'static str, BytesMut)> {
     let bytes = |encode: &dyn Fn(&mut BytesMut)| {
         let mut out = BytesMut::new();
         encode(&mut out);
@@ -72,7 +72,7 @@ fn written() -> Vec<(&'static str, BytesMut)> {
 }
 
 /// Returns the decoded operations as text, up to the first incomplete or refused one.
-fn read(mut bytes: &[u8]) -> String {
+fn decode_to_text(mut bytes: &[u8]) -> String {
     let mut text = String::new();
     while !bytes.is_empty() {
         let separator = if text.is_empty() { "" } else { " | " };
@@ -134,9 +134,9 @@ fn lines_are_read_and_written_as_ever() {
         };
         let (name, rest) = input.split_once(' ').expect("name and bytes");
         let escaped = rest.split_once(" => ").map_or(rest, |(escaped, _)| escaped);
-        writeln!(made, "in {name} {escaped} => {}", read(&unescaped(escaped))).unwrap();
+        writeln!(made, "in {name} {escaped} => {}", decode_to_text(&unescaped(escaped))).unwrap();
     }
-    for (name, bytes) in written() {
+    for (name, bytes) in encoded_samples() {
         writeln!(made, "out {name} {}", bytes.escape_ascii()).unwrap();
     }
     if std::env::var_os("GLOCAL_GOLDEN_WRITE").is_some() {

@@ -12,9 +12,9 @@ pub const CLASS_HEADER: &[u8] = b"Glocal-Class";
 #[must_use]
 pub fn header_value<'a>(block: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     // The first line holds the version and the status, and is not a header.
-    let (_, mut rest) = after_line(block)?;
+    let (_, mut rest) = split_line(block)?;
     while !rest.is_empty() {
-        let (line, after) = after_line(rest).unwrap_or((rest, &[]));
+        let (line, after) = split_line(rest).unwrap_or((rest, &[]));
         if let Some(mut value) = line.strip_prefix(name).and_then(|line| line.strip_prefix(b":")) {
             while let Some(trimmed) = value.strip_prefix(b" ") {
                 value = trimmed;
@@ -27,7 +27,7 @@ pub fn header_value<'a>(block: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
 }
 
 /// Returns the first line without CR LF, and the rest of the block.
-fn after_line(block: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_line(block: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut from = 0;
     loop {
         let end = from + memchr::memchr(b'\r', block.get(from..)?)?;

@@ -3,7 +3,7 @@
 use super::{NatsError, NatsLimits};
 
 /// Maximum number of arguments: HMSG with a reply subject has 5.
-const ARGUMENTS: usize = 5;
+const ARGUMENTS_MAX: usize = 5;
 
 /// Length of CR LF.
 const LINE_END_BYTES: usize = 2;
@@ -71,8 +71,8 @@ pub(super) fn find(buffer: &[u8], name_bytes: usize, max: usize) -> Result<(&[u8
 
 /// The arguments of a line.
 pub(super) struct Tokens<'a> {
-    tokens: [&'a [u8]; ARGUMENTS],
-    /// Number of arguments. It may exceed [`ARGUMENTS`].
+    tokens: [&'a [u8]; ARGUMENTS_MAX],
+    /// Number of arguments. It may exceed [`ARGUMENTS_MAX`].
     count: usize,
     /// True if an argument contains a control character.
     pub(super) has_control: bool,
@@ -81,7 +81,7 @@ pub(super) struct Tokens<'a> {
 impl<'a> Tokens<'a> {
     /// Splits arguments at runs of blanks.
     pub(super) fn split(arguments: &'a [u8]) -> Self {
-        let mut all = Self { tokens: [&[]; ARGUMENTS], count: 0, has_control: false };
+        let mut all = Self { tokens: [&[]; ARGUMENTS_MAX], count: 0, has_control: false };
         for token in arguments.split(|byte| is_blank(*byte)).filter(|token| !token.is_empty()) {
             all.has_control |= has_control(token);
             all.push(token);
@@ -97,7 +97,8 @@ impl<'a> Tokens<'a> {
         self.count += 1;
     }
 
-    /// Returns the arguments. If there are more than [`ARGUMENTS`], returns an empty slice, which the callers reject.
+    /// Returns the arguments. If there are more than [`ARGUMENTS_MAX`], returns an empty slice, which the callers
+    /// reject.
     #[inline]
     pub(super) fn as_slice(&self) -> &[&'a [u8]] {
         self.tokens.get(..self.count).unwrap_or_default()
@@ -108,7 +109,7 @@ impl<'a> Tokens<'a> {
 /// or too long, or has control characters or too many arguments.
 #[inline]
 pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tokens<'_>, usize)> {
-    let mut all = Tokens { tokens: [&[]; ARGUMENTS], count: 0, has_control: false };
+    let mut all = Tokens { tokens: [&[]; ARGUMENTS_MAX], count: 0, has_control: false };
     let mut rest = buffer.get(name_bytes..)?;
     let (after, end_bytes) = loop {
         match rest.split_first()? {
@@ -119,7 +120,7 @@ pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tok
             (0..=b' ', _) => return None,
             _ => {
                 let (token, after) = rest.split_at_checked(token_bytes(rest))?;
-                if all.count == ARGUMENTS {
+                if all.count == ARGUMENTS_MAX {
                     return None;
                 }
                 all.push(token);
@@ -135,10 +136,10 @@ pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tok
 }
 
 /// Maximum number of digits of a size for [`PlainPub::split`]. All payload limits have fewer.
-const USUAL_DIGITS: usize = 8;
+const PLAIN_DIGITS_MAX: usize = 8;
 
 /// Space that a plain line reserves for its two sizes, each with a separator and a spare byte.
-const PLAIN_SIZES_BYTES_MAX: usize = 2 * (USUAL_DIGITS + 2);
+const PLAIN_SIZES_BYTES_MAX: usize = 2 * (PLAIN_DIGITS_MAX + 2);
 /// A complete PUB or HPUB without reply subject and with one space before each argument, as client libraries write it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlainPub<'a> {
@@ -162,8 +163,8 @@ impl<'a> PlainPub<'a> {
     #[must_use]
     pub fn split(buffer: &'a [u8], limits: &NatsLimits) -> Option<Self> {
         let Some(arguments) = buffer.strip_prefix(b"PUB ") else { return Self::split_with_headers(buffer, limits) };
-        let (subject, tail) = usual_subject(arguments, limits)?;
-        let (payload, rest) = usual_message(tail, limits)?;
+        let (subject, tail) = plain_subject(arguments, limits)?;
+        let (payload, rest) = plain_message(tail, limits)?;
         let tail = tail.get(..tail.len() - rest.len())?;
         Some(Self { subject, headers: b"", payload, tail, bytes: buffer.len() - rest.len() })
     }
@@ -172,9 +173,9 @@ impl<'a> PlainPub<'a> {
         if !limits.headers {
             return None;
         }
-        let (subject, sizes) = usual_subject(buffer.strip_prefix(b"HPUB ")?, limits)?;
-        let (header_bytes, rest) = usual_size(sizes)?;
-        let (message, rest) = usual_message(rest.strip_prefix(b" ")?, limits)?;
+        let (subject, sizes) = plain_subject(buffer.strip_prefix(b"HPUB ")?, limits)?;
+        let (header_bytes, rest) = plain_size(sizes)?;
+        let (message, rest) = plain_message(rest.strip_prefix(b" ")?, limits)?;
         let (headers, payload) = message.split_at_checked(header_bytes)?;
         Some(Self { subject, headers, payload, tail: b"", bytes: buffer.len() - rest.len() })
     }
@@ -182,7 +183,7 @@ impl<'a> PlainPub<'a> {
 
 /// Returns the first argument and the bytes after its space. Returns `None` if two sizes might not fit the line.
 #[inline(always)]
-fn usual_subject<'a>(arguments: &'a [u8], limits: &NatsLimits) -> Option<(&'a [u8], &'a [u8])> {
+fn plain_subject<'a>(arguments: &'a [u8], limits: &NatsLimits) -> Option<(&'a [u8], &'a [u8])> {
     let (subject, rest) = arguments.split_at_checked(token_bytes(arguments))?;
     if subject.is_empty() || subject.len() + PLAIN_SIZES_BYTES_MAX > limits.control_line_bytes_max {
         return None;
@@ -192,7 +193,7 @@ fn usual_subject<'a>(arguments: &'a [u8], limits: &NatsLimits) -> Option<(&'a [u
 
 /// Returns the size at the start of `text`, and the bytes after it.
 #[inline(always)]
-fn usual_size(text: &[u8]) -> Option<(usize, &[u8])> {
+fn plain_size(text: &[u8]) -> Option<(usize, &[u8])> {
     let mut size = 0;
     let mut digits = 0;
     let mut rest = text;
@@ -201,7 +202,7 @@ fn usual_size(text: &[u8]) -> Option<(usize, &[u8])> {
         digits += 1;
         rest = after;
         // This limit also keeps `size` from overflowing.
-        if digits > USUAL_DIGITS {
+        if digits > PLAIN_DIGITS_MAX {
             return None;
         }
     }
@@ -212,8 +213,8 @@ fn usual_size(text: &[u8]) -> Option<(usize, &[u8])> {
 
 /// Reads a size, CR LF, a message of that size and CR LF. Returns the message and the bytes after the operation.
 #[inline(always)]
-fn usual_message<'a>(text: &'a [u8], limits: &NatsLimits) -> Option<(&'a [u8], &'a [u8])> {
-    let (size, rest) = usual_size(text)?;
+fn plain_message<'a>(text: &'a [u8], limits: &NatsLimits) -> Option<(&'a [u8], &'a [u8])> {
+    let (size, rest) = plain_size(text)?;
     if size > limits.payload_bytes_max? {
         return None;
     }

@@ -15,17 +15,17 @@ use glocal_core::limits::{DELTA_HEAD_BYTES_MAX, MAX_PAYLOAD_BYTES_CEILING};
 
 use super::{SliceHeader, SliceKind};
 use crate::data::Prefix;
-use crate::frame::{is_data, peek};
+use crate::frame::{is_data, needed_bytes};
 use crate::layout::FrameLimits;
 use crate::{EncodeError, FrameError};
 
 /// Length of a piece without its literal bytes.
 const PIECE_BYTES: usize = 3;
 /// Length of the longest encoded head: the size byte, and 255 bytes of pieces.
-pub(super) const ENCODED_ROOM_BYTES: usize = 1 + u8::MAX as usize;
+pub(super) const ENCODED_BYTES_MAX: usize = 1 + u8::MAX as usize;
 
 // Each reference saves more than its piece costs, so only the last piece can make a head longer.
-const _: () = assert!(DELTA_HEAD_BYTES_MAX + PIECE_BYTES < ENCODED_ROOM_BYTES);
+const _: () = assert!(DELTA_HEAD_BYTES_MAX + PIECE_BYTES < ENCODED_BYTES_MAX);
 
 /// Writer of the delta slices of one lane.
 #[derive(Debug, Default)]
@@ -119,7 +119,7 @@ impl DeltaWriter {
 fn next_data_frame(bytes: &[u8]) -> usize {
     let limits = FrameLimits::open(MAX_PAYLOAD_BYTES_CEILING);
     let mut rest = bytes;
-    while let Some(later) = peek(rest, &limits).ok().and_then(|frame_bytes| rest.get(frame_bytes..)) {
+    while let Some(later) = needed_bytes(rest, &limits).ok().and_then(|frame_bytes| rest.get(frame_bytes..)) {
         rest = later;
         if is_data(rest) {
             return bytes.len() - rest.len();

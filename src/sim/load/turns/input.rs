@@ -22,9 +22,9 @@ use crate::oracle::Violation;
 use crate::random::Random;
 
 /// Maximum size of one step in bytes. Later repetitions are left out.
-const STEP_BYTES: usize = 4 * 1024 * 1024;
+const STEP_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Value of `#`.
-const LONG: &str = "0123456789abcdef0123456789abcdef";
+const LONG_PIECE: &str = "0123456789abcdef0123456789abcdef";
 /// Bits that the option `flip` inverts in one byte.
 const FLIPPED_BITS: u8 = 0x15;
 /// Maximum number of steps that mutations create.
@@ -34,13 +34,13 @@ const TIMES_MAX: usize = 1 << 16;
 
 /// One session of the tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Who {
+pub struct SessionName {
     pub(super) is_native: bool,
     pub(super) broker: usize,
     pub(super) number: usize,
 }
 
-impl Who {
+impl SessionName {
     pub(super) const fn protocol(self) -> Protocol {
         if self.is_native { Protocol::Native } else { Protocol::Nats }
     }
@@ -131,7 +131,7 @@ pub(super) struct Op {
 /// Operations that a session repeats.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Step {
-    pub(super) who: Who,
+    pub(super) who: SessionName,
     times: usize,
     pub(super) ops: Vec<Op>,
 }
@@ -149,7 +149,7 @@ impl Step {
             for op in &self.ops {
                 op.write(self.who.is_native, at, &mut out);
             }
-            if out.len() > STEP_BYTES {
+            if out.len() > STEP_BYTES_MAX {
                 break;
             }
         }
@@ -168,14 +168,14 @@ impl Op {
     }
 
     /// Expands the placeholders in `pattern` for repetition number `at`.
-    fn text(&self, pattern: &str, at: usize) -> String {
+    fn expand(&self, pattern: &str, at: usize) -> String {
         let mut bits = at;
         let wild = if self.verb == Verb::Sub { "*" } else { "b" };
         let mut text = String::new();
         for letter in pattern.chars() {
             match letter {
                 '%' => text.push_str(&at.to_string()),
-                '#' => text.push_str(LONG),
+                '#' => text.push_str(LONG_PIECE),
                 '?' => {
                     text.push_str(if bits.is_multiple_of(2) { "a" } else { wild });
                     bits /= 2;
@@ -200,16 +200,16 @@ impl Op {
 
     fn sid(&self, at: usize) -> String {
         let sid = self.option("sid");
-        self.text(if sid.is_empty() { "%" } else { sid }, at)
+        self.expand(if sid.is_empty() { "%" } else { sid }, at)
     }
 
     fn write_native(&self, at: usize, out: &mut BytesMut) {
-        let name = self.text(&self.name, at);
+        let name = self.expand(&self.name, at);
         let queue = self.option("queue");
         let sid = self.sid(at).parse().unwrap_or(u32::MAX);
         let control: Control = match self.verb {
             Verb::Sub => {
-                let queue = if queue.is_empty() { None } else { Some(self.text(queue, at)) };
+                let queue = if queue.is_empty() { None } else { Some(self.expand(queue, at)) };
                 Subscribe { sid, filter: name, queue, local_only: !self.option("local").is_empty() }.into()
             }
             Verb::Unsub => Unsubscribe { sid, max: self.number("max") }.into(),
@@ -218,7 +218,7 @@ impl Op {
             Verb::Pub => {
                 let class = Class::from_name(self.option("class"));
                 let head = DataHead { seq: self.number("number"), ..DataHead::new(DataKind::Publish, class) };
-                let reply = self.text(self.option("reply"), at);
+                let reply = self.expand(self.option("reply"), at);
                 let headers = vec![b'h'; self.number("headers").unwrap_or(0)];
                 let payload = self.payload();
                 // Operations that cannot be encoded are left out.
@@ -232,10 +232,10 @@ impl Op {
     }
 
     fn write_nats(&self, at: usize, out: &mut BytesMut) {
-        let name = self.text(&self.name, at);
+        let name = self.expand(&self.name, at);
         let payload = self.payload();
         let line = match self.verb {
-            Verb::Sub => format!("SUB {name} {} {}", self.text(self.option("queue"), at), self.sid(at)),
+            Verb::Sub => format!("SUB {name} {} {}", self.expand(self.option("queue"), at), self.sid(at)),
             Verb::Unsub => format!("UNSUB {} {}", self.sid(at), self.option("max")),
             Verb::Ping => "PING".to_owned(),
             Verb::Pong => "PONG".to_owned(),
@@ -250,7 +250,7 @@ impl Op {
             }
             Verb::Pub => {
                 let class = self.option("class");
-                let reply = self.text(self.option("reply"), at);
+                let reply = self.expand(self.option("reply"), at);
                 let count: usize = self.number("headers").unwrap_or(0);
                 if count == 0 && class.is_empty() {
                     format!("PUB {name} {reply} {}", payload.len())
@@ -314,7 +314,7 @@ impl Op {
 
 impl Step {
     fn random(random: &mut Random, verbs: &[Verb]) -> Self {
-        let who = Who { is_native: random.chance(40), broker: random.below(2), number: random.below(3) };
+        let who = SessionName { is_native: random.chance(40), broker: random.below(2), number: random.below(3) };
         let exponent_limit = if random.chance(10) { 17 } else { 13 };
         let times = 1 << random.below(exponent_limit);
         let verb = random.pick(verbs).copied();
@@ -408,14 +408,15 @@ impl FromStr for Input {
             let (broker, number) = at.filter(|(broker, _)| *broker < 2).ok_or_else(|| bad(who))?;
             let times = times.parse().map_err(|_| bad(times))?;
             let tokens: Vec<_> = tokens.collect();
-            let ops = tokens.split(|token| *token == "+").map(op).collect::<Option<_>>().ok_or_else(|| bad(text))?;
-            Ok(Step { who: Who { is_native, broker, number }, times, ops })
+            let ops =
+                tokens.split(|token| *token == "+").map(parse_op).collect::<Option<_>>().ok_or_else(|| bad(text))?;
+            Ok(Step { who: SessionName { is_native, broker, number }, times, ops })
         };
         Ok(Self { steps: text.split(';').map(step).collect::<Result<_, _>>()? })
     }
 }
 
-fn op(tokens: &[&str]) -> Option<Op> {
+fn parse_op(tokens: &[&str]) -> Option<Op> {
     let (verb, tokens) = tokens.split_first()?;
     let (_, verb) = VERBS.iter().find(|(name, _)| name == verb)?;
     let mut op = Op { verb: *verb, name: String::new(), options: Default::default() };

@@ -40,9 +40,9 @@ use input::{Step, Verb};
 use messages::{Message, Repetition};
 
 /// Maximum size of one step in bytes. Later repetitions are left out.
-const STEP_BYTES: usize = 8 * 1000 * 1000;
+const STEP_BYTES_MAX: usize = 8 * 1000 * 1000;
 /// Maximum number of rounds for one input.
-const ROUNDS: usize = 3_000;
+const ROUNDS_MAX: usize = 3_000;
 /// Number of tokens in the session's inbox, before the last one.
 const INBOX_TOKENS: usize = 10;
 /// Address token that identifies replication requests.
@@ -140,7 +140,7 @@ impl<'r, 'm> Run<'r, 'm> {
         let mut site = sites(1, &[], 1).ok()?.pop()?;
         site.driver.apply(Command::EndStartup);
         let tenant = site.tenant(0)?;
-        let session = site.session(0)?;
+        let session = site.open_session(0)?;
         let shared = &site.shared;
         let inbox = format!("{}z", "a.".repeat(INBOX_TOKENS)).into();
         let address = Address { inbox, origin: shared.own, token: token(session.id(), shared.incarnation()) };
@@ -176,7 +176,7 @@ impl<'r, 'm> Run<'r, 'm> {
                 }
             }
             Verb::Wait => self.now = self.now.plus_millis(WAIT_MS),
-            Verb::Restart => once(self.meter, Kind::Reopen, || self.home.reopen(tenant)),
+            Verb::Restart => run_uncounted(self.meter, Kind::Reopen, || self.home.reopen(tenant)),
             _ => {}
         }
         self.site.commit(self.now);
@@ -188,7 +188,7 @@ impl<'r, 'm> Run<'r, 'm> {
                 let reply = Some(self.address.clone());
                 self.offer(&subject, headers.into(), payload.into(), reply);
             }
-            if bytes >= STEP_BYTES || self.rounds >= ROUNDS {
+            if bytes >= STEP_BYTES_MAX || self.rounds >= ROUNDS_MAX {
                 break;
             }
         }
@@ -227,7 +227,7 @@ impl<'r, 'm> Run<'r, 'm> {
         let is_sending = self.port.is_waiting() || !self.publishers.is_empty();
         let wakes_at = if is_sending { Some(self.now) } else { self.home.wakes_at() };
         let Some(time) = wakes_at else { return false };
-        if time > self.now.plus_millis(REST_MS) || self.rounds >= ROUNDS {
+        if time > self.now.plus_millis(REST_MS) || self.rounds >= ROUNDS_MAX {
             return false;
         }
         self.rounds += 1;
@@ -235,7 +235,7 @@ impl<'r, 'm> Run<'r, 'm> {
 
         let now = self.clock();
         let mut actions = Vec::new();
-        once(self.meter, Kind::Steps, || actions = self.home.poll(now));
+        run_uncounted(self.meter, Kind::Steps, || actions = self.home.poll(now));
         for action in actions {
             self.carry_out(action);
         }
@@ -246,7 +246,7 @@ impl<'r, 'm> Run<'r, 'm> {
                 self.effects.batch.work.units()
             });
         }
-        self.speak();
+        self.run_publisher();
         self.port.take_reports();
         let tenant = self.tenant.key();
         self.home.set_unsent(tenant, self.advisor.unsent_bytes(tenant) + self.port.unsent_bytes());
@@ -260,16 +260,18 @@ impl<'r, 'm> Run<'r, 'm> {
             Action::Own(tenant) => self.home.owned(tenant, Ok(Term(1)), now),
             Action::Read(tenant, ranges) => {
                 let rows = self.read(&ranges);
-                once(self.meter, Kind::Rows, || self.home.read(tenant, Ok(rows), now));
+                run_uncounted(self.meter, Kind::Rows, || self.home.read(tenant, Ok(rows), now));
             }
             Action::Commit(track, changes) => {
                 for changes in changes {
                     self.apply(changes);
                 }
-                once(self.meter, Kind::Stored, || self.home.stored(track, &Ok(()), now));
+                run_uncounted(self.meter, Kind::Stored, || self.home.stored(track, &Ok(()), now));
             }
             Action::Subscribe(_, filters, _) => {
-                once(self.meter, Kind::Subjects, || drop(self.port.subscribe(&self.site.shared, Some(&filters))));
+                run_uncounted(self.meter, Kind::Subjects, || {
+                    drop(self.port.subscribe(&self.site.shared, Some(&filters)))
+                });
             }
             Action::Send(_, answers) => self.send(answers),
             Action::Announce(..) | Action::Report(..) => {}
@@ -315,7 +317,7 @@ impl<'r, 'm> Run<'r, 'm> {
         };
         let (of_copies, answers): (Vec<_>, Vec<_>) = answers.into_iter().partition(is_of_copy);
         for answer in of_copies {
-            self.copy(answer);
+            self.pass_replication(answer);
         }
         self.delivered.extend(answers.iter().map(|answer| answer.reply.clone()).filter(|reply| !reply.is_empty()));
         let is_refusal = |answer: &&Answer| {
@@ -344,7 +346,7 @@ impl<'r, 'm> Run<'r, 'm> {
     }
 
     /// Passes a replication request to its origin stream, or the response back. Both streams are in this home.
-    fn copy(&mut self, Answer { target, reply, headers, payload, .. }: Answer) {
+    fn pass_replication(&mut self, Answer { target, reply, headers, payload, .. }: Answer) {
         let tenant = self.tenant.key();
         match target {
             Target::Store { stream, .. } => {
@@ -352,7 +354,9 @@ impl<'r, 'm> Run<'r, 'm> {
                 self.offer(&format!("{COPY_PREFIX}{stream}"), headers, payload, Some(reply));
             }
             Target::Requester { to, .. } => {
-                once(self.meter, Kind::Copied, || self.home.copied(tenant, None, &to.inbox, &headers, payload));
+                run_uncounted(self.meter, Kind::Copied, || {
+                    self.home.on_replication_response(tenant, None, &to.inbox, &headers, payload)
+                });
             }
             Target::Subject(_)
             | Target::Republished(_)
@@ -363,7 +367,7 @@ impl<'r, 'm> Run<'r, 'm> {
     }
 
     /// Gives the publisher a turn, if it has messages.
-    fn speak(&mut self) {
+    fn run_publisher(&mut self) {
         if let Poll::Ready(woken) = self.advisor.poll_woken(&Context::from_waker(Waker::noop())) {
             self.publishers.extend(woken);
         }
@@ -374,12 +378,12 @@ impl<'r, 'm> Run<'r, 'm> {
             self.effects.flush(&self.site.shared, self.now);
             self.effects.batch.work.units()
         });
-        if next == Next::Rest { self.advisor.rest(publisher) } else { self.publishers.push(publisher) }
+        if next == Next::Rest { self.advisor.park(publisher) } else { self.publishers.push(publisher) }
     }
 }
 
 /// Runs a turn whose work is not counted.
-fn once(meter: &mut Meter<'_>, kind: Kind, turn: impl FnOnce()) {
+fn run_uncounted(meter: &mut Meter<'_>, kind: Kind, turn: impl FnOnce()) {
     let mut turn = Some(turn);
     meter(kind, &mut || {
         if let Some(turn) = turn.take() {

@@ -16,7 +16,7 @@ use glocal_engine::session::nats::{Listening, NatsSession, info};
 use glocal_wire::nats::client::{ClientLimits, ServerNext, ServerOp, next_server_op};
 
 use super::layout::Layout;
-use crate::broker::{Todo, client_principal};
+use crate::broker::{QueuedCommand, client_principal};
 use crate::oracle::{Violation, ensure};
 use crate::plan::Plan;
 use crate::random::Random;
@@ -101,7 +101,7 @@ impl Apps {
             handle.inbox().close();
         }
         let close = Command::CloseSession { session: connection.session.id() };
-        self.world.brokers[connection.node].as_mut().unwrap().todo.push_back(Todo::Client(app, close));
+        self.world.brokers[connection.node].as_mut().unwrap().commands.push_back(QueuedCommand::Client(app, close));
         connection.messages.into_iter().map(|message| message.text).collect()
     }
 
@@ -214,14 +214,18 @@ impl Apps {
         let now = self.world.now;
         for (app, connection) in &mut self.connections {
             let broker = self.world.brokers[connection.node].as_mut().unwrap();
-            let is_queued = broker.todo.iter().any(|todo| matches!(todo, Todo::Client(of, _) if of == app));
+            let is_queued =
+                broker.commands.iter().any(|todo| matches!(todo, QueuedCommand::Client(of, _) if of == app));
             let Connection { session, effects, written, input, .. } = connection;
-            if !is_queued && broker.held.iter().all(|(of, _)| of != app) && (!written.is_empty() || effects.more) {
+            if !is_queued
+                && broker.waiting_clients.iter().all(|(of, _)| of != app)
+                && (!written.is_empty() || effects.more)
+            {
                 let used = session.on_bytes(written, now, effects).map_err(|end| Violation(end.to_string()))?;
                 written.advance(used);
                 input.extend_from_slice(&effects.replies.split());
                 effects.flush(&broker.shared, now);
-                broker.todo.extend(effects.commands.drain(..).map(|command| Todo::Client(*app, command)));
+                broker.commands.extend(effects.commands.drain(..).map(|command| QueuedCommand::Client(*app, command)));
             }
             let mut parts = Vec::new();
             if let Some(handle) = session.handle() {

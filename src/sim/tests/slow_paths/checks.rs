@@ -15,7 +15,7 @@ impl Scenario {
     /// Checks that no message has crossed an edge twice.
     pub(super) fn check_no_waste(&mut self) {
         let ends = self.world.bridges.iter().flatten().flat_map(|bridge| &bridge.ends);
-        let repeated: usize = ends.map(|end| end.wrote.repeated_bytes).sum();
+        let repeated: usize = ends.map(|end| end.written_tap.retransmitted_bytes).sum();
         let all = self.world.stats.wire_bytes;
         self.record(repeated == 0, &format!("no waste: {repeated} of {all} bytes on all edges were repeats"));
     }

@@ -164,7 +164,7 @@ impl Load {
         }
         while let Some(sent) = self.in_transit.front() {
             self.latency_micros_max = self.latency_micros_max.max(world.now.micros_since(sent.at));
-            if world.oracle.messages[&sent.id].got.is_empty() {
+            if world.oracle.messages[&sent.id].deliveries.is_empty() {
                 break;
             }
             self.in_transit.pop_front();
@@ -175,7 +175,7 @@ impl Load {
     /// Returns the number of messages that have arrived behind an earlier one that is late or lost. `delivered` lacks
     /// them.
     pub(super) fn overtaking(&self, world: &World) -> usize {
-        self.in_transit.iter().filter(|sent| !world.oracle.messages[&sent.id].got.is_empty()).count()
+        self.in_transit.iter().filter(|sent| !world.oracle.messages[&sent.id].deliveries.is_empty()).count()
     }
 
     /// Returns true if nothing is left to publish or to deliver.

@@ -60,7 +60,7 @@ impl Scenario {
         for &edge in stated {
             plan.edges[edge].stated_bits_per_s = links[edge].kbits.into_iter().min().map(|kbits| 1000 * kbits as u64);
         }
-        plan.measure();
+        plan.compute_path_costs();
         let mut world = World::of(plan, random)?;
         world.is_measured = true;
         for (edge, link) in links.iter().enumerate() {
@@ -153,7 +153,7 @@ impl Scenario {
         self.world.active_faults.pace_micros = PACE_MICROS;
         self.world.drain()?;
         self.loads.iter_mut().for_each(|load| load.collect(&mut self.world));
-        self.world.clients.values().try_for_each(|client| client.check_answers())?;
+        self.world.clients.values().try_for_each(|client| client.check_responses())?;
         self.world.oracle.check_exact(&self.world.plan, 0)
     }
 }

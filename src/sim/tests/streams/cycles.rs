@@ -310,7 +310,7 @@ fn an_answer_without_changes_waits_for_the_running_commit() {
 #[test]
 fn the_ids_of_all_tenants_stay_within_the_memory_of_the_broker_and_leave_room_for_sessions() {
     let mut world = World::new(1, 4, &json!({}));
-    world.pool.set(MemoryBounds::of_node(2 << 20));
+    world.pool.set(MemoryLimits::of_node(2 << 20));
     let idle = world.pool.reserved();
     for tenant in (0..4).map(TenantKey) {
         (0..2500).for_each(|id| _ = world.send(tenant, "q.a", &format!("Nats-Msg-Id: {id}"), ""));

@@ -77,7 +77,7 @@ impl Trial {
             let attachment = trial.devices[number].attachment.unwrap();
             trial.request(
                 number,
-                Request::Subscribe(attachment, vec![NewSubscription { subscription, needs_values: false }]),
+                Request::Subscribe(attachment, vec![NewSubscription { subscription, needs_retained: false }]),
             );
         }
         trial.pass(5000);

@@ -223,7 +223,9 @@ impl Stores {
                     Operation { subject, headers, payload, reply, permissions: Arc::new(Owner), mqtt: None },
                 );
             }
-            Target::Requester { to, .. } => home.copied(TENANT, site(from).as_ref(), &to.inbox, &headers, payload),
+            Target::Requester { to, .. } => {
+                home.on_replication_response(TENANT, site(from).as_ref(), &to.inbox, &headers, payload)
+            }
             Target::Subject(_)
             | Target::Republished(_)
             | Target::Publisher(..)
@@ -247,7 +249,13 @@ impl World {
         }
         for Received { tenant, answer, .. } in origin.received.extract_if(.., |received| received.token == COPY_TOKEN) {
             let Target::Requester { to, .. } = answer.target else { continue };
-            self.home.copied(tenant, origin.sites.own.as_ref(), &to.inbox, &answer.headers, answer.payload);
+            self.home.on_replication_response(
+                tenant,
+                origin.sites.own.as_ref(),
+                &to.inbox,
+                &answer.headers,
+                answer.payload,
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use glocal_core::name::Class;
 use glocal_core::policy::Policy;
 use glocal_core::time::UnixTime;
 use glocal_engine::driver::{Change, Command, Renewal};
-use glocal_engine::inquiry::Asker;
+use glocal_engine::inquiry::InquiryRequester;
 use glocal_engine::inquiry::reach::Edges;
 use glocal_engine::inquiry::trace::{Probe, Tracer};
 use glocal_engine::session::machine::Machine as _;
@@ -21,8 +21,8 @@ use glocal_wire::control::Control;
 
 use super::layout::{Layout, OWNER, SUPERUSERS, TENANTS};
 use crate::act::subscription;
-use crate::broker::{Broker, Todo, client_principal};
-use crate::client::{Client, Got, Publish};
+use crate::broker::{Broker, QueuedCommand, client_principal};
+use crate::client::{Client, Publish, ReceivedFrame};
 use crate::oracle::{Violation, ensure};
 use crate::plan::Plan;
 use crate::random::Random;
@@ -111,9 +111,11 @@ impl Mesh {
                 links: shared.links().to_vec(),
                 now: world.now,
             };
-            broker.todo.push_back(Todo::Reader(Command::Change(Change::Renewal(Box::new(renewal)))));
+            broker.commands.push_back(QueuedCommand::Reader(Command::Change(Change::Renewal(Box::new(renewal)))));
             for link in shared.links().iter() {
-                broker.todo.push_back(Todo::Reader(Command::Change(Change::PeerHasBundle { edge: link.edge().key() })));
+                broker.commands.push_back(QueuedCommand::Reader(Command::Change(Change::PeerHasBundle {
+                    edge: link.edge().key(),
+                })));
             }
         }
         world.rest()?;
@@ -141,14 +143,14 @@ impl Mesh {
         }
         for (place, got) in self.settle()? {
             match got {
-                Got::Message(message) => {
+                ReceivedFrame::Message(message) => {
                     let sent = publishes.get_mut(&message.id.unwrap().0).unwrap();
                     ensure!(sent.receivers.insert(place), "{place:?} got {sent:?} twice");
                 }
-                Got::Control(Control::Denied(_)) => {
+                ReceivedFrame::Control(Control::Denied(_)) => {
                     publishes.get_mut(&self.clients[&place].number).unwrap().is_accepted = false;
                 }
-                Got::Control(_) => {}
+                ReceivedFrame::Control(_) => {}
             }
         }
         Ok(Round { subscribers: self.subscribers(subject), publishes: publishes.into_values().collect() })
@@ -164,7 +166,7 @@ impl Mesh {
         while let Some((broker, targets)) = next.pop() {
             let shared = &self.broker(broker).shared;
             let tenant = &shared.tenant(TENANTS[from.tenant]).unwrap();
-            let asker = &Asker::of(tenant, &principal, role).unwrap();
+            let asker = &InquiryRequester::of(tenant, &principal, role).unwrap();
             let edges = Edges { head, up: &up };
             let tracer = Tracer { shared, tenant, asker, role, edges, now: self.world.now, date: UnixTime(0) };
             let step = tracer.step(&Probe { subject: qualified(subject, class), targets, ..Probe::default() }).unwrap();
@@ -185,7 +187,7 @@ impl Mesh {
     }
 
     /// Runs sessions and brokers until all is delivered. Returns what the clients have received.
-    fn settle(&mut self) -> Result<Vec<(Place, Got)>, Violation> {
+    fn settle(&mut self) -> Result<Vec<(Place, ReceivedFrame)>, Violation> {
         let mut received = Vec::new();
         for _ in 0..TURNS_MAX {
             self.serve_sessions();
@@ -193,7 +195,7 @@ impl Mesh {
             for (place, client) in &mut self.clients {
                 for got in client.read(usize::MAX, self.world.now)?.0 {
                     match got {
-                        Got::Control(Control::Denied(denied)) if denied.access == 0 => {
+                        ReceivedFrame::Control(Control::Denied(denied)) if denied.access == 0 => {
                             self.subscriptions.remove(&(*place, denied.id));
                         }
                         got => received.push((*place, got)),
@@ -216,7 +218,7 @@ impl Mesh {
             if let (Some(replies), Some(handle)) = (take_replies(&mut client.effects), client.session.handle()) {
                 let _ = handle.inbox().push_batch(|lanes| lanes.push_control(replies));
             }
-            broker.todo.extend(client.effects.commands.drain(..).map(Todo::Reader));
+            broker.commands.extend(client.effects.commands.drain(..).map(QueuedCommand::Reader));
             client.effects.flush(&broker.shared, now);
         }
     }

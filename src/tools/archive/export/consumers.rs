@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::error::{ArchiveError, Result};
 use crate::layout::{Files, List};
-use crate::records::{Consumer, Place, is_of_copy};
+use crate::records::{Consumer, ExactPosition, is_replication_consumer};
 use crate::store::Store;
 
 /// One page of the store's response about a consumer's position.
@@ -32,8 +32,8 @@ pub(super) async fn export(
 ) -> Result<Vec<Consumer>> {
     files.remove(List::Unfinished)?;
     let (mut consumers, mut lost, mut inexact) = (Vec::new(), Vec::new(), Vec::new());
-    let all = store.repeat(stream, || store.streams.list_consumers(stream)).await?;
-    for info in all.iter().filter(|info| !info.json().get("config").is_some_and(is_of_copy)) {
+    let all = store.with_retries(stream, || store.streams.list_consumers(stream)).await?;
+    for info in all.iter().filter(|info| !info.json().get("config").is_some_and(is_replication_consumer)) {
         // An import gives retained messages new sequences, which would invalidate a consumer's position.
         let config = match info.json().get("config") {
             Some(config) if config.get("durable_name").is_some() && stream != RETAINED_STREAM => config,
@@ -58,23 +58,23 @@ pub(super) async fn export(
 
     if !lost.is_empty() {
         let kind = if stream == RETAINED_STREAM { "its consumers" } else { "the consumers that are not durable" };
-        left_behind.push(format!("{kind}: {}", some(&lost)));
+        left_behind.push(format!("{kind}: {}", summarize_names(&lost)));
     }
     if !inexact.is_empty() {
         left_behind.push(format!(
             "the acknowledgements of {} behind their first open message; they need a store of 0.9.0, and the right to \
              ask for each consumer",
-            some(&inexact)
+            summarize_names(&inexact)
         ));
     }
     Ok(consumers)
 }
 
 /// Writes a consumer's unfinished messages, and returns its position. Returns `None` if the store does not report it.
-async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str) -> Result<Option<Place>> {
+async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str) -> Result<Option<ExactPosition>> {
     let Some(mut page) = page_from(store, stream, name, 0).await? else { return Ok(None) };
     // A later page may reflect a later state. Messages after the first page's position are delivered in any case.
-    let mut place = Place { next_seq: page.next_new, position: page.position.take(), unfinished: 0 };
+    let mut place = ExactPosition { next_seq: page.next_new, position: page.position.take(), unfinished: 0 };
     let last_scanned = place.position.get("looked").and_then(Value::as_u64).unwrap_or(0);
     let mut lines = String::new();
     loop {
@@ -105,7 +105,7 @@ async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str
 /// Requests the page that begins at `seq`. Returns `None` if the store refuses the request or does not support it.
 async fn page_from(store: &Store<'_>, stream: &str, name: &str, seq: u64) -> Result<Option<Page>> {
     let request = format!("CONSUMER.INFO.{stream}.{name}");
-    match store.ask(&format!("consumer {name}"), &request, json!({ "glocal_place_from": seq })).await {
+    match store.api_request(&format!("consumer {name}"), &request, json!({ "glocal_place_from": seq })).await {
         Ok(answer) => Ok(answer.get("glocal_place").and_then(|page| Page::deserialize(page).ok())),
         Err(ArchiveError::Store { source, .. }) if is_refusal(&source) => Ok(None),
         Err(error) => Err(error),
@@ -119,7 +119,7 @@ fn is_refusal(error: &glocal_client::StreamError) -> bool {
 }
 
 /// Lists the first few names, and counts the others.
-fn some(names: &[&str]) -> String {
+fn summarize_names(names: &[&str]) -> String {
     const LISTED_NAMES_MAX: usize = 5;
 
     match names.split_at_checked(LISTED_NAMES_MAX) {

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use glocal_client::{BatchSize, ErrorKind, StoredMessage};
 use serde_json::json;
 
-use super::part;
+use super::info_field;
 use crate::error::{ArchiveError, Result};
 use crate::folder::OpenFile;
 use crate::layout::{Files, List};
@@ -18,14 +18,14 @@ use crate::records::Description;
 use crate::store::Store;
 
 /// Maximum number of concurrent requests, which hide the round-trip time.
-const WINDOW: u64 = 64;
+const WINDOW_MAX: u64 = 64;
 /// Maximum estimated size of the responses to one window, in bytes. Large messages get a smaller window.
-const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
+const WINDOW_BYTES_MAX: u64 = 2 * 1024 * 1024;
 /// Time that the responses of one window should take. The store's other responses to this broker wait behind them.
 const WINDOW_DURATION: Duration = Duration::from_secs(10);
 /// Maximum number of passes over a stream. Each further pass exports the messages that were published during the
 /// previous one. In a bucket, these messages replace earlier ones.
-const ROUNDS: usize = 3;
+const PASSES_MAX: usize = 3;
 
 /// Exports the messages, and returns their number in the file. `find` returns the location of a payload that another
 /// file already contains.
@@ -38,18 +38,18 @@ pub(super) async fn export(
 ) -> Result<u64> {
     let (OpenFile { file, path, .. }, mut count, mut last_seq) = resume(files)?;
     let mut file = BufWriter::new(file);
-    for round in 0..=ROUNDS {
-        let info = store.repeat(name, || store.streams.stream_info(name)).await?;
+    for round in 0..=PASSES_MAX {
+        let info = store.with_retries(name, || store.streams.stream_info(name)).await?;
         let end = info.state.last_seq;
         if last_seq > end {
             let cause = "the stream has gone back since the first attempt; export it into a new directory";
             return Err(ArchiveError::Conflict(cause.to_owned()));
         }
-        description.state = part(&info, "state");
+        description.state = info_field(&info, "state");
         if last_seq == end {
             break;
         }
-        if round == ROUNDS {
+        if round == PASSES_MAX {
             store.warn(&format!("{name} is still written to, so the export ends at message {last_seq}"));
             break;
         }
@@ -79,7 +79,7 @@ pub(super) async fn export(
 /// their number, so a sparse stream gets small windows.
 fn next_window(messages: &[StoredMessage]) -> u64 {
     let largest = messages.iter().map(|message| message.payload.len() as u64).max().unwrap_or(0);
-    (2 * messages.len() as u64).min(WINDOW_BYTES / largest.max(1)).clamp(1, WINDOW)
+    (2 * messages.len() as u64).min(WINDOW_BYTES_MAX / largest.max(1)).clamp(1, WINDOW_MAX)
 }
 
 /// Opens the message file for appending, and truncates it after its last complete message. Returns the file, the number
@@ -89,10 +89,10 @@ fn resume(files: &Files) -> Result<(OpenFile, u64, u64)> {
     let mut lines = Lines::new(files.read(List::Messages)?);
     while let Ok(Some(_)) = lines.next_message() {}
     let mut truncate = || {
-        list.file.set_len(lines.bytes)?;
+        list.file.set_len(lines.last_message_end)?;
         // The last complete line may lack its newline.
         let mut last = [b'\n'];
-        if let Some(offset) = lines.bytes.checked_sub(1) {
+        if let Some(offset) = lines.last_message_end.checked_sub(1) {
             list.file.read_exact_at(&mut last, offset)?;
         }
         if last == [b'\n'] { Ok(()) } else { list.file.write_all(b"\n") }
@@ -120,7 +120,7 @@ async fn read_after(
                 result => result.map(Some),
             }
         };
-        store.repeat(&format!("message {seq}"), attempt).await
+        store.with_retries(&format!("message {seq}"), attempt).await
     };
     let found = try_join_all((after + 1..=last).map(get)).await?;
     let covered = found.last().and_then(Option::as_ref).map_or(end, |message| message.seq);

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::messages;
 use crate::error::{ArchiveError, Result};
-use crate::layout::{AllFacts, Files, List, Values};
+use crate::layout::{FactsDirectory, Files, List, Values};
 use crate::line::Chunk;
 use crate::names::Kind;
 use crate::records::{Chunks, Description, Facts, Tally};
@@ -56,16 +56,16 @@ fn has_objects(config: &Value) -> bool {
     config.get("mirror").is_some() || subjects.any(|subject| subject.starts_with("$O."))
 }
 
-async fn download_all(store: &Store<'_>, stream: &str, values: &Values, all_facts: &AllFacts) -> Result<()> {
+async fn download_all(store: &Store<'_>, stream: &str, values: &Values, all_facts: &FactsDirectory) -> Result<()> {
     let bucket = store.streams.object_store(Kind::of(stream).1).await?;
-    let total_bytes = store.repeat(stream, || store.streams.stream_info(stream)).await?.state.bytes;
+    let total_bytes = store.with_retries(stream, || store.streams.stream_info(stream)).await?.state.bytes;
     let mut done_bytes = 0;
     let mut names = bucket.names();
     while let Some(name) = names.next().await? {
         let progress = move |bytes| store.host.progress(stream, done_bytes + bytes, total_bytes);
         match download(&bucket, &name, values, all_facts, progress).await {
             Ok(bytes) => done_bytes += bytes,
-            Err(ArchiveError::Bucket(error)) if is_of_one_object(&error) => {
+            Err(ArchiveError::Bucket(error)) if affects_one_object(&error) => {
                 store.warn(&format!("{stream}: {error}; so it has no file, and only its messages are exported"));
             }
             Err(error) => return Err(error),
@@ -76,7 +76,7 @@ async fn download_all(store: &Store<'_>, stream: &str, values: &Values, all_fact
 }
 
 /// Returns true if the error affects only one object, so that the export can continue.
-const fn is_of_one_object(error: &BucketError) -> bool {
+const fn affects_one_object(error: &BucketError) -> bool {
     matches!(error, BucketError::NoObject(_) | BucketError::Changed(_) | BucketError::Damaged { .. })
 }
 
@@ -85,7 +85,7 @@ async fn download(
     bucket: &ObjectStore,
     name: &str,
     values: &Values,
-    all_facts: &AllFacts,
+    all_facts: &FactsDirectory,
     progress: impl Fn(u64),
 ) -> Result<u64> {
     let info = bucket.info(name).await?;

@@ -9,7 +9,7 @@ use crate::layout::{Files, List};
 use crate::line::Lines;
 
 /// Headers that mark a key as deleted, purged or expired, unless their value is `PUT`.
-const ENDINGS: [&str; 2] = ["KV-Operation", "Nats-Marker-Reason"];
+const REMOVAL_HEADERS: [&str; 2] = ["KV-Operation", "Nats-Marker-Reason"];
 
 pub(super) fn write(files: &Files) -> Result<()> {
     let values = files.make_values()?;
@@ -17,7 +17,7 @@ pub(super) fn write(files: &Files) -> Result<()> {
     while let Some((message, _)) = lines.next_message()? {
         let key = key_of(&message.subject);
         let headers = Headers::decode(&message.headers);
-        if ENDINGS.iter().any(|name| headers.value(name).is_some_and(|value| value != "PUT")) {
+        if REMOVAL_HEADERS.iter().any(|name| headers.value(name).is_some_and(|value| value != "PUT")) {
             values.remove(key)?;
         } else {
             let mut value = values.create(key)?;

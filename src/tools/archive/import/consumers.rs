@@ -11,7 +11,7 @@ use super::Job;
 use crate::error::{ArchiveError, Result};
 use crate::layout::List;
 use crate::line::Lines;
-use crate::records::{Consumer, Place, is_of_copy};
+use crate::records::{Consumer, ExactPosition, is_replication_consumer};
 
 /// One line of the file of unfinished messages.
 #[derive(Serialize, Deserialize)]
@@ -28,7 +28,7 @@ struct Unfinished {
 /// Checks that the file of unfinished messages is complete. A consumer would treat a missing message as acknowledged.
 pub(super) fn check(job: &Job<'_>) -> Result<()> {
     // For each consumer, the number of its lines that have not been read yet.
-    let mut missing = BTreeMap::from_iter(places(job).map(|(name, place)| (name, place.unfinished)));
+    let mut missing = BTreeMap::from_iter(exact_positions(job).map(|(name, place)| (name, place.unfinished)));
     if missing.values().all(|count| *count == 0) {
         return Ok(());
     }
@@ -48,15 +48,15 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
 
 /// Creates the consumers, and restores their unfinished messages if the store supports exact positions.
 pub(super) async fn import(job: &Job<'_>, import: &Import) -> Result<()> {
-    for consumer in job.description.consumers.iter().filter(|consumer| !is_of_copy(&consumer.config)) {
-        let position = match place_of(consumer) {
+    for consumer in job.description.consumers.iter().filter(|consumer| !is_replication_consumer(&consumer.config)) {
+        let position = match exact_position(consumer) {
             Some(place) if import.is_exact() => Some(&place.position),
             _ => None,
         };
-        import.add_consumer(&consumer.config, start_of(consumer), position).await?;
+        import.add_consumer(&consumer.config, resume_seq(consumer), position).await?;
     }
     let with_unfinished =
-        BTreeSet::from_iter(places(job).filter(|(_, place)| place.unfinished > 0).map(|(name, _)| name));
+        BTreeSet::from_iter(exact_positions(job).filter(|(_, place)| place.unfinished > 0).map(|(name, _)| name));
     if with_unfinished.is_empty() {
         return Ok(());
     }
@@ -91,17 +91,17 @@ async fn import_unfinished(job: &Job<'_>, import: &Import, consumers: &BTreeSet<
     }
 }
 
-fn places<'j>(job: &'j Job<'_>) -> impl Iterator<Item = (&'j str, &'j Place)> {
-    job.description.consumers.iter().filter_map(|consumer| Some((consumer.name(), place_of(consumer)?)))
+fn exact_positions<'j>(job: &'j Job<'_>) -> impl Iterator<Item = (&'j str, &'j ExactPosition)> {
+    job.description.consumers.iter().filter_map(|consumer| Some((consumer.name(), exact_position(consumer)?)))
 }
 
 /// Returns a consumer's exact position, unless the user has moved the consumer by editing its `next_seq`.
-fn place_of(consumer: &Consumer) -> Option<&Place> {
+fn exact_position(consumer: &Consumer) -> Option<&ExactPosition> {
     consumer.place.as_ref().filter(|place| place.next_seq == consumer.next_seq)
 }
 
 /// Returns the sequence at which a consumer resumes. Release 0.8.0 exported 1 for a consumer without deliveries,
 /// regardless of its start sequence.
-fn start_of(consumer: &Consumer) -> u64 {
+fn resume_seq(consumer: &Consumer) -> u64 {
     consumer.next_seq.max(consumer.config.get("opt_start_seq").and_then(Value::as_u64).unwrap_or(0))
 }

@@ -20,7 +20,7 @@ pub(super) async fn import(job: &Job<'_>, count: u64) -> Result<bool> {
     Lines::new(job.files.read(List::Messages)?).check(count)?;
     consumers::check(job)?;
 
-    let info = json!({ "config": job.settled_config(), "created": description.created, "state": description.state });
+    let info = json!({ "config": job.config_to_import(), "created": description.created, "state": description.state });
     let foreign_seq = description.foreign_seq.unwrap_or(u64::MAX);
     let begun = Import::begin(store.client, store.streams.clone(), store.timeout, &info, foreign_seq).await?;
     let Some(mut import) = begun else { return Ok(false) };
@@ -45,20 +45,20 @@ async fn store_all(job: &Job<'_>, import: &mut Import, count: u64) -> Result<()>
         if let Some(chunk) = chunk {
             message.payload = read_chunk(&job.files, &chunk)?;
         }
-        senders.carry_over(&mut message.headers);
+        senders.rewrite(&mut message.headers);
         batch_bytes += (size_of_val(&message) + message.bytes()) as u64;
         batch.push(message);
         if batch_bytes >= MIGRATION_READ_BYTES {
             import.store(std::mem::take(&mut batch)).await?;
             batch_bytes = 0;
-            job.store.host.progress(job.name, lines.bytes, total_bytes);
+            job.store.host.progress(job.name, lines.last_message_end, total_bytes);
         }
     }
     if lines.count != count {
         return Err(ArchiveError::damaged(&lines.path, "it has changed during the import; delete the stream"));
     }
     import.store(batch).await?;
-    senders.tell(job);
+    senders.report(job);
     Ok(())
 }
 

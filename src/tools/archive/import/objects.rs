@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use super::{Job, messages};
 use crate::error::{ArchiveError, Result};
 use crate::folder::OpenFile;
-use crate::layout::{AllFacts, missing};
+use crate::layout::{FactsDirectory, missing};
 use crate::names::Kind;
 use crate::records::{Facts, Tally};
 
@@ -28,7 +28,7 @@ const READ_BYTES: usize = 128 * 1024;
 /// Number of digest bytes in the id of a link. They give 22 hexadecimal digits, the length of a NATS id.
 const LINK_ID_BYTES: usize = 11;
 /// Error text for an object whose file was edited.
-const DIFFERS: &str = "it differs from the exported object; to keep the change, remove sha256 from its facts";
+const OBJECT_EDITED: &str = "it differs from the exported object; to keep the change, remove sha256 from its facts";
 
 /// Verifies the files of a bucket, and imports it.
 pub(super) async fn import(job: &Job<'_>) -> Result<()> {
@@ -51,9 +51,9 @@ pub(super) async fn import(job: &Job<'_>) -> Result<()> {
 }
 
 /// Checks the number of the objects, and their contents.
-async fn check(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<Tally> {
+async fn check(job: &Job<'_>, all_facts: Option<&FactsDirectory>) -> Result<Tally> {
     let mut tally = Tally::default();
-    for facts in all_facts.map(AllFacts::all).transpose()?.into_iter().flatten() {
+    for facts in all_facts.map(FactsDirectory::all).transpose()?.into_iter().flatten() {
         let facts = facts?;
         if facts.link.is_none() && facts.sha256.is_some() {
             copy(open(job, &facts)?, &facts, None).await?;
@@ -74,7 +74,7 @@ fn open(job: &Job<'_>, facts: &Facts) -> Result<OpenFile> {
     // An export of 0.8.0 has only the size of the bucket.
     let bytes_max = facts.size.or_else(|| job.description.state.get("bytes")?.as_u64()).unwrap_or(u64::MAX);
     if facts.sha256.is_some() && file.bytes > bytes_max {
-        return Err(ArchiveError::damaged(&file.path, DIFFERS));
+        return Err(ArchiveError::damaged(&file.path, OBJECT_EDITED));
     }
     Ok(file)
 }
@@ -90,7 +90,7 @@ async fn copy(mut object: OpenFile, facts: &Facts, mut upload: Option<&mut Uploa
         }
     }
     let is_same = facts.sha256.as_ref().is_none_or(|sha256| *sha256 == hex(digest.finish().as_ref()));
-    if is_same { Ok(()) } else { Err(ArchiveError::damaged(&object.path, DIFFERS)) }
+    if is_same { Ok(()) } else { Err(ArchiveError::damaged(&object.path, OBJECT_EDITED)) }
 }
 
 /// Returns true if the store refused the migration API for a reason that does not prevent ordinary uploads.
@@ -101,10 +101,10 @@ fn allows_uploads(error: &MigrateError) -> bool {
 }
 
 /// Creates the bucket if it is missing, and uploads the objects that it lacks. A sealed bucket is sealed last.
-async fn upload_all(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<()> {
+async fn upload_all(job: &Job<'_>, all_facts: Option<&FactsDirectory>) -> Result<()> {
     let Job { store, name: stream, description, .. } = job;
     let name = Kind::of(stream).1;
-    let mut config = job.settled_config();
+    let mut config = job.config_to_import();
     let is_sealed = config.as_object_mut().and_then(|fields| fields.remove("sealed")) == Some(Value::Bool(true));
     if store.streams.stream_info(stream).await.is_ok() {
         let advice = format!(
@@ -112,20 +112,20 @@ async fn upload_all(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<()> {
         );
         store.note(&format!("{name} exists, and gets the objects that it lacks; {advice}"));
     } else {
-        store.ask(stream, &format!("STREAM.CREATE.{stream}"), config).await?;
+        store.api_request(stream, &format!("STREAM.CREATE.{stream}"), config).await?;
         let consumers = if description.consumers.is_empty() { "" } else { ", and its consumers are left out" };
         store.note(&format!("the objects of {name} are uploaded, so they get the present time{consumers}"));
     }
 
     let bucket = store.streams.object_store(name).await?;
     store.host.progress(stream, 0, description.count.unwrap_or(0));
-    for (done, facts) in (1..).zip(all_facts.map(AllFacts::all).transpose()?.into_iter().flatten()) {
+    for (done, facts) in (1..).zip(all_facts.map(FactsDirectory::all).transpose()?.into_iter().flatten()) {
         add(job, &bucket, facts?).await?;
         store.host.progress(stream, done, description.count.unwrap_or(0));
     }
     if is_sealed {
         let request = format!("STREAM.UPDATE.{stream}");
-        store.repeat(stream, || store.streams.merge(&request, json!({ "sealed": true }))).await?;
+        store.with_retries(stream, || store.streams.merge(&request, json!({ "sealed": true }))).await?;
     }
     Ok(())
 }
@@ -174,5 +174,5 @@ async fn link(job: &Job<'_>, facts: Facts) -> Result<()> {
     });
     let headers = Headers::decode(b"NATS/1.0\r\nNats-Rollup: sub\r\n\r\n");
     let publish = || Publish { headers: headers.clone(), ..Publish::new(subject.clone(), info.to_string()) };
-    job.store.repeat(&name, || job.store.streams.publish(publish())).await.map(drop)
+    job.store.with_retries(&name, || job.store.streams.publish(publish())).await.map(drop)
 }

@@ -15,7 +15,7 @@ pub(super) struct Senders {
     old_tenant: String,
     new_tenant: String,
     /// False if the store accepts no sender headers at all.
-    is_taken: bool,
+    store_accepts_senders: bool,
     /// Number of messages whose sender was renamed.
     renamed: u64,
     /// Number of messages that lose their sender.
@@ -27,15 +27,15 @@ impl Senders {
         Self {
             old_tenant: old_tenant.to_owned(),
             new_tenant: new_tenant.to_owned(),
-            is_taken: store_accepts_senders,
+            store_accepts_senders,
             renamed: 0,
             lost: 0,
         }
     }
 
     /// Renames the senders in a message's headers, and counts the message if the store will drop its sender.
-    pub(super) fn carry_over(&mut self, headers: &mut Bytes) {
-        if self.is_taken && self.old_tenant != self.new_tenant {
+    pub(super) fn rewrite(&mut self, headers: &mut Bytes) {
+        if self.store_accepts_senders && self.old_tenant != self.new_tenant {
             let renamed = self.rename(headers);
             if renamed != *headers && renamed.len() <= HEADERS_BYTES_MAX {
                 self.renamed += 1;
@@ -43,7 +43,7 @@ impl Senders {
             }
         }
         let is_own = |sender: &str| sender.split_once('/').is_some_and(|(tenant, _)| tenant == self.new_tenant);
-        let keeps_sender = sender::claims_only(headers, |sender| self.is_taken && is_own(sender));
+        let keeps_sender = sender::claims_only(headers, |sender| self.store_accepts_senders && is_own(sender));
         if !keeps_sender {
             self.lost += 1;
         }
@@ -70,7 +70,7 @@ impl Senders {
     }
 
     /// Reports the renamed and lost senders to the user.
-    pub(super) fn tell(&self, Job { store, name, .. }: &Job<'_>) {
+    pub(super) fn report(&self, Job { store, name, .. }: &Job<'_>) {
         if self.renamed > 0 {
             store.note(&format!(
                 "{name}: the recorded senders of {} are now those of {}",
@@ -78,7 +78,11 @@ impl Senders {
             ));
         }
         if self.lost > 0 {
-            let cause = if self.is_taken { "it is no client of this tenant" } else { "the store is older than 0.9.0" };
+            let cause = if self.store_accepts_senders {
+                "it is no client of this tenant"
+            } else {
+                "the store is older than 0.9.0"
+            };
             store.warn(&format!("{name}: {} of its messages lose their {SENDER_HEADER}, because {cause}", self.lost));
         }
     }
@@ -93,7 +97,7 @@ mod tests {
         let mut senders = Senders::new("acme", "beta", true);
         let carried = ["acme/plant/press", "acme2/plant/press", "partner"].map(|name| {
             let mut headers = Bytes::from(format!("NATS/1.0\r\nGlocal-Sender: {name}\r\n\r\n"));
-            senders.carry_over(&mut headers);
+            senders.rewrite(&mut headers);
             sender::read(&headers).unwrap().to_owned()
         });
         assert_eq!(carried, ["beta/plant/press", "acme2/plant/press", "partner"]);

@@ -30,7 +30,7 @@ pub(super) enum Scope {
 
 /// Part of the server that has raised an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Raiser {
+enum ErrorOrigin {
     Statement,
     /// A trigger, a function or a row security policy. It may run for some rows only.
     UserCode,
@@ -48,21 +48,21 @@ impl Failure {
     }
 
     /// Classifies an error response of the server.
-    fn of_answer(answer: &DbError) -> Self {
+    fn of_server_error(answer: &DbError) -> Self {
         let code = answer.code();
         // The name of the server's routine distinguishes errors that share a code, and does not depend on the locale.
         let raiser = match answer.routine() {
-            Some("exec_stmt_raise") => Raiser::Raise,
-            Some("ExecWithCheckOptions") => Raiser::UserCode,
-            _ if answer.where_().is_some() => Raiser::UserCode,
-            _ => Raiser::Statement,
+            Some("exec_stmt_raise") => ErrorOrigin::Raise,
+            Some("ExecWithCheckOptions") => ErrorOrigin::UserCode,
+            _ if answer.where_().is_some() => ErrorOrigin::UserCode,
+            _ => ErrorOrigin::Statement,
         };
         let cause = cause_of(code, raiser);
         let (scope, hint) = match cause {
             Cause::Refused if answer.routine() == Some("ExecFindPartition") => {
                 (Scope::Partition, Some("add a partition for the present time, or a DEFAULT one"))
             }
-            Cause::Refused if raiser == Raiser::Statement => (Scope::Unknown, advice(code)),
+            Cause::Refused if raiser == ErrorOrigin::Statement => (Scope::Unknown, advice(code)),
             Cause::Refused => (Scope::Unknown, None),
             _ => (Scope::Database, advice(code)),
         };
@@ -76,11 +76,11 @@ impl Failure {
 impl From<SessionError> for Failure {
     fn from(error: SessionError) -> Self {
         let note = match &error {
-            SessionError::Refused(answer) => return Self::of_answer(answer),
+            SessionError::Refused(answer) => return Self::of_server_error(answer),
             SessionError::Unanswered(_) => Cause::Unreachable.into(),
             SessionError::NotAdmitted(_, code) => {
                 // At a login, no statement has run, so neither the table nor a row can be the cause.
-                let cause = match cause_of(code, Raiser::Statement) {
+                let cause = match cause_of(code, ErrorOrigin::Statement) {
                     Cause::Table | Cause::Refused => Cause::Login,
                     cause => cause,
                 };
@@ -93,18 +93,18 @@ impl From<SessionError> for Failure {
 
 /// Returns [`Cause::Refused`] unless the error shows that the database is unreachable, full, locked or read-only, or
 /// that a privilege or a column is missing.
-fn cause_of(code: &SqlState, raiser: Raiser) -> Cause {
+fn cause_of(code: &SqlState, raiser: ErrorOrigin) -> Cause {
     let blocked = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED];
     // The first two characters of a SQLSTATE are its class.
     match code.code().get(..2) {
-        _ if raiser == Raiser::Raise => Cause::Refused,
+        _ if raiser == ErrorOrigin::Raise => Cause::Refused,
         _ if blocked.contains(code) => Cause::Unwritable,
         // Connection exception; operator intervention.
         Some("08" | "57") => Cause::Unreachable,
         // Deadlock or serialization failure; insufficient resources; I/O error.
         Some("40" | "53" | "58") => Cause::Unwritable,
         // Invalid schema; missing object or privilege.
-        Some("3F" | "42") if raiser == Raiser::Statement => Cause::Table,
+        Some("3F" | "42") if raiser == ErrorOrigin::Statement => Cause::Table,
         _ => Cause::Refused,
     }
 }
@@ -138,13 +138,13 @@ mod tests {
     fn other_rows_are_tried_unless_the_error_concerns_all() {
         let tries_others = |code, raiser| cause_of(&SqlState::from_code(code), raiser) == Cause::Refused;
         for code in ["22P02", "2200H", "23502", "23514", "23503", "54000", "21000", "XX000"] {
-            assert!(tries_others(code, Raiser::Statement), "{code}");
+            assert!(tries_others(code, ErrorOrigin::Statement), "{code}");
         }
         for code in ["53100", "53200", "25006", "40P01", "55P03", "57P01", "08006"] {
-            assert!(!tries_others(code, Raiser::UserCode) && tries_others(code, Raiser::Raise), "{code}");
+            assert!(!tries_others(code, ErrorOrigin::UserCode) && tries_others(code, ErrorOrigin::Raise), "{code}");
         }
         for code in ["42501", "42P01", "42703"] {
-            assert!(!tries_others(code, Raiser::Statement) && tries_others(code, Raiser::UserCode), "{code}");
+            assert!(!tries_others(code, ErrorOrigin::Statement) && tries_others(code, ErrorOrigin::UserCode), "{code}");
         }
     }
 }

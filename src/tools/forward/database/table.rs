@@ -22,7 +22,7 @@ pub(super) const TABLE: &str = "glocal_messages";
 
 /// Settings for each transaction, which override those of the role and the database. The commit waits for the disk and
 /// for a synchronous standby. Warnings are enabled, because a warning is the only sign that this wait was cancelled.
-const PINS: &str = "pg_catalog.concat(\
+const TRANSACTION_SETTINGS: &str = "pg_catalog.concat(\
     pg_catalog.set_config('synchronous_commit', \
       CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true), \
     pg_catalog.set_config('client_min_messages', 'warning', true), \
@@ -35,7 +35,7 @@ const SEARCH_PATH: &str = "\
 
 /// Query for the [`Facts`]. A unique index detects duplicates if it includes `id`, and its other columns are all
 /// determined by the message's identity.
-const FACTS: &str = "\
+const FACTS_QUERY: &str = "\
     WITH own AS (SELECT pg_catalog.to_regclass($1) AS oid), \
     keys AS (\
       SELECT pg_catalog.string_agg(pg_catalog.quote_ident(attname), ', ') AS columns, \
@@ -111,7 +111,10 @@ impl Table {
         facts.check_encoding()?;
         let is_new = !facts.has_table;
         if is_new {
-            session.script(&format!("SELECT {PINS}; {}", include_str!("table.sql").replace(TABLE, &name)))?;
+            session.script(&format!(
+                "SELECT {TRANSACTION_SETTINGS}; {}",
+                include_str!("table.sql").replace(TABLE, &name)
+            ))?;
             facts = Facts::read(&session, &name)?;
         }
         let table = Self::prepare(session, schema.to_owned(), &facts)?;
@@ -128,16 +131,16 @@ impl Table {
     /// Builds the statements for the table, and checks that the role can run the insert.
     fn prepare(session: Arc<Session>, schema: String, facts: &Facts) -> Result<Self, Failure> {
         let name = table_in(&schema);
-        let insert = facts.insert(&name)?;
+        let insert = facts.insert_statement(&name)?;
         // Waiting for the lock has a timeout, so that inserts from successive attempts do not pile up on a locked
         // table.
-        session.script(&format!("SELECT {PINS}; LOCK TABLE ONLY {name} IN ROW EXCLUSIVE MODE"))?;
+        session.script(&format!("SELECT {TRANSACTION_SETTINGS}; LOCK TABLE ONLY {name} IN ROW EXCLUSIVE MODE"))?;
         // An insert of no rows detects a missing column or privilege before the first message.
         session.execute(&insert, &Rows::default().values())?;
         Ok(Self {
             session,
             insert,
-            find_missing: facts.find_missing(&name),
+            find_missing: facts.missing_rows_query(&name),
             schema,
             is_new: false,
             warnings: Vec::new(),
@@ -176,7 +179,7 @@ impl Table {
     /// commit does not wait. But its rows may come from an earlier commit whose wait was interrupted.
     fn await_standby(&self) -> Result<(), Failure> {
         let write = format!(
-            "SELECT {PINS}, pg_catalog.pg_logical_emit_message(true, 'glocal', ''::text) \
+            "SELECT {TRANSACTION_SETTINGS}, pg_catalog.pg_logical_emit_message(true, 'glocal', ''::text) \
              WHERE pg_catalog.current_setting('synchronous_standby_names') <> ''"
         );
         match self.session.execute(&write, &[]) {
@@ -202,7 +205,7 @@ fn choose_schema<'p>(path: &[(&'p str, bool)], history: &History) -> Option<&'p 
 
 impl Facts {
     fn read(session: &Session, name: &str) -> Result<Self, Failure> {
-        let rows = session.query(FACTS, &[(&name, Type::TEXT)])?;
+        let rows = session.query(FACTS_QUERY, &[(&name, Type::TEXT)])?;
         let parse = |row: &tokio_postgres::Row| {
             Some(Self {
                 encoding: row.try_get(0).ok()?,
@@ -231,7 +234,7 @@ impl Facts {
     }
 
     /// Returns the statement that inserts a batch. Fails if the table would lose or duplicate messages.
-    fn insert(&self, name: &str) -> Result<String, Failure> {
+    fn insert_statement(&self, name: &str) -> Result<String, Failure> {
         if !self.has_table {
             let hint = "finish its restore, or start the command again to get an empty one";
             return Err(Failure::of_table(format!("its table {TABLE} is gone"), hint));
@@ -258,12 +261,12 @@ impl Facts {
         };
         let arrays = unnested_parameters();
         Ok(format!(
-            "INSERT INTO {name} ({COLUMNS}) SELECT {arrays} WHERE (SELECT {PINS}) IS NOT NULL ON CONFLICT {conflict} DO NOTHING"
+            "INSERT INTO {name} ({COLUMNS}) SELECT {arrays} WHERE (SELECT {TRANSACTION_SETTINGS}) IS NOT NULL ON CONFLICT {conflict} DO NOTHING"
         ))
     }
 
     /// Returns the query for the positions of the rows of a batch whose keys the table lacks.
-    fn find_missing(&self, name: &str) -> Option<String> {
+    fn missing_rows_query(&self, name: &str) -> Option<String> {
         if self.has_row_security {
             return None;
         }
@@ -292,7 +295,8 @@ mod tests {
         let insert = |has_key: bool, is_readable: bool, has_other_keys| {
             let key = has_key.then(|| "id".to_owned());
             let readable_key = key.clone().filter(|_| is_readable);
-            let insert = Facts { has_table: true, key, readable_key, has_other_keys, ..Facts::default() }.insert(TABLE);
+            let insert = Facts { has_table: true, key, readable_key, has_other_keys, ..Facts::default() }
+                .insert_statement(TABLE);
             insert.ok().map(|text| text.split_once("ON CONFLICT").unwrap().1.trim().to_owned())
         };
         assert_eq!(insert(true, true, true).as_deref(), Some("(id) DO NOTHING"));

@@ -14,7 +14,7 @@ use crate::log::{Log, shortened};
 use crate::queue::{LEASE, Queue};
 
 /// Time for which refusals must last before other subjects pass. A restart of the receiver should not change the order.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REFUSAL_TIME_MIN: Duration = Duration::from_secs(5);
 /// Maximum number of undecided messages. The limit is needed because the stream redelivers all of them after each
 /// lease.
 const UNDECIDED_MAX: usize = 4096;
@@ -81,17 +81,17 @@ impl<'f> Bypass<'f> {
     }
 
     /// Removes the refused first message from the queue. Returns false if the message must stay for a retry.
-    pub(super) async fn pass_first(&mut self, problem: &Problem) -> bool {
-        let has_lasted = self.refused_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE;
+    pub(super) async fn remove_refused_first(&mut self, problem: &Problem) -> bool {
+        let has_lasted = self.refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_TIME_MIN;
         if !has_lasted || self.is_exhausted || self.must_rewind {
             return false;
         }
-        if !self.queue.test_undecided(0, |undecided, first| undecided.blames(&first)) {
+        if !self.queue.test_undecided(0, |undecided, first| undecided.proves_message_at_fault(&first)) {
             return self.defer_first().await;
         }
         if let Some(entry) = self.queue.remove(0) {
             entry.lease.give_up(&shortened(&format!("the receiver refuses it: {problem}")), self.log).await;
-            self.queue.decide(&entry.lease);
+            self.queue.remove_undecided(&entry.lease);
         }
         true
     }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use super::{Feed, Link};
 
 /// Timeout for the first message. The subscription must first propagate across the mesh.
-pub const FIRST: Duration = Duration::from_secs(10);
+pub const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two tries of the first message.
-const RETRY_EVERY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Silence after which no further copy of the first message is expected.
 const SILENCE: Duration = Duration::from_millis(20);
 
@@ -34,7 +34,7 @@ pub enum LoadError {
         max: usize,
     },
     /// Nothing has arrived.
-    #[error("nothing arrives at the subscriber within {} s ({refused} refused)", FIRST.as_secs())]
+    #[error("nothing arrives at the subscriber within {} s ({refused} refused)", FIRST_MESSAGE_TIMEOUT.as_secs())]
     Silent {
         /// Messages that the broker refused.
         refused: u64,
@@ -52,7 +52,7 @@ pub enum LoadError {
 }
 
 /// Checks that both ends are of one tenant.
-pub fn same_tenant(publisher: &Link, subscriber: &Link) -> Result<(), LoadError> {
+pub fn check_same_tenant(publisher: &Link, subscriber: &Link) -> Result<(), LoadError> {
     match (publisher.tenant(), subscriber.tenant()) {
         (Some(from), Some(to)) if from != to => Err(LoadError::Tenants { from, to }),
         _ => Ok(()),
@@ -60,21 +60,21 @@ pub fn same_tenant(publisher: &Link, subscriber: &Link) -> Result<(), LoadError>
 }
 
 /// Checks that the fabric carries payloads of this size.
-pub fn fits(link: &Link, size: usize, flag: &'static str) -> Result<(), LoadError> {
+pub fn check_payload_size(link: &Link, size: usize, flag: &'static str) -> Result<(), LoadError> {
     let max = link.payload_max();
     if size <= max { Ok(()) } else { Err(LoadError::TooLarge { flag, size, max }) }
 }
 
 /// Publishes until a message arrives, and then drains the messages that are still in transit.
-pub async fn first(link: &Link, feed: &mut Feed, subject: &str, size: usize) -> anyhow::Result<()> {
-    let deadline = Instant::now() + FIRST;
+pub async fn await_first_message(link: &Link, feed: &mut Feed, subject: &str, size: usize) -> anyhow::Result<()> {
+    let deadline = Instant::now() + FIRST_MESSAGE_TIMEOUT;
     let payload = vec![0; size];
     loop {
         link.publish(subject, &payload).await?;
-        match tokio::time::timeout(RETRY_EVERY, feed.next()).await {
+        match tokio::time::timeout(RETRY_INTERVAL, feed.next()).await {
             Ok(Some(_)) => break,
             Ok(None) => anyhow::bail!("the subscription has ended"),
-            Err(_) if Instant::now() > deadline => return Err(silent(link).into()),
+            Err(_) if Instant::now() > deadline => return Err(nothing_arrived(link).into()),
             Err(_) => {}
         }
     }
@@ -83,6 +83,6 @@ pub async fn first(link: &Link, feed: &mut Feed, subject: &str, size: usize) -> 
 }
 
 /// Returns the error for a publisher whose messages do not arrive.
-pub fn silent(link: &Link) -> LoadError {
+pub fn nothing_arrived(link: &Link) -> LoadError {
     LoadError::Silent { refused: link.counts().refused }
 }

@@ -15,14 +15,16 @@ use glocal_core::name::Class;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::{ConnectionPurpose, Counts, Endpoint, Feed, Link, first, fits, same_tenant};
+use super::{
+    ConnectionPurpose, Counts, Endpoint, Feed, Link, await_first_message, check_payload_size, check_same_tenant,
+};
 use crate::limits::BENCH_WINDOW_BYTES;
 use crate::spread::per_second;
 
 /// Minimum window of unacknowledged publishes, even for large messages.
 const WINDOW_MIN: usize = 8;
 /// Time until a publisher with a lost connection tries again.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maximum number of arrivals that are added to the shared counter in one update.
 const ARRIVALS_BATCH_MAX: u64 = 1024;
@@ -49,7 +51,7 @@ pub struct Flood {
     subscriber: Link,
     arrivals: Arc<Arrivals>,
     failed: Arc<AtomicU64>,
-    going: Arc<AtomicBool>,
+    is_running: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -99,8 +101,8 @@ impl Flood {
             publishers.push(from.connect(purpose).await.with_context(|| format!("the flood, {}", from.name))?);
         }
         for link in &publishers {
-            same_tenant(link, &subscriber)?;
-            fits(link, shape.size, "--flood-size")?;
+            check_same_tenant(link, &subscriber)?;
+            check_payload_size(link, shape.size, "--flood-size")?;
         }
         let mut feed = subscriber.subscribe(&subject).await.with_context(|| format!("{}: {subject}", to.name))?;
         let began = Instant::now();
@@ -108,12 +110,24 @@ impl Flood {
         let last = AtomicU64::new(0);
         let arrivals = Arc::new(Arrivals { began, messages, last });
         for link in &publishers {
-            first(link, &mut feed, &subject, shape.size).await.with_context(|| format!("the flood, {}", from.name))?;
+            await_first_message(link, &mut feed, &subject, shape.size)
+                .await
+                .with_context(|| format!("the flood, {}", from.name))?;
         }
-        let tasks = vec![tokio::spawn(count(feed, Arc::clone(&arrivals)))];
+        let tasks = vec![tokio::spawn(count_arrivals(feed, Arc::clone(&arrivals)))];
         let failed = Arc::default();
-        let going = Arc::new(AtomicBool::new(true));
-        Ok(Self { name: from.name.clone(), subject, shape, publishers, subscriber, arrivals, failed, going, tasks })
+        let is_running = Arc::new(AtomicBool::new(true));
+        Ok(Self {
+            name: from.name.clone(),
+            subject,
+            shape,
+            publishers,
+            subscriber,
+            arrivals,
+            failed,
+            is_running,
+            tasks,
+        })
     }
 
     /// Returns the tenant, if the protocol reports it.
@@ -127,14 +141,14 @@ impl Flood {
             let link = link.clone();
             let subject = self.subject.clone();
             let size = self.shape.size;
-            let going = Arc::clone(&self.going);
+            let going = Arc::clone(&self.is_running);
             let failed = Arc::clone(&self.failed);
             self.tasks.push(tokio::spawn(async move {
                 let payload = vec![super::FILLER; size];
                 while going.load(Ordering::Relaxed) {
                     if link.publish(&subject, &payload).await.is_err() {
                         failed.fetch_add(1, Ordering::Relaxed);
-                        tokio::time::sleep(PAUSE).await;
+                        tokio::time::sleep(RETRY_PAUSE).await;
                     }
                 }
             }));
@@ -149,15 +163,15 @@ impl Flood {
     }
 
     /// Returns the figures between two readings.
-    pub fn between(&self, before: &Reading, after: &Reading) -> Flooded {
-        Flooded {
+    pub fn between(&self, before: &Reading, after: &Reading) -> FloodFigures {
+        FloodFigures {
             name: self.name.clone(),
             tenant: self.tenant(),
             from: self.publishers.first().map(Link::node).unwrap_or_default(),
             to: self.subscriber.node(),
             size: self.shape.size,
             seconds: after.at.saturating_duration_since(before.at).as_secs_f64(),
-            delivered_seconds: arriving(before, after).as_secs_f64(),
+            delivered_seconds: arrival_time(before, after).as_secs_f64(),
             delivered: after.delivered.saturating_sub(before.delivered),
             failed: after.failed.saturating_sub(before.failed),
             counts: after.counts.minus(before.counts),
@@ -166,7 +180,7 @@ impl Flood {
 
     /// Stops publishing and listening, and discards buffered messages.
     pub fn end(&mut self) {
-        self.going.store(false, Ordering::Relaxed);
+        self.is_running.store(false, Ordering::Relaxed);
         for task in self.tasks.drain(..) {
             task.abort();
         }
@@ -175,7 +189,7 @@ impl Flood {
 
 /// Figures of one flood.
 #[derive(Clone, Debug, Default)]
-pub struct Flooded {
+pub struct FloodFigures {
     name: String,
     tenant: Option<String>,
     from: String,
@@ -189,7 +203,7 @@ pub struct Flooded {
     counts: Counts,
 }
 
-impl Flooded {
+impl FloodFigures {
     fn delivered_per_s(&self) -> f64 {
         self.delivered as f64 / self.delivered_seconds.max(SECONDS_MIN)
     }
@@ -261,7 +275,7 @@ impl Flooded {
 /// to the last arrival before the second one. This excludes partly received messages, which matters when few large ones
 /// arrive. If nothing has arrived for longer than two messages take, the time runs until the second reading, so that a
 /// stall lowers the rate.
-fn arriving(before: &Reading, after: &Reading) -> Duration {
+fn arrival_time(before: &Reading, after: &Reading) -> Duration {
     let whole = after.at.saturating_duration_since(before.at);
     let Ok(messages @ 1..) = u32::try_from(after.delivered.saturating_sub(before.delivered)) else { return whole };
     let from = before.arrived;
@@ -274,7 +288,7 @@ fn arriving(before: &Reading, after: &Reading) -> Duration {
     to.saturating_duration_since(from)
 }
 
-async fn count(mut feed: Feed, arrivals: Arc<Arrivals>) {
+async fn count_arrivals(mut feed: Feed, arrivals: Arc<Arrivals>) {
     while feed.next().await.is_some() {
         let mut arrived = 1;
         while arrived < ARRIVALS_BATCH_MAX && feed.try_next().is_some() {
@@ -298,7 +312,7 @@ mod tests {
             failed: 0,
             counts: Counts::default(),
         };
-        arriving(&reading(1.0, first, 3), &reading(7.0, last, 3 + delivered)).as_secs_f64()
+        arrival_time(&reading(1.0, first, 3), &reading(7.0, last, 3 + delivered)).as_secs_f64()
     }
 
     #[track_caller]

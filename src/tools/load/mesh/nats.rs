@@ -24,7 +24,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::dial::{Connected, ServerInfo, Stream, dial};
 pub(super) use self::read::Item;
-use self::read::{Read, take};
+use self::read::{Operations, take_operations};
 use super::{ConnectionPurpose, Counts, run_number};
 
 /// Number of batches that a subscription buffers before the client stops reading. A batch holds the messages of one
@@ -32,7 +32,7 @@ use super::{ConnectionPurpose, Counts, run_number};
 const BENCH_NATS_BATCHES: usize = 256;
 
 /// Time until a lost connection is dialled again.
-const PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Maximum size of one read from a socket, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 /// Longest time to send buffered messages when a connection closes.
@@ -74,7 +74,7 @@ struct Shared {
     /// Text of the last refusal or connection error.
     reason: Mutex<String>,
     /// Number of the next request.
-    numbers: AtomicU64,
+    next_request: AtomicU64,
     published: AtomicU64,
     refused: AtomicU64,
     reconnects: AtomicU64,
@@ -118,7 +118,7 @@ impl NatsLink {
             requests: Mutex::default(),
             info: Mutex::new(info),
             reason: Mutex::default(),
-            numbers: AtomicU64::new(FIRST_REQUEST),
+            next_request: AtomicU64::new(FIRST_REQUEST),
             published: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             reconnects: AtomicU64::new(0),
@@ -203,7 +203,7 @@ impl NatsLink {
 
     /// Sends a request and waits for its reply.
     pub async fn request(&self, subject: &str, payload: &[u8], timeout: Duration) -> anyhow::Result<Bytes> {
-        let number = self.0.numbers.fetch_add(1, Ordering::Relaxed);
+        let number = self.0.next_request.fetch_add(1, Ordering::Relaxed);
         if number == FIRST_REQUEST {
             let filter = format!("{}.*", self.0.inbox);
             self.0.push(|out| subscribe_into(out, &filter, INBOX_SID)).await?;
@@ -319,7 +319,7 @@ impl Shared {
     }
 
     /// Records a lost connection, and fails its pending flushes and requests. Returns true if the client reconnects.
-    fn lose(&self, reason: String) -> bool {
+    fn record_disconnect(&self, reason: String) -> bool {
         *lock(&self.reason) = reason;
         lock(&self.pongs).clear();
         lock(&self.requests).clear();
@@ -341,13 +341,13 @@ async fn supervise(shared: Arc<Shared>, mut connected: Connected) {
             reason = read_all(&shared, reader, connected.unread) => reason,
             reason = write_all(&shared, writer) => reason,
         };
-        if !shared.lose(format!("{reason:#}")) {
+        if !shared.record_disconnect(format!("{reason:#}")) {
             // Dropping the senders closes all subscriptions.
             lock(&shared.feeds).clear();
             return;
         }
         connected = loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
             if lock(&shared.out).state != State::Offline {
                 lock(&shared.feeds).clear();
                 return;
@@ -400,7 +400,7 @@ async fn read_all(shared: &Shared, mut reader: ReadHalf<Stream>, mut buffer: Byt
             Ok(_) => {}
             Err(error) => return error.into(),
         }
-        let read = match take(&mut buffer) {
+        let read = match take_operations(&mut buffer) {
             Ok(read) => read,
             Err(error) => return error,
         };
@@ -411,7 +411,7 @@ async fn read_all(shared: &Shared, mut reader: ReadHalf<Stream>, mut buffer: Byt
 }
 
 /// Delivers the operations of one read; waits while a subscription is full.
-async fn dispatch(shared: &Shared, read: Read) {
+async fn dispatch(shared: &Shared, read: Operations) {
     for text in read.refusals {
         shared.refused.fetch_add(1, Ordering::Relaxed);
         *lock(&shared.reason) = text;

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::{Arrived, Feed, Link, first, run_number, watching};
+use super::{Arrived, Feed, Link, await_first_message, run_number, with_progress};
 use crate::Progress;
 use crate::cpu::Cpu;
-use crate::spread::{cpu_json, cpu_lines, ends, median, per_second, rounds_json};
+use crate::spread::{cpu_json, cpu_lines, median, min_and_max, per_second, rounds_json};
 
 /// Maximum time that the subscriber waits for the next message.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,13 +63,13 @@ impl Pair {
                 // Each transfer has its own subject, so late messages are not counted in the next one.
                 let subject = format!("{subject}.{round}.{index}");
                 let mut feed = subscriber.subscribe(&subject).await?;
-                first(publisher, &mut feed, &subject, 0).await?;
+                await_first_message(publisher, &mut feed, &subject, 0).await?;
                 let done = AtomicU64::new(0);
                 let text = format!("round {round} of {}, {} B", self.rounds, of_size.size);
                 let cpu = Cpu::read(brokers);
                 let start = Instant::now();
                 let transfer = self.transfer(publisher, &mut feed, (&subject, of_size.size), &done);
-                watching(progress, &text, (&done, self.messages), transfer).await?;
+                with_progress(progress, &text, (&done, self.messages), transfer).await?;
                 if round > 0 {
                     of_size.messages_per_s.push(self.messages as f64 / start.elapsed().as_secs_f64());
                     of_size.cpu.push(cpu.per_million(self.messages));
@@ -118,11 +118,11 @@ impl Pair {
                 anyhow::bail!("{} of {} messages of {size} B are missing", self.messages - received, self.messages);
             };
             let mut arrived = 1;
-            is_of(&message, size)?;
+            check_size(&message, size)?;
             while arrived < burst
                 && let Some(another) = feed.try_next()
             {
-                is_of(&another, size)?;
+                check_size(&another, size)?;
                 arrived += 1;
             }
             received += u64::from(arrived);
@@ -133,7 +133,7 @@ impl Pair {
     }
 }
 
-fn is_of(message: &Arrived, size: usize) -> anyhow::Result<()> {
+fn check_size(message: &Arrived, size: usize) -> anyhow::Result<()> {
     let bytes = message.payload().len();
     anyhow::ensure!(bytes == size, "a message of {bytes} B came instead of one of {size} B");
     Ok(())
@@ -153,7 +153,7 @@ impl Figures {
 
     /// Returns the figures as lines of text.
     pub fn lines(&self) -> Vec<String> {
-        let (least, greatest) = ends(&self.messages_per_s);
+        let (least, greatest) = min_and_max(&self.messages_per_s);
         let middle = median(&self.messages_per_s);
         let mut lines = vec![format!(
             "{} B: {} ({} to {}), {}",

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::{FIRST, Feed, Link, Outcomes, watching};
+use super::{FIRST_MESSAGE_TIMEOUT, Feed, Link, Outcomes, with_progress};
 use crate::Progress;
 use crate::latency::Latency;
 use crate::pace::Schedule;
 
 /// Time between two tries of the first request.
-const RETRY_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two reports of progress.
-const PROGRESS_EVERY: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which an open loop checks whether its last requests have completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -28,7 +28,7 @@ pub struct Requester {
     subject: String,
     payload: Bytes,
     timeout: Duration,
-    ended: Arc<AtomicU64>,
+    completed: Arc<AtomicU64>,
     results: Arc<Mutex<Outcomes>>,
 }
 
@@ -37,21 +37,21 @@ impl Requester {
     /// mesh.
     pub async fn start(link: Link, subject: String, size: usize, timeout: Duration) -> anyhow::Result<Self> {
         let payload = Bytes::from(vec![super::FILLER; size]);
-        let deadline = Instant::now() + FIRST;
+        let deadline = Instant::now() + FIRST_MESSAGE_TIMEOUT;
         while let Err(error) = link.request(&subject, payload.clone(), timeout).await {
             if Instant::now() > deadline {
                 return Err(error.context(format!("no service answers '{subject}'")));
             }
-            tokio::time::sleep(RETRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        Ok(Self { link, subject, payload, timeout, ended: Arc::default(), results: Arc::default() })
+        Ok(Self { link, subject, payload, timeout, completed: Arc::default(), results: Arc::default() })
     }
 
     /// Sends one request. Its latency is measured from `due`.
-    async fn ask(&self, due: Instant) {
+    async fn send_request(&self, due: Instant) {
         let answered = self.link.request(&self.subject, self.payload.clone(), self.timeout).await;
         self.results().add(answered, due.elapsed());
-        self.ended.fetch_add(1, Ordering::Relaxed);
+        self.completed.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the results so far.
@@ -70,14 +70,14 @@ impl Requester {
                 late.record_duration(woke);
             }
             let requester = self.clone();
-            runtime.spawn(async move { requester.ask(due).await });
-            if reported_at.elapsed() > PROGRESS_EVERY {
+            runtime.spawn(async move { requester.send_request(due).await });
+            if reported_at.elapsed() > REPORT_INTERVAL {
                 progress("requesting", number, count);
                 reported_at = Instant::now();
             }
         }
         // This loop terminates, because each request gets a response or times out.
-        while self.ended.load(Ordering::Relaxed) < count {
+        while self.completed.load(Ordering::Relaxed) < count {
             std::thread::sleep(POLL_INTERVAL);
         }
         late
@@ -99,7 +99,7 @@ impl Requester {
             tasks.spawn(async move {
                 while until.is_none_or(|until| Instant::now() < until) && begun.fetch_add(1, Ordering::Relaxed) < count
                 {
-                    requester.ask(Instant::now()).await;
+                    requester.send_request(Instant::now()).await;
                 }
             });
         }
@@ -109,7 +109,7 @@ impl Requester {
             }
             anyhow::Ok(())
         };
-        watching(progress, "requesting", (&self.ended, count), all).await
+        with_progress(progress, "requesting", (&self.completed, count), all).await
     }
 
     /// Closes the connection.
@@ -121,7 +121,7 @@ impl Requester {
 /// Responds to every request by echoing its payload, until the connection closes.
 pub async fn respond(responder: Link, mut requests: Feed) {
     while let Some(request) = requests.next().await {
-        if responder.answer(request).await.is_err() {
+        if responder.echo(request).await.is_err() {
             return;
         }
     }

@@ -7,14 +7,14 @@ use anyhow::Context as _;
 use glocal_core::name::Class;
 use tokio::task::JoinSet;
 
-use super::{ConnectionPurpose, Endpoint, Link, Outcomes, watching};
+use super::{ConnectionPurpose, Endpoint, Link, Outcomes, with_progress};
 use crate::Progress;
 use crate::cpu::{Cpu, resident_bytes};
 
 /// Maximum number of handshakes at the same time.
-const AT_ONCE: usize = 64;
+const HANDSHAKES_MAX: usize = 64;
 /// Time for the broker's memory to settle, before and after.
-const SETTLE: Duration = Duration::from_millis(500);
+const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// Opens `count` connections, `concurrency` at a time. Closes each after the welcome. Returns how long each took.
 pub async fn dial_all(
@@ -51,7 +51,7 @@ async fn connect_all(
             let endpoint = endpoint.clone();
             opening.spawn(async move {
                 let start = Instant::now();
-                let link = endpoint.connect(ConnectionPurpose::once(Class::Live)).await;
+                let link = endpoint.connect(ConnectionPurpose::without_reconnect(Class::Live)).await;
                 (link, start.elapsed())
             });
             begun += 1;
@@ -89,20 +89,20 @@ impl Idle {
         progress: Progress<'_>,
     ) -> anyhow::Result<Self> {
         // Open one session before measuring, so that one-time allocations are not counted.
-        let first = endpoint.connect(ConnectionPurpose::once(Class::Live)).await?;
-        tokio::time::sleep(SETTLE).await;
+        let first = endpoint.connect(ConnectionPurpose::without_reconnect(Class::Live)).await?;
+        tokio::time::sleep(SETTLE_TIME).await;
         let before = pid.map(resident_bytes).transpose()?;
         let start = Instant::now();
         let mut links = Vec::new();
-        connect_all(endpoint, (sessions.into(), AT_ONCE), "opening", progress, |link, _| {
+        connect_all(endpoint, (sessions.into(), HANDSHAKES_MAX), "opening", progress, |link, _| {
             links.push(link.with_context(|| format!("session {}", links.len() + 1))?);
             Ok(())
         })
         .await?;
         let opened_in_s = start.elapsed().as_secs_f64();
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         let cpu = pid.map(|pid| Cpu::read(&[("broker".to_owned(), pid)]));
-        watching(progress, "holding", (&AtomicU64::new(0), 1), tokio::time::sleep(hold)).await;
+        with_progress(progress, "holding", (&AtomicU64::new(0), 1), tokio::time::sleep(hold)).await;
         let used = cpu.and_then(|cpu| cpu.since().into_iter().find(|(name, _)| name == "broker"));
         let after = pid.map(resident_bytes).transpose()?;
         let lost = links.iter().filter(|link| link.is_closed()).count() as u64;

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use glocal_core::limits::BENCH_FLOW_MESSAGES_MAX;
 use tokio::runtime::Runtime;
 
-use super::{Feed, Link, run_number, watching};
+use super::{Feed, Link, run_number, with_progress};
 use crate::Progress;
 use crate::head::{Flows, Head};
 use crate::latency::Latency;
@@ -66,7 +66,7 @@ impl Stream {
         let until = self.duration.and_then(|duration| start.checked_add(duration));
         let all = match (self.count, self.rate, self.duration) {
             (count, Some(rate), Some(duration)) => {
-                Schedule::new(start, rate).within(duration).min(count.unwrap_or(u64::MAX))
+                Schedule::new(start, rate).count_within(duration).min(count.unwrap_or(u64::MAX))
             }
             (Some(count), ..) => count,
             (None, ..) => u64::from(BENCH_FLOW_MESSAGES_MAX) * publishers,
@@ -97,7 +97,7 @@ impl Stream {
                 None => handle.block_on(part.unpaced()),
             }));
         }
-        runtime.block_on(watching(progress, "publishing", (&done, all), async {
+        runtime.block_on(with_progress(progress, "publishing", (&done, all), async {
             while threads.iter().any(|thread| !thread.is_finished()) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

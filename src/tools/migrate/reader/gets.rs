@@ -14,13 +14,13 @@ use serde_json::json;
 
 use super::ways::GetKind;
 use crate::MigrateError;
-use crate::account::{Account, read_answer};
+use crate::account::{Account, parse_response};
 use crate::info::{Stream, time_ns};
 use crate::limits::MIGRATION_GETS_MAX;
 use crate::server::Delivery;
 
 /// Beginning of the headers that a direct get appends to those of its message.
-const ADDED: &[u8] = b"\r\nNats-Stream: ";
+const ADDED_HEADERS_START: &[u8] = b"\r\nNats-Stream: ";
 /// Factor by which the number of requests may grow from one round to the next.
 const WINDOW_GROWTH: u64 = 4;
 
@@ -33,12 +33,12 @@ pub(super) struct Gets {
 }
 
 #[derive(Deserialize)]
-struct Got {
-    message: Encoded,
+struct GetResponse {
+    message: EncodedMessage,
 }
 
 #[derive(Deserialize)]
-struct Encoded {
+struct EncodedMessage {
     subject: String,
     seq: u64,
     time: String,
@@ -61,7 +61,7 @@ impl Gets {
     ) -> Result<Vec<Message>, MigrateError> {
         match self.round(account, stream.name(), unread).await {
             // If a message exceeds the promised size, each new attempt would close the leaf node's link again.
-            Err(MigrateError::Interrupted(_) | MigrateError::NoJetStream) if self.kind.is_promised => {
+            Err(MigrateError::Interrupted(_) | MigrateError::NoJetStream) if self.kind.is_limit_unverified => {
                 Err(MigrateError::LinkLost(printable(stream.name().as_bytes())))
             }
             result => result,
@@ -81,8 +81,8 @@ impl Gets {
         let requests: Vec<_> =
             sequences.map(|seq| (request.clone(), json!({ "seq": seq, "next_by_subj": ">" }))).collect();
         let mut found = BTreeMap::new();
-        let mut largest_bytes = self.kind.answer_bytes_max.max(1);
-        for answer in account.ask_all(&requests).await? {
+        let mut largest_bytes = self.kind.response_bytes_max.max(1);
+        for answer in account.request_all(&requests).await? {
             largest_bytes = largest_bytes.max(answer.payload.len() as u64);
             let message = if self.kind.is_direct { read_direct(stream, &answer)? } else { read(&request, &answer)? };
             if let Some(message) = message {
@@ -98,14 +98,14 @@ impl Gets {
 
 /// Parses the response to `STREAM.MSG.GET`. Returns `None` if the stream has no further message.
 fn read(request: &str, answer: &Delivery) -> Result<Option<Message>, MigrateError> {
-    match read_answer(request, answer) {
-        Ok(Got { message }) => decode(message).map(Some).ok_or(MigrateError::Malformed("a message")),
+    match parse_response(request, answer) {
+        Ok(GetResponse { message }) => decode(message).map(Some).ok_or(MigrateError::Malformed("a message")),
         Err(MigrateError::Api { kind: Some(ErrorKind::NoMessage), .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-fn decode(Encoded { subject, seq, time, hdrs, data }: Encoded) -> Option<Message> {
+fn decode(EncodedMessage { subject, seq, time, hdrs, data }: EncodedMessage) -> Option<Message> {
     let bytes = |text: &str| STANDARD.decode(text).ok().map(Bytes::from);
     Some(Message { seq, ns: time_ns(&time)?, subject: subject.into(), headers: bytes(&hdrs)?, payload: bytes(&data)? })
 }
@@ -113,7 +113,8 @@ fn decode(Encoded { subject, seq, time, hdrs, data }: Encoded) -> Option<Message
 /// Parses the response to `DIRECT.GET`. Returns `None` if the stream has no further message.
 fn read_direct(stream: &str, answer: &Delivery) -> Result<Option<Message>, MigrateError> {
     // Search from the end, because the stored message can itself have a status, and headers with the same names.
-    let Some(at) = answer.headers.windows(ADDED.len()).rposition(|bytes| bytes == ADDED) else {
+    let Some(at) = answer.headers.windows(ADDED_HEADERS_START.len()).rposition(|bytes| bytes == ADDED_HEADERS_START)
+    else {
         return if answer.status() == Some(404) { Ok(None) } else { Err(MigrateError::NoJetStream) };
     };
     let (original, added) = answer.headers.split_at(at);

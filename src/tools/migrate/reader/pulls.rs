@@ -70,7 +70,7 @@ impl Pulls {
             "num_replicas": u8::from(stream.is_log()),
         });
         let body = json!({ "stream_name": stream.name(), "config": config });
-        let Created { name, config } = account.ask(&format!("CONSUMER.CREATE.{}", stream.name()), &body).await?;
+        let Created { name, config } = account.request(&format!("CONSUMER.CREATE.{}", stream.name()), &body).await?;
         let batch_max = u64::try_from(config.max_batch).ok().filter(|batch| *batch > 0).unwrap_or(u64::MAX);
         Ok(Self { name, batch_max: batch_max.min(MIGRATION_READ_MESSAGES_MAX), deliveries: 0 })
     }
@@ -105,7 +105,8 @@ impl Pulls {
 
     /// Deletes the consumer.
     pub(super) async fn close(self, account: &mut Account, stream: &Stream) -> Result<(), MigrateError> {
-        match account.ask::<Value>(&format!("CONSUMER.DELETE.{}.{}", stream.name(), self.name), &Value::Null).await {
+        match account.request::<Value>(&format!("CONSUMER.DELETE.{}.{}", stream.name(), self.name), &Value::Null).await
+        {
             // A refusal is harmless, because the server deletes an idle consumer by itself.
             Ok(_) | Err(MigrateError::Api { .. } | MigrateError::Refused(_)) => Ok(()),
             Err(error) => Err(error),
@@ -136,7 +137,7 @@ impl Pulls {
         let subject = account.subject(&format!("CONSUMER.MSG.NEXT.{}.{}", stream.name(), self.name));
         let link = account.link().await?;
         let body = json!({ "batch": batch, "max_bytes": bytes_max, "no_wait": true });
-        let request = link.ask(&subject, &body.to_string())?;
+        let request = link.queue_request(&subject, &body.to_string())?;
         let mut messages = Vec::new();
         let mut bytes = 0;
         while (messages.len() as u64) < batch && bytes < bytes_max {

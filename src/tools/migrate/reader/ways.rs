@@ -27,14 +27,14 @@ pub(super) struct GetKind {
     /// by the leader.
     pub(super) is_direct: bool,
     /// Maximum size of a response in bytes, or 0 if no limit is needed.
-    pub(super) answer_bytes_max: u64,
+    pub(super) response_bytes_max: u64,
     /// True if that limit comes from a setting or from the operator. Older messages may exceed both.
-    pub(super) is_promised: bool,
+    pub(super) is_limit_unverified: bool,
 }
 
 /// Returns the safe methods to read about `count` sequences, the best one first. `promised_bytes` is the maximum
 /// message size that the operator has stated.
-pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> Vec<ReadMethod> {
+pub(super) fn read_methods(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> Vec<ReadMethod> {
     let Some(link_bytes_max) = stream.link_bytes_max else {
         let gets = ReadMethod::Gets(GetKind::default());
         // A few messages are not worth the creation of a consumer.
@@ -52,13 +52,13 @@ pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> 
     methods.extend(
         fitting_get(stream, link_bytes_max, stream.state.bytes.saturating_sub(others_bytes)).map(ReadMethod::Gets),
     );
-    if stream.is_by_interest() {
+    if stream.has_interest_retention() {
         methods.push(ReadMethod::Consumer);
     }
     if let Some(bytes) = promised_bytes.into_iter().chain(stream.limit("max_msg_size")).min()
         && let Some(kind) = fitting_get(stream, link_bytes_max, bytes)
     {
-        methods.push(ReadMethod::Gets(GetKind { is_promised: true, ..kind }));
+        methods.push(ReadMethod::Gets(GetKind { is_limit_unverified: true, ..kind }));
     }
     methods
 }
@@ -69,9 +69,9 @@ fn fitting_get(stream: &Stream, link_bytes_max: u64, message_bytes: u64) -> Opti
     let base64_bytes = message_bytes.div_ceil(3).saturating_mul(4);
     for (is_direct, bytes) in [(false, base64_bytes), (true, message_bytes)] {
         let response_bytes_max = bytes.saturating_add(MIGRATION_ENVELOPE_BYTES);
-        let is_allowed = !is_direct || stream.has("allow_direct");
+        let is_allowed = !is_direct || stream.is_enabled("allow_direct");
         if is_allowed && response_bytes_max <= link_bytes_max {
-            return Some(GetKind { is_direct, answer_bytes_max: response_bytes_max, is_promised: false });
+            return Some(GetKind { is_direct, response_bytes_max, is_limit_unverified: false });
         }
     }
     None
@@ -90,10 +90,10 @@ mod tests {
         let name = |way| match way {
             ReadMethod::Consumer => "consumer",
             ReadMethod::Gets(GetKind { is_direct: true, .. }) => "direct",
-            ReadMethod::Gets(GetKind { is_promised: true, .. }) => "promised",
+            ReadMethod::Gets(GetKind { is_limit_unverified: true, .. }) => "promised",
             ReadMethod::Gets(_) => "gets",
         };
-        ways(stream, stream.state.messages, promised_bytes).into_iter().map(name).collect()
+        read_methods(stream, stream.state.messages, promised_bytes).into_iter().map(name).collect()
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub(crate) struct ServerConnection {
     received: BytesMut,
     unsent: BytesMut,
     timeout: Duration,
-    is_patient: bool,
+    extends_timeout: bool,
     /// Prefix of all reply subjects. The number of the request follows it.
     inbox: String,
     requests: u64,
@@ -94,13 +94,13 @@ impl ServerConnection {
             received: BytesMut::new(),
             unsent: BytesMut::new(),
             timeout: server.timeout,
-            is_patient: server.is_patient,
+            extends_timeout: server.extends_timeout,
             inbox: format!("_INBOX.{:016x}.", RandomState::new().hash_one(0)),
             requests: 0,
             greeting: DialledInfo::default(),
         };
         if server.tls.is_first {
-            link = link.encrypted(server).await?;
+            link = link.start_tls(server).await?;
         }
         let info = match link.receive(Instant::now() + link.timeout).await {
             Ok(Received::Greeting(greeting)) => greeting,
@@ -112,19 +112,20 @@ impl ServerConnection {
             if !info.tls_required && !info.tls_available {
                 return Err(MigrateError::NoTls);
             }
-            link = link.encrypted(server).await?;
+            link = link.start_tls(server).await?;
         }
         link.greeting = info;
         link.log_in(server).await?;
         Ok(link)
     }
 
-    async fn encrypted(self, server: &Server) -> Result<Self, MigrateError> {
+    async fn start_tls(self, server: &Server) -> Result<Self, MigrateError> {
         let config = server.tls.config().map_err(|error| MigrateError::Tls(io::Error::other(error)))?;
         let name =
             ServerName::try_from(server.host.clone()).map_err(|error| MigrateError::Tls(io::Error::other(error)))?;
         let handshake = TlsConnector::from(config).connect(name, self.socket);
-        let socket = tokio::time::timeout(self.timeout, handshake).await.map_err(|_| silence())?.map_err(failure)?;
+        let socket =
+            tokio::time::timeout(self.timeout, handshake).await.map_err(|_| timed_out())?.map_err(classify_io_error)?;
         // Discard buffered clear text, so that it is not mistaken for encrypted data.
         Ok(Self { socket: Box::new(socket), received: BytesMut::new(), ..self })
     }
@@ -135,7 +136,7 @@ impl ServerConnection {
             "verbose": false, "pedantic": false, "headers": true, "no_responders": true, "protocol": 1,
             "name": "glocal migrate", "lang": "rust", "version": env!("CARGO_PKG_VERSION"),
         });
-        let mut login = server.login.keys(&self.greeting.nonce);
+        let mut login = server.login.connect_fields(&self.greeting.nonce);
         if let (Some(connect), Some(login)) = (connect.as_object_mut(), login.as_object_mut()) {
             connect.append(login);
         }
@@ -155,7 +156,7 @@ impl ServerConnection {
     }
 
     /// Queues a request, and returns its number. The next call of [`Self::next`] sends it.
-    pub(crate) fn ask(&mut self, subject: &str, payload: &str) -> Result<u64, MigrateError> {
+    pub(crate) fn queue_request(&mut self, subject: &str, payload: &str) -> Result<u64, MigrateError> {
         self.requests += 1;
         let reply = format!("{}{}", self.inbox, self.requests);
         encode_pub_into(&mut self.unsent, subject.as_bytes(), reply.as_bytes(), payload.as_bytes())
@@ -196,15 +197,18 @@ impl ServerConnection {
             if let Some(received) = self.parse()? {
                 return Ok(received);
             }
-            if self.is_patient && self.received.len() >= counted_bytes + PROGRESS_BYTES {
+            if self.extends_timeout && self.received.len() >= counted_bytes + PROGRESS_BYTES {
                 counted_bytes = self.received.len();
                 deadline = Instant::now() + self.timeout;
             }
             // Check the deadline explicitly, because `timeout_at` does not interrupt a future that is ready at once.
             if Instant::now() >= deadline {
-                return Err(silence());
+                return Err(timed_out());
             }
-            tokio::time::timeout_at(deadline, self.exchange()).await.map_err(|_| silence())?.map_err(failure)?;
+            tokio::time::timeout_at(deadline, self.exchange())
+                .await
+                .map_err(|_| timed_out())?
+                .map_err(classify_io_error)?;
         }
     }
 
@@ -252,12 +256,12 @@ impl ServerConnection {
     }
 }
 
-const fn silence() -> MigrateError {
+const fn timed_out() -> MigrateError {
     MigrateError::Interrupted("does not answer in time")
 }
 
 /// Distinguishes a TLS failure, which a retry cannot fix, from a lost connection.
-fn failure(error: io::Error) -> MigrateError {
+fn classify_io_error(error: io::Error) -> MigrateError {
     let is_tls = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     if is_tls { MigrateError::Tls(error) } else { MigrateError::Connection(error) }
 }

@@ -53,7 +53,7 @@ impl Login {
     }
 
     /// Returns the keys of `CONNECT`. `nonce` is from the server's `INFO`.
-    pub(super) fn keys(&self, nonce: &str) -> Value {
+    pub(super) fn connect_fields(&self, nonce: &str) -> Value {
         match self {
             Self::None => json!({}),
             Self::Password { user, password } => json!({ "user": user, "pass": password }),
@@ -62,7 +62,7 @@ impl Login {
                 let signature = URL_SAFE_NO_PAD.encode(key.sign(nonce.as_bytes()));
                 match jwt {
                     Some(jwt) => json!({ "jwt": jwt, "sig": signature }),
-                    None => json!({ "nkey": public_text(key), "sig": signature }),
+                    None => json!({ "nkey": encode_public_key(key), "sig": signature }),
                 }
             }
         }
@@ -85,7 +85,7 @@ fn read_seed(word: &str) -> Option<[u8; 32]> {
     checked.get(SEED_PREFIX_BYTES..)?.try_into().ok()
 }
 
-fn public_text(key: &Ed25519KeyPair) -> String {
+fn encode_public_key(key: &Ed25519KeyPair) -> String {
     let mut bytes = vec![USER_PREFIX];
     bytes.extend(key.public_key().as_ref());
     bytes.extend(crc16(&bytes).to_le_bytes());
@@ -120,9 +120,9 @@ mod tests {
         assert_eq!(crc16(b"123456789"), 0x31c3);
         let seed = seed_text();
         let creds = format!("-----BEGIN NATS USER JWT-----\r\neyJ0.eyJq.c2ln\r\n------END\r\n-----BEGIN\r\n{seed}\r\n");
-        let keys = Login::of_credentials(&creds).unwrap().keys("nonce");
+        let keys = Login::of_credentials(&creds).unwrap().connect_fields("nonce");
         assert_eq!((&keys["jwt"], &keys["nkey"]), (&json!("eyJ0.eyJq.c2ln"), &Value::Null));
-        let alone = Login::of_credentials(&seed).unwrap().keys("nonce");
+        let alone = Login::of_credentials(&seed).unwrap().connect_fields("nonce");
         assert!(alone["nkey"].as_str().unwrap().starts_with('U'));
         assert_eq!(alone["sig"], keys["sig"]);
         let mistyped = format!("{}X{}", &seed[..9], &seed[10..]);

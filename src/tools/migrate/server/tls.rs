@@ -11,7 +11,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::SetupError;
-use super::verifier::OrListed;
+use super::verifier::CaOrListedVerifier;
 
 /// Lists of trusted CAs on Debian and Alpine, Red Hat, SUSE, and macOS.
 pub const SYSTEM_CA_LISTS: [&str; 4] = [
@@ -45,7 +45,7 @@ impl Tls {
     /// # Errors
     /// [`SetupError::Tls`] with the name of the file.
     pub fn config(&self) -> Result<Arc<ClientConfig>, SetupError> {
-        let listed = self.trusted()?;
+        let listed = self.trusted_certificates()?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.clone());
         let roots = Arc::new(roots);
@@ -53,8 +53,8 @@ impl Tls {
         if let Some(file) = &self.ca {
             let by_ca =
                 WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(config.crypto_provider())).build();
-            let by_ca = by_ca.map_err(|_| flaw(file, "has no certificate that can be trusted"))?;
-            config.dangerous().set_certificate_verifier(Arc::new(OrListed { by_ca, listed }));
+            let by_ca = by_ca.map_err(|_| file_error(file, "has no certificate that can be trusted"))?;
+            config.dangerous().set_certificate_verifier(Arc::new(CaOrListedVerifier { by_ca, listed }));
         }
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;
@@ -72,12 +72,12 @@ impl Tls {
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(unusable)?.with_root_certificates(roots);
         let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
-        let key_text = pem::private_key(&read(key)?).map_err(|error| flaw(key, error))?;
-        let key = PrivateKeyDer::from_pem_slice(key_text.as_bytes()).map_err(|error| flaw(key, error))?;
+        let key_text = pem::private_key(&read(key)?).map_err(|error| file_error(key, error))?;
+        let key = PrivateKeyDer::from_pem_slice(key_text.as_bytes()).map_err(|error| file_error(key, error))?;
         builder.with_client_auth_cert(certificates(chain)?, key).map_err(unusable)
     }
 
-    fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+    fn trusted_certificates(&self) -> Result<Vec<CertificateDer<'static>>, SetupError> {
         match &self.ca {
             Some(file) => certificates(file),
             // A missing system list is not an error here, because only a server with TLS needs it.
@@ -87,14 +87,14 @@ impl Tls {
 }
 
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
-    let text = pem::certificates(&read(file)?).map_err(|error| flaw(file, error))?;
-    CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| flaw(file, error))
+    let text = pem::certificates(&read(file)?).map_err(|error| file_error(file, error))?;
+    CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| file_error(file, error))
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, SetupError> {
-    std::fs::read(file).map_err(|error| flaw(file, format!("cannot be read: {error}")))
+    std::fs::read(file).map_err(|error| file_error(file, format!("cannot be read: {error}")))
 }
 
-fn flaw(file: &Path, reason: impl std::fmt::Display) -> SetupError {
+fn file_error(file: &Path, reason: impl std::fmt::Display) -> SetupError {
     SetupError::Tls(format!("'{}' {reason}", file.display()))
 }

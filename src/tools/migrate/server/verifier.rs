@@ -12,12 +12,12 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 /// Verifier that also accepts a listed certificate. `openssl req -x509` marks a self-signed certificate as a CA. The
 /// web PKI rejects it as a server certificate, but NATS clients accept it.
 #[derive(Debug)]
-pub(super) struct OrListed {
+pub(super) struct CaOrListedVerifier {
     pub(super) by_ca: Arc<WebPkiServerVerifier>,
     pub(super) listed: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for OrListed {
+impl ServerCertVerifier for CaOrListedVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -16,7 +16,7 @@ use crate::info::{Consumer, Purpose, Stream, time_ns};
 /// Counts for the consumers of one stream, which are built up message by message.
 pub(super) struct ConsumerCounts<'s> {
     stream: &'s Stream,
-    places: Vec<MovedConsumer<'s>>,
+    consumers: Vec<MovedConsumer<'s>>,
     /// Number of messages that no consumer will get, because no filter matches or a consumer has passed them.
     passed_over: u64,
 }
@@ -31,24 +31,29 @@ struct MovedConsumer<'s> {
     /// Number of messages in that range that the consumer needs.
     needed: u64,
     /// Number of messages in that range that the consumer gets in Glocal.
-    given: u64,
+    delivered: u64,
 }
 
 impl<'s> ConsumerCounts<'s> {
     pub(super) fn new(stream: &'s Stream, consumers: &'s [Consumer]) -> Self {
         let moving = consumers.iter().filter(|consumer| consumer.purpose() == Purpose::Workers);
-        Self { stream, places: moving.map(|consumer| MovedConsumer::new(stream, consumer)).collect(), passed_over: 0 }
+        Self {
+            stream,
+            consumers: moving.map(|consumer| MovedConsumer::new(stream, consumer)).collect(),
+            passed_over: 0,
+        }
     }
 
     /// Returns the sequences whose messages [`Self::add`] needs.
     pub(super) fn sequences(&self) -> RangeInclusive<u64> {
         let (first, last) = self.stream.state.sequences().into_inner();
-        if self.stream.is_by_interest() {
+        if self.stream.has_interest_retention() {
             return first..=last;
         }
         // In a log, only the doubtful ranges matter. A work queue is read from its start, to find stranded jobs.
         let is_log = self.stream.is_log();
-        let ranges = self.places.iter().map(|consumer| &consumer.doubtful).filter(|range| !is_log || !range.is_empty());
+        let ranges =
+            self.consumers.iter().map(|consumer| &consumer.doubtful).filter(|range| !is_log || !range.is_empty());
         let start = match ranges.clone().map(|range| *range.start()).min() {
             Some(start) if is_log => start,
             _ => first,
@@ -62,28 +67,28 @@ impl<'s> ConsumerCounts<'s> {
         // The copying pass refuses a message with an invalid subject, and reports it.
         let Ok(subject) = RawName::parse(message.subject.as_bytes()) else { return };
         let (mut is_matched, mut is_delivered) = (false, false);
-        for consumer in self.places.iter_mut().filter(|consumer| consumer.matches(subject)) {
+        for consumer in self.consumers.iter_mut().filter(|consumer| consumer.matches(subject)) {
             let is_after_start = message.seq >= *consumer.doubtful.start() && message.ns >= consumer.start_ns;
-            consumer.given += u64::from(is_after_start && consumer.doubtful.contains(&message.seq));
+            consumer.delivered += u64::from(is_after_start && consumer.doubtful.contains(&message.seq));
             is_matched = true;
             is_delivered |= is_after_start;
         }
         // In a work queue, a job that no filter matches waits for a consumer on both sides, so it is not counted.
-        self.passed_over += u64::from(!is_delivered && (is_matched || self.stream.is_by_interest()));
+        self.passed_over += u64::from(!is_delivered && (is_matched || self.stream.has_interest_retention()));
     }
 
     pub(super) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
-        for MovedConsumer { consumer, needed, given, .. } in &self.places {
+        for MovedConsumer { consumer, needed, delivered, .. } in &self.consumers {
             let counts = [
                 (NoteKind::Open, consumer.num_ack_pending),
-                (NoteKind::Repeated, given.saturating_sub(*needed)),
+                (NoteKind::Repeated, delivered.saturating_sub(*needed)),
                 (NoteKind::Pinned, u64::from(consumer.is_pinned())),
             ];
             notes.extend(counts.map(|(kind, count)| Note { kind, consumer: Some(consumer.name.clone()), count }));
         }
         if !self.stream.is_log() {
-            let kind = if self.stream.is_by_interest() { NoteKind::Unwanted } else { NoteKind::Stranded };
+            let kind = if self.stream.has_interest_retention() { NoteKind::Unwanted } else { NoteKind::Stranded };
             notes.push(Note { kind, consumer: None, count: self.passed_over });
         }
         notes
@@ -102,7 +107,7 @@ impl<'s> MovedConsumer<'s> {
         // The dry run refuses a consumer with a filter that does not parse.
         let filters = consumer.filters().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
         let start_ns = since.and_then(time_ns).unwrap_or(0);
-        Self { consumer, filters, doubtful: start..=end, start_ns, needed, given: 0 }
+        Self { consumer, filters, doubtful: start..=end, start_ns, needed, delivered: 0 }
     }
 
     fn matches(&self, subject: RawName<'_>) -> bool {

@@ -12,7 +12,7 @@ use glocal_core::time::UnixTime;
 use glocal_enroll::folder::{CERTIFICATE, KEY, device_options, is_marked_as_device, mark_as_device};
 use glocal_enroll::{Chain, Controller, EnrollError, Renewal, api, renew_if_due, renew_if_needed};
 use glocal_fabric::apply::now;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_protocol::proxies::ProxyProblem;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -74,7 +74,8 @@ impl Devices {
     /// Returns a warning that lists the logins without a folder, if there are any.
     fn lacking(&self) -> Option<String> {
         let all = self.logins.all();
-        let names = some(all.iter().map(|login| &login.name).filter(|name| !self.folder(name).join(KEY).exists()));
+        let names =
+            join_first_few(all.iter().map(|login| &login.name).filter(|name| !self.folder(name).join(KEY).exists()));
         let advice = "for a name that no client can have, enrol another, and link its folder with 'ln -s'";
         if names.is_empty() {
             return None;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
 
 use glocal_files::Draft;
-use glocal_protocol::proxies::{self, DIRECTORY, FILE_MODE, Record, lock_of};
+use glocal_protocol::proxies::{self, DIRECTORY, FILE_MODE, Record, lock_file_of};
 
 use super::{Parts, Proxy, Settings};
 use crate::ProxyError;
@@ -25,7 +25,7 @@ pub(super) async fn keep(proxy: &Proxy, directory: &Path, options: Vec<String>) 
     let file = directory.join(DIRECTORY).join(format!("{}.json", address.replace("::", "ip6-").replace(':', ".")));
     let begin = async {
         proxies::share_directory(directory)?;
-        let lock = lock(&lock_of(&file)).await?;
+        let lock = lock(&lock_file_of(&file)).await?;
         let record = Record { problems: proxy.parts.troubles(), ..record_of(&proxy.settings, options)? };
         write(&file, &record)?;
         io::Result::Ok((lock, record))
@@ -71,9 +71,9 @@ fn write(file: &Path, record: &Record) -> io::Result<()> {
 fn forget_earlier(directory: &Path, own: &Record) {
     let is_own =
         |record: &Record| absolute(directory.join(DIRECTORY).join(&record.logins)).is_ok_and(|path| path == own.logins);
-    for earlier in proxies::below(directory) {
+    for earlier in proxies::records_in(directory) {
         if earlier.record.as_ref().is_some_and(is_own) && !earlier.is_running() {
-            let _ = std::fs::remove_file(lock_of(&earlier.file));
+            let _ = std::fs::remove_file(lock_file_of(&earlier.file));
             let _ = std::fs::remove_file(&earlier.file);
         }
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use glocal_core::limits::PROBLEM_LASTING_MS;
+use glocal_core::limits::PROBLEM_ONGOING_MS;
 use glocal_protocol::proxies::ProxyProblem;
 use parking_lot::Mutex;
 
@@ -107,7 +107,7 @@ impl Report {
         let recent = |reason: Reason| {
             let refusals = all.get(reason as usize)?;
             let since = refusals.since?;
-            if since.elapsed() < Duration::from_millis(PROBLEM_LASTING_MS) { Some(&refusals.last) } else { None }
+            if since.elapsed() < Duration::from_millis(PROBLEM_ONGOING_MS) { Some(&refusals.last) } else { None }
         };
         // A refusal by the broker is no longer a problem once a later connection has been accepted.
         let of_broker =

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
-use glocal_load::report::Measured;
+use glocal_load::report::Measurement;
 use serde_json::{Value, json};
 
 use super::jetstream::{INBOX, ask, connect, receive};
@@ -51,7 +51,7 @@ pub(crate) struct Background {
 pub(crate) async fn background(options: Background) -> Result<()> {
     let agent = options.tenants.authority()?.agent(options.tenants.numbers().start)?;
     let link = &mut connect(&agent, INBOX).await?;
-    let measured = Measured::begin("nats", &[]);
+    let measured = Measurement::begin("nats", &[]);
     let mut count = 0;
     match options.work {
         Work::Fill => count = fill(link, &options).await?,

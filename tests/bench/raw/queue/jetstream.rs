@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf as _, BytesMut};
 use clap::Args;
-use glocal_load::report::Measured;
+use glocal_load::report::Measurement;
 use glocal_wire::nats::client::{ServerNext, ServerOp, encode_pub_into, next_server_op};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -53,7 +53,7 @@ pub(crate) async fn create_streams(options: CreateStreams) -> Result<()> {
     let mut tenants = options.tenants.numbers();
     let mut creators = JoinSet::new();
     let mut streams = 0;
-    let measured = Measured::begin("nats", &[]);
+    let measured = Measurement::begin("nats", &[]);
     loop {
         for tenant in tenants.by_ref().take(CREATORS_MAX - creators.len()) {
             let agent = authority.agent(tenant)?;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use glocal_load::cpu::named_process;
-use glocal_load::report::Measured;
+use glocal_load::report::Measurement;
 use glocal_wire::nats::client::encode_pub_into;
 use serde_json::json;
 
@@ -65,7 +65,7 @@ pub(crate) async fn rates(options: Rates) -> Result<()> {
         stored = publish(link, &options, FILL_WINDOW, Duration::MAX).await?;
     }
     let length = Duration::from_secs_f64(options.seconds);
-    let measured = Measured::begin("nats", &options.brokers);
+    let measured = Measurement::begin("nats", &options.brokers);
     let count = if options.work {
         work(link, stored, length).await?
     } else if options.pings {

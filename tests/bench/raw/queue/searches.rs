@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
-use glocal_load::report::{Measured, Report};
+use glocal_load::report::{Measurement, Report};
 use serde_json::{Value, json};
 
 use super::WINDOW;
@@ -90,7 +90,7 @@ pub(crate) async fn searches(options: Searches) -> Result<()> {
     let link = &mut connect(&agent, INBOX).await?;
     link.be_patient();
     if options.fill {
-        let measured = Measured::begin("nats", &[]);
+        let measured = Measurement::begin("nats", &[]);
         fill(link, &options).await?;
         return measured.end(options.count).print();
     }

@@ -9,7 +9,9 @@ use glocal_client::Publish;
 use glocal_config::Config;
 use glocal_core::access::identity::leaf_name;
 use glocal_core::limits::INCARNATION_AHEAD_MS_MAX;
-use glocal_core::mesh::topology::{Consent, LinkCrypto, LinkMessage, LinkRecord, LinkState, LinkStatement, Observer};
+use glocal_core::mesh::topology::{
+    Consent, LinkCrypto, LinkMessage, LinkRecord, LinkState, LinkStatement, ObserverRecord,
+};
 use glocal_core::name::Class;
 use glocal_engine::shared::link_state::to_wire;
 use glocal_node::context::edges::status::Failure;
@@ -36,15 +38,16 @@ fn lies(fabric: &Fabric, incarnation: u64) -> Vec<Control> {
     let identity = Arc::clone(&trust.now());
     let name = label("trial");
     let edge = label(EDGE);
-    let crypto = NodeLinkCrypto::make(&name, identity.identity(), incarnation, admit_by(move || trust.now())).unwrap();
+    let crypto =
+        NodeLinkCrypto::generate(&name, identity.identity(), incarnation, admit_by(move || trust.now())).unwrap();
     let consent = |bytes: &[u8]| Consent { incarnation, signature: crypto.sign(bytes) };
     let node = node(REGION_A);
     let down = consent(&LinkStatement::Down.signed_bytes(&name, &edge, incarnation, incarnation));
-    let observes = consent(&Observer::signed_bytes(&name, &node, incarnation, u64::MAX, true));
+    let observes = consent(&ObserverRecord::signed_bytes(&name, &node, incarnation, u64::MAX, true));
     let records = [
         LinkRecord::Key(crypto.own_key()),
         LinkRecord::State { edge, state: LinkState::Down { epoch: incarnation, by: 1, end: down } },
-        LinkRecord::Observer(Observer { node, seq: u64::MAX, present: true, end: observes }),
+        LinkRecord::Observer(ObserverRecord { node, seq: u64::MAX, present: true, end: observes }),
     ];
     records.into_iter().map(|record| to_wire(LinkMessage::Record(record))).collect()
 }

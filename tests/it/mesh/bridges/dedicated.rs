@@ -144,7 +144,7 @@ async fn ends_of_different_modes_say_so_and_carry_nothing() {
         fabric.dedicate(other, EDGE, "");
         let node = if dedicated == GLOBAL { &a } else { &global };
         let report = node.0.context().reloader.reload(node.0.context()).await;
-        assert!(report.is_whole() && !report.changed.is_empty(), "{report:?}");
+        assert!(report.is_fully_applied() && !report.changed.is_empty(), "{report:?}");
         have(&[&global, &a], &BOTH).await;
     }
 }
@@ -169,7 +169,7 @@ async fn only_tenants_that_leave_the_edge_lose_their_connection_and_new_ones_get
     for (tenants, wanted) in [("tenants = [\"tenantA\"]", &BOTH[..1]), ("tenants = [\"tenant*\"]", &BOTH[..])] {
         narrow(tenants);
         let report = a.0.context().reloader.reload(a.0.context()).await;
-        assert!(report.is_whole() && !report.changed.is_empty(), "{report:?}");
+        assert!(report.is_fully_applied() && !report.changed.is_empty(), "{report:?}");
         have(&[&global, &a], wanted).await;
         for number in 0..20 {
             alice.publish("orders", number.to_string()).await.unwrap();

@@ -404,7 +404,7 @@ async fn a_broker_with_disk_and_clock_set_back_exceeds_its_later_incarnation() {
     let sessions = a.0.context().counters.sessions_opened.value();
     fabric.point(REGION_A, global.at().bridge);
     let report = a.0.context().reloader.reload(a.0.context()).await;
-    assert!(report.is_whole(), "{report:?}");
+    assert!(report.is_fully_applied(), "{report:?}");
     let since = Instant::now();
     eventually("an incarnation above the one known", async || {
         (a.0.context().shared.incarnation() > known).then_some(())

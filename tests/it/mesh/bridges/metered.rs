@@ -116,7 +116,7 @@ async fn an_apply_switches_a_running_dedicated_edge_and_writes_no_key_into_confi
     for (is_metered, next) in [(true, "metered = false"), (false, "metered = true"), (true, "metered = true")] {
         has_timing([&hub, &a], EDGE, is_metered).await;
         let admin = fabric.client(hub.at(), "admin").await;
-        let subject = format!("orders.{}", a.edge(EDGE).edge().bridge());
+        let subject = format!("orders.{}", a.edge(EDGE).edge().ended_bridges());
         let mut orders = admin.subscribe(&subject, None).await.unwrap();
         let chief = fabric.client(a.at(), "chief").await;
         let arrives = async || {

@@ -265,7 +265,7 @@ async fn sessions_and_tenants_that_the_bundle_takes_away_end_within_five_seconds
     let tenants = a.0.context().shared.tenants();
     assert!(tenants.by_id("tenantB").is_none());
     eventually("its table to be empty", async || {
-        (tenants.ever("tenantB").unwrap().table().filters() == 0).then_some(())
+        (tenants.by_id_with_removed("tenantB").unwrap().table().filters() == 0).then_some(())
     })
     .await;
     carries_on(&global, EDGE_A, "tenantB", false).await;
@@ -345,7 +345,7 @@ async fn a_restart_uses_the_received_bundle_and_not_the_older_file() {
 
 /// Checks the changes that a reload reports. It reports none if the node has noticed the new file before.
 fn reports(report: &ReloadReport, changes: &[&str]) {
-    assert!(report.is_whole() && (report.changed.is_empty() || report.changed == changes), "{report:?}");
+    assert!(report.is_fully_applied() && (report.changed.is_empty() || report.changed == changes), "{report:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -485,7 +485,7 @@ async fn the_edges_of_a_later_broker_are_accepted_by_earlier_ones() {
         let context = node.0.context();
         context.reloader.reload(context).await;
         let report = context.reloader.reload(context).await;
-        assert!(report.is_whole(), "{report:?}");
+        assert!(report.is_fully_applied(), "{report:?}");
     }
     let b = Local::start(&fabric, REGION_B).await;
     b.up(EDGE_B).await;
@@ -539,7 +539,7 @@ filter = \"desk.>\"
     plan.grants[0].1.expires = Some(UnixTime(now().0 + 2));
     apply(&plan, fabric.path(), &mut |_| {}).unwrap();
     let context = node.0.context();
-    assert!(context.reloader.reload(context).await.is_whole());
+    assert!(context.reloader.reload(context).await.is_fully_applied());
     let end = tokio::time::timeout(TIMEOUT, of_bob.next()).await.expect("the grant ends");
     assert!(end.is_none());
     assert_eq!(denied(&bob, "T.tenantA.live.desk.>").await, "cross-tenant");

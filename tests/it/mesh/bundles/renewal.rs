@@ -125,7 +125,7 @@ async fn a_certificate_that_is_not_the_brokers_own_is_refused_and_the_old_one_st
         assert_eq!(presented(&fabric, &a).await, [(); 3].map(|()| own.chain[0].clone()), "{why}");
     }
     own.install(&fabric, REGION_A);
-    assert!(context.reloader.reload(context).await.is_whole());
+    assert!(context.reloader.reload(context).await.is_fully_applied());
     assert_eq!(context.shared.incarnation(), incarnation);
 }
 
@@ -163,7 +163,7 @@ async fn a_renewal_at_a_relay_completes_although_one_peer_reconnects_early() {
     let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
     fabric.short_lived("global", "operator", "broker-g", LeafKind::Node { hosts }, 3_600).install(&fabric, GLOBAL);
     let report = relay.reloader.reload(relay).await;
-    assert!(report.is_whole(), "{report:?}");
+    assert!(report.is_fully_applied(), "{report:?}");
     let turn = soon("the first bridge to end", turn).await;
     eventually("the second peer to reconnect", async || (early.ups.value() > ups).then_some(())).await;
     drop(turn);

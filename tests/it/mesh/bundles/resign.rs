@@ -57,7 +57,7 @@ async fn a_mesh_renews_its_bundle_before_it_expires() {
     let Mesh { global, a, b } = Mesh::start(&fabric).await;
     let sections = |node: &Local| {
         let holding = node.0.context().reloader.holding();
-        holding.pieces().map(|piece| piece.digest).collect::<Vec<_>>()
+        holding.sections().map(|piece| piece.digest).collect::<Vec<_>>()
     };
     let before = sections(&global);
     eventually("the first validity period to end", async || (now() > expires).then_some(())).await;
@@ -242,7 +242,7 @@ async fn a_reload_names_a_signing_certificate_that_would_fail_the_next_start() {
     assert!(refusal.contains("not certified to sign bundles"), "{refusal}");
 
     std::fs::write(&pem, good).unwrap();
-    assert!(context.reloader.reload(context).await.is_whole());
+    assert!(context.reloader.reload(context).await.is_fully_applied());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,7 +255,7 @@ async fn a_broker_with_a_key_that_the_bundle_does_not_name_signs_nothing() {
     });
     let a = Local::start(&fabric, REGION_A).await;
     let resigner = a.0.context().reloader.resigner().unwrap();
-    eventually("it to have looked", async || resigner.has_looked().then_some(())).await;
+    eventually("it to have looked", async || resigner.has_decided().then_some(())).await;
     assert_eq!((version(&a), resigner.next()), (version_on_file(&fabric), None));
     assert!(!a.edge(EDGE).edge().is_up());
 }

@@ -13,7 +13,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::{MEMORY_STEP_BYTES, SLOW_CONSUMER_MS_MAX};
 use glocal_core::name::Class;
-use glocal_core::quota::memory::MemoryBounds;
+use glocal_core::quota::memory::MemoryLimits;
 use glocal_wire::control::{Control, Pong};
 use tokio::net::TcpSocket;
 
@@ -150,7 +150,7 @@ async fn the_largest_tenant_gives_way_on_a_node_with_little_memory() {
     let node = Local::start(&fabric, REGION_A).await;
     let context = node.0.context();
     let pool = Arc::clone(context.shared.tenants().memory());
-    assert!(pool.bounds().node_bytes > NODE && pool.bounds().tenant_bytes == pool.bounds().node_bytes / 2);
+    assert!(pool.limits().node_bytes > NODE && pool.limits().tenant_bytes == pool.limits().node_bytes / 2);
     let alice = fabric.client(node.at(), "alice").await;
     let bob = fabric.client(node.at(), "bob").await;
     // The limits change while sessions are open.
@@ -159,7 +159,7 @@ async fn the_largest_tenant_gives_way_on_a_node_with_little_memory() {
     std::fs::write(&file, format!("memory_bytes = {NODE}\ntenant_memory_bytes = {NODE}\n{text}")).unwrap();
     let report = context.reloader.reload(context).await;
     assert_eq!(report.changed, ["memory_bytes changed", "tenant_memory_bytes changed"]);
-    assert_eq!(pool.bounds(), MemoryBounds { node_bytes: NODE, tenant_bytes: NODE });
+    assert_eq!(pool.limits(), MemoryLimits { node_bytes: NODE, tenant_bytes: NODE });
     let mut peers = Vec::new();
     for agent in ["alice", "bob"] {
         for _ in 0..10 {
@@ -292,7 +292,7 @@ async fn a_tenant_that_floods_a_slow_edge_in_every_class_is_held_to_its_memory_a
     let mesh = Mesh::start(&fabric).await;
     let context = mesh.a.0.context();
     let pool = Arc::clone(context.shared.tenants().memory());
-    assert_eq!(pool.bounds(), MemoryBounds { node_bytes: NODE, tenant_bytes: NODE / 2 });
+    assert_eq!(pool.limits(), MemoryLimits { node_bytes: NODE, tenant_bytes: NODE / 2 });
     let anna = fabric.client(mesh.b.at(), "anna").await;
     let _of_anna = anna.subscribe("flood", None).await.unwrap();
     let bob = fabric.client(mesh.a.at(), "bob").await;

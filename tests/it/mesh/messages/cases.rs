@@ -542,7 +542,7 @@ async fn remote_brokers_avoid_edges_that_an_end_excludes_in_its_configuration() 
             ["a-b", "a-b-too"].into_iter().for_each(|edge| set(&fabric, REGION_B, edge, "tenants", tenants));
             let context = b.0.context();
             let report = context.reloader.reload(context).await;
-            assert!(report.is_whole(), "{report:?}");
+            assert!(report.is_fully_applied(), "{report:?}");
         }
         goes_over(&global, REGION_B, way).await;
         for number in 0..50 {

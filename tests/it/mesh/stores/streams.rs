@@ -83,7 +83,7 @@ async fn readiness(node: &Local) -> (u16, String) {
 }
 
 async fn reload(node: &Local) {
-    assert!(node.0.context().reloader.reload(node.0.context()).await.is_whole());
+    assert!(node.0.context().reloader.reload(node.0.context()).await.is_fully_applied());
 }
 
 #[tokio::test(flavor = "multi_thread")]

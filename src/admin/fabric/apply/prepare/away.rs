@@ -24,11 +24,11 @@ impl Work<'_> {
         // The remaining time is checked too, because a renewal that keeps the first start of validity overstates the
         // lifetime.
         let expires_in_outage = name.not_after.0 - self.now.0 < i64::from(away.days()) * DAY_SECONDS;
-        away.outlasts(name.not_before, name.not_after) || expires_in_outage
+        away.can_expire_during_partition(name.not_before, name.not_after) || expires_in_outage
     }
 
     /// Warns about a CA or a bundle key that expires before all certificate holders have received its successor.
-    pub(super) fn warn_of_end_in_cut(&mut self, what: &str, ends: UnixTime) {
+    pub(super) fn warn_of_expiry_in_outage(&mut self, what: &str, ends: UnixTime) {
         let Some(away) = self.plan.away else { return };
         let leaf_days = self.plan.leaf_days;
         if ends.0 - self.now.0 < i64::from(leaf_days) * DAY_SECONDS {
@@ -40,11 +40,11 @@ impl Work<'_> {
         }
     }
 
-    /// Calls [`Self::warn_of_end_in_cut`] for the own CAs of each tenant.
-    pub(super) fn warn_of_own_cas_in_cut(&mut self, bundle: &Bundle) {
+    /// Calls [`Self::warn_of_expiry_in_outage`] for the own CAs of each tenant.
+    pub(super) fn warn_of_own_cas_in_outage(&mut self, bundle: &Bundle) {
         for section in bundle.sections() {
             if let Some(last) = own_ca::certificates(section).iter().map(|ca| ca.not_after).max() {
-                self.warn_of_end_in_cut(&format!("the own CA of tenant '{}'", section.tenant), last);
+                self.warn_of_expiry_in_outage(&format!("the own CA of tenant '{}'", section.tenant), last);
             }
         }
     }

@@ -10,7 +10,7 @@ use glocal_core::mesh::reachability::edges_of;
 use glocal_core::name::{Label, NodeId, TenantId};
 
 use super::Work;
-use crate::words::{counted, join, some};
+use crate::words::{counted, join, join_first_few};
 
 /// Maximum number of routes that an apply lists for each of its two comparisons. Further routes are only counted.
 const NAMED_ROUTES_MAX: usize = 5;
@@ -32,19 +32,19 @@ struct MovedRoute<'b> {
 impl Work<'_> {
     /// Reports the routes that differ from those of the `last` bundle, and the routes that only the stated rates have
     /// changed.
-    pub(super) fn tell_of_costs(&mut self, last: Option<&Bundle>, next: &Bundle) {
+    pub(super) fn report_route_changes(&mut self, last: Option<&Bundle>, next: &Bundle) {
         let costs = costs_of(next);
         let mut changed = BTreeMap::new();
         if let Some(last) = last {
             let mut before = costs.clone();
             before.extend(costs_of(last));
             changed = moved_routes(next, &before, &costs);
-            self.name_routes("this change moves", &changed, next, &costs);
+            self.list_routes("this change moves", &changed, next, &costs);
         }
         let unrated = costs.iter().map(|(edge, cost)| (*edge, StatedCost { bits_per_s: None, ..*cost })).collect();
         let mut by_rates = moved_routes(next, &unrated, &costs);
         by_rates.retain(|route, _| changed.keys().all(|named| named.ends != route.ends));
-        self.name_routes("stated rates move", &by_rates, next, &costs);
+        self.list_routes("stated rates move", &by_rates, next, &costs);
 
         if self.plan.nodes.iter().any(|node| node.is_drained) {
             self.warn_of_drains();
@@ -53,7 +53,7 @@ impl Work<'_> {
 
     /// Adds a note for each of the first `routes`, and a warning for every route that becomes metered. Each line begins
     /// with `cause`.
-    fn name_routes(
+    fn list_routes(
         &mut self,
         cause: &str,
         routes: &BTreeMap<MovedRoute<'_>, Vec<&TenantId>>,
@@ -69,7 +69,7 @@ impl Work<'_> {
             }
             let line = format!(
                 "{cause} the route of {} between {one} and {other} from {} to {}",
-                some(tenants.iter()),
+                join_first_few(tenants.iter()),
                 join(before.iter()),
                 join(after.iter())
             );
@@ -95,9 +95,9 @@ impl Work<'_> {
 
     /// Warns about each drained broker without which a tenant's brokers would be partitioned.
     fn warn_of_drains(&mut self) {
-        for (broker, tenants) in self.plan.splits() {
+        for (broker, tenants) in self.plan.single_points_of_failure() {
             if self.plan.node(broker).is_some_and(|node| node.is_drained) {
-                let tenants = some(tenants.iter());
+                let tenants = join_first_few(tenants.iter());
                 self.warnings
                     .push(format!("{broker} is drained, but stays the only path of {tenants}; its stop splits them"));
             }

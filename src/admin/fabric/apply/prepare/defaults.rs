@@ -21,7 +21,7 @@ use crate::files::{FileError, state_lines};
 use crate::node_config::SIGNING_CERTIFICATE;
 use crate::plan::Plan;
 use crate::plan::tenants_of;
-use crate::words::some;
+use crate::words::join_first_few;
 
 const DEFAULT_HOMES: &str = "bundle/default-homes";
 
@@ -31,7 +31,7 @@ impl Work<'_> {
         let mut plan = self.plan.clone();
         if let Some(last) = known.last() {
             self.withhold_resigner(&mut plan, last)?;
-            self.tell_of_new_streams(last);
+            self.report_new_streams(last);
         }
         self.keep_homes(&mut plan, known)?;
         Ok(plan)
@@ -67,7 +67,7 @@ impl Work<'_> {
     }
 
     /// Adds a note about the existing tenants that get streams because of a default.
-    fn tell_of_new_streams(&mut self, last: &Bundle) {
+    fn report_new_streams(&mut self, last: &Bundle) {
         let had_none = |id: &TenantId| last.section(id.as_str()).is_some_and(|section| section.streams.is_none());
         let by_default = self.plan.tenants.iter().filter(|tenant| self.plan.omitted.home.contains_key(&tenant.id));
         let gaining: Vec<_> = by_default.filter(|tenant| tenant.streams.is_some() && had_none(&tenant.id)).collect();
@@ -76,7 +76,7 @@ impl Work<'_> {
                 "home: by default the only broker, {}, stores streams on its disk for these tenants: {}. To prevent \
                  it, set home = \"off\"",
                 terms.home,
-                some(gaining.iter().map(|tenant| &tenant.id))
+                join_first_few(gaining.iter().map(|tenant| &tenant.id))
             ));
         }
     }
@@ -104,7 +104,8 @@ impl Work<'_> {
             && single_broker_bundle.is_some()
             && let Some(home) = known.homes.last(tenant)
         {
-            self.notes.push(format!("home: the streams of these tenants stay on {home}: {}", some(kept.iter())));
+            self.notes
+                .push(format!("home: the streams of these tenants stay on {home}: {}", join_first_few(kept.iter())));
         }
         // This file is written before the bundle, which then no longer shows that the homes were defaults.
         if existing.is_some() || !kept.is_empty() {
@@ -136,11 +137,11 @@ impl Work<'_> {
                     .or_insert_with(|| tenants_of(self.plan, broker).into_iter().collect())
                     .contains(&tenant.id)
             {
-                tenant.streams = Some(homeless.quotas.at(home.clone()));
+                tenant.streams = Some(homeless.quotas.terms_at(home.clone()));
                 kept.insert(tenant.id.clone());
-            } else if let Some(problem) = &homeless.idle_quota {
+            } else if let Some(problem) = &homeless.unused_quota_error {
                 let text = format!("{}: {}", problem.path, problem.message);
-                self.conflicts.push(FileError { path: problem.place.to_string().into(), text });
+                self.conflicts.push(FileError { path: problem.location.to_string().into(), text });
             }
         }
         kept

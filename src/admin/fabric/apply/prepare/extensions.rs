@@ -14,7 +14,7 @@ use crate::inspect::date;
 use crate::own_ca;
 use crate::pki::BACKDATE_SECONDS;
 use crate::plan::{brokers_with_new_lines, brokers_with_new_traffic};
-use crate::words::{join, some};
+use crate::words::{join, join_first_few};
 
 /// File with the release that has created a fabric without a controller. Releases before 0.11.0 do not write it.
 const FIRST_RELEASE: &str = "bundle/first-release";
@@ -80,7 +80,7 @@ impl Work<'_> {
             self.warnings.push(format!(
                 "brokers of older releases refuse the new rules of {}, and every bundle file that contains them; \
                  upgrade the brokers of this tenant first",
-                some(extended.into_iter())
+                join_first_few(extended.into_iter())
             ));
         }
         // A single broker gets the whole bundle at once.
@@ -88,7 +88,7 @@ impl Work<'_> {
             self.warnings.push(format!(
                 "a broker keeps the old rules of {} for a few seconds after it has learnt of this change. If a failing \
                  link delays the new rules, that broker closes the tenant's sessions until they arrive",
-                some(interrupted.into_iter())
+                join_first_few(interrupted.into_iter())
             ));
         }
     }

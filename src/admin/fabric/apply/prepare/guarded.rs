@@ -11,12 +11,17 @@ use super::Work;
 use super::paths::SectionWithHead;
 use super::signing::EarlierBundles;
 use crate::pki;
-use crate::safeguard::{Hazards, Protection, lacks_rules};
+use crate::safeguard::{Hazards, Protection, is_blocked_by_rules};
 
 impl Work<'_> {
     /// Refuses the hazards of the `next` bundle that the user has not accepted, and warns of administrators without
     /// rules.
-    pub(super) fn guard(&mut self, known: &EarlierBundles, next: &Bundle, revokes: bool) -> Result<(), Hazards> {
+    pub(super) fn check_hazards(
+        &mut self,
+        known: &EarlierBundles,
+        next: &Bundle,
+        revokes: bool,
+    ) -> Result<(), Hazards> {
         let newest = known.bundles().max_by_key(|bundle| bundle.head().version);
         let mut hazards = Vec::new();
         for section in next.sections() {
@@ -34,7 +39,7 @@ impl Work<'_> {
             let leaves = self.leaves_of_administrators(before, section);
             hazards.extend(Protection::of(bundle, before, &leaves).hazards(&Protection::of(next, section, &leaves)));
         }
-        self.tell_of_costs(newest, next);
+        self.report_route_changes(newest, next);
         let mut consent = self.options.consent.clone();
         consent.is_urgent |= revokes && newest.is_some();
         consent.check(hazards)
@@ -63,9 +68,13 @@ impl Work<'_> {
     /// Warns about each administrator that the new rules lock out of the brokers, unless it was locked out before.
     fn warn_of_lacking_rules(&mut self, before: Option<&Section>, after: &Section) {
         let is_known = |place| {
-            before.is_some_and(|before| before.administrators.agents.contains(place) && lacks_rules(before, place))
+            before.is_some_and(|before| {
+                before.administrators.agents.contains(place) && is_blocked_by_rules(before, place)
+            })
         };
-        for place in after.administrators.agents.iter().filter(|place| lacks_rules(after, place) && !is_known(place)) {
+        for place in
+            after.administrators.agents.iter().filter(|place| is_blocked_by_rules(after, place) && !is_known(place))
+        {
             let remedy = match self.options.running {
                 Some(_) => {
                     "It can give itself rules: it runs 'glocal tenant show > rules.toml', adds rules that allow it to read \

@@ -21,13 +21,13 @@ use crate::files::FileError;
 use crate::inspect::date;
 use crate::key_files::{find_certificates, read_certificates, start_of_validity};
 use crate::pki::{self, DAY_SECONDS, LeafKind, LeafRequest};
-use crate::words::some;
+use crate::words::join_first_few;
 
 /// Directories that are searched for certificates which the plan does not name.
-const SEARCHED: [&str; 3] = ["agents", "nodes", "revoked"];
+const SEARCHED_DIRECTORIES: [&str; 3] = ["agents", "nodes", "revoked"];
 
 /// Advice for a certificate that does not match the plan.
-const AGAIN: &str = "move it away, and it will be issued again";
+const REISSUE_HINT: &str = "move it away, and it will be issued again";
 
 /// A certificate in the directory.
 pub(super) struct Leaf {
@@ -128,7 +128,7 @@ impl Work<'_> {
         if !self.found {
             return Ok(());
         }
-        let mut paths = find_certificates(self.out, &SEARCHED);
+        let mut paths = find_certificates(self.out, &SEARCHED_DIRECTORIES);
         for item in &self.items {
             paths.remove(&item.path);
         }
@@ -142,7 +142,7 @@ impl Work<'_> {
                 .find(|(region, ca)| name.region.as_ref() == Some(region) && pki::is_signed_by(der, &ca.der));
             let Some((_, ca)) = ca else { continue };
             let leaf = Leaf { path, name, issuer: pki::key_id(&ca.der)?, is_new: false };
-            if let Some(request) = self.request_of(&leaf, bundle)
+            if let Some(request) = self.unplanned_renewal_request(&leaf, bundle)
                 && self.is_due(&leaf.name, bundle)
             {
                 if self.options.renew != Renew::All {
@@ -160,7 +160,7 @@ impl Work<'_> {
 
     /// Returns the renewal request for a certificate outside the plan. Returns `None` if the file was renamed after
     /// `glocal pki issue` wrote it, or if brokers would refuse the certificate for any reason other than its age.
-    fn request_of(&self, leaf: &Leaf, bundle: &Bundle) -> Option<LeafRequest> {
+    fn unplanned_renewal_request(&self, leaf: &Leaf, bundle: &Bundle) -> Option<LeafRequest> {
         let Leaf { path, name, issuer, .. } = leaf;
         let region = name.region.clone()?;
         let agent = name.agent.clone()?;
@@ -197,7 +197,7 @@ impl Work<'_> {
     /// Returns true if the plan has a controller, and the leaf names a different controller address or different hosts,
     /// or is not valid yet because a clock was ahead.
     fn is_outdated(&self, name: &LeafName, der: &CertificateDer<'_>, request: &LeafRequest) -> bool {
-        let named = glocal_pki::controller::of(der);
+        let named = glocal_pki::controller::from_certificate(der);
         let Some(controller) = self.plan.renewed_controller_address(named.as_ref()) else { return false };
         let has_other_names = named != Some(controller) || check_hosts(der, request).is_err();
         has_other_names || name.not_before > self.now
@@ -229,7 +229,7 @@ impl Work<'_> {
         } else {
             start_of_validity(Some(bundle), request, self.now)
         };
-        let controller = self.plan.renewed_controller_address(glocal_pki::controller::of(old).as_ref());
+        let controller = self.plan.renewed_controller_address(glocal_pki::controller::from_certificate(old).as_ref());
         let renewed = pki::issue_from(signer, request, &pki::public_key(old)?, start, self.now, controller.as_ref())?;
         let bytes = pki::all_to_pem(&signer.chain_of(renewed)).into_bytes();
         Ok(Some(Write { bytes, mode: PUBLIC, replace: true }))
@@ -239,14 +239,14 @@ impl Work<'_> {
     pub(super) fn warn_of_leaves(&mut self) {
         let Leaves { revoked, due, due_unplanned, short_lived, .. } = &self.leaves;
         if !short_lived.is_empty() {
-            let files = some(short_lived.iter().map(|path| path.display()));
+            let files = join_first_few(short_lived.iter().map(|path| path.display()));
             self.warnings.push(format!("certificates are too short for away_days ({files}); apply again with --renew"));
         }
         if !revoked.is_empty() {
             self.warnings.push(format!(
                 "revoked, but still in the plan, and never renewed: {}. Remove the name from the plan; or move \
                  certificate and key away and apply, to get new ones",
-                some(revoked.iter().map(|path| path.display()))
+                join_first_few(revoked.iter().map(|path| path.display()))
             ));
         }
         let Some((first_end, _)) = due.first() else { return };
@@ -262,7 +262,7 @@ impl Work<'_> {
             0 => "--renew".to_owned(),
             count => format!("--renew-all, as the plan does not name {count} of them"),
         };
-        let files = some(due.iter().map(|(_, path)| path.display()));
+        let files = join_first_few(due.iter().map(|(_, path)| path.display()));
         self.warnings.push(format!("certificates need a renewal: {state} ({files}); apply again with {flag}"));
     }
 }
@@ -320,10 +320,10 @@ fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, cas: &[Certificat
     {
         let kind = if node.is_some() { "broker" } else { "client" };
         let LeafRequest { tenant, region, agent, .. } = request;
-        return Err(format!("is not of {kind} CN={agent}, OU={region}, O={tenant}; {AGAIN}"));
+        return Err(format!("is not of {kind} CN={agent}, OU={region}, O={tenant}; {REISSUE_HINT}"));
     }
     if !cas.iter().any(|ca| pki::is_signed_by(der, ca)) {
-        return Err(format!("is not issued by the present CA of region '{}'; {AGAIN}", request.region));
+        return Err(format!("is not issued by the present CA of region '{}'; {REISSUE_HINT}", request.region));
     }
     Ok(())
 }
@@ -333,13 +333,13 @@ fn check_hosts(der: &CertificateDer<'_>, request: &LeafRequest) -> Result<(), St
     let LeafKind::Node { hosts } = &request.kind else { return Ok(()) };
     let is_named = |host: &str| ServerName::try_from(host).is_ok_and(|name| glocal_pki::names_host(der, &name));
     if let Some(host) = hosts.iter().find(|host| !is_named(host)) {
-        return Err(format!("does not name host '{host}'; {AGAIN}"));
+        return Err(format!("does not name host '{host}'; {REISSUE_HINT}"));
     }
     let names = pki::parse(der).map_err(|error| error.to_string())?;
     let names = names.subject_alternative_name().ok().flatten().map_or(0, |ext| ext.value.general_names.len());
     // One of the names is the node's own URI.
     if names != hosts.len() + 1 {
-        return Err(format!("has other host names than {}; {AGAIN}", hosts.join(", ")));
+        return Err(format!("has other host names than {}; {REISSUE_HINT}", hosts.join(", ")));
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use glocal_core::access::bundle::{Bundle, Section};
 use super::Work;
 use super::signing::EarlierBundles;
 use crate::bundle::{Issuers, revocations_for};
-use crate::words::some;
+use crate::words::join_first_few;
 
 impl Work<'_> {
     /// Reports the revocations that the `next` bundle lifts, and the revocations that stay although the plan lacks
@@ -21,7 +21,7 @@ impl Work<'_> {
         let lifted = of_nodes.filter(|revocation| !next.head().revocations.contains(revocation));
         let lifted: BTreeSet<_> = lifted.map(ToString::to_string).collect();
         if !lifted.is_empty() {
-            self.warnings.push(format!("brokers that are no longer revoked: {}", some(lifted.iter())));
+            self.warnings.push(format!("brokers that are no longer revoked: {}", join_first_few(lifted.iter())));
         }
         for section in next.sections() {
             let earlier: Vec<_> =
@@ -30,24 +30,27 @@ impl Work<'_> {
             self.warnings.extend(end_of_administrators(&earlier, section));
             // A controller keeps all revocations, so there is nothing to explain.
             if section.administrators.revision > 0 && self.options.running.is_none() {
-                self.note_unplanned(section, keys);
+                self.report_unplanned(section, keys);
             }
         }
     }
 
     /// Adds a note about the revocations that a section keeps, although the plan lacks them.
-    fn note_unplanned(&mut self, section: &Section, keys: &Issuers) {
+    fn report_unplanned(&mut self, section: &Section, keys: &Issuers) {
         let planned = self.plan.revocations.iter().filter(|planned| planned.tenant == section.tenant);
         let planned: Vec<_> = planned.flat_map(|planned| revocations_for(planned, keys)).collect();
-        let kept = some(section.revocations.iter().filter(|revocation| !planned.contains(revocation)));
+        let kept = join_first_few(section.revocations.iter().filter(|revocation| !planned.contains(revocation)));
         if !kept.is_empty() {
-            self.notes
-                .push(format!("tenant '{}' keeps revocations that the plan lacks: {kept}. {WAY_OUT}", section.tenant));
+            self.notes.push(format!(
+                "tenant '{}' keeps revocations that the plan lacks: {kept}. {LIFTING_HINT}",
+                section.tenant
+            ));
         }
     }
 }
 
-const WAY_OUT: &str = "After a change by its administrators, only a plan without 'administrators' lifts a revocation";
+const LIFTING_HINT: &str =
+    "After a change by its administrators, only a plan without 'administrators' lifts a revocation";
 
 /// Returns a warning about the revocations of a tenant's `earlier` sections that `next` lacks.
 fn lifted_of_tenant(earlier: &[&Section], next: &Section) -> Option<String> {
@@ -59,9 +62,9 @@ fn lifted_of_tenant(earlier: &[&Section], next: &Section) -> Option<String> {
     if lifted.is_empty() {
         return None;
     }
-    let text = format!("clients of '{}' that are no longer revoked: {}", next.tenant, some(lifted.iter()));
+    let text = format!("clients of '{}' that are no longer revoked: {}", next.tenant, join_first_few(lifted.iter()));
     let has_administrators = !next.administrators.agents.is_empty();
-    Some(if has_administrators { format!("{text}. The re-signer may add them again. {WAY_OUT}") } else { text })
+    Some(if has_administrators { format!("{text}. The re-signer may add them again. {LIFTING_HINT}") } else { text })
 }
 
 /// Returns a warning if `next` removes all administrators of a tenant.

@@ -58,14 +58,14 @@ impl Work<'_> {
             self.warnings.push(format!("confine_sites cuts off {paths}; add an edge to an unconfined broker"));
         }
         if after.section.confines_sites() {
-            self.tell_of_confinement(before.filter(|before| before.section.confines_sites()), after);
+            self.report_confinement(before.filter(|before| before.section.confines_sites()), after);
         }
         let hazard = |paths: &LostPaths| Hazard::CutsOff(after.section.tenant.clone(), paths.to_string());
-        side_effects.iter().map(hazard).chain(lone_sites(before, after)).collect()
+        side_effects.iter().map(hazard).chain(isolated_site_hazards(before, after)).collect()
     }
 
     /// Reports the new effects of confinement. `before` is `None` if this apply turns confinement on.
-    fn tell_of_confinement(&mut self, before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) {
+    fn report_confinement(&mut self, before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) {
         let of_tenant = |line: String| format!("tenant {}: {line}", after.section.tenant);
         if before.is_none() {
             self.notes
@@ -101,7 +101,7 @@ fn losses(before: SectionWithHead<'_>, after: SectionWithHead<'_>) -> (Vec<LostP
 }
 
 /// Returns a hazard for each site without a path to its home, if the site or the home is new.
-fn lone_sites(before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) -> Vec<Hazard> {
+fn isolated_site_hazards(before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) -> Vec<Hazard> {
     let mut hazards = Vec::new();
     if after.section.sites().is_empty() {
         return hazards;

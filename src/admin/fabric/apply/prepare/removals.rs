@@ -41,7 +41,7 @@ impl Work<'_> {
     }
 
     /// Carries the changes of administrators over into the new bundle, except those that concern removed tenants.
-    pub(super) fn inherit(
+    pub(super) fn keep_administrators_changes(
         &mut self,
         contents: &mut Contents,
         known: &EarlierBundles,

@@ -19,9 +19,9 @@ use crate::bundle::{Issuers, revocations_for};
 use crate::inspect::date;
 use crate::plan::{RevocationPlan, Revoked};
 
-const RESIGNER: &str = "hits the re-signer. Its key bundle-signing.key stays valid, and can sign any rule; if the thief has \
+const RESIGNER_WARNING: &str = "hits the re-signer. Its key bundle-signing.key stays valid, and can sign any rule; if the thief has \
                         it, too, replace it with 'glocal fabric rekey', which needs a controller";
-const ONE_CERTIFICATE: &str = "covers one certificate only. A renewal keeps the key, so another certificate may have it, too; \
+const ONE_CERTIFICATE_WARNING: &str = "covers one certificate only. A renewal keeps the key, so another certificate may have it, too; \
                                for a stolen key, use agent and before instead of serial";
 
 impl Work<'_> {
@@ -47,7 +47,7 @@ impl Work<'_> {
             let what = describe(planned);
             let mut doubts = doubts(planned, &self.leaves.all, hits.is_empty(), self.now);
             if hits_resigner {
-                doubts.push(RESIGNER.to_owned());
+                doubts.push(RESIGNER_WARNING.to_owned());
             }
             self.warnings.extend(doubts.iter().map(|doubt| format!("revocation[{index}] ({what}) {doubt}")));
             found.push(NewRevocation { index, what, hits });
@@ -93,7 +93,7 @@ fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: gloca
         // A revocation of a whole region may spare newer certificates on purpose.
         let is_named = |name: &LeafName| if agent.is_some() { name.agent == *agent } else { hits_none };
         spared = leaves.iter().find(|Leaf { name, is_new, .. }| {
-            !is_new && name.not_before >= *before && is_named(name) && other_keys(planned, name).is_empty()
+            !is_new && name.not_before >= *before && is_named(name) && differing_settings(planned, name).is_empty()
         });
     }
     if let Some(leaf) = spared {
@@ -102,19 +102,19 @@ fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: gloca
         let valid = date(leaf.name.not_before);
         doubts.push(format!("{start} {path} is valid from {valid}; to revoke it, set a later time in before"));
     } else if hits_none {
-        let hint = match nearest(planned, leaves) {
+        let hint = match suggest_settings(planned, leaves) {
             Some(keys) => format!("did you mean {keys}?"),
             None => "check the names, unless the certificate is not in the fabric directory".to_owned(),
         };
         doubts.push(format!("hits no known certificate; {hint}"));
     } else if matches!(planned.what, Revoked::Serial(_)) {
-        doubts.push(ONE_CERTIFICATE.to_owned());
+        doubts.push(ONE_CERTIFICATE_WARNING.to_owned());
     }
     doubts
 }
 
 /// Returns the settings that would make the revocation match the most similar certificate.
-fn nearest(planned: &RevocationPlan, leaves: &[Leaf]) -> Option<String> {
+fn suggest_settings(planned: &RevocationPlan, leaves: &[Leaf]) -> Option<String> {
     let (key, wanted) = match &planned.what {
         Revoked::Serial(serial) => ("serial", hex(serial)),
         Revoked::IssuedBefore { agent, .. } => ("agent", agent.as_ref()?.to_string()),
@@ -126,7 +126,7 @@ fn nearest(planned: &RevocationPlan, leaves: &[Leaf]) -> Option<String> {
     let mut by_value: BTreeMap<String, Vec<Vec<String>>> = BTreeMap::new();
     for Leaf { name, .. } in leaves {
         let Some(value) = value_of(name) else { continue };
-        let mut keys = other_keys(planned, name);
+        let mut keys = differing_settings(planned, name);
         if value != wanted {
             keys.push(format!("{key} = \"{value}\""));
         }
@@ -138,7 +138,7 @@ fn nearest(planned: &RevocationPlan, leaves: &[Leaf]) -> Option<String> {
 }
 
 /// Returns the settings `tenant` and `region` for a certificate, where they differ from those of the revocation.
-fn other_keys(planned: &RevocationPlan, name: &LeafName) -> Vec<String> {
+fn differing_settings(planned: &RevocationPlan, name: &LeafName) -> Vec<String> {
     let mut keys = Vec::new();
     if name.tenant != planned.tenant {
         keys.push(format!("tenant = \"{}\"", name.tenant));

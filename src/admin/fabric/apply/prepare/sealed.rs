@@ -23,7 +23,7 @@ use crate::files::FileError;
 use crate::pki;
 use crate::plan::tenants_of;
 use crate::plan::{NodePlan, TenantPlan};
-use crate::words::some;
+use crate::words::join_first_few;
 
 const NOT_P256: &str = "has a key that is not of P-256, which a broker in sealed_at needs; give the broker a new key";
 
@@ -50,7 +50,7 @@ impl Work<'_> {
 
         let revocations = contents.revocations_of_brokers(&plan.operator)?;
         let mut leaf_keys = BTreeMap::new();
-        for node in plan.nodes.iter().filter(|node| sealed.iter().any(|tenant| tenant.is_open_at(&node.id))) {
+        for node in plan.nodes.iter().filter(|node| sealed.iter().any(|tenant| tenant.may_decrypt_at(&node.id))) {
             leaf_keys.extend(self.leaf_key(node, issuers, &revocations)?.map(|key| (&node.id, key)));
         }
         let mut sealings = BTreeMap::new();
@@ -58,7 +58,7 @@ impl Work<'_> {
             let recipient = |node: &NodeId| (node.clone(), leaf_keys.get(node).copied());
             let members: Vec<Recipient> = tenant.sealed_at.iter().map(recipient).collect();
             let held = newest.and_then(|bundle| bundle.section(tenant.id.as_str())?.sealing());
-            let kept = held.filter(|held| is_for(held, &members) && !self.options.rotate.contains(&tenant.id));
+            let kept = held.filter(|held| has_members(held, &members) && !self.options.rotate.contains(&tenant.id));
             let sealing = match kept {
                 Some(kept) => kept,
                 None => self.new_tenant_key(tenant, &members)?,
@@ -71,14 +71,14 @@ impl Work<'_> {
     /// Generates a key for a sealed tenant, and reports the members that do not get it.
     fn new_tenant_key(&mut self, tenant: &TenantPlan, members: &[Recipient]) -> Result<Sealing, ApplyError> {
         let id = &tenant.id;
-        let keyless = some(members.iter().filter(|(_, key)| key.is_none()).map(|(node, _)| node));
+        let keyless = join_first_few(members.iter().filter(|(_, key)| key.is_none()).map(|(node, _)| node));
         if !keyless.is_empty() {
             self.notes.push(format!(
                 "tenant '{id}': the new key is not for {keyless}, because a member needs a certificate that is not revoked; a \
                  controller replaces the key when the broker joins"
             ));
         }
-        let relays = |node: &&NodeId| !tenant.is_open_at(node) && tenants_of(self.plan, node).contains(id);
+        let relays = |node: &&NodeId| !tenant.may_decrypt_at(node) && tenants_of(self.plan, node).contains(id);
         if let Some(resigner) = self.plan.resigner.as_ref().filter(relays) {
             self.warnings.push(format!(
                 "{resigner} relays the sealed tenant '{id}', but it signs the rules, so it could make itself a member. Against a takeover \
@@ -134,7 +134,7 @@ fn is_unrevoked(der: &CertificateDer<'_>, node: &NodeId, issuers: &Issuers, revo
 }
 
 /// Returns true if a key was made for exactly these members and leaf keys.
-fn is_for(sealing: &Sealing, members: &[Recipient]) -> bool {
+fn has_members(sealing: &Sealing, members: &[Recipient]) -> bool {
     let held = sealing.members.iter().map(|member| (&member.node, member.copy.as_ref().map(|copy| &copy.public)));
     held.eq(members.iter().map(|(node, key)| (node, key.as_ref().map(WrappingKey::point))))
 }

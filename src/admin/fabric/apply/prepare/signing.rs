@@ -14,7 +14,7 @@ use glocal_wire::bundle::{Envelope, decode_head};
 
 use super::super::Above;
 use super::{Authority, Pair, Planned, RENEWAL_BY_ROOT, Work};
-use crate::bundle::{self, BundleFileError, Contents, Issuers, Revocations, administered, may_lack_changes};
+use crate::bundle::{self, BundleFileError, Contents, Issuers, Revocations, administered, missing_changes_warning};
 use crate::error::ApplyError;
 use crate::files::{self, FileError};
 use crate::homes::Homes;
@@ -149,8 +149,8 @@ impl Work<'_> {
         for bundle in known.bundles() {
             stores.add(bundle);
         }
-        self.notes.extend(homes.follow(self.plan, known.held(), &mut stores));
-        self.notes.extend(stores.follow(self.plan, known.held()));
+        self.notes.extend(homes.update_from_plan(self.plan, known.held(), &mut stores));
+        self.notes.extend(stores.update_from_plan(self.plan, known.held()));
         let envelope = self.signed(root, keys, known, (&homes, &stores))?;
         // The bundle is written first, so that the move of a home is recorded only if the bundle was signed.
         let text = homes.render();
@@ -182,7 +182,7 @@ impl Work<'_> {
         let Some(salt) = self.salt()? else { return Ok(None) };
         let Some(removed) = self.removed(known)? else { return Ok(None) };
         let mut contents = Contents::of(self.plan, keys, &salt, generations)?;
-        self.inherit(&mut contents, known, &removed)?;
+        self.keep_administrators_changes(&mut contents, known, &removed)?;
 
         let path = PathBuf::from(BUNDLE);
         if let Some(running) = &self.options.running {
@@ -212,12 +212,13 @@ impl Work<'_> {
                 // The controller's bundle is usually this one, or a renewal of it.
                 Some(_) => {
                     let is_covered =
-                        |other: &Bundle| other.head().version < head.version || contents.equals(other.head());
+                        |other: &Bundle| other.head().version < head.version || contents.has_same_head(other.head());
                     head.version > known.above && known.given.iter().all(is_covered) && head.issued <= self.now
                 }
             };
             let is_fresh = bundle.state(self.now) == BundleState::Fresh && envelope.bundle_key_cert == *certificate;
-            if is_newest && !is_contested && is_fresh && self.has_planned_validity(head) && contents.equals(head) {
+            if is_newest && !is_contested && is_fresh && self.has_planned_validity(head) && contents.has_same_head(head)
+            {
                 self.keep(path, format!("signed bundle, {}", Revision(head.version)));
                 return Ok(Some(envelope.clone()));
             }
@@ -226,10 +227,10 @@ impl Work<'_> {
             if let Some(text) = self.objection(bundle, at_risk.first().copied()) {
                 return self.refuse(&path, text);
             }
-            if let Some(warning) = may_lack_changes(at_risk.into_iter()) {
+            if let Some(warning) = missing_changes_warning(at_risk.into_iter()) {
                 self.warnings.push(warning);
             }
-            if let Some(warning) = bundle::needs_upgrade(bundle) {
+            if let Some(warning) = bundle::upgrade_warning(bundle) {
                 self.warnings.push(warning);
             }
         }

@@ -18,7 +18,7 @@ pub(super) fn changed(fabric: &Fabric, version: u64, revision: u64, part: &Tenan
         let new = if is_changed { section.with_part(part.clone(), revision) } else { section };
         let id = new.id();
         let new = encode_section(&new).unwrap();
-        head.replace(&glocal_pki::sha256(bytes), glocal_pki::sha256(&new), id);
+        head.replace_section(&glocal_pki::sha256(bytes), glocal_pki::sha256(&new), id);
         new
     };
     let sections: Vec<_> = envelope.sections.iter().map(change).collect();

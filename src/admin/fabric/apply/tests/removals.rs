@@ -66,12 +66,12 @@ fn a_resigner_that_has_missed_the_removal_restores_no_grant_for_the_new_tenant()
     let fabric = Fabric::new();
     apply_with(&fabric, C1, 0, 0);
     let mut changes = TenantChanges::default();
-    changes.follow(&bundle::unverified(&bundle::read(&granted(&fabric, 1)).unwrap()).unwrap());
+    changes.record(&bundle::unverified(&bundle::read(&granted(&fabric, 1)).unwrap()).unwrap());
     for (more, seconds) in [("", 1), (C1, 2), (C1, 3)] {
         apply_with(&fabric, more, 0, seconds);
     }
     let bundle = newest(&fabric);
-    changes.follow(&bundle);
+    changes.record(&bundle);
     assert_eq!(receivers(&changes.restored(&bundle)[0].section.grants), ["tenantB"]);
 }
 

@@ -58,7 +58,7 @@ fn warnings(first: &str, second: &str, edge: &str) -> Vec<String> {
          edge = [{{ name = 'e', dial = 'r/b', accept = 'r/a', tenants = []{edge} }}]"
     );
     let warnings = Plan::parse(&text, "p").unwrap().warnings;
-    warnings.iter().map(|warning| format!("{}: {}", warning.place, warning.path)).collect()
+    warnings.iter().map(|warning| format!("{}: {}", warning.location, warning.path)).collect()
 }
 
 #[test]

@@ -13,7 +13,7 @@ pub(super) const CONNECTION_BYTES: u64 = 1024;
 /// Maximum number of open connections of one address. `glocal enrol` makes eight calls at a time.
 const ADDRESS_CONNECTIONS_MAX: usize = 16;
 /// Divisor of the daily bytes that gives the share of one address.
-const ADDRESS_PART: u64 = 4;
+const ADDRESS_SHARE_DIVISOR: u64 = 4;
 /// Maximum number of addresses that are served in one day. Each takes about 50 bytes of memory.
 const ADDRESSES_MAX: usize = 65_536;
 const DAY_MS: u64 = 86_400_000;
@@ -75,7 +75,7 @@ impl Budget {
             day.refusal = Some((Exceeded::Day, daily_bytes));
             return Err(Exceeded::Day);
         }
-        if of_address > daily_bytes / ADDRESS_PART {
+        if of_address > daily_bytes / ADDRESS_SHARE_DIVISOR {
             day.refusal.get_or_insert((Exceeded::Address(address), daily_bytes));
             return Err(Exceeded::Address(address));
         }

@@ -13,7 +13,7 @@ use glocal_os::clock::unix_now;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use super::{count_failure, identify, refuse_certificate, take};
+use super::{count_failure, dispatch_first_frame, identify, refuse_certificate};
 use crate::bridge::carrier::Carrier;
 use crate::context::Context;
 use crate::context::edges::status::Transport;
@@ -70,7 +70,7 @@ impl TunnelServer {
             return refuse_certificate(&context, &connection, Deny::UnknownNode);
         }
         let carrier = Carrier { transport: Transport::Tcp, tunnel: Some(Arc::new(tunnel)), address: None };
-        Box::pin(take(&context, connection, carrier, chain, principal, place)).await;
+        Box::pin(dispatch_first_frame(&context, connection, carrier, chain, principal, place)).await;
     }
 
     /// Performs both handshakes. Also returns the broker that the outer handshake has authenticated.
@@ -84,7 +84,7 @@ impl TunnelServer {
         let peer = principal.node().ok_or("no broker name")?.clone();
         let Some(counted) = TunnelSlot::accepted(&context.bridges.tunnels, &context.shared, &context.edges, &peer)
         else {
-            if context.logs_unknown_peer() {
+            if context.may_log_unknown_peer() {
                 tracing::warn!(%peer, "tunnel refused: this peer holds more tunnels than its edges need");
             }
             return Err("too many tunnels".into());
@@ -93,7 +93,7 @@ impl TunnelServer {
         let tunnel = Tunnel::start(stream, ends, Some(inner.clone()), &context.tasks, counted)?;
         let incoming = tunnel.endpoint().accept().await.ok_or("the tunnel has ended")?;
         let mut transport = tls::tunnel_transport()?;
-        tls::pace::answer(&mut transport, &incoming)?;
+        tls::pace::apply_requested_timers(&mut transport, &incoming)?;
         inner.transport_config(Arc::new(transport));
         let connection = incoming.accept_with(Arc::new(inner))?.await?;
         tunnel.established(&connection);

@@ -78,7 +78,7 @@ async fn admit(
     chain: PeerChain,
     attach: &TenantAttach,
 ) -> Result<(Attached, Admission), AttachRefusal> {
-    if !codes::is_proof(&bridge.point, &bridge.link, connection, &attach.proof) {
+    if !codes::is_valid_proof(&bridge.point, &bridge.link, connection, &attach.proof) {
         return Err(AttachRefusal::Proof);
     }
     let tenant = codes::tenant_of(&bridge.context, &bridge.link, connection, &attach.tenant);

@@ -41,20 +41,25 @@ pub(super) fn tenant_of(
 /// Returns the proof that a connection belongs to the bridge. Only the bridge's two brokers can compute it.
 pub(super) fn proof(point: &AttachPoint, link: &Link, connection: &quinn::Connection) -> Result<[u8; 32], Ended> {
     let key = exported_key(&point.connection, PROOF_LABEL, link)?;
-    let tag = hmac::sign(&key, &exported(link, connection)?);
+    let tag = hmac::sign(&key, &connection_secret(link, connection)?);
     Ok(tag.as_ref().first_chunk::<32>().copied().unwrap_or_default())
 }
 
 /// Returns true if the proof is valid for this connection.
-pub(super) fn is_proof(point: &AttachPoint, link: &Link, connection: &quinn::Connection, received: &[u8; 32]) -> bool {
+pub(super) fn is_valid_proof(
+    point: &AttachPoint,
+    link: &Link,
+    connection: &quinn::Connection,
+    received: &[u8; 32],
+) -> bool {
     let Ok(key) = exported_key(&point.connection, PROOF_LABEL, link) else { return false };
-    let Ok(exported) = exported(link, connection) else { return false };
+    let Ok(exported) = connection_secret(link, connection) else { return false };
     // `verify` compares in constant time, unlike `==` on the result of `proof`.
     hmac::verify(&key, &exported, received).is_ok()
 }
 
-fn exported(link: &Link, connection: &quinn::Connection) -> Result<[u8; 32], Ended> {
-    allowed::exported(connection, PROOF_LABEL, link)
+fn connection_secret(link: &Link, connection: &quinn::Connection) -> Result<[u8; 32], Ended> {
+    allowed::export_secret(connection, PROOF_LABEL, link)
 }
 
 /// Returns the server name by which the dialler requests the certificate of a tenant.

@@ -17,7 +17,7 @@ use glocal_wire::control::{Control, TenantAttach};
 use tokio_util::sync::CancellationToken;
 
 use super::codes;
-use super::serve::{Attached, Bridge, check_certificate, note, serve};
+use super::serve::{Attached, Bridge, check_certificate, record_end, serve};
 use crate::bridge::carrier::Carrier;
 use crate::bridge::control_stream::ControlStream;
 use crate::bridge::dial::{connect_udp, tunnel};
@@ -29,10 +29,10 @@ use crate::trust::tls::pace::Timers;
 use crate::trust::tls::{bridge_endpoint_config, tenant_client_config};
 
 /// Number of the next dial of a tenant's connection. It counts from the start of the node.
-static NUMBERS: AtomicU64 = AtomicU64::new(1);
+static NEXT_DIAL_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 /// Dials the tenant's connection again whenever it is down, until `cancel`.
-pub(super) async fn keep(bridge: Bridge, tenant: TenantKey, cancel: CancellationToken) {
+pub(super) async fn keep_connected(bridge: Bridge, tenant: TenantKey, cancel: CancellationToken) {
     let tenants = bridge.context.shared.tenants();
     let Some(id) = tenants.by_key(tenant).map(|held| held.id().clone()) else { return };
     let clock = bridge.context.clock;
@@ -56,9 +56,9 @@ pub(super) async fn keep(bridge: Bridge, tenant: TenantKey, cancel: Cancellation
         };
         match attached {
             Ok((attached, control, admission)) => drop(serve(&bridge, attached, control, admission).await),
-            Err(ended) => note(&bridge, tenant, &id, &ended),
+            Err(ended) => record_end(&bridge, tenant, &id, &ended),
         }
-        redial.ended(false, clock.now().micros_since(before) / 1000);
+        redial.on_closed(false, clock.now().micros_since(before) / 1000);
         tokio::select! {
             () = tokio::time::sleep(Duration::from_millis(redial.pause_ms(rand_u64()))) => {}
             () = cancel.cancelled() => return,
@@ -92,7 +92,7 @@ async fn exchange_hello(
     let chain = PeerChain::of_quic(connection);
     let under_tenant = check_certificate(bridge, &chain, id)?;
     let mut control = ControlStream::open(connection).await?;
-    let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
+    let number = NEXT_DIAL_NUMBER.fetch_add(1, Ordering::Relaxed);
     let attach = TenantAttach {
         edge: bridge.link.edge().name().to_string(),
         incarnation: bridge.point.dial.incarnation,

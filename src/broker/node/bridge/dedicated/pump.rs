@@ -9,7 +9,7 @@ use glocal_engine::bridge::lane_writer::{Due, LaneWriter};
 use glocal_engine::shared::link::{EdgeLanes, Link};
 use glocal_os::fine_timer::FineTimer;
 
-use crate::bridge::writer::{self, SWEEP};
+use crate::bridge::writer::{self, SWEEP_INTERVAL};
 use crate::context::Context;
 use crate::context::edges::attach::queues::TenantQueues;
 
@@ -21,11 +21,11 @@ pub(in super::super) async fn run(
     mut writer: LaneWriter,
 ) -> std::convert::Infallible {
     let mut rest = FineTimer::new(context.clock);
-    let mut sweep = tokio::time::interval(SWEEP);
+    let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let writes = tokio::select! {
-            due = writer::next(context, link, None, |lanes| take(context, link, queues, &mut writer, lanes)) => match due {
+            due = writer::next_due(context, link, None, |lanes| take(context, link, queues, &mut writer, lanes)) => match due {
                 Due::Writes(writes) => writes,
                 Due::Later(until) => {
                     rest.sleep_until(until).await;
@@ -33,11 +33,11 @@ pub(in super::super) async fn run(
                 }
             },
             _ = sweep.tick() => link.inbox().with(|lanes| {
-                forget_fresh(queues, &mut writer);
+                reset_new_connections(queues, &mut writer);
                 writer.sweep(lanes, &context.shared, context.clock.now())
             }),
         };
-        queues.hand(writes);
+        queues.distribute(writes);
     }
 }
 
@@ -49,7 +49,7 @@ fn take(
     writer: &mut LaneWriter,
     lanes: &mut EdgeLanes,
 ) -> Option<Due> {
-    forget_fresh(queues, writer);
+    reset_new_connections(queues, writer);
     let due = writer.next(link, lanes, &context.shared, context.clock.now(), writer::FILL_BYTES)?;
     if let Due::Writes(writes) = &due {
         for write in writes {
@@ -60,8 +60,8 @@ fn take(
 }
 
 /// Resets the writer for tenants with a new connection, because the peer's reader has no state from the old stream.
-fn forget_fresh(queues: &TenantQueues, writer: &mut LaneWriter) {
-    for tenant in queues.take_fresh() {
+fn reset_new_connections(queues: &TenantQueues, writer: &mut LaneWriter) {
+    for tenant in queues.take_reconnected() {
         writer.forget(tenant);
     }
 }

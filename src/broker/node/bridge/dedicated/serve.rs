@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use crate::bridge::carrier::Carrier;
-use crate::bridge::control_stream::{ControlStream, RECHECK_MS, due};
+use crate::bridge::control_stream::{ControlStream, RECHECK_MS, recheck_due};
 use crate::bridge::ended::{Ended, close, closed, refined};
 use crate::bridge::path::Path;
 use crate::bridge::reader;
@@ -101,7 +101,7 @@ pub(super) async fn serve(
             biased;
             () = admission.cancel.cancelled() => Ended::new(Failure::Closed, "closed by this broker: replaced, no longer \
              allowed, or without its bridge"),
-            ended = path.watch(context, status, |measured| status.tenant(tenant, |state| measured.apply(state))) => ended,
+            ended = path.watch(context, status, |measured| status.update_tenant(tenant, |state| measured.apply(state))) => ended,
             ended = converse(bridge, &attached, &mut control, &admission, opened) => ended,
             ended = reader::run(context, connection, &incoming, &path, &mut readers) => ended,
             ended = write(connection, link, tenant, opening) => ended,
@@ -115,18 +115,18 @@ pub(super) async fn serve(
     readers.shutdown().await;
     let ended = attached.carrier.explain(refined(connection, ended));
     close(connection, &ended);
-    note(bridge, tenant, &attached.id, &ended);
+    record_end(bridge, tenant, &attached.id, &ended);
     drop(admission);
     point.send(Event::Ended(tenant, number)).await;
     ended
 }
 
 /// Records why a tenant's connection ended or did not come up. Logs it if the state has changed.
-pub(super) fn note(bridge: &Bridge, tenant: TenantKey, id: &TenantId, ended: &Ended) {
+pub(super) fn record_end(bridge: &Bridge, tenant: TenantKey, id: &TenantId, ended: &Ended) {
     let Bridge { context, status, link, .. } = bridge;
     status.tenant_failures.add(1);
     let now = context.clock.now();
-    let is_new = status.tenant(tenant, |state| state.fail(ended.failure, &ended.detail, now));
+    let is_new = status.update_tenant(tenant, |state| state.fail(ended.failure, &ended.detail, now));
     if ended.failure == Failure::Fault {
         context.counters.bridge_faults.add(1);
     }
@@ -149,7 +149,7 @@ fn open(bridge: &Bridge, attached: &Attached, admission: &Admission) -> mpsc::Re
     let peer = link.edge().peer();
     tracing::info!(%edge, %peer, tenant = %id, %remote, under_tenant, "connection of a tenant up");
     status.tenant_ups.add(1);
-    status.tenant(*tenant, |state| {
+    status.update_tenant(*tenant, |state| {
         *state =
             ConnectionState { up: true, since, remote, under_tenant, ups: state.ups + 1, ..ConnectionState::default() };
     });
@@ -188,7 +188,7 @@ async fn converse(
                 Ok(other) => Err(Ended::new(Failure::Fault, format!("unexpected {}", other.name()))),
                 Err(ended) => Err(ended),
             },
-            () = due(&mut changes, &mut recheck) => {
+            () = recheck_due(&mut changes, &mut recheck) => {
                 check_certificate(bridge, &attached.chain, &attached.id).map(|_| ())
             }
         };

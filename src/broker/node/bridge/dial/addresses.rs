@@ -25,7 +25,7 @@ use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
 use crate::trust::{PeerChain, Usage};
 
 /// Number of the next dial. The peer keeps the later of two bridges from one incarnation.
-static DIALS: AtomicU64 = AtomicU64::new(1);
+static NEXT_DIAL_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 const NO_TUNNEL_ADDRESS: &str = "; without UDP, set single_port at the peer, and give the edge its tcp:// address";
 
@@ -69,7 +69,7 @@ impl<'d> Dial<'d> {
 
     /// Returns the first connection. With a proxy or with `prefers_tunnel`, UDP is tried only when all tunnels have
     /// failed.
-    pub(super) async fn any(&self, prefers_tunnel: bool) -> Result<Candidate, Failed> {
+    pub(super) async fn connect(&self, prefers_tunnel: bool) -> Result<Candidate, Failed> {
         let EdgeConfig { addresses, tunnels, .. } = self.configured;
         if tunnels.is_empty() {
             return self.over_udp().await;
@@ -80,14 +80,14 @@ impl<'d> Dial<'d> {
         if prefers_tunnel || self.is_proxied() {
             return match self.over_tunnel().await {
                 Ok(candidate) => Ok(candidate),
-                Err(of_tunnel) => self.over_udp().await.map_err(|of_udp| of_both([of_udp, of_tunnel])),
+                Err(of_tunnel) => self.over_udp().await.map_err(|of_udp| combine_failures([of_udp, of_tunnel])),
             };
         }
-        udp_first(|| Box::pin(self.over_udp()), self.over_tunnel(), grace).await.map_err(of_both)
+        udp_first(|| Box::pin(self.over_udp()), self.over_tunnel(), udp_grace).await.map_err(combine_failures)
     }
 
     /// Dials over UDP, if that is the edge's first choice.
-    pub(super) async fn udp_again(&self) -> Option<Candidate> {
+    pub(super) async fn retry_udp(&self) -> Option<Candidate> {
         if self.is_proxied() { None } else { self.over_udp().await.ok() }
     }
 
@@ -97,21 +97,22 @@ impl<'d> Dial<'d> {
     }
 
     async fn over_udp(&self) -> Result<Candidate, Failed> {
-        let attempts = self.configured.addresses.iter().map(|address| self.host(address)).collect();
-        race(attempts).await.map_err(|failed| most_telling(failed, "no address is configured"))
+        let attempts = self.configured.addresses.iter().map(|address| self.dial_host(address)).collect();
+        race(attempts).await.map_err(|failed| most_informative(failed, "no address is configured"))
     }
 
     /// Dials the IP addresses of one name in a race.
-    async fn host(&self, address: &HostPort) -> Result<Candidate, Failed> {
+    async fn dial_host(&self, address: &HostPort) -> Result<Candidate, Failed> {
         let resolved = tokio::net::lookup_host((address.host(), address.port())).await;
         let resolved = resolved.map_err(|error| Ended::new(Failure::Unreachable, format!("{address}: {error}")))?;
-        let attempts = resolved
-            .map(|remote| async move { self.ip(remote).await.map_err(|ended| Failed { ended, remote: Some(remote) }) });
+        let attempts = resolved.map(|remote| async move {
+            self.dial_ip(remote).await.map_err(|ended| Failed { ended, remote: Some(remote) })
+        });
         let attempts = attempts.collect();
-        race(attempts).await.map_err(|failed| most_telling(failed, "the host name has no address"))
+        race(attempts).await.map_err(|failed| most_informative(failed, "the host name has no address"))
     }
 
-    async fn ip(&self, remote: SocketAddr) -> Result<Candidate, Ended> {
+    async fn dial_ip(&self, remote: SocketAddr) -> Result<Candidate, Ended> {
         let config = self.begin()?;
         let endpoint = &self.context.bridges.endpoint;
         if let Ok(local) = endpoint.local_addr()
@@ -126,11 +127,11 @@ impl<'d> Dial<'d> {
     }
 
     async fn over_tunnel(&self) -> Result<Candidate, Failed> {
-        let attempts = self.configured.tunnels.iter().map(|address| self.tunnel(address)).collect();
-        race(attempts).await.map_err(|failed| most_telling(failed, "no address is configured"))
+        let attempts = self.configured.tunnels.iter().map(|address| self.dial_tunnel(address)).collect();
+        race(attempts).await.map_err(|failed| most_informative(failed, "no address is configured"))
     }
 
-    async fn tunnel(&self, address: &HostPort) -> Result<Candidate, Failed> {
+    async fn dial_tunnel(&self, address: &HostPort) -> Result<Candidate, Failed> {
         let config = self.begin()?;
         let peer = &self.configured.peer;
         let connected = tunnel::connect(self.context, peer, address, config, BRIDGE_SERVER_NAME, self.timers).await;
@@ -150,29 +151,29 @@ impl<'d> Dial<'d> {
         let chain = PeerChain::of_quic(&connection);
         let identified = self.context.trust().identify_node(chain.certificates(), Usage::Server, unix_now());
         let principal = identified.map_err(|reason| Ended::new(failure_of(reason), reason.template()))?;
-        let number = DIALS.fetch_add(1, Ordering::Relaxed);
-        let dialled = Some(Dialled { edge: self.status.edge().key(), number, asked: self.timers });
+        let number = NEXT_DIAL_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let dialled = Some(Dialled { edge: self.status.edge().key(), number, requested_timers: self.timers });
         Ok(Candidate { connection, carrier, principal: Arc::new(principal), chain, dialled })
     }
 }
 
 /// Returns the time that a handshake over UDP would need on the path of this tunnel: two round trips, and one to spare.
-fn grace(tunnelled: &Candidate) -> Duration {
+fn udp_grace(tunnelled: &Candidate) -> Duration {
     let least = Duration::from_millis(DIAL_HEAD_START_MS);
     (3 * tunnelled.connection.rtt()).clamp(least, Duration::from_millis(DIAL_MS_MAX))
 }
 
 /// Returns the most informative failure, and the last one among equals. `otherwise` is the reason if there is none.
-fn most_telling(failed: Vec<Failed>, otherwise: &str) -> Failed {
-    let telling = failed.into_iter().max_by_key(|failed| weight(&failed.ended));
+fn most_informative(failed: Vec<Failed>, otherwise: &str) -> Failed {
+    let telling = failed.into_iter().max_by_key(|failed| rank(&failed.ended));
     telling.unwrap_or_else(|| Ended::new(Failure::Unreachable, otherwise).into())
 }
 
 /// Returns the more informative failure of the two transports. If neither got a response, the text names both.
-fn of_both([of_udp, of_tunnel]: [Failed; 2]) -> Failed {
-    if weight(&of_udp.ended) + weight(&of_tunnel.ended) > 0 {
+fn combine_failures([of_udp, of_tunnel]: [Failed; 2]) -> Failed {
+    if rank(&of_udp.ended) + rank(&of_tunnel.ended) > 0 {
         // A tie goes to UDP, because QUIC errors are more specific than TLS alerts.
-        return most_telling(vec![of_tunnel, of_udp], "");
+        return most_informative(vec![of_tunnel, of_udp], "");
     }
     let ended = Ended::new(Failure::Unreachable, format!("{}; {}", of_udp.ended.detail, of_tunnel.ended.detail));
     Failed { ended, ..of_udp }
@@ -180,7 +181,7 @@ fn of_both([of_udp, of_tunnel]: [Failed; 2]) -> Failed {
 
 /// Ranks a failure by how informative it is. A response from the peer ranks highest, then one from a proxy or a TLS
 /// inspector, then no response.
-const fn weight(ended: &Ended) -> u8 {
+const fn rank(ended: &Ended) -> u8 {
     match ended.failure {
         Failure::Unreachable => 0,
         Failure::Proxy | Failure::Inspected => 1,
@@ -199,7 +200,7 @@ mod tests {
     #[test]
     fn a_silent_address_does_not_hide_the_refusal_at_another() {
         let all = [Failure::Unreachable, Failure::Refused, Failure::Unreachable].map(failed);
-        assert_eq!(most_telling(all.into(), "").ended.failure, Failure::Refused);
+        assert_eq!(most_informative(all.into(), "").ended.failure, Failure::Refused);
     }
 
     #[test]
@@ -211,7 +212,7 @@ mod tests {
             (Failure::WrongName, Failure::Refused, "wrong-name"),
             (Failure::Unreachable, Failure::Unreachable, "unreachable; unreachable"),
         ] {
-            assert_eq!(of_both([of_udp, of_tunnel].map(failed)).ended.detail, detail);
+            assert_eq!(combine_failures([of_udp, of_tunnel].map(failed)).ended.detail, detail);
         }
     }
 }

@@ -9,7 +9,7 @@ use glocal_client::dial;
 use glocal_config::Config;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_core::name::{HostPort, NodeId};
-use glocal_net::tunnel::{Ends, Tunnel, prepare};
+use glocal_net::tunnel::{Tunnel, TunnelAddresses, prepare};
 use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
@@ -36,7 +36,7 @@ pub(in super::super) async fn connect(
     name: &str,
     timers: Timers,
 ) -> Result<(quinn::Connection, Carrier), Ended> {
-    pace::ask(&mut inner, PacketTransport::Tunnel, timers).map_err(|error| unreachable(&error))?;
+    pace::request_timers(&mut inner, PacketTransport::Tunnel, timers).map_err(|error| unreachable(&error))?;
     let config = context.config();
     // QUIC starts only after the TCP and TLS handshakes, so that their duration does not count against its timers.
     let (tunnel, ends) = Box::pin(open(context, &config, peer, address)).await?;
@@ -52,7 +52,12 @@ pub(in super::super) async fn connect(
 }
 
 /// Opens the TCP connection, performs the TLS handshake, and starts the tunnel on it.
-async fn open(context: &Context, config: &Config, peer: &NodeId, address: &HostPort) -> Result<(Tunnel, Ends), Ended> {
+async fn open(
+    context: &Context,
+    config: &Config,
+    peer: &NodeId,
+    address: &HostPort,
+) -> Result<(Tunnel, TunnelAddresses), Ended> {
     let outer = tls::tunnel_client_config(&context.trust, peer.clone()).map_err(|error| unreachable(&error))?;
     let name = ServerName::try_from(address.host().to_owned()).map_err(|error| unreachable(&error))?;
     let stream = dial::connect(address.host(), address.port(), config.proxy.as_ref())

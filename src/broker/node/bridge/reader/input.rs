@@ -9,20 +9,20 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 /// Maximum number of chunks that are read from a stream at once.
-const CHUNKS: usize = 48;
+const CHUNKS_MAX: usize = 48;
 /// Largest piece, in bytes: one read of Ethernet packets, and far less than the backlog limit of a lane.
-const PIECE_BYTES_MAX: usize = CHUNKS * 1500;
+const PIECE_BYTES_MAX: usize = CHUNKS_MAX * 1500;
 
 /// Chunks that were read from a stream, and are not processed yet.
 #[derive(Debug)]
 pub(super) struct Input {
-    chunks: [Bytes; CHUNKS],
+    chunks: [Bytes; CHUNKS_MAX],
     unread: Range<usize>,
 }
 
 impl Default for Input {
     fn default() -> Self {
-        Self { chunks: [const { Bytes::new() }; CHUNKS], unread: 0..0 }
+        Self { chunks: [const { Bytes::new() }; CHUNKS_MAX], unread: 0..0 }
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) type Name = (TenantKey, Option<u64>);
 pub(crate) struct Connections(Mutex<HashMap<Name, u32>>);
 
 impl Connections {
-    pub(crate) fn has(&self, name: Name) -> bool {
+    pub(crate) fn is_connected(&self, name: Name) -> bool {
         self.0.lock().contains_key(&name)
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
-use glocal_core::quota::memory::{NameClaim, Reserved};
+use glocal_core::quota::memory::{IdentityClaim, Reserved};
 use glocal_core::tenant::Tenant;
 use glocal_engine::session::mqtt::ParkedSessions;
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ pub(crate) struct Ticket {
     counts: Counts,
     tenant: TenantKey,
     _memory: Reserved,
-    _claim: NameClaim,
+    _claim: IdentityClaim,
 }
 
 impl Parking {
@@ -60,7 +60,7 @@ impl Parking {
         };
         let mut counts = self.counts.lock();
         let count = counts.entry(tenant.key()).or_default();
-        let claim = NameClaim::new(tenant.memory(), client.name_hash(), MQTT_PARKED_RESERVED_BYTES);
+        let claim = IdentityClaim::new(tenant.memory(), client.name_hash(), MQTT_PARKED_RESERVED_BYTES);
         let claim = match claim {
             Some(claim) if *count < slots_max => claim,
             _ => {

@@ -38,14 +38,14 @@ impl BusyPolls {
 /// Busy polling of one session.
 #[derive(Debug)]
 pub(crate) struct Polling {
-    dialogue: BusyPoll,
+    state: BusyPoll,
     window_micros: u64,
-    all: Arc<BusyPolls>,
+    shared: Arc<BusyPolls>,
 }
 
 impl Polling {
-    pub(crate) fn new(all: Arc<BusyPolls>) -> Self {
-        Self { dialogue: BusyPoll::default(), window_micros: 0, all }
+    pub(crate) fn new(shared: Arc<BusyPolls>) -> Self {
+        Self { state: BusyPoll::default(), window_micros: 0, shared }
     }
 
     /// Sets the maximum time to poll in microseconds; 0 disables polling.
@@ -55,15 +55,15 @@ impl Polling {
 
     /// Notes that data was written to the client.
     pub(crate) fn on_written(&mut self, clock: Clock) {
-        if self.window_micros > 0 && self.dialogue.on_written(self.window_micros, clock.now()) && self.all.enter() {
-            self.dialogue.begin();
+        if self.window_micros > 0 && self.state.on_written(self.window_micros, clock.now()) && self.shared.enter() {
+            self.state.begin();
         }
     }
 
     /// Notes that data was read.
     pub(crate) fn on_read(&mut self, clock: Clock) {
-        if (self.window_micros > 0 || self.dialogue.polls())
-            && let Some(outcome) = self.dialogue.on_read(clock.now())
+        if (self.window_micros > 0 || self.state.is_polling())
+            && let Some(outcome) = self.state.on_read(clock.now())
         {
             self.ended(outcome);
         }
@@ -71,11 +71,11 @@ impl Polling {
 
     /// Requests another poll of the task when there is nothing to read, as long as busy polling is worthwhile. The
     /// worker first runs its other tasks and checks its sockets.
-    pub(crate) fn on_nothing(&mut self, cx: &mut TaskContext<'_>, clock: Clock) {
-        if !self.dialogue.polls() {
+    pub(crate) fn on_no_input(&mut self, cx: &mut TaskContext<'_>, clock: Clock) {
+        if !self.state.is_polling() {
             return;
         }
-        match self.dialogue.look(clock.now()) {
+        match self.state.check_expiry(clock.now()) {
             Some(outcome) => self.ended(outcome),
             // The first poll of `yield_now` schedules the task again. The future is then dropped.
             None => drop(pin!(tokio::task::yield_now()).poll(cx)),
@@ -84,17 +84,17 @@ impl Polling {
 
     fn ended(&self, outcome: Outcome) {
         match outcome {
-            Outcome::Hit => self.all.hits.add(1),
-            Outcome::Miss => self.all.misses.add(1),
+            Outcome::Hit => self.shared.hits.add(1),
+            Outcome::Miss => self.shared.misses.add(1),
         }
-        self.all.leave();
+        self.shared.leave();
     }
 }
 
 impl Drop for Polling {
     fn drop(&mut self) {
-        if self.dialogue.polls() {
-            self.all.leave();
+        if self.state.is_polling() {
+            self.shared.leave();
         }
     }
 }
@@ -122,7 +122,7 @@ mod tests {
         let mut polled: Vec<_> = (0..BUSY_POLL_SESSIONS_MAX).map(|_| quick(&all, clock)).collect();
         assert_eq!(now(), BUSY_POLL_SESSIONS_MAX);
         let mut late = quick(&all, clock);
-        assert!(!late.dialogue.polls(), "there is no slot for it");
+        assert!(!late.state.is_polling(), "there is no slot for it");
         // Input in time, an end during polling, and input after polling was disabled: each frees the slot once.
         polled[0].on_read(clock);
         assert_eq!((now(), all.hits.value()), (BUSY_POLL_SESSIONS_MAX - 1, 1));
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!((now(), all.hits.value(), all.misses.value()), (BUSY_POLL_SESSIONS_MAX - 3, 2, 0));
         late.on_read(clock);
         late.on_written(clock);
-        assert!(late.dialogue.polls());
+        assert!(late.state.is_polling());
         drop((polled, late));
         assert_eq!(now(), 0);
     }

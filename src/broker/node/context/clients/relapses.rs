@@ -12,20 +12,20 @@ use glocal_engine::session::mqtt::MqttEnd;
 use parking_lot::Mutex;
 
 /// Number of consecutive disconnects by an error after which `glocal status` names the client.
-const RELAPSES_MIN: u32 = 3;
+const REPEATS_MIN: u32 = 3;
 /// Maximum time between two disconnects that count as consecutive, in milliseconds. Common clients wait at most two
 /// minutes before they reconnect.
-const RELAPSE_MS_MAX: u64 = 300_000;
+const REPEAT_GAP_MS_MAX: u64 = 300_000;
 /// Maximum number of clients of one tenant whose disconnects a broker counts.
-const RELAPSING_CLIENTS_MAX: usize = 256;
+const TRACKED_CLIENTS_MAX: usize = 256;
 
 /// Number of a tenant's clients whose causes a report shows. The other clients are only named.
-const NAMED: usize = 3;
+const DETAILED_CLIENTS_MAX: usize = 3;
 /// Maximum length of a cause, in characters. A cause may quote a client's topic.
-const CAUSE_CHARS: usize = 300;
+const CAUSE_CHARS_MAX: usize = 300;
 /// Minimum age of a connection whose takeover is not an error, in milliseconds. A device with a bad link takes over its
 /// own connection, but an earlier takeover suggests that two devices share a client id.
-const RIVALRY_MS: u64 = 10_000;
+const ORDINARY_TAKEOVER_MS_MIN: u64 = 10_000;
 
 /// The latest errors of each tenant's clients, by client name.
 #[derive(Debug, Default)]
@@ -42,14 +42,14 @@ struct RepeatedError {
 
 impl RepeatedError {
     fn is_recent(&self, now: Time) -> bool {
-        now < self.at.plus_millis(RELAPSE_MS_MAX)
+        now < self.at.plus_millis(REPEAT_GAP_MS_MAX)
     }
 }
 
 impl RepeatedErrors {
     /// Records why a connection that started at `began` has closed.
     pub(crate) fn note(&self, principal: &Principal, end: &MqttEnd, began: Time, now: Time) {
-        let is_ordinary_takeover = *end == MqttEnd::TakenOver && now >= began.plus_millis(RIVALRY_MS);
+        let is_ordinary_takeover = *end == MqttEnd::TakenOver && now >= began.plus_millis(ORDINARY_TAKEOVER_MS_MIN);
         if is_ordinary_takeover {
             return;
         }
@@ -68,24 +68,25 @@ impl RepeatedErrors {
             known.at = now;
             return;
         }
-        if clients.len() >= RELAPSING_CLIENTS_MAX {
+        if clients.len() >= TRACKED_CLIENTS_MAX {
             clients.retain(|other, known| known.is_recent(now) && *other != name);
         }
-        if clients.len() < RELAPSING_CLIENTS_MAX {
-            let cause = printable(cause().as_bytes()).chars().take(CAUSE_CHARS).collect();
+        if clients.len() < TRACKED_CLIENTS_MAX {
+            let cause = printable(cause().as_bytes()).chars().take(CAUSE_CHARS_MAX).collect();
             clients.insert(name, RepeatedError { cause, remedy, count: 1, at: now });
         }
     }
 
-    /// Returns the report lines for `one` tenant, or for every tenant. A tenant's first [`NAMED`] clients get a line
-    /// each, and one more line lists the rest. Each line is returned with its tenant and its clients.
+    /// Returns the report lines for `one` tenant, or for every tenant. A tenant's first [`DETAILED_CLIENTS_MAX`]
+    /// clients get a line each, and one more line lists the rest. Each line is returned with its tenant and its
+    /// clients.
     pub(crate) fn lines(&self, one: Option<&TenantId>, now: Time) -> Vec<(TenantId, ClientNames, String)> {
         let mut tenants = self.0.lock();
         tenants.retain(|_, clients| clients.values().any(|known| known.is_recent(now)));
         let mut lines = Vec::new();
         for (tenant, clients) in tenants.iter().filter(|(tenant, _)| one.is_none_or(|one| one == *tenant)) {
-            let mut shown = clients.iter().filter(|(_, known)| known.count >= RELAPSES_MIN && known.is_recent(now));
-            for (name, RepeatedError { cause, remedy, .. }) in shown.by_ref().take(NAMED) {
+            let mut shown = clients.iter().filter(|(_, known)| known.count >= REPEATS_MIN && known.is_recent(now));
+            for (name, RepeatedError { cause, remedy, .. }) in shown.by_ref().take(DETAILED_CLIENTS_MAX) {
                 let line = format!("{tenant}/{name} loses its connection again and again: {cause}; {remedy}");
                 lines.push((tenant.clone(), ClientNames::from_iter([name.clone()]), line));
             }
@@ -114,16 +115,16 @@ mod tests {
         let shown = |one, millis| {
             Vec::from_iter(relapses.lines(one, Time::from_millis(millis)).into_iter().map(|(.., line)| line))
         };
-        for millis in [0, 1, RELAPSE_MS_MAX + 1, RELAPSE_MS_MAX + 2] {
+        for millis in [0, 1, REPEAT_GAP_MS_MAX + 1, REPEAT_GAP_MS_MAX + 2] {
             fail_at(millis);
             assert!(shown(None, millis).is_empty());
         }
-        fail_at(RELAPSE_MS_MAX + 3);
+        fail_at(REPEAT_GAP_MS_MAX + 3);
         assert_eq!(
-            shown(Some(&acme), RELAPSE_MS_MAX + 3),
+            shown(Some(&acme), REPEAT_GAP_MS_MAX + 3),
             ["acme/hq/a loses its connection again and again: bad\\n; fix it"]
         );
-        assert!(shown(Some(&beta), RELAPSE_MS_MAX + 3).is_empty());
-        assert!(shown(None, 2 * RELAPSE_MS_MAX + 3).is_empty());
+        assert!(shown(Some(&beta), REPEAT_GAP_MS_MAX + 3).is_empty());
+        assert!(shown(None, 2 * REPEAT_GAP_MS_MAX + 3).is_empty());
     }
 }

@@ -51,7 +51,7 @@ pub struct Enrolment {
     warnings: Mutex<BTreeMap<&'static str, String>>,
     is_settling: AtomicBool,
     /// Incarnation of this broker's controller, or 0 while the controller accepts no health reports.
-    pub health_to: AtomicU64,
+    pub controller_incarnation: AtomicU64,
     /// Notified when this broker's controller requests a call over their bridge.
     pub wake: Notify,
     /// Difference between this broker's clock and its controller's.

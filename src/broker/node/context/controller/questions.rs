@@ -46,7 +46,7 @@ struct Question {
     id: u64,
     query: Query,
     /// Last time at which the operator's command polled for the response.
-    asked: Time,
+    polled_at: Time,
     deliveries: u32,
     stage: Stage,
 }
@@ -63,7 +63,8 @@ impl Questions {
         self.drop_abandoned(now);
         let mut open = self.open.lock();
         let Some(question) = open.get_mut(broker) else {
-            let question = Question { id, query: query.clone(), asked: now, deliveries: 0, stage: Stage::Queued(now) };
+            let question =
+                Question { id, query: query.clone(), polled_at: now, deliveries: 0, stage: Stage::Queued(now) };
             open.insert(broker.clone(), question);
             self.changes.send_replace(());
             return Stage::New;
@@ -71,7 +72,7 @@ impl Questions {
         if question.id != id {
             return Stage::Behind;
         }
-        question.asked = now;
+        question.polled_at = now;
         if !matches!(question.stage, Stage::Answered(_)) {
             return question.stage.clone();
         }
@@ -88,7 +89,7 @@ impl Questions {
 
     /// Drops the questions whose commands have stopped polling.
     pub fn drop_abandoned(&self, now: Time) {
-        self.open.lock().retain(|_, question| now < question.asked.plus_millis(ABANDONED_MS));
+        self.open.lock().retain(|_, question| now < question.polled_at.plus_millis(ABANDONED_MS));
     }
 
     /// Returns a receiver that is notified of each later question and response.

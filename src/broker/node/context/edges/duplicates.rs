@@ -8,7 +8,7 @@ use glocal_core::time::Time;
 use parking_lot::Mutex;
 
 /// Time for which a detected duplicate is reported, in milliseconds. A refused broker dials again within this time.
-const SHOWN_MS: u64 = 2 * DUPLICATE_NODE_MS;
+const REPORTED_MS: u64 = 2 * DUPLICATE_NODE_MS;
 
 /// The latest report of a duplicate, with its expiry, for this broker and for each of its neighbours.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ impl Duplicates {
             "two running brokers have the name {node}: {sign}. Stop one of them. A further machine needs its own name and key, so \
              never copy a broker's directory"
         );
-        let earlier = self.0.lock().insert(node.clone(), (now.plus_millis(SHOWN_MS), text.clone()));
+        let earlier = self.0.lock().insert(node.clone(), (now.plus_millis(REPORTED_MS), text.clone()));
         if earlier.is_none_or(|(until, _)| until <= now) {
             tracing::error!("duplicate-node: {text}");
         }

@@ -12,7 +12,7 @@ pub(crate) struct Reports {
     /// Latest incarnation of this node that other brokers know.
     pub(crate) later: u64,
     /// Latest incarnation that the node must replace with a new one.
-    pub(crate) over: u64,
+    pub(crate) must_replace: u64,
     /// Latest incarnation that a neighbour has refused because it lies too far in the future.
     pub(crate) refused: u64,
     /// Number of new certificates with which the node keeps its incarnation.
@@ -26,22 +26,22 @@ impl LaterIncarnation {
     }
 
     /// Notes a later incarnation from a record that this node's own key has signed.
-    pub(crate) fn later(&self, incarnation: u64) {
+    pub(crate) fn note_later(&self, incarnation: u64) {
         self.0.send_if_modified(|reports| raise(&mut reports.later, incarnation));
     }
 
     /// Notes an incarnation that a neighbour has refused because it lies too far in the future.
-    pub(crate) fn refused(&self, incarnation: u64) {
+    pub(crate) fn note_refused(&self, incarnation: u64) {
         self.0.send_if_modified(|reports| raise(&mut reports.refused, incarnation));
     }
 
     /// Notes that the node must leave this incarnation, because a new certificate must certify the link key.
-    pub(crate) fn leave(&self, incarnation: u64) {
-        self.0.send_if_modified(|reports| raise(&mut reports.over, incarnation));
+    pub(crate) fn request_replacement(&self, incarnation: u64) {
+        self.0.send_if_modified(|reports| raise(&mut reports.must_replace, incarnation));
     }
 
     /// Notes that a new certificate must certify the present link key.
-    pub(crate) fn certify(&self) {
+    pub(crate) fn request_certification(&self) {
         self.0.send_modify(|reports| reports.certificates += 1);
     }
 
@@ -49,7 +49,7 @@ impl LaterIncarnation {
     /// ahead, and their reports would mask new ones.
     pub(crate) fn forget_after(&self, own: u64) {
         self.0.send_if_modified(|reports| {
-            for known in [&mut reports.over, &mut reports.refused] {
+            for known in [&mut reports.must_replace, &mut reports.refused] {
                 if *known > own {
                     *known = 0;
                 }

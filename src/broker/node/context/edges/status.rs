@@ -21,7 +21,7 @@ use super::attach::{AttachPoint, DialId};
 use crate::reasons::reasons;
 
 /// Interval at which [`EdgeStatus::suspend`] cancels the edge's bridge again.
-const SUSPEND_REPEAT: Duration = Duration::from_millis(100);
+const SUSPEND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 reasons! {
     /// Reason why an edge has no bridge.
@@ -182,7 +182,7 @@ pub struct EdgeStatus {
     /// Bytes of UDP payload that the edge's connections have received.
     pub received_bytes: Counter,
     failures: [Counter; Failure::ALL.len()],
-    numbers: Counter,
+    bridge_numbers: Counter,
     /// Tenants' connections of a dedicated edge while its bridge is up.
     tenants: Mutex<BTreeMap<TenantKey, ConnectionState>>,
     /// Tenants' connections that came up.
@@ -223,7 +223,7 @@ impl EdgeStatus {
     }
 
     /// Records that a bridge is up.
-    pub fn up(&self, state: ConnectionState) {
+    pub fn note_up(&self, state: ConnectionState) {
         self.ups.add(1);
         *self.state.lock() = state;
     }
@@ -252,7 +252,7 @@ impl EdgeStatus {
     }
 
     /// Records a failure. Returns true if its reason differs from the last one, so it should be logged.
-    pub fn down(&self, failure: Failure, detail: &str, now: Time) -> bool {
+    pub fn note_down(&self, failure: Failure, detail: &str, now: Time) -> bool {
         if let Some(counter) = self.failures.get(failure as usize) {
             counter.add(1);
         }
@@ -271,7 +271,7 @@ impl EdgeStatus {
     }
 
     /// Changes the state of one tenant's connection.
-    pub(crate) fn tenant<R>(&self, tenant: TenantKey, change: impl FnOnce(&mut ConnectionState) -> R) -> R {
+    pub(crate) fn update_tenant<R>(&self, tenant: TenantKey, change: impl FnOnce(&mut ConnectionState) -> R) -> R {
         change(self.tenants.lock().entry(tenant).or_default())
     }
 
@@ -294,7 +294,7 @@ impl EdgeStatus {
             // Cancel repeatedly: a new bridge can take the lock before this task queues for it, and would keep it while
             // it is up.
             self.end_bridge();
-            if let Ok(turn) = tokio::time::timeout(SUSPEND_REPEAT, &mut turn).await {
+            if let Ok(turn) = tokio::time::timeout(SUSPEND_RETRY_INTERVAL, &mut turn).await {
                 return turn;
             }
         }
@@ -302,8 +302,8 @@ impl EdgeStatus {
 
     /// Returns a number that no other bridge of this edge has.
     pub fn next_number(&self) -> u64 {
-        self.numbers.add(1);
-        self.numbers.value()
+        self.bridge_numbers.add(1);
+        self.bridge_numbers.value()
     }
 }
 
@@ -338,7 +338,7 @@ impl EdgeStatuses {
             sent_bytes: Counter::default(),
             received_bytes: Counter::default(),
             failures: std::array::from_fn(|_| Counter::default()),
-            numbers: Counter::default(),
+            bridge_numbers: Counter::default(),
             tenants: Mutex::default(),
             tenant_ups: Counter::default(),
             tenant_failures: Counter::default(),
@@ -354,7 +354,7 @@ impl EdgeStatuses {
     }
 
     /// Returns all edges since the node's start, including removed ones.
-    pub(crate) fn list_ever(&self) -> Vec<Arc<EdgeStatus>> {
+    pub(crate) fn list_with_removed(&self) -> Vec<Arc<EdgeStatus>> {
         self.0.read().clone()
     }
 

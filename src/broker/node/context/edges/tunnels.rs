@@ -23,7 +23,7 @@ pub struct Tunnels {
 
 impl Tunnels {
     /// Returns the number of open tunnels, including those that are closing.
-    pub fn open(&self) -> usize {
+    pub fn open_count(&self) -> usize {
         self.open.value()
     }
 }

@@ -16,17 +16,17 @@ pub(crate) struct PendingEndRequests(Mutex<Waiting>);
 #[derive(Debug, Default)]
 struct Waiting {
     last_ticket: u64,
-    askers: BTreeMap<u64, oneshot::Sender<Ended>>,
+    requesters: BTreeMap<u64, oneshot::Sender<Ended>>,
 }
 
 impl PendingEndRequests {
     /// Returns the ticket for a new request, and the receiver of its response.
     pub(crate) fn begin(&self) -> (u64, oneshot::Receiver<Ended>) {
-        let Waiting { last_ticket, askers } = &mut *self.0.lock();
-        askers.retain(|_, asker| !asker.is_closed());
+        let Waiting { last_ticket, requesters } = &mut *self.0.lock();
+        requesters.retain(|_, asker| !asker.is_closed());
         *last_ticket += 1;
         let (requester, response) = oneshot::channel();
-        askers.insert(*last_ticket, requester);
+        requesters.insert(*last_ticket, requester);
         (*last_ticket, response)
     }
 
@@ -39,7 +39,7 @@ impl PendingEndRequests {
             };
             audit::log_now(&end.by, format!("ended {which} of {} with {} messages", end.owner, ended.messages));
         }
-        if let Some(asker) = self.0.lock().askers.remove(&end.ticket) {
+        if let Some(asker) = self.0.lock().requesters.remove(&end.ticket) {
             _ = asker.send(ended);
         }
     }

@@ -61,7 +61,7 @@ impl Rate {
 }
 
 /// Returns the seconds until the free space is used up at this growth rate, or `None` if the rate is 0.
-pub(crate) const fn lasts_s(free_bytes: u64, bytes_per_hour: u64) -> Option<u64> {
+pub(crate) const fn seconds_until_full(free_bytes: u64, bytes_per_hour: u64) -> Option<u64> {
     free_bytes.saturating_mul(3600).checked_div(bytes_per_hour)
 }
 
@@ -77,6 +77,9 @@ mod tests {
         assert_eq!([at(0, 500), at(4, 900)], [None, None]);
         assert_eq!([at(100, 1500), at(300, 1500), at(599, 1500)], [Some(36_000), Some(12_000), Some(6011)]);
         assert_eq!([at(600, 1500), at(660, 1510), at(700, 3)], [Some(0), Some(100), Some(0)]);
-        assert_eq!([lasts_s(1000, 100), lasts_s(0, 1), lasts_s(1000, 0)], [Some(36_000), Some(0), None]);
+        assert_eq!(
+            [seconds_until_full(1000, 100), seconds_until_full(0, 1), seconds_until_full(1000, 0)],
+            [Some(36_000), Some(0), None]
+        );
     }
 }

@@ -15,13 +15,13 @@ use crate::trust::Trust;
 
 /// Tenants that have orphaned streams in this broker's store.
 #[derive(Debug, Default)]
-pub(crate) struct LeftStreams {
+pub(crate) struct OrphanedStreams {
     tenants: Mutex<BTreeSet<TenantId>>,
     /// Serialises reviews, so that an older result cannot overwrite a newer one.
     reviewing: tokio::sync::Mutex<()>,
 }
 
-impl LeftStreams {
+impl OrphanedStreams {
     /// Compares the store with the bundle, and logs the tenants that are new in the list.
     pub(crate) async fn review(&self, store: &Local, trust: &Live<Trust>) {
         let _turn = self.reviewing.lock().await;

@@ -32,7 +32,7 @@ use crate::state_dir::STORE_FILE;
 const FILE: &str = "missing-streams";
 const UNASKED_FILE: &str = "unasked-streams";
 /// Number of tenants that the warning names.
-const NAMED: usize = 5;
+const NAMED_TENANTS_MAX: usize = 5;
 
 /// Records that the fabric of a controller is new, so that its first start reports no missing streams.
 ///
@@ -92,7 +92,7 @@ pub fn is_unasked(state_dir: &Path) -> bool {
 ///
 /// # Errors
 /// The error of the file system.
-pub async fn take_answer(streams: &Streams, shared: &Shared, has_run: bool) -> io::Result<()> {
+pub async fn on_controller_response(streams: &Streams, shared: &Shared, has_run: bool) -> io::Result<()> {
     for tenant in streams.missing.take_unasked(has_run)? {
         if let Some(key) = shared.tenant(tenant.as_str()).map(|tenant| tenant.key()) {
             streams.reopen(key).await;
@@ -191,7 +191,7 @@ impl MissingStreams {
     }
 
     /// Returns true if the streams of a tenant are missing.
-    pub(crate) fn has(&self, tenant: &TenantId) -> bool {
+    pub(crate) fn contains(&self, tenant: &TenantId) -> bool {
         self.tenants.lock().contains(tenant)
     }
 
@@ -200,7 +200,7 @@ impl MissingStreams {
     pub(crate) fn is_undecided(&self, tenant: &TenantId) -> bool {
         // The controller's response moves a tenant from the file to the list, so the file is read first.
         let Ok(unasked) = read(&self.file.with_file_name(UNASKED_FILE)) else { return true };
-        unasked.contains(tenant) || self.has(tenant)
+        unasked.contains(tenant) || self.contains(tenant)
     }
 
     /// Returns the warning about the listed tenants that `is_shown` selects, or `None` if there are none.
@@ -208,9 +208,9 @@ impl MissingStreams {
         let tenants = self.tenants.lock();
         let shown: Vec<_> = tenants.iter().filter(|tenant| is_shown(tenant)).map(TenantId::as_str).collect();
         // A long list is abbreviated.
-        let mut names = shown.get(..NAMED).unwrap_or(&shown).join(", ");
-        if shown.len() > NAMED {
-            names = format!("{names} and {} more", shown.len() - NAMED);
+        let mut names = shown.get(..NAMED_TENANTS_MAX).unwrap_or(&shown).join(", ");
+        if shown.len() > NAMED_TENANTS_MAX {
+            names = format!("{names} and {} more", shown.len() - NAMED_TENANTS_MAX);
         }
         if shown.is_empty() {
             return None;
@@ -241,7 +241,7 @@ impl MissingStreams {
     }
 
     /// Removes the tenant `only` from the list, or all tenants if it is `None`. Returns the removed tenants.
-    pub(crate) fn settle(&self, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
+    pub(crate) fn resolve(&self, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
         let mut tenants = self.tenants.lock();
         let file = self.file.with_file_name(UNASKED_FILE);
         let (decided, unasked): (BTreeSet<_>, BTreeSet<_>) =

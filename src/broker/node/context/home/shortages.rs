@@ -35,7 +35,7 @@ impl Shortage {
     /// Returns the shortage behind a refusal, if clients were above their shares of this store. Full queues drop
     /// messages, so only the other two limits refuse.
     pub(crate) fn of_refusal(refusal: &RefusalReport) -> Option<Self> {
-        let limit = match refusal.room {
+        let limit = match refusal.resource {
             _ if refusal.is_within_share || refusal.clients.is_empty() => return None,
             StoreResource::SessionMemory => Limit::Memory,
             StoreResource::Retained => Limit::Retained,
@@ -57,14 +57,18 @@ impl Shortage {
     pub(crate) fn title(&self, tenant: &str) -> String {
         match self {
             Self::Full(limit, None) => {
-                format!("{tenant} has nearly used up {}, which many clients share", limit.room())
+                format!("{tenant} has nearly used up {}, which many clients share", limit.description())
             }
             Self::Full(limit, Some(name)) => {
-                format!("{tenant} has nearly used up {}, and {} holds most", limit.room(), shown(tenant, name))
+                format!(
+                    "{tenant} has nearly used up {}, and {} holds most",
+                    limit.description(),
+                    holder_name(tenant, name)
+                )
             }
             Self::Refused(limit, clients) => match clients.names.as_slice() {
-                [name] => format!("{} was refused more of {}", shown(tenant, name), limit.room()),
-                _ => format!("clients of {tenant} were refused more of {}: {clients}", limit.room()),
+                [name] => format!("{} was refused more of {}", holder_name(tenant, name), limit.description()),
+                _ => format!("clients of {tenant} were refused more of {}: {clients}", limit.description()),
             },
         }
     }
@@ -95,7 +99,7 @@ impl Shortage {
     }
 
     fn if_full(limit: Limit, store: &SessionsReport) -> Option<Self> {
-        let (used_bytes, _) = limit.of(store);
+        let (used_bytes, _) = limit.usage(store);
         if limit.percent(used_bytes, store) < NEARLY_FULL_PERCENT {
             return None;
         }
@@ -107,7 +111,7 @@ impl Shortage {
 
 impl Limit {
     /// Returns the used bytes, and their maximum.
-    const fn of(self, store: &SessionsReport) -> (u64, u64) {
+    const fn usage(self, store: &SessionsReport) -> (u64, u64) {
         match self {
             Self::Memory => (store.memory_bytes, store.memory_bytes_max),
             Self::Queues => (store.bytes, store.bytes_max),
@@ -116,7 +120,7 @@ impl Limit {
     }
 
     fn percent(self, bytes: u64, store: &SessionsReport) -> u64 {
-        let (_, bytes_max) = self.of(store);
+        let (_, bytes_max) = self.usage(store);
         bytes.saturating_mul(100) / bytes_max.max(1)
     }
 
@@ -128,7 +132,7 @@ impl Limit {
         }
     }
 
-    const fn room(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
             Self::Memory => "the memory for stored MQTT sessions",
             Self::Queues => "the room for MQTT queues",
@@ -138,7 +142,7 @@ impl Limit {
 }
 
 /// Formats a client identity, or the name of a peer store, which begins with `@`.
-fn shown(tenant: &str, name: &str) -> String {
+fn holder_name(tenant: &str, name: &str) -> String {
     match name.strip_prefix('@') {
         Some(store) => format!("the store '{store}' of {tenant}"),
         None => format!("{tenant}/{name}"),

@@ -11,7 +11,7 @@ use glocal_core::time::{Time, UnixTime};
 use crate::limits::BROKER_SILENT_SECONDS;
 
 /// Time that a broker gets after its return to call the controller and to resume replication, in milliseconds.
-const RETURN_MS: u64 = BROKER_SILENT_SECONDS * 1000;
+const CATCH_UP_MS: u64 = BROKER_SILENT_SECONDS * 1000;
 /// Minimum grace period for which an absence is saved across a restart of this broker, in seconds. Shorter periods
 /// start again.
 const DURABLE_PERIOD_S_MIN: u32 = 600;
@@ -26,7 +26,7 @@ pub(crate) const DATABASE: &str = "database";
 #[derive(Debug, Default)]
 pub(crate) struct Absences {
     absent: BTreeMap<String, Absence>,
-    /// The last absence of each broker that has returned less than [`RETURN_MS`] ago.
+    /// The last absence of each broker that has returned less than [`CATCH_UP_MS`] ago.
     returned: BTreeMap<String, Return>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct Grace {
     /// Brokers that have just returned in time, with the seconds that they have left to catch up.
     pub(crate) returning: BTreeMap<String, u64>,
     /// Brokers that have just returned, but whose series of outages has used up their period.
-    pub(crate) unsteady: BTreeSet<String>,
+    pub(crate) flapping: BTreeSet<String>,
 }
 
 impl Grace {
@@ -105,7 +105,7 @@ impl Absences {
                 Series { outages: outages.saturating_add(1), excess_s: excess_s + absence.lasted_s(now, date) };
             self.returned.insert(broker, Return { at: now, was_in_time: absence.left_s(now, date).is_some(), series });
         }
-        self.returned.retain(|_, returned| now < returned.at.plus_millis(RETURN_MS));
+        self.returned.retain(|_, returned| now < returned.at.plus_millis(CATCH_UP_MS));
     }
 
     /// Returns the outages that raise no alarm now.
@@ -118,10 +118,10 @@ impl Absences {
         }
         for (broker, returned) in &self.returned {
             if returned.was_in_time {
-                let left_s = returned.at.plus_millis(RETURN_MS).micros_since(now).div_ceil(1_000_000);
+                let left_s = returned.at.plus_millis(CATCH_UP_MS).micros_since(now).div_ceil(1_000_000);
                 grace.returning.insert(broker.clone(), left_s);
             } else if returned.series.outages > SERIES_FREE_OUTAGES && broker != DATABASE {
-                grace.unsteady.insert(broker.clone());
+                grace.flapping.insert(broker.clone());
             }
         }
         grace
@@ -150,9 +150,9 @@ impl Absence {
 }
 
 impl Return {
-    /// Returns the series that an absence continues if it begins `now`. After [`RETURN_MS`], a new series begins.
+    /// Returns the series that an absence continues if it begins `now`. After [`CATCH_UP_MS`], a new series begins.
     fn series_at(self, now: Time) -> Series {
-        if now >= self.at.plus_millis(RETURN_MS) {
+        if now >= self.at.plus_millis(CATCH_UP_MS) {
             return Series::default();
         }
         let present_s = now.micros_since(self.at) / 1_000_000;
@@ -192,7 +192,7 @@ mod tests {
             let is_absent = second % (down_s + up_s) < down_s;
             absences.note(is_absent.then(|| "site".to_owned()).into_iter().collect(), |_| 60, now, date);
             let grace = absences.grace(60, now, date);
-            let is_alarm = if is_absent { !grace.covers("site") } else { grace.unsteady.contains("site") };
+            let is_alarm = if is_absent { !grace.covers("site") } else { grace.flapping.contains("site") };
             from_s = if is_alarm { from_s.or(Some(second)) } else { None };
         }
         from_s

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS};
+use glocal_core::limits::{PROBLEM_ONGOING_MS, PROBLEM_RECENT_MS};
 use glocal_core::name::Class;
 use glocal_core::time::Time;
 
@@ -25,12 +25,12 @@ pub(crate) enum IncidentKind {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Events {
     pub(crate) count: u64,
-    /// Time since which the events have had no pause of [`PROBLEM_LASTING_MS`].
+    /// Time since which the events have had no pause of [`PROBLEM_ONGOING_MS`].
     pub(crate) began: Time,
     /// Time of the last check that found new events.
     pub(crate) last: Time,
     /// Value of the counter at that time.
-    counted: u64,
+    counter_value: u64,
 }
 
 /// Latest incident of each non-zero counter. There is one entry for each series of these counters in `/metrics`.
@@ -39,16 +39,17 @@ pub(crate) struct Incidents(BTreeMap<(IncidentKind, Option<TenantKey>), Events>)
 
 impl Incidents {
     /// Notes the value of a counter.
-    pub(crate) fn note(&mut self, kind: IncidentKind, tenant: Option<TenantKey>, counted: u64, now: Time) {
-        if counted == 0 {
+    pub(crate) fn note(&mut self, kind: IncidentKind, tenant: Option<TenantKey>, counter_value: u64, now: Time) {
+        if counter_value == 0 {
             return;
         }
         let events = self.0.entry((kind, tenant)).or_default();
-        if counted > events.counted {
+        if counter_value > events.counter_value {
             let earlier = if events.are_recent(now) { events.count } else { 0 };
-            let is_ongoing = events.counted > 0 && now < events.last.plus_millis(PROBLEM_LASTING_MS);
+            let is_ongoing = events.counter_value > 0 && now < events.last.plus_millis(PROBLEM_ONGOING_MS);
             let began = if is_ongoing { events.began } else { now };
-            *events = Events { count: earlier + (counted - events.counted), began, last: now, counted };
+            *events =
+                Events { count: earlier + (counter_value - events.counter_value), began, last: now, counter_value };
         }
     }
 

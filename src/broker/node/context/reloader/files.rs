@@ -11,21 +11,21 @@ use aws_lc_rs::digest::{Context, SHA256};
 use glocal_config::Config;
 
 /// Number of checks after which the contents are read anyway. Some file systems keep no time of the last change.
-const THOROUGH: u64 = 30;
+const FULL_READ_CHECKS: u64 = 30;
 /// Read budget for an unchanged file, in bytes per check. For example, a file of 20 MB is read at every 610th check.
-const THOROUGH_BYTES: u64 = 32 * 1024;
+const FULL_READ_BYTES_PER_CHECK: u64 = 32 * 1024;
 /// Number of bytes that are read at once.
-const CHUNK: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Files that can change a running node, with their last known state.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
-    seen: Vec<Seen>,
-    looks: u64,
+    watched: Vec<WatchedFile>,
+    checks: u64,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct WatchedFile {
     path: PathBuf,
     stamp: Option<Stamp>,
     /// `None` if the file cannot be read.
@@ -45,23 +45,24 @@ struct Stamp {
 impl Files {
     /// Checks the files that the configuration names. Returns true if the contents of any file have changed since the
     /// last check.
-    pub(crate) fn look(&mut self, config: &Config) -> bool {
+    pub(crate) fn check_for_changes(&mut self, config: &Config) -> bool {
         let paths = [Some(&*config.file), Some(&config.bundle), Some(&config.node_certificate), config.node_key.path()];
-        self.looks = self.looks.wrapping_add(1);
-        let before = std::mem::take(&mut self.seen);
+        self.checks = self.checks.wrapping_add(1);
+        let before = std::mem::take(&mut self.watched);
         for path in paths.into_iter().flatten() {
             let stamp = path.metadata().ok().map(|metadata| Stamp::of(&metadata));
             let bytes = stamp.map_or(0, |stamp| stamp.bytes);
-            let is_full_read_due = self.looks.is_multiple_of(THOROUGH.max(bytes / THOROUGH_BYTES));
+            let is_full_read_due = self.checks.is_multiple_of(FULL_READ_CHECKS.max(bytes / FULL_READ_BYTES_PER_CHECK));
             let digest = match before.iter().find(|seen| seen.path == path) {
                 Some(known) if known.stamp == stamp && !is_full_read_due => known.digest,
                 _ => digest(path).ok(),
             };
-            self.seen.push(Seen { path: path.to_owned(), stamp, digest });
+            self.watched.push(WatchedFile { path: path.to_owned(), stamp, digest });
         }
 
-        let contents = |seen: &[Seen]| seen.iter().map(|seen| (seen.path.clone(), seen.digest)).collect::<Vec<_>>();
-        contents(&self.seen) != contents(&before)
+        let contents =
+            |seen: &[WatchedFile]| seen.iter().map(|seen| (seen.path.clone(), seen.digest)).collect::<Vec<_>>();
+        contents(&self.watched) != contents(&before)
     }
 }
 
@@ -85,7 +86,7 @@ fn digest(path: &Path) -> std::io::Result<[u8; 32]> {
     }
     let mut file = File::open(path)?;
     let mut context = Context::new(&SHA256);
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         match file.read(&mut chunk)? {
             0 => break,

@@ -39,13 +39,13 @@ impl Pending {
     }
 
     /// Returns true if the last attempt was refused for the same reason.
-    pub(crate) fn is_known(&self, text: &str) -> bool {
+    pub(crate) fn is_repeated_refusal(&self, text: &str) -> bool {
         self.0.lock().refused.iter().any(|known| known == text)
     }
 
     /// Removes all refusals, because files have changed or an operator requests a reload. Refusals are then logged
     /// again.
-    pub(crate) fn begin_afresh(&self) {
+    pub(crate) fn clear_refusals(&self) {
         let mut state = self.0.lock();
         state.refused.clear();
         state.failures = 0;
@@ -102,7 +102,7 @@ mod tests {
         assert!(!pending.is_due(now), "there is nothing to try");
         for pause in [1, 2, 4, 8, 10, 10] {
             pending.end_attempt(refused(), now);
-            assert!(pending.is_known(&refused()[0]));
+            assert!(pending.is_repeated_refusal(&refused()[0]));
             assert!(!pending.is_due(now.plus_millis(pause * 1_000 - 1)), "{pause}");
             now = now.plus_millis(pause * 1_000);
             assert!(pending.is_due(now), "{pause}");

@@ -43,13 +43,13 @@ reasons! {
 
 impl BundleRefusal {
     /// Returns false if the same bytes will always be refused.
-    pub(crate) const fn may_pass(self) -> bool {
+    pub(crate) const fn is_retryable(self) -> bool {
         !matches!(self, Self::Older | Self::Foreign | Self::Equivocation | Self::Expired | Self::BelowMinimum)
     }
 
     /// Returns the reason to refuse a head with this relation to the current head, or `None` if it is newer or the
     /// same.
-    pub(crate) const fn of_standing(standing: HeadRelation) -> Option<Self> {
+    pub(crate) const fn of_relation(standing: HeadRelation) -> Option<Self> {
         match standing {
             HeadRelation::Newer | HeadRelation::Same => None,
             HeadRelation::Older => Some(Self::Older),
@@ -110,7 +110,7 @@ impl Refused {
 
 /// Unresolved refusals. There is at most one for the bundle file and one for each neighbour.
 #[derive(Debug, Default)]
-struct Open {
+struct Unresolved {
     by_source: BTreeMap<String, RefusedBundle>,
     /// Path of the bundle file.
     file: String,
@@ -124,7 +124,7 @@ const LOG_PAUSE_MS: u64 = 60_000;
 pub struct BundleRefusals {
     counts: [Counter; BundleRefusal::ALL.len()],
     logged: Mutex<[Option<Time>; BundleRefusal::ALL.len()]>,
-    open: Mutex<Open>,
+    open: Mutex<Unresolved>,
     /// Description of the last alarm. A file or a neighbour can offer the same bundle many times.
     last_alarm: Mutex<Option<String>>,
     /// Number of bundles that differ from the one in force, and have its version.
@@ -155,7 +155,7 @@ impl BundleRefusals {
         }
         *last = Some(now);
         drop(logged);
-        let text = crate::log_text::sentence(&refused.text);
+        let text = crate::log_text::escape(&refused.text);
         if is_alarm {
             tracing::error!(
                 from,
@@ -178,7 +178,7 @@ impl BundleRefusals {
     /// Clears the refusal of a source that has supplied an accepted update. A newer head also clears the refusals of
     /// all neighbours. The file's refusal stays, because a renewal does not put the file's contents into effect.
     pub(crate) fn settle(&self, from: &str, is_newer: bool) {
-        let Open { by_source, file } = &mut *self.open.lock();
+        let Unresolved { by_source, file } = &mut *self.open.lock();
         by_source.retain(|source, _| {
             let is_settled = is_newer || source == from;
             source == file || !is_settled
@@ -187,7 +187,7 @@ impl BundleRefusals {
 
     /// Notes that the bundle file was read. Its recorded refusal stays only if `is_refused` is true.
     pub(crate) fn set_file(&self, path: &str, is_refused: bool) {
-        let Open { by_source, file } = &mut *self.open.lock();
+        let Unresolved { by_source, file } = &mut *self.open.lock();
         if file != path {
             by_source.remove(file);
             path.clone_into(file);
@@ -198,13 +198,13 @@ impl BundleRefusals {
     }
 
     /// Returns true if the bundle file is refused.
-    pub(crate) fn has_file(&self) -> bool {
+    pub(crate) fn is_file_refused(&self) -> bool {
         let open = self.open.lock();
         open.by_source.contains_key(&open.file)
     }
 
     /// Returns the unresolved refusals.
-    pub fn open(&self) -> Vec<RefusedBundle> {
+    pub fn unresolved(&self) -> Vec<RefusedBundle> {
         self.open.lock().by_source.values().cloned().collect()
     }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 
-use glocal_core::access::bundle::{Bundle, ResignHold, Revocation, TenantChange, resign_pause_ms};
+use glocal_core::access::bundle::{Bundle, ResignHold, Revocation, TenantChange, resign_backoff_ms};
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Counter;
 use glocal_core::name::TenantId;
@@ -49,13 +49,13 @@ pub struct Resigner {
     /// Number of renewals that were signed and applied. Bundles with changes of tenants do not count.
     pub signed: Counter,
     failures: [Counter; FAILURES],
-    tries: Mutex<Tries>,
+    attempts: Mutex<Attempts>,
     /// Earliest time of the next attempt to restore changes of tenants.
     restores_from: Mutex<Time>,
 }
 
 #[derive(Debug, Default)]
-struct Tries {
+struct Attempts {
     failures: u32,
     not_before: Time,
     /// Last error, which is logged only once.
@@ -70,7 +70,7 @@ impl Resigner {
             administration: Administration::default(),
             signed: Counter::default(),
             failures: Default::default(),
-            tries: Mutex::default(),
+            attempts: Mutex::default(),
             restores_from: Mutex::default(),
         }
     }
@@ -84,12 +84,12 @@ impl Resigner {
     /// Returns the time of the next signature, if it is known.
     #[must_use]
     pub fn next(&self) -> Option<UnixTime> {
-        self.tries.lock().next
+        self.attempts.lock().next
     }
 
     /// Returns true if the node has already decided whether to sign.
-    pub fn has_looked(&self) -> bool {
-        let tries = self.tries.lock();
+    pub fn has_decided(&self) -> bool {
+        let tries = self.attempts.lock();
         tries.next.is_some() || tries.logged.is_some() || self.signed.value() > 0
     }
 
@@ -114,9 +114,9 @@ impl Resigner {
         if let Some(counter) = self.failures.get(index) {
             counter.add(1);
         }
-        let mut tries = self.tries.lock();
+        let mut tries = self.attempts.lock();
         tries.failures = tries.failures.saturating_add(1);
-        let pause_ms = resign_pause_ms(tries.failures);
+        let pause_ms = resign_backoff_ms(tries.failures);
         tries.not_before = now.plus_millis(pause_ms);
         tries.next = None;
         if tries.logged.as_ref() != Some(&text) {
@@ -127,22 +127,22 @@ impl Resigner {
 
     /// Returns true during the pause after a failure.
     pub(crate) fn is_pausing(&self, now: Time) -> bool {
-        now < self.tries.lock().not_before
+        now < self.attempts.lock().not_before
     }
 
     /// Notes that the bundle names another re-signer, or none. Only a new bundle can change this, so it is logged once.
     pub(crate) fn note_not_named(&self) {
-        let mut tries = self.tries.lock();
+        let mut tries = self.attempts.lock();
         let text = ResignHold::NotNamed.to_string();
         if tries.logged.as_ref() != Some(&text) {
             tracing::warn!("bundle_signing_key has no effect: {text}");
         }
-        *tries = Tries { logged: Some(text), ..Tries::default() };
+        *tries = Attempts { logged: Some(text), ..Attempts::default() };
     }
 
     /// Notes the time of the next signature, and forgets earlier failures.
     pub(crate) fn note_next(&self, until: UnixTime) {
-        *self.tries.lock() = Tries { next: Some(until), ..Tries::default() };
+        *self.attempts.lock() = Attempts { next: Some(until), ..Attempts::default() };
     }
 }
 
@@ -173,6 +173,6 @@ pub(crate) struct Waiting {
     pub(crate) administrator: Principal,
     pub(crate) change: TenantChange,
     /// Additional revocations, for certificates that the change is meant to revoke but whose dates it does not cover.
-    pub(crate) further: Vec<Revocation>,
+    pub(crate) extra_revocations: Vec<Revocation>,
     pub(crate) done: oneshot::Sender<Result<(), String>>,
 }

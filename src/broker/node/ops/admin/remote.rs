@@ -15,14 +15,14 @@ use crate::context::controller::questions::Stage;
 /// First release that supports remote queries.
 const FIRST_RELEASE: [u16; 3] = [0, 10, 0];
 /// Maximum time for which one request on the socket is held open. The operator's command then polls again.
-const HOLD: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time in which a running broker calls, in milliseconds: its longest pause after a failed call, a dial and a
 /// handshake.
-const CALL_MS: u64 = 30_000;
+const CALL_TIMEOUT_MS: u64 = 30_000;
 /// Time that a broker has for its response, in milliseconds. A whole log takes over half a minute at 64 kbit/s.
-const ANSWER_MS: u64 = 90_000;
+const RESPONSE_TIMEOUT_MS: u64 = 90_000;
 
-/// Queues a question or keeps it open, and waits up to [`HOLD`] for its response.
+/// Queues a question or keeps it open, and waits up to [`POLL_TIMEOUT`] for its response.
 pub(super) async fn ask(context: &Context, question: &Remote) -> Result<Progress, Refusal> {
     if context.config().controller.is_none() {
         return Err("only the controller can ask other brokers; run this command on its machine".to_owned().into());
@@ -33,7 +33,7 @@ pub(super) async fn ask(context: &Context, question: &Remote) -> Result<Progress
     }
     let questions = &context.controller.questions;
     let mut changes = questions.subscribe();
-    let deadline = tokio::time::Instant::now() + HOLD;
+    let deadline = tokio::time::Instant::now() + POLL_TIMEOUT;
     loop {
         let is_reached = context.control.reached().await.contains_key(&broker);
         let progress =
@@ -104,15 +104,17 @@ fn progress(broker: &NodeId, stage: Stage, rest_s: Option<u64>, now: Time) -> Re
     let reason = match (stage, rest_s) {
         (Stage::Answered(text), _) => return Ok(Progress::Answered(text)),
         (Stage::Behind, _) => format!("{broker} first answers another command"),
-        (Stage::Delivered(at), _) if now >= at.plus_millis(ANSWER_MS) => {
-            return Err(late("it has not answered", ANSWER_MS));
+        (Stage::Delivered(at), _) if now >= at.plus_millis(RESPONSE_TIMEOUT_MS) => {
+            return Err(late("it has not answered", RESPONSE_TIMEOUT_MS));
         }
         (Stage::Delivered(_), _) => format!("{broker} has got the question, and its answer has not arrived yet"),
         (Stage::New | Stage::Queued(_), Some(rest_s)) => format!(
             "{broker} is metered and behind a relay, so it gets the question with its next call, in at most {} min",
             rest_s / 60 + 1
         ),
-        (Stage::Queued(at), None) if now >= at.plus_millis(CALL_MS) => return Err(late("it has not called", CALL_MS)),
+        (Stage::Queued(at), None) if now >= at.plus_millis(CALL_TIMEOUT_MS) => {
+            return Err(late("it has not called", CALL_TIMEOUT_MS));
+        }
         (Stage::New | Stage::Queued(_), None) => format!("{broker} has not fetched the question yet"),
     };
     Ok(Progress::Waiting(reason))
@@ -143,11 +145,11 @@ mod tests {
     fn only_a_resting_broker_behind_a_relay_may_take_long() {
         let broker = NodeId::parse("north/b1").unwrap();
         let at = |stage, rest_s, millis| progress(&broker, stage, rest_s, Time::from_millis(millis));
-        assert!(at(Stage::Queued(Time(0)), None, CALL_MS - 1).is_ok());
-        assert!(at(Stage::Queued(Time(0)), None, CALL_MS).is_err());
-        let resting = at(Stage::Queued(Time(0)), Some(700), CALL_MS);
+        assert!(at(Stage::Queued(Time(0)), None, CALL_TIMEOUT_MS - 1).is_ok());
+        assert!(at(Stage::Queued(Time(0)), None, CALL_TIMEOUT_MS).is_err());
+        let resting = at(Stage::Queued(Time(0)), Some(700), CALL_TIMEOUT_MS);
         assert!(matches!(resting, Ok(Progress::Waiting(reason)) if reason.ends_with("at most 12 min")));
-        assert!(at(Stage::Delivered(Time(0)), Some(700), ANSWER_MS - 1).is_ok());
-        assert!(at(Stage::Delivered(Time(0)), Some(700), ANSWER_MS).is_err());
+        assert!(at(Stage::Delivered(Time(0)), Some(700), RESPONSE_TIMEOUT_MS - 1).is_ok());
+        assert!(at(Stage::Delivered(Time(0)), Some(700), RESPONSE_TIMEOUT_MS).is_err());
     }
 }

@@ -37,7 +37,7 @@ pub(super) async fn answer(context: &Context, command: Command, stream: BufReade
         return Ok(());
     };
     let line = format!("{}\n", result.unwrap_or_else(|error| encode(&Refusal::from(error.report()))));
-    socket.within_limit(socket.stream.lock().await.write_all(line.as_bytes())).await
+    socket.with_timeout(socket.stream.lock().await.write_all(line.as_bytes())).await
 }
 
 /// Carries out a command, and returns the JSON of its response. `by` is the requesting user, for the audit log.
@@ -86,7 +86,7 @@ async fn run_for_tenant(
     let generation = placement.generation;
     tracing::info!(%tenant, ?action, "an operator's command for streams begins");
 
-    let rows = Subject { context, tenant };
+    let rows = TenantRows { context, tenant };
     match action {
         Action::Rotate => {
             rows.run(EncryptedStore::rotate).await?;
@@ -100,7 +100,7 @@ async fn run_for_tenant(
         }
         Action::Export => return export(&rows, placement, key, socket).await,
         Action::Close => {
-            rows.depose(move |store, tenant| store.close(tenant, generation)).await?;
+            rows.run_and_reopen(move |store, tenant| store.close(tenant, generation)).await?;
             return export(&rows, placement, key, socket).await;
         }
         Action::Check => {
@@ -110,7 +110,7 @@ async fn run_for_tenant(
             return Ok(encode(&checked(context, &rows.run(check).await?)));
         }
         Action::Erase => {
-            rows.depose(move |store, tenant| store.erase(tenant, generation)).await?;
+            rows.run_and_reopen(move |store, tenant| store.erase(tenant, generation)).await?;
             audit::log_now(by, format!("erased all streams of {}", rows.tenant));
         }
         Action::Import | Action::Replace => {
@@ -122,7 +122,7 @@ async fn run_for_tenant(
                 let place = ImportTarget { store: &placement.store_name, generation, takes_other_store: other_store };
                 store.import(tenant, Import { place, replaces, key: key.as_ref() }, &mut socket)
             };
-            rows.depose(import).await?;
+            rows.run_and_reopen(import).await?;
             let verb = if replaces { "replaced all" } else { "imported" };
             audit::log_now(by, format!("{verb} streams of {} from an export", rows.tenant));
         }
@@ -137,7 +137,7 @@ async fn run_for_tenant(
 
 /// Writes a tenant's export to the socket, and returns the JSON of the response.
 async fn export(
-    rows: &Subject<'_>,
+    rows: &TenantRows<'_>,
     placement: Placement,
     key: Option<Keys>,
     mut socket: Socket,
@@ -187,7 +187,7 @@ async fn confirm(context: &Context, tenant: Option<&str>) -> Result<Confirmed, S
 /// Removes one tenant, or all, from the list of missing streams, and reopens them so that their publishes succeed
 /// again. Returns the removed tenants.
 async fn settle(context: &Context, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
-    let settled = context.streams.missing.settle(only)?;
+    let settled = context.streams.missing.resolve(only)?;
     for tenant in settled.iter().filter_map(|id| context.shared.tenant(id.as_str())) {
         context.streams.reopen(tenant.key()).await;
     }
@@ -213,12 +213,12 @@ fn findings(inspection: &Inspection) -> Vec<Finding> {
 }
 
 /// Access to the stored rows of the tenant that a command names.
-struct Subject<'a> {
+struct TenantRows<'a> {
     context: &'a Context,
     tenant: TenantId,
 }
 
-impl Subject<'_> {
+impl TenantRows<'_> {
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&EncryptedStore, &TenantId) -> Result<T, StoreError> + Send + 'static,
@@ -228,7 +228,7 @@ impl Subject<'_> {
     }
 
     /// Runs work that ends the tenant's term, and then makes the home reload the tenant's rows.
-    async fn depose(
+    async fn run_and_reopen(
         &self,
         work: impl FnOnce(&EncryptedStore, &TenantId) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
@@ -244,7 +244,7 @@ impl Subject<'_> {
         if !is_unchanged && let Some(tenant) = self.context.shared.tenant(self.tenant.as_str()) {
             self.context.streams.reopen(tenant.key()).await;
         }
-        self.context.streams.left.review(self.context.streams.store(), &self.context.trust).await;
+        self.context.streams.orphaned.review(self.context.streams.store(), &self.context.trust).await;
         result
     }
 }
@@ -263,10 +263,10 @@ impl Socket {
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<()> {
-        tokio::runtime::Handle::current().block_on(self.within_limit(self.stream.blocking_lock().write_all(bytes)))
+        tokio::runtime::Handle::current().block_on(self.with_timeout(self.stream.blocking_lock().write_all(bytes)))
     }
 
-    async fn within_limit<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    async fn with_timeout<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let limited = async { tokio::time::timeout(Duration::from_millis(EXPORT_STALL_MS_MAX), work).await? };
         self.stop.run_until_cancelled(limited).await.ok_or_else(|| io::Error::other("the broker stops"))?
     }
@@ -274,7 +274,7 @@ impl Socket {
 
 impl Read for Socket {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        tokio::runtime::Handle::current().block_on(self.within_limit(self.stream.blocking_lock().read(bytes)))
+        tokio::runtime::Handle::current().block_on(self.with_timeout(self.stream.blocking_lock().read(bytes)))
     }
 }
 

@@ -17,14 +17,14 @@ use glocal_core::sender;
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::inquiry::usage::Report;
-use glocal_engine::inquiry::{Asker, Question, Rank};
+use glocal_engine::inquiry::{InquiryRequester, Question, Rank};
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::home_port::{Port, Response};
 use glocal_engine::shared::inquiries::{Inquiry, QueueKey};
 use glocal_protocol::{Refusal, RefusalCode, encode, parse_question};
 use tokio::sync::Semaphore;
 
-use super::{Job, disconnect, own_site};
+use super::{InquiryJob, disconnect, own_site};
 use crate::context::Context;
 
 /// Pause after each inquiry of a queue, in milliseconds. It limits the rate to 20 per second.
@@ -46,7 +46,7 @@ pub(crate) async fn serve(context: Context) {
 async fn serve_queue(context: Context, key: QueueKey, thread: Arc<Semaphore>) {
     // A tenant keeps its key until the node stops.
     let Some(tenant) = context.shared.tenants().by_key(key.tenant).cloned() else { return };
-    let job = Job { context: &context, payer: Some((&tenant, &thread)) };
+    let job = InquiryJob { context: &context, payer: Some((&tenant, &thread)) };
     let mut port = Port::open(&context.shared, Arc::clone(&tenant));
     while let Some(inquiry) = context.shared.inquiries.take(key) {
         let payload = match answer(&job, &tenant, &inquiry).await {
@@ -63,17 +63,17 @@ async fn serve_queue(context: Context, key: QueueKey, thread: Arc<Semaphore>) {
 }
 
 /// Authorises an inquiry, and returns the payload of its response.
-async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Result<Bytes, Refusal> {
+async fn answer(job: &InquiryJob<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Result<Bytes, Refusal> {
     let context = job.context;
     let question = parse_question(&inquiry.payload)?;
     let role = context.trust().role_of(inquiry.sender.tenant());
-    let asker = Asker::of(tenant, &inquiry.sender, role).filter(|asker| asker.may_ask(&question));
+    let asker = InquiryRequester::of(tenant, &inquiry.sender, role).filter(|asker| asker.may_ask(&question));
     let Some(asker) = asker else { return Err(refuse(context, tenant, inquiry)) };
 
     let answer = match question {
         Question::Usage(query) => {
             let report = job.usage(Some(tenant), query).await?;
-            return Ok(fitted(report, context.shared.max_payload_bytes as usize));
+            return Ok(encode_within(report, context.shared.max_payload_bytes as usize));
         }
         Question::Trace(probe) => encode(&job.trace(tenant, asker, probe).await?),
         Question::Disconnect { session, run } => {
@@ -100,14 +100,14 @@ fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> Refusal {
     let name = inquiry_name(&context.shared.node);
     let line =
         DenyLine { access: Access::Read, destination: name.as_bytes(), principal: &inquiry.sender, reason: Deny::Role };
-    if let Some(line) = line.within_limit(tenant, context.clock.now()) {
+    if let Some(line) = line.record(tenant, context.clock.now()) {
         tracing::warn!("{line}");
     }
     Refusal::new(RefusalCode::Role, "only the tenant's administrators and superusers may ask this")
 }
 
 /// Encodes a report. Its lists are halved until it has at most `bytes_max`, or until they have one row.
-fn fitted(mut report: Report, bytes_max: usize) -> Bytes {
+fn encode_within(mut report: Report, bytes_max: usize) -> Bytes {
     loop {
         let payload = serde_json::to_vec(&report).unwrap_or_default();
         let rows = report.sessions.len().max(report.agents.len()).max(report.stored.len()).max(report.holders.len());
@@ -145,7 +145,7 @@ mod tests {
     fn a_long_list_of_stored_sessions_is_cut_to_the_size_of_a_message() {
         let report =
             Report { stored: vec![Stored::default(); 100], holders: vec![Holder::default(); 200], ..Report::default() };
-        let payload = fitted(report, 1024);
+        let payload = encode_within(report, 1024);
         let report: Report = serde_json::from_slice(&payload).unwrap();
         assert!(payload.len() <= 1024 && !report.stored.is_empty());
     }

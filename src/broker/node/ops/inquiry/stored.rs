@@ -11,15 +11,15 @@ use glocal_engine::inquiry::stored::{Ended, Selection};
 use glocal_engine::inquiry::usage::{Holder, Query, Report, StoreUsage, Stored, split_session_key};
 use glocal_stream::keeper::{HolderReport, Receiver, SessionReport, SessionsReport};
 
-use super::Job;
+use super::InquiryJob;
 
 /// Estimated time that the home needs to rank one session, in nanoseconds.
-const SESSION_NANOS: u64 = 200;
+const RANK_SESSION_NANOS: u64 = 200;
 
 /// Timeout for the commit of a deletion. It is below the 5 s for which commands wait, so that they get the refusal.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 
-impl Job<'_> {
+impl InquiryJob<'_> {
     /// Adds the sessions of one tenant, or of all.
     pub(super) async fn add_stored(&self, report: &mut Report, only: Option<TenantKey>, query: Query) {
         let tenants = self.context.shared.tenants();
@@ -36,13 +36,13 @@ impl Job<'_> {
                 continue;
             }
             if let Some((payer, _)) = self.payer {
-                self.context.turns.charge(payer, found.persistent * SESSION_NANOS);
+                self.context.turns.charge(payer, found.persistent * RANK_SESSION_NANOS);
             }
             report.counts.stored += usize::try_from(found.persistent).unwrap_or(0) + found.peers.len();
             report.counts.holders += found.holder_count;
             report.counts.stores += 1;
             add_rows(report, tenant.id().as_str(), &node, &found);
-            report.cut_stored(query);
+            report.truncate_stored(query);
         }
     }
 
@@ -63,7 +63,7 @@ impl Job<'_> {
         }
         let (ticket, response) = self.context.streams.endings.begin();
         let tenant = Arc::clone(tenant);
-        let command = self.run(move |context| selection.order(&context.shared, tenant, ticket, &by)).await?;
+        let command = self.run(move |context| selection.command(&context.shared, tenant, ticket, &by)).await?;
         let committed = async {
             self.context.streams.end_sessions(command).await;
             response.await

@@ -8,7 +8,7 @@ use glocal_protocol::status::SiteOutlook;
 use glocal_stream::keeper::{CopyState, CopySums};
 use prometheus_client::encoding::DescriptorEncoder;
 
-use super::{NodeCollector, Samples, gauges, happened, one};
+use super::{NodeCollector, Samples, gauges, nonzero, one};
 
 impl NodeCollector {
     /// Adds the sums over each tenant's sources and mirrors, by the store of their origins. The sums decrease when a
@@ -25,7 +25,7 @@ impl NodeCollector {
             let with_state = move |state: CopyState| [&labels[..], &[("state", state.code().to_owned())]].concat();
             CopyState::ALL.into_iter().map(with_state).zip(sums.by_state)
         });
-        gauges(e, "stream_copies", "Sources and mirrors", happened(by_state))?;
+        gauges(e, "stream_copies", "Sources and mirrors", nonzero(by_state))?;
 
         let each = |read: fn(&CopySums) -> u64| all.iter().map(|(labels, sums)| (labels.clone(), read(sums))).collect();
         gauges(e, "stream_copy_lag", "Messages that copies lacked at their last contact", each(|sums| sums.lag))?;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use glocal_core::time::Time;
 use serde_json::{Value, json};
 
-use super::table::first_by;
+use super::table::smallest_by;
 use crate::limits::{PAGE_HISTORY_MS, PAGE_LEADERS_MAX, PAGE_SAMPLE_MS_MIN};
 
 /// Number of parts that a chart shows. More colours cannot be told apart.
-const LINES: usize = 5;
+const LINES_MAX: usize = 5;
 
 /// Samples of the last [`PAGE_HISTORY_MS`], the oldest first.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Chart {
         name: impl Fn(P) -> String,
     ) {
         let parts = parts.filter(|(_, value)| *value > 0.0);
-        let leaders = first_by(parts, PAGE_LEADERS_MAX, |(_, one), (_, other)| other.total_cmp(one));
+        let leaders = smallest_by(parts, PAGE_LEADERS_MAX, |(_, one), (_, other)| other.total_cmp(one));
         let leaders = leaders.into_iter().map(|(part, value)| (name(part), value)).collect();
         self.0.retain(|point| at < point.at.plus_millis(PAGE_HISTORY_MS));
         self.0.push_back(Point { at, total, leaders });
@@ -55,7 +55,7 @@ impl Chart {
         json!({
             "ages_ms": points.iter().map(|point| now.micros_since(point.at) / 1000).collect::<Vec<_>>(),
             "total": points.iter().map(|point| rounded(point.total)).collect::<Vec<_>>(),
-            "lines": shown(&points).into_iter().map(line).collect::<Vec<_>>(),
+            "lines": shown_names(&points).into_iter().map(line).collect::<Vec<_>>(),
         })
     }
 }
@@ -73,7 +73,7 @@ impl Point {
 
 /// Returns the names of the lines to show. They always include the currently largest part, so that a past flood cannot
 /// hide a smaller, ongoing one.
-fn shown<'p>(points: &[&'p Point]) -> Vec<&'p str> {
+fn shown_names<'p>(points: &[&'p Point]) -> Vec<&'p str> {
     let mut peaks = BTreeMap::new();
     for (name, value) in points.iter().flat_map(|point| &point.leaders) {
         let peak = peaks.entry(name.as_str()).or_insert(0.0);
@@ -82,7 +82,8 @@ fn shown<'p>(points: &[&'p Point]) -> Vec<&'p str> {
     if let Some((leader, _)) = points.last().and_then(|point| point.leaders.first()) {
         peaks.insert(leader, f64::INFINITY);
     }
-    let highest = first_by(peaks.into_iter(), LINES, |one, other| other.1.total_cmp(&one.1).then(one.0.cmp(other.0)));
+    let highest =
+        smallest_by(peaks.into_iter(), LINES_MAX, |one, other| other.1.total_cmp(&one.1).then(one.0.cmp(other.0)));
     highest.into_iter().map(|(name, _)| name).collect()
 }
 
@@ -106,7 +107,7 @@ mod tests {
         assert_eq!(report["ages_ms"], json!([3000, 1000]));
         assert_eq!(report["lines"][0], json!({ "name": "new", "values": [null, 0.5] }));
         assert_eq!(report["lines"][1], json!({ "name": "t100", "values": [100.0, 0.0] }));
-        assert_eq!(report["lines"].as_array().unwrap().len(), LINES);
+        assert_eq!(report["lines"].as_array().unwrap().len(), LINES_MAX);
 
         assert_eq!(chart.report(Time::from_millis(PAGE_HISTORY_MS))["total"], json!([0.5]));
         chart.add(Time::from_millis(PAGE_HISTORY_MS), 0.0, std::iter::empty(), str::to_owned);

@@ -19,10 +19,10 @@ use crate::context::Context;
 use crate::context::edges::status::{ConnectionState, Transport};
 use crate::ops::problems::facts::Mesh;
 use crate::ops::problems::look::Inspection;
-use crate::ops::reports::planned;
+use crate::ops::reports::planned_tenants;
 
 /// Number of tenants that a row names.
-const NAMED: usize = 4;
+const NAMED_TENANTS_MAX: usize = 4;
 
 /// Edges of this broker, by name.
 pub(super) type OwnEdges = BTreeMap<String, OwnEdge>;
@@ -65,8 +65,8 @@ pub(super) fn sample(context: &Context, before: &OwnEdges, mesh: &Mesh, seconds:
             is_full: full.contains(edge.name().as_str()),
             tenants: edge.effective(),
         };
-        own.sent.follow(status.sent_bytes.value(), seconds);
-        own.received.follow(status.received_bytes.value(), seconds);
+        own.sent.update(status.sent_bytes.value(), seconds);
+        own.received.update(status.received_bytes.value(), seconds);
         edges.insert(edge.name().to_string(), own);
     }
     edges
@@ -147,7 +147,7 @@ pub(super) fn table(
             own,
             state: state(edge, own, reached),
             tenant_count: set.as_ref().map(|set| set.len() as u64),
-            carries: set.map(|set| carried(&tenants, &set, wanted)).unwrap_or_default(),
+            carries: set.map(|set| tenant_names(&tenants, &set, wanted)).unwrap_or_default(),
         }
     });
     table::select(rows, columns, query, 0)
@@ -181,15 +181,15 @@ fn tenants_of(context: &Context, tenants: &Tenants, own: &OwnEdge) -> Arc<Tenant
     if own.state.up {
         return Arc::clone(&own.tenants);
     }
-    let should_carry = planned(context, &own.name);
+    let should_carry = planned_tenants(context, &own.name);
     Arc::new(tenants.iter().filter(|tenant| should_carry(tenant)).map(|tenant| tenant.key()).collect())
 }
 
 /// Names some tenants of an edge. A tenant that the operator searches for is the first, so that the search finds its
 /// edges.
-fn carried(tenants: &Tenants, set: &TenantSet, wanted: Option<TenantKey>) -> String {
+fn tenant_names(tenants: &Tenants, set: &TenantSet, wanted: Option<TenantKey>) -> String {
     let first = wanted.filter(|wanted| set.contains(*wanted));
     let keys = first.into_iter().chain(set.iter().filter(|key| Some(*key) != first));
-    let names: Vec<_> = keys.take(NAMED).map(|key| name(tenants, key)).collect();
-    names.join(", ") + if set.len() > NAMED { ", …" } else { "" }
+    let names: Vec<_> = keys.take(NAMED_TENANTS_MAX).map(|key| name(tenants, key)).collect();
+    names.join(", ") + if set.len() > NAMED_TENANTS_MAX { ", …" } else { "" }
 }

@@ -28,7 +28,7 @@ const HEADERS: [(&str, &str); 6] = [
 ];
 
 /// Headers that browsers send, and monitoring tools do not. `Sec-Fetch-Mode` is left out, because Node.js sends it.
-const OF_BROWSERS: [&str; 4] = ["origin", "referer", "sec-fetch-site", "sec-fetch-dest"];
+const BROWSER_HEADERS: [&str; 4] = ["origin", "referer", "sec-fetch-site", "sec-fetch-dest"];
 
 /// Address of this machine at which a request has arrived.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,7 @@ pub(crate) async fn screen(State(context): State<Context>, request: Request, nex
     if let Err(error) = check_plain_head(&request) {
         return refuse(&context, error.status(), &error.to_string());
     }
-    if is_from_browser(request.headers()) && !names_own_host(&request) {
+    if is_from_browser(request.headers()) && !targets_own_host(&request) {
         let text = "a browser gets responses only at localhost and at this broker's IP address; use an SSH tunnel, or \
                     let the proxy send that address as 'Host'";
         return refuse(&context, StatusCode::FORBIDDEN, text);
@@ -52,7 +52,7 @@ pub(crate) async fn screen(State(context): State<Context>, request: Request, nex
 pub(super) async fn require_own_origin(State(context): State<Context>, request: Request, next: Next) -> Response {
     let host = text_of(request.headers(), header::HOST);
     let origin = request.headers().get(header::ORIGIN);
-    let mut response = if !names_own_host(&request) {
+    let mut response = if !targets_own_host(&request) {
         let text =
             "the dashboard responds only at localhost and at the address that 'glocal page' prints; use an SSH tunnel";
         refuse(&context, StatusCode::FORBIDDEN, text)
@@ -101,11 +101,11 @@ pub(super) fn refuse(context: &Context, status: StatusCode, text: &str) -> Respo
 /// JavaScript runtimes send `Accept-Language: *`.
 fn is_from_browser(headers: &HeaderMap) -> bool {
     let has_browser_name = text_of(headers, header::USER_AGENT).starts_with("Mozilla/");
-    OF_BROWSERS.iter().any(|name| headers.contains_key(*name))
+    BROWSER_HEADERS.iter().any(|name| headers.contains_key(*name))
         || headers.get(header::ACCEPT_LANGUAGE).is_some_and(|languages| languages != "*" || has_browser_name)
 }
 
-fn names_own_host(request: &Request) -> bool {
+fn targets_own_host(request: &Request) -> bool {
     let local = request.extensions().get::<LocalAddress>().map(|local| local.0);
     // A host in the request's first line counts, too (RFC 9112, 3.2.2).
     request.uri().authority().is_none_or(|authority| is_own_host(authority.as_str(), local))

@@ -3,7 +3,7 @@
 use glocal_core::mesh::reachability::{Graph, brokers_of, edges_of};
 use serde_json::{Value, json};
 
-use super::table::{Query, first_by};
+use super::table::{Query, smallest_by};
 use crate::context::Context;
 
 /// Number of tenants that the map offers. The operator selects another one by searching for its id.
@@ -12,7 +12,7 @@ const CHOICES_MAX: usize = 200;
 /// Returns the ids of the tenants that can be selected.
 pub(super) fn choices(context: &Context, query: &Query) -> Value {
     let tenants = context.shared.tenants();
-    let mut ids = first_by(tenants.iter().map(|tenant| tenant.id().as_str()), CHOICES_MAX, Ord::cmp);
+    let mut ids = smallest_by(tenants.iter().map(|tenant| tenant.id().as_str()), CHOICES_MAX, Ord::cmp);
     for named in [query.tenant.as_str(), query.find.as_str()] {
         if tenants.by_id(named).is_some() && !ids.contains(&named) {
             ids.insert(0, named);

@@ -34,7 +34,7 @@ pub(super) struct Samples {
     pub(super) traffics: Traffics,
     pub(super) own_edges: OwnEdges,
     /// State and problems of the broker at the last sample.
-    pub(super) look: Inspection,
+    pub(super) inspection: Inspection,
     pub(super) charts: Charts,
     pub(super) usage: super::usage::Usage,
 }
@@ -75,7 +75,7 @@ impl Sampler {
         if samples.at.is_some_and(|at| context.clock.now() < at.plus_millis(samples.interval_ms)) {
             return Some(samples);
         }
-        samples.look = look(context, None, StoreWait::Long).await?;
+        samples.inspection = look(context, None, StoreWait::Long).await?;
         let context = context.clone();
         // The work grows with the number of tenants, so it stays outside the threads of sessions.
         let sampled = tokio::task::spawn_blocking(move || {
@@ -88,7 +88,7 @@ impl Sampler {
 
 impl Samples {
     pub(super) fn survey(&self) -> &Survey {
-        &self.look.facts.store.survey
+        &self.inspection.facts.store.survey
     }
 
     fn add(&mut self, context: &Context) {
@@ -105,16 +105,16 @@ impl Samples {
         }
         // Drop the traffic of tenants that have left the bundle: their ids no longer lead back to their keys.
         self.traffics.retain(|key, _| tenants.by_id(name(&tenants, *key)).is_some_and(|tenant| tenant.key() == *key));
-        self.own_edges = edges::sample(context, &self.own_edges, &self.look.facts.mesh, seconds);
-        self.draw(&tenants, context.counters.sessions.value(), now);
+        self.own_edges = edges::sample(context, &self.own_edges, &self.inspection.facts.mesh, seconds);
+        self.add_to_charts(&tenants, context.counters.sessions.value(), now);
 
         let consumers = self.survey().tenants.iter().map(|(_, storage)| storage.consumers).sum::<u64>();
-        let items = self.tenant_count + context.counters.sessions.value() + self.look.edges.len();
+        let items = self.tenant_count + context.counters.sessions.value() + self.inspection.edges.len();
         self.interval_ms = interval_ms(items as u64 + consumers);
     }
 
     /// Adds the current sample to the charts.
-    fn draw(&mut self, tenants: &Tenants, sessions: usize, now: Time) {
+    fn add_to_charts(&mut self, tenants: &Tenants, sessions: usize, now: Time) {
         let tenant = |key| name(tenants, key).to_owned();
         let incoming = self.traffics.iter().map(|(key, traffic)| (*key, traffic.incoming_per_s()));
         self.charts.tenants.add(now, incoming.clone().map(|(_, rate)| rate).sum(), incoming, tenant);
@@ -123,7 +123,7 @@ impl Samples {
         let open = tenants.iter().map(|tenant| (tenant.key(), f64::from(tenant.session_count())));
         self.charts.sessions.add(now, sessions as f64, open, tenant);
 
-        let survey = &self.look.facts.store.survey;
+        let survey = &self.inspection.facts.store.survey;
         let backlog: u64 = survey.tenants.iter().map(|(_, storage)| storage.backlog).sum();
         let queues = survey.queues.iter().map(|(key, queue)| ((*key, queue), queue.backlog.messages() as f64));
         let queue = |(key, queue): (_, &Queue)| format!("{} {}/{}", name(tenants, key), queue.stream, queue.consumer);

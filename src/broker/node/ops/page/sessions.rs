@@ -1,7 +1,7 @@
 //! Builds the dashboard's table of this broker's client sessions, and the chart of its busiest clients (*agents*).
 
 use glocal_core::access::identity::Principal;
-use glocal_core::limits::PAGE_ROWS_MAX;
+use glocal_core::limits::DASHBOARD_ROWS_MAX;
 use glocal_core::time::Time;
 use glocal_engine::inquiry::usage::{self, Report, Row, Sort};
 use serde_json::{Value, json};
@@ -12,8 +12,8 @@ use crate::context::Context;
 use crate::ops::inquiry;
 
 /// Returns the sessions whose tenant or agent contains the text of the search.
-pub(super) async fn ask(context: &Context, query: &Query) -> Result<Report, String> {
-    let selection = usage::Query { sort: query.sort.parse()?, limit: query.rows.min(PAGE_ROWS_MAX) };
+pub(super) async fn fetch_report(context: &Context, query: &Query) -> Result<Report, String> {
+    let selection = usage::Query { sort: query.sort.parse()?, limit: query.rows.min(DASHBOARD_ROWS_MAX) };
     if query.find.is_empty() {
         return inquiry::usage(context, selection).await;
     }

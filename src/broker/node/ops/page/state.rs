@@ -20,7 +20,7 @@ const PAGE_PROBLEMS_MAX: usize = 40;
 /// A text for the operator.
 pub(super) async fn report(context: Context, sampler: &Sampler, query: Query) -> Result<Value, String> {
     const FAILED: &str = "the broker has failed to make the report";
-    let usage = if query.table == "sessions" { Some(sessions::ask(&context, &query).await?) } else { None };
+    let usage = if query.table == "sessions" { Some(sessions::fetch_report(&context, &query).await?) } else { None };
     let mut samples = sampler.fresh(&context).await.ok_or(FAILED)?;
     let report = tokio::task::spawn_blocking(move || {
         let table = match usage {
@@ -40,8 +40,8 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
         "" => Ok(Value::Null),
         "edges" => {
             let node = context.shared.node.to_string();
-            let reached = reachable(&node, &samples.look.edges);
-            let mut table = edges::table(context, &samples.look.edges, &samples.own_edges, &reached, query)?;
+            let reached = reachable(&node, &samples.inspection.edges);
+            let mut table = edges::table(context, &samples.inspection.edges, &samples.own_edges, &reached, query)?;
             if let Some(table) = table.as_object_mut() {
                 table.insert("shares".into(), shares::table(context, query)?);
                 if let Some(lines) = lines::table(context, query)? {
@@ -67,15 +67,19 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
 fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -> Value {
     let now = context.clock.now();
     let node = context.shared.node.to_string();
-    let reached = reachable(&node, &samples.look.edges);
+    let reached = reachable(&node, &samples.inspection.edges);
     let trust = context.trust();
     let head = trust.bundle().head();
     let all = context.shared.tenants();
     let charts = &samples.charts;
-    let facts = &samples.look.facts;
+    let facts = &samples.inspection.facts;
     // The link state of an unreachable part of the mesh is out of date, so its edges do not count as up.
-    let edges_up =
-        samples.look.edges.iter().filter(|edge| edge.cost.is_some() && reached.contains(edge.ends[0].as_str())).count();
+    let edges_up = samples
+        .inspection
+        .edges
+        .iter()
+        .filter(|edge| edge.cost.is_some() && reached.contains(edge.ends[0].as_str()))
+        .count();
     let mut report = json!({
         "refresh_ms": samples.interval_ms,
         "broker": {
@@ -94,16 +98,16 @@ fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -
             "certificate_ends": trust.identity_ends().0,
             "brokers": head.nodes.len(),
             "reachable": reached.len(),
-            "edges": samples.look.edges.len(),
+            "edges": samples.inspection.edges.len(),
             "edges_up": edges_up,
             "tenants": samples.tenant_count,
             "sessions": context.counters.sessions.value(),
             "memory_bytes": all.memory().taken(),
-            "memory_bytes_max": all.memory().bounds().node_bytes,
+            "memory_bytes_max": all.memory().limits().node_bytes,
             "stored_bytes": samples.survey().tenants.iter().map(|(_, storage)| storage.bytes).sum::<u64>(),
             "outlook": facts.store.outlook.as_ref().map(with_first_site),
         },
-        "attention": attention(&samples.look.findings),
+        "attention": problems_and_notes(&samples.inspection.findings),
     });
     // `json!` would copy these large values.
     if let Some(report) = report.as_object_mut() {
@@ -115,7 +119,7 @@ fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -
             ("queues", &charts.queues),
         ];
         let map = if query.map {
-            edges::map(context, &samples.look, &samples.own_edges, &reached, query)
+            edges::map(context, &samples.inspection, &samples.own_edges, &reached, query)
         } else {
             Value::Null
         };
@@ -127,7 +131,7 @@ fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -
 }
 
 /// Returns the first problems and notes, with the numbers of omitted ones.
-fn attention(Findings { problems, notes, summary }: &Findings) -> Value {
+fn problems_and_notes(Findings { problems, notes, summary }: &Findings) -> Value {
     json!({
         "summary": summary.map(|summary| summary.to_string()),
         "problems": Vec::from_iter(problems.iter().take(PAGE_PROBLEMS_MAX)),

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use glocal_core::limits::PAGE_ROWS_MAX;
+use glocal_core::limits::DASHBOARD_ROWS_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -19,7 +19,7 @@ pub(super) struct Query {
     /// Name of the column to sort by. Text is sorted in ascending order, and numbers in descending order.
     pub(super) sort: String,
     pub(super) reverse: bool,
-    /// Number of rows, up to [`PAGE_ROWS_MAX`].
+    /// Number of rows, up to [`DASHBOARD_ROWS_MAX`].
     pub(super) rows: usize,
     /// True if the response must include the map.
     pub(super) map: bool,
@@ -87,7 +87,7 @@ pub(super) fn select<R>(
     let mut found = 0_u64;
     let is_match = |row: &R| query.find.is_empty() || columns.iter().any(|(_, cell)| cell(row).contains(&query.find));
     let matching = rows.inspect(|_| total += 1).filter(is_match).inspect(|_| found += 1);
-    let rows = first_by(matching, query.rows.min(PAGE_ROWS_MAX), order);
+    let rows = smallest_by(matching, query.rows.min(DASHBOARD_ROWS_MAX), order);
     let object = |row: &R| columns.iter().map(|(name, cell)| ((*name).to_owned(), json!(cell(row)))).collect();
     let rows: Vec<Map<_, _>> = rows.iter().map(object).collect();
     Ok(json!({ "total": total, "found": found, "omitted": omitted, "rows": rows }))
@@ -99,7 +99,11 @@ pub(super) fn contains(text: &str, wanted: &str) -> bool {
 }
 
 /// Returns the `count` smallest items by `order`, sorted. It takes linear time, and holds about `2 * count` items.
-pub(super) fn first_by<T>(items: impl Iterator<Item = T>, count: usize, order: impl Fn(&T, &T) -> Ordering) -> Vec<T> {
+pub(super) fn smallest_by<T>(
+    items: impl Iterator<Item = T>,
+    count: usize,
+    order: impl Fn(&T, &T) -> Ordering,
+) -> Vec<T> {
     let mut first = Vec::new();
     for item in items {
         first.push(item);
@@ -149,7 +153,7 @@ mod tests {
 
     #[test]
     fn bad_parameters_are_cut_or_refused() {
-        assert_eq!(names(&table("", "name", false, usize::MAX).unwrap()).len(), PAGE_ROWS_MAX);
+        assert_eq!(names(&table("", "name", false, usize::MAX).unwrap()).len(), DASHBOARD_ROWS_MAX);
         assert!(names(&table("", "name", false, 0).unwrap()).is_empty());
         assert!(table("", "colour", false, 1).unwrap_err().contains("no column 'colour'"));
     }

@@ -40,7 +40,7 @@ struct Row<'s> {
 
 impl Rate {
     /// Records a new value of the counter, `seconds` after the previous one.
-    pub(super) fn follow(&mut self, total: u64, seconds: f64) {
+    pub(super) fn update(&mut self, total: u64, seconds: f64) {
         self.per_s = total.saturating_sub(self.total) as f64 / seconds;
         self.total = total;
     }
@@ -73,11 +73,11 @@ pub(super) fn sample(tenant: &Tenant, traffics: &mut Traffics, seconds: f64) {
     }
 
     let traffic = traffics.entry(key).or_default();
-    traffic.published.follow(published, seconds);
-    traffic.published_bytes.follow(published_bytes, seconds);
-    traffic.relayed_in.follow(relayed_in, seconds);
-    traffic.delivered.follow(delivered, seconds);
-    traffic.dropped.follow(dropped, seconds);
+    traffic.published.update(published, seconds);
+    traffic.published_bytes.update(published_bytes, seconds);
+    traffic.relayed_in.update(relayed_in, seconds);
+    traffic.delivered.update(delivered, seconds);
+    traffic.dropped.update(dropped, seconds);
     traffic.refused = refused;
 }
 
@@ -94,7 +94,7 @@ pub(super) fn table(tenants: &Tenants, traffics: &Traffics, survey: &Survey, que
         ("refused", |row| Cell::count(row.traffic.refused)),
         ("memory", |row| Cell::count((row.tenant.memory().used() + row.tenant.memory().reserved()) as u64)),
         ("stored", |row| Cell::count_if_known(row.storage.map(|storage| storage.bytes))),
-        ("quota", |row| row.storage.map_or(Cell::Unknown, |storage| Cell::Number(used_part(storage)))),
+        ("quota", |row| row.storage.map_or(Cell::Unknown, |storage| Cell::Number(used_fraction(storage)))),
         ("backlog", |row| Cell::count_if_known(row.storage.map(|storage| storage.backlog))),
     ];
     let rows = tenants.iter().map(|tenant| Row {
@@ -106,7 +106,7 @@ pub(super) fn table(tenants: &Tenants, traffics: &Traffics, survey: &Survey, que
 }
 
 /// Returns the used fraction of a tenant's quota for stored bytes.
-fn used_part(storage: &Storage) -> f64 {
+fn used_fraction(storage: &Storage) -> f64 {
     (storage.bytes + storage.queued_bytes) as f64 / storage.quota.bytes.max(1) as f64
 }
 

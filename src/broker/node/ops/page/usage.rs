@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use glocal_core::limits::USAGE_SAMPLE_MS;
 use glocal_core::time::Time;
-use glocal_core::usage::{By, Day};
+use glocal_core::usage::{Day, GroupBy};
 use glocal_os::clock::unix_now;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -49,8 +49,16 @@ fn rows(context: &Context) -> Result<Vec<ReportRow>, String> {
     let today = Day::of(unix_now());
     let (from, to) = today.month();
     let removals = context.controller.enrolment.records.get().map(|records| records.removals()).unwrap_or_default();
-    let question =
-        Question { from, to, today, by: By::Tenant, only: None, removals, expected: BTreeSet::new(), planned: None };
+    let question = Question {
+        from,
+        to,
+        today,
+        by: GroupBy::Tenant,
+        only: None,
+        removals,
+        expected: BTreeSet::new(),
+        planned: None,
+    };
     let report = report(&context.config().state_dir, &context.shared.node, question);
     Ok(report.map_err(|error| format!("the usage records cannot be read: {error}"))?.rows)
 }

@@ -16,9 +16,9 @@ use super::mesh::explain;
 
 /// Grouping key. Reported problems with equal keys share one entry.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Likeness<'r> {
+struct GroupKey<'r> {
     is_critical: bool,
-    is_of_silent: bool,
+    is_from_silent_broker: bool,
     reason: Reason,
     tenant: Option<&'r str>,
     /// The text, if the reason is not known.
@@ -37,7 +37,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     found.extend(awaited(facts, &select(&|status| status.state == BrokerState::Awaited)));
     found.extend(away(facts, &select(&|status| status.state != BrokerState::Awaited && status.is_away())));
     found.extend(reported(&facts.brokers));
-    found.extend(cut_reports(&select(&|status| status.omitted > 0)));
+    found.extend(truncated_reports(&select(&|status| status.omitted > 0)));
     found
 }
 
@@ -48,7 +48,7 @@ fn silent(brokers: &[&BrokerStatus]) -> Option<Problem> {
     let problem = entry(brokers, Level::Critical, Reason::BrokerSilent, ["is silent", "are silent"], cause);
     let since_s = brokers.iter().map(|status| status.last_call_s).min().flatten();
     let since = match since_s {
-        Some(seconds) => format!("for {}", span(seconds)),
+        Some(seconds) => format!("for {}", format_duration(seconds)),
         None => "since its start".to_owned(),
     };
     let text = match brokers {
@@ -59,7 +59,7 @@ fn silent(brokers: &[&BrokerStatus]) -> Option<Problem> {
 }
 
 /// Formats a duration in minutes, from two hours on in hours, and from two days on in days.
-fn span(seconds: u64) -> String {
+fn format_duration(seconds: u64) -> String {
     const MINUTE_S: u64 = 60;
     const HOUR_S: u64 = 60 * MINUTE_S;
     const DAY_S: u64 = 24 * HOUR_S;
@@ -81,7 +81,7 @@ fn cut_off(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
     let detail = detail.as_deref().unwrap_or("'glocal edges' shows the cause.");
     let cause = format!("No path of working edges leads there, so messages wait or are refused. {detail}");
     let problem = entry(brokers, Level::Critical, Reason::BrokerCutOff, ["is cut off", "are cut off"], &cause);
-    Some(Problem { command: facts.ask("edges").command, place: None, ..problem })
+    Some(Problem { command: facts.glocal_command("edges").command, place: None, ..problem })
 }
 
 fn away(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
@@ -90,7 +90,7 @@ fn away(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
     }
     let cause = "The state there is not known. This becomes critical when the grace period ends.";
     let problem = entry(brokers, Level::Note, Reason::BrokerAway, ["is away", "are away"], cause);
-    Some(Problem { command: facts.ask("status").command, place: None, ..problem })
+    Some(Problem { command: facts.glocal_command("status").command, place: None, ..problem })
 }
 
 fn awaited(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
@@ -100,11 +100,11 @@ fn awaited(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
     let cause = "The state there is not known yet. This clears within seconds after a start.";
     let problem =
         entry(brokers, Level::Warning, Reason::BrokerAwaited, ["has not reported yet", "have not reported yet"], cause);
-    Some(Problem { command: facts.ask("status").command, place: None, ..problem })
+    Some(Problem { command: facts.glocal_command("status").command, place: None, ..problem })
 }
 
 /// Returns the problem of brokers whose reports were truncated.
-fn cut_reports(brokers: &[&BrokerStatus]) -> Option<Problem> {
+fn truncated_reports(brokers: &[&BrokerStatus]) -> Option<Problem> {
     if brokers.is_empty() {
         return None;
     }
@@ -116,12 +116,12 @@ fn cut_reports(brokers: &[&BrokerStatus]) -> Option<Problem> {
 
 /// Returns the problems in the brokers' reports, with equal problems merged into one entry.
 fn reported(brokers: &[BrokerStatus]) -> impl Iterator<Item = Problem> {
-    let mut entries = BTreeMap::<Likeness<'_>, (&health::Problem, Vec<&BrokerStatus>)>::new();
+    let mut entries = BTreeMap::<GroupKey<'_>, (&health::Problem, Vec<&BrokerStatus>)>::new();
     for status in brokers {
         for problem in &status.problems {
-            let mut key = Likeness {
+            let mut key = GroupKey {
                 is_critical: problem.critical,
-                is_of_silent: status.state == BrokerState::Silent,
+                is_from_silent_broker: status.state == BrokerState::Silent,
                 reason: problem.reason,
                 tenant: problem.tenant.as_deref(),
                 text: if problem.reason == Reason::Unknown { Some(problem.text.as_str()) } else { None },
@@ -137,7 +137,7 @@ fn reported(brokers: &[BrokerStatus]) -> impl Iterator<Item = Problem> {
             listed.push(status);
         }
     }
-    entries.into_iter().filter_map(|(key, (problem, brokers))| merged(&brokers, problem, key.is_of_silent))
+    entries.into_iter().filter_map(|(key, (problem, brokers))| merged(&brokers, problem, key.is_from_silent_broker))
 }
 
 /// Returns the entry of brokers that report equal problems. `problem` is the first broker's.
@@ -167,7 +167,7 @@ fn entry(brokers: &[&BrokerStatus], level: Level, reason: Reason, [one, many]: [
 /// Counts the fabric's brokers by state, including this one. Returns `None` unless this broker is the controller and
 /// the facts cover all tenants.
 pub(super) fn summarise(facts: &Facts, problems: &[Problem]) -> Option<Summary> {
-    if facts.standing != ControllerRelation::Controller || facts.is_for_one_tenant {
+    if facts.controller_relation != ControllerRelation::Controller || facts.is_for_one_tenant {
         return None;
     }
     let mut summary = Summary { brokers: 1 + facts.brokers.len(), ..Summary::default() };

@@ -7,7 +7,7 @@ use glocal_protocol::problems::builder::counted;
 use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::{CopyReport, CopyState, Gap};
 
-use super::facts::{ControllerRelation, Facts, Owner};
+use super::facts::{ControllerRelation, Facts, TenantStore};
 
 /// Time without contact after which replication counts as stalled, in milliseconds. An idle origin responds far more
 /// often.
@@ -18,7 +18,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::from_iter(store.owners.values().filter_map(|owner| lost_home(facts, owner)));
     for (index, (key, copy)) in store.survey.copies.iter().enumerate() {
         let Some(owner) = store.owners.get(key) else { continue };
-        found.extend(held_up(facts, owner, copy));
+        found.extend(stopped_or_stalled(facts, owner, copy));
         found.extend(missed(owner, copy, store.missed_ms.get(index).copied().flatten()));
         found.extend(maybe_missed(owner, copy));
     }
@@ -26,7 +26,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
 }
 
 /// Returns the problem of a site that cannot reach its home.
-fn lost_home(facts: &Facts, owner: &Owner) -> Option<Problem> {
+fn lost_home(facts: &Facts, owner: &TenantStore) -> Option<Problem> {
     if facts.is_starting() {
         return None;
     }
@@ -35,16 +35,16 @@ fn lost_home(facts: &Facts, owner: &Owner) -> Option<Problem> {
     let title = format!("{} cannot reach its home at {brokers}", owner.store());
     let cause = "It stores messages until its quota is full, and catches up when a bridge is back.";
     let level = if owner.away_stores.contains(&None) { Level::Note } else { Level::Critical };
-    Some(Problem::new(level, Reason::HomeCutOff, title, cause, facts.ask("edges")).tenant(&owner.tenant))
+    Some(Problem::new(level, Reason::HomeCutOff, title, cause, facts.glocal_command("edges")).tenant(&owner.tenant))
 }
 
 /// Returns the problem of a source or mirror that has stopped, or has had no contact for longer than a restart of its
 /// origin takes.
-fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
+fn stopped_or_stalled(facts: &Facts, owner: &TenantStore, copy: &CopyReport) -> Option<Problem> {
     let is_stalled = copy.silent_ms.is_some_and(|silent_ms| silent_ms >= STALLED_MS);
     let lost = owner.lost_stores.get(&copy.site);
     // The loss of the origin's broker has an entry of its own, which covers this problem.
-    if lost.is_some_and(|brokers| brokers.iter().any(|broker| facts.tells_of_loss(broker))) {
+    if lost.is_some_and(|brokers| brokers.iter().any(|broker| facts.reports_loss_of(broker))) {
         return None;
     }
     let is_silent = copy.state.is_healthy() || copy.state == CopyState::Unreachable;
@@ -62,7 +62,7 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
         // A lost broker is reported separately. If none is lost, no edge on the path carries the tenant.
         CopyState::Unreachable => (lost.is_none() && is_overdue, stalled),
         CopyState::Missing => (
-            is_not_taken(facts, owner, copy),
+            is_refused_by_site(facts, owner, copy),
             ("finds no origin", "Create the origin, or remove the source or mirror."),
         ),
         // A full quota or disk is reported separately, and the stream's own limit is meant to hold messages back.
@@ -79,12 +79,12 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
         Some(error) => format!("Cause: {error}. {advice}"),
         None => advice.to_owned(),
     };
-    let level = Level::critical_if(is_failure && collects(copy));
-    let mut problem = about(owner, copy, level, Reason::CopyStopped, what, &cause);
+    let level = Level::critical_if(is_failure && is_collector(copy));
+    let mut problem = new_problem(owner, copy, level, Reason::CopyStopped, what, &cause);
     if let Some(error) = &copy.error {
         problem.text = stopped(&origin(copy), &copy.stream, &owner.tenant, copy.state.code(), error);
     }
-    if facts.standing == ControllerRelation::Controller {
+    if facts.controller_relation == ControllerRelation::Controller {
         problem.brokers = lost.cloned().unwrap_or_default();
     }
     let silent_ms = if is_silent { copy.silent_ms } else { None };
@@ -93,7 +93,7 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
 
 /// Returns true if the origin's site has refused to create the stream. Any other site that lacks the stream is about to
 /// create it.
-fn is_not_taken(facts: &Facts, owner: &Owner, copy: &CopyReport) -> bool {
+fn is_refused_by_site(facts: &Facts, owner: &TenantStore, copy: &CopyReport) -> bool {
     facts.store.owned(&facts.store.survey.gaps).any(|(gap_owner, gap)| match gap {
         Gap::NotTaken { stream, site, .. } => {
             gap_owner.tenant == owner.tenant && *stream == copy.stream && Some(site) == copy.site.as_ref()
@@ -108,43 +108,50 @@ pub(super) fn stopped(origin: &str, stream: &str, tenant: &str, state: &str, cau
 }
 
 /// Returns the problem of missed messages. Their count is stored, so only its growth needs attention.
-fn missed(owner: &Owner, copy: &CopyReport, idle_ms: Option<u64>) -> Option<Problem> {
+fn missed(owner: &TenantStore, copy: &CopyReport, idle_ms: Option<u64>) -> Option<Problem> {
     if copy.missed == 0 {
         return None;
     }
     let level = match idle_ms {
-        Some(idle_ms) if collects(copy) => Level::of_failure(idle_ms),
+        Some(idle_ms) if is_collector(copy) => Level::of_failure(idle_ms),
         Some(_) => Level::Warning,
         None => Level::Note,
     };
     let cause = "They were deleted before they were replicated. Raise the origin's limits to cover the longest outage.";
-    let problem = about(owner, copy, level, Reason::CopyMissed, "has missed messages", cause);
+    let problem = new_problem(owner, copy, level, Reason::CopyMissed, "has missed messages", cause);
     let title = format!("{} has missed {}", subject(owner, copy), counted(copy.missed, "message"));
     Some(Problem { last_s: idle_ms.map(|ms| ms / 1000), ..problem.title(title) })
 }
 
-fn maybe_missed(owner: &Owner, copy: &CopyReport) -> Option<Problem> {
+fn maybe_missed(owner: &TenantStore, copy: &CopyReport) -> Option<Problem> {
     if copy.maybe_missed == 0 {
         return None;
     }
     let what = format!("may have missed {}", counted(copy.maybe_missed, "message"));
     let cause = "The origin deleted them, and cannot tell whether they matched the filters of this source or mirror.";
-    Some(about(owner, copy, Level::Note, Reason::CopyMissed, &what, cause))
+    Some(new_problem(owner, copy, Level::Note, Reason::CopyMissed, &what, cause))
 }
 
 /// Returns true for a source that replicates the messages of a site to the home. Only these can be critical, because
 /// any client can create other sources and mirrors, and make them fail.
-const fn collects(copy: &CopyReport) -> bool {
+const fn is_collector(copy: &CopyReport) -> bool {
     copy.is_at_sites && !copy.is_mirror
 }
 
-fn about(owner: &Owner, copy: &CopyReport, level: Level, reason: Reason, what: &str, cause: &str) -> Problem {
+fn new_problem(
+    owner: &TenantStore,
+    copy: &CopyReport,
+    level: Level,
+    reason: Reason,
+    what: &str,
+    cause: &str,
+) -> Problem {
     let title = format!("{} {what}", subject(owner, copy));
     let step = owner.command("stream info", Some(&copy.stream));
     Problem::new(level, reason, title, cause, step).tenant(&owner.tenant).stream(&copy.stream)
 }
 
-fn subject(owner: &Owner, copy: &CopyReport) -> String {
+fn subject(owner: &TenantStore, copy: &CopyReport) -> String {
     let kind = if copy.is_mirror { "Mirror" } else { "Source" };
     format!("{kind} {} of stream {} of {}", origin(copy), copy.stream, owner.tenant)
 }

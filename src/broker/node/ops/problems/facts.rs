@@ -34,7 +34,7 @@ pub(crate) struct Facts {
     /// State directory, as a word for the shell.
     pub(crate) directory: String,
     pub(crate) log: Log,
-    pub(crate) standing: ControllerRelation,
+    pub(crate) controller_relation: ControllerRelation,
     pub(crate) remarks: Vec<Remark>,
     pub(crate) backup: Option<LastBackup>,
     pub(crate) clock_skew: Option<Skew>,
@@ -208,7 +208,7 @@ pub(crate) struct Outage {
 pub(crate) struct Store {
     /// The latest survey. Only the tenants in `owners` count.
     pub(crate) survey: Arc<Survey>,
-    pub(crate) owners: BTreeMap<TenantKey, Owner>,
+    pub(crate) owners: BTreeMap<TenantKey, TenantStore>,
     /// Age of the survey in milliseconds, if the store has not responded this time.
     pub(crate) silent_ms: Option<u64>,
     /// For each source or mirror in the survey, the milliseconds since it last missed a message, if that was recent.
@@ -224,7 +224,7 @@ pub(crate) struct Store {
 
 /// Tenant that has a store here.
 #[derive(Debug, Default)]
-pub(crate) struct Owner {
+pub(crate) struct TenantStore {
     pub(crate) tenant: String,
     /// Name of this store; `None` at the home.
     pub(crate) site: Option<SiteName>,
@@ -257,10 +257,10 @@ pub(crate) struct Incident {
 /// Use of memory and sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
-    pub(crate) memory: Use,
+    pub(crate) memory: LimitUsage,
     /// True if queues take more of that memory than sessions.
     pub(crate) is_mostly_queued: bool,
-    pub(crate) sessions: Use,
+    pub(crate) sessions: LimitUsage,
     /// The tenants that use memory or sessions.
     pub(crate) tenants: Vec<TenantLoad>,
 }
@@ -268,8 +268,8 @@ pub(crate) struct Load {
 #[derive(Debug, Default)]
 pub(crate) struct TenantLoad {
     pub(crate) tenant: String,
-    pub(crate) memory: Use,
-    pub(crate) sessions: Use,
+    pub(crate) memory: LimitUsage,
+    pub(crate) sessions: LimitUsage,
 }
 
 /// Usage of a limit from which the operator should act, in percent.
@@ -277,7 +277,7 @@ const NEARLY_FULL_PERCENT: u64 = 90;
 
 /// Used part of a limit. A maximum of 0 stands for no limit.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Use {
+pub(crate) struct LimitUsage {
     pub(crate) used: u64,
     pub(crate) max: u64,
 }
@@ -303,12 +303,12 @@ impl Facts {
     }
 
     /// Returns true if a lost broker has its own entry, which also covers its edges and the replication from it.
-    pub(super) fn tells_of_loss(&self, broker: &str) -> bool {
+    pub(super) fn reports_loss_of(&self, broker: &str) -> bool {
         matches!(self.state_of(broker), Some(BrokerState::Silent | BrokerState::CutOff | BrokerState::Awaited))
     }
 
     /// Returns a `glocal` command that queries this broker.
-    pub(super) fn ask(&self, words: &str) -> Step {
+    pub(super) fn glocal_command(&self, words: &str) -> Step {
         let advice = if words == "status" { None } else { Some(format!("glocal {words}")) };
         Step { command: format!("glocal {words} --dir {}", self.directory), place: None, advice }
     }
@@ -323,7 +323,7 @@ impl Facts {
         })
     }
 
-    pub(super) fn measure_disk(&self) -> Step {
+    pub(super) fn disk_usage_command(&self) -> Step {
         Step::shell(format!("df -h {}", self.directory))
     }
 }
@@ -353,12 +353,15 @@ impl Incident {
 
 impl Store {
     /// Returns those items of the survey whose tenants count, with their owners.
-    pub(crate) fn owned<'s, T>(&'s self, items: &'s [(TenantKey, T)]) -> impl Iterator<Item = (&'s Owner, &'s T)> {
+    pub(crate) fn owned<'s, T>(
+        &'s self,
+        items: &'s [(TenantKey, T)],
+    ) -> impl Iterator<Item = (&'s TenantStore, &'s T)> {
         items.iter().filter_map(|(key, item)| Some((self.owners.get(key)?, item)))
     }
 }
 
-impl Owner {
+impl TenantStore {
     /// Returns a command for a client of the tenant. The reader must fill in the context, because the current one may
     /// be that of another tenant.
     pub(super) fn command(&self, words: &str, name: Option<&str>) -> Step {
@@ -380,7 +383,7 @@ impl Owner {
     }
 }
 
-impl Use {
+impl LimitUsage {
     pub(super) const fn of(used: usize, max: usize) -> Self {
         Self { used: used as u64, max: max as u64 }
     }

@@ -4,17 +4,17 @@
 //! Only the store's own counters make a problem critical. The forward's note adds the cause, or an early warning.
 
 use glocal_core::jetstream::forward::{Cause, Note};
-use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS};
+use glocal_core::limits::{PROBLEM_ONGOING_MS, PROBLEM_RECENT_MS};
 use glocal_core::text::shell_word;
 use glocal_protocol::health::Reason;
 use glocal_protocol::problems::builder::{Step, counted};
 use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::{ForwardReport, Queue};
 
-use super::facts::{Facts, Owner};
+use super::facts::{Facts, TenantStore};
 
 struct Forward<'f> {
-    owner: &'f Owner,
+    owner: &'f TenantStore,
     queue: &'f Queue,
     report: ForwardReport,
 }
@@ -24,7 +24,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     store.owned(&store.survey.queues).flat_map(|(owner, queue)| of_queue(owner, queue)).collect()
 }
 
-fn of_queue(owner: &Owner, queue: &Queue) -> Vec<Problem> {
+fn of_queue(owner: &TenantStore, queue: &Queue) -> Vec<Problem> {
     let Some(report) = queue.backlog.forward else { return Vec::new() };
     let forward = Forward { owner, queue, report };
     let found = [forward.missed(), forward.stalled(), forward.dead_letters()];
@@ -44,13 +44,17 @@ impl Forward<'_> {
              cover the longest outage."
         );
         let step = self.owner.command("stream info", Some(&self.queue.stream));
-        let problem = Problem::new(level, Reason::ForwardMissed, self.says("has lost messages"), cause, step);
-        Some(problem.title(self.says(&format!("has lost {}", counted(missed, "message")))).last(missed_idle_ms))
+        let problem = Problem::new(level, Reason::ForwardMissed, self.sentence("has lost messages"), cause, step);
+        Some(
+            problem
+                .title(self.sentence(&format!("has lost {}", counted(missed, "message"))))
+                .last_event(missed_idle_ms),
+        )
     }
 
     fn stalled(&self) -> Option<Problem> {
         let ForwardReport { waiting_ms, is_stalled, note, .. } = self.report;
-        let has_waited = waiting_ms >= PROBLEM_LASTING_MS;
+        let has_waited = waiting_ms >= PROBLEM_ONGOING_MS;
         let cause = match note {
             Some(note) => format!("{} Its log has the details.", explain(note)),
             None if has_waited => {
@@ -61,7 +65,8 @@ impl Forward<'_> {
             None => return None,
         };
         let is_unreadable = note.is_some_and(|note| note.cause == Cause::Unreadable);
-        let state = self.says(if has_waited || is_unreadable { "makes no progress" } else { "waits for its receiver" });
+        let state =
+            self.sentence(if has_waited || is_unreadable { "makes no progress" } else { "waits for its receiver" });
         let title = format!("{state}, with a backlog of {}", counted(self.queue.backlog.messages(), "message"));
         let step = self.owner.command("stream metrics", None);
         let problem = Problem::new(Level::critical_if(is_stalled), Reason::ForwardStalled, state, cause, step);
@@ -78,9 +83,9 @@ impl Forward<'_> {
         let cause = format!(
             "Its log has the reasons.{code} Remove the cause, and send them again before the stream's limits delete them."
         );
-        let state = self.says("has set messages aside");
+        let state = self.sentence("has set messages aside");
         let problem = Problem::new(Level::Warning, Reason::ForwardDeadLetters, state, cause, self.resend());
-        Some(problem.title(self.says(&format!("has set {} aside", counted(dead, "message")))))
+        Some(problem.title(self.sentence(&format!("has set {} aside", counted(dead, "message")))))
     }
 
     /// Returns the command that sends all dead letters again.
@@ -94,7 +99,7 @@ impl Forward<'_> {
     }
 
     /// Returns a sentence whose subject is this forward.
-    fn says(&self, predicate: &str) -> String {
+    fn sentence(&self, predicate: &str) -> String {
         format!("Forward {}/{} of {} {predicate}", self.queue.stream, self.queue.consumer, self.owner.tenant)
     }
 }
@@ -125,8 +130,8 @@ mod tests {
         let forward = Some(report);
         let backlog =
             Backlog { pending: 1, unacknowledged: 0, dead: 0, pulls: 0, waiting_ms: 0, state: QueueState::Ok, forward };
-        let queue = Queue { stream: "readings".into(), consumer: "f".into(), is_of_copy: false, backlog };
-        of_queue(&Owner::default(), &queue).pop()
+        let queue = Queue { stream: "readings".into(), consumer: "f".into(), serves_replication: false, backlog };
+        of_queue(&TenantStore::default(), &queue).pop()
     }
 
     #[test]

@@ -30,7 +30,7 @@ fn unstated(facts: &Facts) -> Option<Problem> {
     let cause = "Weights do not hold between edges unless the plan states their line. Set uplink_rate and downlink_rate \
                  on the [[node]] behind it, 5 % below its capacity. Set own_line on an edge that shares no line.";
     let level = level_of_congestion(facts, full_ms);
-    let mut problem = Problem::new(level, Reason::LineUnstated, title, cause, facts.ask("edges"));
+    let mut problem = Problem::new(level, Reason::LineUnstated, title, cause, facts.glocal_command("edges"));
     // The rate changes, so it stays out of the text that the controller gets.
     let total = BitRate::measured(full.iter().map(|edge| edge.sent_bytes_per_s).sum());
     let names: ClientNames = full.iter().map(|edge| edge.name.clone()).collect();
@@ -48,5 +48,5 @@ fn ignored(facts: &Facts) -> Option<Problem> {
     let title = format!("The stated line is ignored by {peers}");
     let cause = "Releases before 0.11.0 send without regard to their own uplink_rate, and to the downlink_rate of a \
                  neighbour. They can crowd out other tenants. Upgrade these brokers.";
-    Some(Problem::new(Level::Warning, Reason::LineIgnored, title, cause, facts.ask("edges")))
+    Some(Problem::new(Level::Warning, Reason::LineIgnored, title, cause, facts.glocal_command("edges")))
 }

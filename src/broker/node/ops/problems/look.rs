@@ -23,7 +23,7 @@ use glocal_protocol::last_backup::LastBackup;
 use glocal_protocol::routes::KnownEdge;
 use glocal_protocol::status::{BundleStatus, Outlook};
 
-use super::facts::{ControllerRelation, Facts, Load, Log, Mesh, OwnCertificate, TenantLoad, Use};
+use super::facts::{ControllerRelation, Facts, LimitUsage, Load, Log, Mesh, OwnCertificate, TenantLoad};
 use super::{Findings, find};
 use crate::context::Context;
 use crate::context::home::HomeRefusal;
@@ -35,7 +35,7 @@ use crate::state_dir::restored_clock::RestoredClock;
 use crate::trust::Trust;
 
 /// Time for which an operator's request waits for the home's task. It is well below the deadline of the request.
-const SHORT: Duration = Duration::from_secs(1);
+const SHORT_WAIT: Duration = Duration::from_secs(1);
 
 /// Time for which an inspection waits for a busy store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +74,7 @@ struct Answers {
 
 /// Inspects the broker whenever no other caller has done so for a while, until the node stops. Regular inspections date
 /// the refusals, and measure the growth of a site.
-pub(crate) async fn keep_looking(context: Context) {
+pub(crate) async fn keep_inspecting(context: Context) {
     let looking = async {
         loop {
             look(&context, None, StoreWait::Long).await;
@@ -82,7 +82,7 @@ pub(crate) async fn keep_looking(context: Context) {
             // Each inspection by another caller records a survey, which postpones the next one here.
             while context.clock.now() < due {
                 tokio::time::sleep_until(context.clock.instant(due)).await;
-                due = due.max(context.ops.watch.survey().0.plus_millis(PROBLEM_CHECK_MS_MAX));
+                due = due.max(context.ops.problem_history.survey().0.plus_millis(PROBLEM_CHECK_MS_MAX));
             }
         }
     };
@@ -102,7 +102,7 @@ pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience:
     );
     let answers = Answers { has_survey: survey.is_some(), refusals, outlook };
     if let Some(survey) = survey {
-        context.ops.watch.note_survey(survey, began);
+        context.ops.problem_history.note_survey(survey, began);
     }
     let context = context.clone();
     // The work grows with the number of tenants, so it stays outside the threads of sessions.
@@ -118,7 +118,7 @@ pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience:
 
 async fn within<T: Default>(patience: StoreWait, answer: impl Future<Output = T>) -> T {
     match patience {
-        StoreWait::Short => tokio::time::timeout(SHORT, answer).await.unwrap_or_default(),
+        StoreWait::Short => tokio::time::timeout(SHORT_WAIT, answer).await.unwrap_or_default(),
         StoreWait::Long => answer.await,
     }
 }
@@ -128,23 +128,23 @@ impl View<'_> {
         let context = self.context;
         let date = unix_now();
         let state_dir = context.config().state_dir.clone();
-        let backup = if self.is_whole() { Some(LastBackup::read(&state_dir, date)) } else { None };
+        let backup = if self.covers_all_tenants() { Some(LastBackup::read(&state_dir, date)) } else { None };
         let state_dir = std::fs::canonicalize(&state_dir).unwrap_or(state_dir);
         let mesh = edges::mesh(self, edges);
         let store = store::store(self, &mesh, has_survey, outlook);
         let mut facts = Facts {
-            is_for_one_tenant: !self.is_whole(),
+            is_for_one_tenant: !self.covers_all_tenants(),
             date,
             uptime_ms: self.now.as_millis(),
             directory: shell_word(state_dir.as_os_str().as_encoded_bytes()),
-            log: log(),
-            standing: self.standing(&mesh),
+            log: log_destination(),
+            controller_relation: self.controller_relation(&mesh),
             remarks: remarks::all(self, &store, &refusals, backup.as_ref()),
             backup,
-            certificate: self.trust.identity_remark(date).map(|remark| OwnCertificate {
+            certificate: self.trust.certificate_advice(date).map(|remark| OwnCertificate {
                 remark,
                 ends: self.trust.identity_ends(),
-                is_ahead: self.trust.identity_ahead(date).is_some(),
+                is_ahead: self.trust.future_not_before(date).is_some(),
             }),
             bundle: Some(self.bundle()),
             clients: self.trust.ending().report(&context.shared, self.trust.bundle(), self.only, date),
@@ -177,7 +177,7 @@ impl View<'_> {
     }
 
     /// Returns true if the inspection covers all tenants.
-    const fn is_whole(&self) -> bool {
+    const fn covers_all_tenants(&self) -> bool {
         self.only.is_none()
     }
 
@@ -193,7 +193,7 @@ impl View<'_> {
         self.now.micros_since(time) / 1000
     }
 
-    fn standing(&self, mesh: &Mesh) -> ControllerRelation {
+    fn controller_relation(&self, mesh: &Mesh) -> ControllerRelation {
         if self.context.config().controller.is_some() {
             return ControllerRelation::Controller;
         }
@@ -218,9 +218,9 @@ impl View<'_> {
         let mut awaited = awaited(self.context);
         awaited.retain(|section| self.only.is_none_or(|only| only.id().as_str() == section.tenant));
         let undone = reloader.undone_tenants().into_iter().filter(|tenant| self.shows(tenant));
-        let mut refused = reloader.refusals.open();
+        let mut refused = reloader.refusals.unresolved();
         // The details can name other tenants.
-        if !self.is_whole() {
+        if !self.covers_all_tenants() {
             for bundle in &mut refused {
                 bundle.detail.clear();
             }
@@ -241,24 +241,25 @@ impl View<'_> {
         let pool = self.tenants.memory();
         let of_tenant = |tenant: &Tenant| {
             let account = tenant.memory();
-            let memory = Use::of(account.used() + account.reserved(), account.max());
-            let sessions = Use { used: tenant.session_count().into(), max: tenant.section().sessions_max.into() };
+            let memory = LimitUsage::of(account.used() + account.reserved(), account.max());
+            let sessions =
+                LimitUsage { used: tenant.session_count().into(), max: tenant.section().sessions_max.into() };
             if memory.used == 0 {
                 return None;
             }
             Some(TenantLoad { tenant: tenant.id().to_string(), memory, sessions })
         };
         Load {
-            memory: Use::of(pool.taken(), pool.bounds().node_bytes),
+            memory: LimitUsage::of(pool.taken(), pool.limits().node_bytes),
             is_mostly_queued: pool.used() > pool.reserved(),
-            sessions: Use::of(self.context.counters.sessions.value(), self.context.places().sessions),
+            sessions: LimitUsage::of(self.context.counters.sessions.value(), self.context.places().sessions),
             tenants: self.shown_tenants().filter_map(of_tenant).collect(),
         }
     }
 }
 
 /// Detects the destination of the broker's standard error.
-fn log() -> Log {
+fn log_destination() -> Log {
     match std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.is_file()) {
         Some(file) => Log::File(shell_word(file.as_os_str().as_encoded_bytes())),
         // systemd sets this if the journal gets the output.

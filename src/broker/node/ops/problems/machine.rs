@@ -23,7 +23,7 @@ fn lost_files(facts: &Facts) -> Option<Problem> {
     let title = format!("Files of the running store were deleted or replaced: {}", files.join(", "));
     let cause = "A restart loses their messages, so keep the broker running. If the files were moved, move them back. \
                  Otherwise save what is still readable with 'glocal backup' or 'glocal export'.";
-    Some(Problem::new(Level::Critical, Reason::StoreFilesLost, title, cause, facts.ask("stream check")))
+    Some(Problem::new(Level::Critical, Reason::StoreFilesLost, title, cause, facts.glocal_command("stream check")))
 }
 
 fn clock(facts: &Facts) -> Option<Problem> {
@@ -46,6 +46,6 @@ fn old_backup(facts: &Facts) -> Option<Problem> {
     let age_s = facts.backup.as_ref()?.age_s.filter(|age_s| *age_s > BACKUP_AGE_DAYS_MAX * DAY_S)?;
     let state = format!("The last backup is more than {BACKUP_AGE_DAYS_MAX} days old");
     let cause = "Run 'glocal backup', and find out why its timer has failed.";
-    let problem = Problem::new(Level::Warning, Reason::BackupOld, state, cause, facts.ask("status"));
+    let problem = Problem::new(Level::Warning, Reason::BackupOld, state, cause, facts.glocal_command("status"));
     Some(problem.title(format!("The last backup is {} old", counted(age_s / DAY_S, "day"))))
 }

@@ -3,7 +3,7 @@
 //! A lost broker is critical only at the broker that monitors it: the controller, or every broker of a fabric without a
 //! controller. Otherwise one disconnected site would raise an alarm at all others.
 
-use glocal_core::limits::{PROBLEM_LASTING_MS, RELIABLE_WAIT_MS_MAX};
+use glocal_core::limits::{PROBLEM_ONGOING_MS, RELIABLE_WAIT_MS_MAX};
 use glocal_core::outcome::ClientNames;
 use glocal_protocol::brokers::BrokerState;
 use glocal_protocol::health::Reason;
@@ -18,9 +18,9 @@ use crate::limits::PROBLEM_CONNECTING_MS;
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::new();
     for edge in &facts.mesh.own_edges {
-        found.extend(edge.outage.as_ref().and_then(|outage| down(facts, edge, outage)));
+        found.extend(edge.outage.as_ref().and_then(|outage| edge_down(facts, edge, outage)));
         found.extend(edge.failed.iter().map(|(tenant, outage)| connection_down(facts, edge, tenant, outage)));
-        found.extend(edge.filled_by.as_ref().map(|(tenant, full_ms)| full(facts, edge, tenant, *full_ms)));
+        found.extend(edge.filled_by.as_ref().map(|(tenant, full_ms)| edge_full(facts, edge, tenant, *full_ms)));
     }
     found.extend(facts.mesh.slow_paths.iter().filter_map(|path| slow_path(facts, path)));
     found.extend(far_brokers(facts));
@@ -30,7 +30,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
 
 /// Returns the problem of an edge of this broker that is down. Returns `None` if the loss of its peer is already
 /// reported.
-fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
+fn edge_down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
     let OwnEdge { name, peer, .. } = edge;
     let is_lost = facts.mesh.lost.contains(peer);
     let has_failed = outage.failure.is_some();
@@ -41,7 +41,7 @@ fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
         format!("Edge {name} to {peer} is down")
     };
     let state = outage.failure.map_or("connecting", Failure::code);
-    let problem = Problem::new(level, Reason::EdgeDown, title, explain(facts, outage), facts.ask("edges"));
+    let problem = Problem::new(level, Reason::EdgeDown, title, explain(facts, outage), facts.glocal_command("edges"));
     let problem = problem.text(format!("edge {name} to {peer} is down ({state})"));
     let since_s = if has_failed { Some(outage.since_ms / 1000) } else { None };
     Some(problem.since(since_s))
@@ -50,7 +50,7 @@ fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
 /// Returns the level of an edge's outage, or `None` if the entry of its lost peer already covers it.
 fn level_of_outage(facts: &Facts, peer: &str, outage: &Outage) -> Option<Level> {
     let is_lost = facts.mesh.lost.contains(peer);
-    if is_lost && facts.tells_of_loss(peer) {
+    if is_lost && facts.reports_loss_of(peer) {
         return None;
     }
 
@@ -64,7 +64,7 @@ fn level_of_outage(facts: &Facts, peer: &str, outage: &Outage) -> Option<Level> 
         return Some(Level::Warning);
     }
 
-    Some(match facts.standing {
+    Some(match facts.controller_relation {
         ControllerRelation::Alone | ControllerRelation::Follower { reaches_controller: false } => Level::Critical,
         ControllerRelation::Controller if is_expected(facts, peer) => Level::critical_if(has_failed),
         // An edge that was never tried may wait for a broker that has not joined.
@@ -80,14 +80,14 @@ fn is_expected(facts: &Facts, broker: &str) -> bool {
 
 fn connection_down(facts: &Facts, edge: &OwnEdge, tenant: &str, outage: &Outage) -> Problem {
     let title = format!("The connection of {tenant} on edge {} is down", edge.name);
-    let step = facts.ask(&format!("edges --tenant {tenant}"));
+    let step = facts.glocal_command(&format!("edges --tenant {tenant}"));
     let is_in_grace = outage.since_ms < facts.grace.fabric_ms || facts.grace.covers(&edge.peer);
     let problem =
         Problem::new(Level::critical_if(!is_in_grace), Reason::ConnectionDown, title, explain(facts, outage), step);
     problem.tenant(tenant).since(Some(outage.since_ms / 1000))
 }
 
-fn full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
+fn edge_full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
     let level = level_of_congestion(facts, full_ms);
     let title = format!("Edge {} to {} is full", edge.name, edge.peer);
     let mut cause = format!("Most of the queued bytes belong to {tenant}. The link is congested, or a cap is too low.");
@@ -97,7 +97,7 @@ fn full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
     if edge.ignores_weights {
         cause.push_str(" The edge is dedicated, so weights hold only if it has a rate, or if its line has one.");
     }
-    let step = facts.ask(&format!("edges --tenant {tenant}"));
+    let step = facts.glocal_command(&format!("edges --tenant {tenant}"));
     Problem::new(level, Reason::EdgeFull, title, cause, step).tenant(tenant).since(Some(full_ms / 1000))
 }
 
@@ -113,7 +113,7 @@ fn slow_path(facts: &Facts, path: &SlowPath) -> Option<Problem> {
     };
     let title = format!("Messages of {tenant} for {target} are delayed");
     let cause = format!("That broker is reachable. Probably edge {suspects} is full, or a receiver there is slow.");
-    let step = facts.ask(&format!("edges --tenant {tenant}"));
+    let step = facts.glocal_command(&format!("edges --tenant {tenant}"));
     Some(Problem::new(level_of_congestion(facts, *waited_ms), Reason::PathSlow, title, cause, step).tenant(tenant))
 }
 
@@ -121,24 +121,25 @@ fn slow_path(facts: &Facts, path: &SlowPath) -> Option<Problem> {
 /// fills a slow link for a moment. It becomes a warning once publishers can be refused. A broker with a metered edge
 /// waits longer, because each new warning costs a report to the controller.
 pub(super) const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level {
-    let grace_ms = if facts.mesh.has_metered_edge && !matches!(facts.standing, ControllerRelation::Controller) {
-        PROBLEM_LASTING_MS
-    } else {
-        RELIABLE_WAIT_MS_MAX
-    };
+    let grace_ms =
+        if facts.mesh.has_metered_edge && !matches!(facts.controller_relation, ControllerRelation::Controller) {
+            PROBLEM_ONGOING_MS
+        } else {
+            RELIABLE_WAIT_MS_MAX
+        };
     if lasted_ms < grace_ms { Level::Note } else { Level::Warning }
 }
 
 /// Returns the problem of the lost brokers that are not neighbours. A lost neighbour is reported with its edge.
 fn far_brokers(facts: &Facts) -> Option<Problem> {
     let is_far = |broker: &&String| facts.mesh.own_edges.iter().all(|edge| edge.peer != **broker);
-    let is_unreported = |broker: &&String| is_expected(facts, broker) && !facts.tells_of_loss(broker);
+    let is_unreported = |broker: &&String| is_expected(facts, broker) && !facts.reports_loss_of(broker);
     let overdue = facts.mesh.lost.iter().filter(|broker| !facts.grace.covers(broker));
     let lost: ClientNames = overdue.filter(is_far).filter(is_unreported).cloned().collect();
     if lost.is_empty() {
         return None;
     }
-    let level = match facts.standing {
+    let level = match facts.controller_relation {
         _ if facts.is_starting() => Level::Note,
         ControllerRelation::Alone => Level::Critical,
         ControllerRelation::Controller => Level::Warning,
@@ -149,13 +150,16 @@ fn far_brokers(facts: &Facts) -> Option<Problem> {
         "No path of working edges leads to {lost}. The dashboard's map shows where the path breaks. A broker with a \
          token may not have joined yet."
     );
-    Some(Problem::new(level, Reason::BrokerCutOff, title, cause, facts.ask("routes")))
+    Some(Problem::new(level, Reason::BrokerCutOff, title, cause, facts.glocal_command("routes")))
 }
 
 fn far_edge(facts: &Facts, KnownEdge { name, ends: [one, other], .. }: &KnownEdge) -> Problem {
     // In a fabric with a controller, the edge's two brokers report the outage themselves.
-    let level =
-        if facts.standing == ControllerRelation::Alone && !facts.is_starting() { Level::Warning } else { Level::Note };
+    let level = if facts.controller_relation == ControllerRelation::Alone && !facts.is_starting() {
+        Level::Warning
+    } else {
+        Level::Note
+    };
     let cause = format!(
         "Other paths lead to {one} and {other}, perhaps not for all tenants. Only these two brokers know the cause."
     );

@@ -18,11 +18,15 @@ pub(super) fn facts(status: &Status) -> Facts {
         date: unix_now(),
         uptime_ms: status.uptime_s.saturating_mul(1000),
         directory: "DIR".to_owned(),
-        standing: if status.brokers.is_empty() { ControllerRelation::Alone } else { ControllerRelation::Controller },
+        controller_relation: if status.brokers.is_empty() {
+            ControllerRelation::Alone
+        } else {
+            ControllerRelation::Controller
+        },
         remarks: remarks(status),
         certificate: status.certificate.as_ref().map(certificate),
         bundle: Some(status.bundle.clone()),
-        clients: Certificates { ending: status.ending_certificates.clone(), ..Certificates::default() },
+        clients: Certificates { expiring: status.ending_certificates.clone(), ..Certificates::default() },
         mesh: Mesh { own_edges: status.edges.iter().filter_map(failed_edge).collect(), ..Mesh::default() },
         brokers: status.brokers.clone(),
         store: Store {

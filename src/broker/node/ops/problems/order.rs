@@ -9,9 +9,9 @@ use glocal_protocol::problems::Problem;
 pub(super) fn fair(problems: Vec<Problem>) -> Vec<Problem> {
     // Interleave from the finest grouping to the coarsest. Each pass is stable, so it keeps the previous order within
     // its groups.
-    let problems = in_turns(problems, |problem| (problem.level, party(problem), problem.reason, owner(problem)));
-    let problems = in_turns(problems, |problem| (problem.level, party(problem), problem.reason));
-    let mut problems = in_turns(problems, |problem| (problem.level, party(problem)));
+    let problems = interleave(problems, |problem| (problem.level, party(problem), problem.reason, owner(problem)));
+    let problems = interleave(problems, |problem| (problem.level, party(problem), problem.reason));
+    let mut problems = interleave(problems, |problem| (problem.level, party(problem)));
     problems.sort_by_key(|problem| problem.level);
     problems
 }
@@ -30,7 +30,7 @@ fn owner(problem: &Problem) -> Option<String> {
 }
 
 /// Returns the first problem of each group, then the second of each, and so on.
-fn in_turns<G: Ord>(problems: Vec<Problem>, group: impl Fn(&Problem) -> G) -> Vec<Problem> {
+fn interleave<G: Ord>(problems: Vec<Problem>, group: impl Fn(&Problem) -> G) -> Vec<Problem> {
     let mut counts = BTreeMap::<G, usize>::new();
     let mut ranked = Vec::with_capacity(problems.len());
     for problem in problems {

@@ -6,7 +6,7 @@ use glocal_protocol::problems::builder::counted;
 use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::QuarantineReport;
 
-use super::facts::{Facts, Owner};
+use super::facts::{Facts, TenantStore};
 
 /// Number of sites that a problem names.
 const SITES_NAMED_MAX: usize = 3;
@@ -15,7 +15,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     facts.store.owned(&facts.store.survey.quarantines).map(|(owner, report)| of_stream(owner, report)).collect()
 }
 
-fn of_stream(owner: &Owner, report: &QuarantineReport) -> Problem {
+fn of_stream(owner: &TenantStore, report: &QuarantineReport) -> Problem {
     let named = Vec::from_iter(report.sites.keys().take(SITES_NAMED_MAX).map(String::as_str)).join(", ");
     let others = if report.sites.len() > SITES_NAMED_MAX { " and other sites" } else { "" };
     let state = |messages: &str| {

@@ -2,15 +2,15 @@
 
 use glocal_core::outcome::StoreResource;
 use glocal_protocol::health::Reason;
-use glocal_protocol::problems::builder::{Step, naming};
+use glocal_protocol::problems::builder::{Step, clients_suffix};
 use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::RefusalReport;
 
-use super::facts::{Facts, Owner};
+use super::facts::{Facts, TenantStore};
 use crate::context::home::shortages::Shortage;
 
 /// Returns the remedy for a full quota. A purge at a site would delete the messages that the home lacks.
-pub(super) const fn quota_remedy(owner: &Owner) -> &'static str {
+pub(super) const fn quota_remedy(owner: &TenantStore) -> &'static str {
     if owner.site.is_some() {
         return "Let the home collect its messages, or raise the site's stream_bytes in the plan and run \
                 'glocal fabric apply'. A purge loses the messages that the home does not have yet.";
@@ -33,37 +33,43 @@ struct Diagnosis {
 }
 
 /// Returns the problem of a refusal, or `None` if another check reports it.
-fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Problem> {
+fn describe(facts: &Facts, owner: &TenantStore, refusal: &RefusalReport) -> Option<Problem> {
     let RefusalReport { is_within_share, is_lasting, clients, stream, .. } = refusal;
     // Shortages and the store's own work, such as replication into a full work queue, are reported elsewhere.
     let is_reported = Shortage::of_refusal(refusal).is_some() || (!is_within_share && clients.is_empty());
     if is_reported {
         return None;
     }
-    let Diagnosis { reason, shortage, remedy, step } =
-        if *is_within_share { of_store(facts, owner, refusal) } else { of_client(owner, refusal) };
+    let Diagnosis { reason, shortage, remedy, step } = if *is_within_share {
+        diagnose_full_store(facts, owner, refusal)
+    } else {
+        diagnose_client_limit(owner, refusal)
+    };
     let verb = if *is_lasting { "refuses" } else { "has lately refused" };
     let work = match stream {
         Some(stream) => format!("messages of {stream}"),
         None => "requests".to_owned(),
     };
-    let title = format!("{} {verb} {work}{}", owner.store(), naming(clients));
+    let title = format!("{} {verb} {work}{}", owner.store(), clients_suffix(clients));
     let level = Level::critical_if(*is_within_share && *is_lasting);
     let is_over = *is_within_share && !is_lasting;
     let cause = if is_over { format!("{shortage} If that repeats: {remedy}") } else { format!("{shortage} {remedy}") };
     let problem = Problem::new(level, reason, title, cause, step);
-    Some(Problem { stream: stream.clone(), ..problem.tenant(&owner.tenant).clients(clients).last(refusal.idle_ms) })
+    Some(Problem {
+        stream: stream.clone(),
+        ..problem.tenant(&owner.tenant).clients(clients).last_event(refusal.idle_ms)
+    })
 }
 
 /// Explains a refusal of clients that are within their shares, which means that the store itself is full.
-fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Diagnosis {
-    let holders = || facts.ask(&format!("sessions --sort backlog --tenant {}", owner.tenant));
-    let (reason, resource, remedy, step) = match refusal.room {
+fn diagnose_full_store(facts: &Facts, owner: &TenantStore, refusal: &RefusalReport) -> Diagnosis {
+    let holders = || facts.glocal_command(&format!("sessions --sort backlog --tenant {}", owner.tenant));
+    let (reason, resource, remedy, step) = match refusal.resource {
         StoreResource::Quota | StoreResource::Backlog => {
             (Reason::QuotaFull, "Its quota", quota_remedy(owner), owner.command("stream list", None))
         }
         StoreResource::Disk => {
-            (Reason::DiskFull, "The disk", "Free some space, or purge a stream.", facts.measure_disk())
+            (Reason::DiskFull, "The disk", "Free some space, or purge a stream.", facts.disk_usage_command())
         }
         StoreResource::Retained => {
             let remedy = "Delete some, or raise retained_percent in the plan. At a site, they also wait for the link.";
@@ -83,10 +89,10 @@ fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Diagnosis 
 }
 
 /// Explains a refusal of clients that exceed their shares, or a limit that their owner has set.
-fn of_client(owner: &Owner, refusal: &RefusalReport) -> Diagnosis {
+fn diagnose_client_limit(owner: &TenantStore, refusal: &RefusalReport) -> Diagnosis {
     let stream = refusal.stream.as_deref();
-    let (shortage, remedy) = match refusal.room {
-        StoreResource::Stream => return of_stream(owner, stream),
+    let (shortage, remedy) = match refusal.resource {
+        StoreResource::Stream => return diagnose_full_stream(owner, stream),
         StoreResource::Backlog => (
             "Their backlog for the home is far larger than that of other writers. The site reserves its remaining \
              space for the others.",
@@ -106,7 +112,7 @@ fn of_client(owner: &Owner, refusal: &RefusalReport) -> Diagnosis {
 }
 
 /// Explains a refusal by a stream that has reached its own limit. The prefix of its name identifies a bucket.
-fn of_stream(owner: &Owner, stream: Option<&str>) -> Diagnosis {
+fn diagnose_full_stream(owner: &TenantStore, stream: Option<&str>) -> Diagnosis {
     const MARKERS: &str = "Delete keys, remove the markers of deleted ones, or raise its max_bytes.";
     let (thing, remedy, step) = match stream.and_then(|stream| stream.split_once('_')) {
         Some(("KV", bucket)) => ("bucket", MARKERS, owner.command("kv compact", Some(bucket))),

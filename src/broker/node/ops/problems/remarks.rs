@@ -13,7 +13,7 @@ pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
 
 fn describe(facts: &Facts, remark: &Remark) -> Problem {
     let Remark { reason, tenant, clients, text, is_over } = remark;
-    let (level, title) = judge(*reason);
+    let (level, title) = level_and_title(*reason);
     let level = if *is_over { Level::Warning } else { level };
     let line = match reason {
         Reason::FileRefused => format!("refused, and tried again: {text}"),
@@ -29,12 +29,12 @@ fn describe(facts: &Facts, remark: &Remark) -> Problem {
         (Reason::SessionCapacity, Some(tenant)) => format!("sessions --sort backlog --tenant {}", shell_word(tenant)),
         _ => "status".to_owned(),
     };
-    let problem = Problem::new(level, *reason, title, &line, facts.ask(&words));
+    let problem = Problem::new(level, *reason, title, &line, facts.glocal_command(&words));
     Problem { tenant: tenant.clone(), ..problem.text(line).clients(clients) }
 }
 
 /// Returns the severity and the title of a remark with this reason.
-const fn judge(reason: Reason) -> (Level, &'static str) {
+const fn level_and_title(reason: Reason) -> (Level, &'static str) {
     use Level::{Critical, Warning};
     match reason {
         Reason::Duplicate => (Critical, "Two brokers have one name"),

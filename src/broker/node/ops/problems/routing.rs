@@ -14,7 +14,7 @@ use super::facts::{ControllerRelation, Facts, MeteredRoute, MissingPath};
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let routing = &facts.mesh.routing;
     let mut found = Vec::new();
-    found.extend(routing.penalised.iter().filter_map(|edge| penalised(facts, edge)));
+    found.extend(routing.penalised.iter().filter_map(|edge| penalised_edge(facts, edge)));
     found.extend(routing.missing_paths.iter().map(|path| missing_path(facts, path)));
     found.extend(routing.metered_routes.iter().map(|route| metered_route(facts, route)));
     found.extend(routing.drain.as_ref().and_then(|drain| unfinished_drain(facts, drain)));
@@ -23,7 +23,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
 }
 
 /// Returns the problem of a penalised edge, or `None` if the edge is down, which is reported separately.
-fn penalised(facts: &Facts, edge: &KnownEdge) -> Option<Problem> {
+fn penalised_edge(facts: &Facts, edge: &KnownEdge) -> Option<Problem> {
     let parts = edge.cost_parts?;
     let own = facts.mesh.own_edges.iter().find(|own| own.name == edge.name && own.outage.is_none())?;
     let (state, advice) = if parts.flapping > 0 {
@@ -37,7 +37,7 @@ fn penalised(facts: &Facts, edge: &KnownEdge) -> Option<Problem> {
          goes on. {advice}"
     );
     let title = format!("Edge {} to {} {state}", own.name, own.peer);
-    Some(Problem::new(Level::Warning, Reason::EdgePenalised, title, cause, facts.ask("edges")))
+    Some(Problem::new(Level::Warning, Reason::EdgePenalised, title, cause, facts.glocal_command("edges")))
 }
 
 /// Returns the problem of a tenant that cannot reach some brokers because of one edge.
@@ -50,7 +50,7 @@ fn missing_path(facts: &Facts, path: &MissingPath) -> Problem {
         // An edge of this broker has failed, and gets a grace period to recover.
         Some(outage) if outage.failure.is_some() => Level::critical_if(outage.since_ms >= facts.grace.fabric_ms),
         // Without a controller, no other broker's report arrives here.
-        None if facts.standing == ControllerRelation::Alone && !facts.is_starting() => {
+        None if facts.controller_relation == ControllerRelation::Alone && !facts.is_starting() => {
             Level::critical_if(!path.is_down)
         }
         _ => Level::Note,
@@ -63,7 +63,7 @@ fn missing_path(facts: &Facts, path: &MissingPath) -> Problem {
         ""
     };
     let cause = format!("Its messages do not reach {names}, because {cause}.{advice}");
-    let step = facts.ask(&format!("edges --tenant {tenant}"));
+    let step = facts.glocal_command(&format!("edges --tenant {tenant}"));
     Problem::new(level, Reason::PathMissing, title, cause, step).tenant(tenant)
 }
 
@@ -80,7 +80,7 @@ fn metered_route(facts: &Facts, route: &MeteredRoute) -> Problem {
          metric = 10000.",
         unmetered.join(", ")
     );
-    Problem::new(level, Reason::RouteMetered, title, cause, facts.ask("routes")).tenant(tenant)
+    Problem::new(level, Reason::RouteMetered, title, cause, facts.glocal_command("routes")).tenant(tenant)
 }
 
 fn unfinished_drain(facts: &Facts, drain: &Drain) -> Option<Problem> {
@@ -94,20 +94,23 @@ fn unfinished_drain(facts: &Facts, drain: &Drain) -> Option<Problem> {
         format!("It still relays for {tenants}, because every other path is missing, down or drained.")
     };
     let title = "This broker is drained, but may not stop yet";
-    Some(Problem::new(Level::Warning, Reason::DrainUnfinished, title.to_owned(), cause, facts.ask("routes")))
+    Some(Problem::new(Level::Warning, Reason::DrainUnfinished, title.to_owned(), cause, facts.glocal_command("routes")))
 }
 
 /// Returns the problem of brokers whose repeated short outages add up to more than the grace period.
 fn unsteady_brokers(facts: &Facts) -> Option<Problem> {
-    let brokers: ClientNames = facts.grace.unsteady.iter().cloned().collect();
+    let brokers: ClientNames = facts.grace.flapping.iter().cloned().collect();
     if brokers.is_empty() {
         return None;
     }
-    let level =
-        if matches!(facts.standing, ControllerRelation::Follower { .. }) { Level::Note } else { Level::Critical };
+    let level = if matches!(facts.controller_relation, ControllerRelation::Follower { .. }) {
+        Level::Note
+    } else {
+        Level::Critical
+    };
     let title = format!("Contact with {} is lost again and again", counted(brokers.names.len() as u64, "broker"));
     let cause = format!(
         "The outages of {brokers} add up to more than the grace period. Check the link, and whether the broker restarts."
     );
-    Some(Problem::new(level, Reason::BrokerUnsteady, title, cause, facts.ask("edges")))
+    Some(Problem::new(level, Reason::BrokerUnsteady, title, cause, facts.glocal_command("edges")))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::PROBLEM_LASTING_MS;
+use glocal_core::limits::PROBLEM_ONGOING_MS;
 use glocal_core::outcome::StoreResource;
 use glocal_protocol::health::Reason;
 use glocal_protocol::problems::builder::counted;
@@ -11,7 +11,7 @@ use glocal_protocol::problems::{Level, Problem};
 use glocal_protocol::status::SiteOutlook;
 use glocal_stream::keeper::{Queue, QueueState, Storage};
 
-use super::facts::{Facts, Owner, Use};
+use super::facts::{Facts, LimitUsage, TenantStore};
 use super::refusals::quota_remedy;
 use crate::context::problems::absences::DATABASE;
 use crate::limits::PROBLEM_CHECK_MS_MAX;
@@ -26,11 +26,11 @@ const STORE_ADVICE: &str = "next step: if the reason above names none, check the
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let store = &facts.store;
-    let mut found = of_store(facts);
-    found.extend(disk(facts));
-    found.extend(quotas(facts));
-    found.extend(store.owned(&store.survey.tenants).filter_map(|(owner, storage)| at_count(owner, storage)));
-    found.extend(store.owned(&store.survey.queues).filter_map(|(owner, queue)| of_queue(owner, queue)));
+    let mut found = store_faults(facts);
+    found.extend(disk_problem(facts));
+    found.extend(quota_problems(facts));
+    found.extend(store.owned(&store.survey.tenants).filter_map(|(owner, storage)| count_limit_reached(owner, storage)));
+    found.extend(store.owned(&store.survey.queues).filter_map(|(owner, queue)| queue_problem(owner, queue)));
     found
 }
 
@@ -41,61 +41,63 @@ pub(super) fn advice(facts: &Facts) -> Option<Problem> {
         return None;
     }
     let title = "The files of the store cannot be used";
-    let problem = Problem::new(Level::Critical, Reason::StoreFailed, title, STORE_ADVICE, facts.ask("status"));
+    let problem =
+        Problem::new(Level::Critical, Reason::StoreFailed, title, STORE_ADVICE, facts.glocal_command("status"));
     Some(problem.text(STORE_ADVICE))
 }
 
-fn of_store(facts: &Facts) -> Vec<Problem> {
+fn store_faults(facts: &Facts) -> Vec<Problem> {
     let store = &facts.store;
     let mut found = Vec::new();
     if let Some(cause) = store.cell.as_ref().and_then(|cell| cell.problem.as_ref()) {
         let title = "This broker cannot serve the streams of its cell";
         let level = Level::critical_if(!facts.grace.covers(DATABASE));
-        let problem = Problem::new(level, Reason::CellNotReady, title, cause, facts.ask("status"));
+        let problem = Problem::new(level, Reason::CellNotReady, title, cause, facts.glocal_command("status"));
         found.push(problem.text(format!("not ready: {cause}")));
     }
     if let Some(silent_ms) = store.silent_ms {
         // A busy store can miss one request, and its last response may date from the previous inspection.
-        let level = Level::critical_if(silent_ms >= PROBLEM_CHECK_MS_MAX + PROBLEM_LASTING_MS);
+        let level = Level::critical_if(silent_ms >= PROBLEM_CHECK_MS_MAX + PROBLEM_ONGOING_MS);
         let cause = "Its task is overloaded. Its figures and problems shown here may be out of date.";
         let title = "The home of streams does not respond";
         found.push(
-            Problem::new(level, Reason::StoreSilent, title, cause, facts.ask("status")).since(Some(silent_ms / 1000)),
+            Problem::new(level, Reason::StoreSilent, title, cause, facts.glocal_command("status"))
+                .since(Some(silent_ms / 1000)),
         );
     }
     if let Some(rows) = store.damaged_rows {
         let title = format!("The store has {}", counted(rows, "damaged row"));
         let cause = "Stored data cannot be read. Nothing was deleted.";
-        let problem = Problem::new(Level::Critical, Reason::StoreDamaged, title, cause, facts.ask("stream check"));
+        let problem =
+            Problem::new(Level::Critical, Reason::StoreDamaged, title, cause, facts.glocal_command("stream check"));
         found.push(problem.text("the store has met damaged rows since the broker's start; run 'glocal stream check'"));
     }
     found
 }
 
 /// Returns a problem if the disk is full, or is forecast to be full within [`SOON_S`].
-fn disk(facts: &Facts) -> Option<Problem> {
+fn disk_problem(facts: &Facts) -> Option<Problem> {
     if facts.store.is_disk_full {
         let title = "The disk of the store is full";
         let cause =
             "New messages are refused. Acknowledgements and deletions work. Free some space, or purge a stream.";
-        let problem = Problem::new(Level::Critical, Reason::DiskFull, title, cause, facts.measure_disk());
+        let problem = Problem::new(Level::Critical, Reason::DiskFull, title, cause, facts.disk_usage_command());
         return Some(problem.text("the disk of the store is full, so streams refuse new messages"));
     }
     let outlook = facts.store.outlook.as_ref().filter(|outlook| outlook.settled)?;
     let lasts_s = outlook.disk_lasts_s.filter(|lasts_s| *lasts_s < SOON_S)?;
     let title = format!("The store fills its disk within {}", hours(lasts_s));
     let cause = "All streams then refuse messages. Free some space, or limit a stream.";
-    let problem = Problem::new(Level::Warning, Reason::DiskLow, title, cause, facts.measure_disk());
+    let problem = Problem::new(Level::Warning, Reason::DiskLow, title, cause, facts.disk_usage_command());
     Some(problem.text("the store fills its disk within a day"))
 }
 
 /// Returns one problem for each quota that is full or nearly full, unless its refusals are already reported.
-fn quotas(facts: &Facts) -> Vec<Problem> {
+fn quota_problems(facts: &Facts) -> Vec<Problem> {
     let store = &facts.store;
-    let refusing =
-        store.survey.refusals.iter().filter(|(_, refusal)| {
-            refusal.room == StoreResource::Quota && refusal.is_within_share && refusal.is_lasting
-        });
+    let refusing = store.survey.refusals.iter().filter(|(_, refusal)| {
+        refusal.resource == StoreResource::Quota && refusal.is_within_share && refusal.is_lasting
+    });
     let refusing: BTreeSet<TenantKey> = refusing.map(|(key, _)| *key).collect();
     let mut found = Vec::new();
     let mut reported = BTreeSet::new();
@@ -109,13 +111,13 @@ fn quotas(facts: &Facts) -> Vec<Problem> {
         }
     }
     let sites = store.outlook.iter().flat_map(|outlook| &outlook.sites);
-    found.extend(sites.filter(|site| !reported.contains(&site.tenant)).filter_map(|site| ending_quota(facts, site)));
+    found.extend(sites.filter(|site| !reported.contains(&site.tenant)).filter_map(|site| quota_forecast(facts, site)));
     found
 }
 
 /// Returns a problem if the quota is full or nearly full.
-fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
-    let used = Use { used: storage.bytes + storage.queued_bytes, max: storage.quota.bytes };
+fn used_quota(owner: &TenantStore, storage: &Storage) -> Option<Problem> {
+    let used = LimitUsage { used: storage.bytes + storage.queued_bytes, max: storage.quota.bytes };
     let (level, reason, state, effect) = if storage.is_out_of_capacity {
         (Level::Critical, Reason::QuotaFull, "is full", "Its streams refuse new messages.")
     } else if owner.site.is_none() && (used.used >= used.max || (storage.is_rolling && used.is_nearly_full())) {
@@ -139,13 +141,13 @@ fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
 }
 
 /// Returns a problem if a site is forecast to reach its quota within [`SOON_S`].
-fn ending_quota(facts: &Facts, outlook: &SiteOutlook) -> Option<Problem> {
+fn quota_forecast(facts: &Facts, outlook: &SiteOutlook) -> Option<Problem> {
     let SiteOutlook { site, tenant, .. } = outlook;
     let lasts_s = outlook.quota_lasts_s.filter(|lasts_s| outlook.settled && *lasts_s < SOON_S)?;
     let title = format!("Site {site} of {tenant} reaches its quota within {}", hours(lasts_s));
     let cause =
         "Its streams then refuse messages. Limit or purge a stream, or raise the site's stream_bytes in the plan.";
-    let problem = Problem::new(Level::Warning, Reason::QuotaLow, title, cause, facts.ask("status"));
+    let problem = Problem::new(Level::Warning, Reason::QuotaLow, title, cause, facts.glocal_command("status"));
     Some(problem.text(format!("site {site} of {tenant} reaches its quota within a day")).tenant(tenant))
 }
 
@@ -155,7 +157,7 @@ fn hours(seconds: u64) -> String {
 }
 
 /// Returns the problem of a tenant that may create no more streams or consumers.
-fn at_count(owner: &Owner, &Storage { streams, consumers, quota, .. }: &Storage) -> Option<Problem> {
+fn count_limit_reached(owner: &TenantStore, &Storage { streams, consumers, quota, .. }: &Storage) -> Option<Problem> {
     let things = if streams >= quota.streams.into() {
         "streams"
     } else if consumers > 0 && consumers >= quota.consumers.into() {
@@ -170,7 +172,10 @@ fn at_count(owner: &Owner, &Storage { streams, consumers, quota, .. }: &Storage)
 }
 
 /// Returns a problem if a consumer is stuck or gives up messages.
-fn of_queue(owner: &Owner, Queue { stream, consumer, is_of_copy, backlog }: &Queue) -> Option<Problem> {
+fn queue_problem(
+    owner: &TenantStore,
+    Queue { stream, consumer, serves_replication: is_of_copy, backlog }: &Queue,
+) -> Option<Problem> {
     // The consumer of a source or mirror is reported by the replicating store, which knows why it waits.
     if *is_of_copy {
         return None;

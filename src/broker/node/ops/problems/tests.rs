@@ -7,7 +7,7 @@ use std::sync::Arc;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::PROBLEM_LASTING_MS;
+use glocal_core::limits::PROBLEM_ONGOING_MS;
 use glocal_core::name::{Class, SiteName};
 use glocal_core::outcome::{ClientNames, StoreResource};
 use glocal_protocol::brokers::{BrokerState, BrokerStatus};
@@ -15,7 +15,7 @@ use glocal_protocol::health::{HEALTH_PROBLEMS_MAX, Reason};
 use glocal_stream::home::Survey;
 use glocal_stream::keeper::{Backlog, CopyReport, CopyState, Queue, QueueState, RefusalReport};
 
-use super::facts::{ControllerRelation, Incident, Outage, OwnEdge, Owner, Remark, SlowPath};
+use super::facts::{ControllerRelation, Incident, Outage, OwnEdge, Remark, SlowPath, TenantStore};
 use super::*;
 use crate::context::edges::status::Failure;
 use crate::context::problems::incidents::IncidentKind;
@@ -23,8 +23,8 @@ use crate::context::problems::incidents::IncidentKind;
 const ACME: TenantKey = TenantKey(0);
 const BETA: TenantKey = TenantKey(1);
 
-fn running(standing: ControllerRelation) -> Facts {
-    Facts { standing, uptime_ms: 3_600_000, directory: "state".to_owned(), ..Facts::default() }
+fn running(controller_relation: ControllerRelation) -> Facts {
+    Facts { controller_relation, uptime_ms: 3_600_000, directory: "state".to_owned(), ..Facts::default() }
 }
 
 /// Returns a home of `acme` and `beta` with this survey.
@@ -33,7 +33,7 @@ fn home(change: impl FnOnce(&mut Survey)) -> Facts {
     let mut survey = Survey::default();
     change(&mut survey);
     facts.store.survey = Arc::new(survey);
-    let owner = |tenant: &str| Owner { tenant: tenant.to_owned(), ..Owner::default() };
+    let owner = |tenant: &str| TenantStore { tenant: tenant.to_owned(), ..TenantStore::default() };
     facts.store.owners = [(ACME, owner("acme")), (BETA, owner("beta"))].into();
     facts
 }
@@ -46,9 +46,9 @@ fn names(names: &[&str]) -> ClientNames {
     names.iter().map(ToString::to_string).collect()
 }
 
-fn refusal(room: StoreResource, is_within_share: bool, stream: &str, client: &str) -> RefusalReport {
+fn refusal(resource: StoreResource, is_within_share: bool, stream: &str, client: &str) -> RefusalReport {
     RefusalReport {
-        room,
+        resource,
         is_within_share,
         is_lasting: true,
         stream: Some(stream.into()),
@@ -133,7 +133,7 @@ fn only_failures_of_allowed_work_are_critical_and_only_for_a_while() {
     assert_eq!(level(IncidentKind::Dropped(Class::Ctrl, DropReason::ParkedFull), 0), Level::Warning);
     let owed = IncidentKind::Dropped(Class::Ctrl, DropReason::TargetGone);
     assert_eq!(
-        [level(owed, PROBLEM_LASTING_MS - 1), level(owed, PROBLEM_LASTING_MS)],
+        [level(owed, PROBLEM_ONGOING_MS - 1), level(owed, PROBLEM_ONGOING_MS)],
         [Level::Critical, Level::Warning]
     );
 }
@@ -191,7 +191,7 @@ fn the_consumer_of_a_copy_is_no_stuck_queue() {
         state: QueueState::NoWorker,
         forward: None,
     };
-    let queue = Queue { stream: "readings".into(), consumer: "copy".into(), is_of_copy: true, backlog };
+    let queue = Queue { stream: "readings".into(), consumer: "copy".into(), serves_replication: true, backlog };
     assert_eq!(levels(&home(|survey| survey.queues.push((ACME, queue)))), []);
 }
 
@@ -276,7 +276,7 @@ fn no_tenant_cause_or_client_pushes_another_out_of_a_report() {
         for number in 0..100 {
             survey.queues.push((
                 ACME,
-                Queue { stream: "jobs".into(), consumer: format!("w{number}"), is_of_copy: false, backlog },
+                Queue { stream: "jobs".into(), consumer: format!("w{number}"), serves_replication: false, backlog },
             ));
             survey.refusals.push((ACME, refusal(StoreResource::Stream, false, &format!("s{number}"), "plant/greedy")));
         }
@@ -297,7 +297,7 @@ fn the_name_of_a_stream_cannot_change_a_command_and_a_count_cannot_change_a_text
     let of = |state, pending| {
         let backlog =
             Backlog { pending, unacknowledged: 1, dead: pending, pulls: 0, waiting_ms: 61_000, state, forward: None };
-        let queue = Queue { stream: "-x;$(id)".into(), consumer: "w".into(), is_of_copy: false, backlog };
+        let queue = Queue { stream: "-x;$(id)".into(), consumer: "w".into(), serves_replication: false, backlog };
         let mut facts = home(|survey| survey.queues.push((ACME, queue)));
         facts.store.owners.get_mut(&ACME).unwrap().site = SiteName::parse("plant").ok();
         find(&facts).problems.remove(0)

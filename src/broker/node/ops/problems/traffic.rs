@@ -5,7 +5,7 @@ use glocal_core::deny::Deny;
 use glocal_core::name::Class;
 use glocal_core::outcome::{ClientNames, Outcome};
 use glocal_protocol::health::Reason;
-use glocal_protocol::problems::builder::{counted, naming};
+use glocal_protocol::problems::builder::{clients_suffix, counted};
 use glocal_protocol::problems::{Level, Problem};
 
 use super::facts::{Facts, Incident, TenantLoad};
@@ -24,17 +24,17 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
                 let is_reported = incident.locked_out.is_some() && incident.clients.is_empty();
                 if is_reported { None } else { Some(denied(facts, incident, tenant, reason)) }
             }
-            _ => of_broker(facts, incident),
+            _ => broker_incident(facts, incident),
         };
-        found.extend(problem.map(|problem| problem.last(incident.idle_ms)));
+        found.extend(problem.map(|problem| problem.last_event(incident.idle_ms)));
     }
-    found.extend(limits_of_broker(facts));
-    found.extend(facts.load.tenants.iter().flat_map(|load| limits_of_tenant(facts, load)));
+    found.extend(broker_limit_warnings(facts));
+    found.extend(facts.load.tenants.iter().flat_map(|load| tenant_limit_warnings(facts, load)));
     found
 }
 
 /// Returns the level and the reason of an incident. `reason` is replaced if a client has hit its own limit.
-const fn judge(outcome: Outcome, incident: &Incident, reason: Reason) -> (Level, Reason) {
+const fn classify(outcome: Outcome, incident: &Incident, reason: Reason) -> (Level, Reason) {
     match outcome {
         Outcome::Harmless | Outcome::Expected => (Level::Note, reason),
         Outcome::OwnLimit => (Level::Warning, Reason::ClientLimit),
@@ -55,9 +55,13 @@ fn dropped(facts: &Facts, incident: &Incident, tenant: &str, class: Class, reaso
     } else {
         explain_drop(reason)
     };
-    let (level, kind) = judge(Outcome::of_drop(reason, class), incident, Reason::Dropped);
-    let event = format!("of {tenant} {verb} ({}){}", reason.code(), naming(&incident.clients));
-    let step = if words == "status" { facts.ask(words) } else { facts.ask(&format!("{words} --tenant {tenant}")) };
+    let (level, kind) = classify(Outcome::of_drop(reason, class), incident, Reason::Dropped);
+    let event = format!("of {tenant} {verb} ({}){}", reason.code(), clients_suffix(&incident.clients));
+    let step = if words == "status" {
+        facts.glocal_command(words)
+    } else {
+        facts.glocal_command(&format!("{words} --tenant {tenant}"))
+    };
     let problem = Problem::new(level, kind, format!("{thing}s {event}"), cause, step);
     problem.title(format!("{} {event}", counted(incident.count, &thing))).tenant(tenant).clients(&incident.clients)
 }
@@ -66,16 +70,16 @@ fn denied(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Pro
     let (cause, step) = if matches!(reason, Deny::Memory | Deny::Limit) {
         (
             explain_no_capacity(facts, tenant, reason).to_owned(),
-            facts.ask(&format!("sessions --sort memory --tenant {tenant}")),
+            facts.glocal_command(&format!("sessions --sort memory --tenant {tenant}")),
         )
     } else {
-        (plain(reason), facts.search_log(&format!("DENY .*tenant={tenant},")))
+        (explain_denial(reason), facts.search_log(&format!("DENY .*tenant={tenant},")))
     };
-    let (level, kind) = judge(Outcome::of_denial(reason), incident, Reason::Refused);
+    let (level, kind) = classify(Outcome::of_denial(reason), incident, Reason::Refused);
     // The publisher knows of the refusal, so nothing is lost while the outage is within its grace period.
     let is_in_grace = incident.is_home_away || incident.lasted_ms < facts.grace.fabric_ms;
     let level = if level == Level::Critical && is_in_grace { Level::Warning } else { level };
-    let event = format!("of {tenant} refused ({}){}", reason.code(), naming(&incident.clients));
+    let event = format!("of {tenant} refused ({}){}", reason.code(), clients_suffix(&incident.clients));
     let mut problem = Problem::new(level, kind, format!("operations {event}"), cause, step);
     // A client chooses the name in the example, so it stays out of the text.
     if let Some(example) = &incident.example {
@@ -87,41 +91,69 @@ fn denied(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Pro
 /// Returns the problem of clients that were refused a connection although they are within their shares.
 fn locked_out(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Option<Problem> {
     let (clients, idle_ms): &(ClientNames, u64) = incident.locked_out.as_ref()?;
-    let title = format!("connections of {tenant} refused ({}){}", reason.code(), naming(clients));
-    let step = facts.ask(&format!("sessions --sort memory --tenant {tenant}"));
+    let title = format!("connections of {tenant} refused ({}){}", reason.code(), clients_suffix(clients));
+    let step = facts.glocal_command(&format!("sessions --sort memory --tenant {tenant}"));
     let cause = explain_no_capacity(facts, tenant, reason);
     let problem = Problem::new(Level::of_failure(*idle_ms), Reason::ConnectionsRefused, title, cause, step);
-    Some(problem.tenant(tenant).clients(clients).last(*idle_ms))
+    Some(problem.tenant(tenant).clients(clients).last_event(*idle_ms))
 }
 
 /// Returns the problem of an incident that belongs to no tenant.
-fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
+fn broker_incident(facts: &Facts, incident: &Incident) -> Option<Problem> {
     let failure = Level::of_failure(incident.idle_ms);
     let (level, reason, thing, event, cause, step) = match incident.kind {
         IncidentKind::Dropped(..) | IncidentKind::Denied(_) => return None,
         IncidentKind::Certificate(reason) => {
             let event = format!("refused ({})", reason.code());
-            (Level::Note, Reason::Refused, "handshake", event, plain(reason), facts.search_log("handshake refused"))
+            (
+                Level::Note,
+                Reason::Refused,
+                "handshake",
+                event,
+                explain_denial(reason),
+                facts.search_log("handshake refused"),
+            )
         }
         // Unauthenticated peers can cause these refusals. A tenant's refused clients are reported separately.
         IncidentKind::Connections => {
             let cause = "A tenant or the broker had no capacity for a session, or too many handshakes were \
                          unfinished. Refused tenants are listed separately.";
-            (Level::Note, Reason::Refused, "connection", "refused".into(), cause.into(), facts.ask("top --sort memory"))
+            (
+                Level::Note,
+                Reason::Refused,
+                "connection",
+                "refused".into(),
+                cause.into(),
+                facts.glocal_command("top --sort memory"),
+            )
         }
         IncidentKind::BridgeFaults => {
             let cause = "A neighbour broke the protocol, or sent messages of a tenant that its edge does not allow.";
-            (failure, Reason::BridgeFault, "bridge", "closed for a fault".into(), cause.into(), facts.ask("edges"))
+            (
+                failure,
+                Reason::BridgeFault,
+                "bridge",
+                "closed for a fault".into(),
+                cause.into(),
+                facts.glocal_command("edges"),
+            )
         }
         IncidentKind::FailedCommits => {
             let cause = "The store could not write. Clients got errors. The broker's log has the reason.";
             let level = if facts.grace.covers(DATABASE) { Level::Warning } else { failure };
-            (level, Reason::CommitsFailed, "commit", "failed".into(), cause.into(), facts.ask("status"))
+            (level, Reason::CommitsFailed, "commit", "failed".into(), cause.into(), facts.glocal_command("status"))
         }
         IncidentKind::LostPublishes => {
             let cause = "A stream was full, was not available, or has refused a header, and these publishers had not \
                          asked for an acknowledgement.";
-            (Level::Warning, Reason::Dropped, "message", "not stored".into(), cause.into(), facts.ask("status"))
+            (
+                Level::Warning,
+                Reason::Dropped,
+                "message",
+                "not stored".into(),
+                cause.into(),
+                facts.glocal_command("status"),
+            )
         }
     };
     let problem = Problem::new(level, reason, format!("{thing}s {event}"), cause, step);
@@ -129,7 +161,7 @@ fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
 }
 
 /// Returns the explanation of a refusal as plain text. The catalogue of reasons is written in Markdown.
-fn plain(reason: Deny) -> String {
+fn explain_denial(reason: Deny) -> String {
     reason.doc().trim().replace('`', "")
 }
 
@@ -199,10 +231,11 @@ fn explain_no_capacity(facts: &Facts, tenant: &str, reason: Deny) -> &'static st
 }
 
 /// Returns warnings for the broker's limits that are nearly reached. A reached limit is reported through its refusals.
-fn limits_of_broker(facts: &Facts) -> impl Iterator<Item = Problem> {
+fn broker_limit_warnings(facts: &Facts) -> impl Iterator<Item = Problem> {
     let load = &facts.load;
-    let warning =
-        |reason, title, cause| Problem::new(Level::Warning, reason, title, cause, facts.ask("top --sort memory"));
+    let warning = |reason, title, cause| {
+        Problem::new(Level::Warning, reason, title, cause, facts.glocal_command("top --sort memory"))
+    };
     let mut found = Vec::new();
     if load.memory.is_nearly_full() {
         let cause = if load.is_mostly_queued {
@@ -221,12 +254,12 @@ fn limits_of_broker(facts: &Facts) -> impl Iterator<Item = Problem> {
     found.into_iter()
 }
 
-fn limits_of_tenant(
+fn tenant_limit_warnings(
     facts: &Facts,
     TenantLoad { tenant, memory, sessions }: &TenantLoad,
 ) -> impl Iterator<Item = Problem> + use<> {
     let warning = |title, cause| {
-        let step = facts.ask(&format!("sessions --sort memory --tenant {tenant}"));
+        let step = facts.glocal_command(&format!("sessions --sort memory --tenant {tenant}"));
         Problem::new(Level::Warning, Reason::TenantLow, title, cause, step).tenant(tenant)
     };
     let mut found = Vec::new();

@@ -20,24 +20,27 @@ const PLAN_MACHINE: &str = "on the machine with the plan";
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::new();
     found.extend(facts.certificate.as_ref().map(|certificate| own_certificate(facts, certificate)));
-    found.extend(facts.clients.ended.iter().map(|(tenant, clients)| ended(tenant, clients)));
-    found.extend(facts.clients.early.iter().map(|(tenant, clients)| early(tenant, clients)));
-    found.extend(facts.clients.ending.iter().map(ending));
+    found.extend(facts.clients.expired.iter().map(|(tenant, clients)| expired_certificates(tenant, clients)));
+    found.extend(
+        facts.clients.not_yet_valid.iter().map(|(tenant, clients)| not_yet_valid_certificates(tenant, clients)),
+    );
+    found.extend(facts.clients.expiring.iter().map(expiring_certificates));
     let Some(bundle) = &facts.bundle else { return found };
-    found.extend(end_of_bundle(facts, bundle));
-    found.extend(bundle.awaited.iter().map(|section| awaited(facts, section)));
-    found.extend(bundle.undone.iter().map(|tenant| undone(facts, tenant)));
+    found.extend(bundle_expiry(facts, bundle));
+    found.extend(bundle.awaited.iter().map(|section| awaited_rules(facts, section)));
+    found.extend(bundle.undone.iter().map(|tenant| undone_changes(facts, tenant)));
     // A refused file that is retried is already reported as a remark.
     let pending = facts.texts(&[Reason::FileRefused]);
     for refused in bundle.refused.iter().filter(|refused| !pending.contains(&refused.to_string())) {
         let title = format!("A bundle from {} was refused ({})", refused.from, refused.reason);
-        let problem = Problem::new(Level::Warning, Reason::BundleRefused, title, &refused.detail, facts.ask("status"));
+        let problem =
+            Problem::new(Level::Warning, Reason::BundleRefused, title, &refused.detail, facts.glocal_command("status"));
         found.push(problem.text(format!("refused bundle from {refused}")));
     }
     found
 }
 
-fn level_of_end(facts: &Facts, ends: UnixTime) -> Level {
+fn expiry_level(facts: &Facts, ends: UnixTime) -> Level {
     Level::critical_if(ends.0.saturating_sub(facts.date.0) < URGENT_S)
 }
 
@@ -47,9 +50,9 @@ fn own_certificate(facts: &Facts, OwnCertificate { remark, ends, is_ahead }: &Ow
     } else if facts.date > *ends {
         (Level::Critical, "This broker's certificate has expired")
     } else {
-        (level_of_end(facts, *ends), "This broker's certificate ends soon")
+        (expiry_level(facts, *ends), "This broker's certificate ends soon")
     };
-    let step = match facts.standing {
+    let step = match facts.controller_relation {
         ControllerRelation::Alone => Step::at("glocal fabric apply PLAN --out DIR --renew", PLAN_MACHINE),
         ControllerRelation::Controller | ControllerRelation::Follower { .. } => {
             Step::at("glocal status", "at the controller")
@@ -62,7 +65,7 @@ fn list_clients(tenant: &str) -> Step {
     Step::at(format!("glocal clients --tenant {}", shell_word(tenant)), "at the controller")
 }
 
-fn ended(tenant: &str, clients: &ClientNames) -> Problem {
+fn expired_certificates(tenant: &str, clients: &ClientNames) -> Problem {
     let title = format!("Certificates have ended: {} of {tenant}", counted(clients.names.len() as u64, "client"));
     let cause =
         format!("{clients}; renew each certificate and let its application load the new file, or revoke the client");
@@ -71,7 +74,7 @@ fn ended(tenant: &str, clients: &ClientNames) -> Problem {
     problem.text(text).tenant(tenant).clients(clients)
 }
 
-fn early(tenant: &str, clients: &ClientNames) -> Problem {
+fn not_yet_valid_certificates(tenant: &str, clients: &ClientNames) -> Problem {
     let title =
         format!("Certificates are not valid yet: {} of {tenant}", counted(clients.names.len() as u64, "client"));
     let cause = format!("{clients}; correct this broker's clock, or renew them if the controller's clock was ahead");
@@ -81,7 +84,7 @@ fn early(tenant: &str, clients: &ClientNames) -> Problem {
     problem.text(text).tenant(tenant).clients(clients)
 }
 
-fn ending(ending: &EndingCertificates) -> Problem {
+fn expiring_certificates(ending: &EndingCertificates) -> Problem {
     let tenant = &ending.tenant;
     let title = format!("Certificates end soon: {} of {tenant}", counted(ending.clients as u64, "client"));
     let problem = Problem::new(Level::Warning, Reason::CertificatesEnd, title, ending.text(), list_clients(tenant));
@@ -90,7 +93,7 @@ fn ending(ending: &EndingCertificates) -> Problem {
     Problem { clients, clients_omitted: ending.clients.saturating_sub(ending.first.len()), ..problem }
 }
 
-fn end_of_bundle(facts: &Facts, bundle: &BundleStatus) -> Option<Problem> {
+fn bundle_expiry(facts: &Facts, bundle: &BundleStatus) -> Option<Problem> {
     const EXPIRED: (&str, &str) = ("The bundle has expired", "the bundle has expired, so new sessions are refused");
     let ((title, text), effect) = match bundle.state.as_str() {
         "fresh" => return None,
@@ -103,23 +106,25 @@ fn end_of_bundle(facts: &Facts, bundle: &BundleStatus) -> Option<Problem> {
         "Its expiry time is {ends}. {effect} Start the controller, or sign the bundle and copy it to a broker."
     );
     let step = Step::at("glocal fabric sign DIR", PLAN_MACHINE);
-    Some(Problem::new(level_of_end(facts, ends), Reason::BundleEnds, title, cause, step).text(text))
+    Some(Problem::new(expiry_level(facts, ends), Reason::BundleEnds, title, cause, step).text(text))
 }
 
-fn awaited(facts: &Facts, section: &AwaitedSection) -> Problem {
+fn awaited_rules(facts: &Facts, section: &AwaitedSection) -> Problem {
     let tenant = &section.tenant;
     let title = format!("The new rules of {tenant} have not arrived");
     let cause = format!("This broker awaits {section}.");
     let level = Level::critical_if(!section.in_force);
-    let problem = Problem::new(level, Reason::RulesAwaited, title, cause, facts.ask("edges"));
+    let problem = Problem::new(level, Reason::RulesAwaited, title, cause, facts.glocal_command("edges"));
     problem.text(format!("the new rules of {tenant} have not arrived")).tenant(tenant)
 }
 
 /// Returns the problem of a bundle that lacks changes which the tenant's administrators have made.
-fn undone(facts: &Facts, tenant: &str) -> Problem {
+fn undone_changes(facts: &Facts, tenant: &str) -> Problem {
     let text = format!(
         "not in force: changes by administrators of {tenant}; give this bundle to the re-signer, which adds them again"
     );
     let title = format!("Changes by administrators of {tenant} are not in force");
-    Problem::new(Level::Warning, Reason::RulesUndone, title, &text, facts.ask("status")).text(text).tenant(tenant)
+    Problem::new(Level::Warning, Reason::RulesUndone, title, &text, facts.glocal_command("status"))
+        .text(text)
+        .tenant(tenant)
 }

@@ -12,17 +12,17 @@ use glocal_engine::shared::link::Link;
 use glocal_protocol::edges::{Allowed, Connection, Disabled, Edge, Edges, Lane, Loss, Window};
 use glocal_protocol::routes::KnownEdge;
 
-use super::{bridge, names, permitted, shares};
+use super::{bridge_report, permitted_tenants, shares, tenant_ids};
 use crate::context::Context;
 use crate::context::edges::status::{ConnectionState, EdgeStatus};
 
 /// Returns the report, limited to the tenants that `permit` covers.
 pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<'_>>) -> Edges {
     let known = context.control.inspect().await.edges;
-    let tenants = permitted(context, permit);
+    let tenants = permitted_tenants(context, permit);
     let only = permit.tenant();
     let mut edges: Vec<_> =
-        context.edges.list().iter().map(|status| edge(context, status, &tenants, only, &known)).collect();
+        context.edges.list().iter().map(|status| edge_report(context, status, &tenants, only, &known)).collect();
     edges.sort_by(|a, b| a.bridge.name.cmp(&b.bridge.name));
     let windows = tenants.iter().flat_map(|tenant| windows(context, tenant)).collect();
     let unreachable = super::paths::unreachable(context, &tenants, only.is_some(), &known);
@@ -37,7 +37,7 @@ fn disabled(context: &Context) -> Vec<Disabled> {
 }
 
 /// Returns the report of one edge. With `only`, it reveals nothing about other tenants.
-fn edge(
+fn edge_report(
     context: &Context,
     status: &EdgeStatus,
     tenants: &[Arc<Tenant>],
@@ -63,7 +63,7 @@ fn edge(
         lanes,
         drops: link.map_or_else(Vec::new, |link| losses(&link, tenants)),
         ups: status.ups.value(),
-        bridge: bridge(context, status),
+        bridge: bridge_report(context, status),
     }
 }
 
@@ -84,13 +84,13 @@ fn allowed_tenants(
     let visible_globs = globs.filter(|glob| only.is_none_or(|tenant| glob.matches(tenant.id())));
     Allowed {
         configured: visible_globs.map(ToString::to_string).collect(),
-        bundle: names(tenants, is_in_bundle),
+        bundle: tenant_ids(tenants, is_in_bundle),
         // If the bundle and this broker allow a tenant that a live edge does not carry, the peer has excluded it.
-        not_by_peer: names(tenants, |tenant| {
+        not_by_peer: tenant_ids(tenants, |tenant| {
             let is_configured = configured.is_none_or(|entry| entry.tenants.matches(tenant.id()));
             edge.is_up() && is_in_bundle(tenant) && is_configured && !effective.contains(tenant.key())
         }),
-        effective: names(tenants, |tenant| effective.contains(tenant.key())),
+        effective: tenant_ids(tenants, |tenant| effective.contains(tenant.key())),
     }
 }
 
@@ -132,7 +132,7 @@ fn lanes(link: &Link, tenants: &[Arc<Tenant>]) -> Vec<Lane> {
                         class: class.as_str().to_owned(),
                         bytes,
                         granted: key.is_granted(),
-                        above_cap: sched.rests(key, class),
+                        above_cap: sched.is_throttled(key, class),
                     });
                 }
             }

@@ -26,7 +26,7 @@ fn line(context: &Context, direction: Direction, load: &LineLoad, only: Option<T
     let mut ignored_by = Vec::new();
     let mut carried = BTreeSet::new();
     for link in context.shared.links().iter().filter(|link| !link.edge().is_retired()) {
-        let (rates, peer_grants) = link.inbox().with(|lanes| (lanes.line_rates(), lanes.peer_grants()));
+        let (rates, peer_grants) = link.inbox().with(|lanes| (lanes.line_rates(), lanes.peer_supports_credit()));
         if direction.of(&[rates.uplink, rates.downlink]).is_none() {
             continue;
         }

@@ -8,13 +8,13 @@ use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_protocol::routes::{Route, Routes, TenantRoutes};
 
-use super::permitted;
+use super::permitted_tenants;
 use crate::context::Context;
 
 /// Returns the report, limited to the tenants that `permit` covers.
 pub(in crate::ops) async fn routes(context: &Context, permit: &Permit<Administer<'_>>) -> Routes {
     let edges = context.control.inspect().await.edges;
-    let tenants = permitted(context, permit).iter().map(|tenant| tenant_routes(context, tenant)).collect();
+    let tenants = permitted_tenants(context, permit).iter().map(|tenant| tenant_routes(context, tenant)).collect();
     Routes { node: context.shared.node.to_string(), edges, tenants }
 }
 

@@ -16,9 +16,9 @@ use glocal_protocol::status::{
 };
 use glocal_stream::keeper::{CopyReport, CopyState, Receiver};
 
-use super::{bridge, names, permitted, planned};
+use super::{bridge_report, permitted_tenants, planned_tenants, tenant_ids};
 use crate::context::Context;
-use crate::ops::problems::facts::{Owner, Store};
+use crate::ops::problems::facts::{Store, TenantStore};
 use crate::ops::problems::look::{Inspection, StoreWait, look};
 
 /// Maximum number of problems in a broker's status. The rest are only counted.
@@ -30,7 +30,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
     let inspection = context.control.inspect().await;
     let Inspection { facts, mut findings, .. } = look(context, one.cloned(), StoreWait::Short).await?;
     let trust = context.trust();
-    let tenants = permitted(context, permit);
+    let tenants = permitted_tenants(context, permit);
     let memory = context.shared.tenants().memory().clone();
     let count = |counts: &[(String, usize)], id: &str| {
         counts.iter().find(|(tenant, _)| tenant == id).map_or(0, |(_, count)| *count)
@@ -83,12 +83,12 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         backup: facts.backup,
         // The brokers' states cover all tenants, so a report for one tenant omits them.
         brokers: if one.is_none() { facts.brokers } else { Vec::new() },
-        ending_certificates: facts.clients.ending,
+        ending_certificates: facts.clients.expiring,
         sessions: context.counters.sessions.value(),
         sessions_parked: Some(context.clients.parking.count(one.map(|tenant| tenant.key()))).filter(|count| *count > 0),
         memory_used_bytes: one.map_or_else(|| memory.used(), |tenant| tenant.memory().used()),
-        memory_bytes_max: memory.bounds().node_bytes,
-        tenant_memory_bytes_max: memory.bounds().tenant_bytes,
+        memory_bytes_max: memory.limits().node_bytes,
+        tenant_memory_bytes_max: memory.limits().tenant_bytes,
         subscriptions: inspection.subscriptions,
         edges: edge_summaries(context, &tenants),
         tenants: reports.collect(),
@@ -108,7 +108,7 @@ fn drained_sites(store: &Store) -> Vec<String> {
 
 /// Returns the sources and mirrors that are neither current nor quiet.
 fn waiting_copies(store: &Store) -> Vec<WaitingCopy> {
-    let describe = |(owner, copy): (&Owner, &CopyReport)| WaitingCopy {
+    let describe = |(owner, copy): (&TenantStore, &CopyReport)| WaitingCopy {
         tenant: owner.tenant.clone(),
         stream: copy.stream.clone(),
         origin: copy.origin.clone(),
@@ -149,13 +149,13 @@ fn edge_summaries(context: &Context, tenants: &[Arc<Tenant>]) -> Vec<EdgeSummary
         let edge = status.edge();
         let effective = edge.effective();
         let link = context.shared.link(edge.key());
-        let should_carry = planned(context, edge.name());
+        let should_carry = planned_tenants(context, edge.name());
         EdgeSummary {
             up: edge.is_up(),
-            tenants: names(tenants, |tenant| effective.contains(tenant.key())),
-            cut_off: names(tenants, |tenant| !edge.is_up() && should_carry(tenant)),
+            tenants: tenant_ids(tenants, |tenant| effective.contains(tenant.key())),
+            cut_off: tenant_ids(tenants, |tenant| !edge.is_up() && should_carry(tenant)),
             queued_bytes: link.map_or(0, |link| link.inbox().with(|lanes| lanes.sched().backlog_bytes())),
-            bridge: bridge(context, status),
+            bridge: bridge_report(context, status),
         }
     });
     let config = context.config();

@@ -20,7 +20,7 @@ pub struct Stderr;
 impl Write for Stderr {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         if *IS_CONNECTED {
-            let entry = entry_of(&String::from_utf8_lossy(event));
+            let entry = journal_entry(&String::from_utf8_lossy(event));
             io::stderr().write_all(entry.as_bytes())?;
         } else {
             io::stderr().write_all(event)?;
@@ -48,7 +48,7 @@ pub fn prefix(level: Level) -> &'static str {
 }
 
 /// Formats an event for the journal: each of its lines gets the event's priority.
-fn entry_of(event: &str) -> String {
+fn journal_entry(event: &str) -> String {
     let (level, text) = parse(event).unwrap_or((Level::INFO, event));
     text.lines().flat_map(|line| [prefix(level), line, "\n"]).collect()
 }

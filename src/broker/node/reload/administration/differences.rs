@@ -15,7 +15,9 @@ pub(super) fn describe(old: &Section, new: &Section) -> Vec<String> {
     if old.owner_only_replies != new.owner_only_replies {
         items.push(format!("changed owner_only_replies of {tenant} to {}", new.owner_only_replies));
     }
-    items.extend(old.lacking(&new.revocations).map(|revocation| format!("revoked in {tenant}: {revocation}")));
+    items.extend(
+        old.missing_revocations(&new.revocations).map(|revocation| format!("revoked in {tenant}: {revocation}")),
+    );
     items
 }
 

@@ -33,7 +33,7 @@ pub async fn answer_administrator(
 ) -> Result<TenantAnswer, String> {
     let authentic = authenticate(context, payload);
     let answer = match &authentic {
-        Ok((sender, request)) => answer(context, tenant, sender, request, bytes_max).await,
+        Ok((sender, request)) => authorise_and_serve(context, tenant, sender, request, bytes_max).await,
         Err(refusal) => Err(refusal.clone()),
     };
     if let Err(refusal) = &answer
@@ -63,7 +63,7 @@ fn authenticate(context: &Context, payload: &[u8]) -> Result<(Principal, TenantR
 }
 
 /// Authorises a request, submits its change if it has one, and returns the tenant's current rules.
-async fn answer(
+async fn authorise_and_serve(
     context: &Context,
     tenant: &TenantId,
     sender: &Principal,
@@ -75,13 +75,13 @@ async fn answer(
     let section = trust.bundle().section(tenant.as_str()).ok_or(removed)?;
     request.check(section, sender, unix_now()).map_err(|refusal| refusal.to_string())?;
     if let Some(change) = request.change.clone() {
-        if change.part.has_fleet_rules() && !section.has_fleets() {
-            check_releases(context, tenant).await?;
+        if change.part.has_fleet_rules() && !section.has_fleets_extension() {
+            check_fleet_rules_supported(context, tenant).await?;
         }
-        if change.part.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confining)
+        if change.part.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confinement_marker)
             && !section.confines_sites()
         {
-            check_guards(context, tenant).await?;
+            check_confinement_supported(context, tenant).await?;
         }
         let until_now = request.revocations_until_now(section);
         submit(context, sender, change, until_now, request.is_costly(section)).await?;
@@ -99,7 +99,7 @@ async fn answer(
 /// Refuses a tenant's first fleet rule while any of its brokers may not support such rules. That broker would refuse
 /// every bundle file of the controller, which also affects its other tenants. Without a controller, it refuses only
 /// this section, so no check is needed.
-async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), String> {
+async fn check_fleet_rules_supported(context: &Context, tenant: &TenantId) -> Result<(), String> {
     if context.config().controller.is_none() {
         return Ok(());
     }
@@ -114,7 +114,7 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
 
 /// Refuses `confine_sites` while the home or a neighbour of a site would ignore it. Only a controller knows their
 /// releases.
-async fn check_guards(context: &Context, tenant: &TenantId) -> Result<(), String> {
+async fn check_confinement_supported(context: &Context, tenant: &TenantId) -> Result<(), String> {
     if context.config().controller.is_none() {
         return Ok(());
     }
@@ -129,7 +129,7 @@ async fn check_guards(context: &Context, tenant: &TenantId) -> Result<(), String
 
 /// Returns additional revocations for the known certificates that were issued too late to be covered by `revocations`.
 /// Only a controller knows the issued certificates.
-async fn missed_by(
+async fn missing_revocations(
     context: &Context,
     tenant: &TenantId,
     revocations: Vec<Revocation>,
@@ -173,7 +173,7 @@ async fn submit(
         .take(TENANT_CHANGE_SECONDS, now);
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
-    if change.is_check() {
+    if change.is_dry_run() {
         // A dry run must pass the same rate limit as the real change. It reads no records, so its tokens are refunded,
         // and stay available for that change.
         if let Some(rate) = administration.rates.lock().get_mut(sender.tenant()) {
@@ -181,11 +181,11 @@ async fn submit(
         }
         let bundle = Arc::clone(context.trust().bundle());
         let base = bundle.section_digest(sender.tenant().as_str()).unwrap_or_default();
-        return super::changed(&bundle, sender, &TenantChange { base, ..change }, &[]).map(drop);
+        return super::changed_section(&bundle, sender, &TenantChange { base, ..change }, &[]).map(drop);
     }
-    let further = missed_by(context, sender.tenant(), until_now).await?;
+    let extra_revocations = missing_revocations(context, sender.tenant(), until_now).await?;
     let (done, result) = oneshot::channel();
-    administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, further, done });
+    administration.waiting.lock().push(Waiting { administrator: sender.clone(), change, extra_revocations, done });
     let result = tokio::select! {
         () = context.stop.cancelled() => Err("the broker that signs the rules is stopping".to_owned()),
         result = result => result.unwrap_or_else(|_| Err("the request was lost".to_owned())),

@@ -25,7 +25,7 @@ use glocal_wire::data::{DataHead, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
 use super::request::answer_administrator;
-use super::serves;
+use super::signs_changes_of;
 use crate::context::Context;
 use crate::effects::{Caller, carry_out};
 use crate::turns;
@@ -54,11 +54,11 @@ pub(super) async fn serve(context: Context, tenant: TenantId) {
     }
     let mut changes = context.changes.subscribe();
     let mut responder = Responder::open(context.clone(), tenant.clone()).await;
-    while serves(context.trust().bundle(), &context, &tenant) {
+    while signs_changes_of(context.trust().bundle(), &context, &tenant) {
         tokio::select! {
             () = context.stop.cancelled() => break,
             _ = changes.changed() => {}
-            request = responder.next() => {
+            request = responder.next_request() => {
                 let Some(request) = request else { break };
                 responder.on_request(request).await;
                 tokio::time::sleep(Duration::from_millis(TENANT_REQUEST_PAUSE_MS)).await;
@@ -91,12 +91,12 @@ impl Responder {
             let encoded = frame.encode_into(&mut frames);
             debug_assert!(encoded.is_ok(), "own control frames are within their limits: {encoded:?}");
         }
-        responder.say(&frames).await;
+        responder.send_frames(&frames).await;
         responder
     }
 
     /// Passes frames to the session, as a client would send them.
-    async fn say(&mut self, mut frames: &[u8]) {
+    async fn send_frames(&mut self, mut frames: &[u8]) {
         loop {
             let now = self.context.clock.now();
             let used = self.machine.on_bytes(frames, now, &mut self.effects);
@@ -118,7 +118,7 @@ impl Responder {
     }
 
     /// Waits for the next request. Returns `None` if the session has ended.
-    async fn next(&mut self) -> Option<Request> {
+    async fn next_request(&mut self) -> Option<Request> {
         let handle = Arc::clone(self.machine.handle()?);
         loop {
             match next_frame(&self.input, &FrameLimits::open(self.context.shared.max_payload_bytes)).ok()? {
@@ -161,6 +161,6 @@ impl Responder {
         let head = DataHead::new(DataKind::Publish, request.class);
         let encoded = head.encode_into(&mut frame, &[], &request.reply, &[], &[], &payload);
         debug_assert!(encoded.is_ok(), "an answer fits into a frame: {encoded:?}");
-        self.say(&frame).await;
+        self.send_frames(&frame).await;
     }
 }

@@ -31,13 +31,13 @@ use crate::trust::PeerChain;
 use crate::turns;
 
 /// Entry of a session in reports, with the memory that this task adds to it. A resumed session outlasts the task.
-pub(super) struct Listed {
+pub(super) struct ReportEntry {
     handle: Arc<SessionHandle>,
     bytes: usize,
     _listing: Listing,
 }
 
-impl Listed {
+impl ReportEntry {
     /// Takes ownership of the entry that `presence::list` creates with a reservation of `bytes`.
     pub(super) fn new(context: &Context, tenant: TenantKey, handle: &Arc<SessionHandle>, bytes: usize) -> Self {
         Self { handle: Arc::clone(handle), bytes, _listing: Listing::new(context, tenant, handle.id()) }
@@ -50,7 +50,7 @@ impl Listed {
     }
 }
 
-impl Drop for Listed {
+impl Drop for ReportEntry {
     fn drop(&mut self) {
         self.resize(0);
     }
@@ -71,7 +71,7 @@ pub(super) struct Remainder {
     /// Address of the last connection, for the log.
     pub(super) remote: SocketAddr,
     pub(super) reservation: Reservation,
-    pub(super) listed: Option<Listed>,
+    pub(super) listed: Option<ReportEntry>,
     pub(super) context: Context,
 }
 
@@ -82,7 +82,7 @@ impl Remainder {
         if let Some(listed) = &self.listed {
             listed.handle.reconnect_from(None);
         }
-        self.machine.part(disconnect_kind, self.context.clock.now());
+        self.machine.detach(disconnect_kind, self.context.clock.now());
     }
 
     /// Runs until the session has ended or has passed to a new connection.
@@ -120,13 +120,13 @@ impl Remainder {
     fn check_timers(&mut self, now: Time) -> Time {
         let latest = now.plus_millis(u64::from(MQTT_PARKED_SECONDS_MAX) * 1_000);
         if standing::check(&self.context, &self.chain, self.machine.principal()).is_err() {
-            self.machine.part(standing::end_of_device(&self.context, &self.chain, self.machine.principal()), now);
+            self.machine.detach(standing::disconnect_kind(&self.context, &self.chain, self.machine.principal()), now);
             return latest;
         }
         if self.context.lame_duck.is_cancelled() {
-            self.machine.part(DisconnectKind::Shutdown, now);
+            self.machine.detach(DisconnectKind::Shutdown, now);
         }
-        latest.min(standing::ends_at(&self.context, self.machine.principal(), now))
+        latest.min(standing::expires_at(&self.context, self.machine.principal(), now))
     }
 
     /// Gives a persistent session a slot among the parked ones. Without one, the session ends.
@@ -140,16 +140,16 @@ impl Remainder {
         let Some(ticket) = self.context.clients.parking.enter(&presence.tenant, self.machine.principal()) else {
             presence.tenant.counters().deny(Access::Read, Deny::Limit);
             presence.tenant.note_refused(self.machine.principal(), Deny::Limit, false, now);
-            if self.context.logs_connection(self.machine.principal()) {
+            if self.context.may_log_connection(self.machine.principal()) {
                 tracing::warn!(session = self.machine.id(), remote = %self.remote, tenant = %presence.tenant.id(),
                     "session not parked: the tenant has too many parked sessions; raise its sessions_max or memory");
             }
-            return self.machine.part(DisconnectKind::Shutdown, now);
+            return self.machine.detach(DisconnectKind::Shutdown, now);
         };
         // A client may have resumed the session, and have left before it was accepted.
         let listed = self.listed.get_or_insert_with(|| {
             presence::list(&self.context, handle, 0);
-            Listed::new(&self.context, presence.tenant.key(), handle, 0)
+            ReportEntry::new(&self.context, presence.tenant.key(), handle, 0)
         });
         listed.resize(MQTT_PARKED_RESERVED_BYTES);
         self.reservation = Reservation::Parked { _ticket: ticket };

@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 
-use super::{accept, native, tls_handshake};
+use super::{accept, native_machine, tls_handshake};
 use crate::context::Context;
 use crate::limits::HTTP_RESERVED_BYTES;
 use crate::session;
@@ -54,7 +54,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, s
     let owner = Owner::Client(principal.owner_hash());
     let (refusing_tenant, client, clock) = (Arc::clone(&tenant), principal.clone(), context.clock);
     let admission = Arc::new(Admission::default());
-    let machine = native(&context, principal, &slot).for_http(Arc::clone(&admission));
+    let machine = native_machine(&context, principal, &slot).for_http(Arc::clone(&admission));
     let config = context.config.clone();
     let (shared, key, id) = (Arc::clone(&context.shared), tenant.key(), machine.id());
     let has_stalled = Arc::new(AtomicBool::new(false));
@@ -67,12 +67,12 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, s
         }),
         admission,
         payload_bytes_max: context.shared.max_payload_bytes as usize,
-        is_listed: Box::new(move |origin| {
+        is_allowed_origin: Box::new(move |origin| {
             config.now().http_allowed_origins.iter().any(|listed| listed.as_bytes().eq_ignore_ascii_case(origin))
         }),
         session: Box::new(move || Some(shared.session_registry.find(key, id)?.0)),
         has_stalled: Arc::clone(&has_stalled),
-        leaving: context.lame_duck.clone(),
+        shutdown: context.lame_duck.clone(),
     };
 
     let (http_end, session_end) = tokio::io::duplex(HTTP_PIPE_BYTES);
@@ -100,7 +100,7 @@ struct Pipe {
 
 impl Pipe {
     /// Fails if the HTTP end of the pipe has given up a client that does not read, so that the log has the true reason.
-    fn check(&self) -> io::Result<()> {
+    fn check_not_stalled(&self) -> io::Result<()> {
         if self.has_stalled.load(Ordering::Relaxed) {
             return Err(io::Error::other("the client does not read its answers"));
         }
@@ -112,14 +112,14 @@ impl Transport for Pipe {}
 
 impl AsyncRead for Pipe {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.check()?;
+        self.check_not_stalled()?;
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for Pipe {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check_not_stalled()?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -128,7 +128,7 @@ impl AsyncWrite for Pipe {
         cx: &mut TaskContext<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check_not_stalled()?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
     }
 

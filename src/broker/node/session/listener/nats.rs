@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::carrier::{Carrier, with_connect_urls};
-use super::{TlsStream, accept, completed, nats_ws, tls_handshake};
+use super::{TlsStream, accept, nats_ws, result_of_step, tls_handshake};
 use crate::context::Context;
 use crate::session;
 use crate::trust::PeerChain;
@@ -62,8 +62,8 @@ async fn handshake(
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let wait = Duration::from_millis(context.config().nats_tls_first_ms);
-    let begun = slot.step(wait + timeout, begin(&mut stream, wait, &info)).await;
-    let Some(tls_first) = completed(&context, &slot, begun) else { return };
+    let begun = slot.step(wait + timeout, await_tls_start(&mut stream, wait, &info)).await;
+    let Some(tls_first) = result_of_step(&context, &slot, begun) else { return };
     let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None).await;
     let Some((stream, chain, principal)) = client else { return };
     let shared = Arc::clone(&context.shared);
@@ -92,7 +92,7 @@ pub(super) async fn serve_proxy(
 
 /// Waits for the first byte of TLS. Sends INFO in clear text if no byte arrives within `wait`. Returns true if the
 /// client began before that.
-async fn begin(stream: &mut TcpStream, wait: Duration, info: &ServerInfo) -> std::io::Result<bool> {
+async fn await_tls_start(stream: &mut TcpStream, wait: Duration, info: &ServerInfo) -> std::io::Result<bool> {
     let mut first = [0];
     let early = tokio::time::timeout(wait, stream.peek(&mut first)).await;
     let tls_first = match early {

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use super::carrier::{Carrier, with_connect_urls};
-use super::{completed, tls_handshake};
+use super::{result_of_step, tls_handshake};
 use crate::context::Context;
 use crate::session;
 
@@ -36,9 +36,10 @@ pub(super) async fn handshake(
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None).await;
     let Some((mut stream, chain, principal)) = client else { return };
-    let upgrade =
-        Box::pin(websocket::accept(&mut stream, NATS, |caller| check_origin(&context, &principal, caller.origins)));
-    let Some(()) = completed(&context, &slot, slot.step(timeout, upgrade).await) else { return };
+    let upgrade = Box::pin(websocket::accept(&mut stream, NATS, |caller| {
+        is_origin_allowed(&context, &principal, caller.origins)
+    }));
+    let Some(()) = result_of_step(&context, &slot, slot.step(timeout, upgrade).await) else { return };
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
     let info = with_connect_urls(&context, info, &principal, Carrier::WebSocket);
     let shared = Arc::clone(&context.shared);
@@ -48,14 +49,14 @@ pub(super) async fn handshake(
 }
 
 /// Returns false for requests from pages whose origin is not in the configuration.
-fn check_origin(context: &Context, principal: &Principal, origins: &[&[u8]]) -> bool {
+fn is_origin_allowed(context: &Context, principal: &Principal, origins: &[&[u8]]) -> bool {
     let Some((origin, others)) = origins.split_first() else { return true };
     let config = context.config();
     let mut allowed = config.nats_ws_allowed_origins.iter();
     if others.is_empty() && allowed.any(|listed| listed.as_bytes().eq_ignore_ascii_case(origin)) {
         return true;
     }
-    if context.logs_connection(principal) {
+    if context.may_log_connection(principal) {
         let origin = Escaped(origin);
         tracing::warn!("WebSocket refused for {principal}: origin '{origin}' is not in nats_ws_allowed_origins");
     }

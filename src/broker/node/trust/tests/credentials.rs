@@ -76,12 +76,12 @@ fn the_first_certificate_of_the_chain_to_expire_counts() {
     let mut fabric = Fabric::new();
     let trust = fabric.trust("region-a/a1", plain());
     assert_eq!(trust.identity_ends(), trust.identity().not_after());
-    assert_eq!(trust.identity_remark(unix_now()), None);
+    assert_eq!(trust.certificate_advice(unix_now()), None);
     let short = valid(authority_params("region-a CA"), -3_600, 3_600);
     fabric.region_a =
         CertifiedIssuer::signed_by(short, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &fabric.root)
             .unwrap();
     let trust = fabric.trust("region-a/a1", plain());
     assert!(trust.identity_ends().0 <= unix_now().0 + 3_600 && trust.identity().not_after() > trust.identity_ends());
-    assert!(trust.identity_remark(unix_now()).unwrap().starts_with("a CA above this broker's certificate"));
+    assert!(trust.certificate_advice(unix_now()).unwrap().starts_with("a CA above this broker's certificate"));
 }

@@ -43,7 +43,11 @@ pub(crate) enum PacketTransport {
 }
 
 /// Applies the timers to the configuration of a dial, and marks its connection id so that the peer applies them, too.
-pub(crate) fn ask(config: &mut quinn::ClientConfig, packets: PacketTransport, timers: Timers) -> Result<(), TlsError> {
+pub(crate) fn request_timers(
+    config: &mut quinn::ClientConfig,
+    packets: PacketTransport,
+    timers: Timers,
+) -> Result<(), TlsError> {
     let mut transport = match packets {
         PacketTransport::Udp => bridge_transport()?,
         PacketTransport::Tunnel => tunnel_transport()?,
@@ -52,11 +56,11 @@ pub(crate) fn ask(config: &mut quinn::ClientConfig, packets: PacketTransport, ti
         Pace::Fast if timers.has_rare_acks => Some(FAST_MARK),
         Pace::Fast => None,
         Pace::Calm => {
-            calm(&mut transport, CALM_KEEP_ALIVE_MS);
+            set_calm_timers(&mut transport, CALM_KEEP_ALIVE_MS);
             Some(CALM_MARK)
         }
         Pace::Metered => {
-            meter(&mut transport, METERED_KEEP_ALIVE_MS)?;
+            set_metered_timers(&mut transport, METERED_KEEP_ALIVE_MS)?;
             Some(METERED_MARK)
         }
     };
@@ -73,12 +77,15 @@ pub(crate) fn ask(config: &mut quinn::ClientConfig, packets: PacketTransport, ti
 }
 
 /// Applies the timers that the dialler's connection id requests to an incoming connection.
-pub(crate) fn answer(transport: &mut TransportConfig, incoming: &quinn::Incoming) -> Result<(), TlsError> {
+pub(crate) fn apply_requested_timers(
+    transport: &mut TransportConfig,
+    incoming: &quinn::Incoming,
+) -> Result<(), TlsError> {
     let id = incoming.orig_dst_cid();
     if id.starts_with(CALM_MARK) {
-        calm(transport, CALM_ACCEPTER_KEEP_ALIVE_MS);
+        set_calm_timers(transport, CALM_ACCEPTER_KEEP_ALIVE_MS);
     } else if id.starts_with(METERED_MARK) {
-        meter(transport, METERED_ACCEPTER_KEEP_ALIVE_MS)?;
+        set_metered_timers(transport, METERED_ACCEPTER_KEEP_ALIVE_MS)?;
     }
     if id.ends_with(RARE_ACKS_MARK) {
         ask_for_rare_acks(transport);
@@ -95,11 +102,11 @@ fn ask_for_rare_acks(transport: &mut TransportConfig) {
     transport.ack_frequency_config(Some(frequency));
 }
 
-fn calm(transport: &mut TransportConfig, keep_alive_ms: u64) {
+fn set_calm_timers(transport: &mut TransportConfig, keep_alive_ms: u64) {
     transport.keep_alive_interval(Some(Duration::from_millis(keep_alive_ms)));
 }
 
-fn meter(transport: &mut TransportConfig, keep_alive_ms: u64) -> Result<(), TlsError> {
+fn set_metered_timers(transport: &mut TransportConfig, keep_alive_ms: u64) -> Result<(), TlsError> {
     // MTU discovery is disabled, because its probes are not retransmitted, and a lost one would look like a silent
     // peer.
     transport

@@ -55,7 +55,7 @@ pub(super) async fn get(home: &Home, args: Get) -> anyhow::Result<ExitCode> {
         let error = anyhow!("the key '{key}' has no value with revision {revision}");
         return Err(with_hint(error, format!("'glocal kv history {bucket} {key}' shows its revisions")));
     };
-    output::print(home.json, &members(&entry), |out| {
+    output::print(home.json, &entry_json(&entry), |out| {
         if raw { out.raw(&entry.value) } else { out.line(&escape(&entry.value)) }
     })
 }
@@ -108,12 +108,12 @@ pub(super) async fn history(home: &Home, History { bucket, key }: History) -> an
     let mut out = Out::new();
     if home.json {
         for entry in &entries {
-            out.json(&members(entry))?;
+            out.json(&entry_json(entry))?;
         }
     } else {
         let row = |entry: &Entry| {
             let value = escape(&entry.value);
-            vec![entry.revision.to_string(), show_time(entry.time), word(entry.change).to_owned(), value]
+            vec![entry.revision.to_string(), show_time(entry.time), change_name(entry.change).to_owned(), value]
         };
         out.table(&["REVISION", "TIME", "CHANGE", "VALUE"], &entries.iter().map(row).collect::<Vec<_>>())?;
     }
@@ -165,9 +165,9 @@ pub(super) async fn watch(home: &Home, args: Watch) -> anyhow::Result<ExitCode> 
         match watch.next().await.map_err(advised)? {
             Watched::Entry(entry) => {
                 if home.json {
-                    out.json(&members(&entry))?;
+                    out.json(&entry_json(&entry))?;
                 } else {
-                    out.line(&line(&entry))?;
+                    out.line(&watch_line(&entry))?;
                 }
                 out.flush()?;
                 printed += 1;
@@ -175,20 +175,20 @@ pub(super) async fn watch(home: &Home, args: Watch) -> anyhow::Result<ExitCode> 
             // A script can wait for this line before it changes a key.
             Watched::CaughtUp => note("watching"),
             Watched::Interrupted(_) => home.note_outage(),
-            Watched::Resumed => home.note_answer(),
+            Watched::Resumed => home.note_response(),
         }
     }
     watch.close().await;
     out.finish()
 }
 
-fn line(entry: &Entry) -> String {
-    let head = format!("{} {} {}", entry.revision, word(entry.change), escape(entry.key.as_bytes()));
+fn watch_line(entry: &Entry) -> String {
+    let head = format!("{} {} {}", entry.revision, change_name(entry.change), escape(entry.key.as_bytes()));
     if entry.change == Change::Put { format!("{head} {}", escape(&entry.value)) } else { head }
 }
 
 /// Returns an entry as JSON. A value that is not UTF-8 is encoded in Base64.
-fn members(entry: &Entry) -> Value {
+fn entry_json(entry: &Entry) -> Value {
     let (text, base64) = match (entry.change, std::str::from_utf8(&entry.value)) {
         (Change::Put, Ok(text)) => (Some(text), None),
         (Change::Put, Err(_)) => (None, Some(BASE64_STANDARD.encode(&entry.value))),
@@ -198,13 +198,13 @@ fn members(entry: &Entry) -> Value {
         "key": entry.key,
         "revision": entry.revision,
         "time": show_time(entry.time),
-        "change": word(entry.change),
+        "change": change_name(entry.change),
         "value": text,
         "value_base64": base64,
     }))
 }
 
-const fn word(change: Change) -> &'static str {
+const fn change_name(change: Change) -> &'static str {
     match change {
         Change::Put => "put",
         Change::Delete => "delete",

@@ -63,7 +63,7 @@ pub(super) async fn put(home: &Home, args: Put) -> anyhow::Result<ExitCode> {
     if result.is_ok() {
         warn_of_lifetime(&store, &bucket, ttl);
     }
-    Changing { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "stored")
+    KeyChange { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "stored")
 }
 
 /// Arguments of `glocal kv delete`.
@@ -99,7 +99,7 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
     confirm_named(home, &format!("key {} of {title}", key.escape_debug()), yes)?;
     let condition = condition_of(revision);
     let result = store.delete(&key, condition).await;
-    Changing { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "deleted")
+    KeyChange { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "deleted")
 }
 
 /// Arguments of `glocal kv purge`.
@@ -138,7 +138,7 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
     if result.is_ok() {
         warn_of_lifetime(&store, &bucket, ttl);
     }
-    Changing { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "purged")
+    KeyChange { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "purged")
 }
 
 /// Warns if the bucket's settings give a revision a different lifetime than `--ttl` requests.
@@ -162,7 +162,7 @@ fn condition_of(revision: Option<u64>) -> Condition {
 }
 
 /// Change of one key.
-struct Changing<'c> {
+struct KeyChange<'c> {
     home: &'c Home,
     bucket: &'c str,
     /// Display name of the bucket that stores the change, with its site.
@@ -171,14 +171,14 @@ struct Changing<'c> {
     condition: Condition,
 }
 
-impl Changing<'_> {
+impl KeyChange<'_> {
     /// Prints the new revision, or explains the error. `done` is the verb for the change.
     fn report(self, result: Result<u64, BucketError>, done: &str) -> anyhow::Result<ExitCode> {
         let Self { home, bucket, title, key, condition } = self;
         let error = match (result, condition) {
             (Ok(revision), _) => {
                 let value = json!({ "bucket": bucket, "key": key, "revision": revision });
-                return home.say(&value, &format!("{key} is {done} in {title} as revision {revision}"));
+                return home.print_result(&value, &format!("{key} is {done} in {title} as revision {revision}"));
             }
             (Err(BucketError::Conflict(_)), Condition::Revision(revision)) => {
                 anyhow!("the latest revision of the key '{key}' is not {revision}")

@@ -91,7 +91,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     if let Some(members) = value.as_object_mut() {
         members.insert("path".to_owned(), shown.as_str().into());
     }
-    home.say(&value, &format!("{} is saved as {shown}: {}", args.name, show_size(object.size)))
+    home.print_result(&value, &format!("{} is saved as {shown}: {}", args.name, show_size(object.size)))
 }
 
 struct Transfer<'h> {

@@ -84,7 +84,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         }
         finished = Box::pin(upload.finish()) => finished.map_err(advised)?,
     };
-    home.say(
+    home.print_result(
         &members(&object),
         &format!("{} is stored in {}: {}", object.meta.name, store.title(), show_size(object.size)),
     )

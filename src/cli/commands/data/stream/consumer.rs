@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::anyhow;
 use glocal_client::ConsumerInfo;
 use glocal_core::text::shell_word;
-use glocal_settings::human::{CENTURY, duration_ns, show_period};
+use glocal_settings::human::{DURATION_NS_MAX, duration_ns, show_period};
 use glocal_tenant::names::name;
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ const VERIFIED_PAUSE_MIN: Duration = Duration::from_secs(10);
 
 /// Arguments that select a consumer.
 #[derive(Debug, clap::Args)]
-pub(super) struct Choice {
+pub(super) struct ConsumerArgs {
     /// Name of the stream.
     #[arg(value_parser = name)]
     pub(super) stream: String,
@@ -38,7 +38,7 @@ pub(super) struct Consumer {
     pub(super) info: ConsumerInfo,
 }
 
-impl Choice {
+impl ConsumerArgs {
     /// Returns the named consumer, or the only one of the stream.
     pub(super) async fn find(&self, home: &Home) -> anyhow::Result<Consumer> {
         let stream = self.stream.clone();
@@ -62,7 +62,7 @@ impl Choice {
             }
         };
         let title = format!("{stream}/{name}");
-        let info = home.repeat(&title, || home.streams.consumer_info(&stream, &name)).await?;
+        let info = home.with_retry(&title, || home.streams.consumer_info(&stream, &name)).await?;
         Ok(Consumer { stream, name, title, info })
     }
 }
@@ -77,7 +77,7 @@ Examples:
 All leases of the consumer are cancelled.")]
 pub(super) struct Seek {
     #[command(flatten)]
-    choice: Choice,
+    choice: ConsumerArgs,
     /// Sequence number of the next message; by default the first one that is not acknowledged.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     sequence: Option<u64>,
@@ -86,10 +86,10 @@ pub(super) struct Seek {
 /// Runs `glocal stream seek`.
 pub(super) async fn seek(home: &Home, args: Seek) -> anyhow::Result<ExitCode> {
     let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
-    let info = home.repeat(&title, || home.streams.seek_consumer(&stream, &name, args.sequence)).await?;
+    let info = home.with_retry(&title, || home.streams.seek_consumer(&stream, &name, args.sequence)).await?;
     let next = info.reset_seq.unwrap_or(0);
     let pending = counted(info.num_pending, "message");
-    home.say(info.json(), &format!("{title} continues at message {next}, with {pending} pending"))
+    home.print_result(info.json(), &format!("{title} continues at message {next}, with {pending} pending"))
 }
 
 /// Arguments of `glocal stream pause`.
@@ -103,7 +103,7 @@ Examples:
 The stream still stores messages, and workers can still acknowledge theirs.")]
 pub(super) struct Pause {
     #[command(flatten)]
-    choice: Choice,
+    choice: ConsumerArgs,
     /// Length of the pause, such as 10m.
     #[arg(long = "for", value_name = "DURATION", value_parser = duration_ns)]
     length: Option<u64>,
@@ -115,9 +115,9 @@ pub(super) struct Pause {
 /// Runs `glocal stream pause`.
 pub(super) async fn pause(home: &Home, args: Pause) -> anyhow::Result<ExitCode> {
     let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
-    let length = Duration::from_nanos(args.length.unwrap_or(CENTURY));
+    let length = Duration::from_nanos(args.length.unwrap_or(DURATION_NS_MAX));
     let until = if args.resume { None } else { Some(SystemTime::now() + length) };
-    let response = home.repeat(&title, || home.streams.pause_consumer(&stream, &name, until)).await?;
+    let response = home.with_retry(&title, || home.streams.pause_consumer(&stream, &name, until)).await?;
     // The end of a pause is an absolute time. If this machine's clock is behind, the home considers the pause expired.
     let must_be_paused = args.length.is_some() && length >= VERIFIED_PAUSE_MIN;
     if must_be_paused && response.pause_remaining.is_none() {
@@ -125,7 +125,7 @@ pub(super) async fn pause(home: &Home, args: Pause) -> anyhow::Result<ExitCode> 
             anyhow!("{title} is not paused, because the clock of {} is past the end of the pause", home.store());
         return Err(with_hint(error, "correct the clock that is wrong, or pause without --for"));
     }
-    home.say(response.json(), &format!("{title} is {}", state(response.pause_remaining)))
+    home.print_result(response.json(), &format!("{title} is {}", state(response.pause_remaining)))
 }
 
 /// Describes the state of a consumer, given the remaining time of its pause. An indefinite pause is stored as a
@@ -133,7 +133,7 @@ pub(super) async fn pause(home: &Home, args: Pause) -> anyhow::Result<ExitCode> 
 pub(super) fn state(pause: Option<Duration>) -> String {
     match pause {
         None => "active".to_owned(),
-        Some(rest) if rest > Duration::from_nanos(CENTURY / 2) => "paused".to_owned(),
+        Some(rest) if rest > Duration::from_nanos(DURATION_NS_MAX / 2) => "paused".to_owned(),
         Some(rest) => format!("paused for {}", show_period(rest)),
     }
 }

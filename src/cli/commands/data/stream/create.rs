@@ -13,16 +13,16 @@ use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
 use glocal_tenant::names::name;
 use glocal_tenant::site_mark;
 use glocal_tenant::stream_settings::{
-    ConsumerSettings, Limits, StreamSettings, consumer_defaults, dead_letter_stream, grows_unseen,
+    ConsumerSettings, Limits, StreamSettings, consumer_defaults, dead_letter_stream, is_unlimited_collector,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::filters::warn_of_outside;
+use super::filters::warn_of_filters_outside_stream;
 use super::report::{origins, subjects};
 use crate::shared::messages::topic;
 use crate::shared::streams::at_sites;
-use crate::shared::streams::copies::{warn_of_ended, warn_of_origins};
+use crate::shared::streams::copies::{warn_of_changed_sources, warn_of_origins};
 use crate::shared::streams::flags::Flags;
 use crate::shared::streams::home::Home;
 use crate::shared::terminal::failure::with_hint;
@@ -102,44 +102,44 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         super::quarantine::check_support(home).await?;
     }
     let mut parts = Vec::new();
-    if let Err(error) = make(home, &args, &mut parts).await {
+    if let Err(error) = ensure_parts(home, &args, &mut parts).await {
         for part in parts.iter().rev() {
-            if let Err(cause) = take_back(home, part).await {
+            if let Err(cause) = roll_back(home, part).await {
                 complain("warning", &format!("{}, and that could not be taken back: {cause}", part.line));
             }
         }
         return Err(error);
     }
     for part in parts {
-        home.say(&part.info, &part.line)?;
+        home.print_result(&part.info, &part.line)?;
     }
-    warn_of_outside(home, &args.stream, &args.reader.0.filter).await;
-    if args.given.0.copies() {
+    warn_of_filters_outside_stream(home, &args.stream, &args.reader.0.filter).await;
+    if args.given.0.has_origins() {
         warn_of_origins(home, &args.stream).await;
     }
-    args.sites.conclude(home, &args.stream, args.update).await?;
+    args.sites.wait_and_report(home, &args.stream, args.update).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Rolls back a part: deletes a new stream, or restores the settings of an updated one.
-async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::Result<()> {
+async fn roll_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::Result<()> {
     match change {
         Change::None => {}
         Change::Consumer => anyhow::bail!("workers may have used it"),
         Change::Created => {
-            let state = home.repeat(stream, || home.streams.stream_info(stream)).await?.state;
+            let state = home.with_retry(stream, || home.streams.stream_info(stream)).await?.state;
             anyhow::ensure!(state.messages == 0 && state.consumer_count == 0, "it is in use already");
-            home.repeat(stream, || home.streams.delete_stream(stream)).await?;
+            home.with_retry(stream, || home.streams.delete_stream(stream)).await?;
         }
         Change::Updated(config) => {
-            home.repeat(stream, || home.streams.update_stream(config)).await?;
+            home.with_retry(stream, || home.streams.update_stream(config)).await?;
         }
     }
     Ok(())
 }
 
 /// Creates or updates the parts in order, and adds each one to `parts`, so that the caller can roll them back.
-async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
+async fn ensure_parts(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, given: Flags(flags), reader: Flags(reader), .. } = args;
     let limits = &flags.limits;
     let mut given = StreamSettings { at_sites: args.sites.mark(), limits: Limits::default(), ..flags.clone() };
@@ -163,7 +163,7 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
     }
     parts.push(part);
     if has_consumer {
-        make_consumer(home, args, &config, parts).await?;
+        ensure_consumer_and_dead_letters(home, args, &config, parts).await?;
     }
     if defers_limits {
         let (limited, _) =
@@ -181,7 +181,7 @@ async fn needs_workers(home: &Home, args: &Args) -> bool {
     if args.given.0.is_queue != Some(true) || args.no_consumer {
         return false;
     }
-    if home.info_if_told(&args.stream).await.is_none() {
+    if home.optional_stream_info(&args.stream).await.is_none() {
         return true;
     }
     // A source that collects a site's queue may not have created its consumer yet.
@@ -194,11 +194,16 @@ async fn needs_workers(home: &Home, args: &Args) -> bool {
 }
 
 /// Creates or updates the consumer of the stream with this configuration, and the stream for its dead letters.
-async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &mut Vec<Part>) -> anyhow::Result<()> {
+async fn ensure_consumer_and_dead_letters(
+    home: &Home,
+    args: &Args,
+    config: &StreamConfig,
+    parts: &mut Vec<Part>,
+) -> anyhow::Result<()> {
     let Args { stream, reader: Flags(reader), .. } = args;
     let mut defaults = consumer_defaults(config, reader.consumer.as_deref().unwrap_or("workers"));
     let old = home.streams.consumer_info(stream, &defaults.name).await;
-    let old = home.found(&format!("consumer {}", defaults.name), old, ErrorKind::ConsumerNotFound)?;
+    let old = home.none_if_missing(&format!("consumer {}", defaults.name), old, ErrorKind::ConsumerNotFound)?;
     if let Some(dead) = dead_letter_stream(config, old.as_ref().map(|old| &old.config)) {
         let (part, _) = ensure_stream(home, StreamConfig::new(&dead), &StreamSettings::default(), false).await?;
         parts.push(part);
@@ -217,7 +222,7 @@ async fn ensure_stream(
 ) -> anyhow::Result<(Part, StreamConfig)> {
     let stream = defaults.name.clone();
     let about = format!("stream {stream}");
-    let old = home.found(&about, home.streams.stream_info(&stream).await, ErrorKind::StreamNotFound)?;
+    let old = home.none_if_missing(&about, home.streams.stream_info(&stream).await, ErrorKind::StreamNotFound)?;
     let mut config = match &old {
         Some(info) => info.config.clone(),
         None => defaults,
@@ -226,7 +231,7 @@ async fn ensure_stream(
     if let Some(old) = &old
         && !needs_update(&about, &old.config, &config, may_update)?
     {
-        return Ok((Part::unchanged(stream, &home.placed(&about), old.json()), config));
+        return Ok((Part::unchanged(stream, &home.with_site_name(&about), old.json()), config));
     }
     given.limits.fit_window(&mut config);
 
@@ -236,7 +241,7 @@ async fn ensure_stream(
     };
     let info = response.map_err(|error| advised(home, &about, &config, error))?;
     warn_of_effects(&about, old.as_ref(), &config, &info);
-    let line = format!("{action} {} {}", home.placed(&about), inputs(&info.config));
+    let line = format!("{action} {} {}", home.with_site_name(&about), describe_inputs(&info.config));
     let change = match old {
         Some(old) => Change::Updated(Box::new(old.config)),
         None => Change::Created,
@@ -254,17 +259,17 @@ fn warn_of_effects(about: &str, old: Option<&StreamInfo>, config: &StreamConfig,
                 "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
             );
         }
-        warn_of_ended(old, info);
+        warn_of_changed_sources(old, info);
     }
     warn_of_ignored(about, &info.config.metadata);
-    if grows_unseen(&info.config) && old.is_none_or(|old| !grows_unseen(&old.config)) {
+    if is_unlimited_collector(&info.config) && old.is_none_or(|old| !is_unlimited_collector(&old.config)) {
         let risk = "collects without a limit, and at the tenant's quota all its streams and buckets refuse messages";
         complain("warning", &format!("{about} {risk}; set --max-bytes, with --update"));
     }
 }
 
 /// Describes the inputs of a stream: its subjects, sources, mirror origin and sites.
-fn inputs(config: &StreamConfig) -> String {
+fn describe_inputs(config: &StreamConfig) -> String {
     let subject_list =
         if config.subjects.is_empty() { None } else { Some(subjects(config.subjects.iter().map(String::as_str))) };
     let sources = Vec::from_iter(site_mark::own_sources(config).cloned());

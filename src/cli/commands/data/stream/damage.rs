@@ -25,7 +25,7 @@ pub(super) async fn advised(home: &Home, stream: &str, which: &Value, error: Str
 /// Returns the sequence of a damaged message that `which` selects.
 async fn locate(home: &Home, stream: &str, which: &Value) -> Option<u64> {
     let request = format!("STREAM.MSG.GET.{stream}");
-    let error_of = async |which| home.streams.api(&request, from_byte(which, 0)).await.err();
+    let error_of = async |which| home.streams.api(&request, with_byte_offset(which, 0)).await.err();
     let from = number(which, "/seq").max(1);
     let is_damaged = async |seq: u64| error_of(json!({ "seq": seq })).await.is_some_and(|error| is_damage(&error));
     // For a filter, search for the last sequence from which the request still reaches the selected message.
@@ -33,12 +33,12 @@ async fn locate(home: &Home, stream: &str, which: &Value) -> Option<u64> {
         let has_next = async |seq| {
             error_of(json!({ "seq": seq, "next_by_subj": filter })).await.is_none_or(|error| is_damage(&error))
         };
-        end_of_run(from, has_next).await
+        last_where(from, has_next).await
     } else if let Some(filter) = at(which, "/next_by_subj").as_str() {
         let meets_damage = async |seq| {
             error_of(json!({ "seq": seq, "next_by_subj": filter })).await.is_some_and(|error| is_damage(&error))
         };
-        end_of_run(from, meets_damage).await
+        last_where(from, meets_damage).await
     } else {
         from
     };
@@ -46,7 +46,7 @@ async fn locate(home: &Home, stream: &str, which: &Value) -> Option<u64> {
 }
 
 /// Changes a request so that it returns the message from this byte offset of its headers and payload onwards.
-fn from_byte(mut which: Value, byte: usize) -> Value {
+fn with_byte_offset(mut which: Value, byte: usize) -> Value {
     if let Some(keys) = which.as_object_mut() {
         keys.insert("glocal_from_byte".to_owned(), byte.into());
     }
@@ -55,7 +55,7 @@ fn from_byte(mut which: Value, byte: usize) -> Value {
 
 /// Returns a number of at least `first` for which `holds` is true, while it is false for the next number. `holds` must
 /// be true for `first`. The search is exponential, because deleted messages can leave long gaps.
-async fn end_of_run(first: u64, holds: impl AsyncFn(u64) -> bool) -> u64 {
+async fn last_where(first: u64, holds: impl AsyncFn(u64) -> bool) -> u64 {
     let mut last = first;
     let mut step = 1;
     while let Some(next) = last.checked_add(step)
@@ -81,7 +81,7 @@ mod tests {
     #[tokio::test]
     async fn the_search_finds_the_end_of_any_run() {
         for end in (3..40).chain([1 << 40]) {
-            assert_eq!(end_of_run(3, async |number| number <= end).await, end);
+            assert_eq!(last_where(3, async |number| number <= end).await, end);
         }
     }
 }

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use glocal_client::ErrorKind;
 use serde_json::{Value, json};
 
-use super::consumer::{Choice, Consumer};
+use super::consumer::{Consumer, ConsumerArgs};
 use super::get::Entry;
 use super::quarantine::QuarantineArgs;
 use crate::shared::streams::home::{Home, at, number};
@@ -30,7 +30,7 @@ If there are more than --count messages, a note gives the number left out, as do
 last object of --json. With --quarantine, that object has 'more' instead.")]
 pub(super) struct Dead {
     #[command(flatten)]
-    choice: Choice,
+    choice: ConsumerArgs,
     /// Maximum number of messages.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
     count: usize,
@@ -51,7 +51,7 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
     let mut omitted = in_place.len().saturating_sub(args.count) as u64;
     for dead in in_place.iter().take(args.count) {
         let seq = number(dead, "/seq");
-        let Some(mut entry) = Entry::read_if_sound(home, stream, seq).await? else {
+        let Some(mut entry) = Entry::read_if_undamaged(home, stream, seq).await? else {
             found
                 .push(json!({ "seq": seq, "deliveries": at(dead, "/deliveries"), "reason": "damaged", "payload": "" }));
             continue;
@@ -59,11 +59,11 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
         entry.facts.push(("deliveries", at(dead, "/deliveries").clone()));
         found.push(entry.json());
     }
-    if let Some((letters, subject)) = letters_of(home, &consumer).await? {
+    if let Some((letters, subject)) = dead_letter_location(home, &consumer).await? {
         let mut next_seq = 1;
         let mut scanned = 0;
         while let Some(letter) = Entry::next(home, &letters, subject, &mut next_seq).await? {
-            if let Some(original) = original(letter, &consumer) {
+            if let Some(original) = original_message(letter, &consumer) {
                 if found.len() >= args.count {
                     // At least this letter is omitted, even if the stream has shrunk since it was read.
                     omitted += count_of(home, &letters, subject).await?.saturating_sub(scanned).max(1);
@@ -96,13 +96,13 @@ async fn count_of(home: &Home, stream: &str, subject: &str) -> anyhow::Result<u6
 }
 
 /// Returns the stream and the subject of a consumer's dead letters.
-async fn letters_of<'c>(home: &Home, consumer: &'c Consumer) -> anyhow::Result<Option<(String, &'c str)>> {
+async fn dead_letter_location<'c>(home: &Home, consumer: &'c Consumer) -> anyhow::Result<Option<(String, &'c str)>> {
     let Some(subject) = consumer.info.config.dead_letter_subject() else { return Ok(None) };
     Ok(home.stream_of(subject).await?.map(|stream| (stream, subject)))
 }
 
 /// Returns a dead letter as JSON with its original sequence and subject, or `None` if it belongs to another consumer.
-fn original(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
+fn original_message(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
     let fact = |name| letter.headers.value(&format!("Glocal-Dead-{name}"));
     if fact("Stream")? != consumer.stream || fact("Consumer")? != consumer.name {
         return None;
@@ -129,7 +129,7 @@ Each message's delivery count starts again. If several consumers share one dead-
 dead letters of all of them are delivered again.")]
 pub(super) struct Redrive {
     #[command(flatten)]
-    choice: Choice,
+    choice: ConsumerArgs,
     #[command(flatten)]
     quarantine: QuarantineArgs,
 }
@@ -141,13 +141,13 @@ pub(super) async fn redrive(home: &Home, args: Redrive) -> anyhow::Result<ExitCo
     }
     let consumer = args.choice.find(home).await?;
     let Consumer { stream, name, title, .. } = &consumer;
-    let mut count = home.repeat(title, || home.streams.redrive_consumer(stream, name)).await?;
-    if let Some((letters, _)) = letters_of(home, &consumer).await? {
+    let mut count = home.with_retry(title, || home.streams.redrive_consumer(stream, name)).await?;
+    if let Some((letters, _)) = dead_letter_location(home, &consumer).await? {
         count += home.streams.redrive_stream(&letters).await.map_err(|error| match error.kind() {
             // These errors concern the limits of the stream that receives the messages.
             Some(ErrorKind::StreamFull | ErrorKind::MessageTooLarge) => home.advised(stream, error),
             _ => home.advised(&format!("from {letters} to {stream}"), error),
         })?;
     }
-    home.say(&json!({ "redriven": count }), &format!("{} will be delivered again", counted(count, "message")))
+    home.print_result(&json!({ "redriven": count }), &format!("{} will be delivered again", counted(count, "message")))
 }

@@ -8,7 +8,7 @@ use glocal_tenant::names::name;
 use serde_json::{Value, json};
 
 use super::filters::warn_of_no_match;
-use super::quarantine::Selected;
+use super::quarantine::QuarantineSelection;
 use crate::shared::streams::at_sites;
 use crate::shared::streams::confirmation::confirm;
 use crate::shared::streams::copies::warn_of_consumers;
@@ -53,7 +53,9 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
     let which = if subject.is_none() && from.is_none() && before.or(keep).is_none() { "all" } else { "the selected" };
     if quarantine {
         confirm(home, &format!("{which} messages in the quarantine of {stream}"), yes)?;
-        return Selected { stream: &stream, site: from.as_deref(), filter: subject.as_deref() }.discard(home).await;
+        return QuarantineSelection { stream: &stream, site: from.as_deref(), filter: subject.as_deref() }
+            .discard(home)
+            .await;
     }
     confirm(home, &format!("{which} messages of {stream}"), yes)?;
     let mut selection = Selection::all();
@@ -66,13 +68,16 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
     if let Some(count) = keep {
         selection = selection.keep(count);
     }
-    let response = home.repeat(&stream, || home.streams.purge_stream(&stream, &selection)).await?;
+    let response = home.with_retry(&stream, || home.streams.purge_stream(&stream, &selection)).await?;
     if response.purged == 0
         && let Some(filter) = &subject
     {
         warn_of_no_match(home, &stream, filter).await;
     }
-    home.say(response.json(), &format!("deleted {} of {}", counted(response.purged, "message"), home.placed(&stream)))
+    home.print_result(
+        response.json(),
+        &format!("deleted {} of {}", counted(response.purged, "message"), home.with_site_name(&stream)),
+    )
 }
 
 /// Arguments of `glocal stream delete`.
@@ -109,7 +114,7 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
     };
     confirm(home, &about, args.yes)?;
     let deletes_stream = args.consumer.is_none() && args.message.is_none();
-    let info = if deletes_stream { home.info_if_told(stream).await } else { None };
+    let info = if deletes_stream { home.optional_stream_info(stream).await } else { None };
     let body = match args.message {
         Some(seq) => json!({ "seq": seq }),
         None => Value::Null,
@@ -117,5 +122,5 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
     let response = home.ask(&about, &request, body).await?;
     warn_of_consumers(info.iter().flat_map(StreamInfo::copies));
     at_sites::warn_of_namesakes(home, info.as_ref());
-    home.say(&response, &format!("deleted {}", home.placed(&about)))
+    home.print_result(&response, &format!("deleted {}", home.with_site_name(&about)))
 }

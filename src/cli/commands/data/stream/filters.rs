@@ -9,11 +9,11 @@ use crate::shared::streams::home::Home;
 use crate::shared::terminal::output::{complain, escape};
 
 /// Warns of each filter that matches none of a stream's subjects. Returns true if there was such a filter.
-pub(super) async fn warn_of_outside(home: &Home, stream: &str, filters: &[String]) -> bool {
+pub(super) async fn warn_of_filters_outside_stream(home: &Home, stream: &str, filters: &[String]) -> bool {
     if filters.is_empty() {
         return false;
     }
-    let Some(info) = home.info_if_told(stream).await else { return false };
+    let Some(info) = home.optional_stream_info(stream).await else { return false };
     let texts: Vec<_> = filters.iter().filter_map(|filter| explain_outside(&info.config, filter)).collect();
     for text in &texts {
         complain("warning", &escape(text.as_bytes()));
@@ -24,7 +24,7 @@ pub(super) async fn warn_of_outside(home: &Home, stream: &str, filters: &[String
 /// Warns if a filter has found nothing because it cannot match, or because the messages are one level above or below
 /// it.
 pub(super) async fn warn_of_no_match(home: &Home, stream: &str, filter: &str) {
-    if filter == ">" || warn_of_outside(home, stream, &[filter.to_owned()]).await {
+    if filter == ">" || warn_of_filters_outside_stream(home, stream, &[filter.to_owned()]).await {
         return;
     }
     let other = match filter.strip_suffix(".>") {

@@ -27,7 +27,8 @@ Examples:
   glocal stream get orders --open --signed-by alice.pem   only what alice has sealed for you";
 
 /// Shortest and longest interval at which `--follow` polls for a new message.
-const PAUSES: Backoff<Duration> = Backoff { first: Duration::from_millis(25), longest: Duration::from_millis(400) };
+const POLL_INTERVALS: Backoff<Duration> =
+    Backoff { first: Duration::from_millis(25), longest: Duration::from_millis(400) };
 
 /// Arguments of `glocal stream get`.
 #[derive(Debug, clap::Args)]
@@ -114,13 +115,13 @@ async fn print_range(home: &Home, args: &Args, sealer: Option<&Sealer>) -> anyho
         let Some(entry) = entry.accept(sealer) else { continue };
         entry.print(&mut out, home.json, raw_end)?;
     }
-    none_refused(sealer)?;
+    ensure_none_refused(sealer)?;
     out.finish()
 }
 
 /// Polls for the next matching message. Polling needs no consumer, and therefore no additional permissions.
 async fn await_next(home: &Home, args: &Args, from: &mut u64) -> anyhow::Result<Entry> {
-    let mut pause = PAUSES.first;
+    let mut pause = POLL_INTERVALS.first;
     let mut last_seq: Option<u64> = None;
     loop {
         if let Some(entry) = Entry::next(home, &args.stream, &args.subject, from).await? {
@@ -131,9 +132,9 @@ async fn await_next(home: &Home, args: &Args, from: &mut u64) -> anyhow::Result<
             *from = seq.saturating_add(1).max(*from);
         }
         tokio::time::sleep(pause).await;
-        pause = PAUSES.after(pause);
+        pause = POLL_INTERVALS.after(pause);
         // Only an idle stream is asked for its state, so that a busy one causes no additional requests.
-        let info = if pause == PAUSES.longest { home.info_if_told(&args.stream).await } else { None };
+        let info = if pause == POLL_INTERVALS.longest { home.optional_stream_info(&args.stream).await } else { None };
         last_seq = info.map(|info| info.state.last_seq);
         if let Some(seq) = last_seq
             && *from > args.from
@@ -146,7 +147,7 @@ async fn await_next(home: &Home, args: &Args, from: &mut u64) -> anyhow::Result<
 }
 
 /// Fails if a message was skipped, because the output is then incomplete.
-pub(super) fn none_refused(sealer: Option<&Sealer>) -> anyhow::Result<()> {
+pub(super) fn ensure_none_refused(sealer: Option<&Sealer>) -> anyhow::Result<()> {
     let count = sealer.map_or(0, Sealer::refused);
     anyhow::ensure!(count == 0, "{} could not be opened", counted(count, "message"));
     Ok(())
@@ -172,7 +173,7 @@ impl Entry {
     }
 
     /// Reads one message. Returns `None` if it is damaged.
-    pub(super) async fn read_if_sound(home: &Home, stream: &str, seq: u64) -> anyhow::Result<Option<Self>> {
+    pub(super) async fn read_if_undamaged(home: &Home, stream: &str, seq: u64) -> anyhow::Result<Option<Self>> {
         match home.streams.message(stream, json!({ "seq": seq })).await {
             Ok(message) => Ok(Some(message.into())),
             Err(error) if is_damage(&error) => Ok(None),
@@ -187,11 +188,11 @@ impl Entry {
             match home.streams.message(stream, which.clone()).await {
                 Ok(message) => break Some(Self::from(message)),
                 Err(error) if error.kind() == Some(ErrorKind::NoMessage) => break None,
-                Err(error) if error.is_outage() => home.outlast(stream, error).await?,
+                Err(error) if error.is_outage() => home.wait_for_retry(stream, error).await?,
                 Err(error) => return Err(damage::advised(home, stream, &which, error).await),
             }
         };
-        home.note_answer();
+        home.note_response();
         if let Some(entry) = &entry {
             *from = entry.seq.saturating_add(1);
         }

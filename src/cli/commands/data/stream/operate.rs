@@ -130,7 +130,7 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     if key.is_none()
         && let Some(path) = key_file
     {
-        let generated = draw_key(&path)?;
+        let generated = generate_key(&path)?;
         new_key = Some((generated.text(), path));
         key = Some(generated);
     }
@@ -138,31 +138,31 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
         return Err(anyhow!("{} exists", file.display())).hint("an export never overwrites a file; use another name");
     }
 
-    let draft = Draft::begin(&file, SECRET).with_context(|| name(&file))?;
+    let draft = Draft::begin(&file, SECRET).with_context(|| display_path(&file))?;
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
     let socket = send(common.broker, action, Some(&tenant), key)?;
     let mut out = Paced::uncached(draft.file());
     let response: Received<Exported> = receive(socket, &mut out, |_| ())?;
-    out.flush().with_context(|| name(&file))?;
+    out.flush().with_context(|| display_path(&file))?;
 
     // The key must be on stable storage before the export file appears.
     if let Some((text, path)) = new_key {
         let saved = glocal_files::create(&path, text.as_bytes(), SECRET);
-        let saved = saved.with_context(|| format!("the key file {} cannot be created", name(&path)));
+        let saved = saved.with_context(|| format!("the key file {} cannot be created", display_path(&path)));
         saved.hint("no export was written; repeat the command")?;
     }
-    draft.create().with_context(|| name(&file))?;
+    draft.create().with_context(|| display_path(&file))?;
     findings::warn_of_damage(&response.report);
     output::print(common.json, &response.json, |out| {
-        out.line(&format!("{done} the streams of {tenant} to {}", name(&file)))
+        out.line(&format!("{done} the streams of {tenant} to {}", display_path(&file)))
     })
 }
 
 /// Returns a new key, and checks that its file can be created. The file is created only after a successful export. If
 /// it were created now and deleted after a failure, another export that has read it meanwhile would lose its key.
-fn draw_key(path: &Path) -> anyhow::Result<Keys> {
+fn generate_key(path: &Path) -> anyhow::Result<Keys> {
     let trial = tempfile::tempdir_in(path.with_file_name("."));
-    let trial = trial.with_context(|| format!("the key file {} cannot be created", name(path)))?;
+    let trial = trial.with_context(|| format!("the key file {} cannot be created", display_path(path)))?;
     Ok(Keys::create(&trial.path().join("key"))?)
 }
 
@@ -201,9 +201,10 @@ pub(super) struct Import {
 pub(super) fn import(
     Import { tenant, file, key_file, replace, other_store, common }: Import,
 ) -> anyhow::Result<ExitCode> {
-    let read = |path: PathBuf| Keys::read(&path)?.with_context(|| format!("the key file {} is missing", name(&path)));
+    let read =
+        |path: PathBuf| Keys::read(&path)?.with_context(|| format!("the key file {} is missing", display_path(&path)));
     let key = key_file.map(read).transpose()?;
-    let mut input = File::open(&file).with_context(|| name(&file))?;
+    let mut input = File::open(&file).with_context(|| display_path(&file))?;
     let action = if replace { Action::Replace } else { Action::Import };
     let mut socket = send_command(common.broker, Command { other_store, ..command(action, Some(&tenant), key) })?;
     // A broker that refuses the file stops reading, and its response gives the reason.
@@ -211,13 +212,13 @@ pub(super) fn import(
     if let Err(error) = io::copy(&mut input, &mut socket)
         && !closed.contains(&error.kind())
     {
-        bail!("{}: {error}", name(&file));
+        bail!("{}: {error}", display_path(&file));
     }
     let _ = socket.shutdown(std::net::Shutdown::Write);
     let response: Received<Done> = receive(socket, &mut io::sink(), |_| ())?;
     output::print(common.json, &response.json, |out| out.line(&format!("imported the streams of {tenant}")))
 }
 
-fn name(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     path.display().to_string()
 }

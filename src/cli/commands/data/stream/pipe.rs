@@ -11,9 +11,9 @@ use rustix::fs::{FileType, fstat};
 use crate::shared::terminal::output::PipeClosed;
 
 /// Time for which the pipe is polled without sleeping. A reader that is waiting for input reads it within this time.
-const SPIN: Duration = Duration::from_micros(200);
+const SPIN_TIME: Duration = Duration::from_micros(200);
 /// Longest sleep between two polls. Polling is necessary because the kernel has no event for a pipe that becomes empty.
-const LONGEST_PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 
 /// Proof that standard output is a pipe or a FIFO.
 #[derive(Clone, Copy)]
@@ -50,8 +50,8 @@ impl Pipe {
             }
             // Sleeping for a quarter of the time waited so far keeps the added delay proportional to the wait.
             match began.elapsed() {
-                waited if waited < SPIN => std::thread::yield_now(),
-                waited => std::thread::sleep(LONGEST_PAUSE.min(waited / 4)),
+                waited if waited < SPIN_TIME => std::thread::yield_now(),
+                waited => std::thread::sleep(POLL_INTERVAL_MAX.min(waited / 4)),
             }
         }
     }

@@ -16,8 +16,8 @@ use glocal_core::text::shell_word;
 use glocal_settings::human::{duration_ns, show_duration};
 use tokio::sync::mpsc;
 
-use super::consumer::{Choice, Consumer, state};
-use super::get::{Entry, none_refused, origin_fact};
+use super::consumer::{Consumer, ConsumerArgs, state};
+use super::get::{Entry, ensure_none_refused, origin_fact};
 use super::pipe::Pipe;
 use super::worker::{BATCH_MAX, Worker};
 use crate::shared::messages::sealing::OpenArgs;
@@ -51,7 +51,7 @@ const QUICK_BATCH: Duration = Duration::from_millis(20);
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
     #[command(flatten)]
-    choice: Choice,
+    choice: ConsumerArgs,
     /// Acknowledges each message after printing it.
     #[arg(long, group = "answer")]
     ack: bool,
@@ -159,7 +159,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         }
     }
 
-    none_refused(sealer.as_ref())?;
+    ensure_none_refused(sealer.as_ref())?;
     if taken == 0 {
         return Err(nothing(&consumer, args.wait));
     }

@@ -10,7 +10,7 @@ use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
 use glocal_settings::human::duration_ns;
-use glocal_tenant::names::schedules_of;
+use glocal_tenant::names::schedules_prefix;
 use serde_json::json;
 use tokio::io::BufReader;
 use tokio::sync::{Notify, mpsc};
@@ -102,7 +102,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
                     first_error = Some(advised(home, &args, &about, &subject, error).await);
                     // The hint must not suggest `--site`, because this broker's site would have stored the message
                     // without that flag.
-                    home.set_in_vain(false);
+                    home.set_may_be_wrong_store(false);
                 }
                 Err(_) => {}
             }
@@ -138,7 +138,7 @@ fn print_confirmation(home: &Home, args: &Args, line: u64, subject: &str, about:
         "line": line, "subject": subject, "stream": stream, "seq": seq, "duplicate": duplicate, "site": stored.site,
     }));
     // Output errors are ignored. Otherwise a closed pipe would end the command successfully while input remains.
-    let _ = home.say(&value, &text);
+    let _ = home.print_result(&value, &text);
 }
 
 /// For a scheduled message, returns the site on the command's broker if that site stores the subject. A schedule
@@ -178,7 +178,7 @@ async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<Sent>) -> anyhow:
     }
     // Without --schedule, each schedule gets a random subject below this prefix.
     let schedules = match (&when, &args.schedule) {
-        (Some(_), None) => Some(schedules_of(&stream_of(home, &args.subject).await?)),
+        (Some(_), None) => Some(schedules_prefix(&stream_of(home, &args.subject).await?)),
         _ => None,
     };
     let send = async |line: u64, payload: Vec<u8>| {
@@ -219,7 +219,7 @@ async fn stream_of(home: &Home, subject: &str) -> anyhow::Result<String> {
         let first = shell_word(subject.split('.').next().unwrap_or(subject));
         let hint =
             format!("'glocal stream list' shows the stored subjects; to store this one: glocal stream create {first}");
-        with_hint(anyhow!("{} stores the subject '{subject}'", home.placed("no stream")), hint)
+        with_hint(anyhow!("{} stores the subject '{subject}'", home.with_site_name("no stream")), hint)
     })
 }
 
@@ -269,9 +269,9 @@ fn advised_under_grant(home: &Home, about: &str, subject: &str, error: &RequestE
             Some(with_hint(error, "nothing is stored; try again later"))
         }
         RequestError::Denied(denied) => {
-            Some(with_hint(anyhow!("{about}: {error}"), grants::after_refusal(subject, denied)?))
+            Some(with_hint(anyhow!("{about}: {error}"), grants::refusal_hint(subject, denied)?))
         }
-        RequestError::Timeout => Some(outcome_unknown(about, error.clone(), &grants::after_silence(owner, subject))),
+        RequestError::Timeout => Some(outcome_unknown(about, error.clone(), &grants::timeout_hint(owner, subject))),
         _ => None,
     }
 }

@@ -37,16 +37,16 @@ pub(super) struct QuarantineArgs {
 
 impl QuarantineArgs {
     /// Returns the selected messages, or `None` without `--quarantine`.
-    pub(super) fn selection<'a>(&'a self, stream: &'a str) -> Option<Selected<'a>> {
+    pub(super) fn selection<'a>(&'a self, stream: &'a str) -> Option<QuarantineSelection<'a>> {
         if !self.quarantine {
             return None;
         }
-        Some(Selected { stream, site: self.from.as_deref(), filter: self.subject.as_deref() })
+        Some(QuarantineSelection { stream, site: self.from.as_deref(), filter: self.subject.as_deref() })
     }
 }
 
 /// Selection of messages in the quarantine of a stream.
-pub(super) struct Selected<'a> {
+pub(super) struct QuarantineSelection<'a> {
     pub(super) stream: &'a str,
     pub(super) site: Option<&'a str>,
     pub(super) filter: Option<&'a str>,
@@ -65,7 +65,7 @@ struct Page {
     cursor: Value,
 }
 
-impl Selected<'_> {
+impl QuarantineSelection<'_> {
     /// Prints at most `count` messages.
     pub(super) async fn list(&self, home: &Home, count: usize) -> anyhow::Result<ExitCode> {
         let mut items = Vec::new();
@@ -73,8 +73,9 @@ impl Selected<'_> {
             items.extend(page.messages);
             items.len() <= count
         };
-        self.walk(home, "LIST", collect).await?;
-        let mut found = items.iter().take(count).map(|item| self.shown(item)).collect::<anyhow::Result<Vec<_>>>()?;
+        self.for_each_page(home, "LIST", collect).await?;
+        let mut found =
+            items.iter().take(count).map(|item| self.message_json(item)).collect::<anyhow::Result<Vec<_>>>()?;
         if items.len() > count {
             complain(
                 "note",
@@ -106,10 +107,10 @@ impl Selected<'_> {
             }
             true
         };
-        self.walk(home, "RELEASE", add).await?;
+        self.for_each_page(home, "RELEASE", add).await?;
         let kept: u64 = reasons.values().sum();
-        let line = format!("released {} from {}", counted(released, "message"), home.placed(&self.title()));
-        let code = home.say(&json!({ "redriven": released, "kept": kept }), &line)?;
+        let line = format!("released {} from {}", counted(released, "message"), home.with_site_name(&self.title()));
+        let code = home.print_result(&json!({ "redriven": released, "kept": kept }), &line)?;
         if kept == 0 {
             return Ok(code);
         }
@@ -130,13 +131,13 @@ impl Selected<'_> {
             purged += page.purged;
             true
         };
-        self.walk(home, "DISCARD", add).await?;
-        let line = format!("deleted {} of {}", counted(purged, "message"), home.placed(&self.title()));
-        home.say(&json!({ "success": true, "purged": purged }), &line)
+        self.for_each_page(home, "DISCARD", add).await?;
+        let line = format!("deleted {} of {}", counted(purged, "message"), home.with_site_name(&self.title()));
+        home.print_result(&json!({ "success": true, "purged": purged }), &line)
     }
 
     /// Requests one page after the other, as long as `take` returns true.
-    async fn walk(&self, home: &Home, action: &str, mut take: impl FnMut(Page) -> bool) -> anyhow::Result<()> {
+    async fn for_each_page(&self, home: &Home, action: &str, mut take: impl FnMut(Page) -> bool) -> anyhow::Result<()> {
         if let Some(warning) = self.filter.and_then(topic_warning) {
             complain("warning", &warning);
         }
@@ -167,7 +168,7 @@ impl Selected<'_> {
     }
 
     /// Returns a listed message in the form of `stream get --json`, with its sequence at the site.
-    fn shown(&self, item: &Value) -> anyhow::Result<Value> {
+    fn message_json(&self, item: &Value) -> anyhow::Result<Value> {
         let Some(subject) = at(item, "/subject").as_str() else {
             return Ok(json!({ "site": at(item, "/site"), "reason": at(item, "/reason"), "payload": "" }));
         };

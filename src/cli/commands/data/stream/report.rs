@@ -19,7 +19,7 @@ use crate::shared::streams::listing::{closed_line, print_list, print_rows, warn_
 use crate::shared::streams::site_data::SiteData;
 use crate::shared::streams::{at_sites, copies};
 use crate::shared::terminal::fields::{cells, text, without_nulls};
-use crate::shared::terminal::output::{self, Out, counted, escape, further_table};
+use crate::shared::terminal::output::{self, Out, counted, escape, print_further_table};
 use crate::shared::terminal::units::show_time;
 
 /// Arguments of `glocal stream list`.
@@ -29,7 +29,7 @@ pub(super) struct List {}
 
 /// Runs `glocal stream list`.
 pub(super) async fn list(home: &Home, _: List) -> anyhow::Result<ExitCode> {
-    let streams = home.repeat("streams", || home.streams.list_streams()).await?;
+    let streams = home.with_retry("streams", || home.streams.list_streams()).await?;
     let row = |StreamInfo { config, state, .. }: &StreamInfo| {
         vec![
             escape(config.name.as_bytes()),
@@ -53,7 +53,7 @@ pub(super) async fn list(home: &Home, _: List) -> anyhow::Result<ExitCode> {
 }
 
 fn no_streams(home: &Home) -> String {
-    format!("{}; 'glocal stream create NAME{}' makes one", home.placed("no streams"), home.site_flag())
+    format!("{}; 'glocal stream create NAME{}' makes one", home.with_site_name("no streams"), home.site_flag())
 }
 
 /// Arguments of `glocal stream info`.
@@ -78,8 +78,8 @@ pub(super) struct Info {
 
 /// Runs `glocal stream info`.
 pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<ExitCode> {
-    let info = home.repeat(&stream, || home.streams.stream_info(&stream)).await?;
-    let consumers = home.repeat(&stream, || home.streams.list_consumers(&stream)).await?;
+    let info = home.with_retry(&stream, || home.streams.stream_info(&stream)).await?;
+    let consumers = home.with_retry(&stream, || home.streams.list_consumers(&stream)).await?;
     let facts = fact_rows(home, &info, &consumers);
     let data = SiteData::of(home, &info).await;
     let response = info.json();
@@ -99,7 +99,7 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         at_sites::print(out, &info, &data)?;
         copies::print(out, info.copies(), &data)?;
         let header = ["CONSUMER", "PENDING", "OPEN", "PULLS", "LEASE", "DELIVERIES", "STATE", "SUBJECTS"];
-        further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())
+        print_further_table(out, &header, &consumers.iter().map(consumer_row).collect::<Vec<_>>())
     })
 }
 
@@ -127,9 +127,9 @@ fn fact_rows(home: &Home, info: &StreamInfo, consumers: &[ConsumerInfo]) -> Vec<
         ("quarantine", quarantine_bytes(config).map(|bytes| format!("up to {} for each site", show_size(bytes)))),
         ("set-aside", quarantined(info)),
         ("senders", config.metadata.get(SENDER_KEY).filter(|value| *value == "true").map(|_| "stored".to_owned())),
-        ("ordered", names_of(consumers, |config| config.max_ack_pending_per_subject.is_some())),
-        ("sync-acks", names_of(consumers, |config| has_sync(config, "acks"))),
-        ("sync-none", names_of(consumers, |config| has_sync(config, "none"))),
+        ("ordered", consumer_names_where(consumers, |config| config.max_ack_pending_per_subject.is_some())),
+        ("sync-acks", consumer_names_where(consumers, |config| has_sync(config, "acks"))),
+        ("sync-none", consumer_names_where(consumers, |config| has_sync(config, "none"))),
     ];
     facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect()
 }
@@ -144,7 +144,7 @@ fn quarantined(info: &StreamInfo) -> Option<String> {
 }
 
 /// Returns the names of the consumers that have a setting, if there are any.
-fn names_of(consumers: &[ConsumerInfo], has_it: impl Fn(&ConsumerConfig) -> bool) -> Option<String> {
+fn consumer_names_where(consumers: &[ConsumerInfo], has_it: impl Fn(&ConsumerConfig) -> bool) -> Option<String> {
     let names: Vec<_> = consumers.iter().filter(|info| has_it(&info.config)).map(|info| &*info.name).collect();
     if names.is_empty() { None } else { Some(escape(names.join(" ").as_bytes())) }
 }

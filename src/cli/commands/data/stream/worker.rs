@@ -102,10 +102,10 @@ impl<'w> Worker<'w> {
             if pull.is_unanswered() { Err(StreamError::from(RequestError::Timeout)) } else { Ok(()) }
         };
         match self.home.with_spinner(pulled).await {
-            Ok(()) => self.home.note_answer(),
+            Ok(()) => self.home.note_response(),
             // Messages that have arrived are leased, so they are printed first. The next pull gets the error again.
             Err(_) if !batch.is_empty() => {}
-            Err(error) => self.home.outlast(&self.consumer.title, error).await?,
+            Err(error) => self.home.wait_for_retry(&self.consumer.title, error).await?,
         }
         Ok(batch)
     }
@@ -119,7 +119,7 @@ impl<'w> Worker<'w> {
             match streams.acknowledge(pulled, how).await {
                 Ok(()) => {
                     self.set_timeout(TIMEOUT_ROUND_TRIPS * sent_at.elapsed());
-                    self.home.note_answer();
+                    self.home.note_response();
                     return Ok(());
                 }
                 Err(StreamError::Stale) if self.waits_for_home => {
@@ -131,7 +131,7 @@ impl<'w> Worker<'w> {
                         // Back off exponentially.
                         self.set_timeout(2 * timeout);
                     }
-                    self.home.outlast(&self.consumer.title, error).await?;
+                    self.home.wait_for_retry(&self.consumer.title, error).await?;
                 }
             }
         }

@@ -11,7 +11,7 @@ use glocal_enroll::Applicant;
 use glocal_fabric::inspect::date;
 use serde_json::json;
 
-use super::{Args, checks, unsaved_proxy, warn};
+use super::{Args, checks, unsaved_proxy_warning, warn};
 use crate::shared::connection::context_store::Store;
 use crate::shared::connection::forms;
 use crate::shared::connection::keys::{BrokerAccess, Keys, Stored, urls};
@@ -61,7 +61,7 @@ pub(super) fn join(
 /// Shows the result of an earlier join with the same token.
 pub(super) fn show_again(stored: &Stored, args: &Args, forms: &Forms) -> anyhow::Result<ExitCode> {
     let saved = Store::open()?.load(&stored.name).and_then(|saved| saved.proxy()).unwrap_or_default();
-    let warning = unsaved_proxy(args, saved.as_ref(), &format!("the context '{}'", stored.name), true);
+    let warning = unsaved_proxy_warning(args, saved.as_ref(), &format!("the context '{}'", stored.name), true);
     let form_files = write_forms(stored, forms)?;
     show(stored, &form_files, args.json, warning.as_slice())
 }

@@ -18,8 +18,8 @@ use glocal_fabric::apply::now;
 use glocal_node::context::home::missing_streams;
 use serde_json::json;
 
-use super::{Args, checks, unsaved_proxy, warn};
-use crate::shared::connection::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
+use super::{Args, checks, unsaved_proxy_warning, warn};
+use crate::shared::connection::http_proxy::{PASSWORD_FILE, ProxyKeys, save_password};
 use crate::shared::connection::join_lock::JoinLock;
 use crate::shared::connection::keys::key_in;
 use crate::shared::connection::retry::patiently;
@@ -106,7 +106,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         Ok(renewal_warning.into_iter().chain(edge_warnings).collect::<Vec<_>>())
     })?;
     if !is_first {
-        warnings.extend(kept_settings(&installation, &files));
+        warnings.extend(outdated_config_warning(&installation, &files));
     }
     // After a revocation, the certificate's validity begins at the controller's time, which may be slightly ahead.
     while now() < chain.name().not_before {
@@ -135,7 +135,7 @@ fn check_ports(installation: &Installation, node: &NodeId, files: &NodeFiles) ->
 }
 
 /// Returns a warning if the configuration from an earlier join differs from the plan.
-fn kept_settings(installation: &Installation, files: &NodeFiles) -> Option<String> {
+fn outdated_config_warning(installation: &Installation, files: &NodeFiles) -> Option<String> {
     let config = Config::load(&installation.config(), &[], []).ok()?.config;
     let edits = configured::missing_edits(&config, &files.settings)?;
     Some(format!(
@@ -153,7 +153,7 @@ pub(super) fn saved_proxy(installation: &Installation) -> Option<Proxy> {
 fn save_proxy(installation: &Installation, proxy: &Proxy) -> anyhow::Result<String> {
     let mut lines = format!("\n{}", toml::to_string(&ProxyKeys::of(proxy, None))?);
     if let Some(password) = proxy.reveal_password()? {
-        installation.as_owner(|| keep_password(&installation.dir, &password))?;
+        installation.as_owner(|| save_password(&installation.dir, &password))?;
         output::note(&format!("The proxy's password is in {}.", quoted(&installation.dir.join(PASSWORD_FILE))));
         lines += &format!("proxy_password_file = {}\n", installation.setting(PASSWORD_FILE));
     }
@@ -178,7 +178,7 @@ fn check_installation(installation: &Installation, node: &NodeId, applicant: &Ap
             let text = format!("'{}' configures this broker with copied files", installation.config().display());
             refuse(text, "move that file away; stored messages stay")
         }
-        _ if installation.runs_by_hand() => refuse(format!("a broker is running in '{dir}'"), "stop it first"),
+        _ if installation.runs_outside_service() => refuse(format!("a broker is running in '{dir}'"), "stop it first"),
         _ => Ok(()),
     }
 }
@@ -197,7 +197,7 @@ pub(super) fn start(
         let file = quoted(&config);
         warnings.push(format!("--remote-status is not saved, because {file} exists; set remote_status = true there"));
     }
-    warnings.extend(unsaved_proxy(args, proxy.as_ref(), &quoted(&config), !has_new_files));
+    warnings.extend(unsaved_proxy_warning(args, proxy.as_ref(), &quoted(&config), !has_new_files));
     let proxy = proxy.as_ref().map(Proxy::to_string);
     let document = json!({"broker": node.to_string(), "dir": installation.dir, "config": config, "proxy": proxy, "warnings": warnings});
     output::print(args.json, &document, |out| {
@@ -205,7 +205,7 @@ pub(super) fn start(
     })?;
     warn(&warnings);
     if args.no_start {
-        installation.tell_start();
+        installation.print_start_command();
         return Ok(ExitCode::SUCCESS);
     }
     installation.start(has_new_files, args.detach)

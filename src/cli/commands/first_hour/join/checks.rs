@@ -21,7 +21,7 @@ use crate::shared::terminal::output::complain;
 /// Timeout of the UDP check. With a round trip of 600 ms, eight probes can get a response within this time.
 const UDP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which a probe is retransmitted.
-const RESEND: Duration = Duration::from_millis(300);
+const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// Start of a QUIC packet with a reserved version (RFC 9000 section 15), and two connection ids of 8 bytes. A server
 /// responds with its supported versions, and keeps no state (section 6.1).
 const PROBE_HEAD: &[u8] = b"\xc0\x1a\x2a\x3a\x4a\x08glocal-d\x08glocal-s";
@@ -161,7 +161,7 @@ async fn probe(target: SocketAddr) -> std::io::Result<()> {
     packet.resize(PROBE_BYTES, 0);
     loop {
         socket.send(&packet).await?;
-        if let Ok(response) = timeout(RESEND, socket.recv(&mut [0; PROBE_BYTES])).await {
+        if let Ok(response) = timeout(PROBE_INTERVAL, socket.recv(&mut [0; PROBE_BYTES])).await {
             return response.map(drop);
         }
     }

@@ -1,7 +1,7 @@
 //! Prints the part of `glocal status` about backups. At the *controller*, which manages the fabric, it also prints the
 //! health of the other brokers.
 
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_protocol::brokers::{BrokerState, BrokerStatus};
 use glocal_protocol::last_backup::LastBackup;
 
@@ -28,7 +28,7 @@ pub(super) fn away_line(brokers: &[BrokerStatus]) -> Option<String> {
         return None;
     }
     away.sort_unstable();
-    let names = some(away.iter().map(|(left_s, broker)| format!("{broker} ({} left)", span(*left_s))));
+    let names = join_first_few(away.iter().map(|(left_s, broker)| format!("{broker} ({} left)", span(*left_s))));
     Some(format!("away within the grace period: {names}"))
 }
 

@@ -9,7 +9,7 @@ use glocal_settings::human::{show_duration, show_size};
 const SITES_SHOWN: usize = 10;
 
 pub(super) fn lines(outlook: &Outlook, now: UnixTime) -> Vec<String> {
-    let mut lines: Vec<_> = outlook.sites.iter().take(SITES_SHOWN).map(site).collect();
+    let mut lines: Vec<_> = outlook.sites.iter().take(SITES_SHOWN).map(site_line).collect();
     if outlook.sites.len() > SITES_SHOWN {
         lines.push(format!("site of {} more tenants; --json lists all", outlook.sites.len() - SITES_SHOWN));
     }
@@ -18,11 +18,11 @@ pub(super) fn lines(outlook: &Outlook, now: UnixTime) -> Vec<String> {
             outlook.disk_lasts_s.map(|seconds| format!(", which lasts {} at the store's growth", span(seconds)));
         lines.push(format!("disk: room for {}{}", show_size(room_bytes), lasts.unwrap_or_default()));
     }
-    lines.push(sessions(outlook, now));
+    lines.push(sessions_line(outlook, now));
     lines
 }
 
-fn site(site: &SiteOutlook) -> String {
+fn site_line(site: &SiteOutlook) -> String {
     let title = format!("site {} of {}", site.site, site.tenant);
     let quota = show_size(site.quota_bytes);
     let Some(stored_bytes) = site.stored_bytes else { return format!("{title}: quota {quota}, usage not known") };
@@ -34,7 +34,7 @@ fn site(site: &SiteOutlook) -> String {
     format!("{title}: {} of {quota}, {growth}", show_size(stored_bytes))
 }
 
-fn sessions(outlook: &Outlook, now: UnixTime) -> String {
+fn sessions_line(outlook: &Outlook, now: UnixTime) -> String {
     let until = UnixTime(outlook.new_sessions_until);
     let cause = &outlook.limited_by;
     let open = UnixTime(outlook.open_sessions_until);
@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(shown[0], "site plant of acme: 1 MiB of 1 GiB, lasts 42.6d at 1 MiB per hour");
         assert_eq!(shown[1], "disk: room for 1024 GiB, which lasts over a year at the store's growth");
         assert!(shown[2].starts_with("without its link: new sessions for 1d, until the bundle ends at 1970-01-02"));
-        assert!(sessions(&outlook, UnixTime(86_400)).starts_with("no new sessions since the bundle ended"));
+        assert!(sessions_line(&outlook, UnixTime(86_400)).starts_with("no new sessions since the bundle ended"));
     }
 }

@@ -1,7 +1,7 @@
 //! Prints a broker's list of problems, and gives the verdict of `glocal status --check`.
 
 use anyhow::anyhow;
-use glocal_node::ops::problems::{Findings, of_older};
+use glocal_node::ops::problems::{Findings, of_old_release};
 use glocal_protocol::health::Kind;
 use glocal_protocol::problems::{Level, Problem, Summary};
 use glocal_protocol::status::Status;
@@ -10,7 +10,7 @@ use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::{self, counted};
 
 /// Maximum number of problems that get a line without `--all`. With the summary, they fit on one screen.
-const LINES: usize = 20;
+const LINES_MAX: usize = 20;
 
 /// The problems of one broker, the most severe first.
 pub(super) struct List {
@@ -19,22 +19,27 @@ pub(super) struct List {
     omitted: usize,
     pub(super) summary: Option<Summary>,
     /// Release of the broker, if it is too old to report a list of problems.
-    older: Option<String>,
+    outdated_release: Option<String>,
 }
 
 impl List {
     pub(super) fn of(status: &Status) -> Self {
         let Some(problems) = status.problems.clone() else {
-            let Findings { problems, summary, .. } = of_older(status);
-            return Self { problems, omitted: 0, summary, older: Some(status.version.clone()) };
+            let Findings { problems, summary, .. } = of_old_release(status);
+            return Self { problems, omitted: 0, summary, outdated_release: Some(status.version.clone()) };
         };
-        Self { problems, omitted: status.problems_omitted.unwrap_or(0), summary: status.summary, older: None }
+        Self {
+            problems,
+            omitted: status.problems_omitted.unwrap_or(0),
+            summary: status.summary,
+            outdated_release: None,
+        }
     }
 
     /// Returns a line for each of the most severe problems, and one that counts the others.
     pub(super) fn lines(&self, lists_all: bool) -> Vec<String> {
         let mut lines: Vec<_> =
-            self.problems.iter().take(if lists_all { usize::MAX } else { LINES }).map(line).collect();
+            self.problems.iter().take(if lists_all { usize::MAX } else { LINES_MAX }).map(line).collect();
         let more = self.problems.len() - lines.len() + self.omitted;
         if more > 0 {
             let flag = if lists_all { "--tenant shows those of one tenant" } else { "--all lists them" };
@@ -44,7 +49,7 @@ impl List {
     }
 
     /// Returns the lines of the problems that can prevent a new bundle from reaching this broker.
-    pub(super) fn about_rules(&self) -> impl Iterator<Item = String> {
+    pub(super) fn bundle_problem_lines(&self) -> impl Iterator<Item = String> {
         let is_about_rules = |problem: &&Problem| {
             problem.brokers.is_empty() && matches!(problem.kind, Kind::Bundle | Kind::File | Kind::Enrolment)
         };
@@ -53,7 +58,7 @@ impl List {
 
     /// Fails if a problem is critical, or if the state of a broker is not known yet.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        if let Some(release) = &self.older {
+        if let Some(release) = &self.outdated_release {
             output::note(&format!(
                 "this broker runs {release}, which does not judge its refusals; restart it to upgrade it"
             ));

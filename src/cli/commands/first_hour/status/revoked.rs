@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use super::problems::List;
 use crate::shared::machine::report::print_lines;
-use crate::shared::machine::socket::{Broker, DEADLINE};
+use crate::shared::machine::socket::{Broker, RESPONSE_TIMEOUT};
 use crate::shared::terminal::failure::WithHint;
 use crate::shared::terminal::output::{self, escape};
 
@@ -48,7 +48,7 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
     let issuer = own_ca::issuer_in(&chain, der)
         .with_context(|| format!("{name}: lacks the certificate of its CA"))
         .hint("append regions/<region>/ca.pem of the fabric directory, or the tenant's own CA, to the file")?;
-    let status: Status = broker.ask(&Request::Status(None), DEADLINE)?.report;
+    let status: Status = broker.ask(&Request::Status(None), RESPONSE_TIMEOUT)?.report;
     let bundle = &status.bundle;
     let revocations = bundle.revocations.as_ref().context("this broker does not report its revocations");
     let revocations = revocations
@@ -63,7 +63,7 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
         let verdict = if is_revoked { "revoked" } else { "NOT revoked" };
         let revision = Revision(bundle.version).in_epoch(bundle.epoch);
         print_lines(out, [format!("{name}: {verdict} at {}, bundle {revision}", status.node)])?;
-        print_lines(out, List::of(&status).about_rules())?;
+        print_lines(out, List::of(&status).bundle_problem_lines())?;
         if bundle.awaited.iter().any(|section| section.tenant == leaf.tenant.as_str()) {
             out.line(&format!("the new rules of {} have not arrived; copy this broker's bundle file", leaf.tenant))?;
         }

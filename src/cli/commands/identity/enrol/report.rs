@@ -104,7 +104,7 @@ impl glocal_devices::Report for Report {
     }
 
     fn waits(reason: &str) {
-        retry::tell(reason);
+        retry::print_reason(reason);
     }
 
     fn stops(error: DeviceError) -> anyhow::Error {

@@ -9,7 +9,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::name::NodeId;
 use glocal_enroll::Chain;
 use glocal_enroll::api::ClientInfo;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 
 use crate::shared::control::desk::AdminSession;
 use crate::shared::control::rules::SCHEDULES_STAY;
@@ -17,7 +17,7 @@ use crate::shared::terminal::failure::{rehint, with_hint};
 use crate::shared::terminal::output::{complain, note};
 
 pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
-    warn_of_one_access(&part.rules);
+    warn_of_one_sided_rules(&part.rules);
     if part.revocations.iter().any(|revocation| !held.revocations.contains(revocation)) {
         complain(
             "warning",
@@ -34,7 +34,7 @@ pub(super) fn check_own_permissions(options: &ConnectOptions, after: &Section) -
     if !AgentRule::are_closed(&after.rules) {
         return Ok(());
     }
-    let Some((identity, refusal)) = lock_out(options, after) else { return Ok(()) };
+    let Some((identity, refusal)) = find_lock_out(options, after) else { return Ok(()) };
     print_rules(&identity);
     Err(with_hint(
         refusal.into(),
@@ -56,7 +56,7 @@ pub(super) async fn explain_lock_out<T>(
     // Only the section's rules matter here, so its other fields are zero.
     let section = held.map(|held| Section::new(session.tenant.clone(), [0; 32]).with_part(held.part, 0));
     session.close().await;
-    let Some((identity, _)) = section.and_then(|section| lock_out(options, &section)) else { return Err(error) };
+    let Some((identity, _)) = section.and_then(|section| find_lock_out(options, &section)) else { return Err(error) };
     print_rules(&identity);
     let hint = "you have no rules of your own yet. Run 'glocal tenant show > rules.toml', add the two rules above, and run \
                 'glocal tenant apply rules.toml'. Then repeat this command, with these rules in its file, too";
@@ -64,12 +64,12 @@ pub(super) async fn explain_lock_out<T>(
 }
 
 /// Returns this client's identity and the refusal, if these rules would not let the client send any request.
-fn lock_out(options: &ConnectOptions, section: &Section) -> Option<(NodeId, TenantRefusal)> {
+fn find_lock_out(options: &ConnectOptions, section: &Section) -> Option<(NodeId, TenantRefusal)> {
     let chain = Chain::of(options).ok()?;
     let name = chain.name();
     let principal = Principal::announced(name.tenant.clone(), name.region.clone(), name.agent.clone());
     let identity = NodeId::new(name.region.clone()?, name.agent.clone()?);
-    let refusal = section.check_reach(&principal).err()?;
+    let refusal = section.check_no_lockout(&principal).err()?;
     Some((identity, refusal))
 }
 
@@ -102,8 +102,9 @@ pub(super) async fn warn_of_closing(session: &AdminSession, before: &Section, af
         section.rules.iter().any(|rule| !rule.deny && !rule.is_closing() && rule.selects(region, agent))
     };
     let loses = |client: &&ClientInfo| (!was_closed || has_rule(before, client)) && !has_rule(after, client);
-    let names =
-        some(clients.iter().filter(|client| client.state != "revoked").filter(loses).map(|client| &client.name));
+    let names = join_first_few(
+        clients.iter().filter(|client| client.state != "revoked").filter(loses).map(|client| &client.name),
+    );
     if !names.is_empty() {
         complain(
             "warning",
@@ -113,8 +114,8 @@ pub(super) async fn warn_of_closing(session: &AdminSession, before: &Section, af
 }
 
 /// Warns if the rules confine a fleet only in reading, or only in writing.
-fn warn_of_one_access(rules: &[AgentRule]) {
-    let allows = || rules.iter().filter(|rule| !rule.deny && !rule.is_confining());
+fn warn_of_one_sided_rules(rules: &[AgentRule]) {
+    let allows = || rules.iter().filter(|rule| !rule.deny && !rule.is_confinement_marker());
     if !allows().any(AgentRule::is_for_fleet) {
         return;
     }

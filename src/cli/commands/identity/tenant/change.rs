@@ -11,7 +11,7 @@ use glocal_core::access::bundle::{Section, TenantAnswer, TenantChange, TenantPar
 use glocal_fabric::diff;
 use glocal_fabric::plan::{PartFile, parse_tenant_file};
 use glocal_fabric::safeguard::Consent;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_protocol::revision::Revision;
 use glocal_settings::ConfigErrors;
 use glocal_tenant::declared::Declared;
@@ -119,7 +119,7 @@ impl Change<'_> {
             return Err(ConfigErrors::sorted(steps.mistakes).into());
         }
         super::quarantine::recommend(&held, declared, &steps, &file.part);
-        let warnings = PurposeScope { held: &held, declared, steps: &steps }.expand(file)?;
+        let warnings = PurposeScope { home: &held, declared, steps: &steps }.expand(file)?;
         steps.warnings.extend(warnings);
         Ok((held, steps))
     }
@@ -138,14 +138,14 @@ impl Change<'_> {
             safeguard::check_request(self.options, &desk.tenant, (&held.part, &file.part), &self.consent).await?;
             cautions::check_own_permissions(self.options, &after)?;
             if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
-                desk.check_releases().await?;
+                desk.check_fleet_rule_support().await?;
             }
             if after.confines_sites() && !before.confines_sites() {
                 desk.check_confinement(file.part.clone()).await?;
             }
             super::paths::check(desk, self.options, (&before, &after), &self.consent).await?;
             cautions::warn_of_closing(desk, &before, &after).await;
-            super::confinement::tell(desk, self.options, &before, &after).await;
+            super::confinement::report(desk, self.options, &before, &after).await;
         }
         Ok(Rules { desk, file, held, lines })
     }
@@ -206,8 +206,8 @@ impl Change<'_> {
         let queries_brokers = rules.as_ref().is_some_and(|rules| self.wait.wait.is_some() || !rules.lines.is_empty());
         let reporter = if queries_brokers { Reporter::open(self.options, self.wait).await? } else { None };
         if let Some(home) = home {
-            requests::make(home, &steps.steps, &send_mode).await?;
-            for stream in &steps.copies {
+            requests::apply(home, &steps.steps, &send_mode).await?;
+            for stream in &steps.with_new_origins {
                 copies::warn_of_origins(home, stream).await;
             }
         }
@@ -220,12 +220,12 @@ impl Change<'_> {
             None => Vec::new(),
         };
         self.print(&lines, version, &lacking, !declared.is_empty())?;
-        at_sites::tell(&lacking, self.wait.wait.is_some())?;
+        at_sites::report_lacking(&lacking, self.wait.wait.is_some())?;
         if let Some((reporter, version)) = reporter.zip(version) {
             let pending = reporter.pending(version).await;
             reach::require(self.wait, version, pending.as_deref())?;
             if let Some(pending) = pending.filter(|pending| !pending.is_empty()) {
-                let names = some(pending.iter().map(|name| escape(name.as_bytes())));
+                let names = join_first_few(pending.iter().map(|name| escape(name.as_bytes())));
                 complain(
                     "warning",
                     &format!("these brokers have not confirmed the new rules, and may still use the old ones: {names}"),
@@ -291,7 +291,7 @@ impl Rules<'_> {
         let checks_fleets = part.has_fleet_rules() && part.rules != held.part.rules;
         let response = desk.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await;
         if response.is_err() && !steps.steps.is_empty() {
-            requests::tell_done(steps.steps.iter());
+            requests::print_completed(steps.steps.iter());
         }
         let version = response?.version;
         if checks_fleets {

@@ -12,7 +12,7 @@ use glocal_core::limits::USAGE_ROWS_MAX;
 use glocal_core::name::{Label, NodeId, SiteName};
 use glocal_engine::inquiry::usage::{Query, Row};
 use glocal_fabric::confinement;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use serde_json::Value;
 
 use crate::shared::connection::connect::connect;
@@ -25,7 +25,7 @@ use crate::shared::terminal::output::{complain, escape};
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the permissions of confined sites under new rules, and warns of the access that a stolen site would have.
-pub(super) async fn tell(session: &AdminSession, options: &ConnectOptions, before: &Section, after: &Section) {
+pub(super) async fn report(session: &AdminSession, options: &ConnectOptions, before: &Section, after: &Section) {
     if before.confines_sites() && !after.confines_sites() {
         complain(
             "warning",
@@ -51,27 +51,28 @@ pub(super) async fn tell(session: &AdminSession, options: &ConnectOptions, befor
     if before.confines_sites() || regions.is_empty() {
         return;
     }
-    let names = some(regions.iter());
+    let names = join_first_few(regions.iter());
     complain("warning", &format!("the brokers in {names} become confined, and admit only clients of their own region"));
     let Ok(client) = connect(options.clone()).await else {
         return complain("note", "their clients and copies were not checked, because no broker admits this client");
     };
     let confined = reach.sites.into_iter().filter(|(_, region)| reach.site_regions.contains(region));
-    tell_of_copies(&client, &Vec::from_iter(confined.map(|(site, _)| site))).await;
-    tell_of_clients(client, &regions).await;
+    warn_of_stopped_replication(&client, &Vec::from_iter(confined.map(|(site, _)| site))).await;
+    warn_of_refused_clients(client, &regions).await;
 }
 
-async fn tell_of_clients(client: Client, regions: &[Label]) {
+async fn warn_of_refused_clients(client: Client, regions: &[Label]) {
     let mut surveyor = Surveyor::new(InquiryRoute::Session(Inquirer::new(client, TIMEOUT)), None);
     let survey = surveyor.survey(Query { limit: USAGE_ROWS_MAX - 1, ..Query::default() }).await;
     surveyor.close().await;
     let Ok(survey) = survey else {
         return complain("note", "their clients were not checked; 'glocal sessions' lists them");
     };
-    let foreign_clients: BTreeSet<_> = survey.report.agents.iter().flat_map(|row| strangers(row, regions)).collect();
+    let foreign_clients: BTreeSet<_> =
+        survey.report.agents.iter().flat_map(|row| refused_sessions(row, regions)).collect();
     warn_of("these clients lose their sessions there", foreign_clients.iter());
     if !survey.silent.is_empty() {
-        let silent = some(survey.silent.iter().map(|silent| escape(silent.node.as_bytes())));
+        let silent = join_first_few(survey.silent.iter().map(|silent| escape(silent.node.as_bytes())));
         complain("note", &format!("the clients of {silent} were not checked, for lack of an answer"));
     }
     if survey.report.counts.agents > survey.report.agents.len() {
@@ -81,7 +82,7 @@ async fn tell_of_clients(client: Client, regions: &[Label]) {
 
 /// Returns `<client> at <broker>` for each broker of a client that is in one of `regions`, but not in the client's
 /// region.
-fn strangers(row: &Row, regions: &[Label]) -> Vec<String> {
+fn refused_sessions(row: &Row, regions: &[Label]) -> Vec<String> {
     let identity = row.agent.as_deref().and_then(|name| NodeId::parse(name).ok());
     let refuses = |broker: &NodeId| {
         regions.contains(broker.region())
@@ -96,7 +97,7 @@ fn strangers(row: &Row, regions: &[Label]) -> Vec<String> {
 }
 
 /// Warns of the streams at these sites whose replication from another store will stop.
-async fn tell_of_copies(client: &Client, sites: &[String]) {
+async fn warn_of_stopped_replication(client: &Client, sites: &[String]) {
     let list = async |site: &String| {
         let streams = client.streams(TIMEOUT).at_site(site).ok()?;
         tokio::time::timeout(TIMEOUT, streams.list("STREAM.LIST", "streams")).await.ok()?.ok()
@@ -121,7 +122,10 @@ async fn tell_of_copies(client: &Client, sites: &[String]) {
         from_home.iter(),
     );
     if !silent.is_empty() {
-        complain("note", &format!("the copies at {} were not checked, for lack of an answer", some(silent.iter())));
+        complain(
+            "note",
+            &format!("the copies at {} were not checked, for lack of an answer", join_first_few(silent.iter())),
+        );
     }
 }
 
@@ -141,7 +145,7 @@ fn origins(stream: &Value) -> impl Iterator<Item = &str> {
 }
 
 fn warn_of<'n>(effect: &str, names: impl Iterator<Item = &'n String>) {
-    let names = some(names);
+    let names = join_first_few(names);
     if !names.is_empty() {
         complain("warning", &format!("{effect}: {names}"));
     }

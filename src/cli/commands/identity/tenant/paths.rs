@@ -41,7 +41,7 @@ pub(super) async fn check(
         return Ok(());
     };
     let cut_off: Vec<_> = effects.cut_off.iter().map(|paths| escape(paths.as_bytes())).collect();
-    let revokes = before.lacking(&after.revocations).next().is_some();
+    let revokes = before.missing_revocations(&after.revocations).next().is_some();
     if !effects.is_in_force && !revokes {
         let hazards = cut_off.iter().map(|paths| Hazard::CutsOff(session.tenant.clone(), paths.clone()));
         consent.check(hazards.collect()).map_err(|hazards| refused(&hazards))?;
@@ -61,7 +61,7 @@ pub(super) async fn check(
 async fn ask_broker(options: &ConnectOptions) -> anyhow::Result<ConfinementEffects> {
     let client = connect(options.clone()).await?;
     let inquirer = Inquirer::new(client.clone(), TIMEOUT);
-    let effects = async { inquirer.desk(None).await?.ask(None, Question::Confinement).await }.await;
+    let effects = async { inquirer.open_inbox(None).await?.ask(None, Question::Confinement).await }.await;
     client.close().await;
     effects
 }

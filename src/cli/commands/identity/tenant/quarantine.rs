@@ -2,7 +2,7 @@
 
 use glocal_client::StreamConfig;
 use glocal_core::access::bundle::{AgentRule, TenantPart};
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_tenant::declared::Declared;
 use glocal_tenant::steps::{HomeState, Steps};
 use glocal_tenant::stream_settings::quarantine_bytes;
@@ -15,7 +15,7 @@ use crate::shared::terminal::output::{complain, escape};
 pub(super) fn recommend(held: &HomeState, declared: &Declared, steps: &Steps, part: &TenantPart) {
     // The home reports confinement too, because the operator's plan can also confine the sites.
     let is_confined = held.usage.get("has_confined_sites") == Some(&Value::Bool(true));
-    if !is_confined && !part.rules.iter().any(AgentRule::is_confining) {
+    if !is_confined && !part.rules.iter().any(AgentRule::is_confinement_marker) {
         return;
     }
     let is_decided = |stream: &StreamConfig| {
@@ -24,7 +24,7 @@ pub(super) fn recommend(held: &HomeState, declared: &Declared, steps: &Steps, pa
     };
     let collects = |stream: &StreamConfig| stream.sources.iter().any(|source| source.site_name().is_some());
     let exposed = steps.streams.values().filter(|stream| collects(stream) && !is_decided(stream));
-    let names = some(exposed.map(|stream| escape(stream.name.as_bytes())));
+    let names = join_first_few(exposed.map(|stream| escape(stream.name.as_bytes())));
     if !names.is_empty() {
         let risk = format!("one message that a confined site may no longer write stops its replication into {names}");
         complain(

@@ -38,12 +38,12 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
         return Ok(SendMode::Singly(Vec::new()));
     }
     let mut limitation = "the home has a release before 0.9.0";
-    if held.takes_sets() && asks_home {
+    if held.supports_change_sets() && asks_home {
         match send_set(home, steps, false).await {
             Err(error) if is_too_large(&error) => limitation = "the changes are too many for one request",
             response => {
                 let response = response.map_err(|error| refusal_of_set(home, steps, error))?;
-                require(&Outcome::deserialize(response)?, steps)?;
+                ensure_accepted(&Outcome::deserialize(response)?, steps)?;
                 return Ok(SendMode::Together);
             }
         }
@@ -52,7 +52,7 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
     let mut rehearsal = rehearsal(held, known_sites(home, all).await)?;
     let as_one_set = check_locally(&mut rehearsal, steps);
     if let Some(outcome) = &as_one_set {
-        require(outcome, steps)?;
+        ensure_accepted(outcome, steps)?;
     }
     if as_one_set.is_none() || asks_home {
         let order = find_order(&mut rehearsal, steps).map_err(|errors| {
@@ -69,27 +69,27 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
 }
 
 /// Sends the steps. After a failure, prints the steps that have succeeded.
-pub(super) async fn make(home: &Home, steps: &[Step], way: &SendMode) -> anyhow::Result<()> {
+pub(super) async fn apply(home: &Home, steps: &[Step], way: &SendMode) -> anyhow::Result<()> {
     let mut made = Vec::new();
     let result = match way {
-        SendMode::Together => make_together(home, steps, &mut made).await,
-        SendMode::Singly(order) => make_singly(home, steps, order, &mut made).await,
+        SendMode::Together => apply_together(home, steps, &mut made).await,
+        SendMode::Singly(order) => apply_singly(home, steps, order, &mut made).await,
     };
     if result.is_err() && !made.is_empty() {
-        tell_done(made.iter().filter_map(|index| steps.get(*index)));
+        print_completed(made.iter().filter_map(|index| steps.get(*index)));
     }
     result
 }
 
 /// Prints the steps that an apply has completed before it failed.
-pub(super) fn tell_done<'s>(steps: impl Iterator<Item = &'s Step>) {
+pub(super) fn print_completed<'s>(steps: impl Iterator<Item = &'s Step>) {
     for line in steps.flat_map(|step| &step.lines) {
         complain("note", &format!("done: {}", escape(line.as_bytes())));
     }
     complain("note", "for the rest, remove the cause, and run the same command again");
 }
 
-async fn make_together(home: &Home, steps: &[Step], made: &mut Vec<usize>) -> anyhow::Result<()> {
+async fn apply_together(home: &Home, steps: &[Step], made: &mut Vec<usize>) -> anyhow::Result<()> {
     let response = send_set(home, steps, true).await.map_err(|error| {
         let repeat = "the home may have made some of the changes: 'glocal tenant diff' shows the rest; run the same \
                       command again to apply them";
@@ -98,10 +98,10 @@ async fn make_together(home: &Home, steps: &[Step], made: &mut Vec<usize>) -> an
     })?;
     let outcome = Outcome::deserialize(response)?;
     made.clone_from(&outcome.made);
-    Ok(require(&outcome, steps)?)
+    Ok(ensure_accepted(&outcome, steps)?)
 }
 
-async fn make_singly(home: &Home, steps: &[Step], order: &[usize], made: &mut Vec<usize>) -> anyhow::Result<()> {
+async fn apply_singly(home: &Home, steps: &[Step], order: &[usize], made: &mut Vec<usize>) -> anyhow::Result<()> {
     for (index, step) in order.iter().filter_map(|index| Some((*index, steps.get(*index)?))) {
         home.ask(&step.title, &step.request, step.body.clone()).await?;
         made.push(index);
@@ -143,9 +143,9 @@ async fn known_sites(home: &Home, steps: &Steps) -> Vec<SiteName> {
 }
 
 /// Fails with the refusals of a set of changes, and prints how many refusals the home has omitted.
-fn require(outcome: &Outcome, steps: &[Step]) -> Result<(), ConfigErrors> {
+fn ensure_accepted(outcome: &Outcome, steps: &[Step]) -> Result<(), ConfigErrors> {
     if let more @ 1.. = outcome.omitted() {
         complain("note", &format!("the errors below leave out {}", counted(more as u64, "further table")));
     }
-    outcome.require(steps)
+    outcome.require_success(steps)
 }

@@ -7,10 +7,10 @@ use glocal_client::{BucketKind, ConsumerConfig, StreamConfig};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_fabric::words::quoted;
 use glocal_tenant::bucket_settings::BucketSettings;
-use glocal_tenant::declared::{Declared, is_of_bucket};
+use glocal_tenant::declared::{Declared, is_bucket_stream};
 use glocal_tenant::site_mark;
 use glocal_tenant::steps::{HomeState, lines, reads_all};
-use glocal_tenant::stream_settings::{ConsumerSettings, StreamSettings, collide, own_subjects};
+use glocal_tenant::stream_settings::{ConsumerSettings, StreamSettings, filters_overlap, own_subjects};
 use glocal_tenant::table::{Keys, Settings};
 use serde_json::Value;
 
@@ -29,12 +29,12 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
     }
     let mut held = HomeState { usage, ..HomeState::default() };
 
-    for info in home.repeat("streams", || home.streams.list_streams()).await? {
+    for info in home.with_retry("streams", || home.streams.list_streams()).await? {
         let name = info.config.name.clone();
         let is_needed = declared.is_none_or(|file| file.consumers.iter().any(|entry| entry.settings.stream == name));
         let is_declared = declared.is_some_and(|file| file.streams.iter().any(|entry| entry.name == name));
         if info.state.consumer_count > 0 && (is_needed || is_declared) {
-            let consumers = home.repeat(&name, || home.streams.list_consumers(&name)).await;
+            let consumers = home.with_retry(&name, || home.streams.list_consumers(&name)).await;
             // Other consumers only improve a warning, so a client without the permission to list them can continue.
             let consumers = if is_needed { consumers? } else { consumers.unwrap_or_default() };
             held.consumers
@@ -92,15 +92,15 @@ pub(super) fn render(held: &HomeState) -> String {
                 };
                 push("bucket", &[("name", &bucket.name)], &BucketSettings::keys(&settings));
             }
-            _ if is_of_bucket(name) => {
+            _ if is_bucket_stream(name) => {
                 complain("note", &format!("{name} is left out, because the file has no table for it"));
             }
             _ => push("stream", &[("name", name)], &StreamSettings::keys(config)),
         }
     }
-    for ((stream, name), config) in held.consumers.iter().filter(|(_, config)| is_of_workers(config)) {
+    for ((stream, name), config) in held.consumers.iter().filter(|(_, config)| is_worker_consumer(config)) {
         let mut keys = ConsumerSettings::keys(config);
-        if held.streams.get(stream).is_some_and(|stream| has_followed(config, stream)) {
+        if held.streams.get(stream).is_some_and(|stream| has_obsolete_filters(config, stream)) {
             keys.retain(|(key, _)| *key != "subjects");
         }
         push("consumer", &[("stream", stream), ("name", name)], &keys);
@@ -110,15 +110,15 @@ pub(super) fn render(held: &HomeState) -> String {
 
 /// Returns true for a consumer whose filters cover all subjects of its stream, plus subjects that the stream no longer
 /// has. Applying such a list to a new tenant would be refused.
-fn has_followed(consumer: &ConsumerConfig, stream: &StreamConfig) -> bool {
-    let is_former = |filter| !stream.subjects.iter().any(|subject| collide(subject, filter));
+fn has_obsolete_filters(consumer: &ConsumerConfig, stream: &StreamConfig) -> bool {
+    let is_former = |filter| !stream.subjects.iter().any(|subject| filters_overlap(subject, filter));
     let is_plain = stream.mirror.is_none() && site_mark::own_sources(stream).next().is_none();
     is_plain && consumer.filters().any(is_former) && reads_all(consumer, own_subjects(stream).map(String::as_str))
 }
 
 /// Returns true for a durable pull consumer for workers. Returns false for a consumer that a reader, a replication or a
 /// forward has created for itself.
-fn is_of_workers(config: &ConsumerConfig) -> bool {
+fn is_worker_consumer(config: &ConsumerConfig) -> bool {
     let is_pushed = serde_json::json!(config).get("deliver_subject").is_some();
     let has_owner = ["glocal.copy", "forward_root"].iter().any(|key| config.metadata.contains_key(*key));
     !config.durable_name.is_empty() && !is_pushed && !has_owner

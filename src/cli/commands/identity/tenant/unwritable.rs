@@ -7,11 +7,11 @@ use glocal_client::{ConnectOptions, StreamConfig};
 use glocal_core::access::bundle::AgentRule;
 use glocal_core::name::NodeId;
 use glocal_enroll::Chain;
-use glocal_fabric::words::some;
-use glocal_tenant::declared::{Declared, is_of_bucket};
+use glocal_fabric::words::join_first_few;
+use glocal_tenant::declared::{Declared, is_bucket_stream};
 use glocal_tenant::site_mark;
 use glocal_tenant::steps::Steps;
-use glocal_tenant::stream_settings::{collide, covers, own_subjects};
+use glocal_tenant::stream_settings::{covers, filters_overlap, own_subjects};
 
 use super::streams;
 use crate::shared::connection::connect::connect;
@@ -24,7 +24,7 @@ use crate::shared::terminal::output::{complain, escape};
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Data that distinguishes the rules for devices from the rules for the headquarters.
-struct Places {
+struct DeviceScope {
     /// Regions with a site. Empty if there is no site yet, or if no controller has responded.
     site_regions: Vec<String>,
     administrators: Vec<NodeId>,
@@ -43,9 +43,11 @@ pub(super) async fn warn(
         return;
     }
     let lines = match (rules, streams) {
-        (Some((session, rules)), Some(streams)) => Some(Places::read(session, options).await.warnings(rules, &streams)),
-        (Some((session, rules)), None) => in_time(for_rules(options, session, rules)).await,
-        (None, Some(streams)) => in_time(for_streams(options, &streams)).await,
+        (Some((session, rules)), Some(streams)) => {
+            Some(DeviceScope::read(session, options).await.warnings(rules, &streams))
+        }
+        (Some((session, rules)), None) => with_timeout(warnings_for_rules(options, session, rules)).await,
+        (None, Some(streams)) => with_timeout(warnings_for_streams(options, &streams)).await,
         (None, None) => None,
     };
     for line in lines.unwrap_or_default() {
@@ -54,15 +56,19 @@ pub(super) async fn warn(
 }
 
 fn is_collected(stream: &StreamConfig) -> bool {
-    site_mark::is_marked(stream) && !is_of_bucket(&stream.name)
+    site_mark::is_marked(stream) && !is_bucket_stream(&stream.name)
 }
 
-async fn in_time(lines: impl Future<Output = Option<Vec<String>>>) -> Option<Vec<String>> {
+async fn with_timeout(lines: impl Future<Output = Option<Vec<String>>>) -> Option<Vec<String>> {
     tokio::time::timeout(TIMEOUT, Box::pin(lines)).await.ok().flatten()
 }
 
-async fn for_rules(options: &ConnectOptions, session: &AdminSession, rules: &[AgentRule]) -> Option<Vec<String>> {
-    let places = Places::read(session, options).await;
+async fn warnings_for_rules(
+    options: &ConnectOptions,
+    session: &AdminSession,
+    rules: &[AgentRule],
+) -> Option<Vec<String>> {
+    let places = DeviceScope::read(session, options).await;
     if places.site_regions.is_empty() {
         return None;
     }
@@ -73,17 +79,17 @@ async fn for_rules(options: &ConnectOptions, session: &AdminSession, rules: &[Ag
     Some(places.warnings(rules, &streams))
 }
 
-async fn for_streams(options: &ConnectOptions, streams: &[StreamConfig]) -> Option<Vec<String>> {
+async fn warnings_for_streams(options: &ConnectOptions, streams: &[StreamConfig]) -> Option<Vec<String>> {
     let session = AdminSession::open(options.clone(), TIMEOUT).await.ok()?;
     let lines = match session.ask(None).await {
-        Ok(held) => Some(Places::read(&session, options).await.warnings(&held.part.rules, streams)),
+        Ok(held) => Some(DeviceScope::read(&session, options).await.warnings(&held.part.rules, streams)),
         Err(_) => None,
     };
     session.close().await;
     lines
 }
 
-impl Places {
+impl DeviceScope {
     async fn read(session: &AdminSession, options: &ConnectOptions) -> Self {
         let reach = session.reach().await.unwrap_or_default();
         let listed = reach.administrators.iter().filter_map(|name| NodeId::parse(name).ok());
@@ -100,7 +106,7 @@ impl Places {
                 let mut pair = stream.subjects.iter().filter(|other| other.strip_suffix(".>").unwrap_or(other) == stem);
                 pair.any(|other| is_writable(other, &rules))
             };
-            let unused = some(own_subjects(stream).filter(|subject| !is_used(subject)));
+            let unused = join_first_few(own_subjects(stream).filter(|subject| !is_used(subject)));
             if unused.is_empty() {
                 return None;
             }
@@ -143,7 +149,7 @@ fn is_writable(subject: &str, rules: &[&AgentRule]) -> bool {
     let allowing = || rules.iter().filter(|rule| !rule.deny);
     // A client without an allow rule may write everything. Rules for single clients do not restrict the other devices.
     let are_devices_limited = allowing().any(|rule| rule.agent.is_none() || rule.is_for_fleet());
-    !are_devices_limited || allowing().any(|rule| !rule.is_closing() && collide(subject, &widest_filter(rule)))
+    !are_devices_limited || allowing().any(|rule| !rule.is_closing() && filters_overlap(subject, &widest_filter(rule)))
 }
 
 /// Returns a filter that covers every subject that a rule allows to any of its clients.
@@ -164,7 +170,7 @@ mod tests {
         let steps = Steps::between(&HomeState::default(), &declared);
         let streams = Vec::from_iter(steps.streams.into_values().filter(is_collected));
         let site_regions = site_regions.iter().map(ToString::to_string).collect();
-        let places = Places { site_regions, administrators: vec![NodeId::parse("hq/admin").unwrap()] };
+        let places = DeviceScope { site_regions, administrators: vec![NodeId::parse("hq/admin").unwrap()] };
         places.warnings(&file.part.rules, &streams).concat()
     }
 

@@ -14,7 +14,7 @@ use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::{complain, counted, escape, note, print};
 
 /// Hint for a stream whose messages may be too large for the link between two servers.
-pub(super) const TOO_FAR: &str = "run this against the server that has the stream. Or declare with \
+pub(super) const LINK_LIMIT_HINT: &str = "run this against the server that has the stream. Or declare with \
                                   --nats-largest-message that no message exceeds 70 % of that max_payload; if the \
                                   stream has allow_direct, the limit is max_payload minus 2 KiB";
 /// Reason why the NATS server's internal streams are not migrated.
@@ -54,7 +54,7 @@ impl Progress {
 }
 
 /// Prints the result of `--dry-run`.
-pub(super) fn plan(plan: &Plan, is_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn print_plan(plan: &Plan, is_json: bool) -> anyhow::Result<ExitCode> {
     let Plan { streams, left_out, needs } = plan;
     let value = json!({ "possible": plan.is_possible(), "streams": streams, "left_out": left_out, "needs": needs });
     print(is_json, &value, |out| {
@@ -62,13 +62,13 @@ pub(super) fn plan(plan: &Plan, is_json: bool) -> anyhow::Result<ExitCode> {
             out.line(&summary(stream))?;
             out.lines(stream.refused.iter().map(|reason| format!("  refused: {reason}")))?;
             out.lines(stream.changed.iter().map(|setting| format!("  changed or without effect: {setting}")))?;
-            out.lines(stream.notes.iter().map(difference))?;
+            out.lines(stream.notes.iter().map(note_line))?;
         }
         out.lines(left_out.iter().map(|stream| format!("{stream}: {LEFT_OUT}")))?;
         if plan.streams.is_empty() {
             out.line("no stream to move")?;
         }
-        out.lines(plan.needs.iter().map(need))
+        out.lines(plan.needs.iter().map(quota_line))
     })
 }
 
@@ -82,7 +82,7 @@ fn summary(plan: &StreamPlan) -> String {
     format!("{}: {messages}, {}, {consumers}{stage}", plan.stream, show_size(plan.bytes))
 }
 
-fn difference(Note { kind, consumer, count }: &Note) -> String {
+fn note_line(Note { kind, consumer, count }: &Note) -> String {
     let (noun, effect) = match kind {
         NoteKind::Open => ("open message", "handed out at once, also if postponed or leased; deliveries count from 1"),
         NoteKind::Repeated => ("message", "finished, given up or superseded there, and handed out here"),
@@ -105,13 +105,13 @@ fn difference(Note { kind, consumer, count }: &Note) -> String {
     format!("  {owner}{}: {effect}", counted(count, noun))
 }
 
-fn need(Need { key, needed, limit }: &Need) -> String {
+fn quota_line(Need { key, needed, limit }: &Need) -> String {
     let show = |amount: &u64| if *key == "stream_bytes" { show_size(*amount) } else { amount.to_string() };
     format!("{key}: {} needed, {} allowed", show(needed), show(limit))
 }
 
 /// Prints notes about the streams that are skipped, and about the settings of new streams that change.
-pub(super) fn warnings(plan: &Plan) {
+pub(super) fn print_notes(plan: &Plan) {
     if !plan.left_out.is_empty() {
         complain("note", &format!("{}: {LEFT_OUT}", plan.left_out.join(", ")));
     }
@@ -121,7 +121,7 @@ pub(super) fn warnings(plan: &Plan) {
 }
 
 /// Fails with all reasons why the migration cannot succeed.
-pub(super) fn verdict(plan: &Plan) -> anyhow::Result<()> {
+pub(super) fn ensure_possible(plan: &Plan) -> anyhow::Result<()> {
     let mut reasons = Vec::new();
     let mut hints = Vec::new();
     for stream in &plan.streams {
@@ -133,9 +133,9 @@ pub(super) fn verdict(plan: &Plan) -> anyhow::Result<()> {
         hints.push("remove these causes, or leave their streams out with --skip");
     }
     if plan.streams.iter().any(|stream| stream.is_too_far) {
-        hints.push(TOO_FAR);
+        hints.push(LINK_LIMIT_HINT);
     }
-    let lacks: Vec<_> = plan.needs.iter().filter(|need| need.needed > need.limit).map(need).collect();
+    let lacks: Vec<_> = plan.needs.iter().filter(|need| need.needed > need.limit).map(quota_line).collect();
     if !lacks.is_empty() {
         hints.push("ask the operator to raise the tenant's quota");
     }
@@ -144,16 +144,20 @@ pub(super) fn verdict(plan: &Plan) -> anyhow::Result<()> {
 }
 
 /// Prints the result of `--follow`.
-pub(super) fn followed(copied: u64, is_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn print_follow_result(copied: u64, is_json: bool) -> anyhow::Result<ExitCode> {
     let text = format!("copied {}; the streams stay closed until a run without --follow", counted(copied, "message"));
     print(is_json, &json!({ "copied": copied }), |out| out.line(&text))
 }
 
 /// Prints the result of the last pass. `closed` names the tenant's streams that are still closed.
-pub(super) fn moved(streams: &[StreamResult], closed: &[String], is_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn print_final_result(
+    streams: &[StreamResult],
+    closed: &[String],
+    is_json: bool,
+) -> anyhow::Result<ExitCode> {
     print(is_json, &json!({ "streams": streams, "closed": closed }), |out| {
         for moved in streams {
-            out.line(&result(moved))?;
+            out.line(&result_line(moved))?;
             if moved.cancelled_schedules > 0 {
                 out.line(&format!("  left out: {}", counted(moved.cancelled_schedules, "cancelled schedule")))?;
             }
@@ -185,7 +189,7 @@ pub(super) fn moved(streams: &[StreamResult], closed: &[String], is_json: bool) 
     Err(with_hint(anyhow!(behind.join("\n")), hint))
 }
 
-fn result(moved: &StreamResult) -> String {
+fn result_line(moved: &StreamResult) -> String {
     let StreamResult { stream, messages, first_seq, last_seq, .. } = moved;
     let contents = match messages {
         0 => format!("no messages, last sequence {last_seq}"),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use glocal_core::jetstream::is_name;
+use glocal_core::jetstream::is_valid_name;
 use glocal_fabric::files::{read_password, read_secret};
 use glocal_migrate::{Login, Server, Tls};
 use glocal_settings::human::size;
@@ -68,7 +68,7 @@ impl ServerArgs {
             }
             server.login = login;
         }
-        if self.nats_domain.as_deref().is_some_and(|domain| !is_name(domain)) {
+        if self.nats_domain.as_deref().is_some_and(|domain| !is_valid_name(domain)) {
             return Err(usage("--nats-domain is not one word", "use the 'domain' in the server's configuration"));
         }
         server.domain = self.nats_domain;

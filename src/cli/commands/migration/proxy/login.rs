@@ -89,7 +89,7 @@ pub(super) fn run(command: &Command) -> anyhow::Result<ExitCode> {
                 let error = anyhow::anyhow!("'{}' has no login '{unknown}'", logins.file.display());
                 return Err(with_hint(error, "nothing was changed; check the name"));
             }
-            write(&logins.file, &without(&text, &names))?;
+            write(&logins.file, &without_logins(&text, &names))?;
             for name in &names {
                 print(logins.json, &json!({ "name": name, "removed": true }), |out| {
                     out.line(&format!("{name}: removed"))
@@ -101,7 +101,7 @@ pub(super) fn run(command: &Command) -> anyhow::Result<ExitCode> {
 }
 
 fn add(logins: &Logins, text: &str, new: &BTreeSet<String>, kept: &BTreeSet<String>) -> anyhow::Result<ExitCode> {
-    let mut text = without(text, new);
+    let mut text = without_logins(text, new);
     let mut out = Out::new();
     for name in new {
         let password = new_password()?;
@@ -133,7 +133,7 @@ fn lock(file: &Path) -> anyhow::Result<File> {
     locked.with_context(|| format!("cannot use the directory '{}'", directory.display()))
 }
 
-fn without(text: &str, names: &BTreeSet<String>) -> String {
+fn without_logins(text: &str, names: &BTreeSet<String>) -> String {
     let kept = text.lines().filter(|line| name_in(line).is_none_or(|name| !names.contains(name)));
     kept.flat_map(|line| [line, "\n"]).collect()
 }

@@ -14,7 +14,7 @@ use glocal_proxy::mqtt::{Port, Proxy, Settings, parse_origin};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{address, reload_until_interrupted, tell_ready};
+use super::{address, reload_until_interrupted, write_ready_file};
 use crate::shared::machine::installation::{DirArgs, quoted};
 use crate::shared::machine::owner::other_owner;
 use crate::shared::terminal::failure::{new_path, usage, with_hint};
@@ -130,7 +130,7 @@ impl Args {
     }
 
     /// Returns the arguments that name no file.
-    fn options(&self) -> Vec<String> {
+    fn recorded_arguments(&self) -> Vec<String> {
         let flag = |port| match port {
             Port::Plain => "--mqtt",
             Port::Tls => "--mqtt-tls",
@@ -138,7 +138,7 @@ impl Args {
             Port::Wss => "--mqtt-wss",
         };
         let mut options = Vec::from_iter(self.ports().map(|(port, address)| format!("{}={address}", flag(port))));
-        options.extend(self.broker.iter().map(|broker| format!("--broker={}", name_of(broker))));
+        options.extend(self.broker.iter().map(|broker| format!("--broker={}", host_and_port(broker))));
         options.extend(self.origin.iter().map(|origin| format!("--origin={origin}")));
         options.extend(self.metrics.map(|address| format!("--metrics={address}")));
         if self.plain {
@@ -182,7 +182,7 @@ pub(super) fn run(args: &Args, ready_file: Option<&Path>, is_json: bool) -> anyh
         match args.record_directory(&proxy.brokers)? {
             // A failure is only a warning, because a full disk must not prevent devices from connecting.
             Some(directory) => {
-                if let Err(error) = proxy.keep_record(&directory, args.options()).await {
+                if let Err(error) = proxy.keep_record(&directory, args.recorded_arguments()).await {
                     complain(
                         "warning",
                         &format!("{:#}; the broker's status and backup lack this proxy", advised(error)),
@@ -194,20 +194,20 @@ pub(super) fn run(args: &Args, ready_file: Option<&Path>, is_json: bool) -> anyh
 
         let urls = Vec::from_iter(proxy.ports.iter().map(|(port, address)| format!("{}://{address}", port.scheme())));
         let metrics_url = proxy.metrics.map(|address| format!("http://{address}/metrics"));
-        let names = Vec::from_iter(proxy.brokers.iter().map(name_of));
+        let names = Vec::from_iter(proxy.brokers.iter().map(host_and_port));
         print(is_json, &json!({ "urls": urls, "brokers": names, "metrics": metrics_url }), |out| {
             out.lines(urls.iter().map(|url| format!("listening on {url}")))?;
             out.lines(metrics_url.iter().map(|url| format!("metrics at {url}")))?;
             out.line(&format!("relaying to {}", names.join(", ")))
         })?;
-        tell_ready(ready_file, &urls)?;
+        write_ready_file(ready_file, &urls)?;
         reload_until_interrupted(hangups, || proxy.reload()).await;
         proxy.stop().await;
         Ok(ExitCode::SUCCESS)
     })
 }
 
-fn name_of(broker: &Address) -> String {
+fn host_and_port(broker: &Address) -> String {
     let (host, port) = (broker.host(), broker.port());
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }

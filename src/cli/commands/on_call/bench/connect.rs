@@ -51,7 +51,7 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.cpu.check()?;
-    let endpoint = args.link.place()?;
+    let endpoint = args.link.endpoint()?;
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut progress = Progress::start(args.report.progress);
     let cpu = args.cpu.read();

@@ -57,7 +57,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if let Some(pid) = args.pid {
         check_process(pid)?;
     }
-    let endpoint = args.link.place()?;
+    let endpoint = args.link.endpoint()?;
     let runtime = runtime("load", LOAD_THREADS)?;
     let mut progress = Progress::start(args.report.progress);
     let figures = runtime

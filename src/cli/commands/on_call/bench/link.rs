@@ -29,25 +29,25 @@ pub(crate) struct LinkArgs {
 
 impl LinkArgs {
     /// Returns the broker and the identity of the connection flags, the environment or the current context.
-    pub(crate) fn place(&self) -> anyhow::Result<Endpoint> {
-        Ok(self.at("the connection flags".to_owned(), self.connect.options()?))
+    pub(crate) fn endpoint(&self) -> anyhow::Result<Endpoint> {
+        Ok(self.endpoint_with("the connection flags".to_owned(), self.connect.options()?))
     }
 
     /// Returns the broker and the identity of a saved context.
     pub(crate) fn saved(&self, name: &str) -> anyhow::Result<Endpoint> {
         let saved = Store::open()?.load(name)?;
-        Ok(self.at(format!("context '{name}'"), saved_options(name, saved)?))
+        Ok(self.endpoint_with(format!("context '{name}'"), saved_options(name, saved)?))
     }
 
     /// Returns the broker and the identity of a saved context if one is named, else those of the flags.
-    pub(crate) fn saved_or_place(&self, name: Option<&str>) -> anyhow::Result<Endpoint> {
+    pub(crate) fn saved_or_default(&self, name: Option<&str>) -> anyhow::Result<Endpoint> {
         match name {
             Some(name) => self.saved(name),
-            None => self.place(),
+            None => self.endpoint(),
         }
     }
 
-    fn at(&self, name: String, options: ConnectOptions) -> Endpoint {
+    fn endpoint_with(&self, name: String, options: ConnectOptions) -> Endpoint {
         Endpoint { name, options, is_nats: self.protocol == Protocol::Nats }
     }
 }

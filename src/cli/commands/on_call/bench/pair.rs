@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use glocal_core::name::Class;
 use glocal_load::mesh::pair::{Figures, Pair};
-use glocal_load::mesh::{ConnectionPurpose, fits, same_tenant};
+use glocal_load::mesh::{ConnectionPurpose, check_payload_size, check_same_tenant};
 use serde_json::json;
 
 use super::link::LinkArgs;
@@ -62,17 +62,17 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.cpu.check()?;
-    let from = args.link.place()?;
-    let to = args.link.saved_or_place(args.to.as_deref())?;
+    let from = args.link.endpoint()?;
+    let to = args.link.saved_or_default(args.to.as_deref())?;
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut progress = Progress::start(args.report.progress);
     let (figures, nodes) = runtime.block_on(async {
-        let purpose = ConnectionPurpose::once(args.class);
+        let purpose = ConnectionPurpose::without_reconnect(args.class);
         let subscriber = to.connect(purpose).await.context("the subscriber")?;
         let publisher = from.connect(purpose).await.context("the publisher")?;
-        same_tenant(&publisher, &subscriber)?;
+        check_same_tenant(&publisher, &subscriber)?;
         let largest = args.sizes.iter().copied().max().unwrap_or_default();
-        fits(&publisher, largest, "--size")?;
+        check_payload_size(&publisher, largest, "--size")?;
         let nodes = (publisher.node(), subscriber.node());
         let pair = Pair {
             sizes: args.sizes.clone(),

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::shared::terminal::output::{note, stderr_is_terminal};
 
 /// Interval between two lines of progress.
-const EVERY: Duration = Duration::from_secs(1);
+const LINE_INTERVAL: Duration = Duration::from_secs(1);
 /// Resolution of the bar. Progress is scaled to this length, because the total differs between the phases of a run.
 const BAR_STEPS: u64 = 1000;
 
@@ -50,7 +50,7 @@ impl Progress {
                 bar.set_message(text.to_owned());
             }
             Self::Lines(next) if *next <= Instant::now() => {
-                *next = Instant::now() + EVERY;
+                *next = Instant::now() + LINE_INTERVAL;
                 note(&format!("{text}: {done} of {all}"));
             }
             Self::Lines(_) => {}

@@ -8,7 +8,7 @@ use glocal_core::limits::BENCH_FLOW_MESSAGES_MAX;
 use glocal_core::name::Class;
 use glocal_load::latency::Latency;
 use glocal_load::mesh::stream::Stream;
-use glocal_load::mesh::{ConnectionPurpose, Counts, Link, fits};
+use glocal_load::mesh::{ConnectionPurpose, Counts, Link, check_payload_size};
 use glocal_load::spread::per_second;
 use serde_json::json;
 
@@ -28,9 +28,9 @@ Examples:
 Each payload begins with its number and its scheduled time, which 'glocal bench sub' reads.";
 
 /// Duration of a run without --count and --duration.
-const DURATION: Duration = Duration::from_secs(10);
+const DURATION_DEFAULT: Duration = Duration::from_secs(10);
 /// Maximum time for acknowledgements after the last message.
-const FLUSH_TIME: Duration = Duration::from_secs(30);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `glocal bench pub`.
 #[derive(Debug, clap::Args)]
@@ -40,7 +40,7 @@ pub(crate) struct Args {
     #[arg(default_value = "bench.pub")]
     subject: String,
     /// Bytes of each payload.
-    #[arg(long, value_name = "BYTES", default_value = "256", value_parser = report::size_with_head)]
+    #[arg(long, value_name = "BYTES", default_value = "256", value_parser = report::size_with_header)]
     size: usize,
     /// Messages of all publishers together.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=u64::from(BENCH_FLOW_MESSAGES_MAX)))]
@@ -71,12 +71,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if args.duration.is_some_and(|duration| duration.is_zero()) {
         return Err(usage("--duration 0 measures nothing", "choose at least one second"));
     }
-    let endpoint = args.link.place()?;
+    let endpoint = args.link.endpoint()?;
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut links = Vec::new();
     for _ in 0..args.publishers {
-        let link = runtime.block_on(endpoint.connect(ConnectionPurpose::once(args.class)))?;
-        fits(&link, args.size, "--size")?;
+        let link = runtime.block_on(endpoint.connect(ConnectionPurpose::without_reconnect(args.class)))?;
+        check_payload_size(&link, args.size, "--size")?;
         links.push(link);
     }
     let mut progress = Progress::start(args.report.progress);
@@ -85,13 +85,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         subject: args.subject.clone(),
         size: args.size,
         count: args.count,
-        duration: if args.count.is_some() { args.duration } else { Some(args.duration.unwrap_or(DURATION)) },
+        duration: if args.count.is_some() { args.duration } else { Some(args.duration.unwrap_or(DURATION_DEFAULT)) },
         rate: args.rate,
     };
     let late = stream.publish(&runtime, &links, start, &mut progress.callback())?;
     runtime.block_on(async {
         for link in &links {
-            link.flush(FLUSH_TIME).await.context("the broker did not confirm the messages")?;
+            link.flush(FLUSH_TIMEOUT).await.context("the broker did not confirm the messages")?;
         }
         anyhow::Ok(())
     })?;

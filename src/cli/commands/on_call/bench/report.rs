@@ -87,7 +87,7 @@ pub(crate) fn size(text: &str) -> Result<usize, String> {
 }
 
 /// Same as [`size`], but the payload must be large enough for a sequence number and a timestamp.
-pub(crate) fn size_with_head(text: &str) -> Result<usize, String> {
+pub(crate) fn size_with_header(text: &str) -> Result<usize, String> {
     match size(text)? {
         bytes if bytes < HEAD_BYTES => {
             Err(format!("at least {HEAD_BYTES} bytes are needed, for the number and the scheduled time of the message"))
@@ -108,7 +108,7 @@ mod tests {
         for bad in ["", "-1", "1.5", "1K", "9999999999999999999MiB", "17MiB"] {
             assert!(size(bad).is_err(), "{bad}");
         }
-        assert_eq!(size_with_head("16"), Ok(16));
-        assert!(size_with_head("15").unwrap_err().contains("at least 16 bytes"));
+        assert_eq!(size_with_header("16"), Ok(16));
+        assert!(size_with_header("15").unwrap_err().contains("at least 16 bytes"));
     }
 }

@@ -9,10 +9,10 @@ use glocal_core::limits::BENCH_FLOW_MESSAGES_MAX;
 use glocal_core::name::Class;
 use glocal_load::latency::{Latency, micros};
 use glocal_load::mesh::request::{Requester, respond};
-use glocal_load::mesh::{ConnectionPurpose, Outcomes, fits, run_number, same_tenant};
+use glocal_load::mesh::{ConnectionPurpose, Outcomes, check_payload_size, check_same_tenant, run_number};
 use glocal_load::pace::Schedule;
 use glocal_load::spread::{cpu_json, cpu_lines, per_second};
-use glocal_load::watch::{Watch, late_line, starved};
+use glocal_load::watch::{Watch, is_starved, late_line};
 use serde_json::json;
 
 use super::link::LinkArgs;
@@ -33,7 +33,7 @@ With --rate, latencies count from the scheduled time of the request. Without --s
 replies to its own requests.";
 
 /// Duration of a run without --requests and --duration.
-const DURATION: Duration = Duration::from_secs(10);
+const DURATION_DEFAULT: Duration = Duration::from_secs(10);
 
 /// Arguments of `glocal bench request`.
 #[derive(Debug, clap::Args)]
@@ -77,17 +77,19 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     args.cpu.check()?;
-    let from = args.link.place()?;
-    let to = args.link.saved_or_place(args.to.as_deref())?;
+    let from = args.link.endpoint()?;
+    let to = args.link.saved_or_default(args.to.as_deref())?;
     let requesting = runtime("ask", 1)?;
     let responding = runtime("answer", 1)?;
-    let link = requesting.block_on(from.connect(ConnectionPurpose::once(args.class))).context("the requester")?;
-    fits(&link, args.size, "--size")?;
+    let link =
+        requesting.block_on(from.connect(ConnectionPurpose::without_reconnect(args.class))).context("the requester")?;
+    check_payload_size(&link, args.size, "--size")?;
     let subject = args.subject.clone().unwrap_or_else(|| format!("bench.request.{:x}", run_number()));
     if args.subject.is_none() {
-        let responder =
-            responding.block_on(to.connect(ConnectionPurpose::once(args.class))).context("the responder")?;
-        same_tenant(&link, &responder)?;
+        let responder = responding
+            .block_on(to.connect(ConnectionPurpose::without_reconnect(args.class)))
+            .context("the responder")?;
+        check_same_tenant(&link, &responder)?;
         let feed = responding.block_on(responder.subscribe(&subject)).context("the responder")?;
         responding.spawn(respond(responder, feed));
     }
@@ -99,10 +101,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let watch = Watch::start();
     let cpu = args.cpu.read();
     let start = Instant::now();
-    let duration = if args.requests.is_some() { args.duration } else { Some(args.duration.unwrap_or(DURATION)) };
+    let duration =
+        if args.requests.is_some() { args.duration } else { Some(args.duration.unwrap_or(DURATION_DEFAULT)) };
     let ticks_late = if let Some(rate) = args.rate {
         let schedule = Schedule::new(start, rate);
-        let within = duration.map_or(u64::MAX, |duration| schedule.within(duration));
+        let within = duration.map_or(u64::MAX, |duration| schedule.count_within(duration));
         let count = within.min(args.requests.unwrap_or(u64::MAX));
         requester.open_loop(&requesting, schedule, count, &mut progress.callback())
     } else {
@@ -113,7 +116,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     };
 
     let took = start.elapsed().as_secs_f64();
-    let requests = requester.results().ended();
+    let requests = requester.results().completed();
     let tool_late = watch.take();
     let cpu = [cpu.per_million(requests)];
     progress.end();
@@ -133,7 +136,7 @@ fn print_results(
     ticks_late: &Latency,
     tool_late: &Latency,
 ) -> anyhow::Result<ExitCode> {
-    let requests = results.ended();
+    let requests = results.completed();
     let failed = results.failed;
     if results.latency.count() == 0
         && let Some(error) = results.failure.take()
@@ -143,7 +146,7 @@ fn print_results(
     let latency = &results.latency;
     let answered_per_s = report::rate_per_s(latency.count(), took);
     // An open-loop result is unreliable if the tool itself was too late, for lack of CPU time.
-    let starved = args.rate.is_some() && (starved(tool_late, latency) || starved(ticks_late, latency));
+    let starved = args.rate.is_some() && (is_starved(tool_late, latency) || is_starved(ticks_late, latency));
     let in_flight = if args.rate.is_none() { Some(args.in_flight) } else { None };
     let json = json!({
         "mode": "request", "protocol": args.link.protocol, "class": args.class.as_str(),

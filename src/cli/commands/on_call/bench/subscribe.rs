@@ -8,7 +8,7 @@ use std::time::Duration;
 use glocal_core::name::Class;
 use glocal_load::head::FlowCount;
 use glocal_load::mesh::stream::Received;
-use glocal_load::mesh::{ConnectionPurpose, Counts, watching};
+use glocal_load::mesh::{ConnectionPurpose, Counts, with_progress};
 use glocal_load::spread::per_second;
 use serde_json::json;
 
@@ -58,11 +58,11 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    let endpoint = args.link.place()?;
+    let endpoint = args.link.endpoint()?;
     let runtime = runtime("load", LOAD_THREADS)?;
     let mut progress = Progress::start(args.report.progress);
     let (received, counts) = runtime.block_on(async {
-        let link = endpoint.connect(ConnectionPurpose::once(Class::Live)).await?;
+        let link = endpoint.connect(ConnectionPurpose::without_reconnect(Class::Live)).await?;
         let mut feed = link.subscribe(&args.filter).await?;
         report_ready(args.ready_file.as_deref())?;
         let mut received = Received::default();
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
                 () = sleep_or_never(args.duration) => Ok(()),
             }
         };
-        watching(&mut progress.callback(), "heard", (&done, args.count.unwrap_or(u64::MAX)), listening).await?;
+        with_progress(&mut progress.callback(), "heard", (&done, args.count.unwrap_or(u64::MAX)), listening).await?;
         let counts = link.counts();
         link.close().await;
         anyhow::Ok((received, counts))
@@ -91,7 +91,7 @@ fn print_results(args: &Args, received: &Received, counts: &Counts) -> anyhow::R
     let seconds = received.seconds();
     let per = |value: u64| if seconds > 0.0 { value as f64 / seconds } else { 0.0 };
     let gaps = flows.sum(FlowCount::gaps);
-    let doubled = flows.sum(|count| count.doubled);
+    let doubled = flows.sum(|count| count.duplicates);
     let misordered = flows.sum(|count| count.misordered);
     let json = json!({
         "mode": "sub", "protocol": args.link.protocol, "messages": flows.messages, "bytes": flows.bytes,

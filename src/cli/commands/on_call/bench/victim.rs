@@ -10,8 +10,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use glocal_core::name::Class;
 use glocal_load::latency::Latency;
-use glocal_load::mesh::flood::{Flood, Flooded, Shape};
-use glocal_load::mesh::{ConnectionPurpose, Counts, Endpoint, FIRST, Link, fits, run_number, same_tenant, silent};
+use glocal_load::mesh::flood::{Flood, FloodFigures, Shape};
+use glocal_load::mesh::{
+    ConnectionPurpose, Counts, Endpoint, FIRST_MESSAGE_TIMEOUT, Link, check_payload_size, check_same_tenant,
+    nothing_arrived, run_number,
+};
 use glocal_load::victim::{Arrivals, Phase, Trickle, Victim};
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime;
@@ -52,7 +55,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N/s", default_value = "100", value_parser = units::rate)]
     rate: f64,
     /// Bytes of each of the victim's payloads.
-    #[arg(long, value_name = "BYTES", default_value = "256", value_parser = report::size_with_head)]
+    #[arg(long, value_name = "BYTES", default_value = "256", value_parser = report::size_with_header)]
     size: usize,
     /// The victim's class.
     #[arg(long, value_name = "CLASS", default_value = "live", value_parser = message::class)]
@@ -94,23 +97,23 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if args.duration.is_zero() {
         return Err(usage("--duration 0 measures nothing", "choose at least one second"));
     }
-    let from = args.link.place()?;
-    let to = args.link.saved_or_place(args.to.as_deref())?;
+    let from = args.link.endpoint()?;
+    let to = args.link.saved_or_default(args.to.as_deref())?;
     let floods = args
         .flood
         .iter()
         .map(|(from, to)| Ok((args.link.saved(from)?, args.link.saved(to)?)))
         .collect::<anyhow::Result<Vec<_>>>()?;
     let mut progress = Progress::start(args.report.progress);
-    let ends = Ends::connect(args, &from, &to)?;
+    let ends = VictimConnections::connect(args, &from, &to)?;
     let flood_runtime = runtime("flood", usize::from(args.flood_threads))?;
     let mut publish = |payload: &[u8]| {
         ends.publishing.block_on(ends.publisher.publish(&ends.subject, payload)).context("the victim cannot publish")
     };
     let Args { rate, size, duration, warm_up, grace, .. } = *args;
     let mut victim = Victim::new(Trickle { rate, size, duration, warm_up, grace }, &ends.arrivals, &mut publish)?;
-    if !victim.reaches(FIRST)? {
-        return Err(anyhow::Error::new(silent(&ends.publisher)).context("the victim"));
+    if !victim.await_first_arrival(FIRST_MESSAGE_TIMEOUT)? {
+        return Err(anyhow::Error::new(nothing_arrived(&ends.publisher)).context("the victim"));
     }
     let mut floods = flood_runtime.block_on(connect_floods(args, &floods, ends.run))?;
     warn_of_own_floods(&ends.publisher, &floods);
@@ -123,7 +126,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             Ok(())
         })?;
         let before = readings.first().map(|(counts, _)| *counts).unwrap_or_default();
-        let measured = Measured { phase, counts: ends.counts().minus(before) };
+        let measured = PhaseResult { phase, counts: ends.counts().minus(before) };
         anyhow::Ok((measured, readings))
     };
     let (alone, _) = measure("alone", &[])?;
@@ -178,7 +181,7 @@ fn warn_of_own_floods(publisher: &Link, floods: &[Flood]) {
 }
 
 /// The victim's connections.
-struct Ends {
+struct VictimConnections {
     run: u64,
     publishing: Runtime,
     listening: Runtime,
@@ -188,15 +191,15 @@ struct Ends {
     arrivals: Arrivals,
 }
 
-impl Ends {
+impl VictimConnections {
     fn connect(args: &Args, from: &Endpoint, to: &Endpoint) -> anyhow::Result<Self> {
         let publishing = runtime("victim-out", 1)?;
         let listening = runtime("victim-in", 1)?;
-        let purpose = ConnectionPurpose::once(args.victim_class);
+        let purpose = ConnectionPurpose::without_reconnect(args.victim_class);
         let publisher = publishing.block_on(from.connect(purpose)).context("the victim's publisher")?;
         let subscriber = listening.block_on(to.connect(purpose)).context("the victim's subscriber")?;
-        same_tenant(&publisher, &subscriber)?;
-        fits(&publisher, args.size, "--size")?;
+        check_same_tenant(&publisher, &subscriber)?;
+        check_payload_size(&publisher, args.size, "--size")?;
         let run = run_number();
         let arrivals = Arrivals::start();
         let subject = format!("bench.victim.{run:x}");
@@ -224,20 +227,20 @@ impl Ends {
 }
 
 /// Results of one phase.
-struct Measured {
+struct PhaseResult {
     phase: Phase,
     /// Counts of the victim's connections during the phase.
     counts: Counts,
 }
 
-fn phase_json(Measured { phase, counts }: &Measured) -> Value {
+fn phase_json(PhaseResult { phase, counts }: &PhaseResult) -> Value {
     let mut object = phase.json();
     object.insert("refused".to_owned(), counts.refused.into());
     object.insert("dropped_by_client".to_owned(), counts.dropped.into());
     Value::Object(object)
 }
 
-fn phase_lines(name: &str, Measured { phase, counts }: &Measured) -> Vec<String> {
+fn phase_lines(name: &str, PhaseResult { phase, counts }: &PhaseResult) -> Vec<String> {
     let latency = &phase.flows.latency;
     let mut lines = vec![
         format!("{name}: {}", latency.line()),
@@ -245,7 +248,7 @@ fn phase_lines(name: &str, Measured { phase, counts }: &Measured) -> Vec<String>
             "  {} published, {} lost, {} doubled, {} out of order, {} refused, {} dropped by this tool",
             phase.published,
             phase.lost(),
-            phase.flows.sum(|count| count.doubled),
+            phase.flows.sum(|count| count.duplicates),
             phase.flows.sum(|count| count.misordered),
             counts.refused,
             counts.dropped
@@ -258,9 +261,9 @@ fn phase_lines(name: &str, Measured { phase, counts }: &Measured) -> Vec<String>
 
 /// Results of both phases and of the floods.
 struct Measurements {
-    alone: Measured,
-    beside: Measured,
-    flooded: Vec<Flooded>,
+    alone: PhaseResult,
+    beside: PhaseResult,
+    flooded: Vec<FloodFigures>,
 }
 
 impl Measurements {
@@ -284,7 +287,7 @@ impl Measurements {
         ]
     }
 
-    fn json(&self, args: &Args, ends: &Ends) -> Value {
+    fn json(&self, args: &Args, ends: &VictimConnections) -> Value {
         json!({
             "mode": "flood-and-victim",
             "protocol": args.link.protocol,
@@ -296,12 +299,12 @@ impl Measurements {
             "alone": phase_json(&self.alone),
             "beside": phase_json(&self.beside),
             "ratio": self.ratios().into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect::<Map<_, _>>(),
-            "flood": Flooded::json_of_all(&self.flooded, &shape(args)),
+            "flood": FloodFigures::json_of_all(&self.flooded, &shape(args)),
             "tool_starved": self.alone.phase.is_starved() || self.beside.phase.is_starved(),
         })
     }
 
-    fn lines(&self, args: &Args, ends: &Ends) -> Vec<String> {
+    fn lines(&self, args: &Args, ends: &VictimConnections) -> Vec<String> {
         let mut lines = vec![format!(
             "victim: {}/s of {} B in {} for {} s, {} → {}",
             args.rate,

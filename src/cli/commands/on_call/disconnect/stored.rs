@@ -136,7 +136,7 @@ async fn ask_stores(
     at: Option<String>,
     question: &Question,
 ) -> anyhow::Result<Outcome> {
-    let mut desk = inquirer.desk(Some(tenant)).await?;
+    let mut desk = inquirer.open_inbox(Some(tenant)).await?;
     let reach: Reach = desk.ask(None, Question::Brokers).await?;
     let stores = stores(&reach, tenant, at)?;
     let reachable: Vec<_> = stores.iter().flatten().filter(|node| reach.brokers.contains(node)).cloned().collect();

@@ -37,12 +37,12 @@ pub(super) struct Screen {
     sort: Sort,
     /// Name of the selected row. The selection follows that row when the sort order changes, so that the commands shown
     /// below the table stay the same.
-    chosen: Option<String>,
+    selected: Option<String>,
 }
 
 impl Screen {
     pub(super) const fn new(survey: Survey, sort: Sort) -> Self {
-        Self { survey, error: None, list: List::Agents, sort, chosen: None }
+        Self { survey, error: None, list: List::Agents, sort, selected: None }
     }
 
     pub(super) fn update(&mut self, survey: anyhow::Result<Survey>) {
@@ -64,8 +64,8 @@ impl Screen {
                 self.sort = neighbour(&Sort::ALL, self.sort, key.code == KeyCode::Right);
                 return Outcome::Sort(self.sort);
             }
-            KeyCode::Down => self.choose(self.place() + 1),
-            KeyCode::Up => self.choose(self.place().saturating_sub(1)),
+            KeyCode::Down => self.select(self.selected_index() + 1),
+            KeyCode::Up => self.select(self.selected_index().saturating_sub(1)),
             _ => {}
         }
         Outcome::Draw
@@ -76,13 +76,13 @@ impl Screen {
     }
 
     /// Returns the index of the selected row, or 0 if no current row is selected.
-    fn place(&self) -> usize {
-        self.rows().iter().position(|row| self.list.cells(row).first() == self.chosen.as_ref()).unwrap_or(0)
+    fn selected_index(&self) -> usize {
+        self.rows().iter().position(|row| self.list.cells(row).first() == self.selected.as_ref()).unwrap_or(0)
     }
 
-    fn choose(&mut self, index: usize) {
+    fn select(&mut self, index: usize) {
         if let Some(row) = self.rows().get(index) {
-            self.chosen = self.list.cells(row).into_iter().next();
+            self.selected = self.list.cells(row).into_iter().next();
         }
     }
 
@@ -90,7 +90,8 @@ impl Screen {
         let width = frame.area().width;
         let warnings = self.warnings();
         let mut below: Vec<_> = warnings.iter().flat_map(|text| wrapped(text, width)).map(Line::yellow).collect();
-        let details = self.rows().get(self.place()).map(|row| details(row, &self.survey, common)).unwrap_or_default();
+        let details =
+            self.rows().get(self.selected_index()).map(|row| details(row, &self.survey, common)).unwrap_or_default();
         below.extend(details.iter().flat_map(|text| wrapped(text, width)));
         below.push(Line::from(KEYS).dim());
         let height = u16::try_from(below.len()).unwrap_or(u16::MAX);
@@ -139,7 +140,7 @@ impl Screen {
             .header(widgets::Row::new(titles))
             .column_spacing(2)
             .row_highlight_style(Style::new().reversed());
-        frame.render_stateful_widget(table, area, &mut TableState::new().with_selected(self.place()));
+        frame.render_stateful_widget(table, area, &mut TableState::new().with_selected(self.selected_index()));
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -160,7 +161,7 @@ impl Screen {
             List::Agents => counts.agents,
             List::Sessions => counts.sessions,
         };
-        if self.place() + 1 == self.rows().len() && self.rows().len() < length {
+        if self.selected_index() + 1 == self.rows().len() && self.rows().len() < length {
             texts.push(format!("these are the first {} of {length}; --limit shows more", self.rows().len()));
         }
         if self.survey.more_tenants > 0 {

@@ -6,7 +6,7 @@ use std::process::Command;
 use glocal_backup::{BackupError, Host, Progress};
 use indicatif::ProgressBar;
 
-use crate::shared::machine::installation::succeed;
+use crate::shared::machine::installation::run_checked;
 use crate::shared::terminal::failure::{hint_of, usage, with_hint};
 use crate::shared::terminal::output::complain;
 use crate::shared::terminal::progress::progress;
@@ -27,7 +27,7 @@ impl Host for Terminal {
     }
 
     fn run(&self, program: &str, arguments: &[&str]) -> Result<(), BackupError> {
-        succeed(Command::new(program).args(arguments)).map_err(|error| for_library(&error))
+        run_checked(Command::new(program).args(arguments)).map_err(|error| to_backup_error(&error))
     }
 }
 
@@ -52,7 +52,7 @@ impl Progress for Bar {
 }
 
 /// Converts an error of the library into an error of the CLI, with its hint and its exit code.
-pub(super) fn for_user(error: BackupError) -> anyhow::Error {
+pub(super) fn to_cli_error(error: BackupError) -> anyhow::Error {
     match error.hint() {
         Some(hint) if error.is_usage() => usage(error.to_string(), hint),
         Some(hint) => with_hint(error.into(), hint),
@@ -61,6 +61,6 @@ pub(super) fn for_user(error: BackupError) -> anyhow::Error {
 }
 
 /// Converts an error of the CLI into an error that the library can return to its caller.
-pub(super) fn for_library(error: &anyhow::Error) -> BackupError {
+pub(super) fn to_backup_error(error: &anyhow::Error) -> BackupError {
     BackupError::Host { cause: format!("{error:#}"), hint: hint_of(error).map(str::to_owned) }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use glocal_backup::{List, PIPE};
 use glocal_core::text::shell_word;
 use glocal_core::time::UnixTime;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_settings::human::show_size;
 use serde_json::{Map, Value, json};
 
@@ -49,7 +49,10 @@ pub(super) fn title(list: &List) -> String {
 /// Returns the size of a backup, and its tenants.
 pub(super) fn summary(list: &List) -> String {
     let tenants = list.tenants();
-    let streams =
-        if tenants.is_empty() { "no streams".to_owned() } else { format!("the streams of {}", some(tenants.iter())) };
+    let streams = if tenants.is_empty() {
+        "no streams".to_owned()
+    } else {
+        format!("the streams of {}", join_first_few(tenants.iter()))
+    };
     format!("{}, with {streams}", show_size(list.bytes()))
 }

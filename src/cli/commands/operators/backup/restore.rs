@@ -8,10 +8,10 @@ use glocal_backup::{Backup, Contents, Layout, List, PIPE, Restored, Review, Unit
 use glocal_core::limits::BACKUP_AHEAD_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
-use glocal_fabric::words::{join, some};
+use glocal_fabric::words::{join, join_first_few};
 use serde_json::json;
 
-use super::host::{Terminal, for_library, for_user};
+use super::host::{Terminal, to_backup_error, to_cli_error};
 use super::key::KeyArgs;
 use super::report;
 use crate::shared::machine::installation::{DirArgs, Installation, quoted};
@@ -63,9 +63,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         ));
     }
     let key = args.key.read()?;
-    let backup = Backup::choose(&args.from, &key, args.partial, &Terminal).map_err(for_user)?;
+    let backup = Backup::choose(&args.from, &key, args.partial, &Terminal).map_err(to_cli_error)?;
     if args.dry_run {
-        let (contents, list) = backup.verify().map_err(for_user)?;
+        let (contents, list) = backup.verify().map_err(to_cli_error)?;
         let document = report::document(backup.path(), &list, contents.database.as_deref());
         warn_of_flaws(&list);
         // A backup that this machine's broker wrote to a pipe counts as complete only after this verification.
@@ -77,20 +77,20 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     }
 
     let installation = args.installation.installation_to_restore()?;
-    let source = backup.open_to_restore().map_err(for_user)?;
+    let source = backup.open_to_restore().map_err(to_cli_error)?;
     let contents = source.contents.clone();
     let config_file = config_file(args, &installation, &contents)?;
-    let layout = Layout::new(&contents, &installation.dir, config_file).map_err(for_user)?;
-    let create = || installation.create().map_err(|error| for_library(&error));
-    let Restored { list, ended_tokens } =
-        backup.restore(source, &installation.dir, &layout, &create).map_err(for_user)?;
+    let layout = Layout::new(&contents, &installation.dir, config_file).map_err(to_cli_error)?;
+    let create = || installation.create().map_err(|error| to_backup_error(&error));
+    let Restored { list, revoked_tokens } =
+        backup.restore(source, &installation.dir, &layout, &create).map_err(to_cli_error)?;
     let units = backup.restore_units(&contents, installation.is_service());
     Outcome {
         installation: &installation,
         contents: &contents,
         layout: &layout,
         list: &list,
-        ended_tokens,
+        ended_tokens: revoked_tokens,
         units: &units,
     }
     .print(backup.path(), args.json)
@@ -132,7 +132,7 @@ struct Outcome<'a> {
 impl Outcome<'_> {
     fn print(&self, path: &Path, is_json: bool) -> anyhow::Result<ExitCode> {
         let Self { installation, contents, layout, list, ended_tokens, .. } = *self;
-        let review = Review::of(&installation.dir, layout, &installation.flag()).map_err(for_user)?;
+        let review = Review::of(&installation.dir, layout, &installation.flag()).map_err(to_cli_error)?;
         let warnings = self.warnings(&review);
         let mut document = report::document(path, list, contents.database.as_deref());
         let more = [
@@ -166,7 +166,7 @@ impl Outcome<'_> {
             warnings.push(format!(
                 "no other broker serves {}, so revocations and changes of rules after {} are lost there; if there were \
                  any, repeat them after the start",
-                some(review.unshared_tenants.iter()),
+                join_first_few(review.unshared_tenants.iter()),
                 UnixTime(list.created)
             ));
         }
@@ -176,7 +176,7 @@ impl Outcome<'_> {
                 .push(format!("the backup lacks the values that -D or the environment gave to {keys}; set them again"));
         }
         if !list.lacking.is_empty() {
-            let tenants = some(list.lacking.iter());
+            let tenants = join_first_few(list.lacking.iter());
             warnings.push(format!("the streams of {tenants} are missing; run 'glocal stream import' after the start"));
         }
         warnings

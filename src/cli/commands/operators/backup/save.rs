@@ -8,13 +8,13 @@ use anyhow::{Context as _, anyhow};
 use glocal_backup::{BackupDirectory, BackupError, CONTEXTS, Job, List, PIPE, Piped, check_disk, path_of, resolved};
 use glocal_core::name::TenantId;
 use glocal_fabric::key_files::read_certificates;
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use glocal_node::context::home::Keys;
 use glocal_protocol::RefusalCode;
 use glocal_protocol::backup::Inventory;
 use glocal_protocol::streams::{Action, Exported};
 
-use super::host::{Terminal, for_library, for_user};
+use super::host::{Terminal, to_backup_error, to_cli_error};
 use super::key::KeyArgs;
 use super::report;
 use crate::shared::connection::context_store::Store;
@@ -63,10 +63,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let inventory = inventory(&args.broker)?;
     let state = path_of(&inventory, "state_dir").ok_or(BackupError::NoStateDirectory)?;
     if !is_piped {
-        check_disk(&args.to, state).map_err(for_user)?;
+        check_disk(&args.to, state).map_err(to_cli_error)?;
     }
     let directory =
-        if is_piped { None } else { Some(BackupDirectory::open(&args.to, &inventory.node).map_err(for_user)?) };
+        if is_piped { None } else { Some(BackupDirectory::open(&args.to, &inventory.node).map_err(to_cli_error)?) };
     let key = match key {
         Some(key) => key,
         None => create_key(args, directory.as_ref())?,
@@ -77,17 +77,17 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         is_service: DirArgs { dir: Some(state.to_owned()) }.installation()?.is_service(),
         key: &key,
         key_file: args.key.key_file.as_deref(),
-        broker: &Running(&args.broker),
+        broker: &RunningBroker(&args.broker),
         host: &Terminal,
     };
 
     let (list, path) = match &directory {
-        Some(directory) => job.add_to(directory, args.keep.is_some()).map_err(for_user)?,
+        Some(directory) => job.add_to(directory, args.keep.is_some()).map_err(to_cli_error)?,
         None => (write_to_stdout(&job)?, args.to.clone()),
     };
-    name_foreign_contexts(&inventory);
+    warn_of_foreign_contexts(&inventory);
     let deleted = match directory.zip(args.keep) {
-        Some((directory, keep)) => directory.prune(&path, &list, &key, keep.into(), &Terminal).map_err(for_user)?,
+        Some((directory, keep)) => directory.prune(&path, &list, &key, keep.into(), &Terminal).map_err(to_cli_error)?,
         None => Vec::new(),
     };
     let lines = report::saved(&path, &list, inventory.database.as_deref(), &deleted);
@@ -98,7 +98,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         document.insert("deleted".to_owned(), serde_json::to_value(deleted)?);
         output::print(args.json, &document.into(), |out| out.lines(lines))?;
     }
-    if !list.is_whole() {
+    if !list.is_complete() {
         return Err(anyhow!("the backup is not whole, for the reasons above; it has replaced no whole one"))
             .hint("'glocal status' and 'glocal stream check' show the state of the store");
     }
@@ -150,7 +150,7 @@ fn create_key(args: &Args, directory: Option<&BackupDirectory>) -> anyhow::Resul
 }
 
 fn write_to_stdout(job: &Job<'_>) -> anyhow::Result<List> {
-    let Piped { list, awaits_confirmation } = job.write_to_stdout().map_err(for_user)?;
+    let Piped { list, awaits_confirmation } = job.write_to_stdout().map_err(to_cli_error)?;
     if awaits_confirmation {
         note("'glocal status' counts this backup once 'glocal restore - --dry-run' has read its copy on this machine");
     }
@@ -159,7 +159,7 @@ fn write_to_stdout(job: &Job<'_>) -> anyhow::Result<List> {
 
 /// Warns of this user's contexts for other fabrics, such as those of a forward. The backup does not contain them, and
 /// only the other fabrics' operators could replace them.
-fn name_foreign_contexts(inventory: &Inventory) {
+fn warn_of_foreign_contexts(inventory: &Inventory) {
     let roots = |file: &Path| read_certificates(file).unwrap_or_default();
     let fabric_roots = path_of(inventory, "fabric_root").map(roots).unwrap_or_default();
     let Some(store) = Store::open().ok().filter(|store| store.dir != Path::new(CONTEXTS)) else { return };
@@ -167,7 +167,7 @@ fn name_foreign_contexts(inventory: &Inventory) {
         let context_roots = store.load(name).map(|saved| roots(&saved.root)).unwrap_or_default();
         !context_roots.is_empty() && !context_roots.iter().any(|root| fabric_roots.contains(root))
     };
-    let names = some(store.names().unwrap_or_default().into_iter().filter(is_foreign));
+    let names = join_first_few(store.names().unwrap_or_default().into_iter().filter(is_foreign));
     if !names.is_empty() {
         let folder = quoted(&store.dir);
         complain("warning", &format!("the backup lacks your contexts of other fabrics: {names}; copy {folder}, too"));
@@ -175,15 +175,15 @@ fn name_foreign_contexts(inventory: &Inventory) {
 }
 
 /// The running broker, accessed through its socket.
-struct Running<'a>(&'a Broker);
+struct RunningBroker<'a>(&'a Broker);
 
-impl glocal_backup::Broker for Running<'_> {
+impl glocal_backup::Broker for RunningBroker<'_> {
     fn export(&self, tenant: &TenantId, key: &Keys, mut out: &mut dyn Write) -> Result<Exported, BackupError> {
         let socket = send(self.0.clone(), Action::Export, Some(tenant), Keys::parse(&key.text()));
         match socket.and_then(|socket| receive::<Exported>(socket, &mut out, |_| ())) {
             Ok(response) => Ok(response.report),
             Err(error) if error.is::<Declined>() => Err(BackupError::Declined(error.to_string())),
-            Err(error) => Err(for_library(&error)),
+            Err(error) => Err(to_backup_error(&error)),
         }
     }
 

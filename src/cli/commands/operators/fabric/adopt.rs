@@ -64,7 +64,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let state = args.common.change.installation.dir.clone().filter(has_broker);
     let installation = DirArgs { dir: Some(state.unwrap_or_else(|| config.state_dir.clone())) }.installation()?;
     installation.create()?;
-    check_place(&installation.dir, &fabric)?;
+    check_directories(&installation.dir, &fabric)?;
     let directory = Directory::new(fabric.clone(), installation.dir.clone());
     let bundle = directory.bundle().context("--from is not the directory of an apply")?;
     if let Some(resigner) = bundle.head().resigner.as_ref().filter(|resigner| **resigner != config.node) {
@@ -85,8 +85,10 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control_at(installation.clone())?;
     let changed = installation.as_owner(|| {
         directory.add_own_cas(&own_cas)?;
-        let changed =
-            directory.turn()?.apply(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
+        let changed = directory
+            .lock_for_change()?
+            .apply(Change { plan: Some(draft.text()), ..control.change() })
+            .map_err(advised)?;
         let link = installation.dir.join(FABRIC);
         if !link.exists() {
             std::os::unix::fs::symlink(&fabric, &link).with_context(|| format!("cannot make '{}'", link.display()))?;
@@ -123,7 +125,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Refuses a fabric's directory that the broker could not use.
-fn check_place(state: &Path, fabric: &Path) -> anyhow::Result<()> {
+fn check_directories(state: &Path, fabric: &Path) -> anyhow::Result<()> {
     let link = state.join(FABRIC);
     if link.canonicalize().is_ok_and(|target| target != fabric) {
         return Err(usage(format!("'{}' is already another fabric", link.display()), "check --from and --config"));

@@ -9,7 +9,7 @@ use glocal_core::name::NodeId;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
 use glocal_fabric::plan::{Away, node_name, period_text};
-use glocal_fabric::words::some;
+use glocal_fabric::words::join_first_few;
 use serde_json::{Value, json};
 
 use super::running::Common;
@@ -83,7 +83,7 @@ fn describe(control: &Control, plan: &Plan) -> anyhow::Result<(Vec<String>, Valu
     if !short.is_empty() {
         lines.push(format!(
             "these clients can expire sooner, until their next renewal or 'glocal renew --force': {}",
-            some(short.iter())
+            join_first_few(short.iter())
         ));
     }
     let own_periods: BTreeMap<_, _> =

@@ -75,9 +75,9 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control_of_rekey()?.with(args.consent.consent());
     // Taking the lock waits for other changes, and completes the files of an interrupted change.
-    let last = control
-        .installation
-        .as_owner(|| control.directory.turn().and_then(|_turn| control.directory.rekey()).map_err(Into::into))?;
+    let last = control.installation.as_owner(|| {
+        control.directory.lock_for_change().and_then(|_turn| control.directory.rekey()).map_err(Into::into)
+    })?;
     let json = args.common.json;
     match last {
         None if args.status => {
@@ -86,13 +86,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         None if args.finish => Err(usage("no rekey has begun", "'glocal fabric rekey' begins one")),
         Some(last) if args.status => Report::of(&control, last)?.print(json),
         Some(last) if args.finish => finish(&control, &last, args),
-        Some(last) if last.is_open() && args.root && !last.replaces_root => {
+        Some(last) if last.is_in_progress() && args.root && !last.replaces_root => {
             Err(usage("a rekey without --root has not finished", "run 'glocal fabric rekey --finish' first"))
         }
-        Some(last) if last.is_open() => {
+        Some(last) if last.is_in_progress() => {
             check_same_root(&control, args.new_root_key.as_deref())?;
             complain("note", "a rekey has already begun; continuing it");
-            overlap(&control, json)
+            enter_overlap(&control, json)
         }
         _ => begin(&control, args),
     }
@@ -106,11 +106,12 @@ fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
         return Err(usage("the root has expired", "add --root"));
     }
     confirm(args)?;
-    let new_root = if args.root { Some(new_root(control, &root, args.new_root_key.as_deref())?) } else { None };
+    let new_root =
+        if args.root { Some(load_or_create_root_key(control, &root, args.new_root_key.as_deref())?) } else { None };
     control.installation.as_owner(|| {
         let turn = control.turn()?;
         anyhow::ensure!(
-            !control.directory.rekey()?.is_some_and(|last| last.is_open()),
+            !control.directory.rekey()?.is_some_and(|last| last.is_in_progress()),
             "another rekey has begun meanwhile"
         );
         check_hazards(control, &turn)?;
@@ -121,7 +122,7 @@ fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
         }
         Ok(())
     })?;
-    overlap(control, args.common.json)
+    enter_overlap(control, args.common.json)
 }
 
 /// Warns that a rekey cannot be undone, and asks for confirmation on a terminal.
@@ -138,9 +139,9 @@ fn confirm(args: &Args) -> anyhow::Result<()> {
 
 /// Begins the *overlap*, in which old and new certificates work: signs a bundle that lists both the old and the new
 /// CAs, and then replaces the keys on this machine. Steps that are already complete are skipped.
-fn overlap(control: &Control, json: bool) -> anyhow::Result<ExitCode> {
+fn enter_overlap(control: &Control, json: bool) -> anyhow::Result<ExitCode> {
     let changed = control.installation.as_owner(|| replace_own_keys(control))?;
-    conclude(control, &changed, json)
+    roll_out_and_report(control, &changed, json)
 }
 
 /// Refuses a rekey whose bundle would be hazardous. A rekey can sign from a restored directory, whose plan may lack
@@ -172,14 +173,14 @@ fn replace_own_keys(control: &Control) -> anyhow::Result<Changed> {
 }
 
 fn finish(control: &Control, last: &Rekey, args: &Args) -> anyhow::Result<ExitCode> {
-    if last.is_open() {
+    if last.is_in_progress() {
         // The rekey itself may have been interrupted.
         let changed = control.installation.as_owner(|| replace_own_keys(control))?;
         control.installation.as_owner(|| control.await_controller_with(&changed))?;
     }
-    if last.is_open() && !args.force {
+    if last.is_in_progress() && !args.force {
         contexts::replace(control)?;
-        Report::of(control, last_rekey_of(control)?)?.require_nobody()?;
+        Report::of(control, last_rekey_as_owner(control)?)?.ensure_no_stragglers()?;
     }
     let changed = control.installation.as_owner(|| {
         let turn = control.turn()?;
@@ -187,17 +188,17 @@ fn finish(control: &Control, last: &Rekey, args: &Args) -> anyhow::Result<ExitCo
         let signed = if args.stolen { turn.sign_after_theft() } else { turn.sign_rekey() };
         signed.map_err(advised)
     })?;
-    conclude(control, &changed, args.common.json)
+    roll_out_and_report(control, &changed, args.common.json)
 }
 
-fn conclude(control: &Control, changed: &Changed, json: bool) -> anyhow::Result<ExitCode> {
+fn roll_out_and_report(control: &Control, changed: &Changed, json: bool) -> anyhow::Result<ExitCode> {
     let contexts = contexts::replace(control)?;
     let spread = control.installation.as_owner(|| control.spread(changed))?;
-    let report = Report::after_change(control, last_rekey_of(control)?, contexts)?;
+    let report = Report::after_change(control, last_rekey_as_owner(control)?, contexts)?;
     spread.print(changed, &report.lines(), report.document(), json)
 }
 
-fn last_rekey_of(control: &Control) -> anyhow::Result<Rekey> {
+fn last_rekey_as_owner(control: &Control) -> anyhow::Result<Rekey> {
     control.installation.as_owner(|| last_rekey(control))
 }
 
@@ -212,7 +213,7 @@ fn has_expired_root(control: &Control) -> anyhow::Result<bool> {
 
 /// Returns the key of the new root. With a `file`, the key is stored there before anything depends on it, so that a
 /// retry of the command uses the same key.
-fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<NewRoot> {
+fn load_or_create_root_key(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<NewRoot> {
     let Some(file) = file else { return Ok(NewRoot { key: pki::new_key()?, is_kept_elsewhere: false }) };
     let failed = || format!("--new-root-key: '{}'", file.display());
     let folder = |path: &Path| std::path::absolute(path).ok()?.parent()?.canonicalize().ok();
@@ -226,7 +227,7 @@ fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<
     let pem = glocal_fabric::files::read_existing(file, PEM_BYTES_MAX).with_context(failed)?;
     let key = pki::key_from_pem(&pem).with_context(failed)?;
     let earlier = control.installation.as_owner(|| Ok(control.directory.all_roots()?))?;
-    if earlier.iter().chain([old.der()]).any(|root| pki::key_fits(&key, root)) {
+    if earlier.iter().chain([old.der()]).any(|root| pki::key_matches(&key, root)) {
         return Err(usage(format!("{} has the key of an old root", failed()), "name a file that does not exist yet"));
     }
     anyhow::ensure!(pki::is_p256(&key), "{}: the key of a root must be of P-256", failed());
@@ -241,7 +242,7 @@ fn check_same_root(control: &Control, key_file: Option<&Path>) -> anyhow::Result
         control.installation.as_owner(|| Ok(read_certificates(&control.directory.path("root/root.pem"))?.pop()))?;
     let pem = glocal_fabric::files::read_existing(file, PEM_BYTES_MAX).ok();
     let key = pem.and_then(|pem| pki::key_from_pem(&pem).ok());
-    if key.zip(newest).is_some_and(|(key, root)| pki::key_fits(&key, &root)) {
+    if key.zip(newest).is_some_and(|(key, root)| pki::key_matches(&key, &root)) {
         return Ok(());
     }
     Err(usage(

@@ -15,7 +15,7 @@ use glocal_fabric::inspect::date;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, Ca};
 use glocal_fabric::plan::{BadName, EdgePlan, TenantPlan, label_name, node_name, site_name, tenant_name};
-use glocal_fabric::words::{join, some};
+use glocal_fabric::words::{join, join_first_few};
 use glocal_fabric::{Plan, authorities};
 use serde_json::{Value, json};
 
@@ -272,7 +272,7 @@ fn remove_by(
     drain.run("nothing was changed")?;
     let changed = control.edit(edit)?;
     tell_remains(old, &args.kind, &args.name);
-    region::tell_of_clients(old, &new);
+    region::note_remaining_clients(old, &new);
     let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
     let code = control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)?;
     drain.confirm(&changed).map(|()| code)
@@ -296,7 +296,7 @@ fn edge_of(plan: &Plan, name: &str, peer: Option<&NodeId>) -> anyhow::Result<Lab
             .iter()
             .any(|[a, b]| a.to_string() == name && *b == peer),
     };
-    let known = || some(plan.edges.iter().map(|edge| &edge.name));
+    let known = || join_first_few(plan.edges.iter().map(|edge| &edge.name));
     let edge = plan
         .edges
         .iter()
@@ -392,7 +392,7 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
     let control = common.change.control()?;
     control.installation.as_owner(|| {
         let directory = control.directory.path("");
-        if control.directory.rekey()?.is_some_and(|last| last.is_open() && last.replaces_root) {
+        if control.directory.rekey()?.is_some_and(|last| last.is_in_progress() && last.replaces_root) {
             return Err(usage("the root is being replaced", "run 'glocal fabric rekey --finish' first"));
         }
         let root = open_root(&control).hint("pass the root's key with --root-key FILE")?;

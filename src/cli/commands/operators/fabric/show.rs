@@ -166,7 +166,7 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
         lines.push(format!("    changed by {}", join(administrators.agents.iter())));
     }
     lines.extend(grants.iter().map(|grant| format!("    grant   {}: {grant}", grant.name)));
-    lines.extend(rules.iter().filter(|rule| !rule.is_confining()).map(|rule| format!("    rule    {rule}")));
+    lines.extend(rules.iter().filter(|rule| !rule.is_confinement_marker()).map(|rule| format!("    rule    {rule}")));
     if !revocations.is_empty() {
         lines.push(format!("    revoked {} entries", revocations.len()));
     }

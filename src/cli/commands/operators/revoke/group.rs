@@ -27,57 +27,57 @@ use crate::shared::terminal::output::{self, complain, counted, note};
 
 /// Selection of clients, as given on the command line.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Choice<'c> {
+pub(super) enum Selector<'c> {
     /// `<tenant>/<region>/<beginning of a name>`.
     Prefix(&'c str),
     /// `<tenant>/<region>/<name>` of an administrator.
     EnrolledBy(&'c str),
 }
 
-/// A [`Choice`] whose tenant has been resolved to its id.
+/// A [`Selector`] whose tenant has been resolved to its id.
 struct Group {
     tenant: TenantId,
     prefix: String,
     /// Administrator that enrolled the clients, or `None` for a selection by prefix.
-    by: Option<NodeId>,
+    enrolled_by: Option<NodeId>,
 }
 
 impl Group {
-    fn of(choice: Choice<'_>, actor: &Actor) -> anyhow::Result<Self> {
+    fn of(choice: Selector<'_>, actor: &Actor) -> anyhow::Result<Self> {
         // Append a letter so that the prefix parses as a client identity. The letter is removed again below.
         let name = match choice {
-            Choice::Prefix(prefix) => format!("{prefix}x"),
-            Choice::EnrolledBy(name) => name.to_owned(),
+            Selector::Prefix(prefix) => format!("{prefix}x"),
+            Selector::EnrolledBy(name) => name.to_owned(),
         };
         let mut name = match actor {
             Actor::Operator(control) => with_tenant_id(&control.directory.applied()?, &name)?,
             Actor::Administrator(_) => name,
         };
         let (tenant, place) = parse_agent(&name)?;
-        if matches!(choice, Choice::EnrolledBy(_)) {
-            return Ok(Self { prefix: format!("{tenant}/"), tenant, by: Some(place) });
+        if matches!(choice, Selector::EnrolledBy(_)) {
+            return Ok(Self { prefix: format!("{tenant}/"), tenant, enrolled_by: Some(place) });
         }
         name.pop();
-        Ok(Self { tenant, prefix: name, by: None })
+        Ok(Self { tenant, prefix: name, enrolled_by: None })
     }
 
     fn has_token(&self, token: &TokenInfo) -> bool {
         !token.purpose.broker
             && token.purpose.name.starts_with(&self.prefix)
-            && (self.by.is_none() || token.by == self.by.as_ref().map(ToString::to_string))
+            && (self.enrolled_by.is_none() || token.by == self.enrolled_by.as_ref().map(ToString::to_string))
     }
 
     /// Returns the group's clients that are not revoked yet, and the gaps in the controller's records.
     fn find(&self, actor: &Actor) -> anyhow::Result<EnrolledClients> {
         let mut clients = client_list::list(actor, Some(self.tenant.as_str()))?;
-        let mut found = enrolled::find(actor, &self.tenant, self.by.as_ref())?;
+        let mut found = enrolled::find(actor, &self.tenant, self.enrolled_by.as_ref())?;
         let names = &mut found.names;
-        if self.by.is_none() {
+        if self.enrolled_by.is_none() {
             clients.retain(|client| client.state != "revoked" || !client.earlier_keys.is_empty());
             names.extend(clients.into_iter().map(|client| client.name).filter(|name| name.starts_with(&self.prefix)));
         }
         match actor {
-            Actor::Operator(control) if self.by.is_none() => {
+            Actor::Operator(control) if self.enrolled_by.is_none() => {
                 let (plan, bundle) = (control.directory.applied()?, control.directory.bundle()?);
                 let planned = plan
                     .agents
@@ -99,7 +99,7 @@ impl Group {
 }
 
 pub(super) fn run(
-    choice: Choice<'_>,
+    choice: Selector<'_>,
     is_confirmed: bool,
     consent: &Consent,
     common: &Common,
@@ -111,14 +111,14 @@ pub(super) fn run(
     let open: Vec<_> = tokens::list(&actor)?.into_iter().filter(|token| token.state == "open").collect();
     let (ended, others): (Vec<_>, Vec<_>) = open.iter().partition(|token| group.has_token(token));
     if listed.is_empty() && ended.is_empty() {
-        require_whole(&found)?;
+        ensure_complete(&found)?;
         let error = anyhow!("this fits no open token, and no client that is not revoked yet");
         return Err(with_hint(error, "nothing was revoked; 'glocal clients' and 'glocal token list' show the names"));
     }
     // Check the revocation first, so that no token is deleted for a revocation that would be refused.
     if let Actor::Operator(control) = &actor {
         let check = || {
-            let revocations = revocations(control, &group.tenant, &places_of(listed)?)?;
+            let revocations = revocations(control, &group.tenant, &identities_of(listed)?)?;
             control.directory.check_revocations(&revocations, consent).map_err(advised)
         };
         control.installation.as_owner(check)?;
@@ -131,18 +131,18 @@ pub(super) fn run(
     }
     // Delete the tokens before the revocation, so that no client can join after it.
     for token in &ended {
-        tokens::end(&actor, &token.id)?;
+        tokens::delete_token(&actor, &token.id)?;
     }
-    if group.by.is_none() {
+    if group.enrolled_by.is_none() {
         warn_of_wider_tokens(&group, &others);
     }
 
     // Query again, because a token may have enrolled another client before it was deleted.
     let names = listed | &group.find(&actor)?.names;
-    let places = places_of(&names)?;
+    let places = identities_of(&names)?;
     let wait = common.change.wait;
     let revoked = if places.is_empty() { None } else { Some(revoke(&actor, &group.tenant, &places, consent, wait)?) };
-    let open = revoked.as_ref().and_then(|revoked| revoked.open.as_deref());
+    let open = revoked.as_ref().and_then(|revoked| revoked.unconfirmed_brokers.as_deref());
     let ids: Vec<_> = ended.iter().map(|token| &token.id).collect();
     let version = revoked.as_ref().map(|revoked| revoked.version);
     let mut document = json!({
@@ -163,7 +163,7 @@ pub(super) fn run(
         out.lines(revoked.iter().map(|_| schedules_stay(&group.tenant)))?;
         out.lines(still_connects("each of them", open.unwrap_or_default()))
     })?;
-    require_whole(&found)?;
+    ensure_complete(&found)?;
     if let Some(version) = version {
         reach::require(wait, version, open)?;
     }
@@ -183,7 +183,7 @@ fn warn_of_wider_tokens(group: &Group, tokens: &[&TokenInfo]) {
 }
 
 /// Fails if the group may have further clients.
-fn require_whole(found: &EnrolledClients) -> anyhow::Result<()> {
+fn ensure_complete(found: &EnrolledClients) -> anyhow::Result<()> {
     let mut lines = found.gaps.clone();
     if !found.unknown.is_empty() {
         lines.push(format!(
@@ -200,6 +200,6 @@ fn require_whole(found: &EnrolledClients) -> anyhow::Result<()> {
     Err(with_hint(anyhow!(lines.join("\n")), hint))
 }
 
-fn places_of(names: &BTreeSet<String>) -> anyhow::Result<Vec<NodeId>> {
+fn identities_of(names: &BTreeSet<String>) -> anyhow::Result<Vec<NodeId>> {
     names.iter().map(|name| Ok(parse_agent(name)?.1)).collect()
 }

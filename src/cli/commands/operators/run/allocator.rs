@@ -26,17 +26,17 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// Environment variable from which jemalloc reads its settings.
-const JEMALLOC: &str = "_RJEM_MALLOC_CONF";
+const JEMALLOC_VARIABLE: &str = "_RJEM_MALLOC_CONF";
 /// Settings for jemalloc's arenas and thread caches, as explained in the module comment.
-const RETURN_SOON: &str = "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:100,muzzy_decay_ms:0,\
+const JEMALLOC_SETTINGS: &str = "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:100,muzzy_decay_ms:0,\
     tcache_max:20480,tcache_nslots_small_max:32,tcache_ncached_max:513-3584:0|3585-4096:16|4097-14336:0|14337-20480:4";
 
 /// Environment variable from which glibc reads its settings.
-const GLIBC: &str = "GLIBC_TUNABLES";
+const GLIBC_VARIABLE: &str = "GLIBC_TUNABLES";
 /// Settings for one glibc arena without fast bins.
-const ONE_MERGED_HEAP: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";
+const GLIBC_SINGLE_ARENA: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";
 /// Sets the minimum size of a copy with `rep movsb` so high that it is never reached.
-const NEVER_BY_STRING: &str = "glibc.cpu.x86_rep_movsb_threshold=1000000000";
+const GLIBC_NO_REP_MOVSB: &str = "glibc.cpu.x86_rep_movsb_threshold=1000000000";
 
 /// Re-executes the binary with the allocator settings in its environment. Variables that the user has set are not
 /// changed. Returns only if no restart is needed, or if `exec` fails. After a failure the broker still works, but can
@@ -50,7 +50,7 @@ pub(crate) fn restart_with_settings() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 
     let is_set = |name| std::env::var_os(name).is_some();
-    if is_set(JEMALLOC) && is_set(GLIBC) {
+    if is_set(JEMALLOC_VARIABLE) && is_set(GLIBC_VARIABLE) {
         return;
     }
     let Ok(program) = std::env::current_exe() else { return };
@@ -59,11 +59,11 @@ pub(crate) fn restart_with_settings() {
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
-    if !is_set(JEMALLOC) {
-        command.env(JEMALLOC, RETURN_SOON);
+    if !is_set(JEMALLOC_VARIABLE) {
+        command.env(JEMALLOC_VARIABLE, JEMALLOC_SETTINGS);
     }
-    if !is_set(GLIBC) {
-        command.env(GLIBC, tunables(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()));
+    if !is_set(GLIBC_VARIABLE) {
+        command.env(GLIBC_VARIABLE, tunables(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()));
     }
     drop(command.args(arguments).exec());
 }
@@ -72,8 +72,8 @@ pub(crate) fn restart_with_settings() {
 fn tunables(cpuinfo: &str) -> String {
     let vendor = cpuinfo.lines().find(|line| line.starts_with("vendor_id"));
     match vendor {
-        Some(line) if line.ends_with("AuthenticAMD") => format!("{ONE_MERGED_HEAP}:{NEVER_BY_STRING}"),
-        _ => ONE_MERGED_HEAP.to_owned(),
+        Some(line) if line.ends_with("AuthenticAMD") => format!("{GLIBC_SINGLE_ARENA}:{GLIBC_NO_REP_MOVSB}"),
+        _ => GLIBC_SINGLE_ARENA.to_owned(),
     }
 }
 

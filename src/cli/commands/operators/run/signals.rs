@@ -40,7 +40,7 @@ impl Signals {
     ///
     /// # Errors
     /// I/O error from the operating system.
-    pub(crate) fn take() -> std::io::Result<Self> {
+    pub(crate) fn install() -> std::io::Result<Self> {
         // Only the installation needs a runtime. Any later runtime receives the signals.
         let runtime = Builder::new_current_thread().enable_io().build()?;
         let _runtime = runtime.enter();
@@ -72,7 +72,7 @@ impl Signals {
     }
 
     /// Waits for a signal that stops the broker.
-    pub(crate) async fn leave(&mut self) {
+    pub(crate) async fn wait_for_stop(&mut self) {
         while self.next().await != Request::Leave {}
     }
 }

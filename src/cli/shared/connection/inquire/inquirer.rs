@@ -38,7 +38,7 @@ pub(crate) struct TenantInquiries {
     /// Reason that the broker last gave for closing the session.
     goodbye: Option<String>,
     /// Number of inquiries sent so far, which is also the last token of the next reply subject.
-    asked: usize,
+    sent_count: usize,
 }
 
 impl Inquirer {
@@ -47,7 +47,7 @@ impl Inquirer {
     }
 
     /// Subscribes to an inbox for inquiries about `tenant`, by default the session's own tenant.
-    pub(crate) async fn desk(&self, tenant: Option<&str>) -> anyhow::Result<TenantInquiries> {
+    pub(crate) async fn open_inbox(&self, tenant: Option<&str>) -> anyhow::Result<TenantInquiries> {
         let session = self.client.whoami();
         let tenant = tenant.unwrap_or(&session.tenant).to_owned();
         let prefix = if tenant == session.tenant { String::new() } else { format!("T.{tenant}.ctrl.") };
@@ -84,7 +84,7 @@ impl Inquirer {
             replies,
             events,
             goodbye: None,
-            asked: 0,
+            sent_count: 0,
         })
     }
 
@@ -128,8 +128,8 @@ impl TenantInquiries {
     /// Sends the inquiries, and collects responses until all have arrived or the timeout expires. A response is matched
     /// to its inquiry by the number in its reply subject, so late responses to earlier calls are ignored.
     async fn exchange<T: DeserializeOwned>(&mut self, questions: Vec<(String, Question)>) -> Vec<Result<T, Refusal>> {
-        let first = self.asked;
-        self.asked += questions.len();
+        let first = self.sent_count;
+        self.sent_count += questions.len();
         let mut responses: Vec<Option<Result<T, Refusal>>> = questions.iter().map(|_| None).collect();
         let mut sends = FuturesUnordered::new();
         for (index, (node, question)) in questions.iter().enumerate() {
@@ -147,7 +147,7 @@ impl TenantInquiries {
                     Err(reason) => (Some(index), Err(reason.into())),
                 },
                 Some(reply) = self.replies.next() => {
-                    (number(&reply, &self.tenant).and_then(|number| number.checked_sub(first)), decode(reply.payload()))
+                    (inquiry_number(&reply, &self.tenant).and_then(|number| number.checked_sub(first)), decode(reply.payload()))
                 }
             };
             if let Some(slot @ None) = index.and_then(|index| responses.get_mut(index)) {
@@ -203,7 +203,7 @@ async fn send(client: &Client, request: Result<Publish, String>) -> Result<(), S
 
 /// Returns the number of the inquiry that `reply` responds to, or `None` if a client sent the reply. A broker's
 /// messages have the tenant itself as their sender.
-fn number(reply: &Message, tenant: &str) -> Option<usize> {
+fn inquiry_number(reply: &Message, tenant: &str) -> Option<usize> {
     if reply.sender() != Some(tenant) {
         return None;
     }

@@ -13,7 +13,7 @@ use glocal_enroll::api::TokenInfo;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::now;
 use glocal_fabric::plan::{NodePlan, sections_of};
-use glocal_fabric::words::{join, some};
+use glocal_fabric::words::{join, join_first_few};
 use glocal_protocol::revision::Revision;
 use serde_json::{Value, json};
 
@@ -47,7 +47,7 @@ impl Control {
         let revision = Revision(changed.applied.bundle_version);
         self.await_controller_with(changed)?;
         // From here on, the controller creates no more tokens for an administrator that has lost its permissions.
-        let ended = self.decide(|issuer| Ok(issuer.end_orphaned_tokens()?));
+        let ended = self.decide(|issuer| Ok(issuer.revoke_orphaned_tokens()?));
         let ended = ended.with_context(|| format!("bundle {revision} is signed, but the tokens were not checked"))?;
 
         let spread = self.await_brokers(changed)?;
@@ -78,7 +78,7 @@ impl Control {
             let standing = match node.is_controller() {
                 true if is_controller_running => Membership::Reported(version),
                 true => Membership::Reported(0),
-                false => reports::standing(&self.directory, plan, bundle, node),
+                false => reports::membership(&self.directory, plan, bundle, node),
             };
             let list = match standing {
                 Membership::Reported(reported) if reported >= version => &mut spread.confirmed,
@@ -172,7 +172,7 @@ impl Rollout {
             lines.push(format!("bundle {revision} is signed; it takes effect when the controller starts"));
             return lines;
         }
-        lines.push(format!("bundle {revision} is in force at {}", some(self.confirmed.iter())));
+        lines.push(format!("bundle {revision} is in force at {}", join_first_few(self.confirmed.iter())));
         if !self.pending.is_empty() {
             lines.push(format!(
                 "no answer from {}: they fetch it when they reach the controller, and may follow the old rules until then",
@@ -183,11 +183,14 @@ impl Rollout {
         if !silent.is_empty() {
             lines.push(format!(
                 "no report from {}: they may follow the old rules, with copied files, or after a join or a restore",
-                some(silent.iter())
+                join_first_few(silent.iter())
             ));
         }
         if !idle.is_empty() {
-            lines.push(format!("not told, because they have not joined yet or are revoked: {}", some(idle.iter())));
+            lines.push(format!(
+                "not told, because they have not joined yet or are revoked: {}",
+                join_first_few(idle.iter())
+            ));
         }
         lines
     }

@@ -61,7 +61,7 @@ impl Args {
     }
 
     /// Prints the broker's sites, if `--site` is given.
-    pub(crate) fn tell(&self, plan: &Plan, broker: &NodeId) {
+    pub(crate) fn print_sites(&self, plan: &Plan, broker: &NodeId) {
         if !self.is_site {
             return;
         }

@@ -13,7 +13,7 @@ use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::shared::machine::socket::{Broker, DEADLINE, Received, Refused};
+use crate::shared::machine::socket::{Broker, RESPONSE_TIMEOUT, Received, Refused};
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::{complain, escape};
 
@@ -31,7 +31,7 @@ pub(crate) fn ask<T: DeserializeOwned>(
     let request = Request::Remote(Remote { broker: broker.to_string(), id, query });
     let mut last_reason = String::new();
     loop {
-        match controller.clone().ask(&request, DEADLINE).map_err(explain)?.report {
+        match controller.clone().ask(&request, RESPONSE_TIMEOUT).map_err(explain)?.report {
             Progress::Answered(text) => return read(broker, &text),
             Progress::Waiting(reason) if reason == last_reason => {}
             Progress::Waiting(reason) => {

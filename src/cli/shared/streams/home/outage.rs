@@ -17,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Outage {
     /// Cause that was last reported to the user; `None` while the home responds.
     cause: Cell<Option<Cause>>,
-    has_answered: Cell<bool>,
+    has_responded: Cell<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Outage {
 
     /// Records a response from the home, and reports the end of the outage if there was one.
     pub(super) fn end(&self, home: &Home) {
-        self.has_answered.set(true);
+        self.has_responded.set(true);
         if self.cause.take().is_some() {
             complain("note", &format!("{} answers again", home.store()));
         }
@@ -59,10 +59,10 @@ impl Outage {
             complain("note", &format!("the connection to the broker {} is lost; reconnecting", client.whoami().node));
             return;
         }
-        complain("note", &format!("{}; waiting for it", home.silence()));
+        complain("note", &format!("{}; waiting for it", home.no_response_text()));
         if let Some(partition) = client.take_cut_of_last_request() {
             complain("note", &partition.cause());
-        } else if !self.has_answered.get() {
+        } else if !self.has_responded.get() {
             // Before release 0.6.0, a broker responds alike for a tenant without a home and for one whose home is down.
             complain("hint", if home.site().is_some() { NO_SITE } else { NO_HOME });
         }

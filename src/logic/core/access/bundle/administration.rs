@@ -87,7 +87,7 @@ impl TenantChange {
 
     /// Returns true if the change is a dry run, whose base is [`Self::CHECK_ONLY`].
     #[must_use]
-    pub fn is_check(&self) -> bool {
+    pub fn is_dry_run(&self) -> bool {
         self.base == Self::CHECK_ONLY
     }
 }
@@ -99,7 +99,7 @@ pub struct TenantAnswer {
     pub version: u64,
     /// Digest of the section.
     pub digest: SectionDigest,
-    /// The tenant's part. It may lack revocations, see [`TenantAnswer::left_out`].
+    /// The tenant's part. It may lack revocations, see [`TenantAnswer::omitted_count`].
     pub part: TenantPart,
 }
 
@@ -165,7 +165,7 @@ impl TenantRequest {
         let regions: HashSet<_> = section.issuers.iter().flat_map(|issuer| &issuer.regions).collect();
         let mut names = HashSet::new();
         let mut found = Vec::new();
-        for revocation in section.lacking(&change.part.revocations) {
+        for revocation in section.missing_revocations(&change.part.revocations) {
             if let Revocation::IssuedBefore { region, agent, before } = revocation
                 && before.0 >= self.at.0.saturating_sub(PREPARATION_SECONDS)
                 && regions.contains(region)
@@ -184,7 +184,8 @@ impl TenantRequest {
         let Some(change) = &self.change else { return false };
         let revokes_region =
             |revocation: &Revocation| matches!(revocation, Revocation::IssuedBefore { agent: None, .. });
-        let has_many_revocations = section.lacking(&change.part.revocations).nth(TENANT_FREE_REVOCATIONS_MAX).is_some();
+        let has_many_revocations =
+            section.missing_revocations(&change.part.revocations).nth(TENANT_FREE_REVOCATIONS_MAX).is_some();
         has_many_revocations || self.revocations_until_now(section).iter().any(revokes_region)
     }
 }
@@ -209,7 +210,7 @@ impl Section {
         rules.sort_unstable();
         rules.dedup();
         let mut revocations = self.revocations.clone();
-        revocations.extend(self.lacking(&new).cloned());
+        revocations.extend(self.missing_revocations(&new).cloned());
         let administrators = Administrators { revision, ..self.administrators.clone() };
         let mut section = Self { grants, rules, owner_only_replies, revocations, administrators, ..self.clone() };
         section.mark_fleets();
@@ -217,7 +218,7 @@ impl Section {
     }
 
     /// Returns the entries of `revocations` that the section does not have yet, without duplicates.
-    pub fn lacking<'s>(&'s self, revocations: &'s [Revocation]) -> impl Iterator<Item = &'s Revocation> {
+    pub fn missing_revocations<'s>(&'s self, revocations: &'s [Revocation]) -> impl Iterator<Item = &'s Revocation> {
         // Use a set, because a list from a CRL can have thousands of entries.
         let mut known: HashSet<&Revocation> = self.revocations.iter().collect();
         revocations.iter().filter(move |revocation| known.insert(revocation))
@@ -230,7 +231,7 @@ impl Bundle {
     ///
     /// # Errors
     /// The reason to refuse the change.
-    pub fn changed(
+    pub fn section_after_change(
         &self,
         administrator: &Principal,
         change: &TenantChange,
@@ -245,8 +246,8 @@ impl Bundle {
         change.part.check_placeholders(&entry.section)?;
         // The administrator sends back the marker of a shortened response, which is not a real revocation.
         let mut part = change.part.clone();
-        part.revocations.retain(|revocation| revocation.left_out().is_none());
-        for revocation in entry.section.lacking(&part.revocations) {
+        part.revocations.retain(|revocation| revocation.omitted_count().is_none());
+        for revocation in entry.section.missing_revocations(&part.revocations) {
             if let Revocation::IssuedBefore { before, .. } = revocation
                 && before.0 > now.0.saturating_add(TENANT_REQUEST_SECONDS_MAX)
             {
@@ -254,10 +255,10 @@ impl Bundle {
             }
         }
         part.revocations.extend_from_slice(further);
-        let added_bytes = entry.section.lacking(&part.revocations).map(Revocation::encoded_bytes).sum();
+        let added_bytes = entry.section.missing_revocations(&part.revocations).map(Revocation::encoded_bytes).sum();
         let section = entry.section.with_part(part, entry.section.administrators.next_revision(added_bytes));
         self.check_section(&section)?;
-        section.check_reach(administrator)?;
+        section.check_no_lockout(administrator)?;
         Ok(section)
     }
 }
@@ -267,7 +268,7 @@ impl Section {
     ///
     /// # Errors
     /// [`TenantRefusal::LockOut`].
-    pub fn check_reach(&self, administrator: &Principal) -> Result<(), TenantRefusal> {
+    pub fn check_no_lockout(&self, administrator: &Principal) -> Result<(), TenantRefusal> {
         let replies = match administrator.named() {
             Some((region, agent)) if self.owner_only_replies => format!("{REPLY_TOKEN}.{region}.{agent}."),
             _ => format!("{REPLY_TOKEN}."),

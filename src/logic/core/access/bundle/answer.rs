@@ -10,9 +10,9 @@ use super::{Revocation, Section, TenantAnswer, TenantPart};
 use crate::access::identity::KeyId;
 
 /// Issuer of the marker.
-const MARKER: KeyId = KeyId(*b"revocations left out of answers.");
+const MARKER_ISSUER: KeyId = KeyId(*b"revocations left out of answers.");
 /// Space reserved for the marker and for the list's length prefix, in bytes.
-const SPARE_BYTES: usize = 64;
+const RESERVED_BYTES: usize = 64;
 
 impl Revocation {
     /// Returns an upper bound on the revocation's size in a section, in bytes.
@@ -29,9 +29,9 @@ impl Revocation {
     }
 
     /// Returns the count of omitted entries if this is a marker, or `None` for a real revocation.
-    pub(super) fn left_out(&self) -> Option<u64> {
+    pub(super) fn omitted_count(&self) -> Option<u64> {
         match self {
-            Self::Serial { issuer: MARKER, serial } => Some(u64::from_be_bytes(*serial.first_chunk()?)),
+            Self::Serial { issuer: MARKER_ISSUER, serial } => Some(u64::from_be_bytes(*serial.first_chunk()?)),
             _ => None,
         }
     }
@@ -57,14 +57,14 @@ impl Section {
         let by_identity = newest_first.clone().filter(|revocation| !is_serial(revocation));
         let by_serial = newest_first.filter(is_serial);
 
-        let mut bytes = SPARE_BYTES;
+        let mut bytes = RESERVED_BYTES;
         let mut shown = Vec::new();
         for revocation in by_identity.chain(by_serial) {
             bytes += revocation.encoded_bytes();
             if bytes > capacity_bytes {
                 let left_out = (self.revocations.len() - shown.len()) as u64;
                 shown.reverse();
-                shown.push(Revocation::Serial { issuer: MARKER, serial: left_out.to_be_bytes().to_vec() });
+                shown.push(Revocation::Serial { issuer: MARKER_ISSUER, serial: left_out.to_be_bytes().to_vec() });
                 return shown;
             }
             shown.push(revocation.clone());
@@ -76,12 +76,12 @@ impl Section {
 impl TenantAnswer {
     /// Returns the revocations that the response lists, without the marker.
     pub fn revocations(&self) -> impl Iterator<Item = &Revocation> {
-        self.part.revocations.iter().filter(|revocation| revocation.left_out().is_none())
+        self.part.revocations.iter().filter(|revocation| revocation.omitted_count().is_none())
     }
 
     /// Returns the number of further revocations that are in force but did not fit into the response.
     #[must_use]
     pub fn left_out(&self) -> u64 {
-        self.part.revocations.iter().find_map(Revocation::left_out).unwrap_or(0)
+        self.part.revocations.iter().find_map(Revocation::omitted_count).unwrap_or(0)
     }
 }

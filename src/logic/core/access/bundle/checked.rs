@@ -147,7 +147,7 @@ impl Bundle {
     }
 
     /// Returns the number of tenants that are not superusers, as derived from the head.
-    pub fn ordinary_tenants(&self) -> usize {
+    pub fn ordinary_tenant_count(&self) -> usize {
         self.head.sections.len().saturating_sub(self.superusers.len())
     }
 
@@ -352,7 +352,7 @@ fn check_section_limits(section: &Section) -> Result<(), BundleError> {
         return Err(BundleError::Terms(tenant.clone()));
     }
     if let Some(bytes) = section.memory_bytes
-        && !is_memory(bytes)
+        && !is_valid_memory_limit(bytes)
     {
         return Err(BundleError::Memory(tenant.clone(), bytes));
     }
@@ -398,7 +398,7 @@ fn check_grant_entries(section: &Section) -> Result<(), BundleError> {
     Ok(())
 }
 
-fn is_memory(bytes: u64) -> bool {
+fn is_valid_memory_limit(bytes: u64) -> bool {
     usize::try_from(bytes).is_ok_and(|bytes| (TENANT_MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX).contains(&bytes))
 }
 

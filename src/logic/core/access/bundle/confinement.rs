@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AgentRule, CONFINED_SITES, Extension, Fleet, Section, ruled};
+use super::{AgentRule, CONFINED_SITES, Extension, Fleet, Section, subject_for_rules};
 use crate::access::identity::Principal;
 use crate::deny::Deny;
 use crate::home::EVENT_PREFIX;
@@ -22,7 +22,7 @@ mod allowance;
 pub use allowance::Allowance;
 
 /// Filter of the marker rule that turns confinement on. No client can read this subject.
-const MARK: &str = "$JS.FC.CONFINED";
+const MARKER_FILTER: &str = "$JS.FC.CONFINED";
 /// Region and client name of the marker rule. An allow rule for all clients would remove the default permissions of the
 /// clients that have no other rule.
 const MARK_OWNER: &str = "confine-sites";
@@ -52,9 +52,9 @@ pub struct Region<'c> {
 impl AgentRule {
     /// Returns the marker rule that encodes `confine_sites = true` in a tenant file.
     #[must_use]
-    pub fn confining() -> Option<Self> {
+    pub fn confinement_marker() -> Option<Self> {
         let owner = Label::parse(MARK_OWNER).ok();
-        let filter = RawFilter::parse(MARK.as_bytes()).ok()?;
+        let filter = RawFilter::parse(MARKER_FILTER.as_bytes()).ok()?;
         Some(Self { region: owner.clone(), agent: owner, deny: false, write: false, filter, fleet: Fleet::default() })
     }
 
@@ -64,10 +64,10 @@ impl AgentRule {
         self.filter.tokens().next() == Some(REPLY_TOKEN)
     }
 
-    /// Returns true for the rule of [`Self::confining`].
+    /// Returns true for the rule of [`Self::confinement_marker`].
     #[must_use]
-    pub fn is_confining(&self) -> bool {
-        self.filter.as_str() == MARK && Some(self) == Self::confining().as_ref()
+    pub fn is_confinement_marker(&self) -> bool {
+        self.filter.as_str() == MARKER_FILTER && Some(self) == Self::confinement_marker().as_ref()
     }
 }
 
@@ -75,7 +75,7 @@ impl Section {
     /// Returns true if the plan or the tenant's file confines its sites.
     #[must_use]
     pub fn confines_sites(&self) -> bool {
-        self.extension(CONFINED_SITES).is_some() || self.rules.iter().any(AgentRule::is_confining)
+        self.extension(CONFINED_SITES).is_some() || self.rules.iter().any(AgentRule::is_confinement_marker)
     }
 
     /// Confines the sites, regardless of the tenant file.
@@ -173,7 +173,7 @@ impl<'c> Region<'c> {
     /// Returns true if the region's stores may present a stored message with this subject as their own.
     #[must_use]
     pub fn may_store(self, name: RawName<'_>) -> bool {
-        self.may_write(name) || is_of_brokers(name.as_str())
+        self.may_write(name) || is_advisory_subject(name.as_str())
     }
 
     /// Returns true if a message with this subject may enter the region without a preceding request. Replies never may,
@@ -191,7 +191,7 @@ impl<'c> Region<'c> {
 
     /// Returns true for the subject by which the MQTT sessions of one of the region's clients find each other.
     #[must_use]
-    pub fn has_session(self, name: &str) -> bool {
+    pub fn is_own_session_subject(self, name: &str) -> bool {
         is_session_name(name) && name.split('.').nth(1) == Some(self.name.as_str())
     }
 
@@ -201,28 +201,29 @@ impl<'c> Region<'c> {
     pub fn may_serve(self, filter: &RawFilter) -> bool {
         let text = filter.as_str();
         if is_session_name(text) {
-            return self.has_session(text);
+            return self.is_own_session_subject(text);
         }
-        let is_for_events = is_of_brokers(text) || text == ">" || text == "$JS.>";
+        let is_for_events = is_advisory_subject(text) || text == ">" || text == "$JS.>";
         is_for_events || (filter.tokens().next() != Some(REPLY_TOKEN) && self.may_write_some(filter))
     }
 
     /// Returns true if the region's clients may publish to at least one subject that matches `filter`.
     #[must_use]
     pub fn may_write_some(self, filter: &RawFilter) -> bool {
-        self.is_open(WRITE) || self.allowed(WRITE).any(|allowed| allowed.overlaps(filter))
+        self.allows_by_default(WRITE) || self.allowed(WRITE).any(|allowed| allowed.overlaps(filter))
     }
 
     /// Returns true if a client of the region may subscribe to `filter`.
     #[must_use]
     pub fn may_subscribe(self, filter: &RawFilter) -> bool {
-        self.is_open(READ) || self.allowed(READ).any(|allowed| allowed.covers(filter))
+        self.allows_by_default(READ) || self.allowed(READ).any(|allowed| allowed.covers(filter))
     }
 
     /// Returns true if the region's clients may publish to a subject that the clients of `other` may read.
     #[must_use]
     pub fn may_reach(self, other: Self) -> bool {
-        other.is_open(READ) || other.allowed(READ).filter_map(Allowance::widened).any(|read| self.may_serve(&read))
+        other.allows_by_default(READ)
+            || other.allowed(READ).filter_map(Allowance::widened).any(|read| self.may_serve(&read))
     }
 
     /// Returns true if `name` is `<region>/<agent>` of a client of this region.
@@ -240,32 +241,33 @@ impl<'c> Region<'c> {
     /// Returns true if a client of the region could have no allow rule for this access. Such a client may use every
     /// subject that is not denied.
     #[must_use]
-    pub fn is_open(self, write: bool) -> bool {
-        !self.applying(write).any(|rule| !rule.deny && rule.agent.is_none())
+    pub fn allows_by_default(self, write: bool) -> bool {
+        !self.applicable_rules(write).any(|rule| !rule.deny && rule.agent.is_none())
     }
 
     fn permits(self, write: bool, name: RawName<'_>) -> bool {
-        let Ok(name) = ruled(name) else { return false };
-        let is_denied = self.applying(write).any(|rule| rule.deny && rule.agent.is_none() && rule.filter.matches(name));
-        !is_denied && (self.is_open(write) || self.allowed(write).any(|allowed| allowed.matches(name)))
+        let Ok(name) = subject_for_rules(name) else { return false };
+        let is_denied =
+            self.applicable_rules(write).any(|rule| rule.deny && rule.agent.is_none() && rule.filter.matches(name));
+        !is_denied && (self.allows_by_default(write) || self.allowed(write).any(|allowed| allowed.matches(name)))
     }
 
     /// Returns the subjects that the region's allow rules permit.
     ///
     /// Rules for reply subjects are ignored, because a reply crosses the region's border only in response to a request.
     pub fn allowed(self, write: bool) -> impl Iterator<Item = Allowance<'c>> {
-        let allow_rules = self.applying(write).filter(|rule| !rule.deny && !rule.is_for_replies());
+        let allow_rules = self.applicable_rules(write).filter(|rule| !rule.deny && !rule.is_for_replies());
         allow_rules.filter_map(move |rule| Allowance::of(rule, self.name))
     }
 
-    fn applying(self, write: bool) -> impl Iterator<Item = &'c AgentRule> {
+    fn applicable_rules(self, write: bool) -> impl Iterator<Item = &'c AgentRule> {
         let is_for_region = move |rule: &AgentRule| rule.region.as_ref().is_none_or(|region| region == self.name);
         self.rules.iter().filter(move |rule| rule.write == write && is_for_region(rule))
     }
 }
 
 /// Returns true for the advisories of brokers and of stores.
-fn is_of_brokers(text: &str) -> bool {
+fn is_advisory_subject(text: &str) -> bool {
     text.starts_with(EVENT_PREFIX) || text.split('.').next() == Some(ADVISORY_TOKEN)
 }
 

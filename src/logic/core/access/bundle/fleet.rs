@@ -229,28 +229,28 @@ impl<'r> From<&'r RawFilter> for Filled<'r> {
 
 impl<'r> Filled<'r> {
     pub(crate) fn matches(self, name: RawName<'_>) -> bool {
-        !self.skips(name.as_str()) && tokens::matches(self.tokens(), name.tokens())
+        !self.excludes(name.as_str()) && tokens::matches(self.tokens(), name.tokens())
     }
 
     /// Returns true if this filter covers `other`. If `other` begins with a wildcard, the special subjects that it
     /// matches are ignored here, because [`Self::matches`] checks each delivered message.
     pub(crate) fn covers(self, other: &RawFilter) -> bool {
-        !self.skips(other.as_str()) && tokens::covers(self.tokens(), other.tokens())
+        !self.excludes(other.as_str()) && tokens::covers(self.tokens(), other.tokens())
     }
 
     pub(crate) fn overlaps(self, other: &RawFilter) -> bool {
-        !self.skips(other.as_str()) && tokens::overlaps(self.tokens(), other.tokens())
+        !self.excludes(other.as_str()) && tokens::overlaps(self.tokens(), other.tokens())
     }
 
     /// Returns the filter of the subjects that both filters match, or `None` if there are none.
-    pub(crate) fn common(self, other: &RawFilter) -> Option<RawFilter> {
+    pub(crate) fn intersection(self, other: &RawFilter) -> Option<RawFilter> {
         if !self.overlaps(other) {
             return None;
         }
-        RawFilter::parse(self.to_string().as_bytes()).ok()?.common(other)
+        RawFilter::parse(self.to_string().as_bytes()).ok()?.intersection(other)
     }
 
-    fn skips(self, text: &str) -> bool {
+    fn excludes(self, text: &str) -> bool {
         self.skips_special && is_special(text)
     }
 
@@ -296,14 +296,14 @@ impl TenantPart {
 impl Section {
     /// Returns true if only brokers that know rules for fleets can use the section.
     #[must_use]
-    pub fn has_fleets(&self) -> bool {
+    pub fn has_fleets_extension(&self) -> bool {
         self.extension(FLEETS).is_some()
     }
 
     /// Adds the extension [`FLEETS`] if a rule needs it.
     pub fn mark_fleets(&mut self) {
         if self.rules.iter().any(AgentRule::is_for_fleet) {
-            self.add_fleets();
+            self.add_fleets_extension();
         }
     }
 
@@ -311,8 +311,8 @@ impl Section {
     ///
     /// The re-signer also does this for an administrator, and lacks the operator's salt. The new id therefore depends
     /// only on the secret half of the nonce, so that the operator and the re-signer compute the same id.
-    pub(super) fn add_fleets(&mut self) {
-        if self.has_fleets() {
+    pub(super) fn add_fleets_extension(&mut self) {
+        if self.has_fleets_extension() {
             return;
         }
         self.extensions.push(Extension { kind: FLEETS, critical: true, bytes: Vec::new() });
@@ -324,8 +324,8 @@ impl Section {
     }
 
     /// Decodes the rules for fleets of a section that was read.
-    pub fn complete_rules(&mut self) {
-        if self.has_fleets() {
+    pub fn decode_fleet_rules(&mut self) {
+        if self.has_fleets_extension() {
             self.rules = std::mem::take(&mut self.rules).into_iter().map(AgentRule::decoded).collect();
         }
     }

@@ -73,9 +73,9 @@ pub struct SupersededSections {
     /// The time at which the sections expire if no successor has arrived.
     pub until: UnixTime,
     /// True if `until` has passed. The tenants are then unknown until their new sections arrive.
-    pub ended: bool,
+    pub is_expired: bool,
     /// The sections, by tenant.
-    pub pieces: BTreeMap<TenantId, EncodedSection>,
+    pub sections: BTreeMap<TenantId, EncodedSection>,
 }
 
 /// A tenant whose newer section has not arrived.
@@ -95,12 +95,12 @@ pub struct Awaited<'h> {
 #[derive(Clone, Debug)]
 pub struct HeldBundle {
     signed: Arc<SignedHead>,
-    pieces: BTreeMap<TenantId, EncodedSection>,
+    sections: BTreeMap<TenantId, EncodedSection>,
     by_digest: BTreeMap<SectionDigest, TenantId>,
     /// Earlier sections, in the order of their heads. A tenant is in at most one group, and then not in `sections`.
     earlier: Vec<SupersededSections>,
     /// Edges of each tenant's previous section. Brokers at edges that the new section drops must receive it too.
-    before: BTreeMap<TenantId, Vec<Label>>,
+    previous_edges: BTreeMap<TenantId, Vec<Label>>,
     bundle: Arc<Bundle>,
 }
 
@@ -115,9 +115,9 @@ impl HeldBundle {
         Ok(Self {
             signed: Arc::new(signed),
             by_digest: sections.iter().map(|encoded| (encoded.digest, encoded.section.tenant.clone())).collect(),
-            pieces: sections.into_iter().map(|encoded| (encoded.section.tenant.clone(), encoded)).collect(),
+            sections: sections.into_iter().map(|encoded| (encoded.section.tenant.clone(), encoded)).collect(),
             earlier: Vec::new(),
-            before: BTreeMap::new(),
+            previous_edges: BTreeMap::new(),
             bundle,
         })
     }
@@ -131,7 +131,7 @@ impl HeldBundle {
         self.earlier = earlier;
         for group in &mut self.earlier {
             group.until = group.until.min(await_until(now));
-            group.ended = group.until <= now;
+            group.is_expired = group.until <= now;
         }
         self.match_successors(None)
     }
@@ -147,20 +147,20 @@ impl HeldBundle {
     }
 
     /// The sections that the head lists, by tenant.
-    pub fn pieces(&self) -> impl Iterator<Item = &EncodedSection> {
-        self.pieces.values()
+    pub fn sections(&self) -> impl Iterator<Item = &EncodedSection> {
+        self.sections.values()
     }
 
     /// Returns the section with this digest if the head lists it and it is held.
     #[must_use]
-    pub fn piece(&self, digest: &SectionDigest) -> Option<&EncodedSection> {
-        self.pieces.get(self.by_digest.get(digest)?)
+    pub fn section(&self, digest: &SectionDigest) -> Option<&EncodedSection> {
+        self.sections.get(self.by_digest.get(digest)?)
     }
 
     /// Returns a tenant's section if the head lists it and it is held.
     #[must_use]
-    pub fn piece_of(&self, tenant: &TenantId) -> Option<&EncodedSection> {
-        self.pieces.get(tenant)
+    pub fn section_of(&self, tenant: &TenantId) -> Option<&EncodedSection> {
+        self.sections.get(tenant)
     }
 
     /// Returns the sections that await successors. They are stored together with those that the head lists.
@@ -171,18 +171,18 @@ impl HeldBundle {
     /// Returns the tenants whose newer sections have not arrived.
     pub fn awaited(&self) -> impl Iterator<Item = Awaited<'_>> {
         self.earlier.iter().flat_map(|group| {
-            group.pieces.iter().map(|(tenant, encoded)| Awaited {
+            group.sections.iter().map(|(tenant, encoded)| Awaited {
                 tenant,
                 edges: &encoded.section.edges,
                 until: group.until,
-                ended: group.ended,
+                ended: group.is_expired,
             })
         })
     }
 
     /// Returns the relation of a head to the one that is held.
     #[must_use]
-    pub fn standing(&self, head: &Head, digest: &[u8; 32]) -> HeadRelation {
+    pub fn relation_of(&self, head: &Head, digest: &[u8; 32]) -> HeadRelation {
         let held = &self.signed.head;
         if head.fabric != held.fabric {
             return HeadRelation::Foreign;
@@ -212,14 +212,19 @@ impl HeldBundle {
     ) -> Result<Self, BundleError> {
         let mut next = self.clone();
         let complete_head = if complete { Some(signed.head.clone()) } else { None };
-        if self.standing(&signed.head, &signed.digest) == HeadRelation::Newer {
+        if self.relation_of(&signed.head, &signed.digest) == HeadRelation::Newer {
             let signed = std::mem::replace(&mut next.signed, Arc::new(signed));
-            let superseded = std::mem::take(&mut next.pieces);
-            next.earlier.push(SupersededSections { signed, until: await_until(now), ended: false, pieces: superseded });
-            next.shorten_switches(now);
+            let superseded = std::mem::take(&mut next.sections);
+            next.earlier.push(SupersededSections {
+                signed,
+                until: await_until(now),
+                is_expired: false,
+                sections: superseded,
+            });
+            next.shorten_switch_deadlines(now);
         }
         let listed = arrived.into_iter().filter(|encoded| next.signed.head.section(&encoded.digest).is_some());
-        next.pieces.extend(listed.map(|encoded| (encoded.section.tenant.clone(), encoded)));
+        next.sections.extend(listed.map(|encoded| (encoded.section.tenant.clone(), encoded)));
         next.match_successors(complete_head.as_ref())
     }
 
@@ -227,14 +232,14 @@ impl HeldBundle {
     ///
     /// # Errors
     /// [`BundleError::UnlistedSection`] if the head does not list one of the sections, or another violated invariant.
-    pub fn with(&self, pieces: impl IntoIterator<Item = EncodedSection>) -> Result<Self, BundleError> {
+    pub fn with_sections(&self, pieces: impl IntoIterator<Item = EncodedSection>) -> Result<Self, BundleError> {
         let mut next = self.clone();
         for encoded in pieces {
             let tenant = encoded.section.tenant.clone();
-            if next.pieces.get(&tenant).is_some_and(|known| known.digest != encoded.digest) {
+            if next.sections.get(&tenant).is_some_and(|known| known.digest != encoded.digest) {
                 return Err(BundleError::RepeatedSection(tenant));
             }
-            next.pieces.insert(tenant, encoded);
+            next.sections.insert(tenant, encoded);
         }
         next.match_successors(None)
     }
@@ -243,15 +248,15 @@ impl HeldBundle {
     ///
     /// # Errors
     /// Fails if the result violates an invariant of [`Bundle`].
-    pub fn expired(&self, now: UnixTime) -> Option<Result<Self, BundleError>> {
-        let is_over = |group: &SupersededSections| !group.ended && group.until <= now;
+    pub fn without_expired(&self, now: UnixTime) -> Option<Result<Self, BundleError>> {
+        let is_over = |group: &SupersededSections| !group.is_expired && group.until <= now;
         if !self.earlier.iter().any(is_over) {
             return None;
         }
         let mut next = self.clone();
         for group in &mut next.earlier {
             if is_over(group) {
-                group.ended = true;
+                group.is_expired = true;
             }
         }
         Some(next.reassembled())
@@ -259,15 +264,25 @@ impl HeldBundle {
 
     /// Moves the earlier sections whose ids the head does not list into groups that expire within
     /// [`BUNDLE_SWITCH_SECONDS_MAX`].
-    fn shorten_switches(&mut self, now: UnixTime) {
+    fn shorten_switch_deadlines(&mut self, now: UnixTime) {
         let listed: HashSet<SectionId> = self.signed.head.sections.iter().filter_map(|entry| entry.id).collect();
         let soon = UnixTime(now.0.saturating_add(BUNDLE_SWITCH_SECONDS_MAX));
         for group in std::mem::take(&mut self.earlier) {
-            let SupersededSections { signed, until, ended, .. } = group;
+            let SupersededSections { signed, until, is_expired: ended, .. } = group;
             let (same_id, switched) =
-                group.pieces.into_iter().partition(|(_, encoded)| listed.contains(&encoded.section.id()));
-            self.earlier.push(SupersededSections { signed: Arc::clone(&signed), until, ended, pieces: same_id });
-            self.earlier.push(SupersededSections { signed, until: until.min(soon), ended, pieces: switched });
+                group.sections.into_iter().partition(|(_, encoded)| listed.contains(&encoded.section.id()));
+            self.earlier.push(SupersededSections {
+                signed: Arc::clone(&signed),
+                until,
+                is_expired: ended,
+                sections: same_id,
+            });
+            self.earlier.push(SupersededSections {
+                signed,
+                until: until.min(soon),
+                is_expired: ended,
+                sections: switched,
+            });
         }
     }
 
@@ -286,24 +301,24 @@ impl HeldBundle {
 
         let groups = std::mem::take(&mut self.earlier);
         for mut group in groups {
-            for (tenant, old) in std::mem::take(&mut group.pieces) {
-                match self.pieces.get(&tenant) {
+            for (tenant, old) in std::mem::take(&mut group.sections) {
+                match self.sections.get(&tenant) {
                     // The unchanged section has arrived again.
                     Some(new) if new.digest == old.digest => {}
                     // The head still lists the section, which is therefore current.
                     None if head.section(&old.digest).is_some() => {
-                        self.pieces.insert(tenant, old);
+                        self.sections.insert(tenant, old);
                     }
                     None if awaits_successor(&old) => {
-                        group.pieces.insert(tenant, old);
+                        group.sections.insert(tenant, old);
                     }
                     // The section was replaced or removed.
                     _ => {
-                        self.before.insert(tenant, old.section.edges.clone());
+                        self.previous_edges.insert(tenant, old.section.edges.clone());
                     }
                 }
             }
-            if !group.pieces.is_empty() {
+            if !group.sections.is_empty() {
                 self.earlier.push(group);
             }
         }
@@ -328,10 +343,11 @@ impl HeldBundle {
     /// Rebuilds the digest index and the bundle from the sections that are in force.
     fn reassembled(mut self) -> Result<Self, BundleError> {
         let with_digest = |encoded: &EncodedSection| (encoded.digest, Arc::clone(&encoded.section));
-        let listed = self.pieces.values().map(with_digest).collect();
-        let in_force = self.earlier.iter().filter(|group| !group.ended);
-        let earlier = in_force.flat_map(|group| group.pieces.values().map(with_digest)).collect();
-        self.by_digest = self.pieces.values().map(|encoded| (encoded.digest, encoded.section.tenant.clone())).collect();
+        let listed = self.sections.values().map(with_digest).collect();
+        let in_force = self.earlier.iter().filter(|group| !group.is_expired);
+        let earlier = in_force.flat_map(|group| group.sections.values().map(with_digest)).collect();
+        self.by_digest =
+            self.sections.values().map(|encoded| (encoded.digest, encoded.section.tenant.clone())).collect();
         self.bundle = Arc::new(Bundle::assemble_with_earlier(self.signed.head.clone(), listed, earlier)?);
         Ok(self)
     }
@@ -345,13 +361,13 @@ impl HeldBundle {
     }
 
     fn earlier_digests(&self) -> impl Iterator<Item = SectionDigest> {
-        self.earlier.iter().flat_map(|group| group.pieces.values()).map(|encoded| encoded.digest)
+        self.earlier.iter().flat_map(|group| group.sections.values()).map(|encoded| encoded.digest)
     }
 
     /// Returns true if the head lists a section with this digest and it is not held.
     #[must_use]
     pub fn wants(&self, digest: &SectionDigest) -> bool {
-        self.signed.head.section(digest).is_some() && self.piece(digest).is_none()
+        self.signed.head.section(digest).is_some() && self.section(digest).is_none()
     }
 
     /// Returns true if a section may be sent over an edge: the section, or the previous version if known here, names
@@ -359,10 +375,10 @@ impl HeldBundle {
     #[must_use]
     pub fn may_cross(&self, section: &Section, edge: &Label) -> bool {
         let tenant = &section.tenant;
-        let superseded = self.earlier.iter().filter_map(|group| group.pieces.get(tenant));
-        let mut held = self.pieces.get(tenant).into_iter().chain(superseded);
+        let superseded = self.earlier.iter().filter_map(|group| group.sections.get(tenant));
+        let mut held = self.sections.get(tenant).into_iter().chain(superseded);
         section.edges.contains(edge)
-            || self.before.get(tenant).is_some_and(|edges| edges.contains(edge))
+            || self.previous_edges.get(tenant).is_some_and(|edges| edges.contains(edge))
             || held.any(|encoded| encoded.section.edges.contains(edge))
     }
 
@@ -377,7 +393,7 @@ impl HeldBundle {
     /// edge's configuration.
     #[must_use]
     pub fn offers(&self, edge: &Label, is_configured: impl Fn(&TenantId) -> bool) -> Vec<SectionDigest> {
-        self.pieces
+        self.sections
             .values()
             .filter(|encoded| is_configured(&encoded.section.tenant) && self.may_cross(&encoded.section, edge))
             .map(|encoded| encoded.digest)

@@ -67,7 +67,7 @@ impl Home {
     /// Returns true if both homes have the same stored streams. A broker has only one database, so two cells with a
     /// common broker share their streams.
     #[must_use]
-    pub fn has_store_of(&self, other: &Self) -> bool {
+    pub fn shares_store_with(&self, other: &Self) -> bool {
         self.is_cell() == other.is_cell() && self.brokers().iter().any(|broker| other.contains(broker))
     }
 
@@ -146,10 +146,10 @@ mod tests {
 
     #[test]
     fn only_cells_with_a_common_broker_share_a_store() {
-        assert!(cell("r/a,r/b").has_store_of(&cell("r/b,r/c")));
-        assert!(!cell("r/a,r/b").has_store_of(&cell("r/c")));
-        assert!(!cell("r/a").has_store_of(&node("r/a").into()));
-        assert!(Home::from(node("r/a")).has_store_of(&node("r/a").into()));
+        assert!(cell("r/a,r/b").shares_store_with(&cell("r/b,r/c")));
+        assert!(!cell("r/a,r/b").shares_store_with(&cell("r/c")));
+        assert!(!cell("r/a").shares_store_with(&node("r/a").into()));
+        assert!(Home::from(node("r/a")).shares_store_with(&node("r/a").into()));
     }
 
     #[test]

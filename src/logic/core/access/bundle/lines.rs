@@ -25,8 +25,8 @@ pub struct LineRate {
 impl LineRate {
     /// Returns the lower of the stated rates, or `None` if neither is stated.
     #[must_use]
-    pub fn least_bits_per_s(self) -> Option<u64> {
-        lower(self.uplink_bits_per_s, self.downlink_bits_per_s)
+    pub fn min_bits_per_s(self) -> Option<u64> {
+        lower_limit(self.uplink_bits_per_s, self.downlink_bits_per_s)
     }
 }
 
@@ -80,8 +80,8 @@ impl StatedLines {
                 let uplink = limit(fields.next()?.parse().ok()?);
                 let downlink = limit(fields.next()?.parse().ok()?);
                 let known = self.rates.entry(broker).or_default();
-                known.uplink_bits_per_s = lower(known.uplink_bits_per_s, uplink);
-                known.downlink_bits_per_s = lower(known.downlink_bits_per_s, downlink);
+                known.uplink_bits_per_s = lower_limit(known.uplink_bits_per_s, uplink);
+                known.downlink_bits_per_s = lower_limit(known.downlink_bits_per_s, downlink);
             }
             _ => return None,
         }
@@ -129,7 +129,7 @@ impl Bundle {
 }
 
 /// Returns the lower of two limits, of which either may be absent.
-pub(crate) fn lower(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+pub(crate) fn lower_limit(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).min()
 }
 

@@ -18,7 +18,7 @@ impl Bundle {
     /// Compares an older bundle with this one. Returns `None` if they differ only as a re-signer changes a bundle: in
     /// version and dates, and in the parts of tenants' administrators.
     #[must_use]
-    pub fn lacks(&self, older: &Head, older_sections: &[EncodedSection]) -> Option<NotInForce> {
+    pub fn not_in_force(&self, older: &Head, older_sections: &[EncodedSection]) -> Option<NotInForce> {
         let mut differs = !is_renewal(self.head(), older);
         let mut revocations = older.revocations.iter().filter(|entry| !self.node_revocations.includes(entry)).count();
         for replaced in older_sections.iter().filter(|encoded| self.head().section(&encoded.digest).is_none()) {
@@ -27,7 +27,7 @@ impl Bundle {
             if self.head().section(&held.digest).is_none() {
                 continue;
             }
-            differs |= !is_tenants_change(&held.section, &replaced.section);
+            differs |= !is_administrators_change(&held.section, &replaced.section);
             revocations +=
                 replaced.section.revocations.iter().filter(|entry| !held.revocations.includes(entry)).count();
         }
@@ -49,7 +49,7 @@ fn is_renewal(newer: &Head, older: &Head) -> bool {
 }
 
 /// Returns true if two sections differ only by later changes of the tenant's administrators.
-fn is_tenants_change(newer: &Section, older: &Section) -> bool {
+fn is_administrators_change(newer: &Section, older: &Section) -> bool {
     older.administrators.revision < newer.administrators.revision && older.with_changes_of(newer) == *newer
 }
 
@@ -59,8 +59,8 @@ impl Section {
     pub fn with_changes_of(&self, newer: &Self) -> Self {
         let mut changed = self.with_part(newer.part(), newer.administrators.revision);
         // The fleet extension stays even after the rules that required it have been removed.
-        if newer.has_fleets() {
-            changed.add_fleets();
+        if newer.has_fleets_extension() {
+            changed.add_fleets_extension();
         }
         changed
     }

@@ -15,7 +15,7 @@ use crate::deny::Deny;
 use crate::name::{REPLY_TOKEN, RawFilter, RawName};
 
 /// Minimum length of a token that counts as randomly generated. NATS libraries use 22 bytes, and Glocal's library 16.
-const MADE_UP_BYTES_MIN: usize = 16;
+const GENERATED_TOKEN_BYTES_MIN: usize = 16;
 
 /// Value of a `write` argument that selects the rules for subscribing and delivery.
 const READ: bool = false;
@@ -35,18 +35,18 @@ impl AgentRule {
 impl Section {
     /// Returns true if a client of this tenant has the mark.
     #[must_use]
-    pub fn keeps_to_own(&self, principal: &Principal) -> bool {
+    pub fn has_own_mark(&self, principal: &Principal) -> bool {
         self.tenant == *principal.tenant() && self.allow_rules(principal, READ).any(AgentRule::is_own_mark)
     }
 
     /// Returns true if a client may subscribe to a filter without an allow rule, to receive responses to its session.
-    pub(crate) fn may_await_answers(&self, principal: &Principal, filter: &RawFilter) -> bool {
-        is_made_up(filter.tokens()) && self.keeps_to_own(principal)
+    pub(crate) fn may_await_responses(&self, principal: &Principal, filter: &RawFilter) -> bool {
+        is_generated_inbox(filter.tokens()) && self.has_own_mark(principal)
     }
 
-    /// Returns true if [`Self::may_await_answers`] permits a subscription that the rules would refuse.
-    pub(crate) fn is_only_for_answers(&self, principal: &Principal, filter: &RawFilter) -> bool {
-        self.may_await_answers(principal, filter)
+    /// Returns true if [`Self::may_await_responses`] permits a subscription that the rules would refuse.
+    pub(crate) fn is_only_for_responses(&self, principal: &Principal, filter: &RawFilter) -> bool {
+        self.may_await_responses(principal, filter)
             && self.check_rules(principal, READ, |allowed| allowed.covers(filter)).is_err()
     }
 
@@ -54,15 +54,15 @@ impl Section {
     ///
     /// # Errors
     /// The reason for withholding the response.
-    pub fn check_answer(&self, principal: &Principal, inbox: RawName<'_>) -> Result<(), Deny> {
+    pub fn check_response(&self, principal: &Principal, inbox: RawName<'_>) -> Result<(), Deny> {
         match self.check_delivery(principal, inbox) {
-            Err(Deny::NotInAllowList) if is_made_up(inbox.tokens()) && self.keeps_to_own(principal) => Ok(()),
+            Err(Deny::NotInAllowList) if is_generated_inbox(inbox.tokens()) && self.has_own_mark(principal) => Ok(()),
             checked => checked,
         }
     }
 }
 
 /// Returns true if the tokens name a reply subject with a randomly generated second token.
-fn is_made_up<'n>(mut tokens: impl Iterator<Item = &'n str>) -> bool {
-    tokens.next() == Some(REPLY_TOKEN) && tokens.next().is_some_and(|token| token.len() >= MADE_UP_BYTES_MIN)
+fn is_generated_inbox<'n>(mut tokens: impl Iterator<Item = &'n str>) -> bool {
+    tokens.next() == Some(REPLY_TOKEN) && tokens.next().is_some_and(|token| token.len() >= GENERATED_TOKEN_BYTES_MIN)
 }

@@ -78,7 +78,7 @@ mod tests {
             clients: crate::access::bundle::ClientAddresses::default(),
         };
         head.nodes = ["h/b", "n/b", "s/b"].map(entry).into();
-        head.list([([1; 32], &acme), ([2; 32], &beta)]);
+        head.set_sections([([1; 32], &acme), ([2; 32], &beta)]);
         let bundle = Bundle::assemble(head, vec![([1; 32], acme), ([2; 32], beta)]).unwrap();
 
         assert!(bundle.is_paused("acme", &node("n/b"), 119));

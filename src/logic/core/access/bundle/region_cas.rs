@@ -15,8 +15,8 @@ impl Section {
     pub fn region_cas(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let mut bytes = self.extension(REGION_CAS).unwrap_or_default();
         std::iter::from_fn(move || {
-            let region = take_part(&mut bytes)?;
-            let certificate = take_part(&mut bytes)?;
+            let region = take_field(&mut bytes)?;
+            let certificate = take_field(&mut bytes)?;
             Some((std::str::from_utf8(region).ok()?, certificate))
         })
     }
@@ -26,8 +26,8 @@ impl Section {
         self.extensions.retain(|extension| extension.kind != REGION_CAS);
         let mut bytes = Vec::new();
         for (region, certificate) in cas {
-            put_part(&mut bytes, region.as_str().as_bytes());
-            put_part(&mut bytes, certificate);
+            put_field(&mut bytes, region.as_str().as_bytes());
+            put_field(&mut bytes, certificate);
         }
         if !bytes.is_empty() {
             self.extensions.push(Extension { kind: REGION_CAS, critical: false, bytes });
@@ -37,14 +37,14 @@ impl Section {
 }
 
 /// Reads one field with a 16-bit length prefix.
-fn take_part<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+fn take_field<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let length = bytes.try_get_u16_le().ok()?;
     bytes.split_off(..usize::from(length))
 }
 
 /// Writes one field with a 16-bit length prefix. An oversized field is written as empty, because no broker would accept
 /// a certificate of that size anyway.
-fn put_part(bytes: &mut Vec<u8>, part: &[u8]) {
+fn put_field(bytes: &mut Vec<u8>, part: &[u8]) {
     let length = u16::try_from(part.len()).unwrap_or(0);
     bytes.put_u16_le(length);
     bytes.extend(part.iter().take(length.into()));

@@ -15,7 +15,7 @@ use crate::time::UnixTime;
 
 /// After its start, a re-signer waits for the bundle's validity period divided by this number, so that a newer bundle
 /// can arrive first.
-const SETTLE_PART: i64 = 8;
+const SETTLE_DIVISOR: i64 = 8;
 
 /// State of a re-signer besides the head in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,9 +25,9 @@ pub struct SignerState {
     /// Epoch and version of the newest bundle with a verified signature, even if that bundle could not be accepted.
     pub newest_seen: (u64, u64),
     /// Most recently reserved epoch and version. They are stored on disk before signing.
-    pub set_aside: (u64, u64),
+    pub reserved: (u64, u64),
     /// Uptime of the re-signer, in whole seconds.
-    pub up_for_seconds: u64,
+    pub uptime_seconds: u64,
 }
 
 /// Next step of a re-signer.
@@ -85,15 +85,15 @@ impl ResignHold {
 /// Returns the next step of the re-signer `own` for the head in force at `now`.
 #[must_use]
 pub fn resign(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> Resign {
-    if let Err(hold) = may_sign(own, held, state, now) {
+    if let Err(hold) = check_may_sign(own, held, state, now) {
         return Resign::Hold(hold);
     }
     let half_life = held.half_life();
     if now < half_life {
         return Resign::Wait(half_life);
     }
-    let settle_seconds = RESIGN_SETTLE_SECONDS_MAX.min(lifetime(held) / SETTLE_PART);
-    let remaining_seconds = settle_seconds.saturating_sub(i64::try_from(state.up_for_seconds).unwrap_or(i64::MAX));
+    let settle_seconds = RESIGN_SETTLE_SECONDS_MAX.min(lifetime(held) / SETTLE_DIVISOR);
+    let remaining_seconds = settle_seconds.saturating_sub(i64::try_from(state.uptime_seconds).unwrap_or(i64::MAX));
     if remaining_seconds > 0 {
         return Resign::Wait(UnixTime(now.0.saturating_add(remaining_seconds)));
     }
@@ -109,7 +109,7 @@ pub fn resign(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> 
 /// # Errors
 /// The reason to sign nothing.
 pub fn successor(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> Result<Head, ResignHold> {
-    may_sign(own, held, state, now)?;
+    check_may_sign(own, held, state, now)?;
     let expires = UnixTime(now.0.saturating_add(lifetime(held)));
     Ok(Head { issued: now, expires, ..amendment(own, held, state)? })
 }
@@ -121,17 +121,17 @@ pub fn successor(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) 
 /// The reason to sign nothing.
 pub fn amendment(own: &NodeId, held: &Head, state: &SignerState) -> Result<Head, ResignHold> {
     // With the time of issue as the current time, the checks of the clock always pass.
-    may_sign(own, held, state, held.issued)?;
+    check_may_sign(own, held, state, held.issued)?;
     if state.newest_seen > (held.epoch, held.version) {
         return Err(ResignHold::Outrun);
     }
-    let (reserved_epoch, reserved_version) = state.set_aside;
+    let (reserved_epoch, reserved_version) = state.reserved;
     let last_reserved = if reserved_epoch == held.epoch { reserved_version } else { 0 };
     let version = held.version.max(last_reserved).checked_add(1).ok_or(ResignHold::Exhausted)?;
     Ok(Head { version, ..held.clone() })
 }
 
-fn may_sign(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> Result<(), ResignHold> {
+fn check_may_sign(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> Result<(), ResignHold> {
     if held.resigner.as_ref() != Some(own) {
         Err(ResignHold::NotNamed)
     } else if state.key_epoch != held.epoch {
@@ -151,7 +151,7 @@ const fn lifetime(head: &Head) -> i64 {
 
 /// Returns the backoff after `failures` consecutive failures, in milliseconds. It doubles up to a maximum.
 #[must_use]
-pub fn resign_pause_ms(failures: u32) -> u64 {
+pub fn resign_backoff_ms(failures: u32) -> u64 {
     Backoff { first: RESIGN_RETRY_MS_MIN, longest: RESIGN_RETRY_MS_MAX }.nth(failures.saturating_sub(1))
 }
 

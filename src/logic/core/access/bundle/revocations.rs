@@ -12,20 +12,20 @@ use crate::time::UnixTime;
 
 /// Serial number in the revocation of a whole CA. No certificate of the fabric has it, so brokers of 0.7.0 keep the
 /// entry and ignore it.
-const WHOLE_CA: &[u8] = b"stolen";
+const WHOLE_CA_SERIAL: &[u8] = b"stolen";
 
 impl Revocation {
     /// Returns the entry that marks a retired CA as stolen, see [`Bundle::is_stolen`].
     #[must_use]
     pub fn of_stolen_ca(issuer: KeyId) -> Self {
-        Self::Serial { issuer, serial: WHOLE_CA.to_vec() }
+        Self::Serial { issuer, serial: WHOLE_CA_SERIAL.to_vec() }
     }
 
     /// Returns the key in an entry of [`Self::of_stolen_ca`].
     #[must_use]
     pub fn stolen_ca(&self) -> Option<KeyId> {
         match self {
-            Self::Serial { issuer, serial } if serial == WHOLE_CA => Some(*issuer),
+            Self::Serial { issuer, serial } if serial == WHOLE_CA_SERIAL => Some(*issuer),
             _ => None,
         }
     }
@@ -61,14 +61,14 @@ impl Bundle {
     /// revocation by date applies.
     #[must_use]
     pub fn revoked_before(&self, tenant: &TenantId, region: &Label, agent: &Label, is_node: bool) -> Option<UnixTime> {
-        self.revocations_of(tenant, is_node).filter_map(|index| index.date(region, Some(agent))).max()
+        self.revocations_of(tenant, is_node).filter_map(|index| index.revoked_before(region, Some(agent))).max()
     }
 
     /// Works as [`Self::revoked_before`], without the revocations of whole regions.
     #[must_use]
     pub fn revoked_by_name_before(&self, leaf: &LeafName) -> Option<UnixTime> {
         let (Some(region), Some(_)) = (&leaf.region, &leaf.agent) else { return None };
-        let date = |index: &RevocationIndex| index.before.get(&leaf.agent)?.get(region).copied();
+        let date = |index: &RevocationIndex| index.issued_before.get(&leaf.agent)?.get(region).copied();
         self.revocations_of(&leaf.tenant, leaf.node.is_some()).filter_map(date).max()
     }
 
@@ -76,12 +76,12 @@ impl Bundle {
     /// effect. The holders of those certificates are not revoked: they can still get a certificate from the new CA.
     #[must_use]
     pub fn is_stolen(&self, tenant: &TenantId, issuer: KeyId) -> bool {
-        self.tenant(tenant).is_some_and(|entry| entry.revocations.has_serial(issuer, WHOLE_CA))
+        self.tenant(tenant).is_some_and(|entry| entry.revocations.has_serial(issuer, WHOLE_CA_SERIAL))
     }
 
     /// Returns true if a client is refused only because a rekey has replaced the CA of its region.
     #[must_use]
-    pub fn has_only_retired(&self, leaf: &LeafName, issuer: KeyId) -> bool {
+    pub fn has_retired_issuer(&self, leaf: &LeafName, issuer: KeyId) -> bool {
         let (Some(section), Some(region)) = (self.section(leaf.tenant.as_str()), &leaf.region) else { return false };
         let is_replaced = section.issuers.iter().all(|ca| ca.key != issuer)
             && section.issuers.iter().any(|ca| ca.regions.contains(region));
@@ -121,7 +121,7 @@ impl Bundle {
 pub(super) struct RevocationIndex {
     serials: BTreeMap<KeyId, BTreeSet<Vec<u8>>>,
     /// Date by agent (`None` for all agents), then by region: certificates issued before it are revoked.
-    before: BTreeMap<Option<Label>, BTreeMap<Label, UnixTime>>,
+    issued_before: BTreeMap<Option<Label>, BTreeMap<Label, UnixTime>>,
 }
 
 impl RevocationIndex {
@@ -141,7 +141,7 @@ impl RevocationIndex {
                     index.serials.entry(*issuer).or_default().insert(serial.clone());
                 }
                 Revocation::IssuedBefore { region, agent, before } => {
-                    let dates = index.before.entry(agent.clone()).or_default();
+                    let dates = index.issued_before.entry(agent.clone()).or_default();
                     let date = dates.entry(region.clone()).or_insert(*before);
                     *date = (*date).max(*before);
                 }
@@ -154,7 +154,9 @@ impl RevocationIndex {
     pub(super) fn includes(&self, revocation: &Revocation) -> bool {
         match revocation {
             Revocation::Serial { issuer, serial } => self.serials.get(issuer).is_some_and(|all| all.contains(serial)),
-            Revocation::IssuedBefore { region, agent, before } => self.date(region, agent.as_ref()) >= Some(*before),
+            Revocation::IssuedBefore { region, agent, before } => {
+                self.revoked_before(region, agent.as_ref()) >= Some(*before)
+            }
         }
     }
 
@@ -163,8 +165,8 @@ impl RevocationIndex {
     }
 
     /// Returns the date before which the certificates of one agent, or of all agents, of a region are revoked.
-    fn date(&self, region: &Label, agent: Option<&Label>) -> Option<UnixTime> {
-        let date = |agent: Option<&Label>| self.before.get(&agent.cloned())?.get(region).copied();
+    fn revoked_before(&self, region: &Label, agent: Option<&Label>) -> Option<UnixTime> {
+        let date = |agent: Option<&Label>| self.issued_before.get(&agent.cloned())?.get(region).copied();
         date(None).max(date(agent))
     }
 
@@ -178,7 +180,7 @@ impl RevocationIndex {
             return true;
         }
         let issued_before = |agent: &Option<Label>| {
-            self.before.get(agent).is_some_and(|dates| match &leaf.region {
+            self.issued_before.get(agent).is_some_and(|dates| match &leaf.region {
                 Some(region) => dates.get(region).is_some_and(|date| leaf.not_before < *date),
                 None => dates.values().any(|date| leaf.not_before < *date),
             })

@@ -7,7 +7,7 @@ use super::{AgentRule, Filled, Fleet, Grant, GrantAccess, Section};
 use crate::access::identity::{Principal, Role};
 use crate::deny::Deny;
 use crate::home::explain_miss;
-use crate::mqtt::{is_session_name, ruled_filter, ruled_name};
+use crate::mqtt::{filter_for_rules, is_session_name, name_for_rules};
 use crate::name::{Label, REPLY_TOKEN, RawFilter, RawName, TenantId};
 use crate::time::UnixTime;
 
@@ -33,7 +33,7 @@ const READ: bool = false;
 impl GrantAccess {
     /// Returns the access with these two permissions, which are the only ones in the encoding.
     #[must_use]
-    pub const fn of(subscribes: bool, publishes: bool) -> Self {
+    pub const fn from_permissions(subscribes: bool, publishes: bool) -> Self {
         match (subscribes, publishes) {
             (false, false) => Self::Nothing,
             (true, false) => Self::Read,
@@ -113,14 +113,14 @@ impl fmt::Display for Grant {
 
 /// Subject that no client can read. An allow rule for it grants nothing, but removes the default permissions of clients
 /// that have no other allow rule.
-const NOBODY: &str = "$JS.FC.NOBODY";
+const CLOSING_FILTER: &str = "$JS.FC.NOBODY";
 
 impl AgentRule {
     /// Returns the two rules that *close* a tenant: a client without allow rules may then do nothing.
     #[must_use]
-    pub fn closing() -> Vec<Self> {
+    pub fn closing_rules() -> Vec<Self> {
         let rule = |write| {
-            let filter = RawFilter::parse(NOBODY.as_bytes()).ok()?;
+            let filter = RawFilter::parse(CLOSING_FILTER.as_bytes()).ok()?;
             Some(Self { region: None, agent: None, deny: false, write, filter, fleet: Fleet::default() })
         };
         [READ, WRITE].into_iter().filter_map(rule).collect()
@@ -129,13 +129,13 @@ impl AgentRule {
     /// Returns true if these rules close their tenant.
     #[must_use]
     pub fn are_closed(rules: &[Self]) -> bool {
-        Self::closing().iter().all(|rule| rules.contains(rule))
+        Self::closing_rules().iter().all(|rule| rules.contains(rule))
     }
 
-    /// Returns true for one of the rules of [`Self::closing`].
+    /// Returns true for one of the rules of [`Self::closing_rules`].
     #[must_use]
     pub fn is_closing(&self) -> bool {
-        !self.deny && self.region.is_none() && self.agent.is_none() && self.filter.as_str() == NOBODY
+        !self.deny && self.region.is_none() && self.agent.is_none() && self.filter.as_str() == CLOSING_FILTER
     }
 
     /// Returns the word for its effect: `allow` or `deny`.
@@ -233,7 +233,7 @@ impl Section {
         principal: &'s Principal,
         filter: &'s RawFilter,
     ) -> impl Iterator<Item = RawFilter> {
-        self.allow_rules(principal, READ).filter_map(move |rule| rule.filled(principal)?.common(filter))
+        self.allow_rules(principal, READ).filter_map(move |rule| rule.filled(principal)?.intersection(filter))
     }
 
     /// Checks that an agent of this tenant may read all stored messages that a filter matches. A consumer cannot skip
@@ -243,7 +243,7 @@ impl Section {
     /// # Errors
     /// The reason for refusing.
     pub fn check_stored(&self, principal: &Principal, filter: &RawFilter) -> Result<(), Deny> {
-        let filter = &*ruled_filter(filter);
+        let filter = &*filter_for_rules(filter);
         if self.deny_rules(principal, READ).any(|rule| rule.filter.overlaps(filter)) {
             return Err(Deny::DenyList);
         }
@@ -253,7 +253,7 @@ impl Section {
     /// Returns the part of a filter's names that the tenant's rules let one of its agents write or read.
     #[must_use]
     pub fn extent(&self, principal: &Principal, write: bool, filter: &RawFilter) -> Extent {
-        let filter = &*ruled_filter(filter);
+        let filter = &*filter_for_rules(filter);
         let covers = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.covers(filter));
         let overlaps = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.overlaps(filter));
 
@@ -329,7 +329,7 @@ impl Section {
         if !is_checked {
             return Ok(());
         }
-        let raw = ruled(raw)?;
+        let raw = subject_for_rules(raw)?;
         match raw.inbox_owner() {
             Some(owner) if !self.is_owner(principal, owner) => return Err(Deny::InboxOwner),
             // A client's MQTT sessions find each other by this subject, whatever the rules say.
@@ -346,8 +346,8 @@ impl Section {
 /// No topic maps to a subject that begins with `$`. Such a subject keeps the prefix, so that a permission on the
 /// broker's reserved subjects does not extend to retained messages.
 #[inline]
-pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
-    let ruled = ruled_name(name.as_str());
+pub(crate) fn subject_for_rules(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
+    let ruled = name_for_rules(name.as_str());
     if ruled.len() == name.as_str().len() || ruled.starts_with('$') {
         Ok(name)
     } else {

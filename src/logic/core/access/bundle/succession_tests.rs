@@ -22,7 +22,7 @@ fn piece(section: Section) -> EncodedSection {
 fn bundle(version: u64, sections: &[Section]) -> Bundle {
     let pieces: Vec<_> = sections.iter().cloned().map(piece).collect();
     let mut head = Head { version, ..head_for(&[]) };
-    head.list(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
+    head.set_sections(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
     Bundle::assemble(head, pieces.into_iter().map(|piece| (piece.digest, piece.section)).collect()).unwrap()
 }
 
@@ -79,45 +79,45 @@ fn the_operators_version_is_above_all_that_busy_administrators_can_cause() {
 fn changes_of_administrators_return_into_the_operators_section() {
     let mut changes = TenantChanges::default();
     let in_force = bundle(2, &[changed(&administered())]);
-    changes.follow(&in_force);
+    changes.record(&in_force);
     assert_eq!(changes.restored(&in_force), []);
 
     let planned = Section { weight: 9, revocations: vec![revoking("alice", 7)], ..administered() };
     let applied = bundle(STEP, std::slice::from_ref(&planned));
-    changes.follow(&applied);
-    assert_eq!(changes.undone(&applied).collect::<Vec<_>>(), [&tenant("acme")]);
+    changes.record(&applied);
+    assert_eq!(changes.tenants_lacking_changes(&applied).collect::<Vec<_>>(), [&tenant("acme")]);
     let [Restored { base, section }] = &changes.restored(&applied)[..] else { panic!("one section") };
     assert_eq!(Some(*base), applied.section_digest("acme"));
     assert_eq!((section.weight, section.rules.len(), section.administrators.revision), (9, 1, 1));
     assert_eq!(section.revocations, [revoking("alice", 7), revoking("thief", 5)]);
 
     let amended = bundle(STEP + 1, std::slice::from_ref(section));
-    changes.follow(&amended);
-    assert_eq!(changes.undone(&amended).count(), 0);
-    assert_eq!(amended.lacks(applied.head(), &[piece(planned)]), None, "the operator's file is in force");
+    changes.record(&amended);
+    assert_eq!(changes.tenants_lacking_changes(&amended).count(), 0);
+    assert_eq!(amended.not_in_force(applied.head(), &[piece(planned)]), None, "the operator's file is in force");
 }
 
 #[test]
 fn changes_end_with_the_administrators_or_the_tenant() {
     for between in [vec![section("acme", &[])], Vec::new()] {
         let mut changes = TenantChanges::default();
-        changes.follow(&bundle(2, &[changed(&administered())]));
-        changes.follow(&bundle(STEP, &between));
+        changes.record(&bundle(2, &[changed(&administered())]));
+        changes.record(&bundle(STEP, &between));
         let again = bundle(2 * STEP, &[administered()]);
-        changes.follow(&again);
-        assert_eq!(changes.undone(&again).count(), 0);
+        changes.record(&again);
+        assert_eq!(changes.tenants_lacking_changes(&again).count(), 0);
     }
 }
 
 #[test]
 fn changes_outlast_a_new_id_whose_head_comes_first() {
     let mut changes = TenantChanges::default();
-    changes.follow(&bundle(2, &[changed(&administered())]));
+    changes.record(&bundle(2, &[changed(&administered())]));
     let mut planned = administered();
     planned.nonce[LINEAGE_BYTES] ^= 1;
     let applied = bundle(STEP, &[planned.clone()]);
-    changes.follow(&Bundle::assemble(applied.head().clone(), Vec::<(_, Section)>::new()).unwrap());
-    changes.follow(&applied);
+    changes.record(&Bundle::assemble(applied.head().clone(), Vec::<(_, Section)>::new()).unwrap());
+    changes.record(&applied);
     let [Restored { section, .. }] = &changes.restored(&applied)[..] else { panic!("one section") };
     assert_eq!(*section, changed(&planned));
 }
@@ -129,9 +129,9 @@ fn unknown_extensions_outlast_changes_of_administrators() {
     assert_eq!(changed(&planned).extensions, extensions);
 
     let mut changes = TenantChanges::default();
-    changes.follow(&bundle(2, &[changed(&administered())]));
+    changes.record(&bundle(2, &[changed(&administered())]));
     let applied = bundle(STEP, &[planned]);
-    changes.follow(&applied);
+    changes.record(&applied);
     assert_eq!(changes.restored(&applied)[0].section.extensions, extensions);
 }
 
@@ -141,7 +141,7 @@ fn an_older_bundle_is_compared_by_its_contents() {
     let in_force = bundle(5, &[revokes(&[revoking("alice", 7)])]);
     let lacks = |sections: &[Section]| {
         let pieces: Vec<_> = sections.iter().cloned().map(piece).collect();
-        in_force.lacks(bundle(2, sections).head(), &pieces).map(|lacking| lacking.revocations)
+        in_force.not_in_force(bundle(2, sections).head(), &pieces).map(|lacking| lacking.revocations)
     };
     assert_eq!(lacks(&[revokes(&[revoking("alice", 7)])]), None);
     assert_eq!(lacks(&[revokes(&[revoking("alice", 6)])]), Some(0), "the later date includes the earlier one");
@@ -172,9 +172,9 @@ fn with_successor(name: &str, removed: i64) -> Section {
 fn a_grant_returns_only_for_the_tenant_that_it_was_given_to() {
     let receivers = |given_in: &Section, planned: Section| {
         let mut changes = TenantChanges::default();
-        changes.follow(&bundle(2, &[granting(given_in, &["c1", "c2"])]));
+        changes.record(&bundle(2, &[granting(given_in, &["c1", "c2"])]));
         let applied = bundle(STEP, &[planned]);
-        changes.follow(&applied);
+        changes.record(&applied);
         let grants = changes.restored(&applied).remove(0).section.grants;
         grants.iter().map(|grant| grant.tenant.to_string()).collect::<Vec<_>>()
     };
@@ -186,8 +186,8 @@ fn a_grant_returns_only_for_the_tenant_that_it_was_given_to() {
 #[test]
 fn a_successor_gets_no_changes_of_its_predecessor_even_if_the_removal_was_missed() {
     let mut changes = TenantChanges::default();
-    changes.follow(&bundle(2, &[changed(&administered())]));
+    changes.record(&bundle(2, &[changed(&administered())]));
     let again = bundle(2 * STEP, &[with_successor("acme", 50)]);
-    changes.follow(&again);
-    assert_eq!(changes.undone(&again).count(), 0);
+    changes.record(&again);
+    assert_eq!(changes.tenants_lacking_changes(&again).count(), 0);
 }

@@ -23,7 +23,7 @@ impl Section {
     /// Returns the time at which the last earlier tenant of this name was removed, if the section lists one.
     #[must_use]
     pub fn predecessor_removed(&self, name: &TenantId) -> Option<UnixTime> {
-        let hash = self.tag(name);
+        let hash = self.name_hash(name);
         let mut entries = self.extension(SUCCESSORS)?.chunks_exact(2 * HALF_BYTES);
         let time = entries.find_map(|entry| entry.strip_prefix(&hash))?;
         Some(UnixTime(i64::from_le_bytes(time.try_into().ok()?)))
@@ -34,7 +34,8 @@ impl Section {
     pub fn set_successors(&mut self, successors: &BTreeMap<TenantId, UnixTime>) {
         let has_administrators = !self.administrators.agents.is_empty();
         let needed = successors.iter().filter(|(name, _)| has_administrators || **name == self.tenant);
-        let mut entries: Vec<_> = needed.map(|(name, removed)| [self.tag(name), removed.0.to_le_bytes()]).collect();
+        let mut entries: Vec<_> =
+            needed.map(|(name, removed)| [self.name_hash(name), removed.0.to_le_bytes()]).collect();
         entries.sort_unstable();
         self.extensions.retain(|extension| extension.kind != SUCCESSORS);
         if entries.is_empty() {
@@ -61,7 +62,7 @@ impl Section {
     }
 
     /// Hashes a tenant's name, salted with the part of the nonce that is not published as the section's id.
-    fn tag(&self, name: &TenantId) -> [u8; HALF_BYTES] {
+    fn name_hash(&self, name: &TenantId) -> [u8; HALF_BYTES] {
         let secret = self.nonce.iter().copied().skip(size_of::<SectionId>());
         fnv1a(secret.chain(name.as_str().bytes())).to_le_bytes()
     }

@@ -28,7 +28,7 @@ pub struct Restored {
 impl TenantChanges {
     /// Records the changes in a bundle that has taken effect. Forgets tenants that were removed or replaced, or have no
     /// administrators.
-    pub fn follow(&mut self, bundle: &Bundle) {
+    pub fn record(&mut self, bundle: &Bundle) {
         // A rekey keeps the changes that the controller has recorded. Any others may have been signed with a stolen
         // key.
         if bundle.head().epoch > self.epoch {
@@ -44,24 +44,24 @@ impl TenantChanges {
             });
         }
         for section in bundle.sections().filter(|section| section.administrators.revision > 0) {
-            if !self.is_undone(section) {
+            if !self.lacks_changes(section) {
                 self.sections.insert(section.tenant.clone(), Arc::clone(section));
             }
         }
     }
 
     /// Returns the tenants for which `bundle` lacks known changes.
-    pub fn undone<'a>(&'a self, bundle: &'a Bundle) -> impl Iterator<Item = &'a TenantId> {
+    pub fn tenants_lacking_changes<'a>(&'a self, bundle: &'a Bundle) -> impl Iterator<Item = &'a TenantId> {
         self.sections
             .keys()
-            .filter(|tenant| bundle.section(tenant.as_str()).is_some_and(|section| self.is_undone(section)))
+            .filter(|tenant| bundle.section(tenant.as_str()).is_some_and(|section| self.lacks_changes(section)))
     }
 
     /// Returns the sections that restore the missing changes. A section that awaits its successor is skipped until the
     /// successor arrives.
     #[must_use]
     pub fn restored(&self, bundle: &Bundle) -> Vec<Restored> {
-        self.undone(bundle).filter_map(|tenant| self.restore(bundle, tenant)).collect()
+        self.tenants_lacking_changes(bundle).filter_map(|tenant| self.restore(bundle, tenant)).collect()
     }
 
     /// Merges the known changes into a tenant's section. Returns `None` if the result would be invalid.
@@ -75,7 +75,7 @@ impl TenantChanges {
         Some(Restored { base: entry.digest, section })
     }
 
-    fn is_undone(&self, section: &Section) -> bool {
+    fn lacks_changes(&self, section: &Section) -> bool {
         let known = self.sections.get(&section.tenant);
         known.is_some_and(|known| section.administrators.revision < known.administrators.revision)
     }

@@ -57,7 +57,7 @@ fn root_org() -> Section {
 }
 
 fn bundle_of(mut head: Head, section: Section) -> Result<Bundle, BundleError> {
-    head.list([(DIGEST, &section)]);
+    head.set_sections([(DIGEST, &section)]);
     Bundle::assemble(head, vec![(DIGEST, section)])
 }
 
@@ -323,7 +323,7 @@ fn brokers_are_revoked_by_head_or_section() {
 fn anonymous_tenants_are_ordinary_and_have_no_issuer() {
     let public = Section { issuers: vec![], ..section("public", &[]) };
     let mut listing = head();
-    listing.list([(DIGEST, &acme()), (DIGEST_2, &public)]);
+    listing.set_sections([(DIGEST, &acme()), (DIGEST_2, &public)]);
     let bundle = Bundle::assemble(listing, vec![(DIGEST, acme()), (DIGEST_2, public)]).unwrap();
     assert_eq!(bundle.admit_anonymous("public", Connection::New, NOW), Ok(()));
     assert_eq!(bundle.admit_anonymous("acme", Connection::New, NOW), Err(Deny::Role));
@@ -341,7 +341,7 @@ fn clients_get_the_addresses_of_brokers_behind_their_tenants_edges() {
     let wide = section("wide", &["g-ra", "g-rb"]);
     let narrow = section("narrow", &["g-ra"]);
     let mut head = head();
-    head.list([(DIGEST, &wide), (DIGEST_2, &narrow)]);
+    head.set_sections([(DIGEST, &wide), (DIGEST_2, &narrow)]);
     for (entry, port) in head.nodes.iter_mut().zip([1, 2, 3]) {
         entry.clients.nats = HostPort::new("localhost", port).ok();
     }
@@ -365,7 +365,7 @@ fn clients_fail_over_within_their_region_if_it_has_another_broker_of_their_tenan
     let mut head = head();
     head.nodes.insert(2, node_entry("ra/n2", CA_A));
     head.edges.insert(1, edge("g-ra2", "g/n", "ra/n2"));
-    head.list([(DIGEST, &wide), (DIGEST_2, &narrow)]);
+    head.set_sections([(DIGEST, &wide), (DIGEST_2, &narrow)]);
     for (entry, port) in head.nodes.iter_mut().zip([1, 2, 3, 4]) {
         entry.clients.nats = HostPort::new("localhost", port).ok();
     }
@@ -384,7 +384,7 @@ fn clients_fail_over_neither_to_a_site_nor_from_it() {
     wide.set_streams(Some(StreamTerms::new(node("rb/n"))));
     wide.set_sites(vec![Site::new(crate::name::SiteName::parse("plant").unwrap(), node("g/n"))]);
     let mut head = head();
-    head.list([(DIGEST, &wide)]);
+    head.set_sections([(DIGEST, &wide)]);
     for (entry, port) in head.nodes.iter_mut().zip([1, 2, 3]) {
         entry.clients.nats = HostPort::new("localhost", port).ok();
     }
@@ -409,7 +409,7 @@ fn a_grant_ends_on_its_date_and_the_rest_stay() {
     assert_eq!(at(UnixTime(NOW.0 - 1)), ["ends", "stays"]);
     assert_eq!(at(NOW), ["stays"]);
     assert_eq!(bundle.section("acme").unwrap().grants.len(), 2, "the bundle itself does not change");
-    let ends = |now| crate::tenant::Tenants::new(bundle.sections_at(now)).next_grant_end();
+    let ends = |now| crate::tenant::Tenants::new(bundle.sections_at(now)).next_grant_expiry();
     assert_eq!((ends(UnixTime(0)), ends(NOW)), (Some(NOW), None));
     assert_eq!(ending.to_string(), "any a.> by beta until 1970-01-18T08:40:00Z");
 }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::lines::lower;
+use super::lines::lower_limit;
 use super::{Bundle, EDGE_TRAFFIC, Extension, Section};
 use crate::limits::{DRAIN_METRIC, EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
 use crate::name::{Label, NodeId};
@@ -38,8 +38,8 @@ impl EdgeTraffic {
     #[must_use]
     pub fn stricter(self, other: Self) -> Self {
         Self {
-            rate_bits_per_s: lower(self.rate_bits_per_s, other.rate_bits_per_s),
-            tenant_rate_bits_per_s: lower(self.tenant_rate_bits_per_s, other.tenant_rate_bits_per_s),
+            rate_bits_per_s: lower_limit(self.rate_bits_per_s, other.rate_bits_per_s),
+            tenant_rate_bits_per_s: lower_limit(self.tenant_rate_bits_per_s, other.tenant_rate_bits_per_s),
             metric: self.metric.max(other.metric),
             is_drained: self.is_drained || other.is_drained,
         }

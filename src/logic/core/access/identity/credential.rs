@@ -91,7 +91,7 @@ impl Credential {
     pub fn principal(&self, role: Role) -> Principal {
         let LeafName { tenant, region, agent, .. } = &self.leaf;
         let named = Principal::announced(tenant.clone(), region.clone(), agent.clone());
-        Principal { unusable_name: self.leaf.unusable_name.clone(), ..named.in_role(role) }
+        Principal { unusable_name: self.leaf.unusable_name.clone(), ..named.with_role(role) }
     }
 }
 

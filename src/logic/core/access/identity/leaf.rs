@@ -69,7 +69,7 @@ pub fn leaf_name(der: &[u8]) -> Result<LeafName, Deny> {
     Ok(LeafName {
         tenant,
         region,
-        unusable_name: if agent.is_none() { subject.written_name() } else { None },
+        unusable_name: if agent.is_none() { subject.common_name_prefix() } else { None },
         agent,
         node,
         serial: serial.to_vec(),
@@ -141,11 +141,11 @@ struct Subject<'a> {
 impl<'a> Subject<'a> {
     fn read(der: &'a [u8]) -> Result<Self, Deny> {
         let mut subject = Self::default();
-        let name = only(der, Tag::Sequence)?;
+        let name = single_element(der, Tag::Sequence)?;
         for rdn in elements(name.data)? {
-            expect(&rdn, Tag::Set)?;
+            check_constructed(&rdn, Tag::Set)?;
             for attribute in elements(rdn.data)? {
-                expect(&attribute, Tag::Sequence)?;
+                check_constructed(&attribute, Tag::Sequence)?;
                 let (value, kind) = Oid::from_der(attribute.data).map_err(|_| Deny::CertMalformed)?;
                 let (rest, value) = Any::from_der(value).map_err(|_| Deny::CertMalformed)?;
                 if !rest.is_empty() {
@@ -179,7 +179,7 @@ impl<'a> Subject<'a> {
 
     /// Returns a prefix of the literal `CN=` that is longer than any prefix in a rule. A truncated name ends in an
     /// ellipsis, so that it cannot become a valid label.
-    fn written_name(&self) -> Option<Box<str>> {
+    fn common_name_prefix(&self) -> Option<Box<str>> {
         let name = string(self.common_names.first()?).ok()?;
         let start = (0..=LABEL_BYTES_MAX).rev().find_map(|end| name.get(..end))?;
         Some(if start == name { name.into() } else { format!("{start}…").into() })
@@ -206,13 +206,13 @@ fn elements(mut der: &[u8]) -> Result<Vec<Any<'_>>, Deny> {
 }
 
 /// Returns the one element that fills `der`. It must be constructed and have the given tag.
-fn only(der: &[u8], tag: Tag) -> Result<Any<'_>, Deny> {
+fn single_element(der: &[u8], tag: Tag) -> Result<Any<'_>, Deny> {
     let (rest, element) = Any::from_der(der).map_err(|_| Deny::CertMalformed)?;
-    expect(&element, tag)?;
+    check_constructed(&element, tag)?;
     if rest.is_empty() { Ok(element) } else { Err(Deny::CertMalformed) }
 }
 
-fn expect(element: &Any<'_>, tag: Tag) -> Result<(), Deny> {
+fn check_constructed(element: &Any<'_>, tag: Tag) -> Result<(), Deny> {
     let header = &element.header;
     if header.is_universal() && header.is_constructed() && header.tag() == tag {
         Ok(())
@@ -280,7 +280,7 @@ fn alternative_names<'c>(certificate: &'c X509Certificate<'_>) -> Result<&'c [Ge
     let extension =
         certificate.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME).map_err(|_| Deny::CertMalformed)?;
     let Some(extension) = extension else { return Ok(&[]) };
-    only(extension.value, Tag::Sequence)?;
+    single_element(extension.value, Tag::Sequence)?;
     match extension.parsed_extension() {
         ParsedExtension::SubjectAlternativeName(names) => Ok(&names.general_names),
         _ => Err(Deny::CertMalformed),

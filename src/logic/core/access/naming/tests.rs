@@ -21,7 +21,7 @@ fn policy(mode: NamingMode) -> Policy {
     let mut beta = section("beta", &[]);
     beta.grants = vec![grant("sink", "acme", "write", "beta.public")];
     let sections = [section("acme", &[]), beta, section("root", &[]), section(TenantId::SHARED, &[])];
-    Policy::new(1, Arc::new(Tenants::new(sections.map(Arc::new)))).naming(naming(mode))
+    Policy::new(1, Arc::new(Tenants::new(sections.map(Arc::new)))).with_naming(naming(mode))
 }
 
 /// Publishes as the client wrote it. Returns the qualified name.
@@ -133,7 +133,7 @@ fn a_flat_name_reaches_another_tenant_only_with_a_right() {
 
 #[test]
 fn a_sink_with_a_flat_name_is_for_the_tenant_in_this_name() {
-    let policy = policy(NamingMode::Flat).sinks(vec![Sink::parse("acme->beta.in.*").unwrap()]);
+    let policy = policy(NamingMode::Flat).with_sinks(vec![Sink::parse("acme->beta.in.*").unwrap()]);
     assert_eq!(write(&policy, &alice(), "beta.in.x"), Ok("T.beta.live.beta.in.x".into()));
     assert_eq!(write(&policy, &alice(), "T.root.live.beta.in.x"), Err(Deny::CrossTenant));
 }
@@ -163,7 +163,10 @@ fn all_tenants_share_the_listed_names_in_every_mode() {
 fn names_with_an_owner_cannot_be_shared() {
     let shared = ["global.event", "acme", "beta.x", "region-a_alice.x", "a_b_c", "region-c_alice"].map(str::to_owned);
     let mut naming = Naming::new(NamingMode::Flat, shared, ["region-a", "a", "a_b"].map(label));
-    assert_eq!(naming.close(|id| ["acme", "beta"].contains(&id)), ["a_b_c", "acme", "beta.x", "region-a_alice.x"]);
+    assert_eq!(
+        naming.remove_owned_shared_names(|id| ["acme", "beta"].contains(&id)),
+        ["a_b_c", "acme", "beta.x", "region-a_alice.x"]
+    );
     assert!(naming.shares("global.event") && naming.shares("region-c_alice") && !naming.shares("acme"));
 }
 

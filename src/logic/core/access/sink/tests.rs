@@ -72,7 +72,7 @@ fn destinations_are_matched_as_text() {
         ("a?c", "ac", false),
         ("a", "ab", false),
     ] {
-        assert_eq!(sink(&format!("t->{pattern}")).names(name), expected, "{pattern} {name}");
+        assert_eq!(sink(&format!("t->{pattern}")).matches(name), expected, "{pattern} {name}");
     }
 }
 
@@ -95,7 +95,7 @@ fn only_a_star_covers_the_wildcards_of_a_filter() {
 #[test]
 fn no_pattern_takes_exponential_time() {
     let hostile = sink(&format!("t->{}b", "*a".repeat(500)));
-    assert!(!hostile.names(&"a".repeat(1000)));
+    assert!(!hostile.matches(&"a".repeat(1000)));
 }
 
 /// Slow definition of patterns: `*` takes no character, or one more.
@@ -112,7 +112,7 @@ proptest! {
     #[test]
     fn names_agree_with_the_definition(pattern in "[ab.*?é]{1,8}", name in "[ab.é]{0,10}") {
         let (p, n): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
-        prop_assert_eq!(sink(&format!("t->{pattern}")).names(&name), reference(&p, &n));
+        prop_assert_eq!(sink(&format!("t->{pattern}")).matches(&name), reference(&p, &n));
     }
 
     #[test]
@@ -135,7 +135,7 @@ proptest! {
         let name = tokens.collect::<Vec<_>>().join(".");
         let raw = RawName::parse(name.as_bytes()).unwrap();
         prop_assert!(RawFilter::parse(filter.as_bytes()).unwrap().matches(raw));
-        prop_assert!(sink.names(&name), "{sink} covers {filter}, but not {name}");
+        prop_assert!(sink.matches(&name), "{sink} covers {filter}, but not {name}");
     }
 
     #[test]

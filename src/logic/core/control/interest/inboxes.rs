@@ -24,7 +24,7 @@ impl Interests {
     /// Records that a publisher of a tenant replies to a remote inbox.
     pub(in crate::control) fn reply_from(&mut self, mesh: &mut Mesh, presences: &Presences, tenant: TenantKey) {
         if let Some(following) = self.tenants.get_mut(&tenant).and_then(|state| state.following.as_mut())
-            && following.is_whole
+            && following.follows_all
             && following.replies_since.is_none()
         {
             following.replies_since = Some(mesh.now);
@@ -39,12 +39,12 @@ impl Interests {
     }
 
     /// Returns true if the inboxes of all reachable brokers are known, or were requested at least `wait_ms` ago.
-    pub(in crate::control) fn knows_inboxes(&self, mesh: &Mesh, tenant: TenantKey, wait_ms: u64) -> bool {
+    pub(in crate::control) fn are_inboxes_ready(&self, mesh: &Mesh, tenant: TenantKey, wait_ms: u64) -> bool {
         let Some(following) = self.following(tenant) else { return true };
         if following.replies_since.is_none_or(|since| mesh.now >= since.plus_millis(wait_ms)) {
             return true;
         }
-        let reachable = following.origins.values().filter(|followed| followed.in_reach);
+        let reachable = following.origins.values().filter(|followed| followed.is_reachable);
         reachable.filter(|followed| followed.purpose == Purpose::Inboxes).all(|followed| followed.pulled.is_complete())
     }
 }

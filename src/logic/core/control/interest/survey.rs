@@ -26,11 +26,11 @@ impl Interests {
         }
         let following =
             self.tenants.entry(tenant).or_default().following.get_or_insert_with(|| Following::of_home(mesh.now));
-        following.idle = mesh.now;
+        following.idle_since = mesh.now;
         // Once the home's list is complete, the home sends its changes without a further request.
         let home = active_remote_home(mesh, tenant).and_then(|home| following.origins.get(&home));
         if !home.is_some_and(|home| home.pulled.is_complete()) {
-            self.stream_subjects.doubt(&mut mesh.tables, tenant);
+            self.stream_subjects.mark_outdated(&mut mesh.tables, tenant);
         }
     }
 
@@ -39,7 +39,7 @@ impl Interests {
         if active_remote_home(mesh, tenant).is_none() {
             return;
         }
-        if self.stream_subjects.take_postponed(tenant) || self.stream_subjects.is_doubted(tenant) {
+        if self.stream_subjects.take_postponed(tenant) || self.stream_subjects.may_be_outdated(tenant) {
             self.begin_survey(mesh, tenant);
         } else if !self.stream_subjects.has(tenant) {
             // A home without streams sends no presence record. A home with streams will send one, which starts a
@@ -57,7 +57,7 @@ impl Interests {
         let list = following.and_then(|following| following.origins.get(&origin)).map(|home| home.pulled.list());
         match list.and_then(|list| list.stream_subjects()) {
             Some(subjects) => self.stream_subjects.replace(&mut mesh.tables, tenant, subjects),
-            None => self.stream_subjects.doubt(&mut mesh.tables, tenant),
+            None => self.stream_subjects.mark_outdated(&mut mesh.tables, tenant),
         }
     }
 }

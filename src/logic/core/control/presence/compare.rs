@@ -22,14 +22,14 @@ use crate::mesh::topology::digest::hash;
 
 /// Presence by tenant. Every mutable access marks the tenant's share as outdated.
 #[derive(Debug, Default)]
-pub(super) struct Tracked {
+pub(super) struct TrackedPresences {
     states: BTreeMap<TenantKey, TenantPresence>,
     /// Shares as of the last comparison.
     shares: BTreeMap<TenantKey, u64>,
     outdated: BTreeSet<TenantKey>,
 }
 
-impl Deref for Tracked {
+impl Deref for TrackedPresences {
     type Target = BTreeMap<TenantKey, TenantPresence>;
 
     fn deref(&self) -> &Self::Target {
@@ -37,15 +37,15 @@ impl Deref for Tracked {
     }
 }
 
-impl Tracked {
+impl TrackedPresences {
     /// Returns the presence of a tenant, and creates it if there is none.
-    pub(super) fn open(&mut self, tenant: TenantKey) -> &mut TenantPresence {
+    pub(super) fn get_or_create(&mut self, tenant: TenantKey) -> &mut TenantPresence {
         self.outdated.insert(tenant);
         self.states.entry(tenant).or_default()
     }
 
     pub(super) fn change(&mut self, tenant: TenantKey) -> Option<&mut TenantPresence> {
-        if self.states.contains_key(&tenant) { Some(self.open(tenant)) } else { None }
+        if self.states.contains_key(&tenant) { Some(self.get_or_create(tenant)) } else { None }
     }
 
     pub(super) fn change_all(&mut self) -> impl Iterator<Item = (&TenantKey, &mut TenantPresence)> {
@@ -89,14 +89,14 @@ impl Presences {
     /// tenant.
     fn share(&self, mesh: &Mesh, tenant: TenantKey) -> u64 {
         let Some(known) = mesh.tables.tenants.by_key(tenant) else { return 0 };
-        match self.sum(mesh, tenant) {
+        match self.tenant_digest(mesh, tenant) {
             0 => 0,
             sum => hash(known.id().as_str(), &[sum]),
         }
     }
 
     /// Returns the digest of one tenant's statements about subscribers and excluded edges.
-    fn sum(&self, mesh: &Mesh, tenant: TenantKey) -> u64 {
+    fn tenant_digest(&self, mesh: &Mesh, tenant: TenantKey) -> u64 {
         let Some(state) = self.tenants.get(&tenant) else { return 0 };
         let name = |broker| mesh.topology.brokers().name(broker).map(ToString::to_string).unwrap_or_default();
         let subject_text = |subject: &Subject| match subject {
@@ -114,18 +114,21 @@ impl Presences {
 
     /// Sends each neighbour the digest of its edge, at intervals of [`PRESENCE_COMPARE_MS`].
     pub(in super::super) fn compare(&mut self, mesh: &mut Mesh) {
-        if mesh.now < self.compared.plus_millis(PRESENCE_COMPARE_MS) {
+        if mesh.now < self.compared_at.plus_millis(PRESENCE_COMPARE_MS) {
             return;
         }
-        self.compared = mesh.now;
-        let up: Vec<EdgeKey> = mesh.edges.iter().filter(|(_, state)| state.up).map(|(key, _)| *key).collect();
+        self.compared_at = mesh.now;
+        let up: Vec<EdgeKey> = mesh.edges.iter().filter(|(_, state)| state.is_up).map(|(key, _)| *key).collect();
         for edge in up {
             let root = self.updated_root(mesh, edge);
             let now = mesh.now;
-            let Some(EdgeState { edge: handle, last_digest, differs, .. }) = mesh.live_mut(edge) else { continue };
+            let Some(EdgeState { edge: handle, last_digest, digest_differed: differs, .. }) = mesh.live_mut(edge)
+            else {
+                continue;
+            };
             // A metered edge skips unchanged digests. It still sends one after a mismatch, because a repair requires
             // two consecutive mismatches.
-            if !handle.is_metered() || last_digest.renew(root, now) || *differs {
+            if !handle.is_metered() || last_digest.take_due(root, now) || *differs {
                 mesh.topology.send_to_neighbour(edge, NeighbourMessage::Presence { root });
             }
         }
@@ -133,32 +136,32 @@ impl Presences {
 
     /// Processes the digest of a neighbour. A single mismatch may be caused by statements in flight, so only the second
     /// consecutive mismatch starts a repair.
-    pub(in super::super) fn compared(&mut self, mesh: &mut Mesh, edge: EdgeKey, root: u64) {
+    pub(in super::super) fn on_edge_digest(&mut self, mesh: &mut Mesh, edge: EdgeKey, root: u64) {
         let differs = root != self.updated_root(mesh, edge);
         let Some(state) = mesh.live_mut(edge) else { return };
         if differs {
             state.last_digest.forget();
         }
-        let differs_again = differs && state.differs;
+        let differs_again = differs && state.digest_differed;
         if !differs_again {
-            state.differs = differs;
+            state.digest_differed = differs;
             return;
         }
-        state.differs = false;
+        state.digest_differed = false;
         // Each repair compares a limited number of tenants. The next repair continues after them.
         let carried = state.edge.effective();
-        let first = state.summed;
+        let first = state.next_sum_position;
         let next = first + PRESENCE_SUMS_MAX;
-        state.summed = if next < carried.len() { next } else { 0 };
+        state.next_sum_position = if next < carried.len() { next } else { 0 };
         for tenant in carried.iter().skip(first).take(PRESENCE_SUMS_MAX) {
-            let record = Record::Sum { digest: self.sum(mesh, tenant) };
+            let record = Record::Sum { digest: self.tenant_digest(mesh, tenant) };
             self.send_to_neighbour(mesh, edge, tenant, record);
         }
     }
 
     /// Processes a neighbour's digest of one tenant. Sends the whole list if it differs.
-    pub(super) fn compared_of(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, digest: u64) {
-        if digest != self.sum(mesh, tenant) {
+    pub(super) fn on_tenant_digest(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, digest: u64) {
+        if digest != self.tenant_digest(mesh, tenant) {
             self.send_lists(mesh, edge, tenant, true);
         }
     }

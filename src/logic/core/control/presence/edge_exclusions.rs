@@ -34,7 +34,7 @@ impl Presences {
                 None => 1,
             };
             let presence = Presence { incarnation: mesh.topology.incarnation(), seq, present: excluded };
-            self.tenants.open(*tenant).view.update(subject.clone(), presence);
+            self.tenants.get_or_create(*tenant).view.update(subject.clone(), presence);
             self.flood(mesh, *tenant, &subject, presence, None);
         }
     }
@@ -44,7 +44,7 @@ impl Presences {
     ///
     /// # Errors
     /// [`RecordError::Origin`] if the edge has other endpoints.
-    pub(super) fn is_end(mesh: &Mesh, tenant: TenantKey, of: &EdgeExclusion) -> Result<bool, RecordError> {
+    pub(super) fn check_exclusion(mesh: &Mesh, tenant: TenantKey, of: &EdgeExclusion) -> Result<bool, RecordError> {
         match mesh.topology.ends(&of.edge) {
             Some(ends) if !ends.contains(&of.end) => Err(RecordError::Origin),
             Some(_) => Ok(mesh.carried.get(&tenant).is_some_and(|carried| carried.edges.contains(&of.edge))),

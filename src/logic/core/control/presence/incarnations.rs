@@ -82,15 +82,15 @@ impl Presences {
         presence: Presence,
     ) -> Result<Option<PresenceChange>, RecordError> {
         if let Subject::Edge(exclusion) = &subject
-            && !Self::is_end(mesh, tenant, exclusion)?
+            && !Self::check_exclusion(mesh, tenant, exclusion)?
         {
             return Ok(None);
         }
         if presence.incarnation != self.incarnation_of(subject.broker()) {
-            self.tenants.open(tenant).early.insert(subject, (edge, presence));
+            self.tenants.get_or_create(tenant).early.insert(subject, (edge, presence));
             return Ok(None);
         }
-        let state = self.tenants.open(tenant);
+        let state = self.tenants.get_or_create(tenant);
         let before = state.view.of(&subject);
         match state.view.update(subject.clone(), presence) {
             Freshness::New => self.flood(mesh, tenant, &subject, presence, Some(edge)),

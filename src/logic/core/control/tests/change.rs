@@ -1,6 +1,6 @@
 //! Effects of a newer bundle on live bridges and sessions.
 
-use super::super::{Narrowed, Refused};
+use super::super::{Narrowed, RefusedSubscription};
 use super::*;
 use crate::fixtures::grant;
 use crate::tenant::Tenant;
@@ -14,7 +14,7 @@ fn sections(tenants: &[(&str, &[&str])]) -> Vec<Arc<Section>> {
 
 impl World {
     /// Gives the broker a newer bundle with these sections.
-    fn renew(&mut self, node: usize, sections: Vec<Arc<Section>>) -> (Vec<Refused>, Vec<Narrowed>) {
+    fn renew(&mut self, node: usize, sections: Vec<Arc<Section>>) -> (Vec<RefusedSubscription>, Vec<Narrowed>) {
         self.renew_with(node, head(&NODES, self.layout), sections)
     }
 
@@ -22,7 +22,12 @@ impl World {
         nodes.iter().for_each(|node| drop(self.renew(*node, sections.to_vec())));
     }
 
-    fn renew_with(&mut self, node: usize, head: Head, sections: Vec<Arc<Section>>) -> (Vec<Refused>, Vec<Narrowed>) {
+    fn renew_with(
+        &mut self,
+        node: usize,
+        head: Head,
+        sections: Vec<Arc<Section>>,
+    ) -> (Vec<RefusedSubscription>, Vec<Narrowed>) {
         let tenants = Arc::new(self.tenants[node].renew(sections).unwrap());
         self.tenants[node] = Arc::clone(&tenants);
         let brokers = self.nodes[node].brokers().renew(head.nodes.iter().map(|n| n.node.clone())).unwrap();
@@ -76,7 +81,7 @@ fn a_wider_edge_exchanges_presence_and_a_narrower_one_drops_it_at_once() {
     assert_eq!(narrowed, [Narrowed { edge: EdgeKey(0), tenant }]);
     let edge = Arc::clone(&world.edges[1][0]);
     assert!(!edge.may_send(tenant) && !edge.may_receive(tenant), "one end is enough");
-    assert!(edge.is_excused(Time(0)), "the peer may not know yet");
+    assert!(edge.is_in_grace_period(Time(0)), "the peer may not know yet");
     assert!(world.remote_targets(1, "tenantB", "x").is_empty());
     assert_eq!(world.remote_targets(1, "tenantA", "a").len(), 1, "the other tenant is as it was");
     world.renew_all(&[0, 2, 3], &narrow);
@@ -131,13 +136,13 @@ fn a_broker_that_takes_the_bundle_late_gets_unusable_records_again() {
         world.nodes[node].edge_change(EdgeKey(0), both.clone(), both.clone(), Time(0));
     }
     for out in world.nodes[1].commit() {
-        world.nodes[0].record(out.edge, out.tenant, out.origin, out.incarnation, out.record).unwrap();
+        world.nodes[0].on_record(out.edge, out.tenant, out.origin, out.incarnation, out.record).unwrap();
     }
     let told = world.nodes[0].commit();
     let late: Vec<_> = told
         .into_iter()
         .filter(|out| out.edge == EdgeKey(1))
-        .map(|out| world.nodes[2].record(out.edge, out.tenant, out.origin, out.incarnation, out.record))
+        .map(|out| world.nodes[2].on_record(out.edge, out.tenant, out.origin, out.incarnation, out.record))
         .collect();
     assert!(late.contains(&Err(RecordError::Origin)), "by its bundle region-a cannot be there: {late:?}");
     world.renew(2, widened());
@@ -168,7 +173,7 @@ fn existing_subscriptions_are_authorized_again() {
     assert_eq!(told, [(1, Deny::CrossTenant)]);
     assert!(world.find(1, "tenantB", "open.x").sessions.is_empty());
     assert_eq!(world.find(1, "tenantA", "own").sessions.len(), 1, "what is still permitted goes on");
-    assert_eq!(world.nodes[1].subscriptions(), 1);
+    assert_eq!(world.nodes[1].subscription_count(), 1);
 }
 
 #[test]
@@ -182,7 +187,7 @@ fn a_superusers_filter_reaches_new_tenants_and_leaves_old_ones() {
     assert_eq!(refused.iter().map(|r| r.reason).collect::<Vec<_>>(), [Deny::UnknownTenant]);
     assert_eq!(world.find(1, "tenantC", "x").sessions.len(), 1);
     assert_eq!(world.find(1, "tenantA", "x").sessions.len(), 1);
-    let removed = world.tenants[1].ever("tenantB").unwrap();
+    let removed = world.tenants[1].by_id_with_removed("tenantB").unwrap();
     assert_eq!(removed.table().filters(), 0, "nothing of a tenant that has left is kept");
     assert!(world.nodes[1].close_session(god.id()));
     assert!(world.nodes[1].close_session(own.id()));
@@ -201,7 +206,7 @@ fn brokers_and_edges_come_and_go() {
     world.renew_with(1, without, only());
     world.run();
     assert!(world.remote_targets(1, "tenantA", "x").is_empty());
-    assert_eq!(world.nodes[1].interest().remote_filters(world.tenants[1].by_id("tenantA").unwrap().key()), 0);
+    assert_eq!(world.nodes[1].interest().remote_filter_count(world.tenants[1].by_id("tenantA").unwrap().key()), 0);
     assert_eq!(world.nodes[1].brokers().index(&node("region-b/b")), None);
     world.renew(1, widened());
     assert_eq!(world.nodes[1].brokers().index(&node("region-b/b")), Some(number));

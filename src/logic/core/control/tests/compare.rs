@@ -15,7 +15,7 @@ fn world() -> World {
 /// Drops the messages that a broker would send to its neighbours now.
 fn lose(world: &mut World, node: usize) {
     world.nodes[node].commit();
-    world.nodes[node].routed();
+    world.nodes[node].take_routed();
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn many_tenants_are_compared_in_turns() {
     for expected in [first, rest, first] {
         for _ in 0..2 {
             let other = LinkMessage::Neighbour(NeighbourMessage::Presence { root: 1 });
-            world.nodes[1].link_message(EdgeKey(0), other).unwrap();
+            world.nodes[1].on_link_message(EdgeKey(0), other).unwrap();
         }
         assert!(world.nodes[1].commit().iter().map(|record| &record.tenant).eq(expected));
     }

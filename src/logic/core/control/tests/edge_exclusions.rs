@@ -86,13 +86,13 @@ fn only_an_end_excludes_an_edge_and_a_broker_decides_about_its_own() {
     let excluded = |edge: &str| Record::Exclusion { edge: label(edge), seq: 1, excluded: true };
     let at = &mut world.nodes[1];
     let over_ac = EdgeKey(3);
-    assert_eq!(at.record(over_ac, tenant, global, 1, excluded("b-c")), Err(RecordError::Origin), "no end of it");
-    assert_eq!(at.record(over_ac, other, far, 1, excluded("b-c")), Err(RecordError::Tenant));
-    assert_eq!(at.record(over_ac, tenant, far, 1, excluded("no-such-edge")), Ok(()), "another bundle may have it");
-    assert_eq!(at.record(over_ac, tenant, near, 1, excluded("a-c")), Ok(()), "heard");
+    assert_eq!(at.on_record(over_ac, tenant, global, 1, excluded("b-c")), Err(RecordError::Origin), "no end of it");
+    assert_eq!(at.on_record(over_ac, other, far, 1, excluded("b-c")), Err(RecordError::Tenant));
+    assert_eq!(at.on_record(over_ac, tenant, far, 1, excluded("no-such-edge")), Ok(()), "another bundle may have it");
+    assert_eq!(at.on_record(over_ac, tenant, near, 1, excluded("a-c")), Ok(()), "heard");
     world.run();
     assert_eq!(world.first_edge(), ["a-c"], "and not believed of an edge of one's own");
-    world.nodes[1].record(over_ac, tenant, far, 1, excluded("b-c")).unwrap();
+    world.nodes[1].on_record(over_ac, tenant, far, 1, excluded("b-c")).unwrap();
     world.run();
     assert_eq!(world.first_edge(), ["a-global"], "an end is believed");
 }

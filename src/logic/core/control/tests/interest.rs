@@ -16,10 +16,10 @@ fn without_a_publisher_only_presence_is_known_and_everything_is_sent() {
     }
     world.pass(PUBLISHER_IDLE_MS - 1);
     assert!(world.nodes[1].interest().is_following(tenant), "an agent may come back");
-    assert_eq!(world.nodes[1].interest().remote_filters(tenant), 50);
+    assert_eq!(world.nodes[1].interest().remote_filter_count(tenant), 50);
     world.pass(1);
     assert!(!world.nodes[1].interest().is_following(tenant));
-    assert_eq!(world.nodes[1].interest().remote_filters(tenant), 0);
+    assert_eq!(world.nodes[1].interest().remote_filter_count(tenant), 0);
     assert_eq!(world.nodes[1].present(tenant), [BrokerIndex(2)]);
     assert_eq!(world.find(1, "tenantA", "f1").edges.len(), 1);
     assert_eq!(world.find(1, "tenantA", "anything").edges.len(), 1, "whoever is present decides");
@@ -30,7 +30,7 @@ fn without_a_publisher_only_presence_is_known_and_everything_is_sent() {
     let routed = world.routed;
     world.nodes[1].publish_from(8, tenant);
     world.run();
-    assert_eq!(world.nodes[1].interest().remote_filters(tenant), 51);
+    assert_eq!(world.nodes[1].interest().remote_filter_count(tenant), 51);
     assert!(world.nodes[1].is_ready(tenant) && world.find(1, "tenantA", "f1").in_sync);
     assert_eq!(world.routed - routed, 2, "a pull and a list");
 }
@@ -92,7 +92,7 @@ fn a_list_that_is_told_anew_never_doubles_or_hides_a_subscriber() {
     while !table(&world).in_sync() {
         for from in [1, 2] {
             world.nodes[from].commit();
-            for routed in world.nodes[from].routed() {
+            for routed in world.nodes[from].take_routed() {
                 world.carry(from, routed);
                 world.nodes[1].commit();
                 assert!(is_right(&world), "after {messages} messages");
@@ -220,7 +220,7 @@ fn an_observer_of_all_tenants_is_one_record_with_details_in_each_tenants_lanes()
     assert_eq!(world.remote_targets(2, "tenantA", "x1.y").len(), 1);
     assert!(world.remote_targets(2, "tenantA", "other").is_empty(), "its filters are known now");
     assert!(!world.find(2, "tenantA", "x1.y").responders, "it never counts");
-    assert_eq!(world.nodes[2].interest().remote_filters(b), 0, "its filters reach nobody for tenantB");
+    assert_eq!(world.nodes[2].interest().remote_filter_count(b), 0, "its filters reach nobody for tenantB");
     assert!(world.find(2, "tenantB", "x1.y").edges.is_empty());
     // Changes reach the brokers that follow. The observer flag ends with the last observer.
     world.nodes[1].unsubscribe(root.id(), 1, None);
@@ -231,7 +231,7 @@ fn an_observer_of_all_tenants_is_one_record_with_details_in_each_tenants_lanes()
     world.subscribe(1, &root, 9, "T.tenantA.live.x2.>", None);
     assert!(world.nodes[1].close_session(root.id()));
     world.run();
-    assert_eq!(world.nodes[2].interest().remote_filters(a), 0);
+    assert_eq!(world.nodes[2].interest().remote_filter_count(a), 0);
     assert_eq!(world.nodes[2].topology().observing().count(), 0);
 }
 

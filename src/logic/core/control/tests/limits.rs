@@ -19,7 +19,7 @@ fn a_full_session_gets_an_error_and_keeps_its_subscriptions() {
     assert_eq!([local(&world, 0), local(&world, max - 1), local(&world, max)], [1, 1, 0]);
     // Other brokers have the whole list, in several messages if needed.
     let tenant = world.tenants[1].by_id("tenantA").unwrap().key();
-    assert_eq!(world.nodes[1].interest().remote_filters(tenant), SESSION_SUBSCRIPTIONS_MAX);
+    assert_eq!(world.nodes[1].interest().remote_filter_count(tenant), SESSION_SUBSCRIPTIONS_MAX);
     assert!(!world.remote_targets(1, "tenantA", &format!("f{}", max - 1)).is_empty());
     // After one subscription ends, there is room for another.
     world.nodes[2].unsubscribe(session.id(), 0, None);

@@ -1,7 +1,7 @@
 //! Metered edges: interest lasts without frequent renewals, and lost records are still repaired.
 
 use super::*;
-use crate::limits::{METERED_LEASE_MS, METERED_REST_MS, PRESENCE_COMPARE_MS};
+use crate::limits::{METERED_LEASE_MS, METERED_REFRESH_MS, PRESENCE_COMPARE_MS};
 
 /// Returns the global broker and region-a on a metered edge, with a subscriber at the former.
 fn world() -> World {
@@ -21,11 +21,11 @@ fn pass_seconds(world: &mut World, seconds: u64) {
 fn an_idle_metered_edge_carries_nothing_and_new_interest_still_crosses_it() {
     let mut world = world();
     let routed = world.routed;
-    for _ in 0..METERED_REST_MS / 2_000 {
+    for _ in 0..METERED_REFRESH_MS / 2_000 {
         world.now = world.now.plus_millis(1_000);
         for node in &mut world.nodes {
             node.tick(world.now);
-            assert!(!node.topology().is_waiting(EdgeKey(0)));
+            assert!(!node.topology().has_messages(EdgeKey(0)));
         }
         world.run();
     }
@@ -43,7 +43,7 @@ fn a_lost_record_is_repaired_without_a_rest() {
     let session = world.session("tenantA", Role::Tenant);
     world.try_subscribe(1, &session, 1, "y", None).unwrap();
     world.nodes[1].commit();
-    world.nodes[1].routed();
+    world.nodes[1].take_routed();
     assert!(world.remote_targets(0, "tenantA", "y").is_empty());
     pass_seconds(&mut world, 4 * PRESENCE_COMPARE_MS / 1_000);
     assert_eq!(world.remote_targets(0, "tenantA", "y").len(), 1);
@@ -88,7 +88,7 @@ fn sites_with_calm_edges_rarely_ask_each_other_and_learn_their_changes() {
 
 fn rarely_asks_and_learns_changes(mut world: World) {
     let routed = world.routed;
-    pass_seconds(&mut world, METERED_REST_MS / 2_000);
+    pass_seconds(&mut world, METERED_REFRESH_MS / 2_000);
     assert_eq!(world.routed, routed);
     for subject in ["y", "z"] {
         world.subscriber(2, "tenantA", subject);

@@ -28,7 +28,7 @@ fn unacknowledged_messages_for_unreachable_brokers_count_as_lost() {
     assert_eq!(unreached(&world, Class::Live), 1, "the group is served here");
     world.pass(6_000);
     assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [1; 4], "nothing is kept any more");
-    world.pass(crate::limits::CUT_REMEMBERED_MS);
+    world.pass(crate::limits::OUTAGE_REMEMBERED_MS);
     assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [0; 4], "forgotten");
 }
 
@@ -84,11 +84,15 @@ fn the_subscribers_of_a_broker_that_is_cut_off_outlast_the_last_publisher() {
     assert_eq!((unreached.copies, unreached.known.len()), (1, 1));
     assert!(world.find(1, "tenantA", "y").unreached.is_none());
     let found = world.find(1, "tenantA", "x");
-    assert_eq!(found.routes.cuts().edge(BrokerIndex(2)), Some(&label("b-global")));
+    assert_eq!(found.routes.outages().edge(BrokerIndex(2)), Some(&label("b-global")));
 
     world.up(1);
     world.pass(crate::limits::PUBLISHER_IDLE_MS);
-    assert_eq!(world.nodes[1].interest().remote_filters(world.key("tenantA")), 0, "no publisher needs them any more");
+    assert_eq!(
+        world.nodes[1].interest().remote_filter_count(world.key("tenantA")),
+        0,
+        "no publisher needs them any more"
+    );
 }
 
 #[test]

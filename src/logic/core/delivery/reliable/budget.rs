@@ -21,8 +21,8 @@ pub struct Budget {
     /// Bytes that the flow may use before the accounts are checked again.
     credit: AtomicUsize,
     charges: Mutex<SmallVec<[Charge; 2]>>,
-    /// True if a message did not fit since the last [`Self::take_short`].
-    was_short: AtomicBool,
+    /// True if a message did not fit since the last [`Self::take_exceeded`].
+    was_exceeded: AtomicBool,
 }
 
 impl Budget {
@@ -33,7 +33,7 @@ impl Budget {
             used: AtomicUsize::new(0),
             credit: AtomicUsize::new(0),
             charges: Mutex::new(accounts.into_iter().map(Charge::new).collect()),
-            was_short: AtomicBool::new(false),
+            was_exceeded: AtomicBool::new(false),
         }
     }
 
@@ -45,9 +45,10 @@ impl Budget {
         if used == 0 || total <= MEMORY_STEP_BYTES || bytes <= self.credit.load(Ordering::Relaxed) {
             return true;
         }
-        let capacity = self.charges.lock().iter().map(|charge| charge.account().room()).min().unwrap_or(usize::MAX);
+        let capacity =
+            self.charges.lock().iter().map(|charge| charge.account().holder_capacity()).min().unwrap_or(usize::MAX);
         let Some(spare) = capacity.checked_sub(total) else {
-            self.was_short.store(true, Ordering::Relaxed);
+            self.was_exceeded.store(true, Ordering::Relaxed);
             return false;
         };
         self.credit.store(bytes.saturating_add(spare.min(MEMORY_STEP_BYTES)), Ordering::Relaxed);
@@ -56,7 +57,7 @@ impl Budget {
 
     /// Reserves `bytes` without a check. The caller has called [`Self::fits`], or replaces a message that was already
     /// charged.
-    pub fn take(&self, bytes: usize) {
+    pub fn reserve(&self, bytes: usize) {
         // A concurrent call can only cause an early check.
         let credit = self.credit.load(Ordering::Relaxed);
         self.credit.store(credit.saturating_sub(bytes), Ordering::Relaxed);
@@ -64,8 +65,8 @@ impl Budget {
         self.charge(before, before.saturating_add(bytes));
     }
 
-    /// Releases `bytes` that [`Self::take`] has reserved.
-    pub fn give(&self, bytes: usize) {
+    /// Releases `bytes` that [`Self::reserve`] has reserved.
+    pub fn release(&self, bytes: usize) {
         let before = self.used.fetch_sub(bytes, Ordering::Relaxed);
         self.charge(before, before.saturating_sub(bytes));
     }
@@ -76,8 +77,8 @@ impl Budget {
     }
 
     /// Returns true if a message did not fit since the last call.
-    pub fn take_short(&self) -> bool {
-        self.was_short.swap(false, Ordering::Relaxed)
+    pub fn take_exceeded(&self) -> bool {
+        self.was_exceeded.swap(false, Ordering::Relaxed)
     }
 
     /// Charges the memory in use, if the number of whole steps has changed.

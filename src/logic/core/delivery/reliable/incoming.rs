@@ -45,9 +45,9 @@ pub struct Deliverer(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The message is next in sequence. Deliver it and call [`Incoming::delivered`], or buffer it with
-    /// [`Incoming::keep`].
+    /// [`Incoming::buffer`].
     Deliver,
-    /// The message is out of order. Buffer it with [`Incoming::keep`].
+    /// The message is out of order. Buffer it with [`Incoming::buffer`].
     Early,
     /// The message is a duplicate.
     Repeat,
@@ -83,7 +83,7 @@ struct Early<M> {
 impl<M> Early<M> {
     /// Adopts the distance in a retransmitted copy if it points to an earlier predecessor, because the origin has then
     /// abandoned the messages in between.
-    const fn relax(&mut self, back: u32) {
+    const fn adopt_predecessor(&mut self, back: u32) {
         if self.back != 0 && (back == 0 || back > self.back) {
             self.back = back;
         }
@@ -149,13 +149,13 @@ impl<M> Incoming<M> {
         flow.last_message = now;
 
         if let Some(early) = flow.early.get_mut(&position.seq) {
-            early.relax(position.back);
+            early.adopt_predecessor(position.back);
             return Verdict::Repeat;
         }
         if position.seq <= flow.delivered {
             return Verdict::Repeat;
         }
-        if flow.is_free(deliverer, now) && flow.is_turn(position.seq, position.back) {
+        if flow.may_deliver(deliverer, now) && flow.is_next(position.seq, position.back) {
             return Verdict::Deliver;
         }
 
@@ -169,14 +169,14 @@ impl<M> Incoming<M> {
     }
 
     /// Buffers a message that is out of order, or whose lane is full. [`Self::offer`] must have allowed it.
-    pub fn keep(&mut self, position: &Position, message: M, budget: &Budget) {
+    pub fn buffer(&mut self, position: &Position, message: M, budget: &Budget) {
         let Some(flow) = self.flows.get_mut(&position.origin) else { return };
-        budget.take(position.bytes);
+        budget.reserve(position.bytes);
         flow.early_bytes += position.bytes;
         let early = Early { back: position.back, bytes: position.bytes, message };
         if let Some(replaced) = flow.early.insert(position.seq, early) {
             flow.early_bytes -= replaced.bytes;
-            budget.give(replaced.bytes);
+            budget.release(replaced.bytes);
         }
     }
 
@@ -189,7 +189,7 @@ impl<M> Incoming<M> {
         while let Some(entry) = flow.early.first_entry().filter(|entry| *entry.key() <= flow.delivered) {
             let bytes = entry.remove().bytes;
             flow.early_bytes -= bytes;
-            budget.give(bytes);
+            budget.release(bytes);
         }
     }
 
@@ -204,9 +204,9 @@ impl<M> Incoming<M> {
     /// Returns the first buffered message, if it is next in sequence and `deliverer` may deliver it. The message stays
     /// buffered until it is delivered.
     pub fn ready(&self, origin: BrokerIndex, deliverer: Deliverer, now: Time) -> Option<(u64, &M)> {
-        let flow = self.flows.get(&origin).filter(|flow| flow.is_free(deliverer, now))?;
+        let flow = self.flows.get(&origin).filter(|flow| flow.may_deliver(deliverer, now))?;
         let (seq, early) = flow.early.first_key_value()?;
-        if flow.is_turn(*seq, early.back) { Some((*seq, &early.message)) } else { None }
+        if flow.is_next(*seq, early.back) { Some((*seq, &early.message)) } else { None }
     }
 
     /// Notes that all messages of `origin` that `deliverer` has delivered are in all lanes. Returns the acknowledgement
@@ -220,7 +220,7 @@ impl<M> Incoming<M> {
         if flow.busy.is_none() {
             flow.acknowledged = flow.delivered;
         }
-        let gap = flow.early.first_key_value().is_some_and(|(seq, early)| !flow.is_turn(*seq, early.back));
+        let gap = flow.early.first_key_value().is_some_and(|(seq, early)| !flow.is_next(*seq, early.back));
         Some(Acknowledgement { incarnation: flow.incarnation, through: flow.acknowledged, gap })
     }
 
@@ -232,7 +232,7 @@ impl<M> Incoming<M> {
         };
         flow.last_message = now;
         let is_busy = flow.busy.is_some_and(|(_, since)| now < since.plus_millis(RELIABLE_WAIT_MS_MAX));
-        is_busy || flow.early.first_key_value().is_some_and(|(seq, early)| flow.is_turn(*seq, early.back))
+        is_busy || flow.early.first_key_value().is_some_and(|(seq, early)| flow.is_next(*seq, early.back))
     }
 
     /// Records a new incarnation of the origin. Returns the buffered messages of earlier incarnations, whose missing
@@ -270,7 +270,7 @@ impl<M> Incoming<M> {
     }
 
     /// Returns the number of origins.
-    pub fn flows(&self) -> usize {
+    pub fn flow_count(&self) -> usize {
         self.flows.len()
     }
 
@@ -318,17 +318,17 @@ impl<M> Flow<M> {
 
     /// Releases the memory of buffered messages and moves them to `ended`.
     fn drop_early(&mut self, budget: &Budget, ended: &mut Vec<M>) {
-        budget.give(std::mem::take(&mut self.early_bytes));
+        budget.release(std::mem::take(&mut self.early_bytes));
         ended.extend(std::mem::take(&mut self.early).into_values().map(|early| early.message));
     }
 
     /// Returns true if the predecessor of message `seq` is delivered, or `back` is zero.
-    fn is_turn(&self, seq: u64, back: u32) -> bool {
+    fn is_next(&self, seq: u64, back: u32) -> bool {
         back == 0 || seq.saturating_sub(u64::from(back)) <= self.delivered
     }
 
     /// Returns true if no other deliverer is active. A stalled deliverer is ignored after [`RELIABLE_WAIT_MS_MAX`].
-    fn is_free(&self, deliverer: Deliverer, now: Time) -> bool {
+    fn may_deliver(&self, deliverer: Deliverer, now: Time) -> bool {
         self.busy.is_none_or(|(busy, since)| busy == deliverer || now >= since.plus_millis(RELIABLE_WAIT_MS_MAX))
     }
 }

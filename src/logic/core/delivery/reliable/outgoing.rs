@@ -51,7 +51,7 @@ pub struct FirstHop {
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     /// The first hop.
-    pub way: FirstHop,
+    pub first_hop: FirstHop,
     /// Round-trip time by the costs of its edges, in milliseconds.
     pub round_trip_ms: u64,
 }
@@ -64,13 +64,13 @@ pub struct MessageTarget {
     /// Queue groups with a member at this broker.
     pub groups: Groups,
     /// True if there are plain subscribers at this broker.
-    pub plain: bool,
+    pub has_plain_subscribers: bool,
     /// True if the receipt waits for this target.
-    pub counts: bool,
+    pub counts_for_receipt: bool,
     /// Incarnation of the broker, or zero if it is unknown.
     pub incarnation: u64,
     /// Path to the broker, or `None` if there is none.
-    pub way: Option<FirstHop>,
+    pub first_hop: Option<FirstHop>,
 }
 
 /// Additional fields of one copy.
@@ -130,9 +130,9 @@ pub struct Orphan<M> {
     /// Queue groups that need another member.
     pub groups: Groups,
     /// True if plain subscribers at the target miss the message.
-    pub plain: bool,
+    pub has_plain_subscribers: bool,
     /// True if subscribers other than observers miss the message.
-    pub counts: bool,
+    pub counts_for_receipt: bool,
     /// Receipt to pass to [`Outgoing::accept`] with a replacement. The caller must then call [`Outgoing::release`].
     pub receipt: Receipt,
 }
@@ -215,7 +215,7 @@ struct Unacknowledged<M> {
     message: M,
     bytes: usize,
     /// Number of copies that are neither acknowledged nor abandoned.
-    waiting: u32,
+    outstanding_copies: u32,
     receipt: Receipt,
     /// Targets whose copies had to wait, if the message has several.
     unsent: Vec<(BrokerIndex, FirstHop)>,
@@ -223,7 +223,7 @@ struct Unacknowledged<M> {
 
 /// State of a receipt whose publisher still waits.
 #[derive(Debug)]
-struct Waiting<R> {
+struct OpenReceipt<R> {
     to: R,
     /// Number of references that keep the receipt open.
     copies: u32,
@@ -234,23 +234,23 @@ struct Waiting<R> {
 /// Messages of one tenant and class that have entered at this broker.
 #[derive(Debug)]
 pub struct Outgoing<M, R> {
-    newest: u64,
+    newest_seq: u64,
     unacknowledged: SequenceMap<Unacknowledged<M>>,
-    receipts: HashMap<u64, Waiting<R>>,
+    receipts: HashMap<u64, OpenReceipt<R>>,
     newest_receipt: u64,
     targets: BTreeMap<BrokerIndex, Target>,
-    kept: usize,
+    kept_bytes: usize,
 }
 
 impl<M, R> Default for Outgoing<M, R> {
     fn default() -> Self {
         Self {
-            newest: 0,
+            newest_seq: 0,
             unacknowledged: SequenceMap::default(),
             receipts: HashMap::new(),
             newest_receipt: 0,
             targets: BTreeMap::new(),
-            kept: 0,
+            kept_bytes: 0,
         }
     }
 }
@@ -263,7 +263,7 @@ impl<M: Clone, R> Outgoing<M, R> {
 
     /// Returns the size of the kept messages, in bytes.
     pub const fn kept_bytes(&self) -> usize {
-        self.kept
+        self.kept_bytes
     }
 
     /// Returns the size of all copies for a target, and of its window, in bytes.
@@ -278,11 +278,11 @@ impl<M: Clone, R> Outgoing<M, R> {
             let oldest = target.copies.front()?;
             Some(Snapshot {
                 target: *broker,
-                in_flight_bytes: target.flight,
+                in_flight_bytes: target.in_flight_bytes,
                 window_bytes: target.window.bytes(),
                 unacknowledged: target.copies.len(),
                 unacknowledged_bytes: target.bytes,
-                oldest_micros: now.micros_since(oldest.since),
+                oldest_micros: now.micros_since(oldest.accepted_at),
             })
         })
     }
@@ -296,7 +296,7 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// Returns true if the windows of all targets have capacity for a message of `bytes`. A target without copies
     /// accepts one message of any size.
     #[must_use]
-    pub fn room(&self, brokers: impl IntoIterator<Item = BrokerIndex>, bytes: usize, budget: &Budget) -> bool {
+    pub fn has_capacity(&self, brokers: impl IntoIterator<Item = BrokerIndex>, bytes: usize, budget: &Budget) -> bool {
         let fits = |broker| self.targets.get(&broker).is_none_or(|target| target.fits(bytes, 0));
         self.may_keep(bytes) && budget.fits(bytes) && brokers.into_iter().all(fits)
     }
@@ -304,7 +304,7 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// Returns true if the limit for all targets together allows `bytes` more.
     #[must_use]
     pub const fn may_keep(&self, bytes: usize) -> bool {
-        self.kept == 0 || self.kept + bytes <= RELIABLE_KEPT_BYTES_MAX
+        self.kept_bytes == 0 || self.kept_bytes + bytes <= RELIABLE_KEPT_BYTES_MAX
     }
 
     /// Returns true if the windows of all `brokers` accept a message of `bytes` from `publisher` now. Otherwise the
@@ -347,7 +347,7 @@ impl<M: Clone, R> Outgoing<M, R> {
     pub fn lag(&self, broker: BrokerIndex, now: Time) -> (usize, u64) {
         let Some(target) = self.targets.get(&broker) else { return (0, 0) };
         let Some(oldest) = target.copies.front() else { return (0, 0) };
-        (target.bytes, now.micros_since(oldest.since) / 1_000)
+        (target.bytes, now.micros_since(oldest.accepted_at) / 1_000)
     }
 
     /// Returns the round trip to a target without queues, in milliseconds.
@@ -358,24 +358,24 @@ impl<M: Clone, R> Outgoing<M, R> {
 
     /// Returns true if a copy that was accepted until the time `until` has yet to be sent to a reachable target.
     #[must_use]
-    pub fn holds_back(&self, until: Time) -> bool {
+    pub fn has_unsent_copies(&self, until: Time) -> bool {
         let reachable = self.targets.values().filter(|target| target.unreachable_since.is_none());
-        reachable.filter_map(|target| target.copies.get(target.sent)).any(|copy| copy.since <= until)
+        reachable.filter_map(|target| target.copies.get(target.in_flight_count)).any(|copy| copy.accepted_at <= until)
     }
 
     /// Returns each target with the number of its unacknowledged copies that were accepted until the time `until`.
     /// Copies for observers and lossy subscribers do not count.
     pub fn awaited(&self, until: Time) -> impl Iterator<Item = (BrokerIndex, usize)> + '_ {
         self.targets.iter().map(move |(broker, target)| {
-            (*broker, target.copies.iter().filter(|copy| copy.counts && copy.since <= until).count())
+            (*broker, target.copies.iter().filter(|copy| copy.counts_for_receipt && copy.accepted_at <= until).count())
         })
     }
 
     /// Opens a receipt for a publisher that waits for a message with `targets` targets so far.
-    pub fn receipt(&mut self, to: R, targets: u32) -> Receipt {
+    pub fn open_receipt(&mut self, to: R, targets: u32) -> Receipt {
         self.newest_receipt += 1;
         // The initial count of one represents the caller. It keeps the receipt open until all real copies are added.
-        self.receipts.insert(self.newest_receipt, Waiting { to, copies: 1, targets });
+        self.receipts.insert(self.newest_receipt, OpenReceipt { to, copies: 1, targets });
         Receipt(self.newest_receipt)
     }
 
@@ -404,14 +404,14 @@ impl<M: Clone, R> Outgoing<M, R> {
     }
 
     /// Adds `targets` to the targets of a receipt's message.
-    pub fn reaches(&mut self, receipt: Receipt, targets: u32) {
+    pub fn add_targets(&mut self, receipt: Receipt, targets: u32) {
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
             waiting.targets = waiting.targets.saturating_add(targets);
         }
     }
 
     /// Notes that one target of a receipt's message has not received it.
-    pub fn missed(&mut self, receipt: Receipt) {
+    pub fn subtract_target(&mut self, receipt: Receipt) {
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
             waiting.targets = waiting.targets.saturating_sub(1);
         }
@@ -428,17 +428,18 @@ impl<M: Clone, R> Outgoing<M, R> {
         budget: &Budget,
         now: Time,
     ) -> Accepted<M> {
-        self.newest += 1;
-        let seq = self.newest;
+        self.newest_seq += 1;
+        let seq = self.newest_seq;
         let mut accepted = Accepted { seq, steps: SmallVec::new(), earlier: Vec::new() };
         if wanted.is_empty() {
             return accepted;
         }
 
         let copies = u32::try_from(wanted.len()).unwrap_or(u32::MAX);
-        let awaited_copies = u32::try_from(wanted.iter().filter(|target| target.counts).count()).unwrap_or(u32::MAX);
-        self.kept += bytes;
-        budget.take(bytes);
+        let awaited_copies =
+            u32::try_from(wanted.iter().filter(|target| target.counts_for_receipt).count()).unwrap_or(u32::MAX);
+        self.kept_bytes += bytes;
+        budget.reserve(bytes);
         if let Some(waiting) = self.receipts.get_mut(&receipt.0) {
             waiting.copies = waiting.copies.saturating_add(awaited_copies);
         }
@@ -448,16 +449,16 @@ impl<M: Clone, R> Outgoing<M, R> {
             let step = self.targets.entry(target.broker).or_default().add(seq, bytes, target, now);
             if step.is_none()
                 && wanted.len() > 1
-                && let Some(first_hop) = target.way
+                && let Some(first_hop) = target.first_hop
             {
                 unsent.push((target.broker, first_hop));
             }
             accepted.steps.push(step);
         }
         let has_unsent = !unsent.is_empty();
-        self.unacknowledged.push(seq, Unacknowledged { message, bytes, waiting: copies, receipt, unsent });
+        self.unacknowledged.push(seq, Unacknowledged { message, bytes, outstanding_copies: copies, receipt, unsent });
         if has_unsent {
-            self.join_steps(&mut accepted, wanted, now);
+            self.release_with_sent_copies(&mut accepted, wanted, now);
         }
         accepted
     }
@@ -490,14 +491,14 @@ impl<M: Clone, R> Outgoing<M, R> {
         let freed_bytes = target.remove_through(through, now, &mut done);
         target.note_gap(gap, now);
 
-        let kept_before = self.kept;
-        for DoneCopy { seq, counts } in done {
-            let receipt = self.copy_done(seq, counts);
+        let kept_before = self.kept_bytes;
+        for DoneCopy { seq, counts_for_receipt } in done {
+            let receipt = self.copy_done(seq, counts_for_receipt);
             if let Some(result) = self.release(receipt) {
                 finished.push(result);
             }
         }
-        budget.give(kept_before - self.kept);
+        budget.release(kept_before - self.kept_bytes);
         Ok(freed_bytes > 0)
     }
 
@@ -506,9 +507,9 @@ impl<M: Clone, R> Outgoing<M, R> {
     fn copy_done(&mut self, seq: u64, counts: bool) -> Receipt {
         let Some(message) = self.unacknowledged.get_mut(seq) else { return Receipt::default() };
         let receipt = if counts { message.receipt } else { Receipt::default() };
-        message.waiting = message.waiting.saturating_sub(1);
-        if message.waiting == 0 {
-            self.kept -= message.bytes;
+        message.outstanding_copies = message.outstanding_copies.saturating_sub(1);
+        if message.outstanding_copies == 0 {
+            self.kept_bytes -= message.bytes;
             self.unacknowledged.remove(seq);
         }
         receipt
@@ -547,7 +548,7 @@ impl<M, R> fmt::Display for Outgoing<M, R> {
         for (broker, target) in self.targets.iter().filter(|(_, target)| !target.copies.is_empty()) {
             let first = target.copies.front().map_or(0, |copy| copy.seq);
             let copies = target.copies.len();
-            let Target { incarnation, sent, way, .. } = target;
+            let Target { incarnation, in_flight_count: sent, first_hop: way, .. } = target;
             write!(
                 f,
                 "to {} in incarnation {incarnation}: {copies} from {first}, {sent} under way over {way:?};",

@@ -20,7 +20,7 @@ use crate::limits::{
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::BrokerIndex;
 use crate::name::QueueGroup;
-use crate::quota::memory::{Account, MemoryBounds, Pool};
+use crate::quota::memory::{Account, MemoryLimits, Pool};
 use crate::time::Time;
 
 mod hostile;
@@ -36,7 +36,7 @@ fn budget() -> Budget {
 
 /// Returns a budget in a pool of its own.
 fn budget_of(bytes: usize) -> Budget {
-    let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: bytes, tenant_bytes: bytes }));
+    let pool = Arc::new(Pool::new(MemoryLimits { node_bytes: bytes, tenant_bytes: bytes }));
     Budget::new([Arc::new(Account::new(pool))])
 }
 
@@ -45,23 +45,23 @@ fn way(bridge: u64) -> Option<FirstHop> {
 }
 
 fn route(bridge: u64) -> Option<Route> {
-    way(bridge).map(|way| Route { way, round_trip_ms: 0 })
+    way(bridge).map(|first_hop| Route { first_hop, round_trip_ms: 0 })
 }
 
 fn wanted(broker: u32, bridge: u64) -> MessageTarget {
     MessageTarget {
         broker: BrokerIndex(broker),
         groups: SmallVec::new(),
-        plain: true,
-        counts: true,
+        has_plain_subscribers: true,
+        counts_for_receipt: true,
         incarnation: 0,
-        way: way(bridge),
+        first_hop: way(bridge),
     }
 }
 
 fn in_group(broker: u32, group: &str) -> MessageTarget {
     let groups = SmallVec::from_iter([QueueGroup::parse(group).unwrap()]);
-    MessageTarget { groups, plain: false, ..wanted(broker, 0) }
+    MessageTarget { groups, has_plain_subscribers: false, ..wanted(broker, 0) }
 }
 
 /// Copy in flight: its sequence number and additional fields.
@@ -105,7 +105,7 @@ impl Far {
                 self.incoming.delivered(ORIGIN, seq, deliverer, &self.budget, now);
                 self.unflushed[by].push(seq);
             }
-            Verdict::Early => self.incoming.keep(&position, seq, &self.budget),
+            Verdict::Early => self.incoming.buffer(&position, seq, &self.budget),
             Verdict::Repeat => {}
             other => panic!("{other:?}"),
         }
@@ -160,11 +160,11 @@ impl World {
 
     fn publish(&mut self, mask: u32) {
         let wanted: Vec<_> = (0..TARGETS).filter(|t| mask & 1 << t != 0).map(|t| wanted(t, self.bridge)).collect();
-        if wanted.is_empty() || !self.outgoing.room(wanted.iter().map(|w| w.broker), BYTES, &self.budget) {
+        if wanted.is_empty() || !self.outgoing.has_capacity(wanted.iter().map(|w| w.broker), BYTES, &self.budget) {
             return;
         }
         self.next += 1;
-        let receipt = self.outgoing.receipt(self.next, u32::try_from(wanted.len()).unwrap());
+        let receipt = self.outgoing.open_receipt(self.next, u32::try_from(wanted.len()).unwrap());
         let Accepted { seq, steps, earlier } =
             self.outgoing.accept(self.next, BYTES, &wanted, receipt, &self.budget, self.now);
         assert_eq!(seq, self.next);
@@ -196,7 +196,7 @@ impl World {
 
     fn give_up(&mut self, orphans: Vec<super::outgoing::Orphan<u64>>) {
         for orphan in orphans {
-            self.outgoing.missed(orphan.receipt);
+            self.outgoing.subtract_target(orphan.receipt);
             self.orphans.push(orphan.message);
             let finished = self.outgoing.release(orphan.receipt);
             self.finished.extend(finished.map(|f| f.to));
@@ -400,14 +400,14 @@ fn a_full_window_has_no_room_and_opens_with_acknowledgements() {
     let budget = budget();
     let now = Time(5);
     let target = [wanted(0, 0)];
-    let room = |outgoing: &Outgoing<u64, u64>, bytes| outgoing.room([BrokerIndex(0)], bytes, &budget);
+    let room = |outgoing: &Outgoing<u64, u64>, bytes| outgoing.has_capacity([BrokerIndex(0)], bytes, &budget);
     assert!(room(&outgoing, 64 << 20), "one message of any size");
     while room(&outgoing, BYTES) {
         send(&mut outgoing, &target, &budget, now);
     }
     let (load, window) = outgoing.load(BrokerIndex(0)).unwrap();
     assert!(load + BYTES > window && window == RELIABLE_WINDOW_BYTES_FIRST);
-    assert!(outgoing.room([BrokerIndex(1)], BYTES, &budget), "another target has its own");
+    assert!(outgoing.has_capacity([BrokerIndex(1)], BYTES, &budget), "another target has its own");
     let mut finished = Vec::new();
     assert_eq!(
         outgoing.acknowledged(
@@ -439,15 +439,15 @@ fn stored_messages_are_bounded_over_all_targets_and_the_node() {
     let now = Time(5);
     let big = 1 << 20;
     for target in 0..u32::try_from(RELIABLE_KEPT_BYTES_MAX / big).unwrap() {
-        assert!(outgoing.room([BrokerIndex(target)], big, &node));
+        assert!(outgoing.has_capacity([BrokerIndex(target)], big, &node));
         outgoing.accept(0, big, &[wanted(target, 0)], Receipt::default(), &node, now);
     }
-    assert!(!outgoing.room([BrokerIndex(1000)], 1, &node), "full");
+    assert!(!outgoing.has_capacity([BrokerIndex(1000)], 1, &node), "full");
     let small = budget_of(2 * MEMORY_STEP_BYTES);
     let mut outgoing = Outgoing::<u64, u64>::default();
-    assert!(outgoing.room([BrokerIndex(1)], big, &small), "whoever keeps nothing has room for one");
+    assert!(outgoing.has_capacity([BrokerIndex(1)], big, &small), "whoever keeps nothing has room for one");
     outgoing.accept(0, 2 * MEMORY_STEP_BYTES, &[wanted(1, 0)], Receipt::default(), &small, now);
-    assert!(!small.take_short() && !outgoing.room([BrokerIndex(2)], 1, &small) && small.take_short());
+    assert!(!small.take_exceeded() && !outgoing.has_capacity([BrokerIndex(2)], 1, &small) && small.take_exceeded());
 }
 
 #[test]
@@ -455,33 +455,33 @@ fn the_tenant_that_stores_most_gives_way_first() {
     const STEP: usize = MEMORY_STEP_BYTES;
     // Long queues get 63 steps of this. The rest is for the allocator and for bursts.
     const NODE: usize = 84 * STEP;
-    let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: NODE, tenant_bytes: NODE }));
+    let pool = Arc::new(Pool::new(MemoryLimits { node_bytes: NODE, tenant_bytes: NODE }));
     let tenants = [(); 2].map(|()| Arc::new(Account::new(Arc::clone(&pool))));
     let [noisy, calm] = tenants.each_ref().map(|tenant| Budget::new([Arc::clone(tenant)]));
     while noisy.fits(1_000) {
-        noisy.take(1_000);
+        noisy.reserve(1_000);
     }
     assert!((63 * STEP..=65 * STEP).contains(&noisy.used()), "alone, it may have all: {}", noisy.used());
     assert!(calm.fits(STEP));
-    calm.take(STEP);
+    calm.reserve(STEP);
     assert!(calm.fits(STEP), "it is light");
-    calm.take(2 * STEP);
+    calm.reserve(2 * STEP);
     assert!(!calm.fits(2 * STEP), "all is used up");
     // While the first tenant's messages are acknowledged, the other one gets its half, and the first one no more than
     // that.
     while noisy.used() > 34 * STEP {
-        noisy.give(1_000);
+        noisy.release(1_000);
         let _ = noisy.fits(1_000) && {
-            noisy.take(1_000);
+            noisy.reserve(1_000);
             true
         };
         while calm.fits(1_000) && calm.used() < 30 * STEP {
-            calm.take(1_000);
+            calm.reserve(1_000);
         }
     }
     assert!(calm.used() >= 28 * STEP, "{}", calm.used() / STEP);
-    noisy.give(noisy.used());
-    calm.give(calm.used());
+    noisy.release(noisy.used());
+    calm.release(calm.used());
     assert_eq!(pool.used(), 0);
 }
 
@@ -553,14 +553,14 @@ fn copies_still_in_a_local_lane_are_neither_late_nor_given_up() {
     let mut now = start;
     for _ in 0..3_000 {
         now = now.plus_millis(RELIABLE_TICK_MS);
-        outgoing.hold(now, |of| (Some(of) == way(0)).then_some(queued));
+        outgoing.postpone_probes(now, |of| (Some(of) == way(0)).then_some(queued));
         let due = outgoing.due(now, &budget, |_| route(0));
         assert!(due.sendings.is_empty() && due.probes.is_empty() && due.orphans.is_empty(), "at {now:?}");
     }
     // The copy has left its lane. Frames that were queued later, and other lanes, do not restart its time-out.
     let mut later = |millis, since: Option<Time>| {
         let at = now.plus_millis(millis);
-        outgoing.hold(at, |_| since);
+        outgoing.postpone_probes(at, |_| since);
         outgoing.due(at, &budget, |_| route(0)).probes.len()
     };
     assert_eq!(later(RELIABLE_TIMEOUT_MS_FIRST - 1, Some(now)), 0, "the wait begins when it leaves");
@@ -618,7 +618,7 @@ fn a_target_out_of_reach_or_silent_is_given_up_in_the_end() {
         let mut outgoing = Outgoing::<u64, u64>::default();
         let budget = budget();
         let now = Time(5);
-        let receipt = outgoing.receipt(7, 2);
+        let receipt = outgoing.open_receipt(7, 2);
         outgoing.accept(0, BYTES, &[wanted(0, 0), in_group(0, "g")][..1], receipt, &budget, now);
         assert_eq!(outgoing.release(receipt), None);
         let route = |_| route(0).filter(|_| reachable);
@@ -627,8 +627,8 @@ fn a_target_out_of_reach_or_silent_is_given_up_in_the_end() {
         let mut orphans = outgoing.due(now.plus_millis(limit_ms), &budget, route).orphans;
         assert_eq!(orphans.len(), 1);
         let orphans = [orphans.remove(0).1];
-        assert!(orphans[0].plain && outgoing.is_idle() && budget.used() == 0);
-        outgoing.missed(orphans[0].receipt);
+        assert!(orphans[0].has_plain_subscribers && outgoing.is_idle() && budget.used() == 0);
+        outgoing.subtract_target(orphans[0].receipt);
         assert_eq!(outgoing.release(orphans[0].receipt), Some(Finished { to: 7, targets: 1 }));
     }
 }
@@ -640,7 +640,7 @@ fn copies_for_groups_without_members_are_redirected_under_the_same_receipt() {
     let now = Time(5);
     let group = QueueGroup::parse("g").unwrap();
     assert!(outgoing.restarted(BrokerIndex(0), 9, &budget).is_empty(), "no target yet");
-    let receipt = outgoing.receipt(7, 1);
+    let receipt = outgoing.open_receipt(7, 1);
     let known = MessageTarget { incarnation: 4, ..in_group(0, "g") };
     let Accepted { seq, steps, .. } = outgoing.accept(0, BYTES, &[known], receipt, &budget, now);
     assert_eq!(steps[0], Some(Step { back: 0, incarnation: 4 }));
@@ -686,7 +686,7 @@ fn a_message_without_targets_is_not_kept() {
     let mut outgoing = Outgoing::<u64, u64>::default();
     let budget = budget();
     let now = Time(5);
-    let receipt = outgoing.receipt(7, 0);
+    let receipt = outgoing.open_receipt(7, 0);
     let Accepted { seq, steps, .. } = outgoing.accept(0, BYTES, &[], receipt, &budget, now);
     assert_eq!((seq, steps.len(), outgoing.is_idle(), budget.used()), (1, 0, true, 0));
     assert_eq!(outgoing.release(receipt), Some(Finished { to: 7, targets: 0 }));
@@ -704,7 +704,7 @@ fn early_messages_of_an_ended_incarnation_are_not_kept() {
     let offer = |incoming: &mut Incoming<u64>, position: &Position| {
         let verdict = incoming.offer(position, Deliverer(1), &budget, now, &mut Vec::new());
         if verdict == Verdict::Early {
-            incoming.keep(position, 7, &budget);
+            incoming.buffer(position, 7, &budget);
         }
         verdict
     };

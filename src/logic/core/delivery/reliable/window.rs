@@ -16,7 +16,7 @@ const LOSSY_ROUND_TRIPS: u64 = 3;
 
 /// Reference round-trip time for the window's growth, in microseconds. The growth is proportional to the square of the
 /// path's round-trip time, counted in whole multiples of this value.
-const SHORT_WAY_MICROS: u64 = 50_000;
+const REFERENCE_RTT_MICROS: u64 = 50_000;
 
 /// Number of cumulative acknowledgements that the window must cover: about the number of packets in the queues of a
 /// saturated edge of 64 kbit/s.
@@ -41,9 +41,9 @@ pub(crate) struct Window {
     smoothed_micros: Option<u64>,
     variance_micros: u64,
     /// Lowest round-trip time on this path.
-    least_micros: u64,
+    min_rtt_micros: u64,
     /// Latest round-trip time on this path; zero before the first measurement.
-    last_micros: u64,
+    last_rtt_micros: u64,
 }
 
 impl Default for Window {
@@ -54,8 +54,8 @@ impl Default for Window {
             recover: 0,
             smoothed_micros: None,
             variance_micros: 0,
-            least_micros: u64::MAX,
-            last_micros: 0,
+            min_rtt_micros: u64::MAX,
+            last_rtt_micros: 0,
         }
     }
 }
@@ -94,8 +94,8 @@ impl Window {
     /// trips in which to reach it. So the step grows with the square of the round-trip time, as in TCP Hybla, up to
     /// half of the window.
     fn step_bytes(&self) -> usize {
-        let path_micros = if self.last_micros == 0 { 0 } else { self.least_micros };
-        let ratio = usize::try_from(path_micros / SHORT_WAY_MICROS).unwrap_or(usize::MAX);
+        let path_micros = if self.last_rtt_micros == 0 { 0 } else { self.min_rtt_micros };
+        let ratio = usize::try_from(path_micros / REFERENCE_RTT_MICROS).unwrap_or(usize::MAX);
         let step = SLICE_BYTES_MAX.saturating_mul(ratio.saturating_pow(2));
         step.min(self.bytes / 2).max(SLICE_BYTES_MAX)
     }
@@ -133,25 +133,26 @@ impl Window {
 
     /// Discards the round-trip measurements after a change of the path.
     pub(crate) const fn rerouted(&mut self) {
-        self.least_micros = u64::MAX;
-        self.last_micros = 0;
+        self.min_rtt_micros = u64::MAX;
+        self.last_rtt_micros = 0;
     }
 
     /// Returns true if the last round trip was longer than the path explains.
     const fn waits_in_queue(&self) -> bool {
-        self.last_micros > self.least_micros.saturating_mul(LOSSY_ROUND_TRIPS).saturating_add(RELIABLE_QUEUE_MS * 1000)
+        self.last_rtt_micros
+            > self.min_rtt_micros.saturating_mul(LOSSY_ROUND_TRIPS).saturating_add(RELIABLE_QUEUE_MS * 1000)
     }
 
     /// Notes the round-trip time of a message that was sent only once.
     pub(crate) fn measured(&mut self, micros: u64) {
-        self.last_micros = micros;
-        self.least_micros = self.least_micros.min(micros);
+        self.last_rtt_micros = micros;
+        self.min_rtt_micros = self.min_rtt_micros.min(micros);
         self.smooth(micros);
     }
 
     /// Returns the lowest round-trip time on the current route, or `u64::MAX` before the first measurement.
-    pub(crate) const fn least_micros(&self) -> u64 {
-        self.least_micros
+    pub(crate) const fn min_rtt_micros(&self) -> u64 {
+        self.min_rtt_micros
     }
 
     /// Adds the round-trip time of a message or a probe to the estimate for the timeout.
@@ -183,7 +184,7 @@ impl Window {
     /// these retransmissions.
     fn repair_micros(&self) -> u64 {
         // Before the first measurement, the product overflows, and there is no such time.
-        let micros = self.least_micros.checked_mul(REPAIR_ROUND_TRIPS).unwrap_or(0);
+        let micros = self.min_rtt_micros.checked_mul(REPAIR_ROUND_TRIPS).unwrap_or(0);
         micros.min(RELIABLE_TIMEOUT_MS_MAX * 1000)
     }
 }

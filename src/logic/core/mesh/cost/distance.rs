@@ -35,7 +35,7 @@ impl Distance {
     /// Adds a round-trip sample. If `may_only_lower` is true, the sample is capped at the current estimate.
     pub(crate) fn add(&mut self, micros: u64, may_only_lower: bool) {
         self.last_micros = micros;
-        let sample = match self.least_micros() {
+        let sample = match self.min_micros() {
             Some(least) if may_only_lower => micros.min(least),
             _ => micros,
         };
@@ -45,7 +45,7 @@ impl Distance {
         self.samples.push_back(sample);
 
         if self.is_measured()
-            && let Some(least) = self.least_micros()
+            && let Some(least) = self.min_micros()
         {
             self.cost = u32::try_from(least / LINK_COST_MICROS).unwrap_or(LINK_COST_MAX);
         }
@@ -53,7 +53,7 @@ impl Distance {
 
     /// Returns true if the round trip of a single packet proves that the path is no longer than the estimate.
     pub(crate) fn is_confirmed_by(&self, packet_micros: u64) -> bool {
-        self.least_micros().is_some_and(|least| packet_micros <= least.saturating_add(ACK_DELAY_MICROS_MAX))
+        self.min_micros().is_some_and(|least| packet_micros <= least.saturating_add(ACK_DELAY_MICROS_MAX))
     }
 
     /// Returns true if there are enough samples. The first round trips of a busy machine take long.
@@ -71,10 +71,10 @@ impl Distance {
 
     /// Returns true if the latest sample is well above the estimate.
     pub(crate) fn shows_queue(&self) -> bool {
-        self.least_micros().is_some_and(|least| self.last_micros.saturating_sub(least) > QUEUE_MICROS_MIN + least / 4)
+        self.min_micros().is_some_and(|least| self.last_micros.saturating_sub(least) > QUEUE_MICROS_MIN + least / 4)
     }
 
-    fn least_micros(&self) -> Option<u64> {
+    fn min_micros(&self) -> Option<u64> {
         self.samples.iter().copied().min()
     }
 }

@@ -17,7 +17,7 @@ const HEAVY_PENALTY: u32 = 2_000;
 const LIGHT_LOSS_PERMILLE: u32 = 50;
 const HEAVY_LOSS_PERMILLE: u32 = 150;
 /// Longest time between two failures of a flapping edge, in milliseconds.
-const FLAP_MS: u64 = 300_000;
+const FLAP_INTERVAL_MS_MAX: u64 = 300_000;
 /// Time without a fault after which a penalty ends, in milliseconds.
 const WAIT: Backoff<u64> = Backoff { first: 30_000, longest: 900_000 };
 /// Time after the end of a penalty in which the next one is a relapse, in milliseconds.
@@ -39,17 +39,17 @@ impl Penalties {
     /// Notes that the edge has fallen silent, or that its bridge broke.
     pub(crate) fn note_failure(&mut self, now: Time) {
         let previous = self.last_failure.replace(now);
-        if previous.is_some_and(|previous| now < previous.plus_millis(FLAP_MS)) {
-            self.flapping_until = self.end_of_wait(now);
+        if previous.is_some_and(|previous| now < previous.plus_millis(FLAP_INTERVAL_MS_MAX)) {
+            self.flapping_until = self.restart_wait(now);
         }
     }
 
     pub(crate) fn note_loss(&mut self, loss: &Loss, now: Time) {
         if exceeds(loss.unloaded_permille(), LIGHT_LOSS_PERMILLE, now < self.light_loss_until) {
-            self.light_loss_until = self.end_of_wait(now);
+            self.light_loss_until = self.restart_wait(now);
         }
         if exceeds(loss.recent_permille(), HEAVY_LOSS_PERMILLE, now < self.heavy_loss_until) {
-            self.heavy_loss_until = self.end_of_wait(now);
+            self.heavy_loss_until = self.restart_wait(now);
         }
     }
 
@@ -74,7 +74,7 @@ impl Penalties {
 
     /// Returns the end of a penalty whose cause is present now. If no penalty is in force, this first chooses the wait,
     /// which doubles after a relapse.
-    fn end_of_wait(&mut self, now: Time) -> Time {
+    fn restart_wait(&mut self, now: Time) -> Time {
         let ended = self.until();
         if now >= ended {
             let is_relapse = self.wait_ms > 0 && now < ended.plus_millis(RELAPSE_MS);

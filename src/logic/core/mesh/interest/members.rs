@@ -5,7 +5,7 @@
 /// Number of steps. The last one stands for 235 members, and is used for every count from 212 on.
 const STEPS: u8 = 24;
 /// Number of steps that are exact. Each later step stands for 25 % more members than the previous one.
-const EXACT: u8 = 8;
+const EXACT_STEPS: u8 = 8;
 
 /// Number of members of a queue group with one filter, exact up to 8, then within an eighth, and capped at 235.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -35,8 +35,8 @@ impl Members {
 
     /// Returns the number of members for which the step stands.
     pub fn count(self) -> u32 {
-        let mut count = u32::from(self.0.min(EXACT));
-        for _ in EXACT..self.0 {
+        let mut count = u32::from(self.0.min(EXACT_STEPS));
+        for _ in EXACT_STEPS..self.0 {
             count += count / 4;
         }
         count

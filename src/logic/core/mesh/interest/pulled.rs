@@ -11,7 +11,7 @@ use super::{Change, List, Sum};
 use crate::backoff::Backoff;
 use crate::limits::{
     INTEREST_ACK_EVERY, INTEREST_ACK_MS, INTEREST_LEASE_MS, INTEREST_RENEW_MS, INTEREST_RETRY_MS,
-    INTEREST_RETRY_MS_MAX, METERED_LEASE_MS, METERED_REST_MS, PUBLISH_WAIT_MS,
+    INTEREST_RETRY_MS_MAX, METERED_LEASE_MS, METERED_REFRESH_MS, PUBLISH_WAIT_MS,
 };
 use crate::quota::memory::Account;
 use crate::time::Time;
@@ -50,11 +50,11 @@ pub(crate) struct UpdateOutcome {
     /// Number of the list to which the changes belong.
     pub(crate) list: u8,
     /// True if a message was missing or the checksum is wrong. The caller must ask again.
-    pub(crate) broken: bool,
+    pub(crate) is_broken: bool,
     /// True if the origin has sent more filters than are kept.
-    pub(crate) overfull: bool,
+    pub(crate) is_overfull: bool,
     /// Acknowledgement to send.
-    pub(crate) answer: Option<Pull>,
+    pub(crate) acknowledgement: Option<Pull>,
 }
 
 /// Interest of one origin for one tenant.
@@ -77,20 +77,20 @@ pub(crate) struct RemoteInterest {
     acked: u64,
     /// True if the last checksum from the origin matched, and the list was not doubted or begun again since.
     complete: bool,
-    /// True once a list was complete. The list stays in use after [`Self::doubt`].
+    /// True once a list was complete. The list stays in use after [`Self::mark_incomplete`].
     was_complete: bool,
     /// True if the list has all subscriptions that publishers here have served so far.
     has_baseline: bool,
     /// Start of the current stream.
-    asked: Time,
+    requested_at: Time,
     /// Minimum time from `requested_at` to the start of the next stream, in milliseconds.
     retry_ms: u64,
     /// Time of the last message from the origin, or of the last request.
-    since: Time,
+    last_activity: Time,
     /// Time from `last_activity` to the retransmission of an unanswered request, in milliseconds.
-    repeat_ms: u64,
+    retransmit_ms: u64,
     /// Time since which the whole list, or the response to a renewal, is awaited.
-    waiting: Option<Time>,
+    waiting_since: Option<Time>,
     /// True if that wait has exceeded [`Self::timeout_ms`].
     is_overdue: bool,
     /// True if the last request has got the long lease of a neighbour on a metered edge.
@@ -133,17 +133,17 @@ impl RemoteInterest {
     }
 
     /// Begins a new stream. Returns the request for it.
-    pub(crate) fn ask(&mut self, stream: u64, now: Time) -> Pull {
+    pub(crate) fn begin_stream(&mut self, stream: u64, now: Time) -> Pull {
         self.stream = stream;
         self.next = 0;
         self.acked = 0;
         self.complete = false;
         self.end_staging();
-        self.asked = now;
-        self.since = now;
+        self.requested_at = now;
+        self.last_activity = now;
         self.retry_ms = RETRIES.after(self.retry_ms);
-        self.repeat_ms = RETRIES.first;
-        self.waiting.get_or_insert(now);
+        self.retransmit_ms = RETRIES.first;
+        self.waiting_since.get_or_insert(now);
         self.request()
     }
 
@@ -153,11 +153,11 @@ impl RemoteInterest {
         // the whole list.
         let no_list = Sum { digest: 0, count: u64::MAX };
         let have = if self.next == 0 && self.list.large_groups > 0 { no_list } else { self.list.sum() };
-        Pull { have, ..self.state() }
+        Pull { have, ..self.status_pull() }
     }
 
     /// Applies one message of the origin. Messages of other streams, and duplicates, change nothing.
-    pub(crate) fn take(&mut self, update: Update, now: Time, filters_max: usize) -> UpdateOutcome {
+    pub(crate) fn on_update(&mut self, update: Update, now: Time, filters_max: usize) -> UpdateOutcome {
         let mut outcome = UpdateOutcome::default();
         if self.stream == 0 || update.stream != self.stream || update.number < self.next {
             return outcome;
@@ -170,8 +170,8 @@ impl RemoteInterest {
             Some(Start::Anew) => true,
         };
         if !is_in_sequence {
-            self.doubt();
-            outcome.broken = true;
+            self.mark_incomplete();
+            outcome.is_broken = true;
             return outcome;
         }
 
@@ -182,14 +182,14 @@ impl RemoteInterest {
             self.begin_list(start, now);
         }
         self.next = update.number.saturating_add(1);
-        self.since = now;
+        self.last_activity = now;
 
         // A home waits until its subjects are known, so their change is acknowledged at once.
-        let is_awaited = update.changes.iter().any(Change::is_of_home);
+        let is_awaited = update.changes.iter().any(Change::is_stream_subject);
         let list = self.staging.as_mut().unwrap_or(&mut self.list);
         outcome.list = list.number;
         apply(list, update.changes, filters_max, &mut outcome);
-        if outcome.overfull {
+        if outcome.is_overfull {
             self.has_baseline = false;
         }
 
@@ -197,13 +197,13 @@ impl RemoteInterest {
             if list.sum() == sum {
                 self.complete_list();
             } else {
-                self.doubt();
-                outcome.broken = true;
+                self.mark_incomplete();
+                outcome.is_broken = true;
             }
         }
 
-        if (is_awaited || self.next - self.acked >= INTEREST_ACK_EVERY) && !outcome.broken {
-            outcome.answer = Some(self.acknowledge());
+        if (is_awaited || self.next - self.acked >= INTEREST_ACK_EVERY) && !outcome.is_broken {
+            outcome.acknowledgement = Some(self.acknowledge());
         }
         outcome
     }
@@ -215,7 +215,7 @@ impl RemoteInterest {
             return;
         }
         self.complete = false;
-        self.waiting.get_or_insert(now);
+        self.waiting_since.get_or_insert(now);
         if !self.list.is_empty() {
             // The old list stays in use until the new one is complete.
             self.newest = self.next_number();
@@ -238,27 +238,27 @@ impl RemoteInterest {
 
     /// Returns true if a new stream is due.
     pub(crate) fn is_due(&self, now: Time) -> bool {
-        self.stream == 0 && now >= self.asked.plus_millis(self.retry_ms)
+        self.stream == 0 && now >= self.requested_at.plus_millis(self.retry_ms)
     }
 
     /// Returns an acknowledgement, a renewal or a retransmitted request, if one is due.
     pub(crate) fn tick(&mut self, now: Time) -> Option<Pull> {
-        self.is_overdue = self.waiting.is_some_and(|since| now >= since.plus_millis(self.timeout_ms()));
+        self.is_overdue = self.waiting_since.is_some_and(|since| now >= since.plus_millis(self.timeout_ms()));
         if self.stream == 0 {
             return None;
         }
-        if self.acked < self.next && now >= self.since.plus_millis(INTEREST_ACK_MS) {
+        if self.acked < self.next && now >= self.last_activity.plus_millis(INTEREST_ACK_MS) {
             return Some(self.acknowledge());
         }
 
-        let is_retransmission = self.waiting.is_some();
-        let pause_ms = if is_retransmission { self.repeat_ms } else { self.renew_ms() };
-        if now < self.since.plus_millis(pause_ms) {
+        let is_retransmission = self.waiting_since.is_some();
+        let pause_ms = if is_retransmission { self.retransmit_ms } else { self.renew_ms() };
+        if now < self.last_activity.plus_millis(pause_ms) {
             return None;
         }
-        self.repeat_ms = if is_retransmission { RETRIES.after(self.repeat_ms) } else { RETRIES.first };
-        self.since = now;
-        self.waiting.get_or_insert(now);
+        self.retransmit_ms = if is_retransmission { RETRIES.after(self.retransmit_ms) } else { RETRIES.first };
+        self.last_activity = now;
+        self.waiting_since.get_or_insert(now);
         Some(self.request())
     }
 
@@ -272,7 +272,7 @@ impl RemoteInterest {
     }
 
     const fn end_wait(&mut self) {
-        self.waiting = None;
+        self.waiting_since = None;
         self.is_overdue = false;
     }
 
@@ -291,16 +291,16 @@ impl RemoteInterest {
     }
 
     const fn renew_ms(&self) -> u64 {
-        if self.is_lease_long() { METERED_REST_MS } else { INTEREST_RENEW_MS }
+        if self.is_lease_long() { METERED_REFRESH_MS } else { INTEREST_RENEW_MS }
     }
 
     /// Returns the request that ends the stream.
     pub(crate) fn end(&self) -> Option<Pull> {
-        if self.stream > 0 { Some(Pull { end: true, ..self.state() }) } else { None }
+        if self.stream > 0 { Some(Pull { end: true, ..self.status_pull() }) } else { None }
     }
 
     /// Marks the list as incomplete, since changes may be missing. A new stream is due then.
-    pub(crate) fn doubt(&mut self) {
+    pub(crate) fn mark_incomplete(&mut self) {
         self.end_staging();
         self.complete = false;
         self.end_wait();
@@ -311,11 +311,11 @@ impl RemoteInterest {
 
     fn acknowledge(&mut self) -> Pull {
         self.acked = self.next;
-        self.state()
+        self.status_pull()
     }
 
-    const fn state(&self) -> Pull {
-        Pull { stream: self.stream, taken: self.next, have: self.list.sum(), end: false }
+    const fn status_pull(&self) -> Pull {
+        Pull { stream: self.stream, received: self.next, have: self.list.sum(), end: false }
     }
 
     /// Returns true if the list is complete and current, as far as is known.
@@ -341,12 +341,12 @@ impl RemoteInterest {
 
     /// Returns true if the list is complete and all messages are acknowledged.
     pub(crate) const fn is_quiet(&self) -> bool {
-        self.complete && self.acked == self.next && self.waiting.is_none()
+        self.complete && self.acked == self.next && self.waiting_since.is_none()
     }
 
     /// Returns the time of the next request or acknowledgement, or an earlier one.
     pub(crate) fn wakes_at(&self) -> Time {
-        if self.is_quiet() { self.since.plus_millis(self.renew_ms()) } else { Time::IMMEDIATELY }
+        if self.is_quiet() { self.last_activity.plus_millis(self.renew_ms()) } else { Time::IMMEDIATELY }
     }
 
     /// Returns the list.
@@ -362,7 +362,7 @@ fn apply(list: &mut List, changes: Vec<Change>, filters_max: usize, outcome: &mu
     let filters_max = if list.reserve(more_bytes) { filters_max } else { 0 };
     for Change { add, interest, members } in changes {
         if add && list.len() >= filters_max {
-            outcome.overfull = true;
+            outcome.is_overfull = true;
             break;
         }
         let before = if add { list.insert(interest.clone(), members) } else { list.remove(&interest) };

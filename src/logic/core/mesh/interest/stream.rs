@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::views::{View, Views, Visibility};
-use super::{Change, Interest, Local, Sum};
+use super::{Change, Interest, LocalInterest, Sum};
 use crate::backoff::Backoff;
 use crate::limits::{
     INTEREST_LEASE_MS, INTEREST_LISTINGS_MAX, INTEREST_LOG_BYTES_MAX, INTEREST_LOG_MAX, INTEREST_PROBE_MS,
@@ -36,7 +36,7 @@ pub struct Pull {
     /// Number of the stream. Greater numbers are newer.
     pub stream: u64,
     /// Number of messages received.
-    pub taken: u64,
+    pub received: u64,
     /// Checksum of the list that the requesting broker has.
     pub have: Sum,
     /// True if the stream must end.
@@ -89,14 +89,14 @@ struct Stream {
     probes: u64,
     is_probe_due: bool,
     /// Number of messages up to the last one with subjects of stored streams.
-    home_sent: u64,
+    stream_subjects_sent: u64,
     /// Number of the next change to send, in the log.
-    change: u64,
+    next_change: u64,
     cursor: Cursor,
     start: Option<Start>,
     is_complete_sent: bool,
     /// Time at which the stream ends, unless the receiver renews the lease.
-    lease: Time,
+    lease_until: Time,
     /// Time of the last message, or of the last new acknowledgement.
     active_at: Time,
     /// Time from `active_at` to the next probe, in milliseconds.
@@ -106,7 +106,7 @@ struct Stream {
 impl Stream {
     /// Returns a stream that begins with the log's change number `change`. `received` is the number of messages that
     /// the receiver has from before.
-    fn new(id: u64, received: u64, start: Start, change: u64, now: Time) -> Self {
+    fn new(id: u64, received: u64, start: Start, next_change: u64, now: Time) -> Self {
         // The peer chooses `received`, which must not make the numbers overflow.
         let first = if received == 0 { 0 } else { received.min(u64::MAX / 2) + RESUMPTION_GAP };
         let mut stream = Self {
@@ -115,24 +115,24 @@ impl Stream {
             acked: first,
             probes: 0,
             is_probe_due: false,
-            home_sent: 0,
-            change,
+            stream_subjects_sent: 0,
+            next_change,
             cursor: Cursor::Done,
             start: Some(Start::Kept),
             is_complete_sent: false,
-            lease: now.plus_millis(INTEREST_LEASE_MS),
+            lease_until: now.plus_millis(INTEREST_LEASE_MS),
             active_at: now,
             probe_ms: INTEREST_PROBE_MS,
         };
         if start == Start::Anew {
-            stream.restart(change);
+            stream.restart(next_change);
         }
         stream
     }
 
     fn restart(&mut self, change: u64) {
         self.acked = self.sent;
-        self.change = change;
+        self.next_change = change;
         self.cursor = Cursor::At(None);
         self.start = Some(Start::Anew);
         self.is_complete_sent = false;
@@ -140,17 +140,17 @@ impl Stream {
 
     /// Handles a request for this stream: it renews the lease, and may acknowledge messages.
     fn on_pull(&mut self, pull: Pull, head: u64, sum: Sum, now: Time) {
-        self.lease = now.plus_millis(INTEREST_LEASE_MS);
-        let is_renewal = pull.taken == self.acked;
-        if pull.taken > self.acked && pull.taken <= self.sent {
-            self.acked = pull.taken;
+        self.lease_until = now.plus_millis(INTEREST_LEASE_MS);
+        let is_renewal = pull.received == self.acked;
+        if pull.received > self.acked && pull.received <= self.sent {
+            self.acked = pull.received;
             self.active_at = now;
         }
         if self.is_outstanding() {
             return;
         }
         self.probe_ms = INTEREST_PROBE_MS;
-        let is_up_to_date = self.is_complete_sent && self.change == head && pull.taken == self.acked;
+        let is_up_to_date = self.is_complete_sent && self.next_change == head && pull.received == self.acked;
         if is_up_to_date && pull.have != sum {
             // The receiver has every message, but another list. Only the whole list repairs that.
             self.restart(head);
@@ -211,7 +211,7 @@ impl Streams {
         &mut self,
         puller: BrokerIndex,
         pull: Pull,
-        local: &Local,
+        local: &LocalInterest,
         now: Time,
         pullers_max: usize,
     ) -> bool {
@@ -230,13 +230,13 @@ impl Streams {
         }
 
         self.views.open(puller, local);
-        let sum = self.views.of(puller, local).sum;
+        let sum = self.views.view_for(puller, local).sum;
         // A receiver that is ahead has messages from before the end of a lease.
-        match self.streams.get_mut(&puller).filter(|stream| stream.id == pull.stream && pull.taken <= stream.sent) {
+        match self.streams.get_mut(&puller).filter(|stream| stream.id == pull.stream && pull.received <= stream.sent) {
             Some(stream) => stream.on_pull(pull, head, sum, now),
             None => {
                 let start = if pull.have == sum && !local.has_large_groups() { Start::Kept } else { Start::Anew };
-                self.streams.insert(puller, Stream::new(pull.stream, pull.taken, start, head, now));
+                self.streams.insert(puller, Stream::new(pull.stream, pull.received, start, head, now));
             }
         }
         true
@@ -258,13 +258,13 @@ impl Streams {
             (stream.sent, stream.acked) = (LONG_LEASE, LONG_LEASE);
         }
         if is_metered_neighbour || stream.sent & LONG_LEASE != 0 {
-            stream.lease = now.plus_millis(METERED_LEASE_MS);
+            stream.lease_until = now.plus_millis(METERED_LEASE_MS);
         }
     }
 
     /// Adopts the rules for the views. Returns true if lists must be sent again, because their views have changed.
-    pub(crate) fn set_visibility(&mut self, visibility: Visibility, local: &Local) -> bool {
-        if self.views.has(&visibility) {
+    pub(crate) fn set_visibility(&mut self, visibility: Visibility, local: &LocalInterest) -> bool {
+        if self.views.has_visibility(&visibility) {
             return false;
         }
 
@@ -278,7 +278,7 @@ impl Streams {
         let head = self.head();
         for (stream, (before, after)) in self.streams.values_mut().zip(before.iter().zip(&after)) {
             // A change that is not sent yet may have entered or left the view.
-            if before != after || stream.change != head || stream.is_listing() {
+            if before != after || stream.next_change != head || stream.is_listing() {
                 stream.restart(head);
             }
         }
@@ -286,8 +286,8 @@ impl Streams {
     }
 
     /// Returns the checksum of the view of each stream, in the order of the streams.
-    fn view_sums(&self, local: &Local) -> Vec<Sum> {
-        self.streams.keys().map(|puller| self.views.of(*puller, local).sum).collect()
+    fn view_sums(&self, local: &LocalInterest) -> Vec<Sum> {
+        self.streams.keys().map(|puller| self.views.view_for(*puller, local).sum).collect()
     }
 
     /// Counts an entry that the list has gained or lost. [`Self::changed`] must follow.
@@ -300,10 +300,10 @@ impl Streams {
         if self.streams.is_empty() {
             return;
         }
-        if change.is_of_home() {
+        if change.is_stream_subject() {
             self.home_changes = self.head() + 1;
         }
-        self.log_bytes += change.weight_bytes();
+        self.log_bytes += change.frame_bytes_max();
         self.log.push_back(change);
         while self.log.len() > INTEREST_LOG_MAX || self.log_bytes > INTEREST_LOG_BYTES_MAX {
             self.forget_first();
@@ -312,13 +312,13 @@ impl Streams {
 
     fn forget_first(&mut self) {
         if let Some(change) = self.log.pop_front() {
-            self.log_bytes -= change.weight_bytes();
+            self.log_bytes -= change.frame_bytes_max();
             self.first += 1;
         }
     }
 
     /// Returns the messages that may be sent now. More may follow after an acknowledgement.
-    pub(crate) fn send(&mut self, local: &Local, now: Time) -> Vec<(BrokerIndex, Update)> {
+    pub(crate) fn send(&mut self, local: &LocalInterest, now: Time) -> Vec<(BrokerIndex, Update)> {
         let mut out = Vec::new();
         let head = self.head();
         // Brokers behind a slow edge must not keep the list from others.
@@ -334,7 +334,7 @@ impl Streams {
                 }
                 listings += 1;
             }
-            let view = self.views.of(*puller, local);
+            let view = self.views.view_for(*puller, local);
             for _ in 0..INTEREST_UPDATES_AT_ONCE {
                 let Some(update) = next_update(stream, &self.log, self.first, head, view, now) else { break };
                 out.push((*puller, update));
@@ -342,7 +342,7 @@ impl Streams {
         }
 
         // A change leaves the log once every stream has sent it. A lost message is repaired by a new stream.
-        let sent_by_all = self.streams.values().map(|stream| stream.change).min().unwrap_or(head);
+        let sent_by_all = self.streams.values().map(|stream| stream.next_change).min().unwrap_or(head);
         while self.first < sent_by_all && !self.log.is_empty() {
             self.forget_first();
         }
@@ -351,7 +351,7 @@ impl Streams {
 
     /// Schedules probes for streams without an acknowledgement, and ends those without a lease.
     pub(crate) fn tick(&mut self, now: Time) {
-        self.streams.retain(|_, stream| stream.lease > now);
+        self.streams.retain(|_, stream| stream.lease_until > now);
         for stream in self.streams.values_mut() {
             if stream.is_outstanding() && now >= stream.active_at.plus_millis(stream.probe_ms) {
                 let backoff = Backoff { first: INTEREST_PROBE_MS, longest: INTEREST_RETRY_MS_MAX };
@@ -359,7 +359,7 @@ impl Streams {
                 stream.active_at = now;
                 // A long lease is only for a broker that responds. One that has ended the stream during an outage would
                 // get probes in vain.
-                stream.lease = stream.lease.min(now.plus_millis(INTEREST_LEASE_MS));
+                stream.lease_until = stream.lease_until.min(now.plus_millis(INTEREST_LEASE_MS));
                 stream.is_probe_due = true;
             }
         }
@@ -385,18 +385,22 @@ impl Streams {
     pub(crate) fn is_quiet(&self) -> bool {
         self.streams
             .values()
-            .all(|stream| !stream.is_outstanding() && stream.is_complete_sent && stream.change == self.head())
+            .all(|stream| !stream.is_outstanding() && stream.is_complete_sent && stream.next_change == self.head())
     }
 
     /// Returns the time of the next work of [`Self::tick`] or [`Self::send`], or an earlier one.
     pub(crate) fn wakes_at(&self) -> Option<Time> {
-        if self.is_quiet() { self.streams.values().map(|stream| stream.lease).min() } else { Some(Time::IMMEDIATELY) }
+        if self.is_quiet() {
+            self.streams.values().map(|stream| stream.lease_until).min()
+        } else {
+            Some(Time::IMMEDIATELY)
+        }
     }
 
     /// Returns the brokers that have not acknowledged the current subjects of stored streams.
     pub(crate) fn unaware_of_home(&self) -> impl Iterator<Item = BrokerIndex> {
         let lags = |stream: &Stream| {
-            stream.is_listing() || stream.change < self.home_changes || stream.acked < stream.home_sent
+            stream.is_listing() || stream.next_change < self.home_changes || stream.acked < stream.stream_subjects_sent
         };
         self.streams.iter().filter(move |(_, stream)| lags(stream)).map(|(puller, _)| *puller)
     }
@@ -416,26 +420,26 @@ fn next_update(
     view: View<'_>,
     now: Time,
 ) -> Option<Update> {
-    let is_up_to_date = stream.start.is_none() && stream.is_complete_sent && stream.change == head;
+    let is_up_to_date = stream.start.is_none() && stream.is_complete_sent && stream.next_change == head;
     if is_up_to_date || stream.outstanding() >= INTEREST_UPDATES_WINDOW {
         return None;
     }
-    if stream.change < first {
+    if stream.next_change < first {
         // The stream lags so far behind that the log no longer has its next change.
         stream.restart(head);
     }
 
     let mut changes = Vec::new();
     let mut bytes = 0;
-    let skip = usize::try_from(stream.change - first).unwrap_or(usize::MAX);
+    let skip = usize::try_from(stream.next_change - first).unwrap_or(usize::MAX);
     for change in log.iter().skip(skip) {
         if bytes > INTEREST_UPDATE_BYTES_MAX {
             break;
         }
-        stream.change += 1;
+        stream.next_change += 1;
         if view.shows(&change.interest) {
-            bytes += change.weight_bytes() + INTEREST_UPDATE_ENTRY_BYTES;
-            push(&mut changes, change.clone());
+            bytes += change.frame_bytes_max() + INTEREST_UPDATE_ENTRY_BYTES;
+            push_change(&mut changes, change.clone());
         }
     }
     if changes.is_empty() && stream.start.is_none() && stream.is_complete_sent {
@@ -444,20 +448,20 @@ fn next_update(
     }
 
     // The list continues only after all changes so far.
-    if stream.change == head
+    if stream.next_change == head
         && let Cursor::At(last) = &stream.cursor
     {
         stream.cursor = append_entries(last.clone(), view, &mut changes, bytes);
     }
 
-    let is_complete = stream.cursor == Cursor::Done && stream.change == head;
+    let is_complete = stream.cursor == Cursor::Done && stream.next_change == head;
     let complete = if is_complete { Some(view.sum) } else { None };
     stream.is_complete_sent = complete.is_some();
     let number = stream.sent;
     stream.sent += 1;
     stream.probes = 0;
-    if changes.iter().any(Change::is_of_home) {
-        stream.home_sent = stream.sent;
+    if changes.iter().any(Change::is_stream_subject) {
+        stream.stream_subjects_sent = stream.sent;
     }
     stream.active_at = now;
     Some(Update { stream: stream.id, number, start: stream.start.take(), changes, complete })
@@ -466,15 +470,15 @@ fn next_update(
 /// Appends the entries after `last`, up to the size of a message. Returns the position for the next message.
 fn append_entries(mut last: Option<Interest>, view: View<'_>, changes: &mut Vec<Change>, mut bytes: usize) -> Cursor {
     let before = last.clone();
-    let mut rest = view.local.after(before.as_ref());
+    let mut rest = view.local.entries_after(before.as_ref());
     while bytes <= INTEREST_UPDATE_BYTES_MAX {
         let Some((interest, members)) = rest.next() else { return Cursor::Done };
         // A hidden entry counts, too, because the size also limits the work for one message.
         bytes += INTEREST_UPDATE_ENTRY_BYTES;
         if view.shows(interest) {
             let change = Change { add: true, interest: interest.clone(), members };
-            bytes += change.weight_bytes();
-            push(changes, change);
+            bytes += change.frame_bytes_max();
+            push_change(changes, change);
         }
         last = Some(interest.clone());
     }
@@ -483,7 +487,7 @@ fn append_entries(mut last: Option<Interest>, view: View<'_>, changes: &mut Vec<
 
 /// Appends a change. It replaces a preceding one of the same entry, because a frame that repeats an entry adds members
 /// to it.
-fn push(changes: &mut Vec<Change>, change: Change) {
+fn push_change(changes: &mut Vec<Change>, change: Change) {
     if changes.last().is_some_and(|last| last.add && change.add && last.interest == change.interest) {
         changes.pop();
     }

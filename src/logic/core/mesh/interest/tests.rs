@@ -15,7 +15,7 @@ use crate::limits::{
     INTEREST_LEASE_MS, INTEREST_LOG_MAX, INTEREST_RENEW_MS, INTEREST_RETRY_MS, INTEREST_UPDATES_AT_ONCE,
 };
 use crate::mesh::routes::BrokerIndex;
-use crate::quota::memory::{MemoryBounds, Pool};
+use crate::quota::memory::{MemoryLimits, Pool};
 use crate::time::Time;
 
 mod slow;
@@ -39,7 +39,7 @@ fn added(filter: &str) -> Change {
 
 #[test]
 fn group_member_counts_are_sent_in_steps() {
-    let mut local = Local::default();
+    let mut local = LocalInterest::default();
     let presence = |change: Option<Change>| change.map(|change| (change.add, change.members.count()));
     let added: Vec<_> = (0..12).filter_map(|_| presence(local.add(interest("f1")))).collect();
     assert_eq!(added, [1, 2, 3, 4, 5, 6, 7, 8, 10, 12].map(|members| (true, members)));
@@ -51,7 +51,7 @@ fn group_member_counts_are_sent_in_steps() {
 
 #[test]
 fn equal_subscriptions_are_one_change() {
-    let mut local = Local::default();
+    let mut local = LocalInterest::default();
     assert!(local.add(interest("a")).is_some());
     for _ in 0..10_000 {
         assert!(local.add(interest("a")).is_none());
@@ -109,7 +109,7 @@ fn the_newest_record_of_a_broker_wins() {
 /// An origin, a broker that pulls from it, and the messages between them.
 #[derive(Default)]
 struct Pair {
-    local: Local,
+    local: LocalInterest,
     streams: Streams,
     pulled: RemoteInterest,
     next: u64,
@@ -140,7 +140,7 @@ impl Pair {
         self.send();
         if self.pulled.is_due(self.now) {
             self.next += 1;
-            self.pulls.push(self.pulled.ask(self.next, self.now));
+            self.pulls.push(self.pulled.begin_stream(self.next, self.now));
         } else {
             self.pulls.extend(self.pulled.tick(self.now));
         }
@@ -153,14 +153,14 @@ impl Pair {
 
     fn tell(&mut self, update: Update) {
         let told = update.changes.len();
-        let taken = self.pulled.take(update, self.now, FILTERS_MAX);
+        let taken = self.pulled.on_update(update, self.now, FILTERS_MAX);
         assert!(taken.changes.len() <= 2 * told, "a message is as much work as its own changes, not as the whole list");
         for Change { add, interest, members } in taken.changes {
             let list = self.held.entry(taken.list).or_default();
             let entry = (interest, members);
             assert!(if add { list.insert(entry) } else { list.remove(&entry) }, "every change is one");
         }
-        self.pulls.extend(taken.answer);
+        self.pulls.extend(taken.acknowledgement);
         for mut ended in self.pulled.take_ended() {
             let list = self.held.remove(&ended.number()).unwrap_or_default();
             assert!(std::iter::from_fn(|| ended.pop()).eq(list), "and all of them can be undone");
@@ -199,7 +199,7 @@ impl Pair {
     fn check(&self) {
         assert!(self.pulled.is_complete(), "the list is complete");
         let truth: BTreeSet<_> =
-            self.local.after(None).map(|(interest, members)| (interest.clone(), members)).collect();
+            self.local.entries_after(None).map(|(interest, members)| (interest.clone(), members)).collect();
         assert!(self.pulled.list().entries.keys().eq(truth.iter().map(|(interest, _)| interest)));
         let held = self.held.values().filter(|list| !list.is_empty());
         assert!(held.eq([&truth].into_iter().filter(|list| !list.is_empty())), "and the table holds it alone");
@@ -227,7 +227,7 @@ fn a_correct_list_is_confirmed_and_not_sent_again() {
     let mut pair = Pair::default();
     (0..100).for_each(|n| pair.change(true, &format!("f{n}")));
     pair.run_until_idle();
-    pair.pulled.doubt();
+    pair.pulled.mark_incomplete();
     pair.pass(10_000);
     assert_eq!(pair.pulls.len(), 1);
     for pull in std::mem::take(&mut pair.pulls) {
@@ -264,10 +264,10 @@ fn a_list_that_is_told_anew_replaces_the_old_one_at_once_when_it_is_complete() {
     (0..4_000).for_each(|n| pair.change(true, &format!("old{n}")));
     pair.run_until_idle();
     // The origin has another list, as after a restart, and does not know the stream.
-    pair.local = Local::default();
+    pair.local = LocalInterest::default();
     pair.streams = Streams::default();
     (0..5_000).for_each(|n| pair.change(true, &format!("new{n}")));
-    pair.pulled.doubt();
+    pair.pulled.mark_incomplete();
     pair.pass(INTEREST_RETRY_MS);
     let mut messages = 0;
     while !pair.pulled.is_complete() {
@@ -289,7 +289,7 @@ fn a_list_stays_in_use_however_often_a_new_one_is_begun() {
     pair.change(true, "a");
     pair.run_until_idle();
     for n in 0..1_000 {
-        let stream = pair.pulled.ask(n + 2, pair.now).stream;
+        let stream = pair.pulled.begin_stream(n + 2, pair.now).stream;
         pair.tell(Update { stream, number: 0, start: Some(Start::Anew), changes: vec![added("b")], complete: None });
         assert_eq!(pair.in_use(), ["a"], "after {n} lists");
     }
@@ -343,9 +343,9 @@ fn nothing_is_said_of_a_stream_that_is_over() {
     let update = |number, complete| Update { stream: 1, number, start: None, changes: Vec::new(), complete };
     for (number, complete) in [(5, None), (1, Some(Sum { digest: 7, count: 1 }))] {
         let mut pulled = RemoteInterest::default();
-        assert_eq!(pulled.ask(1, now).stream, 1);
-        assert!(!pulled.take(update(0, None), now, 10).broken);
-        assert!(pulled.take(update(number, complete), now, 10).broken);
+        assert_eq!(pulled.begin_stream(1, now).stream, 1);
+        assert!(!pulled.on_update(update(0, None), now, 10).is_broken);
+        assert!(pulled.on_update(update(number, complete), now, 10).is_broken);
         for millis in 0..1_000 {
             assert_eq!(pulled.tick(now.plus_millis(millis)), None, "after {millis} ms");
         }
@@ -406,8 +406,8 @@ fn renewals_of_a_lease_cost_few_messages() {
 #[test]
 fn too_many_pullers_are_turned_away_and_the_old_ones_stay() {
     let mut streams = Streams::default();
-    let local = Local::default();
-    let pull = Pull { stream: 1, taken: 0, have: Sum::default(), end: false };
+    let local = LocalInterest::default();
+    let pull = Pull { stream: 1, received: 0, have: Sum::default(), end: false };
     let mut ask =
         |puller: u32, stream| streams.pull(BrokerIndex(puller), Pull { stream, ..pull }, &local, Time::default(), 2);
     assert_eq!([ask(1, 1), ask(2, 1), ask(3, 1)], [true, true, false]);
@@ -429,13 +429,14 @@ fn streams_that_lag_too_far_get_the_whole_list() {
 #[test]
 fn endless_lists_are_truncated() {
     let mut pulled = RemoteInterest::default();
-    pulled.ask(1, Time::default());
+    pulled.begin_stream(1, Time::default());
     let mut overfull = false;
     for number in 0..100u64 {
         let changes = (0..10).map(|n| added(&format!("n{number}.{n}"))).collect();
         let start = (number == 0).then_some(Start::Anew);
-        let taken = pulled.take(Update { stream: 1, number, start, changes, complete: None }, Time::default(), 100);
-        overfull |= taken.overfull;
+        let taken =
+            pulled.on_update(Update { stream: 1, number, start, changes, complete: None }, Time::default(), 100);
+        overfull |= taken.is_overfull;
         assert!(pulled.list().len() <= 100);
     }
     assert!(overfull && !pulled.is_complete());
@@ -443,16 +444,16 @@ fn endless_lists_are_truncated() {
 
 #[test]
 fn a_list_takes_no_more_than_its_tenants_memory() {
-    let pool = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20)));
+    let pool = Arc::new(Pool::new(MemoryLimits::of_node(8 << 20)));
     let mut pulled = RemoteInterest::new(0, Some(pool.open(TenantKey(0))));
-    pulled.ask(1, Time::default());
+    pulled.begin_stream(1, Time::default());
     let mut number = 0;
     let mut overfull = false;
     while !overfull {
         let change = |n| added(&format!("{number:0>900}.{n}"));
         let start = (number == 0).then_some(Start::Anew);
         let update = Update { stream: 1, number, start, changes: (0..30).map(change).collect(), complete: None };
-        overfull = pulled.take(update, Time::default(), usize::MAX).overfull;
+        overfull = pulled.on_update(update, Time::default(), usize::MAX).is_overfull;
         number += 1;
         assert!(number < 1_000 && pool.reserved() <= 4 << 20);
     }
@@ -467,13 +468,13 @@ fn unrequested_updates_change_nothing() {
     let complete = Some(Sum { digest: interest("a").digest(), count: 1 });
     let update =
         |stream, number| Update { stream, number, start: Some(Start::Anew), changes: vec![added("a")], complete };
-    assert_eq!(pulled.take(update(0, 0), Time::default(), 10).changes.len(), 0, "before anything was asked");
-    pulled.ask(7, Time::default());
-    assert_eq!(pulled.take(update(6, 0), Time::default(), 10).changes.len(), 0);
-    assert_eq!(pulled.take(update(7, 0), Time::default(), 10).changes.len(), 1);
-    assert_eq!(pulled.take(update(7, 0), Time::default(), 10).changes.len(), 0, "a repeat");
+    assert_eq!(pulled.on_update(update(0, 0), Time::default(), 10).changes.len(), 0, "before anything was asked");
+    pulled.begin_stream(7, Time::default());
+    assert_eq!(pulled.on_update(update(6, 0), Time::default(), 10).changes.len(), 0);
+    assert_eq!(pulled.on_update(update(7, 0), Time::default(), 10).changes.len(), 1);
+    assert_eq!(pulled.on_update(update(7, 0), Time::default(), 10).changes.len(), 0, "a repeat");
     let lie = Update { complete: Some(Sum::default()), ..update(7, 1) };
-    assert!(pulled.take(lie, Time::default(), 10).broken, "a sum that is not the list's");
+    assert!(pulled.on_update(lie, Time::default(), 10).is_broken, "a sum that is not the list's");
     assert!(!pulled.is_complete());
 }
 
@@ -506,7 +507,7 @@ proptest! {
             match step {
                 Step::Change(add, n) => pair.change(add, &format!("f{n}")),
                 Step::Pass(millis) => pair.pass(u64::from(millis)),
-                Step::Doubt => pair.pulled.doubt(),
+                Step::Doubt => pair.pulled.mark_incomplete(),
                 Step::Arrive(n, again) if on_their_way > 0 => {
                     let n = usize::from(n) % on_their_way;
                     if let Some(pull) = pair.pulls.get(n).copied() {
@@ -569,15 +570,15 @@ fn a_confined_broker_gets_only_its_view_of_a_list() {
         digest: texts.iter().fold(0, |sum: u64, text| sum.wrapping_add(entry(text).digest())),
         count: texts.len() as u64,
     };
-    let sent = |streams: &mut stream::Streams, local: &Local| -> Vec<(Vec<String>, Option<Sum>)> {
+    let sent = |streams: &mut stream::Streams, local: &LocalInterest| -> Vec<(Vec<String>, Option<Sum>)> {
         let filters = |changes: Vec<Change>| changes.iter().map(|change| change.interest.filter.to_string()).collect();
         streams.send(local, Time(0)).into_iter().map(|(_, update)| (filters(update.changes), update.complete)).collect()
     };
 
-    let (mut local, mut streams) = (Local::default(), stream::Streams::default());
+    let (mut local, mut streams) = (LocalInterest::default(), stream::Streams::default());
     ["a.1", "b.1"].into_iter().for_each(|text| drop(local.add(entry(text))));
     streams.set_visibility(Visibility { confined: Some(confined("a.>")), ..Visibility::default() }, &local);
-    let pull = stream::Pull { stream: 1, taken: 0, have: Sum::default(), end: false };
+    let pull = stream::Pull { stream: 1, received: 0, have: Sum::default(), end: false };
     streams.pull(BrokerIndex(1), pull, &local, Time(0), 9);
     assert_eq!(sent(&mut streams, &local), [(vec!["a.1".to_owned()], Some(sum_of(&["a.1"])))]);
 

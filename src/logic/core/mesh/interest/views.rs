@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Change, Interest, Local, Sum};
+use super::{Change, Interest, LocalInterest, Sum};
 use crate::access::bundle::Region;
 use crate::guard::{Guard, off};
 use crate::mesh::inboxes::InboxScope;
@@ -14,7 +14,7 @@ use crate::mesh::routes::{BrokerIndex, Confined};
 use crate::name::{Label, RawFilter};
 
 /// Requests that a listener of a push consumer needs.
-const OF_CONSUMERS: &[u8] = b"$JS.API.CONSUMER.>";
+const CONSUMER_API_FILTER: &[u8] = b"$JS.API.CONSUMER.>";
 
 /// Rules that decide which entries each broker gets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,14 +34,14 @@ pub(super) struct Views {
 /// The list as one broker gets it.
 #[derive(Clone, Copy)]
 pub(super) struct View<'v> {
-    pub(super) local: &'v Local,
+    pub(super) local: &'v LocalInterest,
     pub(super) sum: Sum,
     region: Option<Region<'v>>,
     has_inboxes: bool,
 }
 
 impl Views {
-    pub(super) fn has(&self, visibility: &Visibility) -> bool {
+    pub(super) fn has_visibility(&self, visibility: &Visibility) -> bool {
         self.visibility == *visibility
     }
 
@@ -52,12 +52,12 @@ impl Views {
     }
 
     /// Begins to keep the checksum for a broker.
-    pub(super) fn open(&mut self, puller: BrokerIndex, local: &Local) {
+    pub(super) fn open(&mut self, puller: BrokerIndex, local: &LocalInterest) {
         let Some(region) = self.visibility.confined_region(puller) else { return };
         self.sums.entry(region.name().clone()).or_insert_with(|| {
             let mut sum = Sum::default();
-            for (interest, _) in local.after(None) {
-                if shows(region, interest) {
+            for (interest, _) in local.entries_after(None) {
+                if is_visible_in(region, interest) {
                     sum.add(interest.digest());
                 }
             }
@@ -73,7 +73,7 @@ impl Views {
     pub(super) fn count(&mut self, Change { add, interest, .. }: &Change) {
         let Some(confined) = &self.visibility.confined else { return };
         for (name, sum) in &mut self.sums {
-            if !confined.region(name).is_some_and(|region| shows(region, interest)) {
+            if !confined.region(name).is_some_and(|region| is_visible_in(region, interest)) {
                 continue;
             }
             if *add {
@@ -84,7 +84,7 @@ impl Views {
         }
     }
 
-    pub(super) fn of<'v>(&'v self, puller: BrokerIndex, local: &'v Local) -> View<'v> {
+    pub(super) fn view_for<'v>(&'v self, puller: BrokerIndex, local: &'v LocalInterest) -> View<'v> {
         let region = self.visibility.confined_region(puller);
         let has_inboxes = self.visibility.inboxes.readers.contains(&puller);
         let sum = match region {
@@ -105,16 +105,16 @@ impl Visibility {
 impl View<'_> {
     pub(super) fn shows(&self, interest: &Interest) -> bool {
         match self.region {
-            Some(region) => shows(region, interest),
+            Some(region) => is_visible_in(region, interest),
             None => self.has_inboxes || !interest.is_inbox(),
         }
     }
 }
 
 /// Returns true if a confined region gets an entry.
-fn shows(region: Region<'_>, interest: &Interest) -> bool {
+fn is_visible_in(region: Region<'_>, interest: &Interest) -> bool {
     if interest.is_deliver_subject() {
-        return RawFilter::parse(OF_CONSUMERS).is_ok_and(|requests| region.may_write_some(&requests));
+        return RawFilter::parse(CONSUMER_API_FILTER).is_ok_and(|requests| region.may_write_some(&requests));
     }
     (!interest.is_inbox() && region.may_serve(&interest.filter)) || off(Guard::Inwards)
 }

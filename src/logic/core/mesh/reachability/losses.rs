@@ -9,7 +9,7 @@ use crate::name::{Label, NodeId, TenantId};
 use crate::text::first_few;
 
 /// Maximum number of brokers or regions in one sentence.
-const NAMED_MAX: usize = 20;
+const LISTED_NAMES_MAX: usize = 20;
 
 /// Brokers that have lost their path to one other broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,8 +24,8 @@ pub struct LostPaths {
 /// Writes the object of "cuts off": `plant/b1 from hq/hub for 'acme', because …`.
 impl fmt::Display for LostPaths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} from {} for '{}'", first_few(self.brokers.iter(), NAMED_MAX), self.peer, self.tenant)?;
-        let regions = first_few(self.barriers.iter(), NAMED_MAX);
+        write!(f, "{} from {} for '{}'", first_few(self.brokers.iter(), LISTED_NAMES_MAX), self.peer, self.tenant)?;
+        let regions = first_few(self.barriers.iter(), LISTED_NAMES_MAX);
         match self.barriers.len() {
             0 => Ok(()),
             1 => write!(f, ", because the confined region {regions} relays nothing"),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::BrokerIndex;
-use crate::limits::CUT_REMEMBERED_MS;
+use crate::limits::OUTAGE_REMEMBERED_MS;
 use crate::name::Label;
 use crate::time::Time;
 
@@ -17,21 +17,21 @@ struct Outage {
     edge: Label,
     /// Start of the outage. It is `None` until [`Cuts::continue_from`] has set it.
     since: Option<Time>,
-    /// True until the outage has lasted for [`CUT_REMEMBERED_MS`].
+    /// True until the outage has lasted for [`OUTAGE_REMEMBERED_MS`].
     is_remembered: bool,
 }
 
 impl Outage {
-    fn is_old(&self, now: Time) -> bool {
-        self.since.is_some_and(|since| now >= since.plus_millis(CUT_REMEMBERED_MS))
+    fn has_expired(&self, now: Time) -> bool {
+        self.since.is_some_and(|since| now >= since.plus_millis(OUTAGE_REMEMBERED_MS))
     }
 }
 
 /// Brokers that a partition makes unreachable.
 #[derive(Debug, Default)]
-pub struct Cuts(BTreeMap<BrokerIndex, Outage>);
+pub struct Outages(BTreeMap<BrokerIndex, Outage>);
 
-impl Cuts {
+impl Outages {
     /// Finds the brokers behind the edges that lead away from the reached ones.
     pub(crate) fn find<'e>(
         edges: impl Iterator<Item = PlannedEdge<'e>>,
@@ -69,7 +69,7 @@ impl Cuts {
         for (broker, outage) in &mut self.0 {
             let earlier = before.0.get(broker).and_then(|outage| outage.since);
             outage.since = [outage.since, earlier, Some(now)].into_iter().flatten().min();
-            outage.is_remembered = !outage.is_old(now);
+            outage.is_remembered = !outage.has_expired(now);
         }
     }
 
@@ -93,7 +93,7 @@ impl Cuts {
 
     /// Returns true if it is time to forget the subscribers of a broker.
     pub(super) fn is_outdated(&self, now: Time) -> bool {
-        self.0.values().any(|outage| outage.is_remembered && outage.is_old(now))
+        self.0.values().any(|outage| outage.is_remembered && outage.has_expired(now))
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {

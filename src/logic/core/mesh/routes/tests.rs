@@ -19,9 +19,15 @@ fn the_cheaper_way_is_taken_and_ties_go_by_the_edges_name() {
     let c = edge(1, "a");
     // 0 is this node: 0-1 (b), 0-2 (a), 1-3, 2-3.
     let links = |far| [link(0, 1, 1, Some(&b)), link(0, 2, 1, Some(&c)), link(1, 3, 1, None), link(2, 3, far, None)];
-    assert_eq!(ways(&compute(4, BrokerIndex(0), &links(1), None)), [None, Some((0, 1)), Some((1, 1)), Some((1, 2))]);
-    assert_eq!(ways(&compute(4, BrokerIndex(0), &links(5), None)), [None, Some((0, 1)), Some((1, 1)), Some((0, 2))]);
-    assert_eq!(ways(&compute(5, BrokerIndex(0), &links(1), None))[4], None, "out of reach");
+    assert_eq!(
+        ways(&compute_hops(4, BrokerIndex(0), &links(1), None)),
+        [None, Some((0, 1)), Some((1, 1)), Some((1, 2))]
+    );
+    assert_eq!(
+        ways(&compute_hops(4, BrokerIndex(0), &links(5), None)),
+        [None, Some((0, 1)), Some((1, 1)), Some((0, 2))]
+    );
+    assert_eq!(ways(&compute_hops(5, BrokerIndex(0), &links(1), None))[4], None, "out of reach");
 }
 
 #[test]
@@ -29,7 +35,7 @@ fn of_parallel_edges_the_cheaper_one_is_taken() {
     let slow = edge(0, "a");
     let fast = edge(1, "b");
     let links = [link(0, 1, 9, Some(&slow)), link(0, 1, 2, Some(&fast))];
-    assert_eq!(ways(&compute(2, BrokerIndex(0), &links, None)), [None, Some((1, 2))]);
+    assert_eq!(ways(&compute_hops(2, BrokerIndex(0), &links, None)), [None, Some((1, 2))]);
 }
 
 #[test]
@@ -38,8 +44,8 @@ fn brokers_behind_an_edge_are_found_without_paths_through_this_node() {
     let right = edge(1, "right");
     // 1 - 0 - 2 - 3, where 0 is this node.
     let links = [link(0, 1, 1, Some(&left)), link(0, 2, 1, Some(&right)), link(2, 3, 1, None)];
-    let behind = behind(4, BrokerIndex(0), &links, None);
-    let routes = Routes::new(compute(4, BrokerIndex(0), &links, None), Arc::new(behind), Arc::default());
+    let behind = compute_origins(4, BrokerIndex(0), &links, None);
+    let routes = Routes::new(compute_hops(4, BrokerIndex(0), &links, None), Arc::new(behind), Arc::default());
     let over = |key| (0..4).map(|n| routes.is_behind(EdgeKey(key), BrokerIndex(n))).collect::<Vec<_>>();
     assert_eq!(over(0), [false, true, false, false]);
     assert_eq!(over(1), [false, false, true, true]);
@@ -61,7 +67,7 @@ proptest::proptest! {
             let links: Vec<_> = edges.iter().filter(|(_, a, b, _)| a != b).map(|(edge, a, b, cost)| {
                 link(*a, *b, *cost, (*a == own || *b == own).then_some(edge))
             }).collect();
-            compute(count as usize, BrokerIndex(own), &links, None)
+            compute_hops(count as usize, BrokerIndex(own), &links, None)
         };
         let all: Vec<_> = (0..count).map(routes_of).collect();
         for from in 0..count {
@@ -98,8 +104,8 @@ fn a_confined_region_relays_nothing_and_speaks_only_for_itself() {
     let links =
         [link(0, 1, 1, Some(&to_plant)), link(0, 3, 9, Some(&to_west)), link(1, 2, 1, None), link(1, 3, 1, None)];
 
-    assert_eq!(ways(&compute(4, hub, &links, None))[3], Some((0, 2)));
-    assert_eq!(ways(&compute(4, hub, &links, Some(&confined))), [None, Some((0, 1)), Some((0, 2)), Some((1, 9))]);
-    let routes = Routes::new(Vec::new(), Arc::new(behind(4, hub, &links, Some(&confined))), Arc::default());
+    assert_eq!(ways(&compute_hops(4, hub, &links, None))[3], Some((0, 2)));
+    assert_eq!(ways(&compute_hops(4, hub, &links, Some(&confined))), [None, Some((0, 1)), Some((0, 2)), Some((1, 9))]);
+    let routes = Routes::new(Vec::new(), Arc::new(compute_origins(4, hub, &links, Some(&confined))), Arc::default());
     assert_eq!([1, 2, 3].map(|origin| routes.is_behind(EdgeKey(0), BrokerIndex(origin))), [true, true, false]);
 }

@@ -2,7 +2,7 @@
 //!
 //! A link key counts only while its certificate does. A broker can therefore certify the same key again with its next
 //! certificate. It keeps its incarnation (the number of its current run), and with that all messages that are not
-//! acknowledged yet. Of two records of one link key, the one with the later [`rank`] counts.
+//! acknowledged yet. Of two records of one link key, the one with the later [`certificate_rank`] counts.
 
 use super::{Item, LinkError, LinkKey, Topology};
 use crate::access::identity::certificate_facts;
@@ -17,7 +17,7 @@ pub trait LinkCertifier: Send + std::fmt::Debug {
 }
 
 /// Returns the order among the certificates of one broker: by the start of the leaf, and then by its end.
-pub fn rank(chain: &[impl AsRef<[u8]>]) -> Option<(UnixTime, UnixTime)> {
+pub fn certificate_rank(chain: &[impl AsRef<[u8]>]) -> Option<(UnixTime, UnixTime)> {
     let leaf = certificate_facts(chain.first()?.as_ref()).ok()?;
     Some((leaf.not_before, leaf.not_after))
 }
@@ -39,7 +39,7 @@ impl Topology {
         // Only the same key with another certificate can replace the known record.
         let other = self.keys.get(&broker).filter(|known| known.key == key.key && known.chain != key.chain);
         let order = match other {
-            Some(known) => rank(&key.chain).cmp(&rank(&known.chain)),
+            Some(known) => certificate_rank(&key.chain).cmp(&certificate_rank(&known.chain)),
             None => std::cmp::Ordering::Equal,
         };
         if order.is_le() || broker == self.own {

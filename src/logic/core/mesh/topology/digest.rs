@@ -32,7 +32,7 @@ impl Topology {
     }
 
     /// Returns all known items in buckets where `theirs` differs.
-    pub(super) fn differing(&self, theirs: &Digest) -> Vec<Item> {
+    pub(super) fn differing_items(&self, theirs: &Digest) -> Vec<Item> {
         let own = self.digest(true);
         let differs = |bucket: usize| own.buckets.get(bucket) != theirs.buckets.get(bucket);
         self.hashes().filter(|(_, bucket, _)| differs(*bucket)).map(|(item, ..)| item).collect()
@@ -46,7 +46,7 @@ impl Topology {
         });
         let states = self.edges.iter().enumerate().filter_map(|(index, edge)| {
             let name = edge.name.as_str();
-            let order = order(edge)?;
+            let order = state_order(edge)?;
             Some((Item::State(index), bucket(name), hash(name, &order)))
         });
         let observers = self.observers.iter().map(|(broker, record)| {
@@ -59,7 +59,7 @@ impl Topology {
 }
 
 /// Returns the order of an edge's known state, as numbers to hash.
-pub(super) fn order(edge: &FabricEdge) -> Option<[u64; 3]> {
+pub(super) fn state_order(edge: &FabricEdge) -> Option<[u64; 3]> {
     let (epoch, down, revision) = edge.state.as_ref().map(LinkState::order)?;
     Some([epoch, u64::from(down), u64::from(revision)])
 }

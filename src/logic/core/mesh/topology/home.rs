@@ -5,7 +5,7 @@
 //! digests would never agree. Instead, every broker sends the known records to a new neighbour, and repeats them with
 //! each digest.
 
-use super::record::{begin, field};
+use super::record::{begin_signed_bytes, put_field};
 use super::{Consent, Item, LinkError, Topology};
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::BrokerIndex;
@@ -28,8 +28,8 @@ impl HomeRecord {
     /// Returns the bytes that the broker signs.
     #[must_use]
     pub fn signed_bytes(fabric: &Label, node: &NodeId, incarnation: u64, seq: u64, term: u64) -> Vec<u8> {
-        let mut bytes = begin(b"glocal home 1", fabric);
-        field(&mut bytes, node.to_string().as_bytes());
+        let mut bytes = begin_signed_bytes(b"glocal home 1", fabric);
+        put_field(&mut bytes, node.to_string().as_bytes());
         bytes.extend_from_slice(&incarnation.to_le_bytes());
         bytes.extend_from_slice(&seq.to_le_bytes());
         bytes.extend_from_slice(&term.to_le_bytes());
@@ -88,7 +88,7 @@ impl Topology {
     /// Sends all home records to a new neighbour, behind the keys that it needs for them.
     pub(super) fn introduce_homes(&mut self, key: EdgeKey) {
         if let Some(own) = self.own_edges.get_mut(&key) {
-            own.dirty.extend(self.homes.keys().flat_map(|broker| [Item::Key(*broker), Item::Home(*broker)]));
+            own.unsent.extend(self.homes.keys().flat_map(|broker| [Item::Key(*broker), Item::Home(*broker)]));
         }
     }
 }

@@ -18,11 +18,11 @@ pub struct Incarnations {
     /// Latest incarnation that a record of this broker names.
     later: u64,
     /// Incarnation that the broker must leave, even if no later one is known.
-    over: u64,
+    must_leave: u64,
     /// Latest incarnation that a neighbour has refused as dated too far ahead.
     refused: u64,
     /// Time of the last attempt to begin an incarnation.
-    begun: Option<Time>,
+    attempted_at: Option<Time>,
 }
 
 /// Decision about the next incarnation.
@@ -44,12 +44,12 @@ impl Incarnations {
 
     /// Records that the broker must leave an incarnation, because it no longer has the certificate that certified the
     /// link key. The value replaces that of the last call, which may be greater if the clock was ahead.
-    pub const fn leave(&mut self, incarnation: u64) {
-        self.over = incarnation;
+    pub const fn note_must_leave(&mut self, incarnation: u64) {
+        self.must_leave = incarnation;
     }
 
     /// Notes that a neighbour has refused this broker's incarnation as dated too far ahead.
-    pub const fn refuse(&mut self, incarnation: u64) {
+    pub const fn note_refused(&mut self, incarnation: u64) {
         self.refused = incarnation;
     }
 
@@ -62,19 +62,19 @@ impl Incarnations {
         let is_ahead = own > latest && own == self.refused;
         // Ignore an incarnation from a time when the clock was far ahead, because other brokers refuse it too.
         let later = if self.later > latest { 0 } else { self.later };
-        if later <= own && self.over != own && !is_ahead {
+        if later <= own && self.must_leave != own && !is_ahead {
             return NextIncarnation::Stay;
         }
         let known = if is_ahead { later } else { later.max(own) };
-        match self.begun.map(|begun| begun.plus_millis(INCARNATION_PAUSE_MS)) {
+        match self.attempted_at.map(|begun| begun.plus_millis(INCARNATION_PAUSE_MS)) {
             Some(until) if now < until => NextIncarnation::Wait(until),
             _ => NextIncarnation::Begin(known.saturating_add(1).max(unix_ms)),
         }
     }
 
     /// Starts the pause between incarnations. Called after every attempt to begin one, even a failed attempt.
-    pub const fn begun(&mut self, now: Time) {
-        self.begun = Some(now);
+    pub const fn note_attempt(&mut self, now: Time) {
+        self.attempted_at = Some(now);
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
         incarnations.note_later(500);
         assert_eq!(incarnations.next(5, 100, Time(0)), NextIncarnation::Begin(501));
         assert_eq!(incarnations.next(5, 900, Time(0)), NextIncarnation::Begin(900));
-        incarnations.begun(Time(0));
+        incarnations.note_attempt(Time(0));
         assert_eq!(
             incarnations.next(501, 900, Time(0)),
             NextIncarnation::Stay,
@@ -108,7 +108,7 @@ mod tests {
         for millis in 0..10 * INCARNATION_PAUSE_MS {
             incarnations.note_later(own + 1);
             if let NextIncarnation::Begin(next) = incarnations.next(own, 0, Time::from_millis(millis)) {
-                incarnations.begun(Time::from_millis(millis));
+                incarnations.note_attempt(Time::from_millis(millis));
                 own = next;
                 begun += 1;
             }
@@ -119,21 +119,21 @@ mod tests {
     #[test]
     fn an_incarnation_that_must_end_ends_once() {
         let mut incarnations = Incarnations::default();
-        incarnations.leave(5);
+        incarnations.note_must_leave(5);
         assert_eq!(incarnations.next(5, 0, Time(0)), NextIncarnation::Begin(6));
         assert_eq!(incarnations.next(5, 900, Time(0)), NextIncarnation::Begin(900));
         assert_eq!(incarnations.next(6, 900, Time(0)), NextIncarnation::Stay);
         incarnations.note_later(8);
-        incarnations.leave(6);
+        incarnations.note_must_leave(6);
         assert_eq!(incarnations.next(6, 0, Time(0)), NextIncarnation::Begin(9), "above all that is known");
     }
 
     #[test]
     fn an_incarnation_that_had_to_end_while_the_clock_was_ahead_ends_no_earlier_one() {
         let mut incarnations = Incarnations::default();
-        incarnations.leave(u64::MAX / 2);
+        incarnations.note_must_leave(u64::MAX / 2);
         assert_eq!(incarnations.next(900, 900, Time(0)), NextIncarnation::Stay);
-        incarnations.leave(900);
+        incarnations.note_must_leave(900);
         assert_eq!(incarnations.next(900, 950, Time(0)), NextIncarnation::Begin(950));
     }
 
@@ -143,7 +143,7 @@ mod tests {
         let noon = INCARNATION_AHEAD_MS_MAX;
         let own = noon + INCARNATION_AHEAD_MS_MAX + 1;
         assert_eq!(incarnations.next(own, noon, Time(0)), NextIncarnation::Stay, "the clock may have gone back");
-        incarnations.refuse(own);
+        incarnations.note_refused(own);
         assert_eq!(
             incarnations.next(own, noon + 1, Time(0)),
             NextIncarnation::Stay,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::digest::{hash, order};
+use super::digest::{hash, state_order};
 use super::{Item, LinkMessage, LinkState, NeighbourMessage, Topology};
 use crate::hash::fnv1a;
 use crate::limits::{LINK_INVENTORY_MAX, LINK_KEYS_HOLD_MS};
@@ -15,7 +15,7 @@ use crate::mesh::routes::{self, BrokerIndex, RouteEdge};
 
 impl Topology {
     /// Returns the messages with which a neighbour finds the records that this broker lacks.
-    pub(super) fn comparison(&self, answer: bool) -> [LinkMessage; 2] {
+    pub(super) fn comparison_messages(&self, answer: bool) -> [LinkMessage; 2] {
         let hashes = self.hashes().filter_map(|(item, ..)| self.listed_hash(item)).take(LINK_INVENTORY_MAX).collect();
         let digest = NeighbourMessage::Digest { digest: self.digest(true), answer };
         [NeighbourMessage::Inventory { hashes }, digest].map(LinkMessage::Neighbour)
@@ -43,7 +43,7 @@ impl Topology {
             Item::Key(broker) => Some(hash("", &[fnv1a(self.keys.get(&broker)?.signature.iter().copied())])),
             Item::State(index) => {
                 let edge = self.edges.get(index)?;
-                Some(hash(edge.name.as_str(), &order(edge)?))
+                Some(hash(edge.name.as_str(), &state_order(edge)?))
             }
             Item::Observer(_) | Item::Home(_) | Item::Silence(..) => None,
         }
@@ -55,22 +55,22 @@ impl Topology {
     ///
     /// Also removes the notice that the previous bridge of this edge is down. It would go to all brokers just before
     /// its successor.
-    pub(super) fn hold_back(&self, key: EdgeKey, items: &mut Vec<Item>) {
+    pub(super) fn omit_premature(&self, key: EdgeKey, items: &mut Vec<Item>) {
         let Some(own) = self.own_edges.get(&key) else { return };
-        if items.is_empty() || self.ticked >= own.up_since.plus_millis(LINK_KEYS_HOLD_MS) {
+        if items.is_empty() || self.ticked_at >= own.up_since.plus_millis(LINK_KEYS_HOLD_MS) {
             return;
         }
-        let Some(edge) = self.edges.get(own.place) else { return };
+        let Some(edge) = self.edges.get(own.index) else { return };
         let Some(&peer) = edge.ends.get(1 - own.end) else { return };
 
         let is_earlier = |epoch: u64| own.first_epoch.is_none_or(|first| epoch < first);
         if matches!(edge.state, Some(LinkState::Down { epoch, .. }) if is_earlier(epoch)) {
-            items.retain(|item| *item != Item::State(own.place));
+            items.retain(|item| *item != Item::State(own.index));
         }
 
         let others = self.edges.iter().filter(|edge| !edge.ends.contains(&peer));
         let links: Vec<_> = others.map(|edge| RouteEdge::between(edge.ends)).collect();
-        let mut needed = routes::reached(self.brokers.len(), self.own, &links);
+        let mut needed = routes::connected_brokers(self.brokers.len(), self.own, &links);
         needed.insert(peer);
         needed.extend(self.signers());
         items.retain(|item| !matches!(item, Item::Key(broker) if !needed.contains(broker)));
@@ -79,7 +79,7 @@ impl Topology {
     /// Returns the brokers that have signed a known state or observer record.
     fn signers(&self) -> BTreeSet<BrokerIndex> {
         let of_states =
-            self.edges.iter().flat_map(|edge| edge.ends.into_iter().filter(|end| edge.is_by(*end, |_| true)));
+            self.edges.iter().flat_map(|edge| edge.ends.into_iter().filter(|end| edge.is_signed_by(*end, |_| true)));
         of_states.chain(self.observers.keys().copied()).collect()
     }
 }

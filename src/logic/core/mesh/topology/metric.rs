@@ -47,7 +47,7 @@ pub(super) struct Quality {
     disturbed_until: Time,
     pub(super) peer_load: Load,
     /// Load that the peer knows of.
-    told_load: Load,
+    announced_load: Load,
     /// True if the bundle has another path between the ends. It is `None` until a decision needs it.
     pub(super) has_alternative: Option<bool>,
 }
@@ -58,7 +58,7 @@ impl Quality {
         self.distance.restart();
         self.loss.discard_waiting();
         self.peer_load = Load::Idle;
-        self.told_load = Load::Idle;
+        self.announced_load = Load::Idle;
     }
 
     fn is_saturated_at_an_end(&self, now: Time) -> bool {
@@ -70,7 +70,7 @@ impl Topology {
     /// Notes that messages have been waiting for an edge of this broker. Must be called about once a second while that
     /// lasts.
     pub fn note_saturation(&mut self, key: EdgeKey) {
-        let now = self.ticked;
+        let now = self.ticked_at;
         if let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_measurable(now)) {
             own.quality.saturated_until = now.plus_millis(LOAD_MS);
         }
@@ -78,7 +78,7 @@ impl Topology {
 
     /// Notes the measurements of an edge of this broker.
     pub fn measured(&mut self, key: EdgeKey, report: PathReport) {
-        let now = self.ticked;
+        let now = self.ticked_at;
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_measurable(now)) else { return };
         let quality = &mut own.quality;
         let is_saturated = quality.is_saturated_at_an_end(now);
@@ -103,9 +103,9 @@ impl Topology {
 
     /// Notes that an edge of this broker has fallen silent, or that its bridge broke without a silence.
     pub fn note_failure(&mut self, key: EdgeKey) {
-        let now = self.ticked;
+        let now = self.ticked_at;
         // A silent bridge that ends has failed once.
-        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up && !own.is_silent) else { return };
+        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_up && !own.is_silent) else { return };
         own.quality.loss.discard_waiting();
         if now >= own.quality.congested_until {
             own.quality.penalties.note_failure(now);
@@ -120,10 +120,10 @@ impl Topology {
     }
 
     fn parts_of(&self, own: &OwnEdge) -> CostParts {
-        let now = self.ticked;
+        let now = self.ticked_at;
         let [loss, flapping] = own.penalties(now);
         let measured = own.quality.distance.cost();
-        let announced = match self.edges.get(own.place).and_then(|edge| edge.state.as_ref()) {
+        let announced = match self.edges.get(own.index).and_then(|edge| edge.state.as_ref()) {
             Some(LinkState::Up { cost, .. }) => cost.checked_sub(own.metric.max(own.peer_metric).saturating_add(1)),
             _ => None,
         };
@@ -146,7 +146,7 @@ impl Topology {
     /// Computes the metric of an edge again. The peer learns of a change from a repeated proposal, which keeps the
     /// epoch.
     pub(super) fn update_metric(&mut self, key: EdgeKey) {
-        let now = self.ticked;
+        let now = self.ticked_at;
         if self.own_edges.get(&key).is_some_and(|own| now < own.quality.penalties.until()) {
             self.search_alternative(key);
         }
@@ -155,7 +155,7 @@ impl Topology {
         let metric = own.stated.sum().saturating_add(own.tunnel_metric() + loss + flapping);
         let is_changed = own.metric != metric;
         own.metric = metric;
-        if is_changed && own.up {
+        if is_changed && own.is_up {
             own.has_new_metric = true;
             own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: own.proposed, metric }));
         }
@@ -163,8 +163,8 @@ impl Topology {
 
     /// Informs the peer of an edge of a changed load. Nearby load matters only where routes have a choice, so a hub
     /// does not announce it to its sites.
-    pub(super) fn tell_load(&mut self, key: EdgeKey) {
-        let now = self.ticked;
+    pub(super) fn announce_load(&mut self, key: EdgeKey) {
+        let now = self.ticked_at;
         let is_near_congestion = now < self.congested_until && self.search_alternative(key);
         let Some(own) = self.own_edges.get_mut(&key) else { return };
         let load = if now < own.quality.saturated_until {
@@ -174,8 +174,8 @@ impl Topology {
         } else {
             Load::Idle
         };
-        if own.quality.told_load != load {
-            own.quality.told_load = load;
+        if own.quality.announced_load != load {
+            own.quality.announced_load = load;
             own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Load(load)));
         }
     }
@@ -183,14 +183,18 @@ impl Topology {
     /// Returns true if other edges of the bundle join the ends of this one. The result holds until the next bundle.
     fn search_alternative(&mut self, key: EdgeKey) -> bool {
         let Some(own) = self.own_edges.get_mut(&key) else { return false };
-        let Some(ends) = self.edges.get(own.place).map(|edge| edge.ends) else { return false };
+        let Some(ends) = self.edges.get(own.index).map(|edge| edge.ends) else { return false };
         let others =
-            || self.edges.iter().enumerate().filter(|(index, _)| *index != own.place).map(|(_, edge)| edge.ends);
+            || self.edges.iter().enumerate().filter(|(index, _)| *index != own.index).map(|(_, edge)| edge.ends);
         let search = || {
             // Most edges of a large fabric lead to a site with no other edge, which is cheap to find out.
             let has_other_edge = |end: &BrokerIndex| others().any(|other| other.contains(end));
             ends.iter().all(has_other_edge)
-                && routes::joins(self.brokers.len(), ends, &others().map(RouteEdge::between).collect::<Vec<_>>())
+                && routes::are_connected(
+                    self.brokers.len(),
+                    ends,
+                    &others().map(RouteEdge::between).collect::<Vec<_>>(),
+                )
         };
         let has_alternative = own.quality.has_alternative.unwrap_or_else(search);
         own.quality.has_alternative = Some(has_alternative);

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::record::{begin, field};
+use super::record::{begin_signed_bytes, put_field};
 use super::{Consent, FabricEdge, Item, LinkError, LinkState, Topology};
 use crate::limits::{DEAD_MS_MIN, LINK_RETURN_HOLD_MS};
 use crate::mesh::edge::EdgeKey;
@@ -39,15 +39,15 @@ pub struct SilenceNotice {
 pub(super) struct DatedNotice {
     pub(super) notice: SilenceNotice,
     since: Time,
-    holds: bool,
+    is_in_effect: bool,
 }
 
 impl SilenceNotice {
     /// Returns the bytes that the end signs.
     #[must_use]
     pub fn signed_bytes(fabric: &Label, edge: &Label, epoch: u64, incarnation: u64, number: u64) -> Vec<u8> {
-        let mut bytes = begin(b"glocal silence 1", fabric);
-        field(&mut bytes, edge.as_str().as_bytes());
+        let mut bytes = begin_signed_bytes(b"glocal silence 1", fabric);
+        put_field(&mut bytes, edge.as_str().as_bytes());
         bytes.extend([epoch, incarnation, number].map(u64::to_le_bytes).as_flattened());
         bytes
     }
@@ -64,7 +64,7 @@ impl FabricEdge {
     }
 
     fn is_silent(&self) -> bool {
-        (0..2).any(|by| self.notice(by).is_some_and(|known| known.holds))
+        (0..2).any(|by| self.notice(by).is_some_and(|known| known.is_in_effect))
     }
 }
 
@@ -83,7 +83,7 @@ impl Topology {
     fn reached_over(&self, is_usable: impl Fn(&FabricEdge) -> bool) -> BTreeSet<BrokerIndex> {
         let edges = self.edges.iter().filter(|edge| edge.epoch_if_up().is_some() && is_usable(edge));
         let links: Vec<_> = edges.map(|edge| RouteEdge::between(edge.ends)).collect();
-        routes::reached(self.brokers.len(), self.own, &links)
+        routes::connected_brokers(self.brokers.len(), self.own, &links)
     }
 
     fn notice(&self, index: usize, by: usize) -> Option<&DatedNotice> {
@@ -93,7 +93,7 @@ impl Topology {
     /// Tells all brokers that the peer of an own edge is silent, or responds again. An edge with a detour is down by
     /// now.
     pub(super) fn announce_silence(&mut self, key: EdgeKey, is_silent: bool) {
-        let Some((index, by)) = self.own_edges.get(&key).map(|own| (own.place, own.end)) else { return };
+        let Some((index, by)) = self.own_edges.get(&key).map(|own| (own.index, own.end)) else { return };
         let Some(edge) = self.edges.get(index) else { return };
         let Some(epoch) = edge.epoch_if_up() else { return };
         let edge = edge.name.clone();
@@ -101,7 +101,7 @@ impl Topology {
         let known = self.notice(index, by);
         let number = known.map_or(1, |known| known.notice.number + 1);
         let is_held_down =
-            is_silent && known.is_some_and(|known| self.ticked < known.since.plus_millis(LINK_RETURN_HOLD_MS));
+            is_silent && known.is_some_and(|known| self.ticked_at < known.since.plus_millis(LINK_RETURN_HOLD_MS));
         // Notices alternate, so the state is announced already unless the next number stands for it.
         if is_held_down || is_silent != begins_silence(number) {
             return;
@@ -133,15 +133,15 @@ impl Topology {
 
     fn adopt_notice(&mut self, index: usize, notice: SilenceNotice, from: EdgeKey) {
         let by = notice.by;
-        let holds = begins_silence(notice.number);
+        let is_in_effect = begins_silence(notice.number);
         // The notice that ends a silence keeps its start time, from which the hold-down counts.
         let since = match self.notice(index, by) {
-            Some(known) if !holds => known.since,
-            _ => self.ticked,
+            Some(known) if !is_in_effect => known.since,
+            _ => self.ticked_at,
         };
 
         let Some(slot) = self.edges.get_mut(index).and_then(|edge| edge.notices.get_mut(by)) else { return };
-        *slot = Some(Box::new(DatedNotice { notice, since, holds }));
+        *slot = Some(Box::new(DatedNotice { notice, since, is_in_effect }));
         self.changes.silences = true;
         self.flood(Item::Silence(index, by), Some(from));
     }
@@ -149,8 +149,8 @@ impl Topology {
     /// Ends the notices whose time is over. While one holds, other edges may change the brokers behind it.
     pub(super) fn review_notices(&mut self) {
         let notices = self.edges.iter_mut().flat_map(|edge| edge.notices.iter_mut().flatten());
-        for known in notices.filter(|known| known.holds) {
-            known.holds = self.ticked < known.since.plus_millis(NOTICE_MS);
+        for known in notices.filter(|known| known.is_in_effect) {
+            known.is_in_effect = self.ticked_at < known.since.plus_millis(NOTICE_MS);
             self.changes.silences = true;
         }
     }

@@ -8,7 +8,7 @@
 //! that does not respond delays only the first publish, and gets no messages. If a tenant has no publisher at a broker,
 //! its advisories from this broker do not reach observers at other brokers.
 
-use super::record::{begin, field};
+use super::record::{begin_signed_bytes, put_field};
 use super::{Consent, Item, LinkError, Topology};
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::BrokerIndex;
@@ -16,7 +16,7 @@ use crate::name::{Label, NodeId};
 
 /// Observer record of a broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Observer {
+pub struct ObserverRecord {
     /// The broker.
     pub node: NodeId,
     /// Sequence number, which grows with every change within one incarnation.
@@ -27,12 +27,12 @@ pub struct Observer {
     pub end: Consent,
 }
 
-impl Observer {
+impl ObserverRecord {
     /// Returns the bytes that the broker signs.
     #[must_use]
     pub fn signed_bytes(fabric: &Label, node: &NodeId, incarnation: u64, seq: u64, present: bool) -> Vec<u8> {
-        let mut bytes = begin(b"glocal observer 1", fabric);
-        field(&mut bytes, node.to_string().as_bytes());
+        let mut bytes = begin_signed_bytes(b"glocal observer 1", fabric);
+        put_field(&mut bytes, node.to_string().as_bytes());
         bytes.extend_from_slice(&incarnation.to_le_bytes());
         bytes.extend_from_slice(&seq.to_le_bytes());
         bytes.push(u8::from(present));
@@ -46,12 +46,12 @@ impl Observer {
 
 impl Topology {
     /// Announces to all brokers whether this one has an observer of all tenants.
-    pub fn observe(&mut self, present: bool) {
+    pub fn announce_observer(&mut self, present: bool) {
         let Some(node) = self.brokers.name(self.own).cloned() else { return };
         let seq = self.observers.get(&self.own).map_or(1, |known| known.seq + 1);
-        let bytes = Observer::signed_bytes(&self.fabric, &node, self.incarnation, seq, present);
+        let bytes = ObserverRecord::signed_bytes(&self.fabric, &node, self.incarnation, seq, present);
         let end = Consent { incarnation: self.incarnation, signature: self.crypto.sign(&bytes) };
-        self.observers.insert(self.own, Observer { node, seq, present, end });
+        self.observers.insert(self.own, ObserverRecord { node, seq, present, end });
         self.flood(Item::Observer(self.own), None);
     }
 
@@ -68,13 +68,13 @@ impl Topology {
         std::mem::replace(&mut self.changes.observers, false)
     }
 
-    pub(super) fn on_observer(&mut self, from: EdgeKey, record: Observer) -> Result<(), LinkError> {
+    pub(super) fn on_observer(&mut self, from: EdgeKey, record: ObserverRecord) -> Result<(), LinkError> {
         let broker = self.brokers.index(&record.node).ok_or(LinkError::Unknown)?;
         if broker == self.own {
             // The record is a duplicate, or from an earlier incarnation.
             return Ok(());
         }
-        let known = self.observers.get(&broker).map(Observer::order);
+        let known = self.observers.get(&broker).map(ObserverRecord::order);
         if known.is_some_and(|known| record.order() <= known) {
             self.on_known_record(from, Item::Observer(broker), known == Some(record.order()));
             return Ok(());
@@ -84,8 +84,13 @@ impl Topology {
         if key.incarnation != record.end.incarnation {
             return Err(LinkError::NoKey);
         }
-        let bytes =
-            Observer::signed_bytes(&self.fabric, &record.node, record.end.incarnation, record.seq, record.present);
+        let bytes = ObserverRecord::signed_bytes(
+            &self.fabric,
+            &record.node,
+            record.end.incarnation,
+            record.seq,
+            record.present,
+        );
         if !self.crypto.verify(&key.key, &bytes, &record.end.signature) {
             return Err(LinkError::Signature);
         }

@@ -43,7 +43,7 @@ impl Topology {
     pub fn reached(&self) -> BTreeSet<BrokerIndex> {
         let links =
             self.edges().filter_map(|(_, [a, b], cost)| Some(RouteEdge { cost: cost?, ..RouteEdge::between([a, b]) }));
-        routes::reached(self.brokers.len(), self.own, &links.collect::<Vec<_>>())
+        routes::connected_brokers(self.brokers.len(), self.own, &links.collect::<Vec<_>>())
     }
 
     /// Notes that a bridge came up on an edge of this broker.
@@ -51,12 +51,12 @@ impl Topology {
         self.update_metric(key);
         let own_key = self.keys.get(&self.own).cloned();
         let is_answer = false;
-        let comparison = self.comparison(is_answer);
+        let comparison = self.comparison_messages(is_answer);
         let Some(proposed) = self.next_epoch(key) else { return };
         let Some(own) = self.own_edges.get_mut(&key) else { return };
-        own.up = true;
+        own.is_up = true;
         own.is_silent = false;
-        own.returned = None;
+        own.returned_at = None;
         own.first_epoch = None;
         own.proposal_timer = ProposalTimer::new(own.pace);
         own.epoch = None;
@@ -64,8 +64,8 @@ impl Topology {
         own.quality.restart();
         own.inventory.clear();
         own.has_compared = false;
-        own.up_since = self.ticked;
-        own.dirty.clear();
+        own.up_since = self.ticked_at;
+        own.unsent.clear();
 
         // The key goes first, because the peer needs it to verify this broker's signatures.
         own.messages = own_key.map(|key| LinkMessage::Record(LinkRecord::Key(key))).into_iter().collect();
@@ -77,13 +77,13 @@ impl Topology {
 
     /// Notes that the bridge of an edge of this broker is gone.
     pub fn edge_down(&mut self, key: EdgeKey) {
-        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return };
-        own.up = false;
+        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_up) else { return };
+        own.is_up = false;
         own.first_epoch = None;
         own.epoch = None;
-        own.dirty.clear();
+        own.unsent.clear();
         own.messages.clear();
-        let index = own.place;
+        let index = own.index;
         self.changes.edges = true;
         self.contradict(index);
     }
@@ -92,22 +92,22 @@ impl Topology {
     /// with neighbours. Must be called about once a second. `unix_ms` is the wall clock in milliseconds since 1970.
     pub fn tick(&mut self, now: Time, unix_ms: u64) {
         self.unix_ms = unix_ms;
-        self.ticked = now;
+        self.ticked_at = now;
         self.review_notices();
-        if now >= self.reviewed.plus_millis(LINK_REVIEW_MS) {
-            self.reviewed = now;
+        if now >= self.reviewed_at.plus_millis(LINK_REVIEW_MS) {
+            self.reviewed_at = now;
             self.review();
         }
-        let keys: Vec<EdgeKey> = self.own_edges.iter().filter(|(_, own)| own.up).map(|(key, _)| *key).collect();
+        let keys: Vec<EdgeKey> = self.own_edges.iter().filter(|(_, own)| own.is_up).map(|(key, _)| *key).collect();
         for key in keys {
             self.update_metric(key);
-            self.tell_load(key);
+            self.announce_load(key);
             self.announce_cost(key, now);
             self.avoid_if_silent(key);
             self.propose_again(key);
         }
-        if self.compared.is_none_or(|last| now >= last.plus_millis(LINK_DIGEST_MS)) {
-            self.compared = Some(now);
+        if self.compared_at.is_none_or(|last| now >= last.plus_millis(LINK_DIGEST_MS)) {
+            self.compared_at = Some(now);
             self.compare(now);
         }
     }
@@ -120,27 +120,27 @@ impl Topology {
         let is_settled = self.compared_root == digest.root;
         self.compared_root = digest.root;
 
-        for own in self.own_edges.values_mut().filter(|own| own.up) {
-            if own.dirty.is_empty() {
+        for own in self.own_edges.values_mut().filter(|own| own.is_up) {
+            if own.unsent.is_empty() {
                 // Only a metered bridge has a `last_digest`.
                 if let Some(last) = &mut own.last_digest {
                     if !is_settled && !last.is_overdue(now) {
                         continue;
                     }
-                    if !last.renew(digest.root, now) {
+                    if !last.take_due(digest.root, now) {
                         continue;
                     }
                 }
                 let message = NeighbourMessage::Digest { digest: digest.clone(), answer: false };
                 own.messages.push(LinkMessage::Neighbour(message));
             }
-            own.dirty.extend(self.homes.keys().copied().map(Item::Home));
+            own.unsent.extend(self.homes.keys().copied().map(Item::Home));
         }
     }
 
     /// Sends a message to the neighbour on an edge that is up.
     pub fn send_to_neighbour(&mut self, key: EdgeKey, message: NeighbourMessage) {
-        if let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) {
+        if let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_up) {
             own.messages.push(LinkMessage::Neighbour(message));
         }
     }
@@ -178,8 +178,8 @@ impl Topology {
         }
 
         let has_buckets = !digest.buckets.is_empty();
-        let mut differing = if has_buckets { self.differing(digest) } else { Vec::new() };
-        self.hold_back(key, &mut differing);
+        let mut differing = if has_buckets { self.differing_items(digest) } else { Vec::new() };
+        self.omit_premature(key, &mut differing);
         if is_first {
             // This key was the first message of the bridge, and has crossed the digest.
             differing.retain(|item| *item != Item::Key(self.own));
@@ -189,10 +189,10 @@ impl Topology {
         let is_digest =
             |message: &LinkMessage| matches!(message, LinkMessage::Neighbour(NeighbourMessage::Digest { .. }));
         let is_asking = self.own_edges.get(&key).is_some_and(|own| own.messages.iter().any(is_digest));
-        let comparison = if is_answer || is_asking { None } else { Some(self.comparison(has_buckets)) };
+        let comparison = if is_answer || is_asking { None } else { Some(self.comparison_messages(has_buckets)) };
 
         let Some(own) = self.own_edges.get_mut(&key) else { return };
-        own.dirty.extend(differing);
+        own.unsent.extend(differing);
         if let Some(last_digest) = &mut own.last_digest {
             last_digest.forget();
         }
@@ -214,7 +214,7 @@ impl Topology {
         own.first_epoch.get_or_insert(agreed);
         own.proposed = agreed;
         let end = own.end;
-        let index = own.place;
+        let index = own.index;
         if end == GREATER_END
             && let Some(consent) = self.consent(index, agreed, LinkStatement::Up)
             && let Some(own) = self.own_edges.get_mut(&key)
@@ -229,7 +229,7 @@ impl Topology {
         let Some(own) = self.own_edges.get(&key).filter(|own| own.end == LESSER_END && own.epoch == Some(epoch)) else {
             return Ok(());
         };
-        let index = own.place;
+        let index = own.index;
         let cost = own.cost();
         let Some(ours) = self.consent(index, epoch, LinkStatement::Cost { revision: 0, cost }) else { return Ok(()) };
         let state = LinkState::Up { epoch, revision: 0, cost, ends: [ours, theirs] };
@@ -248,7 +248,7 @@ impl Topology {
         let Some(by) = edge.ends.iter().position(|broker| *broker == self.own) else { return };
         let Some(LinkState::Up { epoch, .. }) = &edge.state else { return };
         let epoch = *epoch;
-        let current = self.own_edges.values().find(|own| own.place == index && own.up).and_then(|own| own.epoch);
+        let current = self.own_edges.values().find(|own| own.index == index && own.is_up).and_then(|own| own.epoch);
         if current != Some(epoch)
             && let Some(end) = self.consent(index, epoch, LinkStatement::Down)
         {
@@ -267,7 +267,7 @@ impl Topology {
     /// used.
     fn next_epoch(&self, key: EdgeKey) -> Option<u64> {
         let own = self.own_edges.get(&key)?;
-        let known = self.edges.get(own.place)?.state.as_ref().map_or(0, |state| state.order().0);
+        let known = self.edges.get(own.index)?.state.as_ref().map_or(0, |state| state.order().0);
         Some(self.incarnation.max(known.saturating_add(1)).max(own.proposed.saturating_add(1)))
     }
 
@@ -279,7 +279,7 @@ impl Topology {
             return;
         }
 
-        let index = own.place;
+        let index = own.index;
         let announced = own.cost_announced;
         let cost = own.cost();
         let metric = own.metric.max(own.peer_metric);
@@ -310,7 +310,7 @@ impl Topology {
     /// after a wait.
     pub(super) fn propose_again(&mut self, key: EdgeKey) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| !own.is_silent) else { return };
-        let state = self.edges.get(own.place).and_then(|edge| edge.state.as_ref());
+        let state = self.edges.get(own.index).and_then(|edge| edge.state.as_ref());
         let is_up = matches!(state, Some(LinkState::Up { epoch, .. }) if own.epoch == Some(*epoch));
         let is_announced_down =
             matches!(state, Some(LinkState::Down { epoch, .. }) if own.epoch.is_some_and(|own| *epoch >= own));
@@ -319,7 +319,7 @@ impl Topology {
         }
 
         let has_waited = own.proposal_timer.tick(own.quality.distance.last_micros());
-        if !(is_announced_down || has_waited) || self.is_held(key) {
+        if !(is_announced_down || has_waited) || self.is_held_down(key) {
             return;
         }
         let Some(proposed) = self.next_epoch(key) else { return };

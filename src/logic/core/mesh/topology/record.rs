@@ -5,7 +5,7 @@
 //! signatures are for one epoch of the edge, which corresponds to one bridge. The *lesser* end is the broker whose name
 //! sorts first. No record names a tenant.
 
-use super::{HomeRecord, Observer, SilenceNotice};
+use super::{HomeRecord, ObserverRecord, SilenceNotice};
 use crate::name::{Label, NodeId};
 
 /// An Ed25519 signature.
@@ -71,7 +71,7 @@ pub enum LinkRecord {
         state: LinkState,
     },
     /// Observers of all tenants at a broker.
-    Observer(Observer),
+    Observer(ObserverRecord),
     /// Term of a broker of a cell.
     Home(HomeRecord),
     /// Silence of an edge that is up.
@@ -97,8 +97,8 @@ impl LinkKey {
     /// Returns the bytes that the leaf signs.
     #[must_use]
     pub fn signed_bytes(fabric: &Label, node: &NodeId, incarnation: u64, key: &PublicKey) -> Vec<u8> {
-        let mut bytes = begin(b"glocal link key 1", fabric);
-        field(&mut bytes, node.to_string().as_bytes());
+        let mut bytes = begin_signed_bytes(b"glocal link key 1", fabric);
+        put_field(&mut bytes, node.to_string().as_bytes());
         bytes.extend_from_slice(&incarnation.to_le_bytes());
         bytes.extend_from_slice(key);
         bytes
@@ -125,8 +125,8 @@ impl LinkStatement {
     /// Returns the bytes that the end signs.
     #[must_use]
     pub fn signed_bytes(self, fabric: &Label, edge: &Label, epoch: u64, incarnation: u64) -> Vec<u8> {
-        let mut bytes = begin(b"glocal link state 1", fabric);
-        field(&mut bytes, edge.as_str().as_bytes());
+        let mut bytes = begin_signed_bytes(b"glocal link state 1", fabric);
+        put_field(&mut bytes, edge.as_str().as_bytes());
         bytes.extend_from_slice(&epoch.to_le_bytes());
         bytes.extend_from_slice(&incarnation.to_le_bytes());
         // A tag byte distinguishes the three statements.
@@ -148,15 +148,15 @@ const SIGNED_BYTES_TYPICAL: usize = 128;
 
 /// Starts the bytes to sign with a domain separator and the fabric's name, so that a signature is valid for only one
 /// purpose and fabric.
-pub(super) fn begin(purpose: &[u8], fabric: &Label) -> Vec<u8> {
+pub(super) fn begin_signed_bytes(purpose: &[u8], fabric: &Label) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(SIGNED_BYTES_TYPICAL);
-    field(&mut bytes, purpose);
-    field(&mut bytes, fabric.as_str().as_bytes());
+    put_field(&mut bytes, purpose);
+    put_field(&mut bytes, fabric.as_str().as_bytes());
     bytes
 }
 
 /// Appends a field with its length, so that different contents never have the same bytes.
-pub(super) fn field(bytes: &mut Vec<u8>, value: &[u8]) {
+pub(super) fn put_field(bytes: &mut Vec<u8>, value: &[u8]) {
     bytes.extend_from_slice(&u32::try_from(value.len()).unwrap_or(u32::MAX).to_le_bytes());
     bytes.extend_from_slice(value);
 }

@@ -56,7 +56,7 @@ impl Topology {
         self.changes.edges = true;
         self.changes.keys.insert(broker);
         // The next tick compares digests, because neighbours may have valid records of that broker by now.
-        self.compared = None;
+        self.compared_at = None;
     }
 
     /// Refuses an incarnation or epoch that is dated too far ahead of the clock. Otherwise a peer could send the

@@ -17,9 +17,9 @@ impl Topology {
         if is_silent {
             self.note_failure(key);
         }
-        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.up) else { return };
+        let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_up) else { return };
         if own.is_silent && !is_silent {
-            own.end_silence(self.ticked);
+            own.end_silence(self.ticked_at);
         }
         own.is_silent = is_silent;
         own.seeks_detour = true;
@@ -34,14 +34,14 @@ impl Topology {
     #[must_use]
     pub fn is_avoided(&self, key: EdgeKey) -> bool {
         let Some(own) = self.own_edges.get(&key) else { return false };
-        own.is_avoided(self.edges.get(own.place).and_then(|edge| edge.state.as_ref()))
+        own.is_avoided(self.edges.get(own.index).and_then(|edge| edge.state.as_ref()))
     }
 
     /// Announces a silent edge as down, if there is a detour.
     pub(super) fn avoid_if_silent(&mut self, key: EdgeKey) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_silent && own.seeks_detour) else { return };
         own.seeks_detour = false;
-        let index = own.place;
+        let index = own.index;
         let by = own.end;
         let Some(&LinkState::Up { epoch, .. }) = self.edges.get(index).and_then(|edge| edge.state.as_ref()) else {
             return;
@@ -59,16 +59,17 @@ impl Topology {
         let state = self.edges.get(index).and_then(|edge| edge.state.as_ref());
         for own in self.own_edges.values_mut() {
             own.seeks_detour = true;
-            if own.place == index && own.is_avoided(state) {
-                own.returned = Some(self.ticked);
+            if own.index == index && own.is_avoided(state) {
+                own.returned_at = Some(self.ticked_at);
             }
         }
     }
 
     /// Returns true if an avoided edge must not return yet, because its last return was too short a time ago.
-    pub(super) fn is_held(&self, key: EdgeKey) -> bool {
-        let returned = self.own_edges.get(&key).and_then(|own| own.returned);
-        self.is_avoided(key) && returned.is_some_and(|returned| self.ticked < returned.plus_millis(LINK_RETURN_HOLD_MS))
+    pub(super) fn is_held_down(&self, key: EdgeKey) -> bool {
+        let returned = self.own_edges.get(&key).and_then(|own| own.returned_at);
+        self.is_avoided(key)
+            && returned.is_some_and(|returned| self.ticked_at < returned.plus_millis(LINK_RETURN_HOLD_MS))
     }
 
     /// Returns true if other edges that are up join the ends of this one.
@@ -78,7 +79,7 @@ impl Topology {
         let links: Vec<RouteEdge> = others
             .filter_map(|(_, (_, [a, b], cost))| Some(RouteEdge { cost: cost?, ..RouteEdge::between([a, b]) }))
             .collect();
-        routes::joins(self.brokers.len(), ends, &links)
+        routes::are_connected(self.brokers.len(), ends, &links)
     }
 }
 

@@ -96,7 +96,7 @@ impl Mesh {
             return false;
         }
         let [from, to] = [self.edges[edge][end], self.edges[edge][1 - end]];
-        let sent = self.nodes[from].as_mut().map_or_else(Vec::new, |node| node.take(key(edge), 2));
+        let sent = self.nodes[from].as_mut().map_or_else(Vec::new, |node| node.take_messages(key(edge), 2));
         self.records +=
             sent.iter().filter(|m| matches!(m, LinkMessage::Record(LinkRecord::State { .. }))).count() as u64;
         self.queues[edge][end].extend(sent);
@@ -163,7 +163,7 @@ impl Mesh {
             let reach = self.reach(n);
             for ((name, _, cost), (edge, ends)) in node.edges().zip(self.edges.iter().enumerate()) {
                 let of_reach = ends.iter().any(|end| reach.contains(end));
-                let own_view = ends.contains(&n) && !node.own_edges.values().any(|own| own.up && own.place == edge);
+                let own_view = ends.contains(&n) && !node.own_edges.values().any(|own| own.is_up && own.index == edge);
                 if of_reach || own_view {
                     assert_eq!(cost.is_some(), self.up[edge], "n{n} of {name}: {ends:?} {:?}", node.edges[edge].state);
                 }
@@ -426,15 +426,15 @@ fn keys_are_taken_from_brokers_of_the_fabric_alone() {
 #[test]
 fn only_a_broker_itself_announces_observers_and_a_new_incarnation_has_none() {
     let mut mesh = all_up(4, &ring(4));
-    mesh.node(2).observe(true);
+    mesh.node(2).announce_observer(true);
     mesh.run_until_idle();
     let observing = |mesh: &Mesh, node: usize| mesh.nodes[node].as_ref().unwrap().observing().collect::<Vec<_>>();
     assert_eq!(observing(&mesh, 0), [BrokerIndex(2)]);
     assert!(observing(&mesh, 2).is_empty(), "of others alone");
     let signed = |name: &str, seq, signer: &str| {
         let node = node(name);
-        let end = consent(signer, &Observer::signed_bytes(&label("demo"), &node, 10, seq, true));
-        LinkMessage::Record(LinkRecord::Observer(Observer { node, seq, present: true, end }))
+        let end = consent(signer, &ObserverRecord::signed_bytes(&label("demo"), &node, 10, seq, true));
+        LinkMessage::Record(LinkRecord::Observer(ObserverRecord { node, seq, present: true, end }))
     };
     let forged = [
         (signed("r/n0001", 1, "r/n0003"), Err(LinkError::Signature)),
@@ -446,10 +446,10 @@ fn only_a_broker_itself_announces_observers_and_a_new_incarnation_has_none() {
         assert_eq!(mesh.node(0).on_message(key(0), message.clone()), expected, "{message:?}");
         assert_eq!(observing(&mesh, 0), [BrokerIndex(2)], "nothing has changed");
     }
-    mesh.node(2).observe(false);
+    mesh.node(2).announce_observer(false);
     mesh.run_until_idle();
     assert!(observing(&mesh, 0).is_empty());
-    mesh.node(2).observe(true);
+    mesh.node(2).announce_observer(true);
     mesh.run_until_idle();
     let restarted = FakeLinkCrypto::new(&node("r/n0002"), 11).own_key();
     let told = LinkMessage::Record(LinkRecord::Key(restarted));

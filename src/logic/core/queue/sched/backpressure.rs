@@ -13,33 +13,33 @@ use crate::time::Time;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backpressure {
     /// Time at which the lane was last empty or read.
-    served: Time,
+    read_at: Time,
     /// Largest frame since the lane was last empty, in bytes. The lane needs capacity for another one like it.
-    frame: usize,
+    frame_bytes_max: usize,
     /// Time until which publishers wait. It is set when the lane is nearly full, and removed when it is half empty.
     until: Option<Time>,
 }
 
 impl Backpressure {
     /// Notes that a frame of `frame_bytes` was queued in a lane that held `before_bytes` and may hold `max_bytes`.
-    pub(super) fn pushed(&mut self, before_bytes: usize, frame_bytes: usize, max_bytes: usize, now: Time) {
+    pub(super) fn on_push(&mut self, before_bytes: usize, frame_bytes: usize, max_bytes: usize, now: Time) {
         if before_bytes == 0 {
-            *self = Self { served: now, ..Self::default() };
+            *self = Self { read_at: now, ..Self::default() };
         }
-        self.frame = self.frame.max(frame_bytes);
+        self.frame_bytes_max = self.frame_bytes_max.max(frame_bytes);
         let held_bytes = before_bytes + frame_bytes;
-        // The threshold is only five eighths, because several publishers may each add their input before they notice that
-        // the lane is nearly full.
-        let is_nearly_full = held_bytes > max_bytes / 8 * 5 || held_bytes + self.frame > max_bytes;
+        // The threshold is only five eighths, because several publishers may each add their input before they notice
+        // that the lane is nearly full.
+        let is_nearly_full = held_bytes > max_bytes / 8 * 5 || held_bytes + self.frame_bytes_max > max_bytes;
         if self.until.is_none() && is_nearly_full {
-            self.until = Some(self.served.plus_millis(PUBLISHER_WAIT_MS_MAX));
+            self.until = Some(self.read_at.plus_millis(PUBLISHER_WAIT_MS_MAX));
         }
     }
 
     /// Notes that a part of the lane was sent, and `held_bytes` are left.
-    pub(super) fn read(&mut self, held_bytes: usize, max_bytes: usize, now: Time) {
-        self.served = now;
-        let is_half_empty = held_bytes <= max_bytes / 2 && held_bytes + self.frame <= max_bytes;
+    pub(super) fn on_read(&mut self, held_bytes: usize, max_bytes: usize, now: Time) {
+        self.read_at = now;
+        let is_half_empty = held_bytes <= max_bytes / 2 && held_bytes + self.frame_bytes_max <= max_bytes;
         if held_bytes == 0 || is_half_empty {
             self.until = None;
         }
@@ -64,7 +64,7 @@ mod tests {
     /// Returns the state of a lane that was filled with frames of 100 bytes, up to `held` bytes, at one moment.
     fn filled(held: usize, now: Time) -> Backpressure {
         let mut backpressure = Backpressure::default();
-        (0..held).step_by(100).for_each(|before| backpressure.pushed(before, 100, MAX, now));
+        (0..held).step_by(100).for_each(|before| backpressure.on_push(before, 100, MAX, now));
         backpressure
     }
 
@@ -73,11 +73,11 @@ mod tests {
         assert!(!filled(5_000, START).is_active(START));
         let mut backpressure = filled(5_100, START);
         assert!(backpressure.is_active(START));
-        backpressure.read(4_100, MAX, at(50));
+        backpressure.on_read(4_100, MAX, at(50));
         assert!(backpressure.is_active(at(50)));
-        backpressure.read(4_000, MAX, at(60));
+        backpressure.on_read(4_000, MAX, at(60));
         assert!(!backpressure.is_active(at(60)));
-        backpressure.pushed(4_000, 1_100, MAX, at(70));
+        backpressure.on_push(4_000, 1_100, MAX, at(70));
         assert!(backpressure.is_active(at(159)), "each time anew, while the lane is read");
     }
 
@@ -86,36 +86,36 @@ mod tests {
         let mut backpressure = filled(5_100, START);
         let late = at(PUBLISHER_WAIT_MS_MAX);
         assert!(backpressure.is_active(Time(late.0 - 1)) && !backpressure.is_active(late));
-        backpressure.pushed(7_900, 100, MAX, late);
-        backpressure.read(4_100, MAX, late);
-        backpressure.pushed(4_100, 1_000, MAX, late);
+        backpressure.on_push(7_900, 100, MAX, late);
+        backpressure.on_read(4_100, MAX, late);
+        backpressure.on_push(4_100, 1_000, MAX, late);
         assert!(!backpressure.is_active(late), "not before it is half empty");
-        backpressure.read(3_900, MAX, late);
-        backpressure.pushed(3_900, 1_200, MAX, late);
+        backpressure.on_read(3_900, MAX, late);
+        backpressure.on_push(3_900, 1_200, MAX, late);
         assert!(backpressure.is_active(late));
     }
 
     #[test]
     fn a_lane_that_stopped_before_it_was_full_is_not_waited_for() {
         let mut backpressure = filled(100, START);
-        backpressure.read(50, MAX, at(1));
-        backpressure.pushed(50, 100, MAX, at(300));
-        backpressure.pushed(150, 5_000, MAX, at(300));
+        backpressure.on_read(50, MAX, at(1));
+        backpressure.on_push(50, 100, MAX, at(300));
+        backpressure.on_push(150, 5_000, MAX, at(300));
         assert!(!backpressure.is_active(at(300)), "there was something to read for 299 ms");
     }
 
     #[test]
     fn large_messages_follow_one_another() {
         let mut backpressure = Backpressure::default();
-        backpressure.pushed(0, 7_000, MAX, START);
-        backpressure.read(2_000, MAX, at(1));
+        backpressure.on_push(0, 7_000, MAX, START);
+        backpressure.on_read(2_000, MAX, at(1));
         assert!(backpressure.is_active(at(1)), "there is no room for another one");
-        backpressure.read(900, MAX, at(2));
+        backpressure.on_read(900, MAX, at(2));
         assert!(!backpressure.is_active(at(2)));
-        backpressure.pushed(0, 2 * MAX, MAX, at(3));
-        backpressure.read(1, MAX, at(4));
+        backpressure.on_push(0, 2 * MAX, MAX, at(3));
+        backpressure.on_read(1, MAX, at(4));
         assert!(backpressure.is_active(at(4)), "an empty lane takes any one frame");
-        backpressure.read(0, MAX, at(5));
+        backpressure.on_read(0, MAX, at(5));
         assert!(!backpressure.is_active(at(5)));
     }
 }

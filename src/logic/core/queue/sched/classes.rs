@@ -58,7 +58,7 @@ pub(super) struct Pressure {
     /// Bytes that the lane must give up, if a limit for all lanes is reached.
     pub(super) excess: usize,
     /// True if memory is short. A queued frame must then not keep a larger buffer alive.
-    pub(super) is_short: bool,
+    pub(super) is_memory_short: bool,
 }
 
 /// One slice of one lane, as in [`super::Slice`].
@@ -80,7 +80,7 @@ pub(super) struct ClassQueue {
     /// The tenant's own weights, if it has any.
     weights: Option<[u32; 4]>,
     /// True for each class that is above its cap.
-    resting: [bool; 4],
+    throttled: [bool; 4],
     /// Bytes that each class may send, if the lanes need the credit of a line.
     credits: Option<[usize; 4]>,
     /// Bytes that were sent out of turn, less those that were sent in turn since.
@@ -101,13 +101,13 @@ impl ClassQueue {
     }
 
     /// Sets the classes that take no turns because they are above their caps. Their frames stay queued.
-    pub(super) const fn set_resting(&mut self, resting: [bool; 4]) {
-        self.resting = resting;
+    pub(super) const fn set_throttled(&mut self, resting: [bool; 4]) {
+        self.throttled = resting;
     }
 
     /// Returns true if a class has frames but is above its cap.
-    pub(super) fn rests(&self, class: Class) -> bool {
-        *class.of(&self.resting) && !self.lane(class).is_empty()
+    pub(super) fn is_throttled(&self, class: Class) -> bool {
+        *class.of(&self.throttled) && !self.lane(class).is_empty()
     }
 
     /// Sets the bytes that each class may send, or `None` for no limit.
@@ -147,7 +147,7 @@ impl ClassQueue {
     pub(super) fn backlog(&self, config: &ClassConfig, class: Class, capacity_bytes: usize) -> Backlog {
         let lane = self.lane(class);
         let is_full = lane.held() > config.lane_max(class) / 4 * 3 || self.held() > capacity_bytes / 4 * 3;
-        Backlog { bytes: lane.bytes(), is_full, since: lane.since() }
+        Backlog { bytes: lane.bytes(), is_full, since: lane.oldest_queued_at() }
     }
 
     /// Returns true if a frame is partly sent.
@@ -165,7 +165,7 @@ impl ClassQueue {
         config: &ClassConfig,
         class: Class,
         mut frame: QueuedFrame,
-        Pressure { excess, is_short }: Pressure,
+        Pressure { excess, is_memory_short }: Pressure,
         now: Time,
     ) -> Pushed {
         if frame.is_empty() {
@@ -177,18 +177,19 @@ impl ClassQueue {
         if !frame.admitted && (excess > 0 || !self.has_capacity(config, class, frame.len())) {
             let lane = self.lane(class);
             // The frame must fit beside the frames that cannot be dropped, unless these are all pinned.
-            let fits = lane.kept() == lane.pinned_held() || lane.kept() + frame.held() <= config.lane_max(class);
-            let droppable_bytes = lane.held() - lane.kept();
+            let fits = lane.undroppable_bytes() == lane.pinned_held()
+                || lane.undroppable_bytes() + frame.held() <= config.lane_max(class);
+            let droppable_bytes = lane.held() - lane.undroppable_bytes();
             if class != Class::Live || !fits || droppable_bytes < excess {
                 return Pushed::DroppedNewest;
             }
             lost = self.drop_until(config, class, frame.len(), lane.held().saturating_sub(excess));
         }
 
-        if is_short || (class != Class::Live && self.lane(class).held() > config.lane_max(class) / 2) {
+        if is_memory_short || (class != Class::Live && self.lane(class).held() > config.lane_max(class) / 2) {
             frame = frame.detached();
         }
-        frame.queued = now;
+        frame.queued_at = now;
         self.lane_mut(class).push(frame);
         self.round.add(class);
         lost.pushed()
@@ -204,9 +205,9 @@ impl ClassQueue {
         now: Time,
     ) -> Pushed {
         let lane = self.lane(class);
-        let excess = (lane.held() - lane.kept()).min(2 * frame.held());
+        let excess = (lane.held() - lane.undroppable_bytes()).min(2 * frame.held());
         if class == Class::Live && excess >= frame.held() {
-            self.push(config, class, frame, Pressure { excess, is_short: true }, now)
+            self.push(config, class, frame, Pressure { excess, is_memory_short: true }, now)
         } else {
             Pushed::DroppedNewest
         }
@@ -226,7 +227,7 @@ impl ClassQueue {
     /// Returns true if a frame of `len` bytes would be queued without a drop.
     pub(super) fn has_capacity(&self, config: &ClassConfig, class: Class, len: usize) -> bool {
         let lane = self.lane(class);
-        lane.takes_any() || lane.held() + len + QUEUED_FRAME_OVERHEAD_BYTES <= config.lane_max(class)
+        lane.accepts_any_size() || lane.held() + len + QUEUED_FRAME_OVERHEAD_BYTES <= config.lane_max(class)
     }
 
     /// Drops the oldest frames until the lane holds at most `held_max` and has capacity for `len` bytes. The lane
@@ -263,7 +264,7 @@ impl ClassQueue {
         }
         // The loop repeats if all frames of the chosen lane have expired.
         loop {
-            let leads = self.leads();
+            let leads = self.is_ctrl_leading();
             let (class, budget) = if leads {
                 (Class::Ctrl, config.packet_bytes.clamp(1, max_bytes))
             } else {
@@ -322,10 +323,10 @@ impl ClassQueue {
     /// Returns true if the `ctrl` lane goes out of turn, because a message of another class could overtake a leading
     /// frame. It needs no credit for that: a line charges the bytes afterwards.
     #[inline]
-    fn leads(&self) -> bool {
+    fn is_ctrl_leading(&self) -> bool {
         self.lane(Class::Ctrl).has_leading()
             && self.lead_bytes < LEAD_BYTES_MAX
-            && !Class::Ctrl.of(&self.resting)
+            && !Class::Ctrl.of(&self.throttled)
             && Class::ALL.into_iter().any(|class| class != Class::Ctrl && self.can_send(class))
     }
 
@@ -338,7 +339,7 @@ impl ClassQueue {
             return Some((class, config.packet_bytes.clamp(1, max_bytes)));
         }
         let weights = self.weights.unwrap_or(config.weights);
-        let is_ready = Class::ALL.map(|class| self.can_send(class) && !class.of(&self.resting));
+        let is_ready = Class::ALL.map(|class| self.can_send(class) && !class.of(&self.throttled));
         let quantum = max_bytes.min(QUANTUM_PACKETS_MAX * config.packet_bytes);
         let turn = self.round.next(quantum, |class| class.of(&is_ready).then_some(*class.of(&weights)))?;
         // At least one packet is taken. The part above the credit becomes a debt.

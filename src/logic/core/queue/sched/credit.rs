@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use hashbrown::HashMap;
 
 use super::line::{Direction, LaneCredit, burst_bytes, quantum_bytes};
-use super::shaper::in_micros;
+use super::shaper::bytes_in_micros;
 use crate::keys::TenantKey;
 use crate::limits::{LINE_REQUEST_BYTES_MAX, PACKET_BYTES_DEFAULT};
 use crate::name::Class;
@@ -52,7 +52,7 @@ impl CreditWindow {
     /// A lane may send two packets without a grant, so that sparse messages never wait for a round trip.
     #[must_use]
     pub fn of_downlink(bytes_per_s: u64, rtt_micros: u64) -> Self {
-        let in_transit = in_micros(bytes_per_s, 2 * rtt_micros.min(ROUND_TRIP_MICROS_MAX) + DELAY_MICROS);
+        let in_transit = bytes_in_micros(bytes_per_s, 2 * rtt_micros.min(ROUND_TRIP_MICROS_MAX) + DELAY_MICROS);
         let bytes = usize::try_from(in_transit).unwrap_or(usize::MAX).saturating_add(2 * burst_bytes(bytes_per_s));
         let quantum = quantum_bytes(bytes_per_s);
         let step_bytes = quantum.max(DOWNLINK_STEP_BYTES_MIN);

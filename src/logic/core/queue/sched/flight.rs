@@ -19,7 +19,7 @@ pub struct Flight {
     window_bytes: u64,
     packet_bytes: u64,
     /// Delivery rate of the path.
-    rate: u64,
+    bytes_per_s: u64,
     /// Bytes of the packets that were in flight at the last acknowledgement.
     in_flight_bytes: u64,
     /// Bytes of data that had not left then, or were written since.
@@ -35,7 +35,7 @@ impl Flight {
         Self {
             window_bytes: window.window(),
             packet_bytes: window.packet_bytes(),
-            rate: window.rate(),
+            bytes_per_s: window.rate(),
             in_flight_bytes: 0,
             written_bytes: 0,
             unsent_bytes: 0,
@@ -54,8 +54,8 @@ impl Flight {
     }
 
     /// Reserves at most `bytes` of the window, and returns how many may be written now.
-    pub fn take(&mut self, bytes: u64) -> u64 {
-        let taken = bytes.min(self.room());
+    pub fn reserve(&mut self, bytes: u64) -> u64 {
+        let taken = bytes.min(self.writable_bytes());
         self.written_bytes += taken;
         self.unsent_bytes += taken;
         taken
@@ -63,13 +63,13 @@ impl Flight {
 
     /// Returns the number of bytes that may be written now. They fill whole packets.
     #[must_use]
-    pub fn room(&self) -> u64 {
+    pub fn writable_bytes(&self) -> u64 {
         let data_bytes = self.data_bytes();
         let free_packets = self.window_bytes.saturating_sub(self.in_flight_bytes) / self.packet_bytes;
         let in_window = (free_packets * data_bytes).saturating_sub(self.written_bytes);
         // After an idle time, one tenant could otherwise take the whole window at once, and the others would wait for a
         // round trip.
-        let unsent_max = (UNSENT_PACKETS * self.packet_bytes).max(self.bytes_of_unsent_micros());
+        let unsent_max = (UNSENT_PACKETS * self.packet_bytes).max(self.pacing_bytes());
         let unsent_packets = unsent_max.saturating_sub(self.unsent_bytes) / data_bytes;
         in_window.min(unsent_packets * data_bytes)
     }
@@ -86,7 +86,7 @@ impl Flight {
     pub fn congestion_window(&self) -> u64 {
         // The margin is an eighth of the window, and a few packets.
         let spare = self.window_bytes / 8 + SPARE_PACKETS * self.packet_bytes;
-        (self.window_bytes + spare).saturating_add(self.bytes_of_unsent_micros())
+        (self.window_bytes + spare).saturating_add(self.pacing_bytes())
     }
 
     /// Returns the number of bytes that are in flight, or are about to leave.
@@ -102,8 +102,8 @@ impl Flight {
     }
 
     /// Returns the bytes that the path delivers in [`UNSENT_MICROS`].
-    const fn bytes_of_unsent_micros(&self) -> u64 {
-        self.rate / (1_000_000 / UNSENT_MICROS)
+    const fn pacing_bytes(&self) -> u64 {
+        self.bytes_per_s / (1_000_000 / UNSENT_MICROS)
     }
 }
 
@@ -120,18 +120,18 @@ mod tests {
     fn only_acknowledgements_make_room_and_it_fills_whole_packets() {
         let window = SendWindow::new(PACKET);
         let mut flight = Flight::new(&window);
-        assert_eq!([flight.take(100), flight.take(u64::MAX), flight.take(1)], [100, 10 * DATA - 100, 0]);
+        assert_eq!([flight.reserve(100), flight.reserve(u64::MAX), flight.reserve(1)], [100, 10 * DATA - 100, 0]);
         flight.on_sent(10 * PACKET);
-        assert_eq!(flight.room(), 0);
+        assert_eq!(flight.writable_bytes(), 0);
         flight.on_acknowledged(&window, 7 * PACKET + 500);
-        assert_eq!(flight.room(), 2 * DATA);
+        assert_eq!(flight.writable_bytes(), 2 * DATA);
     }
 
     #[test]
     fn sent_acknowledgements_take_no_room() {
         let mut flight = Flight::new(&SendWindow::new(PACKET));
         flight.on_sent(1_000_000);
-        assert_eq!(flight.room(), 10 * DATA);
+        assert_eq!(flight.writable_bytes(), 10 * DATA);
     }
 
     #[test]
@@ -139,10 +139,10 @@ mod tests {
         let mut window = SendWindow::new(PACKET);
         window.on_delivered(Delivered { bytes: 90 * PACKET, rtt_micros: 600_000, limited: false }, Time(0));
         let mut flight = Flight::new(&window);
-        assert_eq!([flight.take(u64::MAX), flight.room()], [UNSENT_PACKETS * DATA, 0]);
+        assert_eq!([flight.reserve(u64::MAX), flight.writable_bytes()], [UNSENT_PACKETS * DATA, 0]);
         flight.on_sent(3 * DATA);
-        assert_eq!(flight.room(), 3 * DATA);
+        assert_eq!(flight.writable_bytes(), 3 * DATA);
         flight.on_acknowledged(&window, 90 * PACKET);
-        assert_eq!(flight.room(), DATA, "the unsent packets still count");
+        assert_eq!(flight.writable_bytes(), DATA, "the unsent packets still count");
     }
 }

@@ -31,7 +31,7 @@ use super::credit::Credits;
 use super::lane::Contents;
 use super::line::LaneCredit;
 use super::pace::TenantShaper;
-use super::round::{Credit, Round, part_of};
+use super::round::{Credit, Round, round_weight_of};
 use super::shaper::Shaper;
 use super::{CumulativeAck, Drops};
 use crate::keys::TenantKey;
@@ -112,7 +112,7 @@ pub struct Hdwrr {
     /// Caps and class weights of tenants, unless they are the default ones.
     tenant_shapers: HashMap<TenantKey, Box<TenantShaper>>,
     /// Tenants that are above a cap, by the time at which they may send again.
-    resting: BTreeSet<(Time, TenantKey)>,
+    throttled: BTreeSet<(Time, TenantKey)>,
     /// Rate limiter of the whole edge, if the edge has a stated rate.
     shaper: Option<Shaper>,
     /// Credit of the lanes on the lines that the edge passes.
@@ -120,7 +120,7 @@ pub struct Hdwrr {
     /// Pool to which queued bytes are charged, if any.
     pool: Option<Arc<Pool>>,
     /// True if the last push dropped or refused a frame for lack of memory.
-    is_short: bool,
+    is_memory_short: bool,
     /// Emptied flows for reuse. They are boxed as in `flows`, so that lanes never move in memory.
     #[expect(clippy::vec_box, reason = "the boxes go back into the map")]
     spare: Vec<Box<Flow>>,
@@ -135,20 +135,20 @@ pub struct Hdwrr {
 #[derive(Debug, Default)]
 struct Flow {
     lanes: ClassQueue,
-    /// Weight in the round, see [`part_of`].
+    /// Weight in the round, see [`round_weight_of`].
     weight: u32,
     /// Queued bytes at the last update.
     bytes: usize,
     /// Queued bytes at the last update, including the overhead of each frame. Limits apply to this number.
-    held: usize,
+    held_bytes: usize,
     /// Sent bytes of unfinished frames at the last update.
-    begun: usize,
+    begun_bytes: usize,
     /// True if no lane with frames has the credit of a line.
     lacks_credit: bool,
     /// True if the tenant's own connection is missing or busy.
-    is_held: bool,
+    is_gated: bool,
     /// Time until which the tenant is throttled, if it is above a cap. It is also in `throttled` then.
-    rests: Option<Time>,
+    throttled_until: Option<Time>,
     /// True if the tenant's terms have a bandwidth cap. Other tenants need no look-up of their shaper for a slice.
     is_capped: bool,
     /// Charge to the tenant's memory account. It is opened when the queue first outgrows light traffic.
@@ -165,7 +165,7 @@ impl Flow {
     }
 
     const fn takes_turns(&self) -> bool {
-        !self.is_held && self.rests.is_none() && !self.lacks_credit
+        !self.is_gated && self.throttled_until.is_none() && !self.lacks_credit
     }
 }
 
@@ -237,7 +237,7 @@ impl Hdwrr {
             && let Some(until) =
                 self.tenant_shapers.get(&tenant).and_then(|shaper| shaper.apply_caps(&mut flow.lanes, now))
         {
-            self.rest(tenant, until);
+            self.throttle(tenant, until);
             return None;
         }
 
@@ -247,7 +247,7 @@ impl Hdwrr {
         };
         let ClassSlice { class, bytes, contents, begins_frame, .. } = slice;
         if class == Class::Live {
-            flow.backpressure.read(flow.lanes.lane(class).held(), self.config.classes.lane_max(class), now);
+            flow.backpressure.on_read(flow.lanes.lane(class).held(), self.config.classes.lane_max(class), now);
         }
 
         // The slice is charged at every level: the tenant's caps, the lines, the round and the edge's rate.
@@ -397,7 +397,7 @@ impl Hdwrr {
     /// Returns the time at which the first frame in a lane was queued. It may be partly sent.
     #[must_use]
     pub fn lane_since(&self, tenant: TenantKey, class: Class) -> Option<Time> {
-        self.flows.get(&tenant).and_then(|flow| flow.lanes.lane(class).since())
+        self.flows.get(&tenant).and_then(|flow| flow.lanes.lane(class).oldest_queued_at())
     }
 
     /// Returns the bytes queued for all tenants, including the bookkeeping of every frame.
@@ -407,7 +407,7 @@ impl Hdwrr {
 
     /// Returns the number of tenants that use memory: those with queued bytes, and emptied ones that keep their place
     /// in the round.
-    pub fn entries(&self) -> usize {
+    pub fn flow_count(&self) -> usize {
         self.flows.len()
     }
 
@@ -418,13 +418,13 @@ impl Hdwrr {
     }
 
     fn round_weight(&self, tenant: TenantKey) -> u32 {
-        part_of(tenant, self.weight(tenant))
+        round_weight_of(tenant, self.weight(tenant))
     }
 
     /// Makes the queues of a tenant that has none, and gives it a place at the front of the round.
     fn add_flow(&mut self, tenant: TenantKey) {
         let mut flow = self.spare.pop().unwrap_or_default();
-        flow.is_held = self.open.as_ref().is_some_and(|open| !open.contains(&tenant.own()));
+        flow.is_gated = self.open.as_ref().is_some_and(|open| !open.contains(&tenant.own()));
         flow.is_out_of_round = false;
         let terms = self.tenant_shapers.get(&tenant).map(|shaper| shaper.terms());
         flow.set_terms(terms);
@@ -472,8 +472,8 @@ impl Hdwrr {
 
     fn remove(&mut self, tenant: TenantKey) {
         if let Some(mut flow) = self.flows.remove(&tenant) {
-            if let Some(until) = flow.rests.take() {
-                self.resting.remove(&(until, tenant));
+            if let Some(until) = flow.throttled_until.take() {
+                self.throttled.remove(&(until, tenant));
             }
             flow.share = None;
             flow.waive_credit();
@@ -510,8 +510,8 @@ impl Hdwrr {
         assert_eq!(self.sums.begun, lanes().map(ClassQueue::begun_bytes).sum::<usize>());
         assert!(self.flows.values().all(|flow| !flow.is_out_of_round || (flow.bytes > 0 && !flow.takes_turns())));
         assert!(self.sums.bytes > 0 || self.flows.is_empty());
-        let resting = self.flows.iter().filter_map(|(tenant, flow)| Some((flow.rests?, *tenant)));
-        assert_eq!(self.resting, resting.collect());
+        let resting = self.flows.iter().filter_map(|(tenant, flow)| Some((flow.throttled_until?, *tenant)));
+        assert_eq!(self.throttled, resting.collect());
     }
 }
 

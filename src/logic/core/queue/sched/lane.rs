@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::urgent::{CumulativeAck, Placement, Urgent};
 use super::{Pushed, QueuedFrame};
-use crate::limits::{ANSWERS_TOGETHER_BYTES_MAX, LANE_KEEP_FRAMES, LIVE_AGE_MS_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
+use crate::limits::{LANE_KEEP_FRAMES, LIVE_AGE_MS_MAX, QUEUED_FRAME_OVERHEAD_BYTES, RESPONSES_PER_FRAME_BYTES_MAX};
 use crate::time::Time;
 use crate::usage::Volume;
 
@@ -88,7 +88,7 @@ impl Lane {
 
     /// Returns true if the lane holds only pinned frames. It then accepts a frame of any size, so that no message is
     /// too large for a lane.
-    pub(super) fn takes_any(&self) -> bool {
+    pub(super) fn accepts_any_size(&self) -> bool {
         self.held() == self.pinned_held
     }
 
@@ -97,16 +97,16 @@ impl Lane {
     }
 
     /// Returns the time at which the oldest frame was queued. It may be partly sent.
-    pub(super) fn since(&self) -> Option<Time> {
+    pub(super) fn oldest_queued_at(&self) -> Option<Time> {
         let fronts = self.partial.iter().chain(self.ahead.front()).chain(self.frames.front());
-        fronts.chain(self.urgent_frames().next()).map(|frame| frame.queued).min()
+        fronts.chain(self.urgent_frames().next()).map(|frame| frame.queued_at).min()
     }
 
     /// Returns true if a frame of [`Placement::Leading`] waits, or is partly sent.
     #[inline]
     pub(super) fn has_leading(&self) -> bool {
         let Some(urgent) = &self.urgent else { return false };
-        urgent.has_leading() || self.partial.as_ref().is_some_and(|frame| frame.order == Placement::Leading)
+        urgent.has_leading() || self.partial.as_ref().is_some_and(|frame| frame.placement == Placement::Leading)
     }
 
     fn urgent_frames(&self) -> impl Iterator<Item = &QueuedFrame> {
@@ -139,7 +139,7 @@ impl Lane {
     }
 
     /// Returns the part of [`Self::held`] that cannot be dropped: partly sent and pinned frames.
-    pub(super) fn kept(&self) -> usize {
+    pub(super) fn undroppable_bytes(&self) -> usize {
         self.pinned_held + self.partial.as_ref().map_or(0, QueuedFrame::held)
     }
 
@@ -147,7 +147,7 @@ impl Lane {
         self.bytes += frame.len();
         if frame.pinned {
             self.pinned_held += frame.held();
-            match frame.order {
+            match frame.placement {
                 Placement::Fifo => {}
                 Placement::Barrier => self.urgent.get_or_insert_default().note_barrier(),
                 Placement::Urgent | Placement::Leading => return self.urgent.get_or_insert_default().push(frame),
@@ -166,9 +166,9 @@ impl Lane {
 
     /// Coalesces a response with the last frame if that frame consists of short responses, too. Thousands of separate
     /// frames would take far more memory than their bytes. Returns false if the response does not fit.
-    pub(super) fn extend_answers(&mut self, response: &[u8]) -> bool {
+    pub(super) fn coalesce_response(&mut self, response: &[u8]) -> bool {
         let Some(last) = self.frames.back_mut() else { return false };
-        if !last.pinned || last.len() + response.len() > ANSWERS_TOGETHER_BYTES_MAX {
+        if !last.pinned || last.len() + response.len() > RESPONSES_PER_FRAME_BYTES_MAX {
             return false;
         }
         // The buffer is extended in place, unless it is shared.
@@ -327,7 +327,7 @@ impl QueuedFrame {
 
     fn is_expired(&self, now: Time) -> bool {
         let age_ms_max = self.ttl_ms.map_or(LIVE_AGE_MS_MAX, |ttl| LIVE_AGE_MS_MAX.min(u64::from(ttl)));
-        now.micros_since(self.queued) > age_ms_max.saturating_mul(1000)
+        now.micros_since(self.queued_at) > age_ms_max.saturating_mul(1000)
     }
 
     /// Moves up to `max` bytes from the front to `out`. Returns their number.

@@ -13,8 +13,8 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use super::class_round::ClassRound;
-use super::round::{Round, part_of};
-use super::shaper::{Shaper, in_micros};
+use super::round::{Round, round_weight_of};
+use super::shaper::{Shaper, bytes_in_micros};
 use crate::keys::TenantKey;
 use crate::limits::{LINE_REQUEST_BYTES_MAX, PACKET_OVERHEAD_BYTES, SPARE_LANES_MAX};
 use crate::mesh::edge::EdgeKey;
@@ -237,7 +237,7 @@ impl Line {
             if self.tenants.get(&tenant)?.is_empty() {
                 return None;
             }
-            Some(part_of(tenant, weights_of(tenant).tenant))
+            Some(round_weight_of(tenant, weights_of(tenant).tenant))
         };
         let mut left = SmallVec::<[TenantKey; 4]>::new();
         let turn = self.round.next(quantum, weight_of, |tenant| left.push(tenant));
@@ -266,13 +266,13 @@ impl Lanes for Line {
 
 /// Returns the largest grant of a line with this rate, in bytes.
 pub(super) fn quantum_bytes(bytes_per_s: u64) -> usize {
-    let bytes = usize::try_from(in_micros(bytes_per_s, QUANTUM_MICROS)).unwrap_or(usize::MAX);
+    let bytes = usize::try_from(bytes_in_micros(bytes_per_s, QUANTUM_MICROS)).unwrap_or(usize::MAX);
     bytes.clamp(QUANTUM_BYTES_MIN, QUANTUM_BYTES_MAX)
 }
 
 /// Returns the bytes that an idle line with this rate grants at once, besides one quantum.
 pub(super) fn burst_bytes(bytes_per_s: u64) -> usize {
-    let bytes = usize::try_from(in_micros(bytes_per_s, BURST_MICROS)).unwrap_or(usize::MAX);
+    let bytes = usize::try_from(bytes_in_micros(bytes_per_s, BURST_MICROS)).unwrap_or(usize::MAX);
     bytes.clamp(QUANTUM_BYTES_MIN, LINE_REQUEST_BYTES_MAX / 2)
 }
 

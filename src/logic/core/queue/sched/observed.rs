@@ -82,7 +82,7 @@ impl ObservedLanes {
         let pushed = if is_memory_short {
             observed.queue.push_in_place(&config, class, frame, now)
         } else {
-            observed.queue.push(&config, class, frame, Pressure { excess: 0, is_short: false }, now)
+            observed.queue.push(&config, class, frame, Pressure { excess: 0, is_memory_short: false }, now)
         };
         self.held = self.held + observed.queue.held() - before;
         self.remove_if_empty(tenant);
@@ -104,7 +104,7 @@ impl ObservedLanes {
     }
 
     /// Notes that `bytes` of the session's own tenant were sent.
-    pub(super) fn served_own(&mut self, bytes: usize) {
+    pub(super) fn charge_own(&mut self, bytes: usize) {
         self.virtual_time = self.own_served.max(self.virtual_time);
         self.own_served = self.virtual_time + bytes as u64;
     }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     fn lanes() -> SessionLanes {
-        SessionLanes::new(ClassConfig::new(1 << 20)).of(TenantKey(0))
+        SessionLanes::new(ClassConfig::new(1 << 20)).for_tenant(TenantKey(0))
     }
 
     #[test]
@@ -206,13 +206,14 @@ mod tests {
         let mut drops = Drops::new();
         let mut flood_lost = 0;
         for round in 0..4_000 {
-            if let Pushed::DroppedOldest { frames, .. } = lanes.push_of(TenantKey(1), Class::Live, frame(1, 1_000), NOW)
+            if let Pushed::DroppedOldest { frames, .. } =
+                lanes.push_for_tenant(TenantKey(1), Class::Live, frame(1, 1_000), NOW)
             {
                 flood_lost += frames;
             }
             if round % 10 == 0 {
-                assert_eq!(lanes.push_of(TenantKey(2), Class::Live, frame(2, 100), NOW), Pushed::Queued);
-                assert_eq!(lanes.push_of(TenantKey(0), Class::Live, frame(0, 100), NOW), Pushed::Queued);
+                assert_eq!(lanes.push_for_tenant(TenantKey(2), Class::Live, frame(2, 100), NOW), Pushed::Queued);
+                assert_eq!(lanes.push_for_tenant(TenantKey(0), Class::Live, frame(0, 100), NOW), Pushed::Queued);
             }
         }
         assert!(flood_lost > 2_000);
@@ -228,7 +229,8 @@ mod tests {
         let mut drops = Drops::new();
         for tenant in 0..3 {
             for _ in 0..10 {
-                let pushed = lanes.push_of(TenantKey(u32::from(tenant)), Class::Bulk, frame(tenant, 30_000), NOW);
+                let pushed =
+                    lanes.push_for_tenant(TenantKey(u32::from(tenant)), Class::Bulk, frame(tenant, 30_000), NOW);
                 assert_eq!(pushed, Pushed::Queued);
             }
         }

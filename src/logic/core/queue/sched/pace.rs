@@ -15,14 +15,14 @@ use crate::time::Time;
 #[derive(Debug, Default)]
 pub(super) struct TenantShaper {
     terms: EdgeTerms,
-    all: Option<Cap>,
+    total: Option<Cap>,
     classes: [Option<Cap>; 4],
 }
 
 impl TenantShaper {
     /// Adopts other terms. Tokens and debt stay, up to the new burst.
     pub(super) fn set(&mut self, terms: EdgeTerms, now: Time) {
-        Cap::adapt(&mut self.all, terms.bytes_per_s, now);
+        Cap::adapt(&mut self.total, terms.bytes_per_s, now);
         for (cap, rate) in self.classes.iter_mut().zip(terms.class_bytes_per_s) {
             Cap::adapt(cap, rate, now);
         }
@@ -34,7 +34,7 @@ impl TenantShaper {
     }
 
     pub(super) fn charge(&mut self, class: Class, bytes: usize, now: Time) {
-        for cap in self.all.iter_mut().chain(class.of_mut(&mut self.classes)) {
+        for cap in self.total.iter_mut().chain(class.of_mut(&mut self.classes)) {
             cap.charge(bytes, now);
         }
     }
@@ -42,27 +42,27 @@ impl TenantShaper {
     /// Marks the throttled classes in the lanes. Returns the time until which the whole tenant is throttled, or `None`
     /// if it may send now.
     pub(super) fn apply_caps(&self, lanes: &mut ClassQueue, now: Time) -> Option<Time> {
-        let by_class = self.classes.each_ref().map(|cap| rests_until(cap.as_ref()));
-        lanes.set_resting(by_class.map(|until| until > now));
+        let by_class = self.classes.each_ref().map(|cap| throttled_until(cap.as_ref()));
+        lanes.set_throttled(by_class.map(|until| until > now));
 
         // The tenant may send when its overall cap allows it, and so does the cap of one class that has frames to send.
         let backlogged = Class::ALL.iter().zip(by_class).filter(|(class, _)| lanes.can_send(**class));
         let soonest_class = backlogged.map(|(_, until)| until).min().unwrap_or_default();
-        let until = rests_until(self.all.as_ref()).max(soonest_class);
+        let until = throttled_until(self.total.as_ref()).max(soonest_class);
         if until > now { Some(until) } else { None }
     }
 }
 
 /// Returns the time from which a cap allows sending. An absent cap always allows it.
-fn rests_until(cap: Option<&Cap>) -> Time {
-    cap.map_or(Time(0), |cap| cap.rests_until)
+fn throttled_until(cap: Option<&Cap>) -> Time {
+    cap.map_or(Time(0), |cap| cap.throttled_until)
 }
 
 /// Token bucket of one cap.
 #[derive(Debug)]
 struct Cap {
     bucket: TokenBucket,
-    rests_until: Time,
+    throttled_until: Time,
 }
 
 impl Cap {
@@ -77,21 +77,21 @@ impl Cap {
         match cap {
             Some(cap) => {
                 cap.bucket.set(rate, burst, now);
-                cap.rest(now);
+                cap.update_throttle(now);
             }
-            None => *cap = Some(Self { bucket: TokenBucket::new(rate, burst, now), rests_until: Time(0) }),
+            None => *cap = Some(Self { bucket: TokenBucket::new(rate, burst, now), throttled_until: Time(0) }),
         }
     }
 
     fn charge(&mut self, bytes: usize, now: Time) {
         self.bucket.charge(bytes as u64, now);
-        self.rest(now);
+        self.update_throttle(now);
     }
 
     /// Computes the end of the throttling. An empty bucket must first refill with one packet.
-    fn rest(&mut self, now: Time) {
+    fn update_throttle(&mut self, now: Time) {
         let is_over = self.bucket.wait_micros(1, now) > 0;
         let wait = if is_over { self.bucket.wait_micros(PACKET_BYTES_DEFAULT as u64, now) } else { 0 };
-        self.rests_until = now.plus_micros(wait);
+        self.throttled_until = now.plus_micros(wait);
     }
 }

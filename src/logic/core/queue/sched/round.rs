@@ -21,7 +21,7 @@ use crate::limits::GRANTED_SHARE_DIVISOR;
 
 /// Returns the weight of a tenant's key in a round. Own messages have [`GRANTED_SHARE_DIVISOR`] times the weight of
 /// granted ones.
-pub(super) const fn part_of(tenant: TenantKey, weight: u32) -> u32 {
+pub(super) const fn round_weight_of(tenant: TenantKey, weight: u32) -> u32 {
     if tenant.is_granted() { weight } else { weight.saturating_mul(GRANTED_SHARE_DIVISOR) }
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Round<K> {
     /// Last value of [`Member::ticket`].
     tickets: u64,
     /// True if the next round must cancel all debts.
-    forgives: bool,
+    must_forgive_debts: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,7 +79,7 @@ impl<K: Ord> Default for Round<K> {
             ends: 0,
             quantum: 0,
             tickets: 0,
-            forgives: false,
+            must_forgive_debts: false,
         }
     }
 }
@@ -158,7 +158,7 @@ impl<K: Copy + Ord> Round<K> {
 
     /// Cancels all debts with the next round. A change of the weights requires this, because it changes the scale.
     pub(super) const fn forgive_debts(&mut self) {
-        self.forgives = true;
+        self.must_forgive_debts = true;
     }
 
     /// Removes all members, and passes each to `on_leave`. Keeps the memory for `kept_members`.
@@ -177,8 +177,8 @@ impl<K: Copy + Ord> Round<K> {
 
     /// Begins a round that lasts until the first ready member has earned a quantum. Nobody waits if no member is ready.
     fn begin_round(&mut self, quantum: usize, weight_of: impl Fn(K) -> Option<u32>, mut on_leave: impl FnMut(K)) {
-        if self.forgives {
-            self.forgives = false;
+        if self.must_forgive_debts {
+            self.must_forgive_debts = false;
             let position = self.ends;
             self.parked = self.parked.drain().map(|Reverse(member)| Reverse(Member { position, ..member })).collect();
         }

@@ -109,20 +109,20 @@ impl SessionLanes {
 
     /// Returns the lanes for a session of `tenant`.
     #[must_use]
-    pub fn of(self, tenant: TenantKey) -> Self {
+    pub fn for_tenant(self, tenant: TenantKey) -> Self {
         Self { own: Some(tenant), ..self }
     }
 
     /// Begins a batch of pushes: reads the memory limits of the session's tenant and of the node. The caller must then
     /// call [`Self::charge_memory`].
-    pub fn begin(&mut self) {
+    pub fn refresh_limits(&mut self) {
         let Some(account) = self.charge.as_ref().map(Charge::account) else { return };
-        self.room = account.room();
+        self.room = account.holder_capacity();
         self.is_tight = account.is_tight();
     }
 
-    /// Returns the bytes that the session may hold, as of the last [`Self::begin`].
-    pub const fn room(&self) -> usize {
+    /// Returns the bytes that the session may hold, as of the last [`Self::refresh_limits`].
+    pub const fn capacity_bytes(&self) -> usize {
         self.room
     }
 
@@ -144,7 +144,7 @@ impl SessionLanes {
 
     /// Returns the bytes that the `bulk` lane may hold now.
     pub fn bulk_bytes_max(&mut self) -> usize {
-        self.begin();
+        self.refresh_limits();
         self.config.lane_max(Class::Bulk).min(self.room)
     }
 
@@ -161,20 +161,20 @@ impl SessionLanes {
     /// [`SLOW_CONSUMER_MS_MAX`].
     pub fn shed(&mut self, now: Time, drops: &mut Drops) {
         let Some(charge) = &self.charge else { return };
-        let held_max = charge.account().keep();
+        let held_max = charge.account().stalled_holder_max();
         if self.held() <= held_max {
             return;
         }
         self.observed.shed(held_max.saturating_sub(self.control_held + self.classes.held()), drops);
         self.classes.shed(held_max.saturating_sub(self.control_held + self.observed.held()), None, drops);
-        if self.promised_held() + self.control_held > 0 && self.held() > held_max {
+        if self.reliable_held() + self.control_held > 0 && self.held() > held_max {
             self.full_since.get_or_insert(now);
         }
         self.charge_memory();
     }
 
     /// Returns the reason for drops in the last push.
-    pub const fn lost_by(&self) -> DropReason {
+    pub const fn last_drop_reason(&self) -> DropReason {
         if self.is_short { DropReason::Memory } else { DropReason::LaneFull }
     }
 
@@ -184,7 +184,7 @@ impl SessionLanes {
     }
 
     /// Returns the part of [`Self::held`] in reliable lanes, which is never dropped.
-    fn promised_held(&self) -> usize {
+    fn reliable_held(&self) -> usize {
         self.classes.lane(Class::Ctrl).held() + self.classes.lane(Class::Bulk).held()
     }
 
@@ -194,7 +194,7 @@ impl SessionLanes {
     /// [`ControlOverflow`] if too many are queued. All later calls fail, too.
     pub fn push_control(&mut self, frame: Bytes) -> Result<(), ControlOverflow> {
         let held = frame.len() + QUEUED_FRAME_OVERHEAD_BYTES;
-        self.begin();
+        self.refresh_limits();
         let max = self.room.clamp(SESSION_CONTROL_QUEUE_BYTES_MIN, SESSION_CONTROL_QUEUE_BYTES_MAX);
         self.overflowed |= self.control_held + held > max;
         if self.overflowed {
@@ -210,8 +210,8 @@ impl SessionLanes {
 
     /// Returns true while so many responses are queued that the caller should read nothing more from the client: half
     /// of the limit, which is low while the tenant exceeds its memory limit.
-    pub fn owes_answers(&mut self, now: Time) -> bool {
-        self.begin();
+    pub fn has_response_backlog(&mut self, now: Time) -> bool {
+        self.refresh_limits();
         let behind_messages: usize = Class::ALL.iter().map(|class| self.classes.lane(*class).pinned_held()).sum();
         let is_backlogged = self.control_held + behind_messages > self.room.min(SESSION_CONTROL_QUEUE_BYTES_MAX) / 2;
         if !is_backlogged {
@@ -233,8 +233,8 @@ impl SessionLanes {
         if self.classes.lane(class).pinned_held() + frame.held() > self.config.lane_max(class) {
             return self.push_control(response);
         }
-        self.begin();
-        let pushed = if self.classes.lane_mut(class).extend_answers(&response) {
+        self.refresh_limits();
+        let pushed = if self.classes.lane_mut(class).coalesce_response(&response) {
             Pushed::Queued
         } else {
             self.push(class, frame, now)
@@ -244,7 +244,7 @@ impl SessionLanes {
             Pushed::Queued => Ok(()),
             Pushed::DroppedNewest => self.push_control(response),
             Pushed::DroppedOldest { frames, bytes } => {
-                self.displaced.add(None, class, self.lost_by(), DroppedFrames { frames, bytes });
+                self.displaced.add(None, class, self.last_drop_reason(), DroppedFrames { frames, bytes });
                 Ok(())
             }
         }
@@ -257,15 +257,15 @@ impl SessionLanes {
 
     /// Queues a frame in the lane of its class. A full `live` lane drops its oldest frames, and other full lanes refuse
     /// the new one. A refused frame is dropped. The caller must check the capacity for a reliable message first, see
-    /// [`Self::ask`]. Copies for observers need no check.
+    /// [`Self::free_capacity`]. Copies for observers need no check.
     pub fn push(&mut self, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
         // A stuck session is about to be closed, so it gets no capacity beyond its limits.
-        let mut frame = if frame.admitted && self.is_stuck(now) { frame.admitted(false) } else { frame };
+        let mut frame = if frame.admitted && self.is_stuck(now) { frame.with_admitted(false) } else { frame };
         self.last_arrival = self.last_arrival.wrapping_add(1);
         frame.arrival = self.last_arrival;
         if class == Class::Live {
             let max = self.live_max();
-            self.backpressure.pushed(self.classes.lane(class).held(), frame.held(), max, now);
+            self.backpressure.on_push(self.classes.lane(class).held(), frame.held(), max, now);
         }
 
         // The tenant's memory limit applies in addition to the limit of the lane.
@@ -276,18 +276,18 @@ impl SessionLanes {
         if self.is_short {
             self.classes.push_in_place(&self.config, class, frame, now)
         } else {
-            let pressure = Pressure { excess: 0, is_short: may_be_short || self.is_tight };
+            let pressure = Pressure { excess: 0, is_memory_short: may_be_short || self.is_tight };
             self.classes.push(&self.config, class, frame, pressure, now)
         }
     }
 
     /// Same as [`Self::push`], for a message of `tenant`. Messages of observed tenants have their own lanes.
-    pub fn push_of(&mut self, tenant: TenantKey, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
+    pub fn push_for_tenant(&mut self, tenant: TenantKey, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
         if self.own.is_none_or(|own| own == tenant) {
             return self.push(class, frame, now);
         }
         // Capacity is never reserved for observers.
-        let frame = frame.admitted(false);
+        let frame = frame.with_admitted(false);
         self.is_short = self.room != usize::MAX && self.held() + frame.held() > self.room;
         self.observed.push(&self.config, tenant, class, frame, self.is_short, now)
     }
@@ -306,29 +306,29 @@ impl SessionLanes {
     /// Returns the free capacity of a reliable lane, after `reserved` bytes that are still to come. Sizes include the
     /// overhead of each frame. A result below `bytes` counts as a refused frame, see [`Self::is_stuck`]. A stuck
     /// session reports unlimited capacity, so that no publisher waits for it.
-    pub fn ask(&mut self, class: Class, bytes: usize, reserved: usize, now: Time) -> usize {
+    pub fn free_capacity(&mut self, class: Class, bytes: usize, reserved: usize, now: Time) -> usize {
         if self.is_stuck(now) {
             return usize::MAX;
         }
         let lane = self.classes.lane(class);
-        let taken = reserved + if lane.takes_any() { 0 } else { lane.held() };
+        let taken = reserved + if lane.accepts_any_size() { 0 } else { lane.held() };
         let free_in_lane = if taken == 0 { usize::MAX } else { self.config.lane_max(class).saturating_sub(taken) };
 
         // The tenant's memory limit may be tighter than the limit of the lane.
-        self.begin();
+        self.refresh_limits();
         let free = match self.room {
             usize::MAX => free_in_lane,
             // Lossy frames do not count, because they are dropped for a reliable one, at the latest in `shed`.
-            capacity_bytes => free_in_lane.min(capacity_bytes.saturating_sub(self.promised_held() + reserved)),
+            capacity_bytes => free_in_lane.min(capacity_bytes.saturating_sub(self.reliable_held() + reserved)),
         };
-        if free < bytes && reserved == 0 && self.may_fill_up(class) {
+        if free < bytes && reserved == 0 && self.has_reliable_backlog(class) {
             self.full_since.get_or_insert(now);
         }
         free
     }
 
     /// Returns true if a refusal in this lane means that the client does not read: the lane has reliable frames for it.
-    fn may_fill_up(&self, class: Class) -> bool {
+    fn has_reliable_backlog(&self, class: Class) -> bool {
         class.is_reliable() && self.classes.lane(class).bytes() > 0
     }
 
@@ -365,14 +365,14 @@ impl SessionLanes {
             if is_between_frames && !self.control.is_empty() {
                 let bytes = self.take_control(left, out);
                 self.full_since = None;
-                drops.take(Dequeued { tenant: None, class: None, messages: 0, counted: Volume::default(), bytes });
+                drops.add_taken(Dequeued { tenant: None, class: None, messages: 0, counted: Volume::default(), bytes });
                 filled += bytes;
                 continue;
             }
 
             let Some((tenant, slice)) = self.take_slice(left, now, out, drops) else { break };
             let Contents { messages, counted, .. } = slice.contents;
-            drops.take(Dequeued { tenant, class: Some(slice.class), messages, counted, bytes: slice.bytes });
+            drops.add_taken(Dequeued { tenant, class: Some(slice.class), messages, counted, bytes: slice.bytes });
             filled += slice.bytes;
             self.sent_messages += messages;
             self.sent_bytes += slice.bytes as u64;
@@ -404,7 +404,7 @@ impl SessionLanes {
                 let slice = self.classes.pop_slice(&self.config, max_bytes.min(turn_bytes), None, now, out, drops);
                 // All its frames may have expired.
                 let Some(slice) = slice else { continue };
-                self.observed.served_own(slice.bytes);
+                self.observed.charge_own(slice.bytes);
                 return Some((None, slice));
             };
             if let Some(slice) = self.observed.pop_slice(&self.config, tenant, max_bytes, now, out, drops) {
@@ -416,8 +416,8 @@ impl SessionLanes {
 
     /// Returns the time at which the first frame in a lane of the session's own tenant was queued, or `None` if the
     /// lane is empty.
-    pub fn since(&self, class: Class) -> Option<Time> {
-        self.classes.lane(class).since()
+    pub fn oldest_queued_at(&self, class: Class) -> Option<Time> {
+        self.classes.lane(class).oldest_queued_at()
     }
 
     /// Returns the one of these lanes whose first frame has arrived first. Times cannot tell that: all frames of a
@@ -442,7 +442,7 @@ impl SessionLanes {
     #[inline]
     fn note_progress(&mut self, class: Class, now: Time) {
         match class {
-            Class::Live => self.backpressure.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
+            Class::Live => self.backpressure.on_read(self.classes.lane(Class::Live).held(), self.live_max(), now),
             Class::Tele => {}
             Class::Ctrl | Class::Bulk => self.full_since = None,
         }

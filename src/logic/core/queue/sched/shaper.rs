@@ -13,7 +13,7 @@ const INTERVAL_MICROS: u64 = 200_000;
 /// it.
 const UNREPORTED_MICROS_MAX: u64 = 400_000;
 /// Divisor of the stated rate: the scheduler keeps at least this fraction, however much other traffic there is.
-const KEPT_ONE_IN: u64 = 4;
+const RATE_FLOOR_DIVISOR: u64 = 4;
 
 /// Token bucket for the bytes on the wire.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Shaper {
     /// Notes the bytes that a connection has had on the wire since its last report.
     pub(super) fn report(&mut self, wire_bytes: u64, now: Time) {
         let charged = wire_bytes.min(self.unreported_bytes);
-        let unreported_max = in_micros(self.rate, UNREPORTED_MICROS_MAX) + 2 * self.bucket.burst();
+        let unreported_max = bytes_in_micros(self.rate, UNREPORTED_MICROS_MAX) + 2 * self.bucket.burst();
         self.unreported_bytes = (self.unreported_bytes - charged).min(unreported_max);
         self.excess_bytes = self.excess_bytes.saturating_add(wire_bytes - charged);
 
@@ -62,7 +62,7 @@ impl Shaper {
         }
 
         // The next interval repays the excess with a lower rate. At most one more interval's worth is carried over.
-        let payable_max = in_micros(self.rate - self.rate / KEPT_ONE_IN, micros);
+        let payable_max = bytes_in_micros(self.rate - self.rate / RATE_FLOOR_DIVISOR, micros);
         let paid = self.excess_bytes.min(payable_max);
         self.excess_bytes = (self.excess_bytes - paid).min(payable_max);
         self.interval_began = Some(now);
@@ -72,6 +72,6 @@ impl Shaper {
 }
 
 /// Returns the bytes that a rate carries in a time.
-pub(super) fn in_micros(bytes_per_s: u64, micros: u64) -> u64 {
+pub(super) fn bytes_in_micros(bytes_per_s: u64, micros: u64) -> u64 {
     u64::try_from(u128::from(bytes_per_s) * u128::from(micros) / 1_000_000).unwrap_or(u64::MAX)
 }

@@ -56,7 +56,7 @@ impl ClassLanes {
     }
 
     fn push(&mut self, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
-        self.queue.push(&self.config, class, frame, Pressure { excess: 0, is_short: false }, now)
+        self.queue.push(&self.config, class, frame, Pressure { excess: 0, is_memory_short: false }, now)
     }
 
     fn pop_slice(&mut self, max: usize, now: Time, out: &mut Vec<Bytes>, drops: &mut Drops) -> Option<ClassSlice> {

@@ -87,7 +87,7 @@ impl Urgent {
     }
 
     pub(super) fn push(&mut self, frame: QueuedFrame) {
-        self.leading += usize::from(frame.order == Placement::Leading);
+        self.leading += usize::from(frame.placement == Placement::Leading);
         self.entries.push_back(Entry { frame, barriers: self.barriers_pushed, ack: None });
     }
 
@@ -115,11 +115,11 @@ impl Urgent {
     /// Returns the urgent frame that goes before the ordinary frame `next`. After `None`, the caller must send `next`.
     pub(super) fn pop_before(&mut self, next: Option<&QueuedFrame>) -> Option<QueuedFrame> {
         let is_ready = self.entries.front().is_some_and(|entry| entry.barriers <= self.barriers_sent);
-        let is_barrier = next.is_some_and(|next| next.order == Placement::Barrier);
-        let has_had_share = next.is_some_and(|next| self.overtaken_bytes >= next.len() && !self.leads(next));
+        let is_barrier = next.is_some_and(|next| next.placement == Placement::Barrier);
+        let has_had_share = next.is_some_and(|next| self.overtaken_bytes >= next.len() && !self.must_precede(next));
         if is_ready && (is_barrier || !has_had_share) {
             let frame = self.entries.pop_front()?.frame;
-            self.leading -= usize::from(frame.order == Placement::Leading);
+            self.leading -= usize::from(frame.placement == Placement::Leading);
             if next.is_some() {
                 self.overtaken_bytes += frame.len();
             }
@@ -134,8 +134,8 @@ impl Urgent {
 
     /// Returns true if a leading frame waits, and `frame` is no older than the first urgent one. So `frame` waits only
     /// for frames that were there before it.
-    fn leads(&self, frame: &QueuedFrame) -> bool {
-        self.has_leading() && self.entries.front().is_some_and(|first| first.frame.queued <= frame.queued)
+    fn must_precede(&self, frame: &QueuedFrame) -> bool {
+        self.has_leading() && self.entries.front().is_some_and(|first| first.frame.queued_at <= frame.queued_at)
     }
 
     pub(super) fn shrink_to(&mut self, frames: usize) {
@@ -156,7 +156,7 @@ mod tests {
     fn sent(words: &str) -> String {
         let mut lane = Lane::default();
         for (word, micros) in words.split(' ').zip(0..) {
-            let frame = QueuedFrame { queued: Time(micros), ..QueuedFrame::new(Bytes::from(word.to_owned())) };
+            let frame = QueuedFrame { queued_at: Time(micros), ..QueuedFrame::new(Bytes::from(word.to_owned())) };
             match *word.as_bytes() {
                 [b'!', ..] => lane.push(frame.pinned_as(Placement::Urgent)),
                 [b'^', ..] => lane.push(frame.pinned_as(Placement::Leading)),

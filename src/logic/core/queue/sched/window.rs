@@ -23,7 +23,7 @@
 //! added to the window: up to [`SEND_BURST_MICROS_MIN`] of the rate, or more if the rate falls otherwise. The full
 //! addition is not the default, because every tenant waits behind the bytes in the window.
 
-use super::shaper::in_micros;
+use super::shaper::bytes_in_micros;
 use crate::limits::{
     SEND_BURST_MICROS_MIN, SEND_WINDOW_BYTES_BASE, SEND_WINDOW_BYTES_INITIAL, SEND_WINDOW_PACKETS_FIRST,
     SEND_WINDOW_PACKETS_MIN,
@@ -39,8 +39,8 @@ mod stalls;
 
 use cap::Cap;
 use headroom::Headroom;
-use least_rtt::LeastRtt;
-use peaks::{NeededBurst, WindowedMax};
+use least_rtt::MinRtt;
+use peaks::{BurstAllowance, WindowedMax};
 use round::RoundSample;
 use stalls::Stalls;
 
@@ -82,8 +82,8 @@ pub struct SendWindow {
     configured: Option<u64>,
     rate: WindowedMax,
     burst: WindowedMax,
-    needed: NeededBurst,
-    rtt: Option<LeastRtt>,
+    needed: BurstAllowance,
+    rtt: Option<MinRtt>,
     round: Option<RoundSample>,
     headroom: Headroom,
     stalls: Stalls,
@@ -216,7 +216,7 @@ impl SendWindow {
     /// Applies acknowledgements: updates the estimates of the path, ends the round if it is due, and moves the window.
     pub fn on_delivered(&mut self, delivered: Delivered, now: Time) {
         let rtt_micros = delivered.rtt_micros.max(1);
-        let rtt = self.rtt.get_or_insert(LeastRtt::new(rtt_micros, now));
+        let rtt = self.rtt.get_or_insert(MinRtt::new(rtt_micros, now));
         rtt.add(rtt_micros, delivered.limited, now);
         let is_measuring = rtt.is_measuring();
         self.on_burst(delivered.bytes, now);
@@ -266,8 +266,8 @@ impl SendWindow {
             self.backoff = None;
             return self.slow_down(rate, now);
         }
-        if !round.is_limited && self.is_long_queue(round.least_rtt_micros) {
-            self.headroom.give_up();
+        if !round.is_limited && self.is_long_queue(round.min_rtt_micros) {
+            self.headroom.reset();
             self.slow_down(rate, now);
             return self.judge_backoff(round, now);
         }
@@ -295,7 +295,7 @@ impl SendWindow {
         // The start lasts while the rate grows by a quarter. Afterwards, the headroom probes for more.
         if self.full_rounds >= FULL_ROUNDS {
             self.needed.add(rate, now, self.max_period_micros());
-            self.headroom.fit(round, path_micros);
+            self.headroom.adjust(round, path_micros);
         } else if self.rate.value() >= self.full_rate.saturating_add(self.full_rate / 4) {
             self.full_rate = self.rate.value();
             self.full_rounds = 0;
@@ -342,7 +342,7 @@ impl SendWindow {
 
     /// Measures the burst: the acknowledged bytes beyond the rate, since a time at which there were none.
     fn on_burst(&mut self, bytes: u64, now: Time) {
-        let expected = in_micros(self.rate(), now.micros_since(self.burst_since));
+        let expected = bytes_in_micros(self.rate(), now.micros_since(self.burst_since));
         if self.burst_bytes <= expected || !self.is_full() {
             self.burst_since = now;
             self.burst_bytes = 0;
@@ -351,7 +351,7 @@ impl SendWindow {
         if !self.is_full() {
             return;
         }
-        let expected = in_micros(self.rate(), now.micros_since(self.burst_since));
+        let expected = bytes_in_micros(self.rate(), now.micros_since(self.burst_since));
         let ahead = self.burst_bytes.saturating_sub(expected).min(self.window());
         self.burst.add(ahead, now, self.max_period_micros());
     }
@@ -360,16 +360,16 @@ impl SendWindow {
     fn target(&self) -> u64 {
         let (Some(rtt), rate @ 1..) = (self.rtt, self.rate()) else { return SEND_WINDOW_BYTES_INITIAL };
         let rtt_micros = self.path_micros();
-        let filled = in_micros(rate, rtt_micros.saturating_add(QUEUE_MICROS));
+        let filled = bytes_in_micros(rate, rtt_micros.saturating_add(QUEUE_MICROS));
         let target = if rtt.is_measuring() {
-            in_micros(rate, rtt_micros).saturating_mul(3) / 4
+            bytes_in_micros(rate, rtt_micros).saturating_mul(3) / 4
         } else if self.is_in_lossy_tunnel() {
             // Delivered packets are acknowledged only when a lost one before them is repaired, and BBR needs a backlog.
             filled.saturating_mul(3)
         } else if self.is_full() {
             let burst_micros = if self.configured.is_some() { SEND_BURST_MICROS_MIN } else { self.needed.micros() };
-            let burst = self.burst.value().min(in_micros(rate, burst_micros));
-            filled.saturating_add(burst).saturating_add(in_micros(rate, self.headroom.micros()))
+            let burst = self.burst.value().min(bytes_in_micros(rate, burst_micros));
+            filled.saturating_add(burst).saturating_add(bytes_in_micros(rate, self.headroom.micros()))
         } else {
             // The rate is that of the last round, and the window has doubled since.
             filled.saturating_mul(4).max(SEND_WINDOW_BYTES_INITIAL)
@@ -397,7 +397,7 @@ impl SendWindow {
         if !self.was_congested {
             return usual;
         }
-        in_micros(self.rate(), LEAST_WINDOW_MICROS_MAX).clamp(usual / 2, usual)
+        bytes_in_micros(self.rate(), LEAST_WINDOW_MICROS_MAX).clamp(usual / 2, usual)
     }
 
     /// Returns true if a delay that varies has made the window small. The sender's own queue would be steady.

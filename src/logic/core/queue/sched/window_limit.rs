@@ -22,7 +22,7 @@ const STEPS_MAX: usize = 10;
 const LOST_PACKETS_MAX: u64 = 128;
 /// Time for which a bridge keeps steps that it does not need, in milliseconds. It covers the repair of losses, during
 /// which QUIC holds more bytes than are in flight.
-const KEPT_MS: u64 = 10_000;
+const UNUSED_STEPS_KEPT_MS: u64 = 10_000;
 
 /// State of a connection at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ impl WindowLimit {
     }
 
     /// Changes the limit by at most one step in each round trip.
-    pub fn follow(&mut self, sample: PathSample, pool: &Arc<Pool>, now: Time) {
+    pub fn update(&mut self, sample: PathSample, pool: &Arc<Pool>, now: Time) {
         if sample.in_flight_bytes >= self.bytes() / 2 {
             self.needed_at = now;
         }
@@ -65,7 +65,7 @@ impl WindowLimit {
         let lost_packets = sample.lost_packets.saturating_sub(self.lost_packets);
         self.lost_packets = sample.lost_packets;
 
-        if lost_packets >= LOST_PACKETS_MAX || now >= self.needed_at.plus_millis(KEPT_MS) {
+        if lost_packets >= LOST_PACKETS_MAX || now >= self.needed_at.plus_millis(UNUSED_STEPS_KEPT_MS) {
             self.steps.pop();
         // The limit grows when three quarters of it are in use.
         } else if sample.in_flight_bytes >= self.bytes() / 4 * 3 && self.steps.len() < STEPS_MAX {
@@ -77,7 +77,7 @@ impl WindowLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quota::memory::MemoryBounds;
+    use crate::quota::memory::MemoryLimits;
 
     const MIB: u64 = 1024 * 1024;
 
@@ -97,7 +97,7 @@ mod tests {
                 for _ in 0..6 {
                     let in_flight_bytes = self.limit.bytes().min(path_mib * MIB);
                     let sample = PathSample { in_flight_bytes, lost_packets: self.lost_packets, rtt_micros: 600_000 };
-                    self.limit.follow(sample, pool, self.now);
+                    self.limit.update(sample, pool, self.now);
                     self.now = self.now.plus_millis(100);
                 }
             }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     fn pool(mib: usize) -> Arc<Pool> {
-        Arc::new(Pool::new(MemoryBounds::of_node(mib * 1024 * 1024)))
+        Arc::new(Pool::new(MemoryLimits::of_node(mib * 1024 * 1024)))
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Pool;
-use crate::limits::{HANDSHAKES_MIN, HANDSHAKES_NODE_PARTS, ROUNDING_PARTS};
+use crate::limits::{HANDSHAKES_MIN, HANDSHAKES_NODE_DIVISOR, ROUNDING_DIVISOR};
 
 /// Divisor of a node's memory: all loans together take at most that part.
 const LOANS_NODE_PARTS: usize = 8;
@@ -31,7 +31,7 @@ impl Pool {
     /// Sets `bytes` aside, unless the budget for loans is spent or half of the node's memory is taken.
     #[must_use]
     pub fn lend(self: &Arc<Self>, bytes: usize) -> Option<Loan> {
-        let node_bytes = self.bounds().node_bytes;
+        let node_bytes = self.limits().node_bytes;
         if self.taken() + bytes > node_bytes / 2 {
             return None;
         }
@@ -50,7 +50,7 @@ impl Pool {
     /// Returns the number of bytes that are set aside, including those for the allocator's rounding of the queued
     /// messages.
     pub fn aside(&self) -> usize {
-        self.aside.load(Ordering::Relaxed) + self.used() / (ROUNDING_PARTS - 1)
+        self.aside.load(Ordering::Relaxed) + self.used() / (ROUNDING_DIVISOR - 1)
     }
 
     /// Returns the number of bytes that are used, reserved or set aside.
@@ -61,9 +61,9 @@ impl Pool {
     /// Returns the maximum number of unfinished handshakes for a listener that has `held` of them, and has set `bytes`
     /// aside for each. Handshakes must leave twice their memory free, but a few are always possible.
     pub fn handshakes_max(&self, held: usize, bytes: usize) -> usize {
-        let node_bytes = self.bounds().node_bytes;
+        let node_bytes = self.limits().node_bytes;
         let free = node_bytes.saturating_sub(self.taken().saturating_sub(held * bytes));
-        let limit_bytes = (free / HANDSHAKES_FREE_PARTS).max(node_bytes / HANDSHAKES_NODE_PARTS);
+        let limit_bytes = (free / HANDSHAKES_FREE_PARTS).max(node_bytes / HANDSHAKES_NODE_DIVISOR);
         (limit_bytes / bytes).max(HANDSHAKES_MIN)
     }
 }
@@ -92,13 +92,13 @@ mod tests {
         let account = account(&pool);
         let _queued = charge(&account, 300 * STEP);
         let store = pool.set_aside(400 * STEP);
-        assert_eq!(account.keep(), usize::MAX);
+        assert_eq!(account.stalled_holder_max(), usize::MAX);
         let sessions = pool.set_aside(200 * STEP);
-        assert_eq!(account.keep(), 150 * STEP);
+        assert_eq!(account.stalled_holder_max(), 150 * STEP);
         let more = pool.set_aside(900 * STEP);
-        assert_eq!((pool.unreserved(), account.keep()), (100 * STEP, 100 * STEP / 16 * 15));
+        assert_eq!((pool.unreserved(), account.stalled_holder_max()), (100 * STEP, 100 * STEP / 16 * 15));
         drop((store, sessions, more));
-        assert_eq!((pool.aside(), account.keep()), (75 * STEP, usize::MAX));
+        assert_eq!((pool.aside(), account.stalled_holder_max()), (75 * STEP, usize::MAX));
     }
 
     #[test]
@@ -113,7 +113,7 @@ mod tests {
         let mut queued = charge(&account(&pool), 1_920 * STEP);
         assert_eq!(pool.handshakes_max(0, STEP), 200);
         queued.set_held(4_000 * STEP);
-        assert_eq!(pool.handshakes_max(0, STEP), 3_000 / HANDSHAKES_NODE_PARTS);
+        assert_eq!(pool.handshakes_max(0, STEP), 3_000 / HANDSHAKES_NODE_DIVISOR);
         assert_eq!(pool.handshakes_max(0, 100 * STEP), HANDSHAKES_MIN);
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use hashbrown::HashMap;
 
 use super::Account;
-use crate::limits::{FAR_CACHES_FREE_PARTS, TENANT_RESERVED_BYTES_MIN};
+use crate::limits::{FAR_CACHES_FREE_DIVISOR, TENANT_RESERVED_BYTES_MIN};
 
 /// Party within a tenant to which memory is attributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -39,7 +39,7 @@ pub(crate) enum ClaimOutcome {
 
 /// Bytes that count against one client identity until this value is dropped. The claim reserves no memory itself.
 #[derive(Debug)]
-pub struct NameClaim {
+pub struct IdentityClaim {
     account: Arc<Account>,
     name: Option<u64>,
     claim: ClaimOutcome,
@@ -67,15 +67,15 @@ impl BytesByOwner {
 
 impl Account {
     /// Switches the limit per client identity on or off. Earlier reservations do not count against it.
-    pub(crate) fn set_limits_names(&self, limits_names: bool) {
-        self.limits_names.store(limits_names, Ordering::Relaxed);
+    pub(crate) fn set_limits_identities(&self, limits_names: bool) {
+        self.limits_identities.store(limits_names, Ordering::Relaxed);
     }
 
     /// Counts `bytes` that a client is about to reserve. `name` is the hash of its identity. Returns `None` if the
     /// identity would exceed its share.
     pub(crate) fn claim(&self, name: Option<u64>, bytes: usize) -> Option<ClaimOutcome> {
         let Some(name) = name else { return Some(ClaimOutcome::Free) };
-        if !self.limits_names.load(Ordering::Relaxed) {
+        if !self.limits_identities.load(Ordering::Relaxed) {
             return Some(ClaimOutcome::Free);
         }
         if self.claim_for(Owner::Client(name), bytes, 0) { Some(ClaimOutcome::Counted) } else { None }
@@ -84,7 +84,7 @@ impl Account {
     /// Reverses [`Self::claim`].
     pub(crate) fn unclaim(&self, claim: ClaimOutcome, name: Option<u64>, bytes: usize) {
         let (ClaimOutcome::Counted, Some(name)) = (claim, name) else { return };
-        self.names.lock().replace(Owner::Client(name), bytes, 0);
+        self.reserved_by_owner.lock().replace(Owner::Client(name), bytes, 0);
     }
 
     /// Counts `bytes` that an owner is about to reserve. Returns false if it would then exceed its share by more than
@@ -93,9 +93,9 @@ impl Account {
         let free_bytes = self.reservable(bytes).saturating_sub(self.reserved() + bytes);
         let share_bytes = match owner {
             Owner::Client(_) => free_bytes,
-            Owner::OtherBrokers => free_bytes / FAR_CACHES_FREE_PARTS,
+            Owner::OtherBrokers => free_bytes / FAR_CACHES_FREE_DIVISOR,
         };
-        let mut names = self.names.lock();
+        let mut names = self.reserved_by_owner.lock();
         let fits = names.held(owner) + bytes <= share_bytes.max(TENANT_RESERVED_BYTES_MIN) + excess_bytes;
         if fits {
             names.replace(owner, 0, bytes);
@@ -104,7 +104,7 @@ impl Account {
     }
 }
 
-impl NameClaim {
+impl IdentityClaim {
     /// Counts `bytes` against the client identity with the hash `name`. Returns `None` if the identity would exceed its
     /// share. A client without an identity has no limit.
     #[must_use]
@@ -114,7 +114,7 @@ impl NameClaim {
     }
 }
 
-impl Drop for NameClaim {
+impl Drop for IdentityClaim {
     fn drop(&mut self) {
         self.account.unclaim(self.claim, self.name, self.bytes);
     }
@@ -122,15 +122,15 @@ impl Drop for NameClaim {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{MemoryBounds, Pool, Reserved};
+    use super::super::{MemoryLimits, Pool, Reserved};
     use super::*;
 
     const MIB: usize = 1 << 20;
 
     /// Reserves one MiB after the other for a client, as long as it gets one.
-    fn take_all(account: &Arc<Account>, name: u64) -> Vec<(NameClaim, Reserved)> {
+    fn take_all(account: &Arc<Account>, name: u64) -> Vec<(IdentityClaim, Reserved)> {
         let take = || {
-            let claim = NameClaim::new(account, Some(name), MIB)?;
+            let claim = IdentityClaim::new(account, Some(name), MIB)?;
             let mut memory = Reserved::new(Arc::clone(account));
             memory.resize(MIB).then_some((claim, memory))
         };
@@ -139,25 +139,25 @@ mod tests {
 
     #[test]
     fn one_name_leaves_half_to_the_other_clients_of_a_fleet() {
-        let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: 1024 * MIB, tenant_bytes: 128 * MIB }));
+        let pool = Arc::new(Pool::new(MemoryLimits { node_bytes: 1024 * MIB, tenant_bytes: 128 * MIB }));
         let account = Arc::new(Account::new(pool));
         assert_eq!(take_all(&account, 1).len(), 64);
-        account.set_limits_names(true);
+        account.set_limits_identities(true);
         let gateway = take_all(&account, 1);
         assert_eq!((gateway.len(), take_all(&account, 2).len()), (32, 16));
         drop(gateway);
-        assert!(account.names.lock().0.is_empty());
+        assert!(account.reserved_by_owner.lock().0.is_empty());
     }
 
     #[test]
     fn a_growing_reservation_stops_at_the_share_of_its_owner() {
-        let pool = Arc::new(Pool::new(MemoryBounds { node_bytes: 1024 * MIB, tenant_bytes: 128 * MIB }));
+        let pool = Arc::new(Pool::new(MemoryLimits { node_bytes: 1024 * MIB, tenant_bytes: 128 * MIB }));
         let account = Arc::new(Account::new(pool));
         let grow = |owner| {
             let mut memory = Reserved::owned_by(Arc::clone(&account), owner);
             (1..).take_while(|mib| memory.resize(mib * MIB)).count()
         };
         assert_eq!((grow(Owner::Client(1)), grow(Owner::OtherBrokers)), (32, 16));
-        assert!(account.names.lock().0.is_empty());
+        assert!(account.reserved_by_owner.lock().0.is_empty());
     }
 }

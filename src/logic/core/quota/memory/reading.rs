@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Account, Charge, Owner};
-use crate::limits::{READING_NAMES_WITHOUT_CAPACITY, READING_NODE_PARTS, READING_TENANT_PARTS, RELIABLE_WAIT_MS_MAX};
+use crate::limits::{
+    READING_CLIENTS_WITHOUT_MEMORY, READING_NODE_DIVISOR, READING_TENANT_DIVISOR, RELIABLE_WAIT_MS_MAX,
+};
 use crate::time::Time;
 
 /// Response to a session's request for memory for a large message.
@@ -29,7 +31,7 @@ pub enum ReadGrant {
 ///
 /// A client identity gets an additional buffer only if the remaining free memory is at least the size of its other
 /// buffers. So one identity may use about half of the capacity, and its first message may have any size. If no memory
-/// is free, [`READING_NAMES_WITHOUT_CAPACITY`] identities of each tenant may still read one message each.
+/// is free, [`READING_CLIENTS_WITHOUT_MEMORY`] identities of each tenant may still read one message each.
 #[derive(Debug)]
 pub struct Reading {
     account: Arc<Account>,
@@ -37,14 +39,14 @@ pub struct Reading {
     charge: Charge,
     held: usize,
     /// Time since which the requested buffer has not been available.
-    short: Option<Time>,
+    waiting_since: Option<Time>,
 }
 
 impl Reading {
     /// Returns the state of a session without a buffer.
     #[must_use]
     pub fn new(account: Arc<Account>, owner: Owner) -> Self {
-        Self { charge: Charge::new(Arc::clone(&account)), account, owner, held: 0, short: None }
+        Self { charge: Charge::new(Arc::clone(&account)), account, owner, held: 0, waiting_since: None }
     }
 
     /// Returns the size of the buffer, in bytes.
@@ -53,31 +55,31 @@ impl Reading {
     }
 
     /// Requests a buffer of `bytes` in place of the current one.
-    pub fn ask(&mut self, bytes: usize, now: Time) -> ReadGrant {
+    pub fn request(&mut self, bytes: usize, now: Time) -> ReadGrant {
         if self.claim(bytes) {
-            self.short = None;
+            self.waiting_since = None;
             self.charge_for(bytes);
             return ReadGrant::Given;
         }
-        let since = *self.short.get_or_insert(now);
+        let since = *self.waiting_since.get_or_insert(now);
         if now < since.plus_millis(RELIABLE_WAIT_MS_MAX) { ReadGrant::Later } else { ReadGrant::Never }
     }
 
     /// Notes that the buffer has shrunk to `bytes`, which is no more than was granted.
-    pub fn keep(&mut self, bytes: usize) {
-        self.short = None;
+    pub fn shrink_to(&mut self, bytes: usize) {
+        self.waiting_since = None;
         if bytes < self.held {
-            self.account.readers.lock().replace(self.owner, self.held, bytes);
+            self.account.reading_by_owner.lock().replace(self.owner, self.held, bytes);
             self.charge_for(bytes);
         }
     }
 
     /// Counts a buffer of `bytes` for the owner. Returns false if it may not have one.
     fn claim(&self, bytes: usize) -> bool {
-        let mut readers = self.account.readers.lock();
+        let mut readers = self.account.reading_by_owner.lock();
         let other_buffers_bytes = readers.held(self.owner).saturating_sub(self.held);
         let fits = self.free_after(bytes).is_some_and(|free_bytes| other_buffers_bytes <= free_bytes);
-        let needs_no_capacity = other_buffers_bytes == 0 && readers.others(self.owner) < READING_NAMES_WITHOUT_CAPACITY;
+        let needs_no_capacity = other_buffers_bytes == 0 && readers.others(self.owner) < READING_CLIENTS_WITHOUT_MEMORY;
         if !fits && !needs_no_capacity {
             return false;
         }
@@ -90,8 +92,8 @@ impl Reading {
     fn free_after(&self, bytes: usize) -> Option<usize> {
         let pool = &self.account.pool;
         let free = |limit: usize, used: usize| limit.checked_sub(used.saturating_sub(self.held).saturating_add(bytes));
-        let of_tenant = free(self.account.budget(pool.used()) / READING_TENANT_PARTS, self.account.used())?;
-        let of_node = free(pool.unreserved() / READING_NODE_PARTS, pool.reading.load(Ordering::Relaxed))?;
+        let of_tenant = free(self.account.budget(pool.used()) / READING_TENANT_DIVISOR, self.account.used())?;
+        let of_node = free(pool.unreserved() / READING_NODE_DIVISOR, pool.reading.load(Ordering::Relaxed))?;
         Some(of_tenant.min(of_node))
     }
 
@@ -105,7 +107,7 @@ impl Reading {
 
 impl Drop for Reading {
     fn drop(&mut self) {
-        self.keep(0);
+        self.shrink_to(0);
     }
 }
 
@@ -128,7 +130,10 @@ mod tests {
     }
 
     fn begin(sessions: &mut [Reading], steps: usize) -> usize {
-        sessions.iter_mut().filter_map(|one| (one.ask(steps * STEP, at(0)) == ReadGrant::Given).then_some(())).count()
+        sessions
+            .iter_mut()
+            .filter_map(|one| (one.request(steps * STEP, at(0)) == ReadGrant::Given).then_some(()))
+            .count()
     }
 
     const fn at(millis: u64) -> Time {
@@ -140,19 +145,19 @@ mod tests {
         let pool = pool(10_000, 200);
         let (account, mut sessions) = sessions(&pool, 50);
         assert_eq!(begin(&mut sessions, 30), 3);
-        assert_eq!((account.used(), account.room()), (90 * STEP, usize::MAX));
+        assert_eq!((account.used(), account.holder_capacity()), (90 * STEP, usize::MAX));
         // A finished session makes room for the next one.
-        sessions[0].keep(0);
-        assert_eq!(sessions[10].ask(30 * STEP, at(0)), ReadGrant::Given);
-        assert_eq!(sessions[11].ask(30 * STEP, at(0)), ReadGrant::Later);
-        assert_eq!(sessions[12].ask(10 * STEP, at(0)), ReadGrant::Given, "there is room for less");
+        sessions[0].shrink_to(0);
+        assert_eq!(sessions[10].request(30 * STEP, at(0)), ReadGrant::Given);
+        assert_eq!(sessions[11].request(30 * STEP, at(0)), ReadGrant::Later);
+        assert_eq!(sessions[12].request(10 * STEP, at(0)), ReadGrant::Given, "there is room for less");
         // A buffer of another size replaces the first one.
-        assert_eq!(sessions[12].ask(11 * STEP, at(0)), ReadGrant::Later);
-        assert_eq!(sessions[12].ask(5 * STEP, at(0)), ReadGrant::Given);
-        sessions[12].keep(9 * STEP);
+        assert_eq!(sessions[12].request(11 * STEP, at(0)), ReadGrant::Later);
+        assert_eq!(sessions[12].request(5 * STEP, at(0)), ReadGrant::Given);
+        sessions[12].shrink_to(9 * STEP);
         assert_eq!(account.used(), 95 * STEP, "to keep gives nothing");
         drop(sessions);
-        assert_eq!((account.used(), account.readers.lock().others(Owner::OtherBrokers)), (0, 0));
+        assert_eq!((account.used(), account.reading_by_owner.lock().others(Owner::OtherBrokers)), (0, 0));
         assert_eq!((pool.used(), pool.reading.load(Ordering::Relaxed)), (0, 0));
     }
 
@@ -172,9 +177,9 @@ mod tests {
         let mut greedy = of_name(&account, 99, 25);
         assert_eq!(begin(&mut greedy, 64), 1);
         assert_eq!(begin(&mut neighbours, 64), 1, "they take turns");
-        neighbours[0].keep(0);
+        neighbours[0].shrink_to(0);
         assert_eq!(begin(&mut greedy, 64), 1, "it is the same one");
-        assert_eq!(neighbours[1].ask(64 * STEP, at(0)), ReadGrant::Given);
+        assert_eq!(neighbours[1].request(64 * STEP, at(0)), ReadGrant::Given);
     }
 
     #[test]
@@ -183,11 +188,11 @@ mod tests {
         let account = account(&pool);
         let mut sessions = of_name(&account, 1, 2);
         let _full = charge(&account, 20 * STEP);
-        assert_eq!(sessions[0].ask(64 * STEP, at(0)), ReadGrant::Given, "slow, but it goes on");
-        assert_eq!(sessions[0].ask(65 * STEP, at(0)), ReadGrant::Given, "it is the same one");
-        assert_eq!(sessions[1].ask(STEP, at(0)), ReadGrant::Later);
-        sessions[0].keep(0);
-        assert_eq!(sessions[1].ask(STEP, at(0)), ReadGrant::Given);
+        assert_eq!(sessions[0].request(64 * STEP, at(0)), ReadGrant::Given, "slow, but it goes on");
+        assert_eq!(sessions[0].request(65 * STEP, at(0)), ReadGrant::Given, "it is the same one");
+        assert_eq!(sessions[1].request(STEP, at(0)), ReadGrant::Later);
+        sessions[0].shrink_to(0);
+        assert_eq!(sessions[1].request(STEP, at(0)), ReadGrant::Given);
     }
 
     #[test]
@@ -197,7 +202,7 @@ mod tests {
         let begun: usize = stopped.iter_mut().map(|(_, sessions)| begin(sessions, 10)).sum();
         assert_eq!(begun, 25 + 2 * 9, "a quarter, most of it of the first, and two of each other one");
         let (calm, mut reads) = sessions(&pool, 3);
-        assert_eq!((begin(&mut reads, 10), calm.room()), (2, usize::MAX));
+        assert_eq!((begin(&mut reads, 10), calm.holder_capacity()), (2, usize::MAX));
     }
 
     #[test]
@@ -205,15 +210,15 @@ mod tests {
         let pool = pool(1_000, 10);
         let mut sessions = of_name(&account(&pool), 1, 2);
         let [one, other] = sessions.as_mut_slice() else { panic!() };
-        assert_eq!(other.ask(20 * STEP, at(0)), ReadGrant::Given);
-        assert_eq!(one.ask(20 * STEP, at(0)), ReadGrant::Later);
-        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX - 1)), ReadGrant::Later);
-        other.keep(0);
-        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX)), ReadGrant::Given);
-        one.keep(0);
-        assert_eq!(other.ask(20 * STEP, at(0)), ReadGrant::Given);
-        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX + 1)), ReadGrant::Later);
-        assert_eq!(one.ask(20 * STEP, at(2 * RELIABLE_WAIT_MS_MAX)), ReadGrant::Later);
-        assert_eq!(one.ask(20 * STEP, at(2 * RELIABLE_WAIT_MS_MAX + 1)), ReadGrant::Never);
+        assert_eq!(other.request(20 * STEP, at(0)), ReadGrant::Given);
+        assert_eq!(one.request(20 * STEP, at(0)), ReadGrant::Later);
+        assert_eq!(one.request(20 * STEP, at(RELIABLE_WAIT_MS_MAX - 1)), ReadGrant::Later);
+        other.shrink_to(0);
+        assert_eq!(one.request(20 * STEP, at(RELIABLE_WAIT_MS_MAX)), ReadGrant::Given);
+        one.shrink_to(0);
+        assert_eq!(other.request(20 * STEP, at(0)), ReadGrant::Given);
+        assert_eq!(one.request(20 * STEP, at(RELIABLE_WAIT_MS_MAX + 1)), ReadGrant::Later);
+        assert_eq!(one.request(20 * STEP, at(2 * RELIABLE_WAIT_MS_MAX)), ReadGrant::Later);
+        assert_eq!(one.request(20 * STEP, at(2 * RELIABLE_WAIT_MS_MAX + 1)), ReadGrant::Never);
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Account, Owner, Pool};
 use crate::limits::{
-    LIGHT_NODE_PARTS, MEMORY_STEP_BYTES, MESSAGES_NODE_PARTS, ROUNDING_PARTS, SPARE_RESERVED_PARTS,
+    LIGHT_NODE_DIVISOR, MEMORY_STEP_BYTES, MESSAGES_NODE_DIVISOR, ROUNDING_DIVISOR, SPARE_RESERVED_DIVISOR,
     TENANT_RESERVED_BYTES_MIN,
 };
 
@@ -26,15 +26,15 @@ impl Pool {
     /// Returns the memory for messages, in bytes: four fifths of the memory that is neither reserved nor set aside, but
     /// at least an eighth of the node's memory.
     pub fn unreserved(&self) -> usize {
-        let node_bytes = self.bounds().node_bytes;
+        let node_bytes = self.limits().node_bytes;
         let rest = node_bytes - self.reserved().min(node_bytes / 2);
         let free = rest.saturating_sub(self.aside.load(Ordering::Relaxed));
-        (free - free / ROUNDING_PARTS).max(node_bytes / MESSAGES_NODE_PARTS)
+        (free - free / ROUNDING_DIVISOR).max(node_bytes / MESSAGES_NODE_DIVISOR)
     }
 
     /// Returns true if messages exceed their memory by more than light tenants may add.
     fn is_overdrawn(&self) -> bool {
-        self.used() > self.unreserved() + self.bounds().node_bytes / LIGHT_NODE_PARTS
+        self.used() > self.unreserved() + self.limits().node_bytes / LIGHT_NODE_DIVISOR
     }
 }
 
@@ -56,7 +56,7 @@ impl Account {
 
     /// Returns the largest total that the tenant may have after it reserves `bytes` more.
     pub(super) fn reservable(&self, bytes: usize) -> usize {
-        let free = (self.pool.bounds().node_bytes / 2).saturating_sub(self.pool.reserved());
+        let free = (self.pool.limits().node_bytes / 2).saturating_sub(self.pool.reserved());
         (self.max() / 2).min(free.saturating_sub(bytes))
     }
 
@@ -134,7 +134,7 @@ impl Reserved {
     /// tenant's sessions and subscriptions.
     #[must_use]
     pub fn add_spare(&mut self, bytes: usize) -> bool {
-        let limit = self.account.reservable(bytes) / SPARE_RESERVED_PARTS;
+        let limit = self.account.reservable(bytes) / SPARE_RESERVED_DIVISOR;
         let fits = !self.account.pool.is_overdrawn() && self.account.reserve_within(limit, bytes);
         if fits {
             self.set(self.bytes + bytes);
@@ -145,7 +145,7 @@ impl Reserved {
     /// Changes the reservation to `bytes`, rounded up to whole steps, so that holders of many small items rarely touch
     /// shared counters. Returns false and changes nothing if that exceeds a limit.
     #[must_use]
-    pub fn cover(&mut self, bytes: usize) -> bool {
+    pub fn resize_in_steps(&mut self, bytes: usize) -> bool {
         let steps = bytes.next_multiple_of(MEMORY_STEP_BYTES);
         steps == self.bytes || self.resize(steps)
     }
@@ -181,7 +181,7 @@ impl Reserved {
         if old != new
             && let Some(owner) = self.owner
         {
-            self.account.names.lock().replace(owner, old, new);
+            self.account.reserved_by_owner.lock().replace(owner, old, new);
         }
     }
 }
@@ -195,12 +195,12 @@ impl Drop for Reserved {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quota::memory::{Charge, MemoryBounds};
+    use crate::quota::memory::{Charge, MemoryLimits};
 
     const MIB: usize = 1 << 20;
 
     fn accounts(node_bytes: usize, count: usize) -> (Arc<Pool>, Vec<Arc<Account>>) {
-        let pool = Arc::new(Pool::new(MemoryBounds { node_bytes, tenant_bytes: node_bytes }));
+        let pool = Arc::new(Pool::new(MemoryLimits { node_bytes, tenant_bytes: node_bytes }));
         let accounts = (0..count).map(|_| Arc::new(Account::new(Arc::clone(&pool)))).collect();
         (pool, accounts)
     }
@@ -229,13 +229,13 @@ mod tests {
     fn a_tenant_reserves_half_of_its_own_bound_and_has_the_rest_for_messages() {
         let (_, accounts) = accounts(1024 * MIB, 2);
         let [own, other] = accounts.as_slice() else { panic!() };
-        own.set_own(Some(32 * MIB as u64));
+        own.set_own_max(Some(32 * MIB as u64));
         assert_eq!(take_all(own), 16);
         let mut messages = Charge::new(Arc::clone(own));
         messages.set_held(16 * MIB);
-        assert_eq!((own.room(), other.room()), (usize::MAX, usize::MAX));
+        assert_eq!((own.holder_capacity(), other.holder_capacity()), (usize::MAX, usize::MAX));
         messages.set_held(17 * MIB);
-        assert_eq!((own.room(), other.room()), (16 * MIB, usize::MAX));
+        assert_eq!((own.holder_capacity(), other.holder_capacity()), (16 * MIB, usize::MAX));
     }
 
     #[test]

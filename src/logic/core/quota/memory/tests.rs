@@ -4,7 +4,7 @@ const STEP: usize = MEMORY_STEP_BYTES;
 const ALL: usize = usize::MAX;
 
 pub(super) fn pool(node_steps: usize, tenant_steps: usize) -> Arc<Pool> {
-    Arc::new(Pool::new(MemoryBounds { node_bytes: node_steps * STEP, tenant_bytes: tenant_steps * STEP }))
+    Arc::new(Pool::new(MemoryLimits { node_bytes: node_steps * STEP, tenant_bytes: tenant_steps * STEP }))
 }
 
 pub(super) fn account(pool: &Arc<Pool>) -> Arc<Account> {
@@ -40,15 +40,19 @@ fn a_tenant_that_holds_too_much_leaves_its_sessions_their_parts() {
     let calm = account(&pool);
     let mut hog = charge(&noisy, 8 * STEP);
     let second = charge(&noisy, 2 * STEP);
-    assert_eq!((noisy.room(), noisy.keep()), (ALL, ALL), "as much as it may is not too much");
+    assert_eq!((noisy.holder_capacity(), noisy.stalled_holder_max()), (ALL, ALL), "as much as it may is not too much");
     hog.set_held(9 * STEP);
-    assert_eq!((noisy.room(), noisy.keep()), (5 * STEP, 5 * STEP), "ten steps for two sessions");
-    assert_eq!(calm.room(), ALL, "nobody else is limited");
+    assert_eq!(
+        (noisy.holder_capacity(), noisy.stalled_holder_max()),
+        (5 * STEP, 5 * STEP),
+        "ten steps for two sessions"
+    );
+    assert_eq!(calm.holder_capacity(), ALL, "nobody else is limited");
     hog.set_held(8 * STEP);
-    assert_eq!(noisy.room(), ALL);
+    assert_eq!(noisy.holder_capacity(), ALL);
     drop(second);
     let many: Vec<_> = (0..20).map(|_| charge(&noisy, STEP)).collect();
-    assert_eq!(noisy.room(), STEP, "a step at least");
+    assert_eq!(noisy.holder_capacity(), STEP, "a step at least");
     drop(many);
 }
 
@@ -59,13 +63,17 @@ fn the_largest_account_of_a_scarce_pool_gives_way_first() {
     let calm = account(&pool);
     let mut hog = charge(&noisy, 60 * STEP);
     let _calm = charge(&calm, 10 * STEP);
-    assert_eq!((noisy.room(), calm.room()), (ALL, ALL), "seven eighths are not scarce");
+    assert_eq!((noisy.holder_capacity(), calm.holder_capacity()), (ALL, ALL), "seven eighths are not scarce");
     hog.set_held(61 * STEP);
-    assert_eq!(noisy.room(), 75 * STEP / 2, "its part of two, although it might have sixty");
-    assert_eq!(calm.room(), ALL, "below its part nothing is limited");
+    assert_eq!(noisy.holder_capacity(), 75 * STEP / 2, "its part of two, although it might have sixty");
+    assert_eq!(calm.holder_capacity(), ALL, "below its part nothing is limited");
     hog.set_held(70 * STEP);
-    assert_eq!((noisy.room(), calm.room()), (STEP, STEP), "what is used up is used up");
-    assert_eq!((noisy.keep(), calm.keep()), (75 * STEP / 2, ALL), "but only one of them gives up what it has");
+    assert_eq!((noisy.holder_capacity(), calm.holder_capacity()), (STEP, STEP), "what is used up is used up");
+    assert_eq!(
+        (noisy.stalled_holder_max(), calm.stalled_holder_max()),
+        (75 * STEP / 2, ALL),
+        "but only one of them gives up what it has"
+    );
 }
 
 #[test]
@@ -75,12 +83,16 @@ fn stalled_sessions_leave_room_for_the_bursts_of_one_that_reads() {
     let late = account(&pool);
     let _early: Vec<_> = (0..4).map(|_| charge(&early, 100 * STEP)).collect();
     let mut stalled = charge(&late, STEP);
-    while late.used() < late.room() {
+    while late.used() < late.holder_capacity() {
         stalled.set_held(late.used() + STEP);
     }
     assert_eq!(pool.used(), 601 * STEP, "of 640");
-    assert_eq!((early.room(), late.room()), (10 * STEP, 10 * STEP));
-    assert_eq!((early.keep(), late.keep()), (75 * STEP, ALL), "the larger tenant makes room");
+    assert_eq!((early.holder_capacity(), late.holder_capacity()), (10 * STEP, 10 * STEP));
+    assert_eq!(
+        (early.stalled_holder_max(), late.stalled_holder_max()),
+        (75 * STEP, ALL),
+        "the larger tenant makes room"
+    );
 }
 
 #[test]
@@ -89,12 +101,12 @@ fn a_light_tenant_has_room_when_others_have_used_up_the_pool() {
     let noisy = account(&pool);
     let light = account(&pool);
     let _hog = charge(&noisy, 330 * STEP);
-    assert_eq!((noisy.room(), light.room()), (STEP, ALL));
+    assert_eq!((noisy.holder_capacity(), light.holder_capacity()), (STEP, ALL));
     assert_eq!((noisy.is_tight(), light.is_tight()), (true, false));
     let mut held = charge(&light, 9 * STEP);
-    assert_eq!(light.room(), ALL);
+    assert_eq!(light.holder_capacity(), ALL);
     held.set_held(10 * STEP);
-    assert_eq!(light.room(), STEP, "half of a sixteenth, because there are two tenants");
+    assert_eq!(light.holder_capacity(), STEP, "half of a sixteenth, because there are two tenants");
 }
 
 #[test]
@@ -104,15 +116,15 @@ fn the_lesser_bound_of_node_and_section_counts() {
     let other = account(&pool);
     let mut held = charge(&own, 6 * STEP);
     let _others = charge(&other, 6 * STEP);
-    own.set_own(Some(5 * STEP as u64));
-    assert_eq!((own.max(), own.room(), own.keep()), (5 * STEP, 5 * STEP, 5 * STEP));
-    assert_eq!((other.max(), other.room()), (10 * STEP, ALL));
-    own.set_own(Some(50 * STEP as u64));
-    assert_eq!((own.max(), own.room()), (10 * STEP, ALL), "a section widens nothing");
+    own.set_own_max(Some(5 * STEP as u64));
+    assert_eq!((own.max(), own.holder_capacity(), own.stalled_holder_max()), (5 * STEP, 5 * STEP, 5 * STEP));
+    assert_eq!((other.max(), other.holder_capacity()), (10 * STEP, ALL));
+    own.set_own_max(Some(50 * STEP as u64));
+    assert_eq!((own.max(), own.holder_capacity()), (10 * STEP, ALL), "a section widens nothing");
     held.set_held(11 * STEP);
-    assert_eq!(own.room(), 10 * STEP);
-    own.set_own(None);
-    assert_eq!((own.max(), own.room()), (10 * STEP, 10 * STEP));
+    assert_eq!(own.holder_capacity(), 10 * STEP);
+    own.set_own_max(None);
+    assert_eq!((own.max(), own.holder_capacity()), (10 * STEP, 10 * STEP));
 }
 
 #[test]
@@ -120,10 +132,10 @@ fn bounds_change_for_accounts_in_use() {
     let pool = pool(100, 50);
     let account = account(&pool);
     let _held = charge(&account, 40 * STEP);
-    assert_eq!(account.room(), ALL);
-    pool.set(MemoryBounds::of_node(60 * STEP));
-    assert_eq!(pool.bounds().tenant_bytes, 30 * STEP);
-    assert_eq!(account.room(), 30 * STEP);
-    pool.set(MemoryBounds::of_node(200 * STEP));
-    assert_eq!(account.room(), ALL);
+    assert_eq!(account.holder_capacity(), ALL);
+    pool.set(MemoryLimits::of_node(60 * STEP));
+    assert_eq!(pool.limits().tenant_bytes, 30 * STEP);
+    assert_eq!(account.holder_capacity(), 30 * STEP);
+    pool.set(MemoryLimits::of_node(200 * STEP));
+    assert_eq!(account.holder_capacity(), ALL);
 }

@@ -27,14 +27,14 @@ pub trait Trim {
 }
 
 /// Returns the capacity to shrink to, or `None` if that is not worth a copy.
-const fn smaller(len: usize, capacity: usize) -> Option<usize> {
+const fn trimmed_capacity(len: usize, capacity: usize) -> Option<usize> {
     if capacity > SMALL_CAPACITY_MAX && len < capacity / SPARSE_PARTS { Some(HEADROOM_FACTOR * len) } else { None }
 }
 
 impl<T> Trim for Vec<T> {
     #[inline]
     fn trim(&mut self) {
-        if let Some(capacity) = smaller(self.len(), self.capacity()) {
+        if let Some(capacity) = trimmed_capacity(self.len(), self.capacity()) {
             self.shrink_to(capacity);
         }
     }
@@ -43,7 +43,7 @@ impl<T> Trim for Vec<T> {
 impl<T> Trim for VecDeque<T> {
     #[inline]
     fn trim(&mut self) {
-        if let Some(capacity) = smaller(self.len(), self.capacity()) {
+        if let Some(capacity) = trimmed_capacity(self.len(), self.capacity()) {
             self.shrink_to(capacity);
         }
     }
@@ -54,7 +54,7 @@ impl<K: Eq + Hash, V> Trim for HashMap<K, V> {
         // Removals can lower `capacity` without freeing anything, so the true capacity is estimated from the
         // allocation. Only half of it counts, because a hash table needs empty buckets and control bytes.
         let capacity = self.allocation_size() / size_of::<(K, V)>().max(1) / 2;
-        if let Some(capacity) = smaller(self.len(), capacity) {
+        if let Some(capacity) = trimmed_capacity(self.len(), capacity) {
             self.shrink_to(capacity);
         }
     }

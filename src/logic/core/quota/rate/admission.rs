@@ -6,7 +6,7 @@
 
 use parking_lot::Mutex;
 
-use super::Over;
+use super::OverLimit;
 
 /// Decision about the current request of a session. The protocol and the session's rate limiter share it.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ enum State {
     Undecided,
     #[default]
     Admitted,
-    Refused(Over),
+    Refused(OverLimit),
 }
 
 impl Admission {
@@ -30,7 +30,7 @@ impl Admission {
     ///
     /// # Errors
     /// The refusal of the first message, which holds for all others.
-    pub(super) fn is_undecided(&self) -> Result<bool, Over> {
+    pub(super) fn is_undecided(&self) -> Result<bool, OverLimit> {
         match *self.0.lock() {
             State::Undecided => Ok(true),
             State::Admitted => Ok(false),
@@ -39,7 +39,7 @@ impl Admission {
     }
 
     /// Notes the result of the first message.
-    pub(super) fn decide(&self, result: Result<(), Over>) {
+    pub(super) fn decide(&self, result: Result<(), OverLimit>) {
         *self.0.lock() = match result {
             Ok(()) => State::Admitted,
             Err(over) => State::Refused(over),

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 
-use super::limits::least;
-use super::{Dual, RateLimits};
+use super::limits::lower_limit;
+use super::{BucketPair, RateLimits};
 use crate::limits::{FREE_ACKS_MAX, FREE_ACKS_MIN, FREE_ACKS_PER_DELIVERY, RATE_LEASE_MICROS};
 use crate::name::Class;
 use crate::time::Time;
@@ -36,9 +36,9 @@ struct Buckets {
     limits: RateLimits,
     /// True if the buckets still have earlier limits. They change at the next request, when the time is known.
     stale: bool,
-    all: Dual,
+    all: BucketPair,
     /// Buckets that each class uses beside those of the whole tenant.
-    classes: [Dual; 4],
+    classes: [BucketPair; 4],
 }
 
 /// Messages and bytes that a session has taken and not used; `None` for no limit.
@@ -78,7 +78,7 @@ pub(super) struct Demand {
 
 /// Response to a [`Demand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Response {
     /// The message may proceed. The lease holds further tokens.
     Granted(Lease),
     /// The tokens are taken, and the message may proceed after this number of microseconds.
@@ -91,7 +91,7 @@ impl Ingress {
     /// Returns full buckets with these limits.
     #[must_use]
     pub fn new(limits: RateLimits) -> Self {
-        let buckets = Buckets { limits, stale: true, all: Dual::default(), classes: Default::default() };
+        let buckets = Buckets { limits, stale: true, all: BucketPair::default(), classes: Default::default() };
         Self {
             state: AtomicU32::new(u32::from(limits.is_limited())),
             free_acks: AtomicU32::new(FREE_ACKS_MIN),
@@ -108,7 +108,7 @@ impl Ingress {
             if !limits.is_limited() {
                 // Without limits, no request updates the buckets. They are reset here, because later limits must start
                 // with full buckets.
-                buckets.all = Dual::default();
+                buckets.all = BucketPair::default();
                 buckets.classes = Default::default();
             }
             let changes = self.state.load(Ordering::Relaxed) & !LIMITED;
@@ -144,20 +144,24 @@ impl Ingress {
     }
 
     /// Refunds the tokens in `held`, and then takes the tokens for one message.
-    pub(super) fn ask(&self, demand: &Demand, held: Lease, now: Time) -> Answer {
+    pub(super) fn request(&self, demand: &Demand, held: Lease, now: Time) -> Response {
         let mut buckets = self.buckets.lock();
-        buckets.renew(now);
+        buckets.apply_limits(now);
         buckets.refund(demand.class, held.unused());
         // Only the tenant's buckets keep a floor for other classes, because no other class uses those of this class.
         let tenant_micros = buckets.all.wait_micros(demand.tokens, demand.waits, now);
         let class_micros = demand.class.of_mut(&mut buckets.classes).wait_micros(demand.tokens, false, now);
         let wait = tenant_micros.max(class_micros).max(demand.own_micros);
         if wait > demand.wait_micros_max {
-            return Answer::Over(wait);
+            return Response::Over(wait);
         }
 
         buckets.charge(demand.class, demand.tokens, now);
-        if wait > 0 { Answer::Reserved(wait) } else { Answer::Granted(buckets.lease(demand.class, demand.waits, now)) }
+        if wait > 0 {
+            Response::Reserved(wait)
+        } else {
+            Response::Granted(buckets.lease(demand.class, demand.waits, now))
+        }
     }
 
     pub(super) fn refund(&self, class: Class, unused: [u64; 2]) {
@@ -167,18 +171,18 @@ impl Ingress {
 
 impl Buckets {
     /// Applies changed limits to the buckets.
-    fn renew(&mut self, now: Time) {
+    fn apply_limits(&mut self, now: Time) {
         if !std::mem::take(&mut self.stale) {
             return;
         }
         let RateLimits { messages_per_s, bytes_per_s, burst_ms, live_percent, ctrl_percent, .. } = self.limits;
         let part = |percent: u8| {
-            [messages_per_s, bytes_per_s].map(|rate| rate.map(|rate| limit(share(rate, percent), burst_ms)))
+            [messages_per_s, bytes_per_s].map(|rate| rate.map(|rate| rate_and_burst(share(rate, percent), burst_ms)))
         };
-        self.all.adapt(part(100), now);
+        self.all.set_limits(part(100), now);
         for (class, percent) in [(Class::Live, live_percent), (Class::Ctrl, ctrl_percent)] {
             let limits = if percent < 100 { part(percent) } else { [None; 2] };
-            class.of_mut(&mut self.classes).adapt(limits, now);
+            class.of_mut(&mut self.classes).set_limits(limits, now);
         }
     }
 
@@ -196,7 +200,7 @@ impl Buckets {
     fn lease(&mut self, class: Class, keeps_floor: bool, now: Time) -> Lease {
         let [messages, bytes] = self.all.spare(RATE_LEASE_MICROS, keeps_floor, now);
         let [class_messages, class_bytes] = class.of_mut(&mut self.classes).spare(RATE_LEASE_MICROS, false, now);
-        let lease = Lease([least(messages, class_messages), least(bytes, class_bytes)]);
+        let lease = Lease([lower_limit(messages, class_messages), lower_limit(bytes, class_bytes)]);
         self.charge(class, lease.unused(), now);
         lease
     }
@@ -208,6 +212,6 @@ fn share(rate: u64, percent: u8) -> u64 {
 }
 
 /// Returns a rate with its burst, the tokens of `burst_ms`.
-pub(super) fn limit(rate: u64, burst_ms: u32) -> (u64, u64) {
+pub(super) fn rate_and_burst(rate: u64, burst_ms: u32) -> (u64, u64) {
     (rate, rate.saturating_mul(u64::from(burst_ms)) / 1000)
 }

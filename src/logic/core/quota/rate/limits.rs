@@ -39,12 +39,12 @@ impl RateLimits {
 
     /// Returns these limits, lowered to the broker's maximums for any tenant and session.
     #[must_use]
-    pub fn within(self, bounds: &RateBounds) -> Self {
+    pub fn within(self, bounds: &RateCeilings) -> Self {
         Self {
-            messages_per_s: least(self.messages_per_s, bounds.tenant_messages_per_s),
-            bytes_per_s: least(self.bytes_per_s, bounds.tenant_bytes_per_s),
-            session_messages_per_s: least(self.session_messages_per_s, bounds.session_messages_per_s),
-            session_bytes_per_s: least(self.session_bytes_per_s, bounds.session_bytes_per_s),
+            messages_per_s: lower_limit(self.messages_per_s, bounds.tenant_messages_per_s),
+            bytes_per_s: lower_limit(self.bytes_per_s, bounds.tenant_bytes_per_s),
+            session_messages_per_s: lower_limit(self.session_messages_per_s, bounds.session_messages_per_s),
+            session_bytes_per_s: lower_limit(self.session_bytes_per_s, bounds.session_bytes_per_s),
             ..self
         }
     }
@@ -107,7 +107,7 @@ impl Default for RateLimits {
 
 /// One broker's maximums for the rate limits of any tenant and session. `None` means no maximum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RateBounds {
+pub struct RateCeilings {
     /// Messages per second of one tenant.
     pub tenant_messages_per_s: Option<u64>,
     /// Bytes per second of one tenant.
@@ -119,7 +119,7 @@ pub struct RateBounds {
 }
 
 /// Returns the lower limit.
-pub(super) fn least(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+pub(super) fn lower_limit(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).min()
 }
 
@@ -130,8 +130,8 @@ mod tests {
     #[test]
     fn a_broker_only_narrows() {
         let limits = RateLimits { messages_per_s: Some(10), session_bytes_per_s: Some(5), ..RateLimits::NONE };
-        assert_eq!(limits.within(&RateBounds::default()), limits);
-        let bounds = RateBounds {
+        assert_eq!(limits.within(&RateCeilings::default()), limits);
+        let bounds = RateCeilings {
             tenant_messages_per_s: Some(20),
             tenant_bytes_per_s: Some(7),
             session_messages_per_s: None,

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::TokenBucket;
 use crate::deny::Deny;
-use crate::limits::{CONNECTION_LOGS_PER_SECOND, DENY_LOGS_PER_SECOND, LOG_SUMMARY_MS, WAITING_LINES_MAX};
+use crate::limits::{CONNECTION_LOGS_PER_SECOND, DENY_LOGS_PER_SECOND, LOG_SUMMARY_MS, WITHHELD_LOG_LINES_MAX};
 use crate::outcome::{ClientNames, FailingPublishers, RefusedClients};
 use crate::time::Time;
 
@@ -15,7 +15,7 @@ use crate::time::Time;
 #[derive(Debug)]
 pub struct LineLimit {
     bucket: Mutex<TokenBucket>,
-    left_out: AtomicU64,
+    omitted: AtomicU64,
 }
 
 impl LineLimit {
@@ -23,21 +23,21 @@ impl LineLimit {
     #[must_use]
     pub fn new(per_second: u32) -> Self {
         let bucket = TokenBucket::new(per_second.into(), per_second.into(), Time(0));
-        Self { bucket: Mutex::new(bucket), left_out: AtomicU64::new(0) }
+        Self { bucket: Mutex::new(bucket), omitted: AtomicU64::new(0) }
     }
 
     /// Returns true if a line may be written now. Otherwise it is counted as omitted.
     pub fn allow(&self, now: Time) -> bool {
         let allowed = self.bucket.lock().take(1, now).is_ok();
         if !allowed {
-            self.left_out.fetch_add(1, Ordering::Relaxed);
+            self.omitted.fetch_add(1, Ordering::Relaxed);
         }
         allowed
     }
 
     /// Returns the number of lines omitted since the last call.
-    pub fn take_left_out(&self) -> u64 {
-        self.left_out.swap(0, Ordering::Relaxed)
+    pub fn take_omitted(&self) -> u64 {
+        self.omitted.swap(0, Ordering::Relaxed)
     }
 }
 
@@ -61,10 +61,10 @@ impl RareLine {
 pub struct WaitingLines(Mutex<Vec<String>>);
 
 impl WaitingLines {
-    /// Adds a line, unless [`WAITING_LINES_MAX`] are waiting.
+    /// Adds a line, unless [`WITHHELD_LOG_LINES_MAX`] are waiting.
     pub fn push(&self, line: String) {
         let mut lines = self.0.lock();
-        if lines.len() < WAITING_LINES_MAX {
+        if lines.len() < WITHHELD_LOG_LINES_MAX {
             lines.push(line);
         }
     }
@@ -91,22 +91,22 @@ pub struct TenantLines {
     /// Clients whose messages are never delivered.
     pub publishers: FailingPublishers,
     /// Agent and subject of the last DENY line for each reason.
-    refusals: Mutex<BTreeMap<Deny, String>>,
+    last_refusals: Mutex<BTreeMap<Deny, String>>,
     /// Clients that a limit has refused, by the reason, and by whether they were within their shares.
-    refused: Mutex<BTreeMap<(Deny, bool), RefusedClients>>,
+    refused_clients: Mutex<BTreeMap<(Deny, bool), RefusedClients>>,
 }
 
 impl TenantLines {
     /// Notes that a limit has refused the client whose name has this hash. `cause` is the reason, and whether the
     /// client was within its share.
     pub(crate) fn note_client(&self, cause: (Deny, bool), hash: u64, name: impl FnOnce() -> String, now: Time) {
-        self.refused.lock().entry(cause).or_default().note(hash, name, now);
+        self.refused_clients.lock().entry(cause).or_default().note(hash, name, now);
     }
 
     /// Returns the clients that a limit has recently refused, within or above their shares, and the time of the last
     /// refusal.
     pub fn refused_clients(&self, reason: Deny, is_within_share: bool, now: Time) -> Option<(ClientNames, Time)> {
-        let mut refused = self.refused.lock();
+        let mut refused = self.refused_clients.lock();
         let clients = refused.get_mut(&(reason, is_within_share))?;
         let names = clients.recent(now);
         if names.is_empty() {
@@ -117,12 +117,12 @@ impl TenantLines {
 
     /// Records a logged refusal for the dashboard.
     pub(crate) fn note_refusal(&self, reason: Deny, text: String) {
-        self.refusals.lock().insert(reason, text);
+        self.last_refusals.lock().insert(reason, text);
     }
 
     /// Returns the text of the last recorded refusal with this reason.
     pub fn last_refusal(&self, reason: Deny) -> Option<String> {
-        self.refusals.lock().get(&reason).cloned()
+        self.last_refusals.lock().get(&reason).cloned()
     }
 }
 
@@ -135,8 +135,8 @@ impl Default for TenantLines {
             withheld: RareLine::default(),
             seals: RareLine::default(),
             publishers: FailingPublishers::default(),
-            refusals: Mutex::default(),
-            refused: Mutex::default(),
+            last_refusals: Mutex::default(),
+            refused_clients: Mutex::default(),
         }
     }
 }
@@ -156,7 +156,7 @@ mod tests {
     fn lines_above_the_limit_are_counted_once() {
         let limit = LineLimit::new(2);
         let allowed = (0..10).filter(|_| limit.allow(Time(5))).count();
-        assert_eq!((allowed, limit.take_left_out(), limit.take_left_out()), (2, 8, 0));
+        assert_eq!((allowed, limit.take_omitted(), limit.take_omitted()), (2, 8, 0));
         assert!(limit.allow(Time(5 + 500_000)) && !limit.allow(Time(5 + 500_001)));
     }
 }

@@ -46,7 +46,7 @@ struct Search<'v, V> {
     /// Path to the node at which the search has paused. It is cleared when the search reaches that node again.
     resume_at: Option<NodePath>,
     /// True if filters that begin with a wildcard are skipped.
-    named: bool,
+    skips_leading_wildcards: bool,
 }
 
 impl Trie {
@@ -71,8 +71,8 @@ impl Trie {
                 None
             }
         };
-        let mut search = Search { visitor, stars: 0, resume_at, named: skips_leading_wildcards };
-        search.child(&self.wild, Some(name.as_str()), 0)
+        let mut search = Search { visitor, stars: 0, resume_at, skips_leading_wildcards };
+        search.child(&self.wildcards, Some(name.as_str()), 0)
     }
 }
 
@@ -82,7 +82,7 @@ impl<'t, V: Visitor<'t>> Search<'_, V> {
         if child.is_empty() {
             return ControlFlow::Continue(());
         }
-        let skips_wildcards = self.named && tokens == 0;
+        let skips_wildcards = self.skips_leading_wildcards && tokens == 0;
         // Nodes above the bookmark were visited before the pause, so a resumed search only passes through them.
         let resume_at = self.resume_at.filter(|path| path.tokens > tokens);
         if resume_at.is_none() {

@@ -12,7 +12,7 @@ type Visit<'v> = &'v mut dyn FnMut(&str, &Leaf) -> ControlFlow<()>;
 impl Trie {
     /// Calls `visit` for each filter.
     pub(in crate::table) fn walk(&self, visit: Visit<'_>) -> ControlFlow<()> {
-        walk_child(&self.wild, &mut String::new(), visit)?;
+        walk_child(&self.wildcards, &mut String::new(), visit)?;
         self.literals.walk(&mut |filter, leaf| visit(filter.as_str(), leaf))
     }
 }
@@ -22,13 +22,13 @@ fn walk_child(child: &Child, path: &mut String, visit: Visit<'_>) -> ControlFlow
     match child {
         Child::Nothing => ControlFlow::Continue(()),
         Child::Here(leaf) => visit_leaf(leaf, path, visit),
-        Child::Tail(leaf) => below(path, ">", |path| visit_leaf(leaf, path, visit)),
+        Child::Tail(leaf) => with_token(path, ">", |path| visit_leaf(leaf, path, visit)),
         Child::Node(node) => {
             visit_leaf(&node.here, path, visit)?;
-            below(path, ">", |path| visit_leaf(&node.tail, path, visit))?;
-            below(path, "*", |path| walk_child(&node.star, path, visit))?;
+            with_token(path, ">", |path| visit_leaf(&node.tail, path, visit))?;
+            with_token(path, "*", |path| walk_child(&node.star, path, visit))?;
             node.children.walk(&mut |token, child| {
-                below(path, &String::from_utf8_lossy(token.text()), |path| walk_child(child, path, visit))
+                with_token(path, &String::from_utf8_lossy(token.text()), |path| walk_child(child, path, visit))
             })
         }
     }
@@ -42,7 +42,7 @@ fn visit_leaf(leaf: &Leaf, path: &str, visit: Visit<'_>) -> ControlFlow<()> {
 }
 
 /// Calls `walk` with one more token in the path.
-fn below(path: &mut String, token: &str, walk: impl FnOnce(&mut String) -> ControlFlow<()>) -> ControlFlow<()> {
+fn with_token(path: &mut String, token: &str, walk: impl FnOnce(&mut String) -> ControlFlow<()>) -> ControlFlow<()> {
     let length = path.len();
     path.push('.');
     path.push_str(token);

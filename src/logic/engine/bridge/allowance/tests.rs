@@ -27,31 +27,39 @@ fn tell(to: &mut Allowance, frames: Vec<AllowedUpdate>) -> Option<AllowedApplied
 
 #[test]
 fn tenants_are_sent_only_after_the_other_end_accepts_them_in_any_order_of_updates() {
-    assert_eq!(keys(&agreed(&[1, 2], &[1, 3]).accepts()), [1], "only one is allowed by both");
+    assert_eq!(keys(&agreed(&[1, 2], &[1, 3]).accepted_tenants()), [1], "only one is allowed by both");
     let mut a = agreed(&[1], &[1]);
     let mut b = agreed(&[1], &[1]);
     let from_a = a.change(own(&[1, 2]), (1, 2), 2);
-    assert_eq!((keys(&a.sends()), keys(&a.accepts())), (vec![1], vec![1]), "b is not known to allow it");
+    assert_eq!(
+        (keys(&a.sendable_tenants()), keys(&a.accepted_tenants())),
+        (vec![1], vec![1]),
+        "b is not known to allow it"
+    );
     let answer = tell(&mut b, from_a).unwrap();
-    assert_eq!(keys(&b.accepts()), [1], "it does not know the tenant yet");
+    assert_eq!(keys(&b.accepted_tenants()), [1], "it does not know the tenant yet");
     assert!(a.on_applied(&answer));
-    assert_eq!(keys(&a.sends()), [1]);
+    assert_eq!(keys(&a.sendable_tenants()), [1]);
     let from_b = b.change(own(&[1, 2]), (1, 2), 2);
-    assert_eq!((keys(&b.sends()), keys(&b.accepts())), (vec![1], vec![1, 2]), "it accepts before it says so");
+    assert_eq!(
+        (keys(&b.sendable_tenants()), keys(&b.accepted_tenants())),
+        (vec![1], vec![1, 2]),
+        "it accepts before it says so"
+    );
     let answer = tell(&mut a, from_b).unwrap();
-    assert_eq!((keys(&a.sends()), keys(&a.accepts())), (vec![1, 2], vec![1, 2]));
+    assert_eq!((keys(&a.sendable_tenants()), keys(&a.accepted_tenants())), (vec![1, 2], vec![1, 2]));
     assert!(b.on_applied(&answer));
-    assert_eq!(keys(&b.sends()), [1, 2]);
+    assert_eq!(keys(&b.sendable_tenants()), [1, 2]);
 }
 
 #[test]
 fn one_end_takes_away_at_once() {
     let mut a = agreed(&[1, 2], &[1, 2]);
     let frames = a.change(own(&[1]), (1, 2), 2);
-    assert_eq!((keys(&a.sends()), keys(&a.accepts())), (vec![1], vec![1]));
+    assert_eq!((keys(&a.sendable_tenants()), keys(&a.accepted_tenants())), (vec![1], vec![1]));
     let mut b = agreed(&[1, 2], &[1, 2]);
     tell(&mut b, frames);
-    assert_eq!((keys(&b.sends()), keys(&b.accepts())), (vec![1], vec![1]));
+    assert_eq!((keys(&b.sendable_tenants()), keys(&b.accepted_tenants())), (vec![1], vec![1]));
 }
 
 #[test]
@@ -71,9 +79,9 @@ fn sets_of_any_size_arrive_whole_and_are_sent_once() {
     let mut b = Allowance::agreed(many, PeerSet::default(), 1, NOW);
     let mut parts = frames.into_iter();
     assert_eq!(b.on_update(parts.next().unwrap(), NOW), Ok(None));
-    assert_eq!(b.accepts().len(), 0, "half a set counts for nothing");
+    assert_eq!(b.accepted_tenants().len(), 0, "half a set counts for nothing");
     tell(&mut b, parts.collect());
-    assert_eq!(b.accepts().len(), 5000);
+    assert_eq!(b.accepted_tenants().len(), 5000);
     assert_eq!(agreed(&[1], &[1]).change(Vec::new(), (1, 1), 2).len(), 1, "an empty set is told, too");
 }
 
@@ -83,7 +91,7 @@ fn answers_to_sets_that_were_never_sent_change_nothing() {
     a.change(own(&[1, 2, 3]), (1, 2), 2);
     assert!(!a.on_applied(&AllowedApplied { generation: 0 }));
     assert!(!a.on_applied(&AllowedApplied { generation: 99 }));
-    assert_eq!(keys(&a.sends()), [1, 2]);
+    assert_eq!(keys(&a.sendable_tenants()), [1, 2]);
 }
 
 #[test]

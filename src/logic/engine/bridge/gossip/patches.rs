@@ -53,7 +53,7 @@ impl Gossip {
     /// something about the base.
     pub(super) fn patched_section(&mut self, piece: &EncodedSection) -> Bytes {
         let earlier = |base: &Arc<HeldBundle>| {
-            let old = base.piece_of(&piece.section.tenant)?;
+            let old = base.section_of(&piece.section.tenant)?;
             let fits = old.digest != piece.digest && old.section.edges.contains(&self.edge);
             fits.then(|| (old.digest, old.bytes.clone()))
         };
@@ -78,7 +78,8 @@ impl Gossip {
     /// for the whole.
     pub fn restore(&mut self, arrival: Arrival, holding: &HeldBundle) -> Option<Arrival> {
         let Some(rest) = arrival.bytes.strip_prefix(MARK) else { return Some(arrival) };
-        let restored = rest.split_first_chunk().and_then(|(base, patch)| patch::restore(&held(holding, base)?, patch));
+        let restored =
+            rest.split_first_chunk().and_then(|(base, patch)| patch::restore(&find_base(holding, base)?, patch));
         if restored.is_none() && holding.wants(&arrival.digest) {
             self.wanted.insert(arrival.digest);
         }
@@ -87,10 +88,10 @@ impl Gossip {
 }
 
 /// Returns the head in force, or a section that awaits its successor.
-fn held(holding: &HeldBundle, digest: &[u8; 32]) -> Option<Bytes> {
+fn find_base(holding: &HeldBundle, digest: &[u8; 32]) -> Option<Bytes> {
     if holding.signed().digest == *digest {
         return head_file(holding.signed());
     }
-    let mut earlier = holding.earlier().iter().flat_map(|group| group.pieces.values());
+    let mut earlier = holding.earlier().iter().flat_map(|group| group.sections.values());
     earlier.find(|piece| piece.digest == *digest).map(|piece| piece.bytes.clone())
 }

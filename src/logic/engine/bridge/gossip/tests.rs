@@ -21,7 +21,7 @@ fn signed(version: u64, mark: u8, pieces: &[EncodedSection]) -> SignedHead {
     head.version = version;
     head.roots = vec![KeyId([9; 32])];
     head.nodes.iter_mut().for_each(|node| node.issuers = vec![KeyId([1; 32])]);
-    head.list(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
+    head.set_sections(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
     SignedHead {
         head,
         digest: [mark; 32],
@@ -52,7 +52,7 @@ impl End {
 
     fn look(&mut self) {
         let configured = self.configured;
-        self.gossip.look(&self.holding, |tenant| Self::allows(tenant, configured), NOW);
+        self.gossip.sync_with_bundle(&self.holding, |tenant| Self::allows(tenant, configured), NOW);
     }
 
     fn next(&mut self) -> Option<Control> {
@@ -77,7 +77,7 @@ impl End {
                         if !Self::allows(&piece.section.tenant, self.configured) {
                             return self.gossip.decline(piece.digest);
                         }
-                        self.holding.with([piece.clone()]).unwrap()
+                        self.holding.with_sections([piece.clone()]).unwrap()
                     };
                 }
             }
@@ -110,7 +110,7 @@ fn a_newer_bundle_reaches_the_other_end_with_the_sections_of_this_edge_only() {
     let mut b = End::new(1, &old, &old[..1]);
     a.holding = a.holding.renewed(head.clone(), new.to_vec(), true, UnixTime(0)).unwrap();
     run(&mut a, &mut b, std::slice::from_ref(&head), &new);
-    let sections: BTreeSet<_> = b.holding.pieces().map(|piece| piece.section.tenant.to_string()).collect();
+    let sections: BTreeSet<_> = b.holding.sections().map(|piece| piece.section.tenant.to_string()).collect();
     assert_eq!(sections, ["acme", "come"].map(str::to_owned).into(), "a narrowing and a widening; beta is not for b");
     assert_eq!(b.holding.signed().head.version, 2);
     assert!(!b.holding.bundle().edge_allows(&label("one"), "acme") && b.holding.awaited().next().is_none());
@@ -178,7 +178,7 @@ fn a_refused_head_is_not_requested_again_and_an_older_one_never() {
     a.look();
     a.gossip.on_notice(BundleNotice { epoch: 1, version: 5, digest: [9; 32] }, &a.holding, NOW);
     assert!(!asks(&mut a));
-    a.gossip.look(&a.holding, |_| true, Time::from_millis(BUNDLE_TRANSFER_MS_MAX));
+    a.gossip.sync_with_bundle(&a.holding, |_| true, Time::from_millis(BUNDLE_TRANSFER_MS_MAX));
     assert!(asks(&mut a), "after a while it is tried again: what was wrong may have been here");
 }
 
@@ -189,13 +189,13 @@ fn a_section_that_configuration_kept_off_is_asked_for_when_that_changes() {
     let mut b = End::new(1, &pieces, &[]);
     b.configured = "beta";
     run(&mut a, &mut b, &[], &pieces);
-    assert_eq!((b.arrived.len(), b.holding.pieces().count()), (1, 0));
+    assert_eq!((b.arrived.len(), b.holding.sections().count()), (1, 0));
     run(&mut a, &mut b, &[], &pieces);
     assert_eq!(b.arrived.len(), 1, "once is enough");
     b.configured = "";
-    b.gossip.reconsider();
+    b.gossip.retry_declined();
     run(&mut a, &mut b, &[], &pieces);
-    assert_eq!(b.holding.pieces().count(), 1);
+    assert_eq!(b.holding.sections().count(), 1);
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn missing_parts_are_requested_again() {
     assert!(asks(&mut a));
     a.look();
     assert!(!asks(&mut a), "once is enough while there is hope");
-    a.gossip.look(&a.holding, |_| true, Time::from_millis(BUNDLE_TRANSFER_MS_MAX));
+    a.gossip.sync_with_bundle(&a.holding, |_| true, Time::from_millis(BUNDLE_TRANSFER_MS_MAX));
     assert!(asks(&mut a));
 }
 

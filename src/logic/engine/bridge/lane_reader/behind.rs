@@ -41,7 +41,7 @@ impl LaneBacklog {
     }
 
     /// Records the work done in the turn at `now`.
-    pub(super) const fn worked(&mut self, now: Time, work: Work) {
+    pub(super) const fn record_work(&mut self, now: Time, work: Work) {
         self.turn = Some((now, work));
     }
 
@@ -61,7 +61,7 @@ impl LaneBacklog {
 
     /// Appends a frame and returns the number of data frames dropped for lack of capacity. `is_scarce` is true if all
     /// lanes of the bridge together hold too much.
-    pub(super) fn keep(&mut self, frame: Bytes, class: Class, is_scarce: bool) -> u64 {
+    pub(super) fn enqueue(&mut self, frame: Bytes, class: Class, is_scarce: bool) -> u64 {
         let is_full = is_scarce || self.bytes >= LANE_BEHIND_BYTES_MAX;
         if !is_data(&frame) {
             // A small frame must not keep the memory of the whole packet.

@@ -12,7 +12,7 @@ use glocal_wire::control::{Control, Routed};
 use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::confined::{is_reply, is_unasked, may_control, may_leave};
+use crate::deliver::confined::{is_reply, is_unsolicited_reply, may_control, may_leave};
 use crate::message::{Message, TargetGroups};
 
 use crate::shared::Shared;
@@ -36,7 +36,7 @@ pub(super) fn admit(
     let Some(region) = confined.region_of(origin) else { return true };
 
     let is_target = targets.clone().any(|target| target == shared.own);
-    if !may_leave(shared, confined, region, message) || (is_target && is_unasked(region, message, now)) {
+    if !may_leave(shared, confined, region, message) || (is_target && is_unsolicited_reply(region, message, now)) {
         let targets: SmallVec<[_; 2]> = targets.map(TargetGroups::plain).collect();
         batch.refuse(&targets, message, DropReason::Confined);
         if let Some(origin) = shared.brokers().name(origin) {

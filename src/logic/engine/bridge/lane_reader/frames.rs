@@ -60,7 +60,7 @@ impl Lane {
         // The rest is cut into frames now, because reading the stream must not wait for this lane.
         let mut dropped = 0;
         while let Some(frame) = self.buffer.next_frame(&mut bytes)? {
-            dropped += self.backlog.keep(frame, self.class, incoming.is_scarce());
+            dropped += self.backlog.enqueue(frame, self.class, incoming.is_memory_scarce());
         }
         if dropped > 0 {
             tenant.counters().class(self.class).relayed_in.add(dropped);
@@ -92,7 +92,7 @@ impl Lane {
     /// Drops cached entries that are not charged, and notes if that needs another turn.
     #[inline]
     pub(super) fn settle_caches(&mut self, work: &mut Work) {
-        self.is_freeing_cache = self.route_cache.forget_unpaid(work);
+        self.is_freeing_cache = self.route_cache.drop_uncharged(work);
         // A frame that has begun still needs its search or its subscribers.
         if self.unfinished.is_none() {
             self.cache.abandon();

@@ -50,7 +50,7 @@ pub struct Incoming {
     pub(super) held_bytes: AtomicUsize,
     refusals: AtomicU64,
     /// Time of the last arrival.
-    pub(super) now: AtomicU64,
+    pub(super) last_arrival: AtomicU64,
 }
 
 impl Incoming {
@@ -65,7 +65,7 @@ impl Incoming {
             lanes: AtomicUsize::new(0),
             held_bytes: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
-            now: AtomicU64::new(0),
+            last_arrival: AtomicU64::new(0),
         }
     }
 
@@ -80,7 +80,7 @@ impl Incoming {
     }
 
     /// Returns true if more than half of the bridge's memory limit is used.
-    pub(super) fn is_scarce(&self) -> bool {
+    pub(super) fn is_memory_scarce(&self) -> bool {
         self.held_bytes.load(Ordering::Relaxed) > BRIDGE_HELD_BYTES_MAX / 2
     }
 
@@ -96,7 +96,7 @@ impl Incoming {
     /// # Errors
     /// [`BridgeFault::Refusals`] after too many violations.
     pub fn refuse(&self) -> Result<(), BridgeFault> {
-        if self.edge.is_excused(Time(self.now.load(Ordering::Relaxed))) {
+        if self.edge.is_in_grace_period(Time(self.last_arrival.load(Ordering::Relaxed))) {
             self.edge.refused.add(1);
             return Ok(());
         }

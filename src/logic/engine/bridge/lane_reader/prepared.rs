@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::call::is_answer;
+use glocal_core::call::is_reply_subject;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::loss_report::{self, Counts};
 use glocal_core::delivery::reliable::outgoing::Step;
@@ -25,8 +25,8 @@ use glocal_wire::data::{DataFrame, PlainRelay};
 use glocal_wire::frame::FrameLimits;
 use smallvec::SmallVec;
 
-use super::relay::{Addressed, Decision};
-use super::versions::{Versions, decided_in};
+use super::relay::{Decision, FrameTarget};
+use super::versions::{Versions, current_versions};
 use super::{Incoming, Lane, LaneTurn};
 use crate::deliver::batch::Prepared;
 use crate::deliver::reliable::{self, Arrived};
@@ -66,7 +66,7 @@ impl CachedRoute {
     fn message<'m>(&'m self, plain: &Plain<'m>) -> Message<'m> {
         let Plain { tenant, class, seq, body: Body { headers, payload, .. } } = *plain;
         let destination = Destination::of(tenant.id(), class, self.name.name());
-        let pattern = Message::pattern(tenant, destination, &self.sender, self.incarnation);
+        let pattern = Message::template(tenant, destination, &self.sender, self.incarnation);
         Message { headers, payload, seq, hops: self.hops, ..pattern }
     }
 
@@ -119,11 +119,11 @@ impl Lane {
         let LaneTurn { incoming, tenant, now, .. } = *turn;
         let shared = &incoming.shared;
         let relay = PlainRelay::split(bytes, &FrameLimits::open(shared.max_payload_bytes))?;
-        let place = self.route_cache.place((relay.fixed, relay.middle))?;
+        let place = self.route_cache.position((relay.prefix_fields, relay.ext_and_name))?;
         let route = self.route_cache.get(place)?;
 
         let is_current =
-            route.decided_in == decided_in(incoming, tenant) && route.prepared.is_current(route.incarnation);
+            route.decided_in == current_versions(incoming, tenant) && route.prepared.is_current(route.incarnation);
         // Some MQTT sessions ignore a marked message.
         let is_marked = !relay.headers.is_empty() && route.here.is_some() && mark_of(relay.headers).is_some();
         if !is_current || !Prepared::takes(relay.payload) || is_marked {
@@ -150,7 +150,7 @@ impl Lane {
                 counters.dropped(DropReason::Late, 1);
                 return Some(relay.frame_bytes);
             }
-            loss_report::arrived(received, self.class);
+            loss_report::count_arrival(received, self.class);
         }
 
         let batch = &mut turn.arrivals.batch;
@@ -219,12 +219,12 @@ impl Lane {
             withheld,
             decided_in,
         };
-        self.route_cache.put((relay.fixed, relay.middle), route, bytes);
+        self.route_cache.put((relay.prefix_fields, relay.ext_and_name), route, bytes);
     }
 
     /// Prepares the copies for local sessions and for other brokers. Returns `None` if that is not possible, as with
     /// queue groups.
-    fn prepare(&mut self, incoming: &Incoming, message: &Message<'_>, targets: &[Addressed]) -> Option<Prepared> {
+    fn prepare(&mut self, incoming: &Incoming, message: &Message<'_>, targets: &[FrameTarget]) -> Option<Prepared> {
         let shared = &incoming.shared;
         if targets.iter().any(|target| !target.groups.is_empty()) {
             return None;
@@ -237,7 +237,8 @@ impl Lane {
         };
         // Only the general path gives the session store its copy, and hands a reply to its caller.
         let is_for_store = here.is_some_and(|found| found.queued.has(Interest::HERE));
-        if message.destination.class().is_reliable() && (is_for_store || is_answer(message.destination.raw().as_str()))
+        if message.destination.class().is_reliable()
+            && (is_for_store || is_reply_subject(message.destination.raw().as_str()))
         {
             return None;
         }
@@ -264,7 +265,7 @@ impl Lane {
 
 /// Returns true if all targets have the same short distance to their previous message. Other combinations of distances
 /// seldom repeat, so their routes would only displace useful ones.
-fn have_short_steps(targets: &[Addressed]) -> bool {
+fn have_short_steps(targets: &[FrameTarget]) -> bool {
     let Some(back) = targets.first().map(|target| target.step.back) else { return false };
     back <= CACHED_BACK_MAX && targets.iter().all(|target| target.step.back == back)
 }

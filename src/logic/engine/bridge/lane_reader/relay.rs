@@ -21,7 +21,7 @@ use glocal_wire::data::{DataFrame, DataKind};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use smallvec::SmallVec;
 
-use super::versions::{Versions, decided_in};
+use super::versions::{Versions, current_versions};
 use super::{ActiveSender, BridgeFault, Incoming, Lane, LaneTurn, RemoteBroker, sealed};
 use crate::deliver::answer;
 use crate::deliver::forward::relay_to;
@@ -42,7 +42,7 @@ pub(super) struct FrameSender {
 }
 
 /// One target broker of a frame.
-pub(super) struct Addressed {
+pub(super) struct FrameTarget {
     pub(super) broker: BrokerIndex,
     /// Queue groups that the broker serves.
     pub(super) groups: Vec<QueueGroup>,
@@ -54,7 +54,7 @@ pub(super) struct Addressed {
 #[derive(Clone, Copy)]
 pub(super) struct Decision<'d> {
     pub(super) source: &'d FrameSender,
-    pub(super) targets: &'d [Addressed],
+    pub(super) targets: &'d [FrameTarget],
     /// Read before the frame's first check, so that a change during the checks makes the route outdated.
     pub(super) decided_in: Versions,
 }
@@ -157,7 +157,7 @@ impl Lane {
             return Err(BridgeFault::Unexpected("data frame of a client"));
         }
         batch.work.add(WORK_PUBLISH);
-        let decided_in = decided_in(incoming, tenant);
+        let decided_in = current_versions(incoming, tenant);
         let counters = tenant.counters().class(self.class);
 
         let Some(raw) = self.checked_name(frame) else {
@@ -173,7 +173,7 @@ impl Lane {
 
         // The search comes before any effect, because the whole frame is processed again if it needs another turn.
         if self.class.is_reliable()
-            && self.is_for(incoming.shared.own, frame)
+            && self.has_target(incoming.shared.own, frame)
             && self.find(tenant, raw, &mut batch.work).is_none()
         {
             self.unfinished = Some(UnfinishedFrame::Frame(bytes.clone()));
@@ -190,7 +190,7 @@ impl Lane {
         if fields.seal.is_some() != tenant.seal().is_on() {
             // The peer is not blamed: it may have passed the frame on before it got the tenant's newest section.
             let reason = if fields.seal.is_some() { DropReason::NoKey } else { DropReason::Unsealed };
-            tenant.note_unopened(self.class, reason, incoming.edge.peer(), now);
+            tenant.note_seal_failure(self.class, reason, incoming.edge.peer(), now);
             return Ok(());
         }
 
@@ -260,9 +260,9 @@ impl Lane {
 
         let known = self.senders.get_mut(&fields.sender?)?;
         let active = known.active.get_or_insert_with(|| ActiveSender {
-            sender: Sender::remote(incoming.shared.numbers.sender(), origin, known.info.clone()),
+            sender: Sender::remote(incoming.shared.numbers.next_sender(), origin, known.info.clone()),
             delivered: incoming.shared.delivered.of(tenant.key(), origin, incarnation, known.info.session),
-            received: tenant.loss_reports().of(origin, incarnation),
+            received: tenant.loss_reports().counts_of(origin, incarnation),
         });
         // A sender stays with the broker of its first message.
         if active.sender.origin() != origin {
@@ -286,7 +286,7 @@ impl Lane {
         message: &Message<'_>,
         source: &FrameSender,
         turn: &mut LaneTurn<'_>,
-    ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
+    ) -> Result<SmallVec<[FrameTarget; 2]>, BridgeFault> {
         let incoming = turn.incoming;
         let shared = &incoming.shared;
         let batch = &mut turn.arrivals.batch;
@@ -302,7 +302,7 @@ impl Lane {
         batch.begin();
         let mut onward: SmallVec<[TargetGroups<'_>; 4]> = SmallVec::new();
         let mut here = None;
-        for target @ Addressed { broker, groups, step } in &targets {
+        for target @ FrameTarget { broker, groups, step } in &targets {
             if *broker == shared.own {
                 here = Some(target);
             } else {
@@ -318,7 +318,7 @@ impl Lane {
         if message.seal.is_none() {
             self.accept(bytes, here, message, source, turn)?;
         } else if let Some(opened) = sealed::open(bytes, message, &here.groups, here.step, turn) {
-            self.accept(&opened, here, &sealed::clear(&opened, message), source, turn)?;
+            self.accept(&opened, here, &sealed::decrypted_message(&opened, message), source, turn)?;
         }
         Ok(targets)
     }
@@ -327,20 +327,20 @@ impl Lane {
     fn accept(
         &mut self,
         bytes: &Bytes,
-        here: &Addressed,
+        here: &FrameTarget,
         message: &Message<'_>,
         source: &FrameSender,
         turn: &mut LaneTurn<'_>,
     ) -> Result<(), BridgeFault> {
         let LaneTurn { incoming, now, deliverer, .. } = *turn;
-        let Addressed { groups, step, .. } = here;
+        let FrameTarget { groups, step, .. } = here;
         if self.class.is_reliable() {
             let arrived = Arrived { shared: &incoming.shared, message, groups, step: *step, deliverer };
             let is_valid = reliable::arrive(&arrived, self.cache.entries.last(), now, &mut turn.arrivals.batch);
             return if is_valid { Ok(()) } else { incoming.refuse() };
         }
         if message.redelivered || source.delivered.note(self.class, message.seq) {
-            loss_report::arrived(&source.received, self.class);
+            loss_report::count_arrival(&source.received, self.class);
             self.deliver(bytes, groups, message, LocalDelivery::default(), turn);
         } else {
             message.tenant.counters().class(self.class).dropped(DropReason::Late, 1);
@@ -349,7 +349,7 @@ impl Lane {
     }
 
     /// Returns true if `broker` is among the targets of a frame.
-    fn is_for(&self, broker: BrokerIndex, frame: &DataFrame<'_>) -> bool {
+    fn has_target(&self, broker: BrokerIndex, frame: &DataFrame<'_>) -> bool {
         let mut targets = frame.ext.fields().targets.into_iter().flat_map(|targets| targets.iter());
         targets.any(|target| self.broker(target.handle) == Some(broker))
     }
@@ -362,11 +362,11 @@ impl Lane {
         frame: &DataFrame<'_>,
         message: &Message<'_>,
         routes: &Routes,
-    ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
+    ) -> Result<SmallVec<[FrameTarget; 2]>, BridgeFault> {
         let counters = message.tenant.counters().class(self.class);
         let shared = &incoming.shared;
         let fields = frame.ext.fields();
-        let mut list: SmallVec<[Addressed; 2]> = SmallVec::new();
+        let mut list: SmallVec<[FrameTarget; 2]> = SmallVec::new();
         let mut backs = fields.steps.into_iter().flat_map(|steps| steps.iter());
         let mut incarnations = fields.incarnations.into_iter().flat_map(|incarnations| incarnations.iter());
         for target in fields.targets.iter().flat_map(|targets| targets.iter()) {
@@ -378,7 +378,7 @@ impl Lane {
                 && list.iter().all(|seen| seen.broker != broker)
             {
                 let groups = target.groups.iter().filter_map(|group| QueueGroup::parse(group).ok()).collect();
-                list.push(Addressed { broker, groups, step });
+                list.push(FrameTarget { broker, groups, step });
                 continue;
             }
 
@@ -422,7 +422,7 @@ impl Lane {
         let Some(found) = found else { return self.suspend_delivery(frame, message, local) };
         let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
         let pieces = sessions.iter().flat_map(DeliveryStep::plain);
-        if !local.deliver(pieces, message, batch, |batch| reliable::goes_on(batch, shared, now)) {
+        if !local.deliver(pieces, message, batch, |batch| reliable::may_continue(batch, shared, now)) {
             return self.suspend_delivery(frame, message, local);
         }
 
@@ -436,7 +436,7 @@ impl Lane {
         local.finish(found, members, message, now, batch, |group| memberless.push(group.as_str().to_owned()));
         let is_unanswered = !message.reply.is_empty() && local.sessions == 0;
         if reliable::is_kept(message) && (is_unanswered || !memberless.is_empty()) {
-            reliable::unserved(shared, message, memberless, has_plain_receiver, now);
+            reliable::report_unserved(shared, message, memberless, has_plain_receiver, now);
         }
     }
 

@@ -40,14 +40,14 @@ pub(super) fn open(
     let text = copy.get_mut(text_start(frame, message)..)?;
     if let Err(reason) = decrypt(&incoming.shared, message, groups, step, text, now) {
         batch.work.add(WORK_SEAL_REFUSED);
-        message.tenant.note_unopened(message.destination.class(), reason, incoming.edge.peer(), now);
+        message.tenant.note_seal_failure(message.destination.class(), reason, incoming.edge.peer(), now);
         return None;
     }
     Some(copy.into())
 }
 
 /// Returns a sealed message with the headers and the payload of its `opened` frame.
-pub(super) fn clear<'m>(opened: &'m [u8], message: &Message<'m>) -> Message<'m> {
+pub(super) fn decrypted_message<'m>(opened: &'m [u8], message: &Message<'m>) -> Message<'m> {
     let (_, text) = opened.split_at(text_start(opened, message));
     let (headers, payload) = text.split_at(message.headers.len());
     Message { headers, payload, seal: None, ..*message }

@@ -189,7 +189,7 @@ fn a_maximum_reached_by_far_messages_ends_the_subscription() {
         arrive(&mut node, &mut reader, &slice(1, None, &relayed(seq, OWN).encode())).unwrap();
     }
     assert_eq!(messages(&client.read()).len(), 2);
-    assert_eq!(node.driver.control().subscriptions(), 0);
+    assert_eq!(node.driver.control().subscription_count(), 0);
     assert_eq!(node.tenant("tenantA").table().filters(), 0);
 }
 

@@ -15,7 +15,7 @@ pub(super) struct Versions {
 }
 
 /// Returns the current versions for the frames of a tenant on a connection.
-pub(super) fn decided_in(incoming: &Incoming, tenant: &Tenant) -> Versions {
+pub(super) fn current_versions(incoming: &Incoming, tenant: &Tenant) -> Versions {
     Versions {
         policy_epoch: incoming.shared.policy_epoch(),
         table_generation: tenant.generation(),

@@ -75,7 +75,11 @@ impl<H> Item<H> {
             tail => QueuedFrame { tail, ..QueuedFrame::new(chunk.split_to(self.bytes.min(chunk.len()))) },
         };
         let counted = self.is_counted.then_some(self.payload_bytes);
-        let frame = frame.with_ttl_ms(self.ttl_ms).with_frames(self.frames).admitted(self.admitted).counting(counted);
+        let frame = frame
+            .with_ttl_ms(self.ttl_ms)
+            .with_frames(self.frames)
+            .with_admitted(self.admitted)
+            .with_counted_payload(counted);
         (self.class, frame, self.tenant)
     }
 

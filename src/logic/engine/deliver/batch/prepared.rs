@@ -56,7 +56,7 @@ impl SessionCopy {
     /// Counts one delivery. Returns false, and counts nothing, if a subscription has a maximum.
     #[inline]
     fn is_taken(&self) -> bool {
-        let is_endless = self.subs.iter().all(|sub| sub.is_endless());
+        let is_endless = self.subs.iter().all(|sub| sub.is_unlimited());
         if is_endless {
             // Counted anyway, because a maximum that is set later includes earlier deliveries.
             for sub in &self.subs {
@@ -114,7 +114,7 @@ impl Prepared {
             return None;
         }
         let mut prepared =
-            Self { incarnation: pattern.incarnation, is_counted: pattern.is_counted(), ..Self::default() };
+            Self { incarnation: pattern.incarnation, is_counted: pattern.counts_as_usage(), ..Self::default() };
         let is_reliable = pattern.destination.class().is_reliable();
         for SessionTarget { session, form, subs } in sessions {
             if subs.iter().any(|sub| sub.wants_sender()) {
@@ -152,7 +152,8 @@ impl Prepared {
         // A group's frames reach a session later than its own copies, so a session with several copies would lose their
         // order.
         let may_join = |copy: &SessionCopy| {
-            copies.get(&id(copy)) == Some(&1) && matches!(&*copy.subs, [sub] if !sub.is_observer() && sub.is_endless())
+            copies.get(&id(copy)) == Some(&1)
+                && matches!(&*copy.subs, [sub] if !sub.is_observer() && sub.is_unlimited())
         };
 
         // Checked once for each copy, because another thread may give a subscription a maximum meanwhile.
@@ -205,7 +206,7 @@ impl Prepared {
     pub(crate) fn brokers(&self) -> impl Iterator<Item = (BrokerIndex, FirstHop, Step)> + Clone {
         self.edges.iter().flat_map(|copy| {
             let edge = copy.link.edge();
-            let way = FirstHop { edge: edge.key(), bridge: edge.bridge() };
+            let way = FirstHop { edge: edge.key(), bridge: edge.ended_bridges() };
             copy.targets.iter().map(move |(broker, step)| (*broker, way, *step))
         })
     }
@@ -431,7 +432,9 @@ fn runs(mut chunk: Bytes, sizes: &[usize], payloads: &[usize]) -> Vec<QueuedFram
 
 fn run(bytes: Bytes, frames: std::ops::Range<usize>, payloads: &[usize]) -> QueuedFrame {
     let count = u32::try_from(frames.len()).unwrap_or(u32::MAX);
-    QueuedFrame::new(bytes).with_frames(count).counting(payloads.get(frames).map(|sizes| sizes.iter().sum()))
+    QueuedFrame::new(bytes)
+        .with_frames(count)
+        .with_counted_payload(payloads.get(frames).map(|sizes| sizes.iter().sum()))
 }
 
 /// Returns the first `taken` frames of some runs.

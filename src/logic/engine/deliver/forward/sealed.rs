@@ -12,7 +12,7 @@ use glocal_core::seal::Key;
 use glocal_wire::ext::Addressee;
 use smallvec::SmallVec;
 
-use super::frame_targets;
+use super::targets_per_frame;
 use crate::deliver::batch::Batch;
 use crate::limits::WORK_SEAL;
 use crate::message::{Message, TargetGroups, seal};
@@ -48,7 +48,7 @@ pub(super) fn relay(
     let mut members: SmallVec<[TargetGroups<'_>; 2]> = SmallVec::new();
     let mut addressees: SmallVec<[Addressee; 2]> = SmallVec::new();
     for target in targets {
-        let Some(member) = brokers.name(target.broker).and_then(|name| key.number_of(name)) else {
+        let Some(member) = brokers.name(target.broker).and_then(|name| key.member_index(name)) else {
             batch.refuse(std::slice::from_ref(target), message, DropReason::SealedElsewhere);
             continue;
         };
@@ -62,7 +62,7 @@ pub(super) fn relay(
     let mut members = members.as_slice();
     let mut addressees = addressees.as_slice();
     while !members.is_empty() {
-        let count = frame_targets(members, Addressee::BYTES);
+        let count = targets_per_frame(members, Addressee::BYTES);
         let (chunk, other_members) = members.split_at(count);
         let (chunk_addressees, other_addressees) = addressees.split_at(count);
         members = other_members;

@@ -3,7 +3,7 @@
 use glocal_core::home::{ACK_PREFIX, PULL_PREFIX, WINDOW_HEADER};
 use glocal_core::jetstream::StatusLine;
 use glocal_core::limits::HEADERS_BYTES_MAX;
-use glocal_core::queue::pulls::{Amount, Single};
+use glocal_core::queue::pulls::{Amount, SinglePull};
 use glocal_core::time::Time;
 use glocal_wire::nats::header_value;
 use serde_json::Value;
@@ -65,7 +65,7 @@ fn read_body(text: &[u8]) -> Option<Value> {
 }
 
 /// Returns the body that repeats a pull for one message, or `None` if the client has stopped waiting.
-pub(crate) fn repetition(single: Single, now: Time) -> Option<String> {
+pub(crate) fn retry_body(single: SinglePull, now: Time) -> Option<String> {
     let Some(expires_at) = single.expires_at else { return Some("1".to_owned()) };
     let expires_ns = expires_at.micros_since(now).saturating_mul(1000);
     // The home refuses a heartbeat that does not fit twice into the pull.

@@ -13,7 +13,7 @@ use glocal_core::home_broker::HomeBroker;
 use glocal_core::mesh::routes::Routes;
 use glocal_core::name::{ADVISORY_TOKEN, Class, Destination, RawName, SiteName};
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::site::{Addressed, is_of_bucket};
+use glocal_core::site::{Addressed, is_bucket_subject};
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -34,14 +34,14 @@ impl HomeCopy {
 
         // Advisories have no publisher that could wait.
         let cannot_wait = found.is_unopened && name.tokens().next() == Some(ADVISORY_TOKEN);
-        if cannot_wait || !may_be_stored(name) || is_of_bucket(name.as_str()) {
+        if cannot_wait || !may_be_stored(name) || is_bucket_subject(name.as_str()) {
             return None;
         }
         // A site that cannot read its streams may have the same subjects as the home. It refuses them even if they have
         // subscribers.
         let group = if found.is_stored_far { HomeGroup::Serves } else { group };
-        let taker = if found.is_unopened { ReceivingStore::Undecided } else { ReceivingStore::OwnSite };
-        Some(Self { taker, ..Self::new(shared.own, group, Class::Bulk) })
+        let store = if found.is_unopened { ReceivingStore::Undecided } else { ReceivingStore::OwnSite };
+        Some(Self { store, ..Self::new(shared.own, group, Class::Bulk) })
     }
 
     /// Returns the copy for a name that addresses a store.
@@ -51,23 +51,23 @@ impl HomeCopy {
         name: Addressed<'_>,
         routes: &Routes,
     ) -> Option<Self> {
-        let store = section.store_named(name.store).or_else(|| refuser(shared, section, name))?;
+        let store = section.store_named(name.store).or_else(|| store_for_refusal(shared, section, name))?;
         let broker = HomeBroker::find(&store.terms.home, &shared.brokers(), routes)?.broker;
         let class = if name.is_publish() { Class::Bulk } else { Class::Ctrl };
-        let is_away = broker != shared.own && routes.hop(broker).is_none();
+        let is_unavailable = broker != shared.own && routes.hop(broker).is_none();
         let taker = if store.site.is_some() { ReceivingStore::NamedSite } else { ReceivingStore::Home };
-        Some(Self { is_away, taker, ..Self::new(broker, HomeGroup::Serves, class) })
+        Some(Self { is_unavailable, store: taker, ..Self::new(broker, HomeGroup::Serves, class) })
     }
 
     /// Returns true if a stream of the site at which the message enters has its subject.
     pub(crate) fn is_for_own_site(&self) -> bool {
-        self.taker == ReceivingStore::OwnSite && self.group == HomeGroup::Serves
+        self.store == ReceivingStore::OwnSite && self.group == HomeGroup::Serves
     }
 }
 
 /// Returns the nearest store, which responds that the tenant has no such site. Returns `None` if the client would
 /// mistake that error for a stored message, or expects no response.
-fn refuser<'s>(shared: &Shared, section: &'s Section, name: Addressed<'_>) -> Option<Store<'s>> {
+fn store_for_refusal<'s>(shared: &Shared, section: &'s Section, name: Addressed<'_>) -> Option<Store<'s>> {
     let asks_for_messages = name.starts_with(PULL_PREFIX) || name.starts_with(DIRECT_PREFIX);
     if !name.is_publish() && (asks_for_messages || !name.starts_with(API_PREFIX)) {
         return None;

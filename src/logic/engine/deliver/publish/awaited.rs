@@ -48,7 +48,7 @@ impl OpenReceipt {
         // Taken, so that the drop does not release it again.
         let receipt = std::mem::take(&mut self.receipt);
         let mut outgoing = self.flow.outgoing.lock();
-        outgoing.reaches(receipt, targets);
+        outgoing.add_targets(receipt, targets);
         let Some(finished) = outgoing.release(receipt) else { return false };
         // The caller acknowledges the publish itself, so this only ends the receipt's part of a joint one.
         let _ = finished.to.finish(finished.targets);
@@ -76,11 +76,12 @@ impl Awaited {
         if message.reply.is_empty() || publisher.is_granted {
             return;
         }
-        let answering = brokers.iter().filter(|broker| !broker.observes);
-        let answers: usize = answering.map(|broker| usize::from(broker.plain) + broker.target.groups.len()).sum();
+        let answering = brokers.iter().filter(|broker| !broker.has_only_observers);
+        let answers: usize =
+            answering.map(|broker| usize::from(broker.has_plain_subscribers) + broker.target.groups.len()).sum();
         if answers > 0 {
             let requester = self.requester.get_or_insert_with(|| Requester::new(publisher.session, publisher.number));
-            requester.left.fetch_add(answers, Ordering::Relaxed);
+            requester.possible_replies.fetch_add(answers, Ordering::Relaxed);
         }
     }
 
@@ -119,7 +120,7 @@ impl Awaited {
         let reported_targets = publisher.is_granted.then_some(1);
         let composite = self.composite.as_ref().map(CompositeAck::add_part);
         let waiting = Waiting { session: Arc::clone(publisher.session), number, reported_targets, composite };
-        let receipt = flow.outgoing.lock().receipt(waiting, 0);
+        let receipt = flow.outgoing.lock().open_receipt(waiting, 0);
         *slot = Some(OpenReceipt { flow: Arc::clone(flow), receipt });
         receipt
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::call::is_answer;
+use glocal_core::call::is_reply_subject;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::HomeGroup;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -45,14 +45,15 @@ pub(super) struct Sessions<'s> {
     members: &'s [Member],
     publisher: &'s SessionHandle,
     /// MQTT sessions that get the message from the session store.
-    takers: StoredReceivers,
+    stored_receivers: StoredReceivers,
 }
 
 impl<'s> Sessions<'s> {
     /// Returns the sessions that need capacity in a reliable class. Observers and lossy subscriptions never slow a
     /// publisher.
     pub(super) fn needing_capacity(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
-        let plain = self.plain().filter(move |target| !takes_from_store(self.takers, &target.session, &target.subs));
+        let plain =
+            self.plain().filter(move |target| !takes_from_store(self.stored_receivers, &target.session, &target.subs));
         let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_capacity()));
         let members = self.members().filter(|sub| sub.needs_capacity());
         plain.map(|target| &target.session).chain(members.map(|sub| sub.session()))
@@ -81,9 +82,9 @@ impl<'s> Sessions<'s> {
 pub(crate) struct TargetBroker<'g> {
     pub(super) target: TargetGroups<'g>,
     /// True if the broker has plain subscribers.
-    pub(super) plain: bool,
+    pub(super) has_plain_subscribers: bool,
     /// True if the broker has only observers.
-    pub(super) observes: bool,
+    pub(super) has_only_observers: bool,
     /// True if all its subscribers may lose the message. The publisher does not wait for its acknowledgement.
     pub(super) is_lossy: bool,
     /// True if the broker has no known subscriber, but may have a new one. Such a broker is also lossy.
@@ -100,8 +101,8 @@ impl<'g> TargetBroker<'g> {
     pub(crate) fn plain(broker: BrokerIndex) -> Self {
         Self {
             target: TargetGroups::plain(broker),
-            plain: true,
-            observes: false,
+            has_plain_subscribers: true,
+            has_only_observers: false,
             is_lossy: false,
             is_speculative: false,
             is_counted: false,
@@ -116,24 +117,24 @@ impl<'g> TargetBroker<'g> {
     /// Returns a broker that gets the message only for a member of a queue group.
     pub(crate) fn member(broker: BrokerIndex, group: &'g QueueGroup) -> Self {
         let target = TargetGroups { groups: SmallVec::from_buf([group]), ..TargetGroups::plain(broker) };
-        Self { target, plain: false, ..Self::plain(broker) }
+        Self { target, has_plain_subscribers: false, ..Self::plain(broker) }
     }
 
     /// Notes a receiver at the broker that must get the message.
     const fn require(&mut self) {
-        self.observes = false;
+        self.has_only_observers = false;
         self.is_lossy = false;
         self.is_speculative = false;
     }
 
     /// Returns true if the publisher waits for the broker's acknowledgement.
     pub(super) const fn is_awaited(&self) -> bool {
-        !self.observes && !self.is_lossy
+        !self.has_only_observers && !self.is_lossy
     }
 
     /// Returns true if the broker counts in the acknowledgement to the publisher.
     pub(super) const fn counts(&self) -> bool {
-        !self.observes && !self.is_counted
+        !self.has_only_observers && !self.is_counted
     }
 }
 
@@ -148,7 +149,7 @@ pub(super) fn members(
 ) {
     let Publisher { shared, session: publisher, .. } = *publisher;
     let health = |broker| health::of_path(shared, message.tenant, message.destination.class(), broker, now);
-    let is_eligible = |sub: &Subscription| !sub.is_over() && may_receive(sub.session(), publisher);
+    let is_eligible = |sub: &Subscription| !sub.has_reached_max() && may_receive(sub.session(), publisher);
     let groups = found.groups.iter().enumerate().skip(progress.part * TARGET_GROUPS_MAX).take(TARGET_GROUPS_MAX);
 
     progress.members.clear();
@@ -180,8 +181,8 @@ pub(super) fn reply_route(shared: &Shared, found: &Match, message: &Message<'_>,
         return None;
     }
     let name = message.destination.raw().as_str();
-    if is_answer(name) {
-        return answer::broker(shared, &found.routes, name).map(|origin| ReplyRoute::direct(origin, 0));
+    if is_reply_subject(name) {
+        return answer::caller_broker(shared, &found.routes, name).map(|origin| ReplyRoute::direct(origin, 0));
     }
     message.tenant.replies().find(name, now)
 }
@@ -199,7 +200,7 @@ pub(super) fn inherited_route(found: &Match, message: &Message<'_>) -> Option<Br
 /// Returns true if an outage has made `broker` unreachable, and no copy of `message` is kept for it.
 pub(super) fn is_lost(found: &Match, message: &Message<'_>, broker: BrokerIndex) -> bool {
     let is_kept = message.destination.class().is_reliable() && found.routes.is_missed(broker);
-    !is_kept && found.routes.cuts().edge(broker).is_some()
+    !is_kept && found.routes.outages().edge(broker).is_some()
 }
 
 /// Returns the receivers on this broker.
@@ -208,10 +209,10 @@ pub(super) fn sessions<'s>(
     found: &'s Match,
     message: &Message<'_>,
     members: &'s [Member],
-    takers: StoredReceivers,
+    stored_receivers: StoredReceivers,
 ) -> Sessions<'s> {
     let plain = if message.groups_only { &[] } else { found.sessions.as_slice() };
-    Sessions { plain, members, publisher: publisher.session, takers }
+    Sessions { plain, members, publisher: publisher.session, stored_receivers }
 }
 
 /// Adds the other brokers that get a copy to the empty list `brokers`, each once.
@@ -257,7 +258,7 @@ pub(super) fn brokers<'g>(
     for requester in std::iter::once(route.origin).chain(inherited) {
         if let Some(entry) = entry(brokers, requester, false) {
             entry.require();
-            entry.plain = true;
+            entry.has_plain_subscribers = true;
         }
     }
 }
@@ -265,7 +266,10 @@ pub(super) fn brokers<'g>(
 #[inline]
 fn add_plain(found: &Match, subscribed: &[BrokerIndex], brokers: &mut TargetBrokers<'_>) {
     for broker in subscribed {
-        brokers.push(TargetBroker { observes: found.observers.contains(broker), ..TargetBroker::plain(*broker) });
+        brokers.push(TargetBroker {
+            has_only_observers: found.observers.contains(broker),
+            ..TargetBroker::plain(*broker)
+        });
     }
 }
 
@@ -278,7 +282,7 @@ fn entry<'b, 'g>(
     if let Some(position) = brokers.iter().position(|known| known.target.broker == broker) {
         return brokers.get_mut(position);
     }
-    brokers.push(TargetBroker { plain: false, is_counted, ..TargetBroker::plain(broker) });
+    brokers.push(TargetBroker { has_plain_subscribers: false, is_counted, ..TargetBroker::plain(broker) });
     brokers.last_mut()
 }
 

@@ -46,7 +46,8 @@ pub(super) fn for_sessions(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Uncollected> {
-    let is_complete = local.deliver(sessions.pieces(), message, batch, |batch| reliable::goes_on(batch, shared, now));
+    let is_complete =
+        local.deliver(sessions.pieces(), message, batch, |batch| reliable::may_continue(batch, shared, now));
     if is_complete { Ok(()) } else { Err(Uncollected::Paused) }
 }
 
@@ -64,7 +65,7 @@ pub(super) fn for_brokers(
     let counted = brokers.iter().filter(|broker| broker.counts()).count();
     let has_parts = found.groups.len() > TARGET_GROUPS_MAX;
     if has_parts {
-        let subscribed = brokers.iter().filter(|broker| !broker.observes);
+        let subscribed = brokers.iter().filter(|broker| !broker.has_only_observers);
         progress.counted_brokers.extend(subscribed.map(|broker| broker.target.broker));
     }
     progress.awaited.expect_answers(publisher, message, brokers);
@@ -72,7 +73,7 @@ pub(super) fn for_brokers(
     if message.destination.class().is_reliable() {
         batch.work.add(WORK_KEPT);
         progress.reached.pending |= brokers.iter().any(TargetBroker::is_awaited);
-        acknowledged(publisher, &found.routes, message, brokers, &mut progress.awaited, now, batch);
+        for_brokers_reliably(publisher, &found.routes, message, brokers, &mut progress.awaited, now, batch);
         // A stored copy counts even if it cannot be sent now.
         return counted;
     }
@@ -93,7 +94,7 @@ pub(super) fn for_brokers(
 
 /// Stores a message in a reliable class until the brokers acknowledge it, and collects the copies that may be sent now.
 /// Empties `brokers`.
-pub(super) fn acknowledged(
+pub(super) fn for_brokers_reliably(
     publisher: &Publisher<'_>,
     routes: &Routes,
     message: &Message<'_>,
@@ -112,17 +113,17 @@ pub(super) fn acknowledged(
 
     drop_congested(flow, message, bytes, brokers, now);
     let wanted: SmallVec<[MessageTarget; 4]> =
-        brokers.iter().map(|broker| wanted(shared, routes, message, broker)).collect();
+        brokers.iter().map(|broker| flow_target(shared, routes, message, broker)).collect();
     let counted = brokers.iter().filter(|broker| broker.counts()).count();
 
     let mut deferred = flow.deferred.lock();
     let mut outgoing = flow.outgoing.lock();
-    outgoing.reaches(receipt, u32::try_from(counted).unwrap_or(u32::MAX));
+    outgoing.add_targets(receipt, u32::try_from(counted).unwrap_or(u32::MAX));
     if let Some(queue) = deferred.reserved_by(publisher.session) {
         // The second step has deferred the message. It gets its sequence number when it enters the windows.
-        let receipt = if wanted.iter().any(|target| target.counts) { receipt } else { Receipt::default() };
+        let receipt = if wanted.iter().any(|target| target.counts_for_receipt) { receipt } else { Receipt::default() };
         outgoing.retain(receipt);
-        flow.budget.take(bytes);
+        flow.budget.reserve(bytes);
         queue.push(DeferredMessage { stored, bytes, wanted: wanted.into_vec(), receipt });
         brokers.clear();
         return;
@@ -167,7 +168,7 @@ fn drop_congested(flow: &Flow, message: &Message<'_>, bytes: usize, brokers: &mu
         let (lag_bytes, lag_ms) = outgoing.lag(broker.target.broker, now);
         // On a slow edge, a full window would delay all other messages for that broker.
         let is_behind = broker.is_lossy && lag_ms >= MQTT_LOSSY_LAG_MS_MAX && lag_bytes >= RELIABLE_WINDOW_BYTES_MIN;
-        !is_behind && outgoing.room([broker.target.broker], bytes, &flow.budget)
+        !is_behind && outgoing.has_capacity([broker.target.broker], bytes, &flow.budget)
     };
     brokers.retain(|broker| {
         let fits = broker.is_awaited() || has_capacity(broker);
@@ -179,15 +180,15 @@ fn drop_congested(flow: &Flow, message: &Message<'_>, bytes: usize, brokers: &mu
 }
 
 /// Returns a target in the form in which a flow stores it.
-fn wanted(shared: &Shared, routes: &Routes, message: &Message<'_>, broker: &TargetBroker<'_>) -> MessageTarget {
+fn flow_target(shared: &Shared, routes: &Routes, message: &Message<'_>, broker: &TargetBroker<'_>) -> MessageTarget {
     let index = broker.target.broker;
     MessageTarget {
         broker: index,
         groups: broker.target.owned_groups(),
-        plain: broker.plain,
-        counts: broker.is_awaited(),
+        has_plain_subscribers: broker.has_plain_subscribers,
+        counts_for_receipt: broker.is_awaited(),
         incarnation: shared.reliable.incarnation(index),
-        way: reliable::way(shared, routes, message.tenant.key(), index),
+        first_hop: reliable::first_hop(shared, routes, message.tenant.key(), index),
     }
 }
 
@@ -201,8 +202,13 @@ fn keep_request(
     batch: &mut Batch,
 ) {
     let mut targets = SmallVec::new();
-    for TargetBroker { target, plain, .. } in brokers.iter().filter(|broker| !broker.observes) {
-        targets.push(RequestTarget { broker: target.broker, plain: *plain, groups: target.owned_groups() });
+    for TargetBroker { target, has_plain_subscribers, .. } in brokers.iter().filter(|broker| !broker.has_only_observers)
+    {
+        targets.push(RequestTarget {
+            broker: target.broker,
+            plain: *has_plain_subscribers,
+            groups: target.owned_groups(),
+        });
     }
     if targets.is_empty() {
         return;

@@ -94,7 +94,7 @@ pub(super) fn in_windows(
     let is_slow = |broker| outgoing.lag(broker, now).1 >= SLOW_TARGET_MS;
     let waits_long =
         needing_capacity.into_iter().any(is_slow) || queue.is_some_and(|queue| queue.targets().any(is_slow));
-    let is_client = publisher.entering.is_some() && session.principal().role() != Role::Internal;
+    let is_client = publisher.ingress.is_some() && session.principal().role() != Role::Internal;
     let may_defer = has_memory && waits_long && is_client && flow.class == Class::Bulk;
     if may_defer && deferred.reserve(session, all, bytes, spare_bytes(message.tenant)) {
         return Ok(());

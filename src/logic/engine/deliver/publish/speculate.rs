@@ -38,7 +38,7 @@ pub(super) fn check(
     now: Time,
 ) -> Result<(), Full> {
     let mut speculative = brokers.iter().filter(|broker| broker.is_speculative);
-    let must_wait = speculative.any(|broker| judge(shared, broker.target.broker, message, now) == Verdict::Wait);
+    let must_wait = speculative.any(|broker| decide(shared, broker.target.broker, message, now) == Verdict::Wait);
     if must_wait { Err(Full) } else { Ok(()) }
 }
 
@@ -46,7 +46,7 @@ pub(super) fn check(
 #[cold]
 pub(super) fn shed(shared: &Shared, brokers: &mut TargetBrokers<'_>, message: &Message<'_>, now: Time) {
     brokers.retain(|broker| {
-        let is_dropped = broker.is_speculative && judge(shared, broker.target.broker, message, now) == Verdict::Drop;
+        let is_dropped = broker.is_speculative && decide(shared, broker.target.broker, message, now) == Verdict::Drop;
         if is_dropped {
             message.counters().dropped(DropReason::Congested, 1);
         }
@@ -56,7 +56,7 @@ pub(super) fn shed(shared: &Shared, brokers: &mut TargetBrokers<'_>, message: &M
 
 /// Decides whether a speculative copy of `message` for `broker` is sent, delayed or dropped.
 #[cold]
-pub(super) fn judge(shared: &Shared, broker: BrokerIndex, message: &Message<'_>, now: Time) -> Verdict {
+pub(super) fn decide(shared: &Shared, broker: BrokerIndex, message: &Message<'_>, now: Time) -> Verdict {
     let flows = shared.reliable.flows(message.tenant.key());
     let (backlog_bytes, lag_ms) = flows.of(message.destination.class()).outgoing.lock().lag(broker, now);
     if backlog_bytes + message.stored_bytes() <= SPECULATIVE_BYTES_MAX {

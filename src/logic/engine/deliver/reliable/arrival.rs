@@ -21,8 +21,8 @@ use glocal_wire::control::Memberless;
 use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::local::{DeliveryStep, Served, Uncollected, members};
-use crate::deliver::queued::{marked_takers, queue_arrived, takes_from_store};
+use crate::deliver::local::{DeliveryStep, GroupChoice, Uncollected, members};
+use crate::deliver::queued::{marked_receivers, queue_arrived, takes_from_store};
 use crate::deliver::{answer, home, routed};
 use crate::message::Message;
 use crate::shared::Shared;
@@ -107,7 +107,7 @@ pub(crate) fn arrive_with(
         Verdict::Deliver | Verdict::Early => {
             let stored = StoredMessage::of(message, &mut batch.scratch);
             let stored = StoredMessage { groups: groups.iter().cloned().collect(), ..stored };
-            incoming.keep(&position, Arc::new(stored), budget);
+            incoming.buffer(&position, Arc::new(stored), budget);
         }
         Verdict::Repeat => counters.dropped(DropReason::Repeat, 1),
         Verdict::Stale => counters.dropped(DropReason::Late, 1),
@@ -166,7 +166,7 @@ pub(super) fn deliver_stored(
     let Some(message) = stored.message(tenant, flow.class, seq) else { return Ok(()) };
     let mut deliveries = flow.deliveries.lock();
     let key = (message.sender.origin(), message.incarnation);
-    let delivery = deliveries.entry(key).or_insert_with(|| StoredDelivery::new(tenant, &flow.lists));
+    let delivery = deliveries.entry(key).or_insert_with(|| StoredDelivery::new(tenant, &flow.claims));
     if delivery.seq != seq {
         delivery.seq = seq;
         delivery.local = LocalDelivery::default();
@@ -223,23 +223,23 @@ fn deliver(
     }
 
     batch.begin();
-    let members: SmallVec<[Served<'_>; 2]> = members(found, groups, message, &mut batch.work).collect();
+    let members: SmallVec<[GroupChoice<'_>; 2]> = members(found, groups, message, &mut batch.work).collect();
     let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
 
     // Capacity is checked once, before the first copy. A delivery that has begun must not stop for it.
     if local.pieces == 0 {
         let is_queued = found.queued.has(Interest::HERE) && message.tenant.session_store() == StoreState::Open;
         let takers =
-            marked_takers(message).max(if is_queued { StoredReceivers::Persistent } else { StoredReceivers::None });
+            marked_receivers(message).max(if is_queued { StoredReceivers::Persistent } else { StoredReceivers::None });
         let plain = sessions.iter().filter(|target| {
-            !takes_from_store(takers, &target.session, &target.subs) || target.session.takes_live(now)
+            !takes_from_store(takers, &target.session, &target.subs) || target.session.accepts_live_copy(now)
         });
         let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_capacity()));
         let members_of = members.iter().filter_map(|(_, sub)| Some(sub.filter(|sub| sub.needs_capacity())?.session()));
         if !batch.all_have_capacity(plain.map(|target| &target.session).chain(members_of), message, now) {
             return Err(Uncollected::Full);
         }
-        local.takers = queue_arrived(shared, message, found, now)?;
+        local.stored_receivers = queue_arrived(shared, message, found, now)?;
         local.arrived_at = Some(now);
     }
 

@@ -59,10 +59,17 @@ impl PreparedPublisher<'_> {
     /// Numbers and stores a message if the windows of all target brokers have capacity for it.
     fn accept(self, message: &Message<'_>, now: Time, batch: &mut Batch) -> Result<Accepted<Arc<StoredMessage>>, Full> {
         let mut wanted: SmallVec<[MessageTarget; 4]> = SmallVec::new();
-        for (broker, way, _) in self.prepared.brokers() {
+        for (broker, first_hop, _) in self.prepared.brokers() {
             let incarnation = self.shared.reliable.incarnation(broker);
-            let way = Some(way);
-            wanted.push(MessageTarget { broker, groups: Groups::new(), plain: true, counts: true, incarnation, way });
+            let first_hop = Some(first_hop);
+            wanted.push(MessageTarget {
+                broker,
+                groups: Groups::new(),
+                has_plain_subscribers: true,
+                counts_for_receipt: true,
+                incarnation,
+                first_hop,
+            });
         }
         let brokers = wanted.iter().map(|target| target.broker);
         let flows = self.shared.reliable.flows(message.tenant.key());

@@ -42,7 +42,7 @@ pub(super) fn send(shared: &Shared, tenant: &Tenant, class: Class, target: Broke
 pub(super) fn echo(shared: &Shared, tenant: &Tenant, origin: BrokerIndex, query: &LossQuery, now: Time) {
     let LossQuery { class, incarnation, copies } = *query;
     let (probed_class, _) = parse(copies);
-    let flows = shared.reliable.known(tenant.key());
+    let flows = shared.reliable.existing_flows(tenant.key());
     let has_arrived =
         flows.is_some_and(|flows| flows.of(probed_class).incoming.lock().probed(origin, incarnation, now));
     if !has_arrived {

@@ -33,7 +33,7 @@ pub(crate) fn is_kept(message: &Message<'_>) -> bool {
 
 /// Reports to the origin of a request that it was not delivered here. `groups` have no member left. `plain` is true if
 /// the request reached plain subscribers.
-pub(crate) fn unserved(shared: &Shared, message: &Message<'_>, mut groups: Vec<String>, plain: bool, now: Time) {
+pub(crate) fn report_unserved(shared: &Shared, message: &Message<'_>, mut groups: Vec<String>, plain: bool, now: Time) {
     groups.truncate(UNSERVED_GROUPS_MAX);
     let body = Unserved {
         class: message.destination.class().code(),
@@ -51,7 +51,7 @@ impl Retransmitter<'_> {
     /// informs the requester if no possible reply is left. Returns false if the request did not go to that target.
     pub(super) fn on_unserved(&mut self, from: BrokerIndex, body: &Unserved) -> bool {
         let Some(class) = Class::from_code(body.class) else { return false };
-        let Some(flows) = self.shared.reliable.known(self.tenant.key()) else { return false };
+        let Some(flows) = self.shared.reliable.existing_flows(self.tenant.key()) else { return false };
         let mut requests = flows.requests.lock();
         let key = RequestKey { class: body.class, session: body.session, seq: body.seq };
         let Some(kept) = requests.kept.get_mut(&key) else { return false };

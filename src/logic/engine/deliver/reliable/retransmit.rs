@@ -50,13 +50,13 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
         let Some(tenant) = tenants.by_key(key) else { continue };
         let mut retransmitter = Retransmitter { shared, tenant, now, batch };
         for flow in flows.both() {
-            retransmitter.adopt_some(flow);
+            retransmitter.adopt_orphans(flow);
             retransmitter.send_due(flow);
             is_behind |= retransmitter.admit_deferred(flow);
             is_behind |= !flow.orphans.lock().is_empty();
-            retransmitter.wake_kept(flow);
+            retransmitter.collect_deliverable(flow);
             crate::deliver::transit::review(shared, tenant, flow, now);
-            if flow.budget.take_short() {
+            if flow.budget.take_exceeded() {
                 // Memory released by other flows of the tenant does not wake these sessions.
                 flow.wake();
             }
@@ -65,7 +65,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
         if flows.is_idle() {
             // `deactivate` keeps flows to which anybody else has a reference.
             drop(flows);
-            shared.reliable.rest(key);
+            shared.reliable.deactivate(key);
         }
     }
     is_behind
@@ -101,7 +101,7 @@ pub(crate) struct Retransmitter<'r> {
 impl Retransmitter<'_> {
     /// Handles *orphans*, the copies that have lost their target, for about one turn. A lost broker can leave hundreds
     /// of thousands.
-    pub(super) fn adopt_some(&mut self, flow: &Flow) {
+    pub(super) fn adopt_orphans(&mut self, flow: &Flow) {
         let began = self.batch.work.units();
         while self.batch.work.units() - began < TURN_WORK {
             let mut orphans = flow.orphans.lock();
@@ -122,7 +122,7 @@ impl Retransmitter<'_> {
     }
 
     /// Collects stored messages that can be delivered now: a lane was full before, or their reader has ended.
-    fn wake_kept(&mut self, flow: &Arc<Flow>) {
+    fn collect_deliverable(&mut self, flow: &Arc<Flow>) {
         let Self { tenant, now, .. } = *self;
         let mut incoming = flow.incoming.lock();
         let mut ended = Vec::new();
@@ -157,7 +157,7 @@ impl Retransmitter<'_> {
         }
 
         // A relay may delay a sealed retransmission for any time, and only the sequence shows that it is a duplicate.
-        if incoming.flows() > 0 && !tenant.seal().is_on() {
+        if incoming.flow_count() > 0 && !tenant.seal().is_on() {
             incoming.sweep(now);
         }
     }
@@ -168,7 +168,7 @@ impl Retransmitter<'_> {
         if incarnation != self.shared.incarnation() {
             return None;
         }
-        let flows = self.shared.reliable.known(self.tenant.key())?;
+        let flows = self.shared.reliable.existing_flows(self.tenant.key())?;
         Some(Arc::clone(flows.of(class)))
     }
 
@@ -182,7 +182,7 @@ impl Retransmitter<'_> {
         }
 
         // Copies for an earlier incarnation are taken back first, so that this acknowledgement cannot cover them.
-        restarted(shared, tenant.key(), &flow, from, incarnation, 0);
+        on_restarted(shared, tenant.key(), &flow, from, incarnation, 0);
         let mut finished = Vec::new();
         let acknowledgement = ReceivedAck { incarnation, through: body.through, gap: body.gap };
         let acknowledged = flow.outgoing.lock().acknowledged(from, acknowledgement, &flow.budget, now, &mut finished);
@@ -233,7 +233,7 @@ impl Retransmitter<'_> {
                     self.shared.devices.answer(sender.info.session, self.tenant, inbox, b"");
                 }
                 message.lose_answers(self.tenant, flow.class, 1, self.batch);
-                flow.outgoing.lock().missed(receipt);
+                flow.outgoing.lock().subtract_target(receipt);
                 let finished = flow.outgoing.lock().release(receipt);
                 acknowledge_publishes(finished);
             }
@@ -245,19 +245,19 @@ impl Retransmitter<'_> {
     /// Handles a copy that its target will not deliver. It counts as lost for the plain subscribers there. For each
     /// queue group another member is chosen.
     fn adopt(&mut self, flow: &Flow, broker: BrokerIndex, orphan: Orphan<Arc<StoredMessage>>) {
-        let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
+        let Orphan { message: stored, bytes, groups, has_plain_subscribers, counts_for_receipt, receipt } = orphan;
         let tenant = self.tenant;
         let reason = stored.reason_of_loss(tenant, flow.class);
         let lose = |reason| {
             tenant.counters().class(flow.class).dropped(reason, 1);
-            flow.outgoing.lock().missed(receipt);
+            flow.outgoing.lock().subtract_target(receipt);
         };
 
         let mut lost_answers = 0;
         let mut misses_home = false;
-        if plain {
+        if has_plain_subscribers {
             lose(if self.is_queued_for(broker, &stored, flow.class) { DropReason::Gone } else { reason });
-            if counts {
+            if counts_for_receipt {
                 lost_answers += 1;
             }
         }
@@ -275,8 +275,14 @@ impl Retransmitter<'_> {
                 Some(Replacement::Here) => {}
                 Some(Replacement::There(broker)) => {
                     let groups = Groups::from_iter([group.clone()]);
-                    let wanted =
-                        MessageTarget { broker, groups, plain: false, counts: true, incarnation: 0, way: None };
+                    let wanted = MessageTarget {
+                        broker,
+                        groups,
+                        has_plain_subscribers: false,
+                        counts_for_receipt: true,
+                        incarnation: 0,
+                        first_hop: None,
+                    };
                     self.accept(flow, &stored, bytes, &mut [wanted], receipt);
                 }
                 None => {
@@ -287,7 +293,7 @@ impl Retransmitter<'_> {
         }
 
         if reason == DropReason::TargetGone && (misses_home || lost_answers > 0) {
-            self.tell_given_up(flow, receipt, Missed::given_up(broker, misses_home));
+            self.notify_given_up(flow, receipt, Missed::given_up(broker, misses_home));
         }
         stored.lose_answers(tenant, flow.class, lost_answers, self.batch);
         // Released last, so that the publisher also waits for the replacements.
@@ -304,7 +310,7 @@ impl Retransmitter<'_> {
     }
 
     /// Tells the publisher that waits for `receipt` of a broker that will not get its message.
-    fn tell_given_up(&self, flow: &Flow, receipt: Receipt, missed: Missed) {
+    fn notify_given_up(&self, flow: &Flow, receipt: Receipt, missed: Missed) {
         let outgoing = flow.outgoing.lock();
         let Some(waiting) = outgoing.waiter(receipt).filter(|waiting| waiting.session.wants_outage_notices()) else {
             return;
@@ -314,7 +320,7 @@ impl Retransmitter<'_> {
         if is_granted && !missed.is_stream {
             return;
         }
-        if waiting.composite.as_ref().is_some_and(|composite| composite.is_over()) {
+        if waiting.composite.as_ref().is_some_and(|composite| composite.is_sent()) {
             return;
         }
 
@@ -341,7 +347,7 @@ impl Retransmitter<'_> {
         self.batch.work.add_many(found.weight(), WORK_FOUND);
         let members = found.group(group)?;
         self.batch.begin();
-        if let Some(sub) = choose_local(members, message.seed(), |sub| !sub.is_over())
+        if let Some(sub) = choose_local(members, message.seed(), |sub| !sub.has_reached_max())
             && self.batch.deliver_to(sub, &message)
         {
             return Some(Replacement::Here);
@@ -365,7 +371,7 @@ fn all_flows(shared: &Shared) -> Vec<(TenantKey, Arc<Flow>)> {
 
 /// Records the incarnation of another broker, or zero if it is unknown. Copies for a later incarnation go to this one,
 /// because the broker never had the later one.
-pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u64) {
+pub(crate) fn set_incarnation(shared: &Shared, broker: BrokerIndex, incarnation: u64) {
     if incarnation == 0 {
         shared.reliable.incarnations.write().remove(&broker);
         return;
@@ -375,13 +381,20 @@ pub(crate) fn incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u6
         // Forgets everything received from later incarnations.
         let forgotten = flow.incoming.lock().forget_later_incarnation(broker, incarnation, &flow.budget).len();
         flow.outgoing.lock().forget_later_incarnation(broker, incarnation);
-        restarted(shared, tenant, &flow, broker, incarnation, forgotten);
+        on_restarted(shared, tenant, &flow, broker, incarnation, forgotten);
     }
 }
 
 /// Takes back copies that an earlier incarnation of a broker has not acknowledged. Drops stored messages of its earlier
 /// incarnations, and counts them together with the `forgotten` ones.
-fn restarted(shared: &Shared, tenant: TenantKey, flow: &Flow, broker: BrokerIndex, incarnation: u64, forgotten: usize) {
+fn on_restarted(
+    shared: &Shared,
+    tenant: TenantKey,
+    flow: &Flow,
+    broker: BrokerIndex,
+    incarnation: u64,
+    forgotten: usize,
+) {
     let ended = forgotten + flow.incoming.lock().restarted(broker, incarnation, &flow.budget).len();
     if let Some(tenant) = shared.tenants().by_key(tenant) {
         tenant.counters().class(flow.class).dropped(DropReason::OriginGone, ended as u64);
@@ -400,9 +413,16 @@ pub(crate) fn begin_incarnation(shared: &Shared, incarnation: u64, now: Time) {
         let budget = &flow.budget;
         let mut outgoing = flow.outgoing.lock();
         for (broker, orphan) in outgoing.restart(budget) {
-            let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
+            let Orphan { message: stored, bytes, groups, has_plain_subscribers, counts_for_receipt, receipt } = orphan;
             let target_incarnation = shared.reliable.incarnation(broker);
-            let wanted = MessageTarget { broker, groups, plain, counts, incarnation: target_incarnation, way: None };
+            let wanted = MessageTarget {
+                broker,
+                groups,
+                has_plain_subscribers,
+                counts_for_receipt,
+                incarnation: target_incarnation,
+                first_hop: None,
+            };
             outgoing.accept(Arc::new(stored.in_incarnation(incarnation)), bytes, &[wanted], receipt, budget, now);
             // Never the last reference: the accepted copy holds the receipt.
             let _ = outgoing.release(receipt);
@@ -482,7 +502,7 @@ pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch:
 
     // NATS clients expect a status message on the reply subject. Other subscribers of that subject do not get it.
     let Ok(raw) = RawName::parse(message.reply) else { return };
-    if tenant.section().check_answer(requester.session.principal(), raw).is_err() {
+    if tenant.section().check_response(requester.session.principal(), raw).is_err() {
         return;
     }
     let table = tenant.table();

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::retransmit::Retransmitter;
 use super::windows::WindowTurn;
-use super::{acknowledge_publishes, flush_if_large, probe, way};
+use super::{acknowledge_publishes, first_hop, flush_if_large, probe};
 use crate::deliver::forward::relay_to;
 use crate::limits::WORK_KEPT;
 use crate::message::TargetGroups;
@@ -32,10 +32,10 @@ impl Retransmitter<'_> {
             let link = shared.link(hop.edge)?;
             link.inbox().with(|lanes| lanes.sched().lane_since(tenant.key(), flow.class))
         };
-        outgoing.hold(now, lane_since);
+        outgoing.postpone_probes(now, lane_since);
         let due = outgoing.due(now, &flow.budget, |broker| self.route(broker));
         drop(outgoing);
-        self.carry_out(flow, due);
+        self.send_copies_and_probes(flow, due);
     }
 
     /// Sends the copies and probes that are due after a response of `target`.
@@ -45,16 +45,16 @@ impl Retransmitter<'_> {
             return;
         }
         let due = flow.outgoing.lock().due_for(target, self.now, &flow.budget, || self.route(target));
-        self.carry_out(flow, due);
+        self.send_copies_and_probes(flow, due);
     }
 
     fn route(&self, broker: BrokerIndex) -> Option<Route> {
         let table = self.tenant.table();
-        let way = way(self.shared, table.routes(), self.tenant.key(), broker)?;
-        Some(Route { way, round_trip_ms: table.routes().hop(broker)?.round_trip_ms_max() })
+        let first_hop = first_hop(self.shared, table.routes(), self.tenant.key(), broker)?;
+        Some(Route { first_hop, round_trip_ms: table.routes().hop(broker)?.round_trip_ms_max() })
     }
 
-    fn carry_out(&mut self, flow: &Flow, due: Due<Arc<StoredMessage>>) {
+    fn send_copies_and_probes(&mut self, flow: &Flow, due: Due<Arc<StoredMessage>>) {
         let Self { shared, tenant, now, .. } = *self;
         self.send(flow.class, &due.sendings);
         for target in due.probes {
@@ -64,7 +64,7 @@ impl Retransmitter<'_> {
         }
         if !due.orphans.is_empty() {
             flow.orphans.lock().extend(due.orphans);
-            self.adopt_some(flow);
+            self.adopt_orphans(flow);
             // The copies have left their windows, so publishers may have capacity now.
             flow.wake();
         }
@@ -94,8 +94,10 @@ impl Retransmitter<'_> {
             let publisher = queue.publisher();
             let has_turn = |message: &DeferredMessage| {
                 // The window of an unreachable broker would open only when its copies are given up.
-                let awaited =
-                    message.wanted.iter().filter(|target| target.counts && routes.is_routed_or_missed(target.broker));
+                let awaited = message
+                    .wanted
+                    .iter()
+                    .filter(|target| target.counts_for_receipt && routes.is_routed_or_missed(target.broker));
                 let awaited: SmallVec<[_; 4]> = awaited.map(|target| target.broker).collect();
                 let turn = WindowTurn { shared: self.shared, tenant: self.tenant, flow, publisher, now: self.now };
                 let mut outgoing = flow.outgoing.lock();
@@ -113,9 +115,9 @@ impl Retransmitter<'_> {
     fn admit(&mut self, flow: &Flow, message: DeferredMessage) {
         let DeferredMessage { stored, bytes, mut wanted, receipt } = message;
         self.batch.work.add(WORK_KEPT);
-        flow.budget.give(bytes);
+        flow.budget.release(bytes);
         let is_congested = |target: &mut MessageTarget| {
-            !target.counts && !flow.outgoing.lock().room([target.broker], bytes, &flow.budget)
+            !target.counts_for_receipt && !flow.outgoing.lock().has_capacity([target.broker], bytes, &flow.budget)
         };
         let congested = wanted.extract_if(.., is_congested).count();
         self.tenant.counters().class(flow.class).dropped(DropReason::Congested, congested as u64);
@@ -138,7 +140,7 @@ impl Retransmitter<'_> {
     ) {
         for target in wanted.iter_mut() {
             target.incarnation = self.shared.reliable.incarnation(target.broker);
-            target.way = self.route(target.broker).map(|route| route.way);
+            target.first_hop = self.route(target.broker).map(|route| route.first_hop);
         }
         let accepted = flow.outgoing.lock().accept(Arc::clone(stored), bytes, wanted, receipt, &flow.budget, self.now);
         let mut sendings = accepted.earlier;

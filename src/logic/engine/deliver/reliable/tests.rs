@@ -446,7 +446,7 @@ fn a_restarted_target_gets_no_copies_for_its_earlier_incarnation() {
     line.cut = false;
     line.say(G, &mut other, in_group(1, "x.>", "w"));
     // Region-a learns the new incarnation of region-b.
-    incarnations(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
+    set_incarnation(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
     line.reconnect(0, [7, 7]);
     line.pass(RELIABLE_TICK_MS);
     let got = other.read();

@@ -30,7 +30,7 @@ fn renew(node: &mut Node, version: u64, change: impl Fn(&mut Section)) {
     head.version = version;
     head.roots = vec![KeyId([1; 32])];
     head.nodes.iter_mut().for_each(|entry| entry.issuers = vec![KeyId([1; 32])]);
-    head.list(sections.iter().enumerate().map(|(n, section)| (digest(n), section)));
+    head.set_sections(sections.iter().enumerate().map(|(n, section)| (digest(n), section)));
     let listed: Vec<_> = sections.iter().cloned().enumerate().map(|(n, section)| (digest(n), section)).collect();
     let tenants = Arc::new(shared.tenants().renew(sections.into_iter().map(Arc::new)).unwrap());
     let brokers = shared.brokers().renew(head.nodes.iter().map(|entry| entry.node.clone())).unwrap();

@@ -13,7 +13,7 @@ use crate::inquiry::Rank;
 use crate::limits::{CALL_MS, TRACE_LISTED_MAX};
 
 /// Note for a refused subject of another tenant. It must not reveal whether that tenant exists.
-pub(super) const MISSING: &str =
+pub(super) const MISSING_GRANT_NOTE: &str =
     "another tenant's name needs a grant of that tenant, and a broker that serves both tenants; no grant covers '$JS.'";
 
 impl Tracer<'_> {

@@ -18,7 +18,7 @@ use crate::shared::link::Link;
 
 /// Minimum delay in an edge's lane that a trace reports, in milliseconds. It is low, because the windows of the
 /// reliable classes keep the lanes short even on a saturated edge.
-const EDGE_WAITED_MS: u64 = 50;
+const EDGE_DELAY_MS_MIN: u64 = 50;
 
 /// Delay from which a `live` lane counts as dropping expired messages, in milliseconds. Such a lane keeps its oldest
 /// message just below the age limit.
@@ -74,9 +74,9 @@ impl Tracer<'_> {
     fn list_lane(&self, link: &Link, class: Class, step: &mut Step) {
         let key = self.tenant.key();
         let backlog = link.inbox().with(|lanes| lanes.sched().backlog(key, class));
-        let is_full = backlog.is_full || link.inbox().with(|lanes| lanes.sched().fills_its_part(key));
+        let is_full = backlog.is_full || link.inbox().with(|lanes| lanes.sched().is_near_its_share(key));
         let delay_ms = self.waited_ms(backlog);
-        if !is_full && delay_ms < EDGE_WAITED_MS {
+        if !is_full && delay_ms < EDGE_DELAY_MS_MIN {
             return;
         }
         let edge = link.edge();

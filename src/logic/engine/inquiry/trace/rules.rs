@@ -35,7 +35,7 @@ impl Tracer<'_> {
         let fleet_rules = Vec::from_iter(section.allow_rules(principal, is_write).filter(|rule| rule.is_for_fleet()));
         let mut parts = vec![reason.template().to_owned()];
         for rule in fleet_rules.iter().take(TRACE_LISTED_MAX) {
-            parts.push(effect(rule, principal));
+            parts.push(describe_effect(rule, principal));
         }
         parts.join("; ") + &super::and_more(fleet_rules.len())
     }
@@ -47,12 +47,12 @@ impl Tracer<'_> {
         }
         let section = self.tenant.section();
         let rule = section.allowing_rule(publisher, true, name)?;
-        if rule.is_for_fleet() { Some(effect(rule, publisher)) } else { None }
+        if rule.is_for_fleet() { Some(describe_effect(rule, publisher)) } else { None }
     }
 }
 
 /// Describes the subjects that a rule allows a principal, with the rule's placeholders filled in.
-fn effect(rule: &AgentRule, principal: &Principal) -> String {
+fn describe_effect(rule: &AgentRule, principal: &Principal) -> String {
     let names = match rule.filled(principal) {
         Some(filled) => filled.to_string(),
         None => "nothing".to_owned(),

@@ -62,7 +62,7 @@ pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>,
 
 /// Replaces the wildcards of a filter by the subject's tokens at the same positions: `orders.*` and `odrers.new` give
 /// `orders.new`.
-fn filled(filter: &str, subject: &str) -> String {
+fn fill_wildcards(filter: &str, subject: &str) -> String {
     let mut tokens = subject.split('.');
     let mut parts = Vec::new();
     for part in filter.split('.') {
@@ -79,7 +79,7 @@ fn filled(filter: &str, subject: &str) -> String {
 /// the case of letters cost nothing.
 fn edits(filter: &str, subject: &str, work: &mut usize) -> Option<usize> {
     let max = (1 + filter.len() / CHARS_PER_EDIT).min(TRACE_EDITS_MAX);
-    let other = filled(filter, subject);
+    let other = fill_wildcards(filter, subject);
     if subject.len().abs_diff(other.len()) > max {
         return None;
     }

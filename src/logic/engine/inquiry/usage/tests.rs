@@ -9,7 +9,7 @@ use crate::testing::{Client, NOW, Node, subscribe};
 fn join(node: &mut Node, tenant: &str, agent: &str) -> Client {
     let _ = node.shared.session_registry.sample(None, NOW);
     let client = node.client(tenant, agent);
-    node.shared.session_registry.enter(node.tenant(tenant).key(), client.session.handle().unwrap(), NOW);
+    node.shared.session_registry.register(node.tenant(tenant).key(), client.session.handle().unwrap(), NOW);
     client
 }
 
@@ -102,7 +102,7 @@ fn short_sessions_count_for_their_agent_and_an_idle_tenant_has_no_entry() {
     for _ in 0..=USAGE_ENDED_MAX {
         let mut client = join(&mut node, "tenantA", "brief");
         send(&mut node, &mut client, "a", 1);
-        node.shared.session_registry.leave(key, client.session.id(), NOW);
+        node.shared.session_registry.unregister(key, client.session.id(), NOW);
     }
     let first = report(&node, None, Query::default(), 1_000);
     assert_eq!((rates(&first.agents), first.sessions.len()), (vec![("region-a/brief", USAGE_ENDED_MAX as u64)], 0));
@@ -111,8 +111,8 @@ fn short_sessions_count_for_their_agent_and_an_idle_tenant_has_no_entry() {
 
     let unwatched = NOW.plus_millis(2_000 + USAGE_STALE_MS);
     let client = node.client("tenantA", "brief");
-    node.shared.session_registry.enter(key, client.session.handle().unwrap(), unwatched);
-    node.shared.session_registry.leave(key, client.session.id(), unwatched);
+    node.shared.session_registry.register(key, client.session.handle().unwrap(), unwatched);
+    node.shared.session_registry.unregister(key, client.session.id(), unwatched);
     assert_eq!(node.shared.session_registry.tenants(None), [], "nothing is kept while nobody asks");
 }
 

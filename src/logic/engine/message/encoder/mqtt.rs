@@ -51,7 +51,7 @@ impl Encoder for Mqtt {
     }
 
     fn answer(&self, session: &SessionHandle, answer: &Control) {
-        session.note(match answer {
+        session.push_note(match answer {
             Control::Ack(ack) => Note::Delivered(ack.seq),
             Control::Unreached(notice) if notice.stream => Note::MissedStream(notice.seq),
             Control::Denied(denied) => {
@@ -129,7 +129,9 @@ fn note_takeover(delivery: &Delivery<'_, '_>) {
     }
     let own = session.principal();
     if message.sender.principal().is_ok_and(|sender| sender.tenant() == own.tenant() && sender.named() == own.named()) {
-        session
-            .note(Note::Takeover { broker: message.sender.origin(), payload: Bytes::copy_from_slice(message.payload) });
+        session.push_note(Note::Takeover {
+            broker: message.sender.origin(),
+            payload: Bytes::copy_from_slice(message.payload),
+        });
     }
 }

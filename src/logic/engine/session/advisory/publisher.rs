@@ -13,7 +13,7 @@ use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
-use super::{Next, Topic};
+use super::{Next, QueueKind};
 use crate::limits::WORK_OPERATION;
 use crate::session::client::{Client, Effects, Identity, Outgoing, Unpublished};
 use crate::shared::Shared;
@@ -36,22 +36,22 @@ impl Queued {
 /// Session with the role INTERNAL that publishes the messages of one queue. Its owner must give it turns.
 #[derive(Debug)]
 pub struct AdvisoryPublisher {
-    pub(super) topic: Topic,
+    pub(super) kind: QueueKind,
     tenant: Arc<Tenant>,
     identity: Identity,
     pub(super) client: Client,
     /// Message that has left the queue, and is not published yet.
     pub(super) current: Option<Queued>,
     /// Result of the last publishing turn, deferred while lists of subscribers are being freed.
-    pub(super) owed: Option<Next>,
+    pub(super) deferred_result: Option<Next>,
 }
 
 impl AdvisoryPublisher {
-    pub(super) fn open(shared: &Arc<Shared>, tenant: &Arc<Tenant>, kind: Topic, now: Time) -> Self {
+    pub(super) fn open(shared: &Arc<Shared>, tenant: &Arc<Tenant>, kind: QueueKind, now: Time) -> Self {
         let internal = Arc::new(Principal::internal(tenant.id().clone()));
         let identity = Identity::new(Arc::clone(shared), internal, None);
         let client = Client::open(&identity, Arc::clone(tenant), Dialect::Native, Class::Ctrl, true, now);
-        Self { topic: kind, tenant: Arc::clone(tenant), identity, client, current: None, owed: None }
+        Self { kind, tenant: Arc::clone(tenant), identity, client, current: None, deferred_result: None }
     }
 
     /// Returns the tenant that pays for the turns.

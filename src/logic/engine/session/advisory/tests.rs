@@ -25,7 +25,7 @@ impl Advisor {
                 effects.flush(&self.shared, now);
             }
             assert_eq!(next, Next::Rest);
-            self.rest(publisher);
+            self.park(publisher);
         }
         effects.commands
     }
@@ -172,7 +172,7 @@ fn republished_messages_wait_for_a_slow_subscriber_and_are_charged_meanwhile() {
 
     // This message comes between the last turn and the rest.
     advisor.republish(&tenant, "x", Bytes::new(), payload, NOW);
-    advisor.rest(publisher);
+    advisor.park(publisher);
     advisor.say_all(NOW);
     assert_eq!(alice.read().len(), 1);
 }

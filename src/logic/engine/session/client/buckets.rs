@@ -17,7 +17,7 @@ use glocal_core::site::{Addressed, site_form};
 use glocal_core::time::Time;
 use serde_json::Value;
 
-use super::publishing::opening;
+use super::publishing::wait_for_opening_store;
 use super::{Client, Effects, Identity, Outgoing, Published, Unpublished};
 use crate::limits::WORK_PULL_BYTE;
 
@@ -39,7 +39,7 @@ impl Client {
     /// # Errors
     /// [`Unpublished`].
     #[inline]
-    pub(crate) fn offer_near<'m>(
+    pub(crate) fn offer_preferring_site<'m>(
         &mut self,
         identity: &Identity,
         outgoing: &Outgoing<'m>,
@@ -51,7 +51,7 @@ impl Client {
         match choice.unwrap_or(Choice::Home) {
             Choice::Site(name) => {
                 let addressed = Outgoing { name: name.as_bytes(), ..*outgoing };
-                self.offer(identity, &addressed, now, effects).map_err(|unpublished| unpublished.about(outgoing))
+                self.offer(identity, &addressed, now, effects).map_err(|unpublished| unpublished.for_original(outgoing))
             }
             // A publish that has begun keeps its store.
             Choice::Undecided if self.begun.is_none() => Err(self.await_site(identity, outgoing, now)),
@@ -79,7 +79,7 @@ impl Client {
         if table.is_unopened() {
             return Some(Choice::Undecided);
         }
-        let port = identity.shared.reliable.home.port_of(tenant.key())?;
+        let port = identity.shared.reliable.home.site_session(tenant.key())?;
         let (subscriptions, nodes) = table.subscriptions_of(port, Class::Bulk, sample);
         work.add(nodes.saturating_mul(WORK_TABLE_NODE));
         // A site that cannot read its streams subscribes to everything, and responds with the reason.
@@ -105,7 +105,7 @@ impl Client {
             return unpaid;
         }
         identity.shared.reliable.home.note_wanted(self.quota.tenant.key());
-        let unpublished = opening(&mut self.publishes.waiting, outgoing.name, now);
+        let unpublished = wait_for_opening_store(&mut self.publishes.waiting_since, outgoing.name, now);
         if matches!(unpublished, Unpublished::Denied(..)) {
             self.done();
             self.session.meter().refused.add(1);

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
-use glocal_core::call::is_answer;
+use glocal_core::call::is_reply_subject;
 use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::deny::Deny;
 use glocal_core::home::HomeGroup;
@@ -109,11 +109,11 @@ impl Resolution {
         let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
         let home = home.filter(|home| match home.group {
             HomeGroup::Serves => true,
-            HomeGroup::Unknown if home.taker == ReceivingStore::Lost => true,
+            HomeGroup::Unknown if home.store == ReceivingStore::Lost => true,
             // A NATS client notices that no stream answers. An MQTT client would mistake the subscribers'
             // acknowledgement for a commit.
             HomeGroup::Unknown if is_mqtt => {
-                home.is_away || home.broker == shared.own || found.far_streams == FarStreams::Unknown
+                home.is_unavailable || home.broker == shared.own || found.far_streams == FarStreams::Unknown
             }
             HomeGroup::Unknown => !(found.responders || found.far_responders),
         });
@@ -133,7 +133,7 @@ impl Resolution {
             class: destination.class(),
             name,
             epoch: permit.epoch(),
-            is_unwanted: is_mqtt && home.is_none_or(|home| home.is_guess) && !found.has_receiver(),
+            is_unwanted: is_mqtt && home.is_none_or(|home| home.is_speculative) && !found.has_receiver(),
             found,
             home,
             copies: Copies::Unknown,
@@ -161,7 +161,7 @@ impl Resolution {
     /// Returns the fields that all plain messages of a sender here have in common.
     pub(super) fn pattern<'r>(&'r self, sender: &'r Arc<Sender>, incarnation: u64) -> Message<'r> {
         let destination = Destination::of(self.tenant.id(), self.class, self.name.name());
-        Message::pattern(&self.tenant, destination, sender, incarnation)
+        Message::template(&self.tenant, destination, sender, incarnation)
     }
 
     /// Counts the copies of one published message that subscribers here may not read.
@@ -183,7 +183,7 @@ impl Resolution {
     /// Prepares the copies for all subscribers. Returns `None` if that is not possible for all plain messages.
     fn prepare(&self, shared: &Shared, sender: &Arc<Sender>, own: &SessionHandle) -> Option<Prepared> {
         let Match { sessions, groups, edges, unreached, observers, .. } = &self.found;
-        let has_other_target = self.home.is_some() || is_answer(self.name.name().as_str());
+        let has_other_target = self.home.is_some() || is_reply_subject(self.name.name().as_str());
         if !groups.is_empty() || unreached.is_some() || has_other_target {
             return None;
         }
@@ -192,7 +192,7 @@ impl Resolution {
         }
         let pattern = self.pattern(sender, shared.incarnation());
         // Only the general path takes a publish out of the usage, and counts a reply without an inbox.
-        if !pattern.is_counted() || (self.is_reply && !self.found.has_receiver()) {
+        if !pattern.counts_as_usage() || (self.is_reply && !self.found.has_receiver()) {
             return None;
         }
         let sessions = sessions.iter().filter(|target| own.echo() || target.session.id() != own.id());
@@ -231,7 +231,7 @@ impl MatchCache<Resolution> {
         text: &[u8],
         work: &mut Work,
     ) -> Result<(&Resolution, bool), Unresolved> {
-        let is_mqtt = self.is_of_mqtt();
+        let is_mqtt = self.is_mqtt();
         self.find(
             key(class, text),
             |resolution| resolution.holds(shared),

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::call::{AnswerName, Ticket};
+use glocal_core::call::{ReplySubject, Ticket};
 use glocal_core::deny::Deny;
 use glocal_core::name::{OwnedName, RawName};
 use glocal_core::policy::Rule;
@@ -18,7 +18,7 @@ use crate::shared::calls::Call;
 #[derive(Debug, Default)]
 pub(super) struct Caller {
     /// Token that each open call of the session holds a clone of.
-    of_session: Arc<()>,
+    session_token: Arc<()>,
     /// Ticket of the call that is being published.
     ticket: Option<Ticket>,
     /// Substitute reply subject of that call, in the owner's namespace.
@@ -51,12 +51,12 @@ impl Caller {
             tenant: Arc::clone(tenant),
             session: identity.id,
             inbox: OwnedName::from(inbox),
-            of_session: Arc::clone(&self.of_session),
+            of_session: Arc::clone(&self.session_token),
         };
-        let ticket = shared.numbers.ticket(shared.incarnation());
+        let ticket = shared.numbers.next_ticket(shared.incarnation());
         shared.calls.open(ticket, call, now).map_err(|reason| Unpublished::Denied(outgoing.name, reason))?;
         self.ticket = Some(ticket);
-        self.reply = AnswerName { broker: shared.node.clone(), ticket }.to_string();
+        self.reply = ReplySubject { broker: shared.node.clone(), ticket }.to_string();
         Ok(())
     }
 

@@ -34,7 +34,7 @@ impl Client {
     }
 
     /// Returns true if the cached decision about a name says that the session store has no interest in it.
-    pub(crate) fn is_unqueued(&mut self, name: &[u8]) -> bool {
+    pub(crate) fn bypasses_session_store(&mut self, name: &[u8]) -> bool {
         self.cache.interest_in(Class::Live, name) == Some(Interest::NONE)
     }
 
@@ -56,7 +56,7 @@ impl Client {
         self.session.resume_as(principal);
         self.session.reconnect_from(*remote);
         if self.sender.uid() != principal.uid() {
-            self.sender = Sender::local(shared.numbers.sender(), shared.own, *id, principal);
+            self.sender = Sender::local(shared.numbers.next_sender(), shared.own, *id, principal);
             // Prepared copies have the old sender.
             while self.cache.clear(&mut Default::default()) {}
         }
@@ -74,7 +74,12 @@ impl Client {
     ///
     /// # Errors
     /// The reason for the refusal.
-    pub(crate) fn subscribe_own(&self, identity: &Identity, name: &str, effects: &mut Effects) -> Result<(), Deny> {
+    pub(crate) fn subscribe_to_takeovers(
+        &self,
+        identity: &Identity,
+        name: &str,
+        effects: &mut Effects,
+    ) -> Result<(), Deny> {
         let filter = Filter::qualify(identity.principal.tenant(), name.as_bytes())?;
         let permit = identity.shared.policy().authorize(&identity.principal, Read(filter))?;
         let session = Arc::clone(&self.session);

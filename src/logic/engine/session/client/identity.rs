@@ -30,7 +30,7 @@ pub(crate) struct Identity {
 impl Identity {
     /// Returns the identity of a new session of `principal`. `remote` is the client's address.
     pub(crate) fn new(shared: Arc<Shared>, principal: Arc<Principal>, remote: Option<SocketAddr>) -> Self {
-        let id = shared.numbers.session(principal.tenant());
+        let id = shared.numbers.next_session(principal.tenant());
         Self { shared, principal, id, remote }
     }
 
@@ -44,7 +44,7 @@ impl Identity {
     pub(crate) fn inbox_prefix(&self, random: u64) -> String {
         let section = self.tenant().map(|tenant| tenant.section());
         let owner_only =
-            section.is_some_and(|section| section.owner_only_replies || section.keeps_to_own(&self.principal));
+            section.is_some_and(|section| section.owner_only_replies || section.has_own_mark(&self.principal));
         match self.principal.named() {
             Some((region, agent)) if owner_only => format!("_INBOX.{region}.{agent}."),
             _ => format!("_INBOX.{random:016x}."),
@@ -53,7 +53,7 @@ impl Identity {
 
     /// Counts and logs a refusal, and returns its text for the client.
     pub(crate) fn refuse(&self, access: Access, name: &[u8], reason: Deny, now: Time, effects: &mut Effects) -> String {
-        let tenant = self.shared.tenants().ever(self.principal.tenant().as_str()).cloned();
+        let tenant = self.shared.tenants().by_id_with_removed(self.principal.tenant().as_str()).cloned();
         if let Some(tenant) = &tenant {
             tenant.counters().deny(access, reason);
             let client = &self.principal;
@@ -65,7 +65,7 @@ impl Identity {
         }
 
         let line = DenyLine { access, destination: name, principal: &self.principal, reason };
-        if let Some(line) = tenant.as_ref().and_then(|tenant| line.within_limit(tenant, now)) {
+        if let Some(line) = tenant.as_ref().and_then(|tenant| line.record(tenant, now)) {
             effects.denials.push(line);
             let access = if access == Access::Read { "read" } else { "write" };
             effects.events.push(Event::Denied { access, subject: Escaped(name).to_string(), code: reason.code() });

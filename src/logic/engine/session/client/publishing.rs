@@ -45,7 +45,7 @@ pub(super) struct Publishes {
     pub(super) seqs: [u64; 4],
     /// Time since which publishes wait for capacity. Only a completed publish of the general path or of a reliable
     /// class clears it. So after one timeout, further publishes to a full queue are refused at once.
-    pub(super) waiting: Option<Time>,
+    pub(super) waiting_since: Option<Time>,
     pub(super) accepted: Accepted,
     /// Tenants for which this session is announced as a publisher.
     pub(super) announced: HashSet<TenantKey>,
@@ -125,7 +125,7 @@ impl Client {
         let cleaned = glocal_core::sender::without(outgoing.headers);
         let message = self.publishes.message(attempt, cleaned.as_deref(), progress.seq);
         let is_granted = matches!(resolution.rule, Rule::Grant(_));
-        let publisher = Publisher { shared, session, number: outgoing.number, is_granted, entering: Some(&ingress) };
+        let publisher = Publisher { shared, session, number: outgoing.number, is_granted, ingress: Some(&ingress) };
         let home = if outgoing.done.store { None } else { resolution.home.as_ref() };
         let collected = publish(&publisher, &resolution.found, home, &message, &mut progress, now, &mut effects.batch);
         let reached = match collected {
@@ -133,7 +133,8 @@ impl Client {
             Err(reason) => return Err(self.publishes.suspend(attempt, reason, progress, &mut self.begun, effects)),
         };
 
-        let is_counted = !outgoing.is_repeat() && principal.role() != Role::Internal && message.is_counted();
+        let is_counted =
+            !outgoing.is_retransmission() && principal.role() != Role::Internal && message.counts_as_usage();
         self.publishes.finish(attempt, &reached, is_counted, effects);
         let published = published(outgoing, resolution, reached, &progress);
         reliable::flush_if_large(&mut effects.batch, shared, now);
@@ -145,7 +146,7 @@ impl Publishes {
     pub(super) fn new(accepted: Accepted) -> Self {
         Self {
             seqs: [0; 4],
-            waiting: None,
+            waiting_since: None,
             accepted,
             announced: HashSet::new(),
             announced_last: None,
@@ -204,15 +205,15 @@ impl Publishes {
         let Attempt { identity, sender, outgoing, resolution, is_call, now } = attempt;
         check(identity, resolution, outgoing)?;
         let plan = ingress.plan(&outgoing.message(resolution, sender, 0, 0), &resolution.found);
-        if plan == Plan::Undecided || resolution.home.is_some_and(|home| home.taker == ReceivingStore::Undecided) {
+        if plan == Plan::Undecided || resolution.home.is_some_and(|home| home.store == ReceivingStore::Undecided) {
             identity.shared.reliable.home.note_wanted(resolution.tenant.key().own());
-            return Err(opening(&mut self.waiting, outgoing.name, now));
+            return Err(wait_for_opening_store(&mut self.waiting_since, outgoing.name, now));
         }
         if is_call {
             self.caller.get_or_insert_default().open(identity, own, resolution, outgoing, now)?;
         }
         let seq = self.number_next(resolution.class);
-        Ok(Progress::new(seq).planning(plan.queued(), outgoing.done))
+        Ok(Progress::new(seq).with_receivers(plan.queued(), outgoing.done))
     }
 
     /// Returns the message that goes to subscribers. `cleaned_headers` lack the header `Glocal-Sender`, if the client
@@ -226,8 +227,8 @@ impl Publishes {
         {
             message.reply = caller.reply();
         }
-        // A client must not name its own sender in the headers. A stream that republishes a message may do so, because it
-        // passes the stored sender on.
+        // A client must not name its own sender in the headers. A stream that republishes a message may do so, because
+        // it passes the stored sender on.
         if let Some(headers) = cleaned_headers
             && identity.principal.role() != Role::Internal
         {
@@ -259,7 +260,7 @@ impl Publishes {
                 Unpublished::Wait(None)
             }
             Uncollected::Full => {
-                let unpublished = wait_or_refuse(&mut self.waiting, outgoing.name, now);
+                let unpublished = wait_or_refuse(&mut self.waiting_since, outgoing.name, now);
                 // A missed broker soon leaves the match. The next attempt would then succeed without a copy for it.
                 if matches!(unpublished, Unpublished::Wait(_)) && resolution.found.routes.has_missed() {
                     *begun = Some(progress);
@@ -286,9 +287,9 @@ impl Publishes {
     #[inline(always)]
     fn finish(&mut self, attempt: Attempt<'_, '_>, reached: &Reached, is_counted: bool, effects: &mut Effects) {
         let Attempt { identity, outgoing, resolution, now, .. } = attempt;
-        self.waiting = None;
+        self.waiting_since = None;
         if let Some(seq) = self.seqs.get_mut(resolution.class.index()) {
-            *seq += reached.further;
+            *seq += reached.extra_seqs;
         }
 
         self.accepted.add(&resolution.tenant, resolution.class, outgoing.payload.len(), reached.wanted);
@@ -335,8 +336,8 @@ impl<'m> Outgoing<'m> {
     }
 
     /// Returns true if an earlier attempt has reached some of its receivers.
-    const fn is_repeat(&self) -> bool {
-        self.done.subscribers || self.done.store || self.done.queues
+    const fn is_retransmission(&self) -> bool {
+        self.done.subscribers || self.done.store || self.done.session_store
     }
 }
 
@@ -379,7 +380,7 @@ fn wait_or_refuse<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> 
 
 /// Returns the result of a publish at a site that has not read the subjects of its streams yet.
 #[cold]
-pub(super) fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
+pub(super) fn wait_for_opening_store<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
     match wait_or_refuse(waiting, name, now) {
         Unpublished::Wait(_) => Unpublished::Wait(Some(now.plus_millis(SITE_OPENING_RETRY_MS))),
         refused => refused,
@@ -403,15 +404,15 @@ fn published(outgoing: &Outgoing<'_>, resolution: &Resolution, reached: Reached,
         class: resolution.class,
         targets: u32::try_from(reached.targets).unwrap_or(u32::MAX),
         no_responders: !outgoing.reply.is_empty() && !reached.responders && resolution.found.in_sync,
-        is_unwanted: resolution.is_unwanted && !outgoing.is_repeat(),
+        is_unwanted: resolution.is_unwanted && !outgoing.is_retransmission(),
         pending: reached.pending,
         copies,
     }
 }
 
 pub(super) fn copies(resolution: &Resolution, progress: &Progress) -> Copies {
-    let is_speculative = resolution.home.is_some_and(|home| home.is_guess);
-    Copies { is_at_home: progress.is_at_home(), is_guess: is_speculative, queued: progress.queued() }
+    let is_speculative = resolution.home.is_some_and(|home| home.is_speculative);
+    Copies { is_at_home: progress.is_at_home(), is_speculative, queued: progress.queued() }
 }
 
 /// Checks the size of a message and its reply subject, which may be empty.

@@ -57,7 +57,7 @@ impl Client {
             if let Some(puller) = &self.puller {
                 puller.withdraw(inbox, pull);
             }
-            unpublished.about(outgoing)
+            unpublished.for_original(outgoing)
         })
     }
 
@@ -67,7 +67,7 @@ impl Client {
     }
 
     /// Notes that subscriptions end, so that their pulls end, too.
-    pub(crate) fn unsubscribes(&mut self) {
+    pub(crate) fn note_unsubscribe(&mut self) {
         if let Some(puller) = &mut self.puller {
             puller.review_at(Time::IMMEDIATELY);
         }
@@ -97,7 +97,7 @@ pub(super) fn addressed(raw: &[u8]) -> Option<Addressed<'_>> {
 
 impl Unpublished<'_> {
     /// Returns the same result for the message from which the published one was copied.
-    pub(super) fn about<'m>(self, original: &Outgoing<'m>) -> Unpublished<'m> {
+    pub(super) fn for_original<'m>(self, original: &Outgoing<'m>) -> Unpublished<'m> {
         match self {
             Self::Denied(name, reason) if name == original.reply => Unpublished::Denied(original.reply, reason),
             Self::Denied(_, reason) => Unpublished::Denied(original.name, reason),

@@ -8,7 +8,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX};
 use glocal_core::name::Class;
-use glocal_core::quota::rate::{Admission, Excess, LineLimit, Over, RateLimiter, SessionCommands};
+use glocal_core::quota::rate::{Admission, Excess, LineLimit, OverLimit, RateLimiter, SessionCommands};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
@@ -42,10 +42,10 @@ impl PublishQuota {
         paid.map_err(|over| self.refuse(over, class, outgoing, now))
     }
 
-    fn refuse(&mut self, over: Over, class: Class, outgoing: &Outgoing<'_>, now: Time) -> Unpublished<'static> {
+    fn refuse(&mut self, over: OverLimit, class: Class, outgoing: &Outgoing<'_>, now: Time) -> Unpublished<'static> {
         let retry_after_ms = match over {
-            Over::Wait(until) => return Unpublished::Wait(Some(until)),
-            Over::Refused(retry_after_ms) => retry_after_ms,
+            OverLimit::Wait(until) => return Unpublished::Wait(Some(until)),
+            OverLimit::Refused(retry_after_ms) => retry_after_ms,
         };
         let counters = self.tenant.counters();
         counters.class(class).dropped(DropReason::Rate, 1);

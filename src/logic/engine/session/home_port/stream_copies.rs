@@ -10,7 +10,7 @@ use glocal_core::home_broker::HomeBroker;
 use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{Class, Destination, RawName, SiteName};
-use glocal_core::site::{COPY_INBOX_PREFIX, COPY_PREFIX, copy_subject};
+use glocal_core::site::{COPY_INBOX_PREFIX, COPY_PREFIX, replication_subject};
 use glocal_core::time::Time;
 
 use super::{Port, Report};
@@ -19,7 +19,7 @@ use crate::deliver::publish::{TargetBroker, publish_to_broker};
 use crate::deliver::reliable;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
-use crate::shared::home_queues::{StreamCopyAnswer, token};
+use crate::shared::home_queues::{ReplicationResponse, token};
 
 /// Request of a replica to its origin.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub(super) struct StoreConnection {
 impl Port {
     /// Sends the request of a replica. The caller must then call [`Self::follow_stores`] after every change of the
     /// routes and of the bundle.
-    pub fn ask(&mut self, shared: &Shared, request: StreamCopyRequest<'_>, now: Time, batch: &mut Batch) {
+    pub fn send_request(&mut self, shared: &Shared, request: StreamCopyRequest<'_>, now: Time, batch: &mut Batch) {
         let site = request.site.cloned();
         let connection = self.find_store(shared, request.site);
         let has_changed = match self.stores.get(&site) {
@@ -65,9 +65,9 @@ impl Port {
         self.stores.insert(site, connection);
 
         let lost = match connection {
-            Some(connection) => {
-                self.try_ask(shared, connection.broker, request, now, batch).unwrap_or(Some(DropReason::Unsaid))
-            }
+            Some(connection) => self
+                .try_send_request(shared, connection.broker, request, now, batch)
+                .unwrap_or(Some(DropReason::Unsaid)),
             None => Some(DropReason::Unsaid),
         };
         if let Some(reason) = lost {
@@ -97,7 +97,7 @@ impl Port {
 
     /// Returns the store that has sent a response, if this port has sent it a request. Counts any other response as
     /// dropped.
-    pub fn store_of(&self, shared: &Shared, answer: &StreamCopyAnswer) -> Option<&Option<SiteName>> {
+    pub fn store_of(&self, shared: &Shared, answer: &ReplicationResponse) -> Option<&Option<SiteName>> {
         let is_addressed = answer.token == token(self.session.id(), shared.incarnation());
         let queried =
             self.stores.iter().find(|(_, known)| known.is_some_and(|connection| connection.broker == answer.origin));
@@ -130,7 +130,7 @@ impl Port {
         let HomeBroker { broker, term } = HomeBroker::find(home, &shared.brokers(), routes)?;
         let edge = &routes.hop(broker)?.edge;
         let pace = edge.pace();
-        let bridge = if pace == Pace::Fast { None } else { Some(edge.bridge()) };
+        let bridge = if pace == Pace::Fast { None } else { Some(edge.ended_bridges()) };
         Some(StoreConnection {
             broker,
             incarnation: routes.incarnation(broker),
@@ -142,7 +142,7 @@ impl Port {
     }
 
     /// Adds the copy of a request to the batch. Returns a drop reason if the request is lost instead.
-    fn try_ask(
+    fn try_send_request(
         &self,
         shared: &Shared,
         broker: BrokerIndex,
@@ -156,15 +156,18 @@ impl Port {
             return Ok(Some(DropReason::TooLarge));
         }
         let is_own = broker == shared.own;
-        let subject =
-            if is_own { format!("{COPY_PREFIX}{stream}") } else { copy_subject(SiteName::store_name(site), stream) };
+        let subject = if is_own {
+            format!("{COPY_PREFIX}{stream}")
+        } else {
+            replication_subject(SiteName::store_name(site), stream)
+        };
         let inbox = format!("{COPY_INBOX_PREFIX}{key}");
         let (Ok(name), Ok(_)) = (RawName::parse(subject.as_bytes()), RawName::parse(inbox.as_bytes())) else {
             return Ok(Some(DropReason::Malformed));
         };
 
         let destination = Destination::of(self.tenant.id(), Class::Ctrl, name);
-        let pattern = Message::pattern(&self.tenant, destination, &self.sender, shared.incarnation());
+        let pattern = Message::template(&self.tenant, destination, &self.sender, shared.incarnation());
         let reply_token = Some(self.session.id());
         let message = Message { reply: inbox.as_bytes(), payload, reply_token, groups_only: true, ..pattern };
         reliable::flush_if_large(batch, shared, now);

@@ -85,16 +85,16 @@ pub(super) struct Sent {
 impl Answers {
     /// Returns true if a new publish must wait until an earlier one has its response.
     pub(super) fn is_full(&self) -> bool {
-        (self.pending.len() >= usize::from(MQTT_RECEIVE_MAX) || self.is_ending()) && !self.is_open()
+        (self.pending.len() >= usize::from(MQTT_RECEIVE_MAX) || self.awaits_close()) && !self.has_current_publish()
     }
 
     /// Returns true if the first publish is refused, and the refusal is waiting to close the connection.
-    fn is_ending(&self) -> bool {
+    fn awaits_close(&self) -> bool {
         self.has_refused && self.pending.front().is_some_and(|first| first.refusal.is_some() && !first.is_orphan)
     }
 
     /// Returns true if the last publish has begun, and is neither published nor refused yet.
-    fn is_open(&self) -> bool {
+    fn has_current_publish(&self) -> bool {
         self.pending.back().is_some_and(|last| last.is_open)
     }
 
@@ -106,17 +106,17 @@ impl Answers {
     /// Returns true if a publish must wait, because a store may still accept an earlier attempt with its packet id.
     pub(super) fn awaits_earlier(&self, id: u16) -> bool {
         let mut orphans = self.pending.iter().take_while(|pending| pending.is_orphan);
-        !self.is_open() && orphans.any(|first| first.id == id && first.is_in_doubt())
+        !self.has_current_publish() && orphans.any(|first| first.id == id && first.is_in_doubt())
     }
 
     /// Returns the number of the current publish, if it has begun.
     pub(super) fn open_number(&self) -> Option<u64> {
-        if self.is_open() { Some(self.answered + self.pending.len() as u64) } else { None }
+        if self.has_current_publish() { Some(self.answered + self.pending.len() as u64) } else { None }
     }
 
     /// Begins a publish, and returns its number. Returns `None` for a retransmission that only needs its response.
     pub(super) fn begin(&mut self, sent: Sent, logged_topic: &str, now: Time) -> Option<u64> {
-        let done = self.earlier(sent)?;
+        let done = self.served_by_earlier_attempts(sent)?;
         self.pending.push_back(Pending::new(sent, done, logged_topic, now));
         self.open_copies = Copies::default();
         self.open_number()
@@ -124,7 +124,7 @@ impl Answers {
 
     /// Returns the receivers that earlier attempts of a publish have reached, or will reach. Returns `None` if an
     /// attempt on this connection still waits for its response.
-    fn earlier(&mut self, sent: Sent) -> Option<ServedReceivers> {
+    fn served_by_earlier_attempts(&mut self, sent: Sent) -> Option<ServedReceivers> {
         let Sent { id, qos, is_duplicate, fingerprint, done } = sent;
         // A QoS 2 publish with a known id and fingerprint is a retransmission, even without the DUP flag.
         let is_unreleased = qos == Qos::Two && self.unreleased.insert(id, fingerprint) == Some(fingerprint);
@@ -144,9 +144,9 @@ impl Answers {
                 return None;
             }
             // The earlier attempt is an orphan, and this retransmission takes it over.
-            first.heir = number;
-            first.leaves_result = first.refusal.is_none();
-            return Some(if first.leaves_result { ServedReceivers::ALL } else { first.result() });
+            first.successor = number;
+            first.passes_result_on = first.refusal.is_none();
+            return Some(if first.passes_result_on { ServedReceivers::ALL } else { first.result() });
         }
 
         // Otherwise only its result is left, from this session or an earlier one.
@@ -180,14 +180,14 @@ impl Answers {
         // A refused orphan does not count, because its retransmission replaces it.
         let is_unqueued = |pending: &&Pending| {
             let is_replaced = pending.is_orphan && pending.refusal.is_some();
-            !(pending.done.queues || pending.is_open || is_replaced)
+            !(pending.done.session_store || pending.is_open || is_replaced)
         };
         self.pending.iter().find(is_unqueued).map(|pending| pending.since)
     }
 
     /// Records that the session store has restarted, and will respond to no waiting publish. The client must retransmit
     /// them.
-    pub(super) fn lose_queues(&mut self, refusal: &Refusal) {
+    pub(super) fn on_session_store_restart(&mut self, refusal: &Refusal) {
         self.orphan();
         for pending in self.pending.iter_mut().filter(|pending| pending.awaits_queues) {
             pending.refuse(refusal.clone());
@@ -214,11 +214,11 @@ impl Answers {
         pending.since = now;
         pending.done.subscribers = true;
         // A link that has just failed must not stall a publisher whose message is queued on disk for the other stores.
-        let survives_partition = pending.done.takers.is_far();
+        let survives_partition = pending.done.served_by_store.is_for_other_stores();
         pending.awaits_brokers &= published.pending && !survives_partition;
-        pending.is_impatient = is_at_store;
+        pending.has_broker_timeout = is_at_store;
         if published.copies.queued.is_none() {
-            pending.done.queues = true;
+            pending.done.session_store = true;
         } else {
             self.last_queued = number.unwrap_or(0);
         }
@@ -228,7 +228,7 @@ impl Answers {
     pub(super) fn on_queued(&mut self, number: u64) {
         if let Some(pending) = self.find(number) {
             pending.awaits_queues = false;
-            pending.done.queues = true;
+            pending.done.session_store = true;
         }
     }
 
@@ -302,7 +302,7 @@ impl Answers {
     /// Records that the home has retained a message.
     pub(super) fn on_retained(&mut self, number: u64) {
         if let Some(pending) = self.find(number) {
-            pending.done.retaining = true;
+            pending.done.retained_store = true;
         }
     }
 
@@ -329,7 +329,7 @@ impl Answers {
 
     /// Returns the time at which the first publish has waited too long.
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        self.pending.front()?.patient_until().or_else(|| self.overdue_at())
+        self.pending.front()?.short_wait_deadline().or_else(|| self.overdue_at())
     }
 
     fn overdue_at(&self) -> Option<Time> {
@@ -337,7 +337,7 @@ impl Answers {
         if first.awaits_retaining {
             return Some(first.since.plus_millis(MQTT_RETAIN_MS_MAX));
         }
-        if !first.awaits_store() && !self.is_ending() {
+        if !first.awaits_store() && !self.awaits_close() {
             return None;
         }
         Some(first.since.plus_millis(MQTT_COMMIT_MS_MAX).max(self.extension.until))
@@ -346,8 +346,8 @@ impl Answers {
     /// Expires the overdue waits of the first publish. Returns true if the wait for storing it as a retained message
     /// has expired.
     pub(super) fn expire(&mut self, now: Time, is_home_delayed: impl FnOnce() -> bool) -> bool {
-        if self.pending.front().and_then(Pending::patient_until).is_some_and(|time| time <= now) {
-            self.end_short_waits(now);
+        if self.pending.front().and_then(Pending::short_wait_deadline).is_some_and(|time| time <= now) {
+            self.expire_short_waits(now);
         }
         let is_due = self.overdue_at().is_some_and(|time| time <= now);
         if !is_due {
@@ -368,10 +368,11 @@ impl Answers {
     }
 
     /// Expires the waits that last at most `MQTT_TIMEOUT_MS_MAX`, for all pending publishes.
-    fn end_short_waits(&mut self, now: Time) {
-        for pending in self.pending.iter_mut().filter(|pending| pending.patient_until().is_some_and(|time| time <= now))
+    fn expire_short_waits(&mut self, now: Time) {
+        for pending in
+            self.pending.iter_mut().filter(|pending| pending.short_wait_deadline().is_some_and(|time| time <= now))
         {
-            pending.awaits_brokers &= !pending.is_impatient;
+            pending.awaits_brokers &= !pending.has_broker_timeout;
             if pending.store == Store::Guessed {
                 pending.store = Store::Unheard;
             }
@@ -417,8 +418,8 @@ impl Answers {
     fn pop(&mut self, is_answered: bool) -> Option<Pending> {
         let mut first = self.pending.pop_front()?;
         self.answered += 1;
-        if let Some(heir) = self.find(first.heir) {
-            if first.leaves_result {
+        if let Some(heir) = self.find(first.successor) {
+            if first.passes_result_on {
                 heir.inherit(&mut first);
             }
             return Some(first);

@@ -36,7 +36,7 @@ pub(super) struct Attached {
     /// Number of releases that await the store's response.
     pub(super) releases: u16,
     /// Deadline for the store's next response.
-    gives_up_at: Time,
+    deadline: Time,
 }
 
 /// Publishes of this session that reach even clean sessions through the store, as retained ones do. Later publishes
@@ -65,7 +65,7 @@ pub(super) struct Stored {
     pub(super) is_persistent: bool,
     /// True if the tenant's plan did not enable stored sessions when the connection began. A stored session of the
     /// client is then left over from an earlier plan.
-    pub(super) began_without_key: bool,
+    pub(super) began_without_stored_sessions: bool,
     /// True if the store has the will of the connection.
     pub(super) has_will: bool,
     /// Subscriptions of a resumed session that are not in the routing table yet.
@@ -95,44 +95,51 @@ impl Attached {
             is_open: false,
             changes: 0,
             releases: 0,
-            gives_up_at: Time(0),
+            deadline: Time(0),
         }
     }
 
     /// Sends a request whose response the connection waits for. The caller counts the request afterwards.
-    pub(super) fn ask(&mut self, request: Request, now: Time) {
+    pub(super) fn send_request(&mut self, request: Request, now: Time) {
         let pending = match request {
             Request::Open(..) => Some(PendingRequest::Open(self.attachment.attempt.into())),
             _ => None,
         };
-        if pending.is_some() || self.gives_up_at().is_none() {
-            self.note_answer(now);
+        if pending.is_some() || self.deadline().is_none() {
+            self.restart_timeout(now);
         }
-        self.shared.reliable.home.tell_sessions(&self.shared, &self.caller, request, pending, self.is_takeover, now);
+        self.shared.reliable.home.push_session_control(
+            &self.shared,
+            &self.caller,
+            request,
+            pending,
+            self.is_takeover,
+            now,
+        );
     }
 
     /// Restarts the timeout for the store's next response.
-    pub(super) const fn note_answer(&mut self, now: Time) {
-        self.gives_up_at = now.plus_millis(MQTT_STORE_ANSWER_MS_MAX);
+    pub(super) const fn restart_timeout(&mut self, now: Time) {
+        self.deadline = now.plus_millis(MQTT_STORE_ANSWER_MS_MAX);
     }
 
     /// Returns the deadline for the store's next response, if one is outstanding.
-    pub(super) fn gives_up_at(&self) -> Option<Time> {
+    pub(super) fn deadline(&self) -> Option<Time> {
         let is_waiting = !self.is_open || self.changes > 0 || self.releases > 0;
-        if is_waiting { Some(self.gives_up_at) } else { None }
+        if is_waiting { Some(self.deadline) } else { None }
     }
 }
 
 impl Drop for Attached {
     fn drop(&mut self) {
         let close = Request::Close { attachment: self.attachment, expiry_seconds: self.expiry_seconds };
-        self.shared.reliable.home.tell_sessions(
+        self.shared.reliable.home.push_session_control(
             &self.shared,
             &self.caller,
             close,
             None,
             self.is_takeover,
-            self.gives_up_at,
+            self.deadline,
         );
     }
 }
@@ -169,7 +176,7 @@ impl ViaStore {
 impl Stored {
     pub(super) fn wakes_at(&self) -> Option<Time> {
         let attached = match self.attached.as_ref() {
-            Some(attached) => attached.gives_up_at(),
+            Some(attached) => attached.deadline(),
             None => self.retries_at,
         };
         attached.into_iter().chain(self.via_store.ends_at()).min()

@@ -23,7 +23,7 @@ const MQTT_PARKED_BYTES_MAX: usize = 1024 * 1024;
 
 impl State {
     /// Detaches the session from its connection. Further calls can only hasten the session's end.
-    pub(super) fn part(&mut self, disconnect_kind: DisconnectKind, now: Time) {
+    pub(super) fn detach_connection(&mut self, disconnect_kind: DisconnectKind, now: Time) {
         let since = if let Phase::Away { since, .. } = self.phase { Some(since) } else { None };
         if since.is_none() {
             self.handle().set_parked(true);
@@ -31,17 +31,17 @@ impl State {
             self.answers.orphan();
             self.leave_store(now);
             self.outbox.rewind();
-            if self.leaving.is_some() {
-                self.leaving = Some(Box::default());
+            if self.handover.is_some() {
+                self.handover = Some(Box::default());
             }
             self.aliases.clear();
             self.paid_filters = 0;
-            self.looks_at = None;
+            self.next_lane_check = None;
         }
         if disconnect_kind == DisconnectKind::Banned && self.will.take().is_some() {
             self.abandon_publish();
         }
-        self.farewell.is_hurried |= disconnect_kind == DisconnectKind::Shutdown;
+        self.will_progress.is_shutting_down |= disconnect_kind == DisconnectKind::Shutdown;
         // A client that never got its `CONNACK` has not learnt that its session is new, so that session is discarded.
         let is_unknown_to_client = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
         self.is_discarded |= disconnect_kind != DisconnectKind::Lost || is_unknown_to_client;
@@ -56,7 +56,7 @@ impl State {
 
     /// Returns true if the session outlives its connection.
     pub(super) const fn is_kept(&self) -> bool {
-        self.terms.is_persistent() && !self.is_discarded
+        self.options.is_persistent() && !self.is_discarded
     }
 
     /// Returns true if a new connection may resume the session now.
@@ -69,8 +69,8 @@ impl State {
     /// Returns the earlier of the times at which the will is due and the session expires.
     pub(super) fn next_deadline(&self, since: Time) -> Time {
         let seconds = match self.will.as_ref() {
-            Some(will) => will.delay_seconds.min(self.terms.expiry_seconds),
-            None => self.terms.expiry_seconds,
+            Some(will) => will.delay_seconds.min(self.options.expiry_seconds),
+            None => self.options.expiry_seconds,
         };
         since.plus_millis(u64::from(seconds) * 1_000)
     }
@@ -91,7 +91,7 @@ impl State {
         self.phase = Phase::Away { since, retries_at };
         let has_ended = retries_at.is_none() && self.is_deadline_due(since, now);
         if has_ended {
-            self.leave_repeats(now);
+            self.save_unacknowledged(now);
             self.confirm_takeover(now, effects);
         }
         // The will must be in all lanes before another connection can have the client id.
@@ -126,7 +126,7 @@ impl State {
             retries_at = self.store.via_store.ends_at();
         }
         // The next connection must also wait while the session is handed over to that store.
-        retries_at.or_else(|| self.store.attached.as_ref()?.gives_up_at())
+        retries_at.or_else(|| self.store.attached.as_ref()?.deadline())
     }
 
     /// Moves the messages from the lanes to the queue.

@@ -26,7 +26,7 @@ const MQTT_TAKEOVER_POLL_MS: u64 = 5;
 impl MqttSession {
     /// Processes the `CONNECT` at the front of `buffer`. Returns its length, or 0 if it must be passed again.
     pub(super) fn take_connect(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
-        self.learn_level(buffer);
+        self.detect_version(buffer);
         match next_packet(buffer, &self.limits())? {
             Next::Packet { packet: Packet::Connect(connect), bytes } => {
                 effects.batch.work.add(WORK_SUBSCRIPTION);
@@ -53,7 +53,7 @@ impl MqttSession {
             }
             _ => None,
         };
-        self.terms = ConnectOptions::of(connect, stored_seconds_max);
+        self.options = ConnectOptions::of(connect, stored_seconds_max);
         let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
         self.check_admission(connect, &tenant)?;
         let retains = self.identity.shared.devices.retains(&tenant, now);
@@ -68,15 +68,15 @@ impl MqttSession {
             effects.wait(Some(now.plus_millis(MQTT_TAKEOVER_POLL_MS)));
             return Ok(false);
         };
-        state.terms = self.terms;
-        state.expect_repeats(connect, now);
+        state.options = self.options;
+        state.expect_retransmissions(connect, now);
         // In MQTT 3.1.1, the client never learns an id that the broker has assigned, so it cannot reconnect with that
         // id.
         let can_return = assigned.is_none() || connect.version == Version::V5;
         let subscribed = if can_return && !is_present { state.subscribe_to_takeovers(effects) } else { Ok(()) };
         let takeover =
             if assigned.is_none() && state.prepare_takeover(effects) { Takeover::Unasked } else { Takeover::Done };
-        let properties = self.announcements(connect, assigned.as_deref(), retains);
+        let properties = self.connack_properties(connect, assigned.as_deref(), retains);
         let begun = state.begin_connection(self.random, will.is_some(), now);
         let opens_clean = Some(connect.is_clean);
         state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, takeover, opens_clean }));
@@ -96,7 +96,7 @@ impl MqttSession {
         if connect.is_proxied() {
             check_proxied(&self.identity)?;
         }
-        if self.is_astray(tenant) {
+        if self.lacks_path_to_streams(tenant) {
             let text =
                 "no edge leads from this broker to the tenant's streams: connect to a broker of the device's region";
             return Err(MqttEnd::refused(Code::ServerUnavailable, text));
@@ -106,7 +106,7 @@ impl MqttSession {
 
     /// Returns true for a device of another region, at a broker that has no path to the tenant's streams even with all
     /// edges up. All the device's publishes would be acknowledged without being stored.
-    fn is_astray(&self, tenant: &Tenant) -> bool {
+    fn lacks_path_to_streams(&self, tenant: &Tenant) -> bool {
         let shared = &self.identity.shared;
         let section = tenant.section();
         let is_foreign = self.identity.principal.region().is_some_and(|region| region != shared.node.region());
@@ -117,7 +117,7 @@ impl MqttSession {
         let table = tenant.table();
         let routes = table.routes();
         let home = glocal_core::home_broker::HomeBroker::find(&terms.home, &shared.brokers(), routes);
-        home.is_some_and(|home| routes.hop(home.broker).is_none() && routes.cuts().edge(home.broker).is_none())
+        home.is_some_and(|home| routes.hop(home.broker).is_none() && routes.outages().edge(home.broker).is_none())
     }
 
     fn refusal(&self, reason: Deny) -> MqttEnd {
@@ -161,7 +161,8 @@ impl MqttSession {
         client.handle().set_client_id(client_id);
         let claim = if is_clean { TakeoverRequest::Clean } else { TakeoverRequest::Resume };
         let Err(number) = shared.devices.enter(&key, claim, client.handle(), self.parked_index) else {
-            let state = State::new(self.identity.clone(), client, client_id, Registration { shared, key }, self.terms);
+            let state =
+                State::new(self.identity.clone(), client, client_id, Registration { shared, key }, self.options);
             return Some((Box::new(state), false));
         };
 
@@ -178,7 +179,7 @@ impl MqttSession {
     }
 
     /// Returns the properties of `CONNACK`.
-    fn announcements(&self, connect: &Connect<'_>, assigned: Option<&str>, retains: bool) -> PropertyWriter {
+    fn connack_properties(&self, connect: &Connect<'_>, assigned: Option<&str>, retains: bool) -> PropertyWriter {
         let mut properties = PropertyWriter::default();
         properties.u16(id::RECEIVE_MAXIMUM, MQTT_RECEIVE_MAX);
         properties.u16(id::TOPIC_ALIAS_MAXIMUM, MQTT_TOPIC_ALIASES_MAX);
@@ -186,8 +187,8 @@ impl MqttSession {
         if !retains {
             properties.u8(id::RETAIN_AVAILABLE, 0);
         }
-        if connect.properties.number(id::SESSION_EXPIRY) > Some(self.terms.expiry_seconds) {
-            properties.u32(id::SESSION_EXPIRY, self.terms.expiry_seconds);
+        if connect.properties.number(id::SESSION_EXPIRY) > Some(self.options.expiry_seconds) {
+            properties.u32(id::SESSION_EXPIRY, self.options.expiry_seconds);
         }
         if let Some(assigned) = assigned {
             properties.binary(id::ASSIGNED_CLIENT_ID, assigned.as_bytes());

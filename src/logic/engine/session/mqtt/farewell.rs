@@ -7,7 +7,7 @@ use glocal_core::time::Time;
 #[derive(Debug, Default)]
 pub(super) struct WillProgress {
     /// True if the broker is shutting down, so that the will does not wait for the edges.
-    pub(super) is_hurried: bool,
+    pub(super) is_shutting_down: bool,
     pub(super) under_way: Option<UnderWay>,
 }
 

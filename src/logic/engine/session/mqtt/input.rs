@@ -22,7 +22,7 @@ impl State {
         if !self.greet(now, effects) || !self.answer_deferred(now, effects) {
             return Ok(0);
         }
-        if self.terms.is_proxied {
+        if self.options.is_proxied {
             check_proxied(&self.identity)?;
         }
         let used = self.take_packets(buffer, now, effects);
@@ -32,8 +32,8 @@ impl State {
 
     fn take_packets(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, MqttEnd> {
         let limits = Limits {
-            version: Some(self.terms.version),
-            is_v31: self.terms.is_v31,
+            version: Some(self.options.version),
+            is_v31: self.options.is_v31,
             payload_bytes_max: self.identity.shared.max_payload_bytes,
         };
         let mut used = 0;
@@ -88,7 +88,7 @@ impl State {
                 self.on_subscribe(id, subscription_id, filters, now, effects)?;
             }
             Packet::Unsubscribe { id, filters } => self.on_unsubscribe(id, filters, effects),
-            Packet::Step { step: Step::Release, .. } if self.has_many_releases() => {
+            Packet::Step { step: Step::Release, .. } if self.is_at_release_limit() => {
                 // The store's next response wakes the session.
                 effects.wait(None);
                 return Ok(false);
@@ -107,7 +107,7 @@ impl State {
         Ok(true)
     }
 
-    fn has_many_releases(&self) -> bool {
+    fn is_at_release_limit(&self) -> bool {
         self.store.attached.as_ref().is_some_and(|attached| attached.releases >= MQTT_RECEIVE_MAX)
     }
 
@@ -121,7 +121,7 @@ impl State {
             }
         };
         if let Reply::Now(code) = reply {
-            encode::step(&mut effects.replies, self.terms.version, response, id, code, &[]);
+            encode::step(&mut effects.replies, self.options.version, response, id, code, &[]);
         }
     }
 
@@ -132,10 +132,10 @@ impl State {
 
     fn on_disconnect(&mut self, code: u8, session_expiry: Option<u32>) -> MqttEnd {
         match session_expiry {
-            Some(1..) if !self.terms.is_persistent() => {
+            Some(1..) if !self.options.is_persistent() => {
                 return MqttError::Violation("DISCONNECT has a Session Expiry Interval, and CONNECT had none").into();
             }
-            Some(seconds) => self.terms.expiry_seconds = seconds.min(self.terms.expiry_seconds_max),
+            Some(seconds) => self.options.expiry_seconds = seconds.min(self.options.expiry_seconds_max),
             None => {}
         }
         if code == Code::Success as u8 {

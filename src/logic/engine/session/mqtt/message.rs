@@ -6,7 +6,7 @@ use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::name::Class;
-use glocal_core::quota::memory::{Account, NameClaim, Reserved};
+use glocal_core::quota::memory::{Account, IdentityClaim, Reserved};
 use glocal_wire::mqtt::names::{TopicError, name_into};
 use glocal_wire::mqtt::{MqttError, Publish, Qos, headers, id};
 
@@ -92,7 +92,7 @@ pub(super) struct Will {
     retain: bool,
     pub(super) delay_seconds: u32,
     _memory: Reserved,
-    _claim: NameClaim,
+    _claim: IdentityClaim,
 }
 
 impl Will {
@@ -105,7 +105,7 @@ impl Will {
         let extras = translate(will, &mut name)?;
         let bytes = name.capacity() + extras.reply.capacity() + extras.headers.capacity() + will.payload.len();
         let mut memory = Reserved::new(Arc::clone(account));
-        let claim = NameClaim::new(account, client.name_hash(), bytes).ok_or(Untranslated::Denied(Deny::Memory))?;
+        let claim = IdentityClaim::new(account, client.name_hash(), bytes).ok_or(Untranslated::Denied(Deny::Memory))?;
         if !memory.resize(bytes) {
             return Err(Untranslated::Denied(Deny::Memory));
         }

@@ -40,7 +40,7 @@ impl State {
 
     /// Appends the responses that are due. Returns the reason to close the connection, if there is one.
     pub(super) fn write_answers(&mut self, effects: &mut Effects) -> Result<(), MqttEnd> {
-        if let Err(Refusal { code, text }) = self.answers.write(&self.terms, &mut effects.replies) {
+        if let Err(Refusal { code, text }) = self.answers.write(&self.options, &mut effects.replies) {
             return Err(MqttEnd::refused(code, format!("MQTT 3.1.1 cannot refuse a publish in another way: {text}")));
         }
         match self.end.take() {
@@ -53,7 +53,7 @@ impl State {
         for note in self.handle().take_notes() {
             effects.batch.work.add(WORK_OPERATION);
             match note {
-                Note::Delivered(WILL_NUMBER) => self.farewell.confirm(),
+                Note::Delivered(WILL_NUMBER) => self.will_progress.confirm(),
                 Note::MissedStream(WILL_NUMBER) => {}
                 Note::Delivered(number) => self.answers.on_delivered(number),
                 Note::MissedStream(number) => {
@@ -148,7 +148,7 @@ impl State {
         let must_count = self.answers.end_retaining(number) || number == 0;
         match Verdict::read(payload) {
             Verdict::Committed => return self.answers.on_retained(number),
-            verdict if verdict.is_of_old_home() => self.note_old_home(now),
+            verdict if verdict.is_from_old_home() => self.note_old_home(now),
             // An unavailable home is treated like an unreachable one.
             Verdict::NoStream | Verdict::Refused(Some(ErrorKind::Unavailable | ErrorKind::NotEnabled), _) => {}
             Verdict::Refused(_, refusal) => self.refuse_retaining(number, refusal),
@@ -160,7 +160,7 @@ impl State {
     /// disconnected. It would then retransmit the message for ever, and subscribers and streams would get every
     /// duplicate.
     pub(super) fn refuse_retaining(&mut self, number: u64, Refusal { code, text }: Refusal) {
-        if self.terms.version == Version::V5 {
+        if self.options.version == Version::V5 {
             self.answers
                 .refuse(number, Refusal { code, text: format!("the message is published, but not retained: {text}") });
         }
@@ -169,7 +169,7 @@ impl State {
     fn on_page(&mut self, number: u64, payload: &Bytes, now: Time) {
         if !self.reading.on_answer(number, payload, now) {
             self.count_not_retained(1);
-            if Verdict::read(payload).is_of_old_home() {
+            if Verdict::read(payload).is_from_old_home() {
                 self.note_old_home(now);
             }
         }

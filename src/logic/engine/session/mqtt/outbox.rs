@@ -55,7 +55,7 @@ pub(super) struct Entry {
     /// Id in the mark of the message's live copy, or 0.
     pub(super) id: u64,
     /// True if an earlier connection may have received the message.
-    pub(super) is_repeat: bool,
+    pub(super) may_be_duplicate: bool,
     /// True if the packet id is derived from the sequence, and the store keeps the entry until the client has
     /// acknowledged it.
     pub(super) has_packet_id: bool,
@@ -133,7 +133,7 @@ struct Unanswered {
     /// The message, while a persistent session may have to retransmit it, or another member of its shared subscription
     /// may get it.
     held: Option<OwnedRecord>,
-    kept: StoredDelivery,
+    stored: StoredDelivery,
 }
 
 /// Unacknowledged and waiting deliveries of one session.
@@ -147,9 +147,9 @@ pub(super) struct Outbox {
     unanswered_bytes: usize,
     /// Number of entries at the end of `unanswered` that have not been sent on the current connection.
     unsent: usize,
-    /// Memory that the tenant grants one holder, as of the last `set_capacity`; `None` before that. `usize::MAX` if there
-    /// is no shortage.
-    room_bytes: Option<usize>,
+    /// Memory that the tenant grants one holder, as of the last `set_capacity`; `None` before that. `usize::MAX` if
+    /// there is no shortage.
+    capacity_bytes: Option<usize>,
     last_id: u16,
     /// Number of the lowest packet ids that belong to the session store.
     stored_ids: u16,
@@ -164,17 +164,17 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) const fn set_capacity(&mut self, bytes: usize) {
-        self.room_bytes = Some(bytes);
+        self.capacity_bytes = Some(bytes);
     }
 
     /// Returns true if a new delivery of QoS 1 or 2 may be sent.
     #[inline]
-    pub(super) fn is_open(&self, terms: &ConnectOptions) -> bool {
+    pub(super) fn has_capacity(&self, terms: &ConnectOptions) -> bool {
         let Some(oldest) = self.unanswered.front() else { return true };
         self.unsent == 0
             && !self.is_draining
             && self.unanswered.len() < terms.unanswered_max
-            && self.unanswered_bytes < self.room_bytes.unwrap_or(usize::MAX).min(MQTT_UNANSWERED_BYTES_MAX)
+            && self.unanswered_bytes < self.capacity_bytes.unwrap_or(usize::MAX).min(MQTT_UNANSWERED_BYTES_MAX)
             && oldest.id != self.next_id()
     }
 
@@ -182,7 +182,7 @@ impl Outbox {
         self.last_id.wrapping_add(1).max(self.stored_ids + 1)
     }
 
-    /// Appends the packet of a record. For QoS 1 and 2, [`Self::is_open`] must be true.
+    /// Appends the packet of a record. For QoS 1 and 2, [`Self::has_capacity`] must be true.
     ///
     /// # Errors
     /// The reason why the client does not get the message.
@@ -210,7 +210,7 @@ impl Outbox {
                 None
             };
             let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
-            self.unanswered.push_back(Unanswered { id, awaits, held, kept: StoredDelivery::Nothing });
+            self.unanswered.push_back(Unanswered { id, awaits, held, stored: StoredDelivery::Nothing });
             self.last_id = id;
         }
         Ok(())
@@ -231,20 +231,20 @@ impl Outbox {
             return self.send(record, Arrival { entry: None, ..arrival }, terms, now, out);
         }
         let id = packet_id(entry.seq);
-        let packet = Packet { record, arrival, id, is_duplicate: entry.is_repeat };
+        let packet = Packet { record, arrival, id, is_duplicate: entry.may_be_duplicate };
         if let Err(reason) = packet.write(terms, now, &mut self.topic, out) {
             self.give_up(entry, record.qos);
             return Err(reason);
         }
         let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
-        self.unanswered.push_back(Unanswered { id, awaits, held: None, kept: StoredDelivery::Entry(entry.seq) });
+        self.unanswered.push_back(Unanswered { id, awaits, held: None, stored: StoredDelivery::Entry(entry.seq) });
         Ok(())
     }
 
     /// Records that an entry is not delivered. If an earlier connection has received it, the client may still hold its
     /// packet id, which must then be released.
     pub(super) fn give_up(&mut self, entry: Entry, qos: Qos) {
-        let needs_release = entry.is_repeat && entry.has_packet_id && qos == Qos::Two;
+        let needs_release = entry.may_be_duplicate && entry.has_packet_id && qos == Qos::Two;
         let acknowledgement = if needs_release { Acknowledgement::Received } else { Acknowledgement::Done };
         self.acknowledgements.push(acknowledgement(entry.seq));
     }
@@ -259,19 +259,22 @@ impl Outbox {
         if let Some(held) = delivery.held.take() {
             self.unanswered_bytes -= held.held_bytes();
         }
-        if let StoredDelivery::Entry(seq) = delivery.kept {
-            delivery.kept = StoredDelivery::Receipt;
+        if let StoredDelivery::Entry(seq) = delivery.stored {
+            delivery.stored = StoredDelivery::Receipt;
             self.acknowledgements.push(Acknowledgement::Received(seq));
         }
-        if delivery.kept == StoredDelivery::Receipt { Reply::AfterCommit } else { Reply::Now(Code::Success) }
+        if delivery.stored == StoredDelivery::Receipt { Reply::AfterCommit } else { Reply::Now(Code::Success) }
     }
 
     /// Appends the `PUBREL` of a delivery that the session store will not retransmit.
     pub(super) fn release(&mut self, id: u16, terms: &ConnectOptions, out: &mut BytesMut) {
-        match self.unanswered.iter_mut().find(|delivery| (delivery.id, delivery.kept) == (id, StoredDelivery::Receipt))
+        match self
+            .unanswered
+            .iter_mut()
+            .find(|delivery| (delivery.id, delivery.stored) == (id, StoredDelivery::Receipt))
         {
             Some(delivery) => {
-                delivery.kept = StoredDelivery::PacketId;
+                delivery.stored = StoredDelivery::PacketId;
                 encode::step(out, terms.version, Step::Release, id, Code::Success, &[]);
             }
             None => self.resume_release(id),
@@ -284,7 +287,7 @@ impl Outbox {
             id,
             awaits: Step::Complete,
             held: None,
-            kept: StoredDelivery::PacketId,
+            stored: StoredDelivery::PacketId,
         });
         self.unsent += 1;
     }
@@ -306,7 +309,7 @@ impl Outbox {
     /// Forgets the deliveries that the session store will retransmit. The store's other entries become plain messages.
     pub(super) fn forget_entries(&mut self) {
         self.acknowledgements = Vec::new();
-        self.unanswered.retain(|delivery| delivery.kept == StoredDelivery::Nothing);
+        self.unanswered.retain(|delivery| delivery.stored == StoredDelivery::Nothing);
         self.unsent = self.unsent.min(self.unanswered.len());
         self.is_draining &= !self.unanswered.is_empty();
         // Entries with a packet id leave the backlog. The others stay, without their link to the store.
@@ -343,11 +346,11 @@ impl Outbox {
         if is_unsent {
             self.unsent -= 1;
         }
-        let Some(Unanswered { id, held, kept, .. }) = self.unanswered.remove(position) else { return };
+        let Some(Unanswered { id, held, stored, .. }) = self.unanswered.remove(position) else { return };
         if let Some(held) = &held {
             self.unanswered_bytes -= held.held_bytes();
         }
-        match kept {
+        match stored {
             StoredDelivery::Nothing => {}
             StoredDelivery::Entry(seq) => self.acknowledgements.push(Acknowledgement::Done(seq)),
             StoredDelivery::Receipt | StoredDelivery::PacketId => {
@@ -388,13 +391,13 @@ impl Outbox {
             return None;
         };
         if !may_read(record.name) {
-            self.give_up_repeat(position);
+            self.abandon_retransmission(position);
             return None;
         }
 
         let packet = Packet { record: &record, arrival, id: *id, is_duplicate: true };
         if let Err(reason) = packet.write(terms, now, &mut self.topic, out) {
-            self.give_up_repeat(position);
+            self.abandon_retransmission(position);
             return Some((arrival.class, reason));
         }
         self.unsent -= 1;
@@ -402,7 +405,7 @@ impl Outbox {
     }
 
     /// Drops the message of a delivery. A delivery of QoS 2 stays until its `PUBREL` is complete.
-    fn give_up_repeat(&mut self, position: usize) {
+    fn abandon_retransmission(&mut self, position: usize) {
         let Some(delivery) = self.unanswered.get_mut(position).filter(|found| found.awaits == Step::Received) else {
             self.remove(position);
             return;

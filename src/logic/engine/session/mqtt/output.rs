@@ -58,7 +58,7 @@ impl State {
                 Phase::Greeting(_) => false,
                 Phase::Away { retries_at, .. } => retries_at == Some(Time::IMMEDIATELY) || !lanes.is_empty(),
                 Phase::Connected => {
-                    (self.looks_at.is_none() && !lanes.is_empty())
+                    (self.next_lane_check.is_none() && !lanes.is_empty())
                         || (self.deferred.is_none() && self.reading.is_due())
                         || !self.store.unrestored.is_empty()
                         || (has_capacity && self.has_output(lanes))
@@ -69,8 +69,8 @@ impl State {
     }
 
     fn has_output(&self, lanes: &SessionLanes) -> bool {
-        let has_capacity = self.outbox.is_open(&self.terms);
-        self.outbox.may_resend(&self.terms)
+        let has_capacity = self.outbox.has_capacity(&self.options);
+        self.outbox.may_resend(&self.options)
             || (has_capacity && (self.outbox.has_backlog() || self.reading.has_page() || self.has_site_states()))
             || next_lane(lanes, has_capacity).is_some()
     }
@@ -84,10 +84,10 @@ impl State {
         let phase_deadlines = match self.phase {
             Phase::Greeting(_) => [None; 4],
             Phase::Connected => [
-                self.looks_at,
+                self.next_lane_check,
                 self.reading.wakes_at(),
                 self.recent.as_ref().and_then(|recent| recent.wakes_at()),
-                self.site_states.as_ref().map(|states| states.looks_at()),
+                self.site_states.as_ref().map(|states| states.next_poll()),
             ],
             Phase::Away { since, retries_at } => {
                 [retries_at.or_else(|| Some(self.next_deadline(since))), None, None, None]
@@ -108,7 +108,7 @@ impl State {
             return Ok(());
         }
 
-        let memory_bytes_max = self.client.tenant().memory().room();
+        let memory_bytes_max = self.client.tenant().memory().holder_capacity();
         self.outbox.set_capacity(memory_bytes_max);
         self.reading.set_capacity(memory_bytes_max);
         let mut turn = TurnOutput {
@@ -119,7 +119,7 @@ impl State {
             delivered: Volume::default(),
         };
 
-        self.look_at_sites(&mut turn);
+        self.poll_sites(&mut turn);
         // Site states are sent first, so that a long queue does not delay the notification of an outage.
         self.send_site_states(&mut turn);
         self.send_held(&mut turn);
@@ -132,15 +132,15 @@ impl State {
         }
         self.client.tenant().usage().deliver(turn.delivered);
 
-        self.ask_for_page(now, effects);
-        self.recent.take_if(|recent| recent.has_ended(now) && self.reading.is_idle());
+        self.request_pages(now, effects);
+        self.recent.take_if(|recent| recent.poll_ended(now) && self.reading.is_idle());
         self.report_to_store(now);
         self.charge_memory();
-        self.look(has_queued_frames, now)
+        self.check_slow_client(has_queued_frames, now)
     }
 
-    fn look_at_sites(&mut self, turn: &mut TurnOutput<'_>) {
-        let Some(states) = self.site_states.as_mut().filter(|states| states.looks_at() <= turn.now) else { return };
+    fn poll_sites(&mut self, turn: &mut TurnOutput<'_>) {
+        let Some(states) = self.site_states.as_mut().filter(|states| states.next_poll() <= turn.now) else { return };
         let present = site_states::reachability(&self.identity.shared, self.client.tenant());
         turn.effects.batch.work.add_many(present.len(), WORK_OPERATION);
         states.update(present, turn.now);
@@ -149,7 +149,7 @@ impl State {
     fn send_site_states(&mut self, turn: &mut TurnOutput<'_>) {
         while self.has_site_states()
             && turn.has_capacity()
-            && self.outbox.is_open(&self.terms)
+            && self.outbox.has_capacity(&self.options)
             && let Some(notification) = self.site_states.as_mut().and_then(|states| states.pop())
         {
             turn.effects.batch.work.add(WORK_DECISION);
@@ -202,18 +202,18 @@ impl State {
     /// Retransmits the deliveries that an earlier connection has left unacknowledged, and then sends the backlog. Both
     /// are checked again, because the rules may have changed.
     fn send_held(&mut self, turn: &mut TurnOutput<'_>) {
-        while turn.has_capacity() && self.outbox.may_resend(&self.terms) {
+        while turn.has_capacity() && self.outbox.may_resend(&self.options) {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
             let may_read = |name: &[u8]| may_read(&self.identity, name);
             if let Some((class, reason)) =
-                self.outbox.resend(&self.terms, turn.now, &mut turn.effects.replies, may_read)
+                self.outbox.resend(&self.options, turn.now, &mut turn.effects.replies, may_read)
             {
                 self.count_lost(class, reason, 1);
             }
         }
         self.hold_older(turn);
         while turn.has_capacity()
-            && self.outbox.is_open(&self.terms)
+            && self.outbox.has_capacity(&self.options)
             && let Some(held) = self.outbox.take_held()
             && let Some(record) = held.record()
         {
@@ -230,7 +230,8 @@ impl State {
     /// publisher's messages in order across both paths, and a long queue in the store does not block the lanes.
     fn hold_older(&mut self, turn: &mut TurnOutput<'_>) {
         let Some(since) = self.outbox.entries_since() else { return };
-        let is_older = |lanes: &SessionLanes, class: &Class| lanes.since(*class).is_some_and(|at| at <= since);
+        let is_older =
+            |lanes: &SessionLanes, class: &Class| lanes.oldest_queued_at(*class).is_some_and(|at| at <= since);
         let mut position = 0;
         while let Ok((frame, arrival)) =
             self.pop_frame(|lanes| next_lane(lanes, true).filter(|class| is_older(lanes, class)), turn.now)
@@ -246,7 +247,7 @@ impl State {
     /// Sends the messages in the lanes, oldest first. Returns true if some are left.
     fn send_lanes(&mut self, turn: &mut TurnOutput<'_>) -> bool {
         loop {
-            let takes_reliable = self.outbox.is_open(&self.terms) && !self.outbox.has_backlog();
+            let takes_reliable = self.outbox.has_capacity(&self.options) && !self.outbox.has_backlog();
             let choose = |lanes: &SessionLanes| {
                 let class = next_lane(lanes, takes_reliable)?;
                 // A pending note may carry an earlier message of the same publisher, from the session store.
@@ -259,7 +260,7 @@ impl State {
             };
             for record in records(&frame) {
                 let is_behind = arrival.class.is_reliable() && self.outbox.has_backlog();
-                if is_behind || (record.qos != Qos::Zero && !self.outbox.is_open(&self.terms)) {
+                if is_behind || (record.qos != Qos::Zero && !self.outbox.has_capacity(&self.options)) {
                     self.outbox.hold(&record, arrival);
                 } else {
                     self.send_live(&record, arrival, turn);
@@ -291,13 +292,13 @@ impl State {
         });
         self.count_drops(&mut drops);
         let (class, frame) = popped?;
-        let arrival = Arrival { class, at: frame.queued, age_ms: 0, entry: None };
+        let arrival = Arrival { class, at: frame.queued_at, age_ms: 0, entry: None };
         Ok((frame, arrival))
     }
 
     #[inline]
     fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut TurnOutput<'_>) {
-        let is_second_copy = self.overlap.as_mut().is_some_and(|overlap| overlap.is_second_copy(record, arrival));
+        let is_second_copy = self.overlap.as_mut().is_some_and(|overlap| overlap.check_duplicate(record, arrival));
         if is_second_copy || self.withholds_forgery(record.name) || !self.note_value(record, arrival) {
             if let Some(entry) = arrival.entry {
                 self.outbox.give_up(entry, record.qos);
@@ -327,7 +328,7 @@ impl State {
         let Some(mut recent) = self.recent.take() else { return };
         while !has_queued_frames
             && turn.has_capacity()
-            && self.outbox.is_open(&self.terms)
+            && self.outbox.has_capacity(&self.options)
             && !self.outbox.has_backlog()
             && let Some(value) = recent.pop_due(turn.now)
             && let Some(message) = Message::decode(&value.message)
@@ -350,7 +351,7 @@ impl State {
     fn send(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut TurnOutput<'_>) {
         turn.effects.batch.work.add(WORK_SESSION_COPY);
         turn.effects.batch.work.add_bytes(record.bytes());
-        match self.outbox.send(record, arrival, &self.terms, turn.now, &mut turn.effects.replies) {
+        match self.outbox.send(record, arrival, &self.options, turn.now, &mut turn.effects.replies) {
             Ok(()) => {
                 *arrival.class.of_mut(&mut turn.written) += 1;
                 turn.delivered.add(Volume::of(record.payload));
@@ -364,7 +365,10 @@ impl State {
         let Some((page, tag, at)) = self.reading.page(&self.subscriptions) else { return false };
         let id = tag.id.to_be_bytes();
         let mut rest = &page[..];
-        while !rest.is_empty() && turn.has_capacity() && self.outbox.is_open(&self.terms) && !self.outbox.has_backlog()
+        while !rest.is_empty()
+            && turn.has_capacity()
+            && self.outbox.has_capacity(&self.options)
+            && !self.outbox.has_backlog()
         {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
             let Some(Retained { name, headers, payload, age_seconds }) = Retained::take(&mut rest) else {
@@ -400,7 +404,7 @@ impl State {
 
     /// Requests the next retained messages from the home. It waits while a `SUBACK` is deferred, because that
     /// subscription may still be refused.
-    fn ask_for_page(&mut self, now: Time, effects: &mut Effects) {
+    fn request_pages(&mut self, now: Time, effects: &mut Effects) {
         let is_home_delayed = || transit::is_home_delayed(&self.identity.shared, self.client.tenant(), now);
         let timed_out = self.reading.expire(now, is_home_delayed);
         if timed_out > 0 {
@@ -412,7 +416,7 @@ impl State {
         {
             effects.batch.work.add(WORK_KEPT);
             let device = self.client.device(&self.identity);
-            match device.ask_home(
+            match device.request_home(
                 PAGE_REQUEST,
                 &PendingRequest::Page(number).reply_subject(),
                 &request,
@@ -430,8 +434,8 @@ impl State {
     }
 
     /// Frees the memory of lanes that the client does not drain, and disconnects a client that stays stuck.
-    fn look(&mut self, has_queued_frames: bool, now: Time) -> Result<(), MqttEnd> {
-        if self.looks_at.take_if(|time| *time <= now).is_some() {
+    fn check_slow_client(&mut self, has_queued_frames: bool, now: Time) -> Result<(), MqttEnd> {
+        if self.next_lane_check.take_if(|time| *time <= now).is_some() {
             let mut drops = Drops::new();
             let is_stuck = self.handle().inbox().with(|lanes| {
                 lanes.shed(now, &mut drops);
@@ -446,7 +450,7 @@ impl State {
             }
         }
         if has_queued_frames {
-            self.looks_at.get_or_insert(now.plus_millis(POLL_INTERVAL_MS));
+            self.next_lane_check.get_or_insert(now.plus_millis(POLL_INTERVAL_MS));
         }
         Ok(())
     }

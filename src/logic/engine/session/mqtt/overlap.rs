@@ -47,7 +47,7 @@ impl Overlap {
     }
 
     /// Advances the time. Returns true once the last live copy has had time to arrive.
-    pub(super) fn has_ended(&mut self, now: Time) -> bool {
+    pub(super) fn poll_ended(&mut self, now: Time) -> bool {
         self.is_running = self.wakes_at().is_some_and(|time| now < time);
         !self.is_running
     }
@@ -68,7 +68,7 @@ impl Overlap {
 
     /// Records a message that is due for the client. Returns true if the client has already received it on the other
     /// path.
-    pub(super) fn is_second_copy(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
+    pub(super) fn check_duplicate(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
         let id = if let Some(entry) = arrival.entry {
             entry.id
         } else if let Some(mark) = mark_of(record.headers) {

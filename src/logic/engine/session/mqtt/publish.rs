@@ -52,15 +52,15 @@ impl State {
             && !publish.retain
             && publish.properties.is_empty()
             && name_into(publish.topic, &mut self.name).is_ok()
-            && (!self.store.is_ordered || self.may_pass_store())
+            && (!self.store.is_ordered || self.may_bypass_store())
             && self.client.offer_plain(&self.identity, None, &self.name, body, now, effects)
     }
 
     /// Returns true if the current message of QoS 0 may bypass the session store, because it need not stay in order
     /// with messages there.
-    fn may_pass_store(&mut self) -> bool {
+    fn may_bypass_store(&mut self) -> bool {
         let is_unordered = self.store.published >= MQTT_GREETINGS_MAX && self.store.via_store.ends_at().is_none();
-        self.store.state == StoreState::Off || (is_unordered && self.client.is_unqueued(&self.name))
+        self.store.state == StoreState::Off || (is_unordered && self.client.bypasses_session_store(&self.name))
     }
 
     /// Handles a `PUBLISH` packet. Returns false if the caller must pass the same packet again later.
@@ -80,7 +80,7 @@ impl State {
                 return Ok(false);
             }
             self.check_window(&publish)?;
-            let logged_topic = if self.terms.version == Version::V3 { publish.topic } else { "" };
+            let logged_topic = if self.options.version == Version::V3 { publish.topic } else { "" };
             number = self.answers.open_number();
             if number.is_none() {
                 number = self.answers.begin(self.sent(&publish, now), logged_topic, now);
@@ -131,7 +131,7 @@ impl State {
     }
 
     fn check_window(&self, publish: &Publish<'_>) -> Result<(), MqttEnd> {
-        if self.terms.version == Version::V5 && publish.qos == Qos::Two && self.answers.is_over_window(publish.id) {
+        if self.options.version == Version::V5 && publish.qos == Qos::Two && self.answers.is_over_window(publish.id) {
             let text = format!("more than {MQTT_RECEIVE_MAX} messages of QoS 2 are not released");
             return Err(MqttEnd::refused(Code::ReceiveMaximumExceeded, text));
         }
@@ -146,7 +146,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<Attempt, MqttEnd> {
         let Publish { qos, retain, payload, topic, .. } = *publish;
-        if retain && self.terms.version == Version::V5 && !self.retains(now) {
+        if retain && self.options.version == Version::V5 && !self.retains(now) {
             return Err(MqttEnd::refused(Code::RetainNotSupported, NO_RETAINING));
         }
         let mut name = std::mem::take(&mut self.name);
@@ -286,7 +286,7 @@ impl State {
             is_ordered: self.store.is_ordered || is_for_all,
             is_for_all,
             packet_id: if has_id { self.answers.open_id(number) } else { None },
-            earlier_takers: if done.subscribers { Some(done.takers) } else { None },
+            earlier_receivers: if done.subscribers { Some(done.served_by_store) } else { None },
             follows_since: if number.is_some() { self.answers.unqueued_since() } else { None },
         }
     }
@@ -356,7 +356,7 @@ impl State {
         }
         let reply = PendingRequest::Retain(number.unwrap_or(0)).reply_subject();
         let device = self.client.device(&self.identity);
-        if self.retains(now) && device.ask_home(RETAIN_REQUEST, &reply, &request, now, &mut effects.batch)? {
+        if self.retains(now) && device.request_home(RETAIN_REQUEST, &reply, &request, now, &mut effects.batch)? {
             self.answers.await_retaining(number);
         } else {
             self.count_not_retained(1);

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use glocal_core::limits::{
     MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, RELIABLE_TICK_MS,
 };
-use glocal_core::mqtt::{PAGE_FILTERS, Page, PageRequest, Unread};
+use glocal_core::mqtt::{PAGE_FILTERS, Page, PageRequest, UnreadRange};
 use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 
@@ -44,7 +44,7 @@ pub(super) struct Job {
     done: usize,
     tag: Tag,
     began: Time,
-    unread: Unread,
+    unread: UnreadRange,
     /// For each request's filters, the last sequence that has been read.
     read_until: Vec<u64>,
     /// Number of complete reads.
@@ -60,17 +60,17 @@ impl Job {
             done: 0,
             tag,
             began: now,
-            unread: Unread::ALL,
+            unread: UnreadRange::ALL,
             read_until: Vec::new(),
             reads: 0,
         }
     }
 
     /// Begins to read the filters after the first `done` ones.
-    fn turn_to(&mut self, done: usize) {
+    fn seek(&mut self, done: usize) {
         self.done = done;
         let last_read = self.read_until.get(done / PAGE_FILTERS).copied().unwrap_or(0);
-        self.unread = Unread { first: last_read.saturating_add(1), ..Unread::ALL };
+        self.unread = UnreadRange { first: last_read.saturating_add(1), ..UnreadRange::ALL };
     }
 
     /// Completes the read of the current batch of filters, and advances to the next batch.
@@ -79,7 +79,7 @@ impl Job {
             Some(last_read) => *last_read = self.unread.last,
             None => self.read_until.push(self.unread.last),
         }
-        self.turn_to(self.done + PAGE_FILTERS);
+        self.seek(self.done + PAGE_FILTERS);
     }
 
     fn is_wanted(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> bool {
@@ -105,7 +105,7 @@ impl Job {
 
 /// Page that has been received for a job.
 #[derive(Debug)]
-struct Answered {
+struct ReceivedPage {
     job: Job,
     /// Messages that have not been delivered yet.
     messages: Bytes,
@@ -121,8 +121,8 @@ pub(super) struct Reading {
     /// Jobs whose next page must be requested.
     due: VecDeque<Job>,
     /// Jobs that wait for the home, by the numbers of their requests.
-    asked: BTreeMap<u64, Job>,
-    pages: VecDeque<Answered>,
+    requested: BTreeMap<u64, Job>,
+    pages: VecDeque<ReceivedPage>,
     /// Jobs that wait for their next read, keyed by its start time and the subscription number.
     paused: BTreeMap<(Time, u32), Job>,
     /// True if jobs read again after a delay. A broker without edges needs only one read, because a subscription takes
@@ -133,11 +133,11 @@ pub(super) struct Reading {
     /// Size of the recent large pages.
     expected_bytes: usize,
     /// Memory limit for pages. It follows the tenant's limit for one holder, as last passed to `set_capacity`.
-    room_bytes: usize,
+    capacity_bytes: usize,
     /// Time of the next request, if the queue towards the home was full.
     resumes_at: Option<Time>,
     /// Deadline for the home's next response.
-    gives_up_at: Time,
+    deadline: Time,
     extension: Extension,
     /// Number of the last request.
     last_number: u64,
@@ -162,22 +162,22 @@ impl Reading {
     }
 
     pub(super) fn set_capacity(&mut self, bytes: usize) {
-        self.room_bytes = bytes.min(MQTT_PAGES_BYTES_MAX);
+        self.capacity_bytes = bytes.min(MQTT_PAGES_BYTES_MAX);
     }
 
     /// Returns true if [`Self::request`] has work without waiting.
     pub(super) fn is_due(&self) -> bool {
         let has_capacity = || {
-            let expected = (self.asked.len() + 1) * self.expected_bytes.max(MQTT_PAGE_EXPECTED_BYTES_MIN);
-            (self.asked.is_empty() && self.pages.is_empty()) || self.page_bytes + expected <= self.room_bytes
+            let expected = (self.requested.len() + 1) * self.expected_bytes.max(MQTT_PAGE_EXPECTED_BYTES_MIN);
+            (self.requested.is_empty() && self.pages.is_empty()) || self.page_bytes + expected <= self.capacity_bytes
         };
         !self.due.is_empty() && self.resumes_at.is_none() && has_capacity()
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
         let mut waits_until = self.resumes_at;
-        if waits_until.is_none() && !self.asked.is_empty() {
-            waits_until = Some(self.gives_up_at);
+        if waits_until.is_none() && !self.requested.is_empty() {
+            waits_until = Some(self.deadline);
         }
         let next_reread = self.paused.keys().next().map(|(time, _)| *time);
         waits_until.into_iter().chain(next_reread).min()
@@ -196,14 +196,14 @@ impl Reading {
         {
             self.due.push_back(first.remove());
         }
-        if self.asked.is_empty() || now < self.gives_up_at {
+        if self.requested.is_empty() || now < self.deadline {
             return 0;
         }
         if is_home_delayed() && self.extension.grant(now) {
-            self.gives_up_at = self.extension.until;
+            self.deadline = self.extension.until;
             return 0;
         }
-        let timed_out = std::mem::take(&mut self.asked);
+        let timed_out = std::mem::take(&mut self.requested);
         for job in timed_out.values() {
             self.end(job);
         }
@@ -218,12 +218,12 @@ impl Reading {
                 self.end(&job);
                 continue;
             }
-            if self.asked.is_empty() {
-                self.gives_up_at = now.plus_millis(MQTT_COMMIT_MS_MAX);
+            if self.requested.is_empty() {
+                self.deadline = now.plus_millis(MQTT_COMMIT_MS_MAX);
             }
             let request = job.request();
             self.last_number += 1;
-            self.asked.insert(self.last_number, job);
+            self.requested.insert(self.last_number, job);
             return Some((self.last_number, request));
         }
         None
@@ -231,7 +231,7 @@ impl Reading {
 
     /// Requeues the job of a request that could not be sent because a queue was full.
     pub(super) fn pause(&mut self, number: u64, now: Time) {
-        if let Some(job) = self.asked.remove(&number) {
+        if let Some(job) = self.requested.remove(&number) {
             self.due.push_front(job);
         }
         self.resumes_at = Some(now.plus_millis(RELIABLE_TICK_MS));
@@ -239,7 +239,7 @@ impl Reading {
 
     /// Cancels the job of a request. Returns true if the job was in its first read.
     pub(super) fn give_up(&mut self, number: u64) -> bool {
-        let Some(job) = self.asked.remove(&number) else { return false };
+        let Some(job) = self.requested.remove(&number) else { return false };
         self.end(&job);
         job.reads == 0
     }
@@ -248,14 +248,14 @@ impl Reading {
     fn end(&mut self, job: &Job) {
         self.job_bytes -= job.held_bytes();
         if self.job_bytes == 0 {
-            *self = Self { last_number: self.last_number, room_bytes: self.room_bytes, ..Self::default() };
+            *self = Self { last_number: self.last_number, capacity_bytes: self.capacity_bytes, ..Self::default() };
         }
     }
 
     /// Handles the response to a request. A response that is not a page cancels the job. Returns false if a first read
     /// has failed.
     pub(super) fn on_answer(&mut self, number: u64, payload: &Bytes, now: Time) -> bool {
-        if !self.pages.is_empty() && self.page_bytes >= self.room_bytes {
+        if !self.pages.is_empty() && self.page_bytes >= self.capacity_bytes {
             self.on_discarded(number, payload.len(), now);
             return true;
         }
@@ -266,10 +266,10 @@ impl Reading {
         };
         job.unread = page.unread;
         if page.messages.is_empty() {
-            self.go_on(job, now);
+            self.advance(job, now);
         } else {
             self.page_bytes += payload.len();
-            self.pages.push_back(Answered {
+            self.pages.push_back(ReceivedPage {
                 job,
                 messages: payload.slice_ref(page.messages),
                 bytes: payload.len(),
@@ -287,16 +287,16 @@ impl Reading {
     }
 
     fn take_answered(&mut self, number: u64, bytes: usize, now: Time) -> Option<Job> {
-        let job = self.asked.remove(&number)?;
+        let job = self.requested.remove(&number)?;
         // The estimate rises at once with a large response, and decays slowly.
         self.expected_bytes = bytes.max(self.expected_bytes - self.expected_bytes / ESTIMATE_DECAY_DIVISOR);
         self.extension.note_response();
-        self.gives_up_at = now.plus_millis(MQTT_COMMIT_MS_MAX);
+        self.deadline = now.plus_millis(MQTT_COMMIT_MS_MAX);
         Some(job)
     }
 
     /// Advances a job whose current page has been delivered.
-    fn go_on(&mut self, mut job: Job, now: Time) {
+    fn advance(&mut self, mut job: Job, now: Time) {
         if job.unread.is_empty() {
             job.finish_filters();
         }
@@ -306,7 +306,7 @@ impl Reading {
         match REREAD_PAUSES_MS.get(job.reads) {
             Some(pause_ms) if self.rereads => {
                 job.reads += 1;
-                job.turn_to(0);
+                job.seek(0);
                 self.paused.insert((now.plus_millis(*pause_ms), job.sid), job);
             }
             _ => self.end(&job),
@@ -320,7 +320,7 @@ impl Reading {
     /// Returns the undelivered part of the first page, the tag of its subscription, and its arrival time. The part is
     /// empty if the subscription no longer exists.
     pub(super) fn page(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> Option<(Bytes, Tag, Time)> {
-        let Answered { job, messages, at, .. } = self.pages.front()?;
+        let ReceivedPage { job, messages, at, .. } = self.pages.front()?;
         Some((if job.is_wanted(subscriptions) { messages.clone() } else { Bytes::new() }, job.tag, *at))
     }
 
@@ -329,16 +329,16 @@ impl Reading {
         let Some(page) = self.pages.pop_front() else { return };
         if messages.is_empty() {
             self.page_bytes -= page.bytes;
-            self.go_on(page.job, now);
+            self.advance(page.job, now);
         } else {
-            self.pages.push_front(Answered { messages, ..page });
+            self.pages.push_front(ReceivedPage { messages, ..page });
         }
     }
 
     /// Returns true if the first page's message for `name` must be skipped: either a newer retained message has arrived
     /// since the subscription began, or the subscription already has the message.
     pub(super) fn is_superseded(&self, name: &str, recent: &RecentRetained) -> bool {
-        let Some(Answered { job, .. }) = self.pages.front() else { return false };
+        let Some(ReceivedPage { job, .. }) = self.pages.front() else { return false };
         let may_be_known = job.reads > 0 && !recent.lacks(name.as_bytes(), Time(0));
         job.has_sent(name) || may_be_known || recent.has_changed(name.as_bytes(), job.began)
     }

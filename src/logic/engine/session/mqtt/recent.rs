@@ -124,7 +124,7 @@ impl RecentRetained {
     }
 
     /// Returns true if the period for offers has expired, and no offered value is pending.
-    pub(super) fn has_ended(&mut self, now: Time) -> bool {
+    pub(super) fn poll_ended(&mut self, now: Time) -> bool {
         self.ends_at.take_if(|time| *time <= now);
         self.ends_at.is_none() && self.offered.is_empty()
     }

@@ -25,7 +25,7 @@ impl State {
             self.register_deferred(now);
         }
         match self.store.attached.as_ref().filter(|attached| attached.changes > 0) {
-            Some(attached) => effects.wait(attached.gives_up_at()),
+            Some(attached) => effects.wait(attached.deadline()),
             None => self.write_deferred(effects),
         }
         self.deferred.is_none()
@@ -34,7 +34,8 @@ impl State {
     /// Sends the subscription changes of the current packet to the store.
     fn register_deferred(&mut self, now: Time) {
         let has_store = matches!(self.store.state, StoreState::Open | StoreState::Opening);
-        let is_first = self.store.attached.is_none() && self.store.retries_at.is_none() && !self.terms.is_persistent();
+        let is_first =
+            self.store.attached.is_none() && self.store.retries_at.is_none() && !self.options.is_persistent();
         if has_store && is_first && !self.subscriptions.is_empty() {
             self.attach(true, now);
         } else if is_first && self.store.state == StoreState::Degraded {
@@ -47,7 +48,7 @@ impl State {
             let added = answer.added.iter().filter(|(sid, (_, text))| self.subscriptions.get(text) == Some(sid));
             let stored = |(sid, (_, text)): (&u32, &(usize, Box<str>))| {
                 let subscription = self.stored_subscription(text, *sid)?;
-                Some(NewSubscription { subscription, needs_values: has_store && answer.jobs.contains_key(sid) })
+                Some(NewSubscription { subscription, needs_retained: has_store && answer.jobs.contains_key(sid) })
             };
             Request::Subscribe(attached.attachment, added.filter_map(stored).collect())
         } else {
@@ -70,7 +71,7 @@ impl State {
             .filter(|(_, sid)| !is_current(*sid))
             .filter_map(|(text, sid)| self.stored_subscription(text, *sid))
             .map(|subscription| NewSubscription {
-                needs_values: needs_values && subscription.retain_handling() != RETAIN_HANDLING_NEVER,
+                needs_retained: needs_values && subscription.retain_handling() != RETAIN_HANDLING_NEVER,
                 subscription,
             })
             .collect();
@@ -81,7 +82,7 @@ impl State {
 
     fn change_stored(&mut self, request: Request, now: Time) {
         if let Some(attached) = &mut self.store.attached {
-            attached.ask(request, now);
+            attached.send_request(request, now);
             attached.changes += 1;
         }
     }

@@ -14,7 +14,7 @@ use crate::shared::devices::SessionKey;
 
 impl State {
     /// Checks whether an earlier session of an MQTT 3.1.1 client has left unacknowledged publishes.
-    pub(super) fn expect_repeats(&mut self, connect: &Connect<'_>, now: Time) {
+    pub(super) fn expect_retransmissions(&mut self, connect: &Connect<'_>, now: Time) {
         if connect.version != Version::V3 {
             self.returning = None;
             return;
@@ -23,18 +23,18 @@ impl State {
             Some(registration) if !connect.client_id.is_empty() => registration.key.clone(),
             _ => SessionKey::new(&self.identity.principal, ""),
         };
-        let is_known = self.identity.shared.repeats.knows(self.client.tenant(), &key, now);
-        self.returning = Some(Returning { is_known, key });
+        let is_known = self.identity.shared.repeats.has_records(self.client.tenant(), &key, now);
+        self.returning = Some(Returning { has_records: is_known, key });
     }
 
     /// Returns the fields of a QoS 1 or 2 publish by which a retransmission is recognised.
     pub(super) fn sent(&self, publish: &Publish<'_>, now: Time) -> Sent {
         let Publish { id, qos, is_duplicate, .. } = *publish;
-        let may_retransmit = self.terms.version == Version::V3 || self.terms.is_persistent() || is_duplicate;
+        let may_retransmit = self.options.version == Version::V3 || self.options.is_persistent() || is_duplicate;
         let fingerprint = if may_retransmit || qos == Qos::Two { publish.fingerprint() } else { 0 };
         let mut done = None;
         if let Some(returning) = &self.returning
-            && returning.is_known
+            && returning.has_records
         {
             // A new message also removes the record of an equal earlier one. Otherwise its retransmission would be
             // mistaken for a retransmission of the earlier message.
@@ -48,11 +48,11 @@ impl State {
     }
 
     /// Saves the unacknowledged publishes for the client's next session, if this session was closed by a refusal.
-    pub(super) fn leave_repeats(&mut self, now: Time) {
+    pub(super) fn save_unacknowledged(&mut self, now: Time) {
         if let Some(Returning { key, .. }) = &self.returning
             && self.answers.has_refused()
         {
-            self.identity.shared.repeats.leave(self.client.tenant(), key, self.answers.take_unanswered(), now);
+            self.identity.shared.repeats.record(self.client.tenant(), key, self.answers.take_unanswered(), now);
         }
     }
 }

@@ -47,10 +47,10 @@ impl State {
     /// Passes the unacknowledged and queued messages of a disconnected session to other members. Returns false if
     /// another turn is needed.
     pub(super) fn hand_on_held(&mut self, since: Time, now: Time, effects: &mut Effects) -> bool {
-        let Some(leaving) = &self.leaving else { return true };
-        let is_closing = !self.is_kept() || now >= since.plus_millis(u64::from(self.terms.expiry_seconds) * 1_000);
+        let Some(leaving) = &self.handover else { return true };
+        let is_closing = !self.is_kept() || now >= since.plus_millis(u64::from(self.options.expiry_seconds) * 1_000);
         // A session that begins to close offers all its messages again, because more members qualify then.
-        let mut position = if is_closing == leaving.is_last { leaving.position } else { 0 };
+        let mut position = if is_closing == leaving.is_closing { leaving.position } else { 0 };
         while position < self.outbox.len() && !effects.batch.work.is_spent() {
             effects.batch.work.add(WORK_SESSION_COPY);
             let held = self.outbox.movable(position).and_then(|held| Some((held.record()?, held.arrival)));
@@ -63,10 +63,10 @@ impl State {
             }
         }
         let is_done = position >= self.outbox.len();
-        if let Some(leaving) = &mut self.leaving {
+        if let Some(leaving) = &mut self.handover {
             // Messages that the parked session gets later stay with it.
             leaving.position = if is_done { usize::MAX } else { position };
-            leaving.is_last = is_closing;
+            leaving.is_closing = is_closing;
         }
         is_done
     }
@@ -79,14 +79,16 @@ impl State {
         now: Time,
         effects: &mut Effects,
     ) -> bool {
-        let Some(is_closing) = self.leaving.as_ref().map(|leaving| leaving.is_last) else { return false };
+        let Some(is_closing) = self.handover.as_ref().map(|leaving| leaving.is_closing) else { return false };
         (is_closing || self.was_for_connection(arrival.at)) && self.hand_on(record, arrival, is_closing, now, effects)
     }
 
     /// Returns true if the lanes may still have messages to hand on.
     pub(super) fn has_queued_shares(&self) -> bool {
-        let oldest = || self.handle().inbox().with(|lanes| [Class::Ctrl, Class::Bulk].map(|class| lanes.since(class)));
-        self.leaving.is_some() && oldest().into_iter().flatten().any(|at| self.was_for_connection(at))
+        let oldest = || {
+            self.handle().inbox().with(|lanes| [Class::Ctrl, Class::Bulk].map(|class| lanes.oldest_queued_at(class)))
+        };
+        self.handover.is_some() && oldest().into_iter().flatten().any(|at| self.was_for_connection(at))
     }
 
     /// Returns true if a publisher that queued a message at time `at` may have assumed that the member was connected.
@@ -104,7 +106,7 @@ impl State {
         now: Time,
         effects: &mut Effects,
     ) -> bool {
-        let (Some(share), Some(leaving)) = (record.share, &self.leaving) else { return false };
+        let (Some(share), Some(leaving)) = (record.share, &self.handover) else { return false };
         let mut headers = if share.has_sender { None } else { sender::without(record.headers) };
         if let Some(seconds) = Facts::read(record.headers).expiry {
             let left = u32::try_from(renewed_seconds(seconds.into(), arrival.age_ms_at(now))).unwrap_or(seconds);
@@ -125,7 +127,7 @@ impl State {
         let sender = leaving.sender.get_or_init(|| {
             let Identity { shared, principal, id, .. } = &self.identity;
             let anonymous = Principal::announced(principal.tenant().clone(), None, None);
-            Sender::local(shared.numbers.sender(), shared.own, *id, &anonymous)
+            Sender::local(shared.numbers.next_sender(), shared.own, *id, &anonymous)
         });
         leaving.turn.add(1);
         let device = Device { sender, ..self.client.device(&self.identity) };

@@ -37,7 +37,7 @@ pub(super) struct SiteStates {
     known: Reachability,
     /// Unsent changes. A slow client gets only the latest one of each site.
     changes: Reachability,
-    looks_at: Time,
+    next_poll: Time,
 }
 
 /// A site state that must be sent to the client.
@@ -84,7 +84,7 @@ impl SiteStates {
             new_subscriptions: BTreeMap::new(),
             known,
             changes: Reachability::new(),
-            looks_at: now.plus_millis(POLL_INTERVAL_MS),
+            next_poll: now.plus_millis(POLL_INTERVAL_MS),
         }
     }
 
@@ -105,8 +105,8 @@ impl SiteStates {
     }
 
     /// Returns the time at which [`Self::update`] is due.
-    pub(super) const fn looks_at(&self) -> Time {
-        self.looks_at
+    pub(super) const fn next_poll(&self) -> Time {
+        self.next_poll
     }
 
     /// Records the current states. A site that was removed is reported as unreachable once.
@@ -122,7 +122,7 @@ impl SiteStates {
                 self.changes.insert(site, false);
             }
         }
-        self.looks_at = now.plus_millis(POLL_INTERVAL_MS);
+        self.next_poll = now.plus_millis(POLL_INTERVAL_MS);
     }
 
     pub(super) fn has_output(&self) -> bool {

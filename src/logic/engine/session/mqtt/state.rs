@@ -38,7 +38,7 @@ pub(super) struct State {
     pub(super) key: Arc<str>,
     /// `None` when the session has ended.
     pub(super) registration: Option<Registration>,
-    pub(super) terms: ConnectOptions,
+    pub(super) options: ConnectOptions,
     pub(super) phase: Phase,
     /// Reason to close the connection at the next opportunity.
     pub(super) end: Option<MqttEnd>,
@@ -47,7 +47,7 @@ pub(super) struct State {
     /// Broker of the session that has taken this one over, and waits for its end.
     pub(super) successor: Option<BrokerIndex>,
     pub(super) will: Option<Box<Will>>,
-    pub(super) farewell: WillProgress,
+    pub(super) will_progress: WillProgress,
     pub(super) store: Stored,
     pub(super) overlap: Option<Box<Overlap>>,
 
@@ -69,7 +69,7 @@ pub(super) struct State {
     /// Number of parts to which filters may still be narrowed in this turn.
     pub(super) narrowing_capacity: usize,
     /// Present once the session has had a shared subscription.
-    pub(super) leaving: Option<Box<Handover>>,
+    pub(super) handover: Option<Box<Handover>>,
     /// Number of filters of the current packet that have been charged to the rate limit.
     pub(super) paid_filters: usize,
     /// `SUBACK` or `UNSUBACK` that is held back until its commands have taken effect.
@@ -82,7 +82,7 @@ pub(super) struct State {
     /// Present while a subscription may match the state of a site.
     pub(super) site_states: Option<Box<SiteStates>>,
     /// Time of the next check of the lanes, while the client is not draining them.
-    pub(super) looks_at: Option<Time>,
+    pub(super) next_lane_check: Option<Time>,
     /// Memory of `outbox`, `reading`, `recent`, `answers`, `site_states` and `overlap`.
     charge: Charge,
 }
@@ -129,7 +129,7 @@ pub(super) struct Returning {
     /// The client's agent and the client id that it sent, which may be empty.
     pub(super) key: SessionKey,
     /// True if the broker had records of unacknowledged publishes when the client connected.
-    pub(super) is_known: bool,
+    pub(super) has_records: bool,
 }
 
 /// Progress of a shared subscription's member that is passing its messages to other members.
@@ -138,7 +138,7 @@ pub(super) struct Handover {
     /// Position of the next message in the outbox.
     pub(super) position: usize,
     /// True if the session ends.
-    pub(super) is_last: bool,
+    pub(super) is_closing: bool,
     /// Anonymous sender of the messages, created on first use.
     pub(super) sender: OnceLock<Arc<Sender>>,
     /// Number of messages passed on so far, used to distribute them over the members.
@@ -184,7 +184,7 @@ impl State {
         client: Client,
         client_id: &str,
         registration: Registration,
-        terms: ConnectOptions,
+        options: ConnectOptions,
     ) -> Self {
         Self {
             charge: Charge::new(Arc::clone(client.tenant().memory())),
@@ -193,13 +193,13 @@ impl State {
             client_id: client_id.into(),
             key: registration.key.text(),
             registration: Some(registration),
-            terms,
+            options,
             phase: Phase::Connected,
             end: None,
             is_discarded: false,
             successor: None,
             will: None,
-            farewell: WillProgress::default(),
+            will_progress: WillProgress::default(),
             store: Stored::default(),
             overlap: None,
             name: Vec::new(),
@@ -211,14 +211,14 @@ impl State {
             tags: BTreeMap::new(),
             last_sid: 0,
             narrowing_capacity: 0,
-            leaving: None,
+            handover: None,
             paid_filters: 0,
             deferred: None,
             outbox: Outbox::default(),
             reading: Reading::default(),
             recent: None,
             site_states: None,
-            looks_at: None,
+            next_lane_check: None,
         }
     }
 

@@ -72,11 +72,11 @@ impl State {
             connection: u32::try_from(random >> 32).unwrap_or(0),
             connected_at: now,
             is_ordered: has_will,
-            began_without_key: self.client.tenant().section().mqtt().is_none(),
+            began_without_stored_sessions: self.client.tenant().section().mqtt().is_none(),
             ..Stored::default()
         };
         if !self.store.is_persistent {
-            self.handle().set_taker(StoredReceivers::None);
+            self.handle().set_receiver_group(StoredReceivers::None);
         }
         self.store.active = self.active_elsewhere();
         if self.store.active.is_some_and(HomeBroker::is_standby) {
@@ -107,8 +107,8 @@ impl State {
         if let Some(is_clean) = greeting.opens_clean.take()
             && self.store.state != StoreState::Off
         {
-            if is_clean && !self.terms.is_persistent() {
-                self.tell_store(Request::Discard(self.key()), now);
+            if is_clean && !self.options.is_persistent() {
+                self.send_to_store(Request::Discard(self.key()), now);
             } else {
                 self.attach(is_clean, now);
             }
@@ -116,7 +116,7 @@ impl State {
         if let Some(attached) = &self.store.attached
             && !attached.is_open
         {
-            effects.wait(attached.gives_up_at());
+            effects.wait(attached.deadline());
             return false;
         }
         effects.more = !effects.commands.is_empty() || !self.store.unrestored.is_empty();
@@ -128,10 +128,10 @@ impl State {
         let has_missed_values = self.store.retries_at.take().is_some();
         self.store.attempt += 1;
         let attachment = Attachment { session: self.identity.id, attempt: self.store.attempt };
-        let expiry_seconds = self.terms.expiry_seconds;
+        let expiry_seconds = self.options.expiry_seconds;
         let will = if let Phase::Greeting(greeting) = &self.phase { &greeting.will } else { &self.will };
         let will = match will {
-            Some(will) if self.terms.is_persistent() => Some(self.stored_will(will, self.store.connected_at)),
+            Some(will) if self.options.is_persistent() => Some(self.stored_will(will, self.store.connected_at)),
             _ => None,
         };
         self.store.has_will = will.is_some();
@@ -155,22 +155,26 @@ impl State {
         let mut attached =
             Attached::new(Arc::clone(&self.identity.shared), self.client.caller(), attachment, expiry_seconds);
         attached.is_takeover = is_takeover;
-        attached.ask(Request::Open(attachment, open), now);
+        attached.send_request(Request::Open(attachment, open), now);
         self.store.attached = Some(Box::new(attached));
-        if self.terms.is_persistent() {
+        if self.options.is_persistent() {
             self.outbox.leave_ids_to_store(self.store.connection);
         }
         // A session that was stored until now counts as persistent until the store responds.
-        let is_persistent = self.terms.is_persistent() || self.store.is_persistent;
+        let is_persistent = self.options.is_persistent() || self.store.is_persistent;
         self.register_subscriptions(has_missed_values, now);
-        self.handle().set_taker(if is_persistent { StoredReceivers::Persistent } else { StoredReceivers::All });
+        self.handle().set_receiver_group(if is_persistent {
+            StoredReceivers::Persistent
+        } else {
+            StoredReceivers::All
+        });
     }
 
     /// Moves an in-memory session to the store. If the client connected before the plan enabled stored sessions, its
     /// old stored session is deleted, so that the old queue is not delivered after newer messages.
     fn hand_over(&mut self, now: Time) {
-        let ends_old = std::mem::take(&mut self.store.began_without_key);
-        self.attach(ends_old || !self.terms.is_persistent(), now);
+        let ends_old = std::mem::take(&mut self.store.began_without_stored_sessions);
+        self.attach(ends_old || !self.options.is_persistent(), now);
     }
 
     /// Handles expired timers and changes of the store's state, and attaches the session if it needs the store.
@@ -194,7 +198,7 @@ impl State {
         if self.store.attached.is_some() || self.store.retries_at.is_some_and(|time| now < time) {
             return;
         }
-        let needs_store = self.terms.is_persistent() || !self.subscriptions.is_empty();
+        let needs_store = self.options.is_persistent() || !self.subscriptions.is_empty();
         let may_attach = matches!(self.phase, Phase::Connected) && self.deferred.is_none() && self.end.is_none();
         if state == StoreState::Open && needs_store && may_attach {
             self.hand_over(now);
@@ -218,7 +222,7 @@ impl State {
     /// Stops accepting live copies when the overlap after a move to the store has ended, and later frees its state.
     fn tend_overlap(&mut self, now: Time) {
         if let Some(overlap) = &mut self.overlap
-            && overlap.has_ended(now)
+            && overlap.poll_ended(now)
         {
             self.handle().set_live_until(Time::IMMEDIATELY);
         }
@@ -230,9 +234,9 @@ impl State {
     /// Performs the next step of moving a parked session from memory to the store.
     fn hand_over_parked(&mut self, state: StoreState, since: Time, now: Time, effects: &mut Effects) {
         self.detach_if_silent(now, effects);
-        if let Some(mut attached) = self.store.attached.take_if(|attached| attached.gives_up_at().is_none()) {
+        if let Some(mut attached) = self.store.attached.take_if(|attached| attached.deadline().is_none()) {
             let absent_seconds = u32::try_from(now.micros_since(since) / 1_000_000).unwrap_or(u32::MAX);
-            let left_seconds = self.terms.expiry_seconds.saturating_sub(absent_seconds);
+            let left_seconds = self.options.expiry_seconds.saturating_sub(absent_seconds);
             attached.expiry_seconds = if self.is_kept() { left_seconds } else { 0 };
             self.store.unrestored = Vec::new();
             self.outbox.forget_entries();
@@ -248,7 +252,7 @@ impl State {
 
     fn detach_if_silent(&mut self, now: Time, effects: &mut Effects) {
         if let Some(attached) = &self.store.attached
-            && let Some(deadline) = attached.gives_up_at()
+            && let Some(deadline) = attached.deadline()
             && deadline <= now
         {
             self.detach("the store of sessions has not answered in time", now, effects);
@@ -262,7 +266,7 @@ impl State {
             // The event belongs to an earlier attachment.
             return;
         }
-        attached.note_answer(now);
+        attached.restart_timeout(now);
         match event {
             Event::Opened(opened) => {
                 attached.is_open = true;
@@ -270,7 +274,7 @@ impl State {
             }
             Event::Declined => {
                 self.store.is_persistent = false;
-                self.give_store_up(effects);
+                self.continue_in_memory(effects);
             }
             Event::Detached => {
                 // Only the first reason is sent to the client, so check first whether an operator has removed the
@@ -284,10 +288,10 @@ impl State {
             }
             Event::Delivery(delivery) => self.on_delivery(&delivery, now, effects),
             Event::Value(value) => self.on_value(*value, now),
-            Event::Received(id) => self.outbox.release(id, &self.terms, &mut effects.replies),
+            Event::Received(id) => self.outbox.release(id, &self.options, &mut effects.replies),
             Event::Released(id) => {
                 attached.releases = attached.releases.saturating_sub(1);
-                encode::step(&mut effects.replies, self.terms.version, Step::Complete, id, Code::Success, &[]);
+                encode::step(&mut effects.replies, self.options.version, Step::Complete, id, Code::Success, &[]);
             }
         }
     }
@@ -307,7 +311,7 @@ impl State {
         self.store.is_persistent = is_persistent;
         self.store.unrestored = subscriptions;
         if is_persistent {
-            self.handle().set_taker(StoredReceivers::Persistent);
+            self.handle().set_receiver_group(StoredReceivers::Persistent);
             self.outbox.leave_ids_to_store(self.store.connection);
         }
         for id in releasing {
@@ -321,18 +325,18 @@ impl State {
         self.store.is_persistent &= !matches!(self.phase, Phase::Away { .. });
         if self.store.is_persistent || matches!(self.phase, Phase::Greeting(_)) {
             self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, reason));
-            self.answers.lose_queues(&Refusal { code: Code::Unspecified, text: reason.to_owned() });
+            self.answers.on_session_store_restart(&Refusal { code: Code::Unspecified, text: reason.to_owned() });
             // The live copies that the session ignores are still queued for it.
             self.store.attached = None;
             return self.outbox.forget_entries();
         }
         self.store.retries_at = Some(now.plus_millis(MQTT_STORE_RETRY_MS));
-        self.give_store_up(effects);
+        self.continue_in_memory(effects);
     }
 
     /// Stops using the store, and continues as an in-memory session.
-    fn give_store_up(&mut self, effects: &mut Effects) {
-        self.handle().set_taker(StoredReceivers::None);
+    fn continue_in_memory(&mut self, effects: &mut Effects) {
+        self.handle().set_receiver_group(StoredReceivers::None);
         self.store.attached = None;
         self.outbox.forget_entries();
         if self.deferred.as_ref().is_some_and(|answer| answer.is_registered) {
@@ -341,7 +345,7 @@ impl State {
     }
 
     fn on_delivery(&mut self, delivery: &Delivery, now: Time, effects: &mut Effects) {
-        let Delivery { seq, is_repeat: may_be_duplicate, .. } = *delivery;
+        let Delivery { seq, is_duplicate: may_be_duplicate, .. } = *delivery;
         let qos = Qos::from_bits(delivery.qos).unwrap_or(Qos::One);
         let message = Message::decode(&delivery.message);
         let id = message.map_or(0, |message| message.id);
@@ -355,7 +359,7 @@ impl State {
             EntryKind::Value
         };
         let has_packet_id = self.store.is_persistent && qos != Qos::Zero;
-        let entry = Entry { seq, id, is_repeat: may_be_duplicate, has_packet_id, kind };
+        let entry = Entry { seq, id, may_be_duplicate, has_packet_id, kind };
         let Some(message) = message.filter(|message| !names::is_reserved(message.name.as_bytes())) else {
             return self.outbox.give_up(entry, qos);
         };
@@ -370,7 +374,7 @@ impl State {
 
     /// Holds back a retained value for a new subscription, so that its live copy has time to arrive.
     fn on_value(&mut self, value: Delivery, now: Time) {
-        let capacity_bytes = self.client.tenant().memory().room();
+        let capacity_bytes = self.client.tenant().memory().holder_capacity();
         let Some(recent) = &mut self.recent else { return };
         if !recent.offer(value, capacity_bytes, now) {
             self.count_not_retained(1);
@@ -394,7 +398,7 @@ impl State {
             return false;
         }
         let Some(attached) = &mut self.store.attached else { return false };
-        attached.ask(Request::Release { key, packet_id: id, attachment: Some(attached.attachment) }, now);
+        attached.send_request(Request::Release { key, packet_id: id, attachment: Some(attached.attachment) }, now);
         attached.releases += 1;
         true
     }
@@ -403,14 +407,14 @@ impl State {
     pub(super) fn report_to_store(&mut self, now: Time) {
         for id in self.answers.take_freed() {
             if self.store.is_persistent {
-                self.tell_store(Request::Release { key: self.key(), packet_id: id, attachment: None }, now);
+                self.send_to_store(Request::Release { key: self.key(), packet_id: id, attachment: None }, now);
             }
         }
         let acknowledgements = self.outbox.take_acknowledgements();
         if let Some(attached) = &self.store.attached
             && !acknowledgements.is_empty()
         {
-            self.tell_store(Request::Acknowledge(attached.attachment, acknowledgements), now);
+            self.send_to_store(Request::Acknowledge(attached.attachment, acknowledgements), now);
         }
     }
 
@@ -423,7 +427,7 @@ impl State {
             // A client that never received `CONNACK` has not learned that its session is new, so that session is
             // deleted.
             let must_delete = is_removed || (is_unknown_to_client && attached.is_open);
-            attached.expiry_seconds = if must_delete { 0 } else { self.terms.expiry_seconds };
+            attached.expiry_seconds = if must_delete { 0 } else { self.options.expiry_seconds };
         }
         self.store.retries_at = None;
         self.store.unrestored = Vec::new();
@@ -431,26 +435,26 @@ impl State {
 
         let mut seconds = MQTT_PARKED_SECONDS_MAX;
         if !self.store.is_persistent {
-            self.handle().set_taker(StoredReceivers::None);
-        } else if self.leaving.is_none() {
+            self.handle().set_receiver_group(StoredReceivers::None);
+        } else if self.handover.is_none() {
             // Only shared subscriptions need the session in memory for long.
             let is_in_use = !self.answers.is_empty() || self.outbox.len() > 0 || self.overlap.is_some();
             let repeat_seconds = if is_in_use { u32::try_from(MQTT_REPEAT_MS_MAX / 1000).unwrap_or(0) } else { 0 };
             seconds = repeat_seconds.max(self.will.as_ref().map_or(0, |will| will.delay_seconds));
         }
-        self.terms.expiry_seconds = self.terms.expiry_seconds.min(seconds);
+        self.options.expiry_seconds = self.options.expiry_seconds.min(seconds);
     }
 
     /// Deletes the store's copy of the will once the session no longer has a will.
     pub(super) fn end_stored_will(&mut self, now: Time) {
         if self.will.is_none() && std::mem::take(&mut self.store.has_will) {
-            self.tell_store(Request::EndWill { key: self.key(), connection: self.store.connection }, now);
+            self.send_to_store(Request::EndWill { key: self.key(), connection: self.store.connection }, now);
         }
     }
 
-    pub(super) fn tell_store(&self, request: Request, now: Time) {
+    pub(super) fn send_to_store(&self, request: Request, now: Time) {
         let shared = &self.identity.shared;
-        shared.reliable.home.tell_sessions(shared, &self.client.caller(), request, None, false, now);
+        shared.reliable.home.push_session_control(shared, &self.client.caller(), request, None, false, now);
     }
 
     /// Returns the session's agent and client id.

@@ -63,11 +63,11 @@ impl State {
         let mut answer = Deferred { is_subscribe: true, id, ..Deferred::default() };
         self.narrowing_capacity = MQTT_NARROWED_PACKET_MAX;
         for (text, mut options) in filters {
-            if self.terms.is_bridge {
+            if self.options.is_bridge {
                 options = Options { no_local: true, retain_as_published: true, ..options };
             }
             let added = match map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).map_err(Untranslated::from) {
-                Ok(Mapped { group: Some(_), .. }) if options.no_local && !self.terms.is_bridge => {
+                Ok(Mapped { group: Some(_), .. }) if options.no_local && !self.options.is_bridge => {
                     return Err(MqttError::Violation("a shared subscription has No Local").into());
                 }
                 Ok(mapped) => self.subscribe(text, &mapped, options, subscription_id.unwrap_or(0), now, effects),
@@ -112,10 +112,10 @@ impl State {
         let (filter, parent) = filters.split_last().ok_or(Deny::NoDestination)?;
         let group = mapped.group.map(|name| group_of(name, filter.as_str().as_bytes()));
         if group.is_some() {
-            self.leaving.get_or_insert_default();
+            self.handover.get_or_insert_default();
         }
         let prefix = if text.starts_with(SENDER_LEVEL) { SENDER_PREFIX } else { "" };
-        let sid = self.free_sid();
+        let sid = self.allocate_sid();
         let mut new = NewSubscription { sid, tag, group: group.as_deref(), prefix, filters: Vec::new() };
         // A deny rule for `a.>` refuses all of `a/#`. The parent subject `a` is added only if it is allowed as well.
         self.add_permitted(&mut new, filter, effects)?;
@@ -158,7 +158,7 @@ impl State {
     }
 
     /// Returns the first number for a new filter. The number 0 belongs to the subscription for takeover messages.
-    fn free_sid(&mut self) -> u32 {
+    fn allocate_sid(&mut self) -> u32 {
         loop {
             self.last_sid = self.last_sid.wrapping_add(SIDS_PER_FILTER);
             if self.last_sid != 0 && !self.tags.contains_key(&self.last_sid) {
@@ -255,10 +255,10 @@ impl State {
             }
         }
         if is_subscribe {
-            let problem = self.terms.problem(&problem, codes.len());
-            encode::suback(&mut effects.replies, self.terms.version, id, &codes, problem.bytes());
+            let problem = self.options.problem(&problem, codes.len());
+            encode::suback(&mut effects.replies, self.options.version, id, &codes, problem.bytes());
         } else {
-            encode::unsuback(&mut effects.replies, self.terms.version, id, &codes);
+            encode::unsuback(&mut effects.replies, self.options.version, id, &codes);
         }
     }
 }

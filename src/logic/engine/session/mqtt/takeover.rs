@@ -25,14 +25,14 @@ const GONE: u8 = b'g';
 
 impl State {
     /// Returns the subject for this session's takeover messages, or `None` if its certificate names no agent.
-    fn own_name(&self) -> Option<String> {
+    fn takeover_subject(&self) -> Option<String> {
         self.identity.principal.named().map(|(region, agent)| session_name(region, agent, &self.client_id))
     }
 
     /// Subscribes a new session to its takeover subject.
     pub(super) fn subscribe_to_takeovers(&self, effects: &mut Effects) -> Result<(), Deny> {
-        let Some(name) = self.own_name() else { return Ok(()) };
-        self.client.subscribe_own(&self.identity, &name, effects)
+        let Some(name) = self.takeover_subject() else { return Ok(()) };
+        self.client.subscribe_to_takeovers(&self.identity, &name, effects)
     }
 
     /// Requests the subscriptions of other brokers. Returns false if no other broker can have an older session.
@@ -67,13 +67,13 @@ impl State {
         let Phase::Greeting(greeting) = &mut self.phase else { return true };
         let properties = greeting.properties.bytes();
         // MQTT 3.1 reserves the byte with this flag.
-        let is_present = greeting.is_present && !self.terms.is_v31;
-        encode::connack(&mut effects.replies, self.terms.version, is_present, Code::Success, properties);
+        let is_present = greeting.is_present && !self.options.is_v31;
+        encode::connack(&mut effects.replies, self.options.version, is_present, Code::Success, properties);
         self.will = greeting.will.take();
         self.phase = Phase::Connected;
         if self.store.attached.is_some() {
             // A claim may have been waiting for this connection to be established.
-            self.handle().note(Note::Claimed);
+            self.handle().push_note(Note::Claimed);
         }
         true
     }
@@ -81,11 +81,13 @@ impl State {
     /// Sends the claim to each broker with an older session. Returns the state that waits for their confirmations.
     fn claim(&self, now: Time, effects: &mut Effects) -> Takeover {
         effects.batch.work.add(WORK_DECISION);
-        let name = self.own_name().unwrap_or_default();
+        let name = self.takeover_subject().unwrap_or_default();
         let Ok(name) = RawName::parse(name.as_bytes()) else { return Takeover::Done };
         let device = self.client.device(&self.identity);
         let mut brokers = device.brokers_with_session(name);
-        brokers.retain(|broker| device.tell(*broker, name, &self.takeover_message(CLAIM), now, &mut effects.batch));
+        brokers.retain(|broker| {
+            device.send_takeover(*broker, name, &self.takeover_message(CLAIM), now, &mut effects.batch)
+        });
 
         // The deadline includes the round trip, because the will of a distant session must also arrive before the first
         // message of this session.
@@ -97,11 +99,11 @@ impl State {
 
     /// Confirms to the successor session that this session has closed.
     pub(super) fn confirm_takeover(&self, now: Time, effects: &mut Effects) {
-        if let (Some(broker), Some(name)) = (self.successor, self.own_name())
+        if let (Some(broker), Some(name)) = (self.successor, self.takeover_subject())
             && let Ok(name) = RawName::parse(name.as_bytes())
         {
             // Without this message, the successor only waits longer.
-            let _ = self.client.device(&self.identity).tell(
+            let _ = self.client.device(&self.identity).send_takeover(
                 broker,
                 name,
                 &self.takeover_message(GONE),

@@ -29,7 +29,7 @@ pub(super) struct ConnectOptions {
 
 impl ConnectOptions {
     /// Returns the default options.
-    pub(super) const fn unknown(version: Version) -> Self {
+    pub(super) const fn defaults(version: Version) -> Self {
         Self {
             version,
             is_v31: false,

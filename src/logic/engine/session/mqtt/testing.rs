@@ -155,7 +155,7 @@ impl Device {
     /// Ends the connection without a word.
     pub(crate) fn part(&mut self, node: &mut Node, disconnect_kind: DisconnectKind) {
         self.end.get_or_insert(MqttEnd::Disconnected);
-        self.session.part(disconnect_kind, node.now);
+        self.session.detach(disconnect_kind, node.now);
         self.run(node);
     }
 
@@ -180,7 +180,7 @@ impl Device {
             self.carry_out(node);
             if let Err(end) = result {
                 self.session.write_error(&end, &mut self.output);
-                self.session.part(DisconnectKind::Lost, now);
+                self.session.detach(DisconnectKind::Lost, now);
                 self.end = Some(end);
             }
         }

@@ -22,7 +22,7 @@ pub(super) enum Verdict {
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct Response {
     seq: Option<u64>,
     error: Option<Error>,
 }
@@ -53,8 +53,8 @@ impl Verdict {
             return Self::NoStream;
         }
         let (kind, description) = match serde_json::from_slice(payload) {
-            Ok(Answer { seq: Some(_), error: None }) => return Self::Committed,
-            Ok(Answer { error: Some(error), .. }) => (ErrorKind::of(error.code, error.err_code), error.description),
+            Ok(Response { seq: Some(_), error: None }) => return Self::Committed,
+            Ok(Response { error: Some(error), .. }) => (ErrorKind::of(error.code, error.err_code), error.description),
             _ => (None, "its answer cannot be read".to_owned()),
         };
         Self::Refused(kind, refusal(kind, introduction, &description))
@@ -62,7 +62,7 @@ impl Verdict {
 
     /// Returns true if the home did not understand a request about retained messages, which means that it runs an
     /// earlier release.
-    pub(super) const fn is_of_old_home(&self) -> bool {
+    pub(super) const fn is_from_old_home(&self) -> bool {
         matches!(self, Self::Refused(Some(ErrorKind::BadRequest | ErrorKind::InvalidJson), _))
     }
 }

@@ -43,13 +43,13 @@ impl State {
         effects.more = false;
         let retries_at = match attempt {
             Attempt::Published(published) => {
-                self.note_published(&will, &published, now, effects);
+                self.note_will_published(&will, &published, now, effects);
                 return None;
             }
             Attempt::Refused(refusal) => {
                 // This code covers the transient causes: rate limits, memory and congestion.
                 if refusal.code == Code::QuotaExceeded {
-                    self.leave_to_store(&will, now);
+                    self.pass_will_to_store(&will, now);
                 }
                 return None;
             }
@@ -62,9 +62,9 @@ impl State {
 
     /// Returns the time of the next check, while the client's next connection must wait for the published will.
     pub(super) fn await_will(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
-        let UnderWay { class, published_at, awaits_brokers } = self.farewell.under_way?;
+        let UnderWay { class, published_at, awaits_brokers } = self.will_progress.under_way?;
         let until = published_at.plus_millis(MQTT_WILL_CONFIRM_MS_MAX);
-        if now < until && !self.farewell.is_hurried {
+        if now < until && !self.will_progress.is_shutting_down {
             // The confirmation wakes the session.
             if awaits_brokers {
                 return Some(until);
@@ -73,7 +73,7 @@ impl State {
                 return Some(until.min(now.plus_millis(MQTT_WILL_POLL_MS)));
             }
         }
-        self.farewell.under_way = None;
+        self.will_progress.under_way = None;
         None
     }
 
@@ -83,7 +83,7 @@ impl State {
         let wait_ms = if self.successor.is_some() { MQTT_TAKEOVER_MS_MAX / 2 } else { MQTT_WILL_WAIT_MS_MAX };
         let other = if qos == Qos::Zero { Class::Ctrl } else { Class::Live };
         now < since.plus_millis(wait_ms)
-            && !self.farewell.is_hurried
+            && !self.will_progress.is_shutting_down
             && self.client.has_published(other)
             && self.is_on_edges(other, since, effects)
     }
@@ -99,7 +99,7 @@ impl State {
         oldest.any(|queued| queued <= until) || self.identity.shared.reliable.holds_back(tenant, class, until)
     }
 
-    fn note_published(&mut self, will: &Will, published: &Published, now: Time, effects: &mut Effects) {
+    fn note_will_published(&mut self, will: &Will, published: &Published, now: Time, effects: &mut Effects) {
         // The store deletes its copy in the commit that queues the will.
         self.store.has_will &= published.copies.queued.is_none();
         let message = will.message();
@@ -111,7 +111,7 @@ impl State {
         // Flush, so that the next check of the edges finds the will in their lanes.
         effects.flush(&self.identity.shared, now);
         let under_way = UnderWay { class: published.class, published_at: now, awaits_brokers: published.pending };
-        self.farewell.under_way = if published.targets > 0 { Some(under_way) } else { None };
+        self.will_progress.under_way = if published.targets > 0 { Some(under_way) } else { None };
     }
 
     fn is_at_degraded_site(&self) -> bool {
@@ -122,7 +122,7 @@ impl State {
 
     /// Passes a will that could not be published live to the session store, which retains it and queues it for the
     /// sessions of all stores.
-    fn leave_to_store(&mut self, will: &Will, now: Time) {
+    fn pass_will_to_store(&mut self, will: &Will, now: Time) {
         let message = will.message();
         let has_store = self.client.tenant().session_store() != StoreState::Off;
         if !has_store || is_reserved(message.name) || self.identity.check_publish(&message.outgoing(None)).is_err() {
@@ -138,7 +138,7 @@ impl State {
             sent_at: now,
             follows_since: None,
         };
-        self.tell_store(Request::Will { publish, connection: self.store.connection }, now);
+        self.send_to_store(Request::Will { publish, connection: self.store.connection }, now);
         self.store.has_will = false;
     }
 }

@@ -40,12 +40,12 @@ impl NatsSession {
         let (Some(pulls), Some(tenant)) = (pulls, self.identity.tenant()) else { return };
         let table = tenant.table();
         let pulls = pulls.lock();
-        let inboxes = std::iter::successors(pulls.after(""), |(inbox, _)| pulls.after(inbox));
+        let inboxes = std::iter::successors(pulls.next_after(""), |(inbox, _)| pulls.next_after(inbox));
         for (inbox, expected) in inboxes {
             let name = RawName::parse(inbox.as_bytes()).ok();
             if let Some(sub) = name.and_then(|name| table.own_subscription(name, self.identity.id).0) {
                 let encoded =
-                    encode_msg_into(out, inbox.as_bytes(), sub.tag(), b"", shutdown(expected.rest).as_bytes(), b"");
+                    encode_msg_into(out, inbox.as_bytes(), sub.tag(), b"", shutdown(expected.unfilled).as_bytes(), b"");
                 debug_assert!(encoded.is_ok(), "names that were parsed can be written: {encoded:?}");
             }
         }

@@ -10,7 +10,7 @@ use glocal_core::name::QueueGroup;
 use glocal_core::queue::listeners::Notice;
 use glocal_core::time::Time;
 
-use super::{Note, Puller};
+use super::{Puller, StoreMessage};
 use crate::deliver::batch::Batch;
 use crate::deliver::home::pull::with_window;
 use crate::limits::PULL_REVIEW_INBOXES_MAX;
@@ -19,15 +19,15 @@ use crate::message::Full;
 impl Puller {
     /// Sends some of the notices that are due. Returns the time of the next call.
     pub(super) fn tend_listeners(&mut self, now: Time, batch: &mut Batch) -> Option<Time> {
-        if self.repeats_at.take_if(|time| *time <= now).is_some() {
-            self.repeat_listeners(now, batch);
+        if self.refreshes_listeners_at.take_if(|time| *time <= now).is_some() {
+            self.refresh_listeners(now, batch);
         }
         for _ in 0..PULL_REVIEW_INBOXES_MAX {
             if self.pulls.lock().listeners.has_notice() && !self.tenant.commands().pay_notice(now) {
                 return Some(now.plus_millis(RELIABLE_TICK_MS));
             }
-            let Some(notice) = self.pulls.lock().listeners.take_notice() else { return self.repeats_at };
-            if self.give_notice(&notice, now, batch).is_err() {
+            let Some(notice) = self.pulls.lock().listeners.take_notice() else { return self.refreshes_listeners_at };
+            if self.send_notice(&notice, now, batch).is_err() {
                 self.pulls.lock().listeners.put_back(notice);
                 return Some(now.plus_millis(RELIABLE_TICK_MS));
             }
@@ -35,12 +35,12 @@ impl Puller {
         Some(now)
     }
 
-    fn repeat_listeners(&self, now: Time, batch: &mut Batch) {
+    fn refresh_listeners(&self, now: Time, batch: &mut Batch) {
         let mut pulls = self.pulls.lock();
         if pulls.listeners.is_empty() {
             return;
         }
-        pulls.listeners.repeat();
+        pulls.listeners.announce_all_again();
         batch.work.add_many(pulls.listeners.len(), WORK_TABLE_NODE);
         drop(pulls);
 
@@ -49,12 +49,12 @@ impl Puller {
         if self.session.inbox().with(|lanes| lanes.bulk_bytes()) > 0 {
             for site in self.stores.keys() {
                 // The store tolerates several missed refreshes, so a full queue can be ignored.
-                let _ = self.credit(site.as_ref(), 0, now, batch);
+                let _ = self.send_credit(site.as_ref(), 0, now, batch);
             }
         }
     }
 
-    fn give_notice(&mut self, notice: &Notice, now: Time, batch: &mut Batch) -> Result<(), Full> {
+    fn send_notice(&mut self, notice: &Notice, now: Time, batch: &mut Batch) -> Result<(), Full> {
         let (Notice::Listen(listener) | Notice::Leave(listener)) = notice;
         let inbox = listener.subject.as_str();
         let payload = listener.group.as_ref().map_or("", QueueGroup::as_str).as_bytes();
@@ -62,14 +62,22 @@ impl Puller {
         let site = site.as_ref();
         self.follow_store(site, now);
         if matches!(notice, Notice::Leave(_)) {
-            return self.tell_store(Note { site, subject: LEAVE_SUBJECT, inbox, headers: b"", payload }, now, batch);
+            return self.send_to_store(
+                StoreMessage { site, subject: LEAVE_SUBJECT, inbox, headers: b"", payload },
+                now,
+                batch,
+            );
         }
 
         let window_bytes = self.window_bytes();
         self.pulls.lock().note_window(window_bytes);
         inbox.clone_into(&mut self.inbox);
-        self.repeats_at.get_or_insert(now.plus_millis(LISTEN_REPEAT_MS));
+        self.refreshes_listeners_at.get_or_insert(now.plus_millis(LISTEN_REPEAT_MS));
         let headers = with_window(b"", window_bytes).unwrap_or_default();
-        self.tell_store(Note { site, subject: LISTEN_SUBJECT, inbox, headers: &headers, payload }, now, batch)
+        self.send_to_store(
+            StoreMessage { site, subject: LISTEN_SUBJECT, inbox, headers: &headers, payload },
+            now,
+            batch,
+        )
     }
 }

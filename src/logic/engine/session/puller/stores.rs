@@ -9,7 +9,7 @@ use glocal_core::name::{Class, RawName, SiteName};
 use glocal_core::site::site_form;
 use glocal_core::time::Time;
 
-use super::{Note, Puller};
+use super::{Puller, StoreMessage};
 use crate::deliver::batch::Batch;
 use crate::deliver::home::enqueue;
 use crate::deliver::publish::{TargetBroker, publish_to_broker};
@@ -29,9 +29,9 @@ struct StoreConnection {
 #[derive(Debug)]
 pub(super) struct StoreContact {
     /// `None` while no route leads to the store, or no broker of its cell is active.
-    reach: Option<StoreConnection>,
+    connection: Option<StoreConnection>,
     /// Generation number, which changes whenever `connection` changes.
-    era: u64,
+    generation: u64,
     /// Credit that has not been sent yet because the queue towards the store was full.
     credit_bytes: u64,
 }
@@ -39,13 +39,13 @@ pub(super) struct StoreContact {
 impl StoreContact {
     /// Returns the broker of the store, if it is reachable.
     pub(super) fn broker(&self) -> Option<BrokerIndex> {
-        self.reach.map(|connection| connection.broker)
+        self.connection.map(|connection| connection.broker)
     }
 
     /// Returns the generation number of the connection, or `None` if the store is unreachable.
-    pub(super) fn era_in_reach(&self) -> Option<u64> {
-        self.reach?;
-        Some(self.era)
+    pub(super) fn reachable_generation(&self) -> Option<u64> {
+        self.connection?;
+        Some(self.generation)
     }
 }
 
@@ -58,26 +58,26 @@ impl Puller {
             self.review_at(now);
         }
         let contact = self.stores.entry(site.cloned()).or_insert(StoreContact {
-            reach: connection,
-            era: self.era,
+            connection,
+            generation: self.generation,
             credit_bytes: 0,
         });
-        if contact.reach == connection {
-            return contact.era;
+        if contact.connection == connection {
+            return contact.generation;
         }
 
-        self.era += 1;
-        contact.reach = connection;
-        contact.era = self.era;
-        self.repeats_at = Some(now);
+        self.generation += 1;
+        contact.connection = connection;
+        contact.generation = self.generation;
+        self.refreshes_listeners_at = Some(now);
         self.review_at(now);
-        self.era
+        self.generation
     }
 
     /// Records the changes of all connections.
     pub(super) fn follow_stores(&mut self, now: Time, batch: &mut Batch) {
         batch.work.add_many(self.stores.len(), WORK_TABLE_NODE);
-        let changed = self.stores.iter().filter(|(site, contact)| contact.reach != self.find_store(site.as_ref()));
+        let changed = self.stores.iter().filter(|(site, contact)| contact.connection != self.find_store(site.as_ref()));
         let changed: Vec<_> = changed.map(|(site, _)| site.clone()).collect();
         for site in changed {
             self.follow_store(site.as_ref(), now);
@@ -112,7 +112,7 @@ impl Puller {
     /// Divides the session's new credit among its stores, and sends all credit that is owed.
     pub(super) fn give_credit(&mut self, now: Time, batch: &mut Batch) {
         if let Some(bytes) = self.session.credit() {
-            let shares = self.pulls.lock().credited(bytes);
+            let shares = self.pulls.lock().on_credit_sent(bytes);
             for (broker, share) in shares {
                 let site = self.site_at(broker);
                 if let Some(contact) = self.stores.get_mut(&site) {
@@ -123,7 +123,7 @@ impl Puller {
 
         let mut credited = Vec::new();
         for (site, contact) in &self.stores {
-            if contact.credit_bytes > 0 && self.credit(site.as_ref(), contact.credit_bytes, now, batch).is_ok() {
+            if contact.credit_bytes > 0 && self.send_credit(site.as_ref(), contact.credit_bytes, now, batch).is_ok() {
                 credited.push(site.clone());
             }
         }
@@ -132,23 +132,30 @@ impl Puller {
         }
     }
 
-    pub(super) fn credit(&self, site: Option<&SiteName>, bytes: u64, now: Time, batch: &mut Batch) -> Result<(), Full> {
+    pub(super) fn send_credit(
+        &self,
+        site: Option<&SiteName>,
+        bytes: u64,
+        now: Time,
+        batch: &mut Batch,
+    ) -> Result<(), Full> {
         let bytes = bytes.to_string();
-        let note = Note { site, subject: CREDIT_SUBJECT, inbox: &self.inbox, headers: b"", payload: bytes.as_bytes() };
-        self.tell_store(note, now, batch)
+        let note =
+            StoreMessage { site, subject: CREDIT_SUBJECT, inbox: &self.inbox, headers: b"", payload: bytes.as_bytes() };
+        self.send_to_store(note, now, batch)
     }
 
     /// Sends a message to a store on behalf of the session, bypassing rules and rate limits. Sends nothing if the store
     /// is unreachable, because the store then cancels the pulls itself.
-    pub(super) fn tell_store(&self, note: Note<'_>, now: Time, batch: &mut Batch) -> Result<(), Full> {
-        let Note { site, subject, inbox, headers, payload } = note;
+    pub(super) fn send_to_store(&self, note: StoreMessage<'_>, now: Time, batch: &mut Batch) -> Result<(), Full> {
+        let StoreMessage { site, subject, inbox, headers, payload } = note;
         let at_site = site.map(|site| site_form(site.as_str(), subject));
         let name = RawName::parse(at_site.as_deref().unwrap_or(subject).as_bytes());
-        let connection = self.stores.get(&site.cloned()).and_then(|contact| contact.reach);
+        let connection = self.stores.get(&site.cloned()).and_then(|contact| contact.connection);
         let (Some(connection), Ok(name)) = (connection, name) else { return Ok(()) };
 
         let shared = &*self.shared;
-        let pattern = self.pattern(Class::Ctrl, name);
+        let pattern = self.template(Class::Ctrl, name);
         let reply_token = Some(self.session.id());
         let message = Message { reply: inbox.as_bytes(), headers, payload, reply_token, groups_only: true, ..pattern };
         batch.work.add(WORK_KEPT);

@@ -93,7 +93,7 @@ impl Deferred {
     /// Returns the target of each deferred copy, except those for observers and lossy subscribers.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = BrokerIndex> {
         let copies = self.queues.iter().flat_map(|queue| &queue.messages).flat_map(|message| &message.wanted);
-        copies.filter(|copy| copy.counts).map(|copy| copy.broker)
+        copies.filter(|copy| copy.counts_for_receipt).map(|copy| copy.broker)
     }
 
     /// Returns the queue behind which a session's message for `brokers` must stay. A new session takes over such a

@@ -42,14 +42,14 @@ struct Parts {
     open: u32,
     targets: u32,
     /// True once the acknowledgement is sent, although parts may be open.
-    is_over: bool,
+    is_sent: bool,
     /// Receivers of the copy that a session store has.
     queued: Queued,
 }
 
 impl CompositeAck {
     pub(crate) const fn new(queued: Queued) -> Self {
-        Self(Mutex::new(Parts { open: 1, targets: 0, is_over: false, queued }))
+        Self(Mutex::new(Parts { open: 1, targets: 0, is_sent: false, queued }))
     }
 
     pub(crate) fn queued(&self) -> Queued {
@@ -77,17 +77,17 @@ impl CompositeAck {
         self.0.lock().end()
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.0.lock().is_over
+    pub(crate) fn is_sent(&self) -> bool {
+        self.0.lock().is_sent
     }
 }
 
 impl Parts {
     fn end(&mut self) -> Option<u32> {
-        if self.is_over {
+        if self.is_sent {
             return None;
         }
-        self.is_over = true;
+        self.is_sent = true;
         Some(self.targets.max(self.queued.is_wanted().into()))
     }
 }

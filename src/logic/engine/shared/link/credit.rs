@@ -36,7 +36,7 @@ pub struct LineRates {
 pub(super) struct EdgeLines {
     rates: LineRates,
     /// True if the peer of the current or last bridge supports credit requests.
-    peer_grants: bool,
+    peer_supports_credit: bool,
     rtt_micros: u64,
 }
 
@@ -96,20 +96,20 @@ impl EdgeLanes {
     }
 
     /// Records whether the peer of a new bridge supports credit requests.
-    pub fn set_peer_grants(&mut self, peer_grants: bool) {
-        self.lines.peer_grants = peer_grants;
+    pub fn set_peer_supports_credit(&mut self, peer_grants: bool) {
+        self.lines.peer_supports_credit = peer_grants;
         self.fit_credit_windows();
     }
 
     /// Returns true if the peer of the current or last bridge enforces the rates of lines.
-    pub const fn peer_grants(&self) -> bool {
-        self.lines.peer_grants
+    pub const fn peer_supports_credit(&self) -> bool {
+        self.lines.peer_supports_credit
     }
 
     fn fit_credit_windows(&mut self) {
-        let EdgeLines { rates, peer_grants, rtt_micros } = self.lines;
+        let EdgeLines { rates, peer_supports_credit, rtt_micros } = self.lines;
         self.sched.set_credit_window(Direction::Uplink, rates.uplink.map(CreditWindow::of_uplink));
-        let downlink = if peer_grants { rates.peer_downlink } else { None };
+        let downlink = if peer_supports_credit { rates.peer_downlink } else { None };
         let window = downlink.map(|rate| CreditWindow::of_downlink(rate, rtt_micros));
         self.sched.set_credit_window(Direction::Downlink, window);
     }
@@ -131,7 +131,7 @@ impl Link {
         match frame {
             Control::LineRequest(request) => self.on_request(&request, shared),
             Control::LineGrant(grant) => {
-                let credits = self.of_wire(&grant.lanes, shared);
+                let credits = self.credits_from_wire(&grant.lanes, shared);
                 self.inbox.push_batch(|lanes| {
                     for credit in credits {
                         lanes.sched.grant(Direction::Downlink, credit, now);
@@ -168,7 +168,7 @@ impl Link {
     /// Passes the peer's request to this broker's downlink, or grants it at once if the edge passes no downlink.
     fn on_request(&self, request: &LineRequest, shared: &Shared) {
         let is_on_line = self.inbox.with(|lanes| lanes.lines.rates.downlink.is_some());
-        for credit in self.of_wire(&request.lanes, shared) {
+        for credit in self.credits_from_wire(&request.lanes, shared) {
             if is_on_line {
                 shared.lines.request(Direction::Downlink, self.edge.key(), credit);
             } else {
@@ -179,7 +179,7 @@ impl Link {
 
     /// Returns the credits of the tenants that the edge carries. The peer resets the lanes of any other tenant, and
     /// must not learn whether that tenant exists.
-    fn of_wire(&self, lanes: &[LineCredit], shared: &Shared) -> Vec<LaneCredit> {
+    fn credits_from_wire(&self, lanes: &[LineCredit], shared: &Shared) -> Vec<LaneCredit> {
         let mut credits = Vec::new();
         for lane in lanes {
             let Some(tenant) = shared.tenant(&lane.tenant) else { continue };

@@ -8,7 +8,7 @@ use glocal_core::time::Time;
 /// Amount that a sample without a queue subtracts from the score. A sample with a queue adds 1.
 const EMPTY_SAMPLE_PENALTY: u8 = 2;
 /// Score from which an edge is saturated.
-const SCORE_MIN: u8 = 3;
+const SATURATED_SCORE: u8 = 3;
 /// Highest score. A saturation ends after at most half as many samples without a queue.
 const SCORE_MAX: u8 = 6;
 
@@ -24,14 +24,14 @@ impl Saturation {
             if has_queue { SCORE_MAX.min(self.score + 1) } else { self.score.saturating_sub(EMPTY_SAMPLE_PENALTY) };
         if self.score == 0 {
             self.since = None;
-        } else if self.score >= SCORE_MIN {
+        } else if self.score >= SATURATED_SCORE {
             self.since.get_or_insert(now);
         }
     }
 
     /// Returns true one sample before a saturation begins, and during it.
     pub(super) const fn is_building(&self) -> bool {
-        self.score >= SCORE_MIN - 1
+        self.score >= SATURATED_SCORE - 1
     }
 
     pub(super) const fn since(&self) -> Option<Time> {

@@ -50,9 +50,9 @@ impl Bridge {
             .map(|i| {
                 let principal = principal(TENANTS[i % 2], &format!("agent{i}"), Role::Tenant);
                 Sender::local(
-                    from.shared.numbers.sender(),
+                    from.shared.numbers.next_sender(),
                     own,
-                    from.shared.numbers.session(principal.tenant()),
+                    from.shared.numbers.next_session(principal.tenant()),
                     &principal,
                 )
             })
@@ -97,7 +97,7 @@ impl Bridge {
         let message = Message {
             payload: &payload,
             seq: *seq,
-            ..Message::pattern(&tenant, destination, &self.senders[sender], 7)
+            ..Message::template(&tenant, destination, &self.senders[sender], 7)
         };
         let mut batch = Batch::default();
         batch.begin();
@@ -287,9 +287,9 @@ fn a_lane_that_announced_too_much_forgets_and_goes_on() {
     let mut got = 0;
     for n in 0..rounds {
         bridge.senders[0] = Sender::local(
-            bridge.from.shared.numbers.sender(),
+            bridge.from.shared.numbers.next_sender(),
             bridge.from.shared.own,
-            bridge.from.shared.numbers.session(principal.tenant()),
+            bridge.from.shared.numbers.next_session(principal.tenant()),
             &principal,
         );
         bridge.seqs.clear();

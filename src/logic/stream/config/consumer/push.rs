@@ -5,7 +5,7 @@ use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{QueueGroup, RawFilter};
 
 use super::{AckPolicy, ConsumerConfig};
-use crate::config::{Retention, StreamConfig, literal};
+use crate::config::{Retention, StreamConfig, parse_literal_subject};
 use crate::limits::HEARTBEAT_MS_MIN;
 
 impl ConsumerConfig {
@@ -18,11 +18,11 @@ impl ConsumerConfig {
     /// nats.js takes a minute to notice that a consumer is lost. With interest retention a consumer is always stored,
     /// because it determines which messages are kept.
     pub(crate) fn is_transient(&self, stream: &StreamConfig) -> bool {
-        self.mem_storage && self.is_plain_reader() && stream.retention != Retention::Interest
+        self.mem_storage && self.is_ephemeral_without_acks() && stream.retention != Retention::Interest
     }
 
     /// Returns true if the consumer is not durable and has no acknowledgements.
-    pub(super) fn is_plain_reader(&self) -> bool {
+    pub(super) fn is_ephemeral_without_acks(&self) -> bool {
         self.durable_name.is_empty() && self.ack_policy == AckPolicy::None
     }
 
@@ -41,7 +41,7 @@ impl ConsumerConfig {
         if self.deliver_subject.split('.').any(|token| token == "*" || token == ">") {
             return Err(ErrorKind::DeliverSubjectWildcards.into());
         }
-        let Some(subject) = literal(&self.deliver_subject) else {
+        let Some(subject) = parse_literal_subject(&self.deliver_subject) else {
             return Err(ErrorKind::InvalidDeliverSubject.into());
         };
         if is_for_home(subject.as_str()) {
@@ -73,7 +73,7 @@ impl ConsumerConfig {
     }
 
     /// Returns the reason why the push settings cannot change to those of `new`, if there is one.
-    pub(crate) const fn fixed_push_setting(&self, new: &Self) -> Option<&'static str> {
+    pub(crate) const fn push_update_error(&self, new: &Self) -> Option<&'static str> {
         if self.idle_heartbeat != new.idle_heartbeat {
             Some("heart beats can not be updated")
         } else if self.flow_control != new.flow_control {

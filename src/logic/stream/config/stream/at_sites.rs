@@ -17,7 +17,7 @@ impl StreamConfig {
     }
 
     /// Returns true if this stream defines the subjects of the stream named `origin` at each site.
-    pub(crate) fn is_defined_as(&self, origin: &str) -> bool {
+    pub(crate) fn defines_site_stream(&self, origin: &str) -> bool {
         self.name == origin && self.is_at_sites() && !self.is_bucket()
     }
 
@@ -32,7 +32,7 @@ impl StreamConfig {
     /// Returns true if the stream receives only its own publishes and the messages of its sites, with unchanged
     /// subjects.
     pub(crate) fn collects_only_sites(&self) -> bool {
-        let is_from_sites = |source: &Origin| source.is_of_all_sites() && self.is_unfiltered_namesake(source);
+        let is_from_sites = |source: &Origin| source.is_for_all_sites() && self.is_unfiltered_namesake(source);
         self.is_at_sites() && self.subject_transform.is_none() && self.origins().all(is_from_sites)
     }
 
@@ -57,7 +57,7 @@ impl StreamConfig {
         }
         let name = &self.name;
         let collects =
-            self.sources.iter().any(|source| self.is_unfiltered_namesake(source) && source.is_of_all_sites());
+            self.sources.iter().any(|source| self.is_unfiltered_namesake(source) && source.is_for_all_sites());
         if self.subjects.is_empty() || !collects { Some(format!("subjects, and the source '{name}@*'")) } else { None }
     }
 

@@ -7,11 +7,11 @@ use super::StreamConfig;
 impl StreamConfig {
     /// Returns the configuration of the hidden stream that holds quarantined messages. It has no subjects, and deletes
     /// nothing.
-    pub(crate) fn of_quarantine(stream: &str, site: &str) -> Self {
+    pub(crate) fn for_quarantine(stream: &str, site: &str) -> Self {
         // A name with spaces is invalid in requests, so the stream is inaccessible even in a release that does not hide
         // it.
         let mut config = Self { name: format!("quarantine of {stream} for {site}"), ..Self::default() };
-        config.fill();
+        config.fill_defaults();
         Self { subjects: [].into(), ..config }
     }
 

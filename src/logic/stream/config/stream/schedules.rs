@@ -10,22 +10,22 @@ use super::StreamConfig;
 
 impl StreamConfig {
     /// Returns true if the stream accepts new schedules.
-    pub(crate) fn takes_schedules(&self) -> bool {
+    pub(crate) fn accepts_schedules(&self) -> bool {
         self.allow_msg_schedules && self.schedules_setting() != Some("false")
     }
 
     /// Returns true if a roll-up or a schedule under this subject requires the permission to purge.
-    pub(crate) fn guards_history_of(&self, subject: &str) -> bool {
+    pub(crate) fn needs_purge_permission(&self, subject: &str) -> bool {
         if !self.allow_msg_schedules {
             return false;
         }
         let is_guarded = self.schedules_setting().is_some()
-            || self.subjects.iter().any(|filter| self.below_schedules(filter) == Some(">"));
-        is_guarded && self.below_schedules(subject).is_none()
+            || self.subjects.iter().any(|filter| self.strip_schedules_prefix(filter) == Some(">"));
+        is_guarded && self.strip_schedules_prefix(subject).is_none()
     }
 
     /// Strips the token of the stream's schedules from the start of a subject. Returns `None` for any other subject.
-    fn below_schedules<'s>(&self, subject: &'s str) -> Option<&'s str> {
+    fn strip_schedules_prefix<'s>(&self, subject: &'s str) -> Option<&'s str> {
         subject.strip_prefix(&self.name)?.strip_prefix(SCHEDULES_SUFFIX)?.strip_prefix('.')
     }
 

@@ -142,7 +142,7 @@ impl Log {
     }
 
     /// Credits the parts that end at a sequence or before it.
-    fn collect(&mut self, seq: u64, ledger: &mut Ledger) {
+    fn credit_until(&mut self, seq: u64, ledger: &mut Ledger) {
         let count = self.parts.iter().take_while(|part| part.last_seq <= seq).count();
         for (account, bytes) in self.parts.drain(..count).flat_map(|part| part.writers) {
             ledger.credit(account, Resource::Backlog, bytes);
@@ -279,7 +279,7 @@ impl Keeper {
         let collected_or_deleted = confirmed.max(stream.state.first.saturating_sub(1));
         let Some(log) = self.backlogs.logs.get_mut(&id) else { return };
         log.collector = collector;
-        log.collect(collected_or_deleted, &mut self.ledger);
+        log.credit_until(collected_or_deleted, &mut self.ledger);
         log.age(self.clock.ns / RESERVE_PERIOD_NS, &mut self.ledger);
     }
 
@@ -299,7 +299,7 @@ impl Keeper {
     }
 
     fn check_backlog(&mut self, id: StreamId, writer: AccountId, bytes: u64) -> Result<u64, ApiError> {
-        let Headroom { free_bytes, reserve_bytes_max } = self.last_quarter(id)?;
+        let Headroom { free_bytes, reserve_bytes_max } = self.headroom(id)?;
         if free_bytes >= reserve_bytes_max.saturating_add(bytes) {
             return Ok(0);
         }
@@ -336,7 +336,7 @@ impl Keeper {
 
     /// Returns the headroom under the tightest limit of a stream: the site's capacity, or the `max_bytes` of a marked
     /// log.
-    fn last_quarter(&self, id: StreamId) -> Result<Headroom, ApiError> {
+    fn headroom(&self, id: StreamId) -> Result<Headroom, ApiError> {
         let of_site = Headroom::new(self.capacity_bytes(), self.used_bytes());
         let stream = self.catalog.stream(id)?;
         let refuses = stream.row.config.discard == Discard::New && self.catalog.marked.contains(&id);

@@ -59,7 +59,7 @@ enum Unit {
 
 /// Identity of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Meter {
+struct BucketKey {
     work: Work,
     unit: Unit,
     /// `None` for the whole tenant.
@@ -85,11 +85,11 @@ pub(in crate::keeper) struct Budget {
     limits: RateLimits,
     /// Smallest burst for the bytes of gets. Clients read a large message in several parts, and must get them all.
     get_bytes_min: u64,
-    buckets: BTreeMap<Meter, Bucket>,
-    turns: BTreeMap<(Work, Owner), PrepaidMessage>,
+    buckets: BTreeMap<BucketKey, Bucket>,
+    prepaid: BTreeMap<(Work, Owner), PrepaidMessage>,
     /// Rate limiter for the retained messages that are sent to new subscriptions. It applies the tenant's rates
     /// separately from other work.
-    values: VirtualClocks,
+    retained_limiter: VirtualClocks,
 }
 
 impl Budget {
@@ -137,14 +137,14 @@ impl Budget {
         if !self.is_limited() {
             return Ok(());
         }
-        let known = self.turns.get(&(work, owner)).map(|turn| turn.at);
+        let known = self.prepaid.get(&(work, owner)).map(|turn| turn.at);
         let at = known.unwrap_or_else(|| self.paid_at(work, None, Amount::message(bytes), now));
         if at <= now {
             return Ok(());
         }
         if known.is_none() {
             self.charge(work, None, Amount::message(bytes), now);
-            self.turns.insert((work, owner), PrepaidMessage { at, bytes });
+            self.prepaid.insert((work, owner), PrepaidMessage { at, bytes });
         }
         Err(at)
     }
@@ -154,7 +154,7 @@ impl Budget {
         if !self.is_limited() {
             return;
         }
-        let amount = match self.turns.remove(&(work, owner)) {
+        let amount = match self.prepaid.remove(&(work, owner)) {
             Some(turn) => Amount { messages: 0, bytes: bytes.saturating_sub(turn.bytes) },
             None => Amount::message(bytes),
         };
@@ -163,7 +163,7 @@ impl Budget {
 
     /// Charges a retained message of this size that a client identity receives for a subscription. In a tenant that
     /// limits only sessions, the rates of one session apply.
-    pub(in crate::keeper) fn charge_value(&mut self, name: AccountId, bytes: u64, now: Time) {
+    pub(in crate::keeper) fn charge_retained(&mut self, name: AccountId, bytes: u64, now: Time) {
         let RateLimits { messages_per_s, bytes_per_s, session_messages_per_s, session_bytes_per_s, .. } = self.limits;
         let micros = |amount: u64, rate: Option<u64>| match rate {
             Some(rate) => (amount * 1_000_000).div_ceil(rate.max(1)),
@@ -171,12 +171,12 @@ impl Budget {
         };
         let for_message = micros(1, messages_per_s.or(session_messages_per_s));
         let for_bytes = micros(bytes, bytes_per_s.or(session_bytes_per_s));
-        self.values.charge(name, for_message.max(for_bytes), now);
+        self.retained_limiter.charge(name, for_message.max(for_bytes), now);
     }
 
     /// Returns the time until which a client identity receives no further retained message, if it is in debt.
-    pub(in crate::keeper) fn values_pause_until(&self, name: AccountId, now: Time) -> Option<Time> {
-        self.values.pauses_until(name, u64::from(self.limits.burst_ms) * 1000, now)
+    pub(in crate::keeper) fn retained_paused_until(&self, name: AccountId, now: Time) -> Option<Time> {
+        self.retained_limiter.pauses_until(name, u64::from(self.limits.burst_ms) * 1000, now)
     }
 
     /// Calls `visit` with each limited bucket that the work uses, and with the work's tokens in that bucket's unit.
@@ -204,7 +204,7 @@ impl Budget {
             }
             let burst_min = if (work, unit) == (Work::Get, Unit::Bytes) { self.get_bytes_min } else { 0 };
             let burst = self.burst(rate).max(burst_min);
-            let entry = self.buckets.entry(Meter { work, unit, session });
+            let entry = self.buckets.entry(BucketKey { work, unit, session });
             let bucket = entry.or_insert_with(|| Bucket { tokens: TokenBucket::new(rate, burst, now), burst });
             visit(&mut bucket.tokens, tokens);
         }
@@ -213,7 +213,7 @@ impl Budget {
 
 impl Consumer {
     /// Returns true if the next delivery of a message is not covered by the charge for its publish.
-    pub(in crate::keeper) const fn is_repeat(&self, seq: u64, open: Open) -> bool {
+    pub(in crate::keeper) const fn is_uncovered_delivery(&self, seq: u64, open: Open) -> bool {
         open.deliveries > 0 || seq <= self.replay_end
     }
 
@@ -232,7 +232,7 @@ impl Keeper {
         // Base64 and the envelopes of the parts make a message larger.
         let get_bytes_min = 2 * u64::from(self.quota.payload_bytes);
         let old = std::mem::replace(&mut self.budget, Budget { limits, get_bytes_min, ..Budget::default() });
-        for (_, owner) in old.turns.into_keys() {
+        for (_, owner) in old.prepaid.into_keys() {
             self.agenda.wake(owner, self.now);
         }
         self.resume_paused();
@@ -267,7 +267,7 @@ impl Keeper {
     /// Removes full buckets, and turns that their owners have not used. Returns the time of the next call, if sessions
     /// still have buckets.
     pub(in crate::keeper) fn forget_full_buckets(&mut self) -> Option<Time> {
-        let Budget { buckets, turns, .. } = &mut self.budget;
+        let Budget { buckets, prepaid: turns, .. } = &mut self.budget;
         self.cache.visit(buckets.len() + turns.len());
         turns.retain(|_, turn| turn.at.plus_millis(ROW_CACHE_MS) > self.now);
         buckets.retain(|_, bucket| bucket.tokens.tokens(self.now) < bucket.burst);

@@ -11,13 +11,13 @@ const DISK_OVERHEAD_FACTOR_MAX: u64 = 4;
 
 /// Last measurement of the disk.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::keeper) struct Measured {
+pub(in crate::keeper) struct DiskMeasurement {
     disk: DiskUse,
     /// Size of the tenant's messages at the time when the files reached their current size.
     held_bytes: u64,
 }
 
-impl Measured {
+impl DiskMeasurement {
     fn capacity_bytes(self) -> u64 {
         let DiskUse { used_bytes, room_bytes } = self.disk;
         // The files may belong mostly to other tenants, or be nearly empty. They are then a poor measure of a message's
@@ -36,11 +36,11 @@ impl Keeper {
         if self.site().is_none() || !self.is_open() {
             return;
         }
-        let held_bytes = match self.measured {
+        let held_bytes = match self.disk_measurement {
             Some(last) if last.disk.used_bytes == disk.used_bytes => last.held_bytes,
             _ => self.used_bytes(),
         };
-        self.measured = Some(Measured { disk, held_bytes });
+        self.disk_measurement = Some(DiskMeasurement { disk, held_bytes });
     }
 
     /// Returns the number of bytes that count against the quota.
@@ -51,7 +51,7 @@ impl Keeper {
 
     /// Returns the smaller of the quota and the estimate for the disk.
     pub(in crate::keeper) fn capacity_bytes(&self) -> u64 {
-        match self.measured {
+        match self.disk_measurement {
             Some(measured) => measured.capacity_bytes().min(self.quota.bytes),
             None => self.quota.bytes,
         }

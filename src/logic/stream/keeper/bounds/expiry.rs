@@ -16,7 +16,7 @@ use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::publishing::messages::DeletedBy;
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::publishing::room::Allowance;
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::{Keeper, StepError, StreamId};
 use crate::key::{Key, Kind};
 use crate::limits::{DEAD_LETTER_RESERVE_BYTES, TTL_NS_MIN};
@@ -65,7 +65,7 @@ impl Ttl {
     }
 
     /// Returns the time to live of a replicated message. A stream that allows no time to live ignores the header.
-    pub(in crate::keeper) fn of_copy(directives: &Directives<'_>, config: &StreamConfig) -> Option<Self> {
+    pub(in crate::keeper) fn of_replicated(directives: &Directives<'_>, config: &StreamConfig) -> Option<Self> {
         if !config.allow_msg_ttl {
             return None;
         }
@@ -76,7 +76,7 @@ impl Ttl {
     ///
     /// In a subject with history, a message lives at least as long as a marker. Otherwise an older marker could outlive
     /// the message, and its expiry would produce no marker.
-    pub(in crate::keeper) fn fit(self, config: &StreamConfig, headers: &mut Bytes) -> Self {
+    pub(in crate::keeper) fn raise_to_marker_ttl(self, config: &StreamConfig, headers: &mut Bytes) -> Self {
         /// Upper limit for the size of the rewritten header line.
         const LINE_BYTES: usize = 32;
         let marker_seconds = marker_seconds(config);
@@ -87,7 +87,7 @@ impl Ttl {
         }
         // If a longer line did not fit, `rewrite` would drop the publisher's headers.
         if headers.len() + LINE_BYTES <= HEADERS_BYTES_MAX {
-            *headers = rewrite(headers, &[(Header::Ttl.name(), &marker_seconds.to_string())], &[]);
+            *headers = rewrite_headers(headers, &[(Header::Ttl.name(), &marker_seconds.to_string())], &[]);
         }
         Self::Seconds(marker_seconds)
     }
@@ -152,7 +152,7 @@ impl Keeper {
             self.oldest_aging(stream_id)?.map(|entry| entry.ns)
         };
         let Some(oldest_ns) = oldest_ns else { return Ok(None) };
-        let born_ns = stream.born_ns(&self.clock, oldest_ns);
+        let born_ns = stream.age_start_ns(&self.clock, oldest_ns);
         Ok(Some(born_ns.saturating_add(max_age).saturating_add(stream.lead_ns(&self.clock))))
     }
 
@@ -186,7 +186,7 @@ impl Keeper {
 
         let ttl = duration_text(seconds);
         let headers = [(MARKER_REASON, "MaxAge"), (Header::Ttl.name(), &ttl), (Header::Rollup.name(), "sub")];
-        let marker = self.admit_marker(stream, entry, rewrite(&[], &headers, &[]));
+        let marker = self.admit_marker(stream, entry, rewrite_headers(&[], &headers, &[]));
         // The marker takes the place of its message, but can be larger.
         let credit_bytes = DEAD_LETTER_RESERVE_BYTES + entry.bytes;
         let allowance = Allowance { replaces_message: true, is_rollup: true, ..Allowance::credit(credit_bytes) };

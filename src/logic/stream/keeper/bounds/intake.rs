@@ -12,7 +12,7 @@ use crate::rows::Stored;
 impl Keeper {
     /// Records a publish that was refused for lack of capacity.
     #[cold]
-    pub(in crate::keeper) fn note_without_capacity(&mut self, id: StreamId, message: &Stored) {
+    pub(in crate::keeper) fn remember_refused_publish(&mut self, id: StreamId, message: &Stored) {
         if let Some(stream) = self.catalog.streams.get_mut(&id) {
             stream.last_refused = Some(Box::new((Shape::of(message), stream.state.last)));
         }

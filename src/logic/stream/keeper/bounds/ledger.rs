@@ -54,12 +54,12 @@ pub(in crate::keeper) enum Resource {
     Reserve,
 }
 
-const RESOURCES: usize = Resource::ALL.len();
+const RESOURCE_COUNT: usize = Resource::ALL.len();
 
 /// Resource usage of one client identity or peer store. The account is removed when its usage drops to zero.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Account {
-    held: [u64; RESOURCES],
+    held: [u64; RESOURCE_COUNT],
     /// The client identity, if it has written a retained message since the start. For sessions, it is part of their
     /// keys.
     pub(in crate::keeper) name: Option<Arc<str>>,
@@ -78,7 +78,7 @@ struct Total {
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Ledger {
     accounts: BTreeMap<AccountId, Account>,
-    totals: [Total; RESOURCES],
+    totals: [Total; RESOURCE_COUNT],
 }
 
 impl AccountId {
@@ -142,11 +142,11 @@ impl Ledger {
     /// shares of all other accounts.
     pub(in crate::keeper) fn admits(&self, id: AccountId, resource: Resource, bytes: u64, limit: u64) -> bool {
         let Some(free) = limit.checked_sub(self.total(resource) + bytes) else { return false };
-        self.is_modest(id, resource, bytes, free, limit)
+        self.fits_share_or_free(id, resource, bytes, free, limit)
     }
 
     /// Returns true if an account, with `bytes` more, holds no more than `free`, or than its share of a limit.
-    pub(in crate::keeper) fn is_modest(
+    pub(in crate::keeper) fn fits_share_or_free(
         &self,
         id: AccountId,
         resource: Resource,
@@ -190,7 +190,7 @@ impl Ledger {
         *held -= bytes;
         total.bytes -= bytes;
         total.accounts -= u64::from(*held == 0);
-        if account.held == [0; RESOURCES] {
+        if account.held == [0; RESOURCE_COUNT] {
             self.accounts.remove(&id);
         }
         bytes
@@ -214,7 +214,7 @@ impl Ledger {
     }
 
     /// Records the name of an account for reports.
-    pub(in crate::keeper) fn introduce(&mut self, name: &str) {
+    pub(in crate::keeper) fn record_name(&mut self, name: &str) {
         if let Some(account) = self.accounts.get_mut(&AccountId::of(name)) {
             account.name.get_or_insert_with(|| name.into());
         }
@@ -233,7 +233,7 @@ impl Ledger {
     }
 
     /// Counts a refusal.
-    pub(in crate::keeper) fn refuse(&mut self, id: AccountId) {
+    pub(in crate::keeper) fn count_refusal(&mut self, id: AccountId) {
         if let Some(account) = self.accounts.get_mut(&id) {
             account.refused += 1;
         }
@@ -301,6 +301,6 @@ mod tests {
         ledger.clear(Resource::Retained);
         assert_eq!((ledger.accounts().len(), ledger.total(Resource::Retained)), (1, 0));
         ledger.credit(id, Resource::Queued, 5);
-        assert_eq!((ledger.accounts().len(), ledger.totals), (0, [Total::default(); RESOURCES]));
+        assert_eq!((ledger.accounts().len(), ledger.totals), (0, [Total::default(); RESOURCE_COUNT]));
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS};
+use glocal_core::limits::{PROBLEM_ONGOING_MS, PROBLEM_RECENT_MS};
 use glocal_core::outcome::{ClientNames, RefusedClients, StoreResource};
 use glocal_core::time::Time;
 
@@ -26,7 +26,7 @@ const QUOTA_FULL_BYTES: u64 = 4_096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusalReport {
     /// The resource that was exhausted.
-    pub room: StoreResource,
+    pub resource: StoreResource,
     /// True if the clients were within their shares, and no limit of their own has refused them.
     pub is_within_share: bool,
     /// True if the same work would probably be refused now.
@@ -44,12 +44,12 @@ pub struct RefusalReport {
 pub(in crate::keeper) struct Refusals {
     records: BTreeMap<Cause, Record>,
     /// Cause that was recorded during the current step of an operation.
-    noted: Option<Cause>,
+    current_cause: Option<Cause>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Cause {
-    room: StoreResource,
+    resource: StoreResource,
     is_within_share: bool,
     /// The stream that the work was for.
     stream: Option<StreamId>,
@@ -68,14 +68,14 @@ impl Refusals {
     /// cleared.
     #[inline]
     pub(in crate::keeper) const fn begin(&mut self) {
-        self.noted = None;
+        self.current_cause = None;
     }
 
     fn note(&mut self, mut cause: Cause, now: Time) -> &mut Record {
         if self.records.len() >= REFUSAL_RECORDS_MAX && !self.records.contains_key(&cause) {
             cause.stream = None;
         }
-        self.noted = Some(cause);
+        self.current_cause = Some(cause);
         let record = self.records.entry(cause).or_default();
         record.at = now;
         record
@@ -86,11 +86,11 @@ impl Keeper {
     /// Records that a stream, the quota or the disk has no capacity for a message of this size.
     #[cold]
     pub(in crate::keeper) fn note_no_capacity(&mut self, stream: StreamId, bytes: u64, error: &ApiError) {
-        let Some(resource) = capacity_of(error) else { return };
+        let Some(resource) = exhausted_resource(error) else { return };
         // As in the ledger, no share is larger than half of a limit.
         let is_within_share =
             resource == StoreResource::Disk || (resource == StoreResource::Quota && bytes <= self.quota.bytes / 2);
-        self.refusals.note(Cause { room: resource, is_within_share, stream: Some(stream) }, self.now).bytes = bytes;
+        self.refusals.note(Cause { resource, is_within_share, stream: Some(stream) }, self.now).bytes = bytes;
     }
 
     /// Counts and records that the ledger has refused an account.
@@ -100,14 +100,14 @@ impl Keeper {
         resource: StoreResource,
         is_within_share: bool,
     ) {
-        self.ledger.refuse(account);
-        self.refusals.note(Cause { room: resource, is_within_share, stream: None }, self.now);
+        self.ledger.count_refusal(account);
+        self.refusals.note(Cause { resource, is_within_share, stream: None }, self.now);
     }
 
     /// Records that a site has refused a greedy writer, see [`super::backlog`].
     pub(in crate::keeper) fn refuse_greedy(&mut self, stream: StreamId) {
         self.refusals
-            .note(Cause { room: StoreResource::Backlog, is_within_share: false, stream: Some(stream) }, self.now);
+            .note(Cause { resource: StoreResource::Backlog, is_within_share: false, stream: Some(stream) }, self.now);
     }
 
     /// Returns true if an account, with `bytes` more, has no more than its share of a limit.
@@ -118,28 +118,28 @@ impl Keeper {
         bytes: u64,
         limit: u64,
     ) -> bool {
-        self.ledger.is_modest(account, resource, bytes, 0, limit)
+        self.ledger.fits_share_or_free(account, resource, bytes, 0, limit)
     }
 
     /// Records the error of a refused operation, unless the failing check has already recorded a cause.
     pub(in crate::keeper) fn note_error(&mut self, error: &ApiError) {
-        if self.refusals.noted.is_some() {
+        if self.refusals.current_cause.is_some() {
             return;
         }
-        let Some(exhausted) = capacity_of(error) else { return };
+        let Some(exhausted) = exhausted_resource(error) else { return };
         let (resource, is_within_share) = match exhausted {
             StoreResource::Disk if self.is_full => (exhausted, true),
             // The request itself exceeds the tenant's limits, for example with a stream that is larger than the quota.
             StoreResource::Disk | StoreResource::Quota => (StoreResource::Request, false),
             _ => (exhausted, false),
         };
-        self.refusals.note(Cause { room: resource, is_within_share, stream: None }, self.now);
+        self.refusals.note(Cause { resource, is_within_share, stream: None }, self.now);
     }
 
     /// Ends the step of an operation. Adds its sender to the record of a refusal, if there was one.
     #[inline]
     pub(in crate::keeper) fn note_refused_client(&mut self, operation: &Operation) {
-        let Some(cause) = self.refusals.noted.take() else { return };
+        let Some(cause) = self.refusals.current_cause.take() else { return };
         let name = operation.permissions.author().name();
         if let Some(record) = self.refusals.records.get_mut(&cause)
             && !name.is_empty()
@@ -160,16 +160,16 @@ impl Keeper {
         let mut reports = Vec::new();
         for (cause, record) in &mut refusals.records {
             let idle_ms = now.micros_since(record.at) / 1000;
-            let is_lasting = match cause.room {
+            let is_lasting = match cause.resource {
                 StoreResource::Quota => {
                     record.bytes > free_bytes && !cause.stream.is_some_and(|id| rolling.contains(&id))
                 }
                 StoreResource::Disk => *is_full,
-                _ => idle_ms < PROBLEM_LASTING_MS,
+                _ => idle_ms < PROBLEM_ONGOING_MS,
             };
             let stream = cause.stream.and_then(|id| catalog.stream(id).ok());
             reports.push(RefusalReport {
-                room: cause.room,
+                resource: cause.resource,
                 is_within_share: cause.is_within_share,
                 is_lasting,
                 stream: stream.map(|stream| stream.row.config.name.clone()),
@@ -185,8 +185,8 @@ impl Keeper {
     /// refusal shows the problem.
     pub(in crate::keeper) fn is_out_of_capacity(&self) -> bool {
         let usual_bytes = QUOTA_FULL_BYTES.min(self.quota.bytes / 100);
-        let takes_more = |stream: &Stream| stream.is_over(1, usual_bytes) || self.rolls(stream);
-        let has_reserve = self.refusals.records.keys().any(|cause| cause.room == StoreResource::Backlog);
+        let takes_more = |stream: &Stream| stream.exceeds_limits(1, usual_bytes) || self.rolls(stream);
+        let has_reserve = self.refusals.records.keys().any(|cause| cause.resource == StoreResource::Backlog);
         self.free_bytes() < usual_bytes
             && !has_reserve
             && !self.catalog.streams.values().any(|stream| takes_more(stream))
@@ -198,6 +198,6 @@ impl Keeper {
 }
 
 /// Returns the resource whose lack caused an error, or `None` for other errors.
-fn capacity_of(error: &ApiError) -> Option<StoreResource> {
+fn exhausted_resource(error: &ApiError) -> Option<StoreResource> {
     StoreResource::of_error(ErrorKind::of(error.code, error.err_code)?)
 }

@@ -71,7 +71,7 @@ impl Keeper {
         let expiry_ns = self.expires_ns(stream_id)?;
         let window_ns = if is_deleted { 0 } else { config.duplicate_window };
         let oldest_ids = self.ids.oldest(stream_id);
-        let ids_ns = oldest_ids.map(|block| self.clock.past(block.newest_ns).saturating_add(window_ns));
+        let ids_ns = oldest_ids.map(|block| self.clock.age_start_ns(block.newest_ns).saturating_add(window_ns));
         let runs_schedules = state.schedule_ns != 0 && !is_deleted && !is_frozen;
         let schedule_ns =
             if runs_schedules { Some(state.schedule_ns.saturating_add(stream.lead_ns(&self.clock))) } else { None };
@@ -104,7 +104,7 @@ impl Keeper {
         let stream = self.catalog.stream(stream_id)?;
         let state = &stream.state;
         let records_subjects = state.unrecorded != 0 || stream.row.config.counts_subjects();
-        let may_delete = state.unchecked != 0 || stream.is_over(0, 0) || stream.debt.is_open();
+        let may_delete = state.unchecked != 0 || stream.exceeds_limits(0, 0) || stream.debt.is_outstanding();
         // The first message that can expire sets the timer.
         let is_first_to_age = stream.limited_messages() == 1 || stream.spared.aging_from() > state.first;
         let fills_span = (state.last + 1) % SPAN == 0;
@@ -119,8 +119,8 @@ impl Keeper {
     pub(in crate::keeper) fn settle(&mut self, stream_id: StreamId) -> Result<Progress, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let state = stream.state;
-        let is_over = stream.is_over(0, 0);
-        let is_in_debt = stream.debt.is_open();
+        let is_over = stream.exceeds_limits(0, 0);
+        let is_in_debt = stream.debt.is_outstanding();
         let is_closed = stream.row.is_closed();
         // The limits of subjects come first. Their deletions may bring the stream under its own limits.
         if state.unrecorded != 0 || stream.row.config.counts_subjects() {
@@ -225,7 +225,7 @@ impl Keeper {
             // The last block can also have messages that were stored after the purge.
             Some(entry) if entry.seq < state.first => {
                 let entry = entry.clone();
-                self.erase(stream, &entry)?;
+                self.delete_rows(stream, &entry)?;
                 entry.seq + 1
             }
             _ => 0,

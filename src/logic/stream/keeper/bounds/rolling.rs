@@ -16,7 +16,7 @@ use crate::keeper::{Keeper, StepError, StreamId};
 
 /// Count of the messages that a tenant's logs have deleted because of the quota. The count is not stored.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::keeper) struct Rolled {
+pub(in crate::keeper) struct RollCount {
     pub(in crate::keeper) messages: u64,
     last_at: Option<Time>,
 }
@@ -26,14 +26,14 @@ pub(in crate::keeper) struct Rolled {
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keeper) struct Debt(i64);
 
-impl Rolled {
+impl RollCount {
     pub(in crate::keeper) fn is_recent(self, now: Time) -> bool {
         self.last_at.is_some_and(|at| now < at.plus_millis(PROBLEM_RECENT_MS))
     }
 }
 
 impl Debt {
-    pub(in crate::keeper) const fn is_open(self) -> bool {
+    pub(in crate::keeper) const fn is_outstanding(self) -> bool {
         self.0 > 0
     }
 
@@ -84,7 +84,7 @@ impl Keeper {
         let before = self.state(id)?.messages;
         self.trim(id)?;
         let deleted = before.saturating_sub(self.state(id)?.messages);
-        self.rolled = Rolled { messages: self.rolled.messages + deleted, last_at: Some(self.now) };
+        self.rolled = RollCount { messages: self.rolled.messages + deleted, last_at: Some(self.now) };
         Ok(())
     }
 }

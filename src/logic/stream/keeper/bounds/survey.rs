@@ -47,7 +47,7 @@ pub struct Queue {
     /// Name of the consumer.
     pub consumer: String,
     /// True if the consumer serves a source or a mirror, rather than workers.
-    pub is_of_copy: bool,
+    pub serves_replication: bool,
     /// Backlog figures of the consumer.
     pub backlog: Backlog,
 }
@@ -93,7 +93,7 @@ pub enum QueueState {
 
 /// Progress of a consumer at the last survey.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::keeper) struct Surveyed {
+pub(in crate::keeper) struct SurveyProgress {
     finished: u64,
     /// Time of the first survey that found this number and a backlog.
     since: Time,
@@ -203,7 +203,7 @@ impl Keeper {
         let queues = found.into_iter().filter_map(|(id, backlog)| {
             let stream = self.catalog.stream(id.stream).ok()?.row.config.name.clone();
             let row = &self.catalog.consumer(id).ok()?.row;
-            Some(Queue { stream, consumer: row.config.name.clone(), is_of_copy: row.copy.is_some(), backlog })
+            Some(Queue { stream, consumer: row.config.name.clone(), serves_replication: row.copy.is_some(), backlog })
         });
         (storage, queues.collect())
     }
@@ -217,7 +217,7 @@ impl Consumer {
             dead: self.phases.dead.len() as u64 + self.letters,
             pulls: self.waiting() as u64,
             waiting_ms: 0,
-            state: self.state_at_rest(now, clock_ns),
+            state: self.state_unless_stuck(now, clock_ns),
             forward: self.survey_forward(now, clock_ns),
         };
         if backlog.state == QueueState::Paused || backlog.messages() == 0 {
@@ -225,13 +225,13 @@ impl Consumer {
             return backlog;
         }
 
-        let finished = if self.acknowledges() { self.closed } else { self.position.delivery };
+        let finished = if self.expects_acks() { self.closed } else { self.position.delivery };
         let (since, wanted_since) = match self.surveyed {
             Some(last) if last.finished == finished => (last.since, last.wanted_since),
             _ => (now, None),
         };
-        let wanted_since = if self.is_resting() { None } else { Some(wanted_since.unwrap_or(now)) };
-        self.surveyed = Some(Surveyed { finished, since, wanted_since });
+        let wanted_since = if self.waits_for_planned_retry() { None } else { Some(wanted_since.unwrap_or(now)) };
+        self.surveyed = Some(SurveyProgress { finished, since, wanted_since });
         backlog.waiting_ms = now.micros_since(since) / 1000;
         if let Some(since) = wanted_since
             && let Some(stuck) = self.why_stuck(&backlog, now.micros_since(since) / 1000, now)
@@ -243,7 +243,7 @@ impl Consumer {
 
     /// Returns true if all messages wait for a retry that a worker or the backoff has delayed deliberately. Retries
     /// that follow each other within [`QUEUE_STUCK_MS`] do not count.
-    fn is_resting(&self) -> bool {
+    fn waits_for_planned_retry(&self) -> bool {
         let Some(&(end, seq)) = self.phases.waiting.first() else { return false };
         let is_delayed = self.open().get(&seq).is_some_and(|open| matches!(open.phase, Phase::Delayed(_)));
         let is_planned = is_delayed || !self.row.config.backoff.is_empty();
@@ -256,7 +256,7 @@ impl Consumer {
     }
 
     /// Returns the state if the consumer is not stuck.
-    fn state_at_rest(&self, now: Time, clock_ns: u64) -> QueueState {
+    fn state_unless_stuck(&self, now: Time, clock_ns: u64) -> QueueState {
         let config = &self.row.config;
         if config.pause_ns() > clock_ns {
             QueueState::Paused

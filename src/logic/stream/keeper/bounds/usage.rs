@@ -25,7 +25,7 @@ const PULL_BYTES: u64 = 512;
 /// Estimated memory of the window of one session, in bytes.
 const WINDOW_BYTES: u64 = 64;
 /// Number of streams and consumers on a page of metrics.
-const METRICS_PAGE: usize = 256;
+const METRICS_PAGE_ITEMS: usize = 256;
 
 /// Progress of a request for metrics.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl DropCounts {
 
 /// Returns true if the store has promised to keep the operation's message, so that dropping it counts as a loss.
 fn is_owed(operation: &Operation) -> bool {
-    *operation.subject != *RETAIN_REQUEST && !operation.mqtt.as_deref().is_some_and(Request::is_unpromised)
+    *operation.subject != *RETAIN_REQUEST && !operation.mqtt.as_deref().is_some_and(Request::is_qos0_publish)
 }
 
 impl Keeper {
@@ -181,7 +181,7 @@ impl Keeper {
         let extended_bytes_max = 7 * eighth;
         let shared_bytes = 2 * eighth;
         if let Some(free) = extended_bytes_max.checked_sub(self.memory_bytes() + bytes)
-            && self.ledger.is_modest(publisher, Resource::Publishes, bytes, free, shared_bytes)
+            && self.ledger.fits_share_or_free(publisher, Resource::Publishes, bytes, free, shared_bytes)
         {
             return Ok(());
         }
@@ -257,7 +257,7 @@ impl Keeper {
         let listed = self.job().state::<MetricsPage>().items.len();
         let total = self.catalog.stream_count() + self.catalog.consumers.len();
         let index = offset.min(total) + listed;
-        let next = if listed < METRICS_PAGE { self.listed_owners().nth(index) } else { None };
+        let next = if listed < METRICS_PAGE_ITEMS { self.listed_owners().nth(index) } else { None };
         // Skipping to the index costs about half a visit for each item.
         self.cache.visit(index / 2);
 
@@ -266,7 +266,7 @@ impl Keeper {
             Some(Owner::Consumer(id)) => done!(self.consumer_figures(id)?),
             _ => {
                 let items = std::mem::take(&mut self.job().state::<MetricsPage>().items);
-                let page = Page { total, offset, limit: METRICS_PAGE };
+                let page = Page { total, offset, limit: METRICS_PAGE_ITEMS };
                 return Ok(Progress::Done(self.page("metrics", page, items.into_iter())));
             }
         };
@@ -298,8 +298,8 @@ impl Keeper {
     }
 
     fn consumer_figures(&mut self, id: ConsumerId) -> Result<Progress<Value>, StepError> {
-        done!(self.choose_again(id)?);
-        let oldest_ns = match self.catalog.consumer(id)?.floor() {
+        done!(self.rescan_chosen(id)?);
+        let oldest_ns = match self.catalog.consumer(id)?.first_live() {
             Some((seq, _)) => self.entry(id.stream, *seq)?.map(|entry| entry.ns),
             None => done!(self.consumers().next_match(id)?).map(|entry| entry.ns),
         };
@@ -319,6 +319,6 @@ impl Keeper {
 
     /// Returns the age of a message with this timestamp. The timestamp 0 means that there is no message, and gives 0.
     const fn age_ns(&self, stream: &Stream, ns: u64) -> u64 {
-        if ns == 0 { 0 } else { self.clock.ns.saturating_sub(stream.born_ns(&self.clock, ns)) }
+        if ns == 0 { 0 } else { self.clock.ns.saturating_sub(stream.age_start_ns(&self.clock, ns)) }
     }
 }

@@ -14,12 +14,13 @@ use glocal_core::site::{Addressed, home_form};
 use serde::Deserialize;
 
 use super::host::{Consumers, Parts};
-use crate::config::{AckPolicy, Synced, read_json};
+use crate::config::{AckPolicy, SyncPolicy, read_json};
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::requests::advisory::Event;
 use crate::keeper::state::catalog::Catalog;
 use crate::keeper::{
-    Address, Answer, ConsumerId, Deadline, Finished, Job, Operation, Owner, Progress, Sites, StepError, done,
+    AcknowledgedDelivery, Address, Answer, ConsumerId, Deadline, Job, Operation, Owner, Progress, Sites, StepError,
+    done,
 };
 use crate::limits::ROW_CACHE_MS;
 use crate::rows::{Open, Phase};
@@ -157,10 +158,10 @@ impl Consumers<'_> {
 
         let is_valid = match delivery.latest {
             Some(open) => {
-                done!(self.answer_latest(delivery, open, ack_kind, is_fenced)?);
+                done!(self.apply_to_latest(delivery, open, ack_kind, is_fenced)?);
                 true
             }
-            None => done!(self.answer_earlier(delivery, ack_kind, is_fenced)?),
+            None => done!(self.apply_to_earlier(delivery, ack_kind, is_fenced)?),
         };
         if is_valid {
             self.record_for_forward(delivery, ack_kind)?;
@@ -182,7 +183,7 @@ impl Consumers<'_> {
     }
 
     /// Changes the state of a message for its latest delivery.
-    fn answer_latest(
+    fn apply_to_latest(
         &mut self,
         delivery: Delivery,
         open: Open,
@@ -193,7 +194,7 @@ impl Consumers<'_> {
         let consumer = self.catalog().consumer(id)?;
         match ack_kind {
             AckKind::Done | AckKind::Next(_) => {
-                done!(self.succeed(delivery, is_fenced)?);
+                done!(self.finish_acknowledged(delivery, is_fenced)?);
                 // The lease had already expired, so the workers are behind, see `Consumer::grace_end`.
                 if !is_fenced && !matches!(open.phase, Phase::Leased(_)) {
                     self.catalog_mut().consumer_mut(id)?.late_at = Some(self.now());
@@ -212,13 +213,13 @@ impl Consumers<'_> {
                 self.advise(Event::Retried, id, seq, open)?;
             }
             AckKind::Terminate { reason } => {
-                if consumer.row.config.dead_letter().is_some() || consumer.is_of_forward() {
+                if consumer.row.config.dead_letter().is_some() || consumer.belongs_to_forward() {
                     let reason = if reason.is_empty() { b"terminated" } else { reason };
                     self.give_up(id, seq, open, reason)?;
                 } else {
                     self.finish(id, seq)?;
                 }
-                self.remember(id, number)?;
+                self.remember_delivery(id, number)?;
                 self.advise(Event::Terminated { reason }, id, seq, open)?;
             }
         }
@@ -227,7 +228,7 @@ impl Consumers<'_> {
 
     /// Handles the acknowledgement of a delivery whose message has been redelivered, or is not open. Returns false if
     /// the acknowledgement is invalid.
-    fn answer_earlier(
+    fn apply_to_earlier(
         &mut self,
         delivery: Delivery,
         ack_kind: AckKind<'_>,
@@ -240,7 +241,7 @@ impl Consumers<'_> {
             .finished()
             .get(&number)
             .is_some_and(|finished| finished.consumer == id && (is_fenced || finished.until > self.now()));
-        if is_duplicate || !consumer.acknowledges() {
+        if is_duplicate || !consumer.expects_acks() {
             // With fencing, confirming `+WPI` or `-NAK` would wrongly suggest that the worker still holds the message.
             let finishes = ack_kind.is_success() || matches!(ack_kind, AckKind::Terminate { .. });
             return Ok(Progress::Done(!is_fenced || finishes));
@@ -251,7 +252,7 @@ impl Consumers<'_> {
             return Ok(Progress::Done(false));
         }
         if ack_kind.is_success() && number > consumer.late_floor && seq <= consumer.position.delivered {
-            done!(self.succeed(delivery, is_fenced)?);
+            done!(self.finish_acknowledged(delivery, is_fenced)?);
             self.catalog_mut().consumer_mut(id)?.late_at = Some(self.now());
             return Ok(Progress::Done(true));
         }
@@ -262,7 +263,7 @@ impl Consumers<'_> {
     }
 
     /// Finishes a message if it is open. With the policy `all`, each lower sequence takes one step before that.
-    fn succeed(&mut self, delivery: Delivery, is_fenced: bool) -> Result<Progress, StepError> {
+    fn finish_acknowledged(&mut self, delivery: Delivery, is_fenced: bool) -> Result<Progress, StepError> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
         let cursor = self.begun_job().and_then(Job::find_state::<AckAll>).map_or(0, |all| all.from_seq);
         let Parts { catalog, cache, .. } = self.parts();
@@ -274,7 +275,7 @@ impl Consumers<'_> {
                 // With a fence, a message that was delivered again after this one belongs to its new worker.
                 let is_covered = if is_fenced { (1..number).contains(&open.delivery) } else { open.deliveries > 0 };
                 if is_covered {
-                    self.count_done(id, lower, open.delivery)?;
+                    self.finish_and_count(id, lower, open.delivery)?;
                     self.job().state::<AckAll>().from_seq = lower;
                     return Ok(Progress::More);
                 }
@@ -282,8 +283,8 @@ impl Consumers<'_> {
         }
         if let Some(&open) = consumer.open().get(&seq) {
             let before = cache.deadline;
-            let is_exempt = consumer.row.config.synced() == Synced::Nothing;
-            self.count_done(id, seq, open.delivery)?;
+            let is_exempt = consumer.row.config.sync_policy() == SyncPolicy::Nothing;
+            self.finish_and_count(id, seq, open.delivery)?;
             if is_exempt {
                 self.cache_mut().relax(before, Deadline::Soon);
             }
@@ -292,20 +293,25 @@ impl Consumers<'_> {
     }
 
     /// Finishes a message, counts it as acknowledged, and remembers its delivery `number`.
-    pub(in crate::keeper) fn count_done(&mut self, id: ConsumerId, seq: u64, number: u64) -> Result<(), StepError> {
+    pub(in crate::keeper) fn finish_and_count(
+        &mut self,
+        id: ConsumerId,
+        seq: u64,
+        number: u64,
+    ) -> Result<(), StepError> {
         self.finish(id, seq)?;
         self.catalog_mut().tenant.acknowledged += 1;
-        self.remember(id, number)
+        self.remember_delivery(id, number)
     }
 
     /// Remembers a finished delivery, so that a retransmitted acknowledgement is confirmed again.
-    fn remember(&mut self, id: ConsumerId, number: u64) -> Result<(), StepError> {
+    fn remember_delivery(&mut self, id: ConsumerId, number: u64) -> Result<(), StepError> {
         // A message that was never delivered has the number 0, and nobody can acknowledge it.
         if number == 0 {
             return Ok(());
         }
         let until = self.catalog().consumer(id)?.lease_end(1, self.now());
-        self.finished_mut().insert(number, Finished { consumer: id, until });
+        self.finished_mut().insert(number, AcknowledgedDelivery { consumer: id, until });
         let bytes_max = self.memory_bytes_max() / FINISHED_MEMORY_DIVISOR;
         if self.finished().len() > FINISHED_DELIVERIES_MAX || self.finished_bytes() > bytes_max {
             self.finished_mut().pop_first();
@@ -316,7 +322,7 @@ impl Consumers<'_> {
 
     /// Ends a delivery without success. The message gets the state `open`, unless this was its last delivery.
     pub(super) fn retry(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError> {
-        if self.catalog().consumer(id)?.row.config.is_last(open.deliveries) {
+        if self.catalog().consumer(id)?.row.config.is_delivery_limit_reached(open.deliveries) {
             return self.give_up(id, seq, open, b"too many deliveries");
         }
         self.set_open(id, seq, Some(open))
@@ -359,7 +365,7 @@ impl Catalog {
         let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
         let id = self.consumer_id(stream, consumer).ok()?;
-        if self.is_of_copy(id) {
+        if self.belongs_to_copy(id) {
             return None;
         }
         let seq = seq.parse().ok()?;

@@ -12,7 +12,7 @@ use super::priority::Pin;
 use super::pull::Pulls;
 use crate::config::AckPolicy;
 use crate::keeper::bounds::ledger::AccountId;
-use crate::keeper::bounds::survey::Surveyed;
+use crate::keeper::bounds::survey::SurveyProgress;
 use crate::keeper::copies::origin::Run;
 use crate::keeper::reading::latest::Chosen;
 use crate::keeper::state::audit::Findings;
@@ -63,7 +63,7 @@ pub(in crate::keeper) struct Consumer {
     pub(in crate::keeper) failures_paid_at: Time,
     /// Time of the last redelivery.
     pub(in crate::keeper) retried_at: Option<Time>,
-    pub(in crate::keeper) counted: Counted,
+    pub(in crate::keeper) counted: ConsumerCounts,
     /// Number of messages that were closed since the consumer was loaded.
     pub(in crate::keeper) closed: u64,
     /// Number of messages that were moved to the dead letters since the consumer was loaded.
@@ -71,7 +71,7 @@ pub(in crate::keeper) struct Consumer {
     /// Time at which the consumer last produced a dead letter.
     pub(in crate::keeper) gave_up_at: Option<Time>,
     /// Progress at the last survey, if that survey found a backlog.
-    pub(in crate::keeper) surveyed: Option<Surveyed>,
+    pub(in crate::keeper) surveyed: Option<SurveyProgress>,
     /// Activity of the consumer's forward since the consumer was loaded.
     pub(super) forwarding: Option<Box<Forwarding>>,
     /// True if the consumer has no rows, see [`crate::config::ConsumerConfig::is_transient`].
@@ -80,7 +80,7 @@ pub(in crate::keeper) struct Consumer {
 
 /// Numbers of a consumer's open messages and pulls that are included in the tenant's totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::keeper) struct Counted {
+pub(in crate::keeper) struct ConsumerCounts {
     pub(in crate::keeper) chosen: usize,
     pub(in crate::keeper) open: usize,
     pub(in crate::keeper) pulls: usize,
@@ -97,7 +97,7 @@ pub(in crate::keeper) struct Phases {
     pub(in crate::keeper) held: BTreeSet<(u32, u64)>,
     pub(in crate::keeper) dead: BTreeSet<u64>,
     /// Number of active messages for each ordering key.
-    orders: BTreeMap<u32, u64>,
+    active_by_order: BTreeMap<u32, u64>,
     /// Number of open messages that were not delivered yet.
     undelivered: u64,
     /// Number of active messages that were delivered more than once.
@@ -129,7 +129,7 @@ impl Consumer {
             repeats_at: Time::default(),
             failures_paid_at: Time::default(),
             retried_at: None,
-            counted: Counted::default(),
+            counted: ConsumerCounts::default(),
             closed: 0,
             letters: 0,
             gave_up_at: None,
@@ -149,7 +149,7 @@ impl Consumer {
         self.open.is_empty()
     }
 
-    pub(in crate::keeper) fn acknowledges(&self) -> bool {
+    pub(in crate::keeper) fn expects_acks(&self) -> bool {
         self.row.config.ack_policy != AckPolicy::None
     }
 
@@ -169,7 +169,7 @@ impl Consumer {
     }
 
     /// Returns the first open message that is not dead.
-    pub(in crate::keeper) fn floor(&self) -> Option<(&u64, &Open)> {
+    pub(in crate::keeper) fn first_live(&self) -> Option<(&u64, &Open)> {
         self.open.iter().find(|(_, open)| open.phase != Phase::Dead)
     }
 
@@ -181,7 +181,8 @@ impl Consumer {
     /// Returns the time until which the lease of a message's last allowed delivery is extended. Late acknowledgements
     /// show that workers are behind, not dead.
     pub(in crate::keeper) fn grace_end(&self, open: Open) -> Option<Time> {
-        let is_last_lease = matches!(open.phase, Phase::Leased(_)) && self.row.config.is_last(open.deliveries);
+        let is_last_lease =
+            matches!(open.phase, Phase::Leased(_)) && self.row.config.is_delivery_limit_reached(open.deliveries);
         if is_last_lease { Some(self.lease_end(open.deliveries, self.late_at?)) } else { None }
     }
 
@@ -197,12 +198,12 @@ impl Consumer {
 
     /// Returns true if an ordering key has reached the limit of active messages for one subject.
     pub(in crate::keeper) fn must_hold(&self, order: u32) -> bool {
-        let Some(max) = self.row.config.per_subject() else { return false };
-        self.phases.orders.get(&order).is_some_and(|active| *active >= max.into())
+        let Some(max) = self.row.config.pending_per_subject_max() else { return false };
+        self.phases.active_by_order.get(&order).is_some_and(|active| *active >= max.into())
     }
 
     /// Returns the state of a message that is opened without a delivery.
-    pub(in crate::keeper) fn undelivered(&self, order: u32) -> Open {
+    pub(in crate::keeper) fn undelivered_state(&self, order: u32) -> Open {
         let phase = if self.must_hold(order) { Phase::Held } else { Phase::Due };
         Open { deliveries: 0, delivery: 0, order, phase }
     }
@@ -265,7 +266,7 @@ impl Consumer {
 
     /// Changes an open message, or closes it with `None`. If that unblocks its ordering key, the first held message
     /// with that key becomes due.
-    pub(in crate::keeper) fn set(&mut self, seq: u64, open: Option<Open>, cache: &mut Cache) {
+    pub(in crate::keeper) fn update_open(&mut self, seq: u64, open: Option<Open>, cache: &mut Cache) {
         self.touch(Kind::Open, seq / OPEN_BLOCK, cache);
         self.chosen.sequences.remove(&seq);
         self.closed += u64::from(open.is_none());
@@ -274,7 +275,7 @@ impl Consumer {
             && !self.must_hold(order)
         {
             let due = self.open.get(&next).map(|held| Open { phase: Phase::Due, ..*held });
-            self.set(next, due, cache);
+            self.update_open(next, due, cache);
         }
 
         // Dead messages take memory, and clients need never finish them, so the oldest one is dropped from the list.
@@ -282,7 +283,7 @@ impl Consumer {
             && let Some(&oldest) = self.phases.dead.first()
         {
             self.count_unlisted(oldest, cache);
-            self.set(oldest, None, cache);
+            self.update_open(oldest, None, cache);
         }
     }
 
@@ -317,9 +318,14 @@ impl Consumer {
     }
 
     /// Returns the consumer's current contribution to the tenant's totals.
-    pub(in crate::keeper) fn count(&self) -> Counted {
+    pub(in crate::keeper) fn count(&self) -> ConsumerCounts {
         let run_bytes = self.run.as_ref().map_or(0, |run| run.bytes());
-        Counted { chosen: self.chosen.sequences.len(), run_bytes, open: self.open.len(), pulls: self.pulls.queue.len() }
+        ConsumerCounts {
+            chosen: self.chosen.sequences.len(),
+            run_bytes,
+            open: self.open.len(),
+            pulls: self.pulls.queue.len(),
+        }
     }
 
     /// Recounts the phases from the open messages.
@@ -329,7 +335,7 @@ impl Consumer {
             phases.add(*seq, open);
         }
         findings.compare(format_args!("phases of {:?}", self.id), &self.phases, &phases);
-        let can_progress = phases.held.iter().all(|(order, _)| phases.orders.contains_key(order));
+        let can_progress = phases.held.iter().all(|(order, _)| phases.active_by_order.contains_key(order));
         findings.require(format_args!("each held message of {:?} waits for an active one", self.id), can_progress);
     }
 }
@@ -346,7 +352,7 @@ impl Phases {
             *counter += 1;
         }
         if open.phase.is_active() {
-            *self.orders.entry(open.order).or_default() += 1;
+            *self.active_by_order.entry(open.order).or_default() += 1;
         }
     }
 
@@ -361,12 +367,12 @@ impl Phases {
             *counter -= 1;
         }
         if open.phase.is_active()
-            && let Some(active) = self.orders.get_mut(&open.order)
+            && let Some(active) = self.active_by_order.get_mut(&open.order)
         {
             *active -= 1;
             // Each subject has its own ordering key, so idle keys are removed to limit memory.
             if *active == 0 {
-                self.orders.remove(&open.order);
+                self.active_by_order.remove(&open.order);
             }
         }
     }

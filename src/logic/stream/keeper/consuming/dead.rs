@@ -95,12 +95,12 @@ impl Consumers<'_> {
         let consumer = self.catalog().consumer(id)?;
         let first = consumer.phases.dead.first().and_then(|seq| consumer.open().get_key_value(seq));
         let Some((&seq, dead)) = first else {
-            return Ok(Progress::Done(json!({ "redriven": self.redrive().redriven })));
+            return Ok(Progress::Done(json!({ "redriven": self.redrive_state().redriven })));
         };
-        let revived = consumer.undelivered(dead.order);
+        let revived = consumer.undelivered_state(dead.order);
         self.set_open(id, seq, Some(revived))?;
         self.catalog_mut().consumer_mut(id)?.replay_to(seq);
-        self.redrive().redriven += 1;
+        self.redrive_state().redriven += 1;
         Ok(Progress::More)
     }
 
@@ -114,7 +114,7 @@ impl Consumers<'_> {
     ) -> Result<Progress<Value>, StepError> {
         // Messages that fail again during the redrive are outside its scope, so the redrive terminates.
         let Scope { stream, last } = self.scope(name)?;
-        let cursor = self.redrive().next_seq;
+        let cursor = self.redrive_state().next_seq;
         self.job().may_step_aside = true;
         if self.catalog().stream(stream)?.row.config.deny_delete {
             return Err(ApiError::cannot_delete().into());
@@ -126,10 +126,10 @@ impl Consumers<'_> {
 
         match self.redrive_letter(stream, seq, &*operation.permissions) {
             Ok(progress) => done!(progress),
-            Err(StepError::Refused(error)) => _ = self.redrive().refusal.get_or_insert(error),
+            Err(StepError::Refused(error)) => _ = self.redrive_state().refusal.get_or_insert(error),
             Err(missing) => return Err(missing),
         }
-        self.redrive().next_seq = seq + 1;
+        self.redrive_state().next_seq = seq + 1;
         Ok(Progress::More)
     }
 
@@ -155,12 +155,12 @@ impl Consumers<'_> {
         self.append(&admission, Entry::default())?;
         self.note_moved(target);
         self.remove(stream, seq)?;
-        self.redrive().redriven += 1;
+        self.redrive_state().redriven += 1;
         Ok(Progress::Done(()))
     }
 
     fn end_redrive(&mut self) -> Result<Value, StepError> {
-        let redrive = self.redrive();
+        let redrive = self.redrive_state();
         match redrive.refusal.take() {
             None => Ok(json!({ "redriven": redrive.redriven })),
             Some(error) if redrive.redriven == 0 => Err(error.into()),
@@ -171,7 +171,7 @@ impl Consumers<'_> {
         }
     }
 
-    fn redrive(&mut self) -> &mut Redrive {
+    fn redrive_state(&mut self) -> &mut Redrive {
         self.job().state()
     }
 }

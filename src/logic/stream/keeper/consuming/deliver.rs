@@ -9,9 +9,9 @@ use super::consumer::Consumer;
 use super::host::{Consumers, Parts};
 use super::priority::{Choice, PIN_HEADER, pin_text};
 use super::pull::{Pull, Pulls};
-use crate::config::{AckPolicy, PriorityPolicy, Synced};
+use crate::config::{AckPolicy, PriorityPolicy, SyncPolicy};
 use crate::keeper::publishing::messages::READ_AHEAD;
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::{Answer, ConsumerId, Deadline, Owner, Progress, StepError, Target, done};
 use crate::limits::{LEASE_MS_MIN, STREAM_RETRY_MS};
 use crate::rows::{Open, Phase};
@@ -62,7 +62,7 @@ enum EndCause {
 impl Consumers<'_> {
     /// Performs one step of a consumer's work. When all work is done, returns the time of the next work.
     pub(in crate::keeper) fn maintain_consumer(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
-        if self.catalog().is_of_copy(id) {
+        if self.catalog().belongs_to_copy(id) {
             return self.maintain_copy(id);
         }
         let now = self.now();
@@ -77,7 +77,7 @@ impl Consumers<'_> {
         let pause_ns = consumer.row.config.pause_ns();
         let resumes_at = if pause_ns > clock.ns { Some(clock.time_at(pause_ns)) } else { None };
 
-        self.beat(id)?;
+        self.send_heartbeat(id)?;
         self.expire_pin(id)?;
 
         // Leases are expired first, so that their messages are redelivered before new ones. They wait until `paid_at`
@@ -85,11 +85,11 @@ impl Consumers<'_> {
         // of them.
         let paid_at = Some(self.catalog().consumer(id)?.failures_paid_at).filter(|time| *time > now);
         if paid_at.is_none() {
-            done!(self.end_wait(id)?);
+            done!(self.expire_leases(id)?);
         }
-        done!(self.choose_again(id)?);
+        done!(self.rescan_chosen(id)?);
         self.catalog_mut().recount(id);
-        let idle_reason = if resumes_at.is_some() { IdleReason::Idle } else { done!(self.feed(id)?) };
+        let idle_reason = if resumes_at.is_some() { IdleReason::Idle } else { done!(self.serve_pulls(id)?) };
         let has_memory = self.has_memory();
         self.handle_unserved_pulls(id, idle_reason)?;
         done!(self.look_ahead(id)?);
@@ -149,7 +149,7 @@ impl Consumers<'_> {
     }
 
     /// Handles the leases and delays that have expired, one in each step.
-    fn end_wait(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+    fn expire_leases(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let consumer = self.catalog().consumer(id)?;
         let Some(&(end, seq)) = consumer.phases.waiting.first() else { return Ok(Progress::Done(())) };
         // An acknowledgement that has arrived in time may still be in the queue.
@@ -169,7 +169,7 @@ impl Consumers<'_> {
     }
 
     /// Serves the waiting pulls, with one message in each step.
-    fn feed(&mut self, id: ConsumerId) -> Result<Progress<IdleReason>, StepError> {
+    fn serve_pulls(&mut self, id: ConsumerId) -> Result<Progress<IdleReason>, StepError> {
         if self.catalog().consumer(id)?.pulls.queue.is_empty() {
             return Ok(Progress::Done(IdleReason::Idle));
         }
@@ -233,7 +233,7 @@ impl Consumers<'_> {
         if consumer.failures_paid_at > self.now() {
             return Ok(Progress::Done(None));
         }
-        if consumer.repeats_at <= self.now() || !consumer.is_repeat(candidate.seq, candidate.open) {
+        if consumer.repeats_at <= self.now() || !consumer.is_uncovered_delivery(candidate.seq, candidate.open) {
             return Ok(Progress::Done(Some(candidate)));
         }
         // With the policy `all`, the acknowledgement of a later message would finish the waiting one.
@@ -242,7 +242,7 @@ impl Consumers<'_> {
         }
         let new = done!(self.next_new_message(id)?);
         let consumer = self.catalog().consumer(id)?;
-        Ok(Progress::Done(new.filter(|new| !consumer.is_repeat(new.seq, new.open))))
+        Ok(Progress::Done(new.filter(|new| !consumer.is_uncovered_delivery(new.seq, new.open))))
     }
 
     /// Finds the next message of a consumer. Redeliveries come before new messages.
@@ -255,7 +255,7 @@ impl Consumers<'_> {
             && let Some(&open) = consumer.open().get(&seq)
         {
             // An update may have lowered `max_deliver`.
-            if config.is_last(open.deliveries) {
+            if config.is_delivery_limit_reached(open.deliveries) {
                 self.retry(id, seq, open)?;
                 return Ok(Progress::More);
             }
@@ -278,7 +278,7 @@ impl Consumers<'_> {
         let active_max = if self.has_memory() { config.max_ack_pending.unsigned_abs() } else { 1 };
         let is_full = active >= active_max || phases.held.len() as u64 >= ACK_PENDING_MAX.unsigned_abs();
         let has_new = consumer.position.pending > 0 || !consumer.chosen.sequences.is_empty();
-        if !has_new || (is_full && consumer.acknowledges()) {
+        if !has_new || (is_full && consumer.expects_acks()) {
             return Ok(Progress::Done(None));
         }
 
@@ -298,11 +298,11 @@ impl Consumers<'_> {
     /// Gives a message to the first pull.
     fn deliver(&mut self, id: ConsumerId, Candidate { seq, open }: Candidate) -> Result<(), StepError> {
         let consumer = self.catalog().consumer(id)?;
-        let acknowledges = consumer.acknowledges();
+        let acknowledges = consumer.expects_acks();
         // Read-ahead helps only for new messages, which are sequential. Redeliveries are scattered.
         let ahead = if seq >= consumer.next_new() { READ_AHEAD } else { 1 };
         let mut message = match self.message(id.stream, seq, ahead) {
-            Err(StepError::Refused(_)) => return self.pass_over_damaged(id, seq, open),
+            Err(StepError::Refused(_)) => return self.give_up_damaged(id, seq, open),
             result => result?,
         };
         // Without acknowledgements, the delivery finishes the message. The rows for that are read before the first
@@ -313,12 +313,12 @@ impl Consumers<'_> {
         let Some(to) = consumer.pulls.queue.front().map(|pull| pull.to.clone()) else { return Ok(()) };
         let mut headers = message.headers().clone();
         if consumer.row.config.headers_only {
-            headers = rewrite(&headers, &[("Nats-Msg-Size", &message.payload_bytes().to_string())], &[]);
+            headers = rewrite_headers(&headers, &[("Nats-Msg-Size", &message.payload_bytes().to_string())], &[]);
             message.drop_payload();
         }
         let pin = self.next_pin(consumer);
         if let Some(pin) = pin {
-            headers = rewrite(&headers, &[(PIN_HEADER, &pin_text(pin))], &[]);
+            headers = rewrite_headers(&headers, &[(PIN_HEADER, &pin_text(pin))], &[]);
         }
 
         let deliveries = open.deliveries.saturating_add(1);
@@ -329,9 +329,9 @@ impl Consumers<'_> {
         let name = &consumer.row.config.name;
         let reply = acknowledgement_subject(stream, name, [deliveries.into(), seq, delivery, message.ns(), pending]);
         // The ordered consumers of nats-py read only the short form, and acknowledge nothing.
-        let reply = if acknowledges { self.sites().own_form(reply) } else { reply };
+        let reply = if acknowledges { self.sites().to_own_form(reply) } else { reply };
         let bytes = (message.subject().len() + reply.len() + headers.len() + message.payload_bytes()) as u64;
-        let message = match self.release_to_worker(id, message, bytes, consumer.is_repeat(seq, open)) {
+        let message = match self.release_to_worker(id, message, bytes, consumer.is_uncovered_delivery(seq, open)) {
             Ok(Some(message)) => message,
             Ok(None) => return self.end_pull(id, EndCause::Other, |pull| pull.end(StatusLine::MaxBytes)),
             Err(error) if error.is(ErrorKind::NotPermitted) => {
@@ -353,9 +353,9 @@ impl Consumers<'_> {
         let SentDelivery { number: delivery, deliveries, bytes, pin, deletes_message } = sent;
         let consumer = self.catalog().consumer(id)?;
         let deadline_before = self.cache().deadline;
-        let skips_sync = consumer.row.config.synced() != Synced::All;
+        let skips_sync = consumer.row.config.sync_policy() != SyncPolicy::All;
 
-        if consumer.acknowledges() {
+        if consumer.expects_acks() {
             let phase = Phase::Leased(consumer.lease_end(deliveries, self.now()));
             self.set_open(id, seq, Some(Open { deliveries, delivery, phase, ..open }))?;
             self.catalog_mut().tenant.delivery = delivery;
@@ -402,7 +402,7 @@ impl Consumers<'_> {
             position.looked = seq;
             position.pending = cache.lowered(position.pending, 1);
         }
-        consumer.set(seq, open, cache);
+        consumer.update_open(seq, open, cache);
         agenda.wake(Owner::Consumer(id), now);
         Ok(())
     }

@@ -32,18 +32,18 @@ impl Session {
 
 /// Deliveries in flight to one session, for which no credit has returned yet.
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     bytes: u64,
     /// Window of the pull that was served last.
     window_bytes: u64,
     /// Time at which the count expires, because credit may have been lost.
-    forgets_at: Time,
+    expires_at: Time,
 }
 
 /// Flow control state of a tenant: the windows of sessions, congested brokers, and pulls that must be cancelled.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Flow {
-    sessions: BTreeMap<Session, UnderWay>,
+    sessions: BTreeMap<Session, InFlight>,
     /// Brokers that cannot accept deliveries now.
     congested: BTreeSet<BrokerIndex>,
     /// Requesters that have disconnected. Their pulls are cancelled without a status.
@@ -68,17 +68,17 @@ impl Flow {
     }
 
     /// Makes the next step cancel the pulls and listeners of an address, without a status.
-    pub(in crate::keeper) fn lose(&mut self, to: Address) {
+    pub(in crate::keeper) fn mark_gone(&mut self, to: Address) {
         self.gone.insert(to);
     }
 
     /// Counts a delivery of `bytes` bytes against the window of a pull's session.
-    pub(in crate::keeper) fn send(&mut self, pull: &Pull, bytes: u64, now: Time) {
+    pub(in crate::keeper) fn count_delivery(&mut self, pull: &Pull, bytes: u64, now: Time) {
         let Some(window_bytes) = pull.window_bytes else { return };
         let session = Session::of(&pull.to);
         let before = self.sessions.get(&session).map_or(0, |in_flight| in_flight.bytes);
         let bytes = before + glocal_core::home::window_bytes(bytes);
-        self.sessions.insert(session, UnderWay { bytes, window_bytes, forgets_at: now.plus_millis(WINDOW_IDLE_MS) });
+        self.sessions.insert(session, InFlight { bytes, window_bytes, expires_at: now.plus_millis(WINDOW_IDLE_MS) });
     }
 
     /// Resets all windows, after a failed commit has discarded deliveries.
@@ -87,7 +87,7 @@ impl Flow {
     }
 
     /// Returns true if the next step must cancel pulls.
-    pub(in crate::keeper) fn ends_pulls(&self) -> bool {
+    pub(in crate::keeper) fn has_pulls_to_cancel(&self) -> bool {
         !self.gone.is_empty() || !self.lost.is_empty() || !self.stalled.is_empty()
     }
 
@@ -112,7 +112,7 @@ impl Consumers<'_> {
             (_, Some(from), Some(names)) => self.end_pulls_of(from, names),
             // A client's response to flow control has no reply subject. It therefore reaches this arm even if its
             // stream is named `END`, and a refusal can be ignored.
-            _ => drop(self.take_answer(operation)),
+            _ => drop(self.on_flow_control_response(operation)),
         }
     }
 
@@ -121,7 +121,7 @@ impl Consumers<'_> {
         let Some(in_flight) = self.flow_mut().sessions.get_mut(&session) else { return };
         // Credit can arrive for deliveries whose count has expired.
         in_flight.bytes = in_flight.bytes.saturating_sub(bytes);
-        in_flight.forgets_at = now.plus_millis(WINDOW_IDLE_MS);
+        in_flight.expires_at = now.plus_millis(WINDOW_IDLE_MS);
         self.wake_blocked();
     }
 
@@ -160,7 +160,7 @@ impl Consumers<'_> {
 
     /// Makes the next step cancel the pulls of a requester that has not received a delivery.
     pub(super) fn lose_requester(&mut self, to: &Address) {
-        self.flow_mut().lose(to.clone());
+        self.flow_mut().mark_gone(to.clone());
         // No credit will be returned for that delivery, so the window is reset.
         if self.flow_mut().sessions.remove(&Session::of(to)).is_some() {
             self.wake_blocked();
@@ -181,18 +181,18 @@ impl Consumers<'_> {
         let Flow { sessions, stalled, .. } = flow;
         cache.visit(sessions.len());
         sessions.retain(|session, in_flight| {
-            let is_idle = in_flight.forgets_at <= now;
+            let is_idle = in_flight.expires_at <= now;
             if is_idle && in_flight.bytes >= in_flight.window_bytes {
                 stalled.insert(*session);
             }
             !is_idle
         });
-        sessions.values().map(|in_flight| in_flight.forgets_at).min()
+        sessions.values().map(|in_flight| in_flight.expires_at).min()
     }
 
     /// Cancels the pulls of requesters, brokers and sessions that no longer accept deliveries.
     pub(in crate::keeper) fn end_dead_pulls(&mut self) {
-        if !self.flow().ends_pulls() {
+        if !self.flow().has_pulls_to_cancel() {
             return;
         }
         let gone = std::mem::take(&mut self.flow_mut().gone);
@@ -210,7 +210,7 @@ impl Consumers<'_> {
         for consumer in catalog.consumers.values_mut() {
             // A source or mirror sends a new request when it has a new route, or after a timeout.
             if let Some(run) = consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)) {
-                if run.may_rest() {
+                if run.may_idle_long() {
                     // This requester's timeout would be long, so notify it now.
                     output.answers.extend(run.interruption(quota.payload_bytes));
                 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::jetstream::forward::{Cause, NOTE_HEADER, NOTE_LIFE_MS, Note, ROOT_KEY, Sqlstate};
+use glocal_core::jetstream::forward::{Cause, NOTE_HEADER, NOTE_LIFETIME_MS, Note, ROOT_KEY, Sqlstate};
 use glocal_core::time::Time;
 use serde_json::{Value, json};
 
@@ -88,13 +88,13 @@ impl Consumers<'_> {
         if !consumer.suits_forward() {
             return Ok(());
         }
-        if !consumer.is_of_forward() {
+        if !consumer.belongs_to_forward() {
             // This creates the row, which marks the consumer as that of a forward.
             consumer.forward_row_mut(cache);
         }
         let note = Note::parse(value);
         let forwarding = consumer.forwarding.get_or_insert_default();
-        forwarding.note = note.map(|note| (note, now.plus_millis(NOTE_LIFE_MS)));
+        forwarding.note = note.map(|note| (note, now.plus_millis(NOTE_LIFETIME_MS)));
         if let Some(Note { cause: Cause::Refused, sqlstate }) = note {
             forwarding.refused_with = sqlstate;
         }
@@ -103,7 +103,7 @@ impl Consumers<'_> {
 }
 
 impl Consumer {
-    pub(super) fn is_of_forward(&self) -> bool {
+    pub(super) fn belongs_to_forward(&self) -> bool {
         self.row.forward.is_some() || (self.row.config.metadata.contains_key(ROOT_KEY) && self.suits_forward())
     }
 
@@ -147,7 +147,7 @@ impl Consumer {
     /// Counts a message that retention deletes, if the consumer's forward has not finished it. Must be called before
     /// the consumer drops the message.
     pub(super) fn count_missed(&mut self, seq: u64, is_match: bool, clock_ns: u64, cache: &mut Cache) {
-        if !self.is_of_forward() {
+        if !self.belongs_to_forward() {
             return;
         }
         let open = self.open().get(&seq).copied();
@@ -173,7 +173,7 @@ impl Consumer {
 
     /// Counts a dead letter that the consumer drops from its list because the list is full.
     pub(super) fn count_unlisted(&mut self, seq: u64, cache: &mut Cache) {
-        if !self.is_of_forward() {
+        if !self.belongs_to_forward() {
             return;
         }
         let row = self.forward_row_mut(cache);
@@ -192,12 +192,12 @@ impl Consumer {
 
     /// Returns the member `glocal_forward` of the consumer's info.
     pub(in crate::keeper) fn forward_info(&self) -> Option<Value> {
-        if self.is_of_forward() { Some(json!({ "missed": self.forward_row().missed })) } else { None }
+        if self.belongs_to_forward() { Some(json!({ "missed": self.forward_row().missed })) } else { None }
     }
 
     /// Returns the state of the consumer's forward, if it has one.
     pub(in crate::keeper) fn survey_forward(&mut self, now: Time, clock_ns: u64) -> Option<ForwardReport> {
-        if !self.is_of_forward() {
+        if !self.belongs_to_forward() {
             return None;
         }
         let row = self.forward_row();

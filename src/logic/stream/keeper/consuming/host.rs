@@ -25,8 +25,8 @@ use crate::keeper::requests::advisory::Event;
 use crate::keeper::requests::answers::Page;
 use crate::keeper::steps::job::Scope;
 use crate::keeper::{
-    Address, Agenda, Answer, Budget, Cache, Catalog, ConsumerId, Finished, Job, Keeper, Output, Owner, Permissions,
-    Progress, Quota, Sites, StepError, StreamId,
+    AcknowledgedDelivery, Address, Agenda, Answer, Budget, Cache, Catalog, ConsumerId, Job, Keeper, Output, Owner,
+    Permissions, Progress, Quota, Sites, StepError, StreamId,
 };
 use crate::rows::{Entry, Open, StateRow, Stored};
 
@@ -103,7 +103,7 @@ impl Consumers<'_> {
         fn entry(&self, stream: StreamId, seq: u64) -> Result<Option<&Entry>, StepError>;
         fn entries(&self, stream: StreamId, from: u64) -> Result<&[Entry], StepError>;
         fn spans(&self, id: StreamId) -> Result<Spans, ApiError>;
-        fn choose_again(&mut self, id: ConsumerId) -> Result<Progress, StepError>;
+        fn rescan_chosen(&mut self, id: ConsumerId) -> Result<Progress, StepError>;
 
         // Storing dead letters, and returning them.
         fn check_capacity_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
@@ -118,7 +118,7 @@ impl Consumers<'_> {
         fn prepare_removal(&mut self, stream: StreamId, seq: u64) -> Result<Option<Entry>, StepError>;
         fn remove(&mut self, stream: StreamId, seq: u64) -> Result<bool, StepError>;
         fn expire_before_delivery(&mut self, stream: StreamId, seq: u64) -> Result<Progress, StepError>;
-        fn pass_over_damaged(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError>;
+        fn give_up_damaged(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError>;
 
         // Advisories, and the deletion of an unused consumer.
         fn advise(&mut self, event: Event<'_>, id: ConsumerId, seq: u64, open: Open) -> Result<(), ApiError>;
@@ -147,7 +147,7 @@ impl Consumers<'_> {
             agenda, agenda_mut: Agenda;
             listeners, listeners_mut: Listeners;
             flow, flow_mut: Flow;
-            finished, finished_mut: BTreeMap<u64, Finished>;
+            finished, finished_mut: BTreeMap<u64, AcknowledgedDelivery>;
         }
         readable {
             output: Output;

@@ -55,7 +55,7 @@ struct Listener {
     /// False if a consumer has refused the listener. The next notice tries again.
     is_bound: bool,
     /// True if the client has been sent the status for a missing permission.
-    is_told: bool,
+    was_denial_sent: bool,
 }
 
 impl fmt::Debug for Listener {
@@ -139,7 +139,7 @@ impl Consumers<'_> {
         let ends_at = self.now().plus_millis(LISTENER_SILENT_MS_MAX);
         let window_bytes = window_bytes(operation);
         let permissions = Arc::clone(&operation.permissions);
-        let new = Listener { permissions, window_bytes, ends_at, is_bound: false, is_told: false };
+        let new = Listener { permissions, window_bytes, ends_at, is_bound: false, was_denial_sent: false };
         let Parts { agenda, listeners, .. } = self.parts();
         let listener = listeners.all.entry(key.clone()).or_insert(new);
         listener.ends_at = ends_at;
@@ -174,7 +174,7 @@ impl Consumers<'_> {
         let Parts { cache, listeners, flow, .. } = self.parts();
         cache.visit(listeners.len());
         for (key, _) in listeners.all.iter().filter(|(_, listener)| listener.ends_at <= now) {
-            flow.lose(key.address());
+            flow.mark_gone(key.address());
         }
         listeners.all.values().map(|listener| listener.ends_at).min()
     }
@@ -188,7 +188,7 @@ impl Consumers<'_> {
             let Some(pulls) = self.pulls_for(id, key) else { continue };
             let Some(index) = pulls.queue.iter().position(|pull| pull.to == to) else { continue };
             pulls.queue.remove(index);
-            self.note_bound(id);
+            self.note_listeners_changed(id);
         }
     }
 
@@ -206,7 +206,7 @@ impl Consumers<'_> {
     fn bind(&mut self, id: ConsumerId, key: &ListenerKey) {
         let now = self.now();
         let Some(listener) = self.listeners().all.get(key) else { return };
-        let pull = Pull::endless(key.address(), Arc::clone(&listener.permissions), listener.window_bytes);
+        let pull = Pull::for_listener(key.address(), Arc::clone(&listener.permissions), listener.window_bytes);
         let Ok(consumer) = self.catalog().consumer(id) else { return };
         let bound = consumer.pulls.queue.len();
         let is_at_limit = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
@@ -226,11 +226,11 @@ impl Consumers<'_> {
             consumer.pulls.signals.note_activity(&consumer.row.config, now);
         }
         consumer.pulls.queue.push_back(pull);
-        self.note_bound(id);
+        self.note_listeners_changed(id);
     }
 
     /// Records that the listeners of a consumer have changed.
-    fn note_bound(&mut self, id: ConsumerId) {
+    fn note_listeners_changed(&mut self, id: ConsumerId) {
         let now = self.now();
         if let Ok(consumer) = self.catalog_mut().consumer_mut(id) {
             consumer.used_at = now;
@@ -243,10 +243,10 @@ impl Consumers<'_> {
     fn note_refused(&mut self, key: &ListenerKey, denial: Option<Answer>) {
         let Some(listener) = self.listeners_mut().all.get_mut(key) else { return };
         listener.is_bound = false;
-        if !listener.is_told
+        if !listener.was_denial_sent
             && let Some(denial) = denial
         {
-            listener.is_told = true;
+            listener.was_denial_sent = true;
             self.send(denial);
         }
     }
@@ -291,7 +291,7 @@ impl Consumers<'_> {
         if let Ok(consumer) = self.catalog_mut().consumer_mut(id) {
             consumer.pulls = Pulls::default();
         }
-        self.note_bound(id);
+        self.note_listeners_changed(id);
     }
 
     /// Returns the configuration of a consumer, if it is a push consumer.

@@ -65,7 +65,7 @@ impl Consumers<'_> {
                     agenda.wake(Owner::Consumer(id), now.plus_millis(LOOK_AHEAD_DELAY_MS));
                 }
             } else if consumer.open().contains_key(&entry.seq) || consumer.has_chosen(entry.seq) {
-                consumer.set(entry.seq, None, cache);
+                consumer.update_open(entry.seq, None, cache);
                 agenda.wake(Owner::Consumer(id), now);
             }
             if !is_match && consumer.open().range(..=consumer.inherited).next().is_none() {

@@ -11,7 +11,7 @@ use super::consumer::Consumer;
 use super::flow::Flow;
 use super::host::{Consumers, Parts};
 use super::pull::Pull;
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::config::{PriorityPolicy, is_group_name};
 use crate::keeper::requests::answers::merged;
 use crate::keeper::{ConsumerId, Owner};
@@ -61,7 +61,7 @@ impl Consumer {
         }
         let is_entitled = |pull: &Pull| match policy {
             PriorityPolicy::None | PriorityPolicy::Prioritized => true,
-            PriorityPolicy::Overflow => self.overflows(pull.standing),
+            PriorityPolicy::Overflow => self.meets_overflow_threshold(pull.standing),
             PriorityPolicy::PinnedClient => pull.standing.pin == pin,
         };
         let mut ready = pulls().filter(|(_, pull)| is_entitled(pull) && flow.admits(pull));
@@ -78,7 +78,7 @@ impl Consumer {
 
     /// Returns true if the backlog has reached one of a pull's thresholds, or if the pull sets none. A threshold of 0
     /// is not set.
-    fn overflows(&self, PullPriority { min_pending, min_ack_pending, .. }: PullPriority) -> bool {
+    fn meets_overflow_threshold(&self, PullPriority { min_pending, min_ack_pending, .. }: PullPriority) -> bool {
         let is_unconditional = min_pending == 0 && min_ack_pending == 0;
         is_unconditional
             || (1..=self.pending()).contains(&min_pending)
@@ -104,7 +104,7 @@ impl Consumer {
         let pin = self.pin.as_deref();
         let state = json!({
             "pinned_client_id": pin.map(|pin| pin_text(pin.id)),
-            "pinned_ts": text_of(pin.map_or(0, |pin| pin.since_ns)),
+            "pinned_ts": format_rfc3339(pin.map_or(0, |pin| pin.since_ns)),
         });
         Some(json!([merged(json!({ "group": self.row.config.priority_groups.first()? }), state)]))
     }

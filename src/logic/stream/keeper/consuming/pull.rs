@@ -129,7 +129,7 @@ impl Consumers<'_> {
             }
         };
 
-        let priority = request.standing();
+        let priority = request.pull_priority();
         if !consumer.renew_pin(priority, now) {
             output.answers.push(Answer::status(to, StatusLine::WrongPin.line()));
             return Ok(());
@@ -179,7 +179,7 @@ impl Consumers<'_> {
     fn pull_refusal(&mut self, id: ConsumerId, operation: &Operation) -> Option<&'static str> {
         if self.push_config(id).is_some() {
             Some(StatusLine::PushBased.line())
-        } else if self.catalog().is_of_copy(id) {
+        } else if self.catalog().belongs_to_copy(id) {
             Some("409 Consumer belongs to a source or mirror")
         } else if self.check_reader(id, operation).is_err() {
             Some(StatusLine::PermissionDenied.line())
@@ -226,7 +226,7 @@ impl Request {
         if request.idle_heartbeat > request.expires.max(0) / 2 {
             return Err("400 Bad Request - heartbeat value too large".to_owned());
         }
-        if let Some(mistake) = request.mistake_of_priority(config) {
+        if let Some(mistake) = request.priority_error(config) {
             return Err(format!("400 Bad Request - {mistake}"));
         }
 
@@ -244,7 +244,7 @@ impl Request {
         Ok(request)
     }
 
-    fn mistake_of_priority(&self, config: &ConsumerConfig) -> Option<&'static str> {
+    fn priority_error(&self, config: &ConsumerConfig) -> Option<&'static str> {
         let policy = config.priority_policy;
         if (self.min_pending != 0 || self.min_ack_pending != 0) && policy != PriorityPolicy::Overflow {
             Some("Not a Overflow Priority consumer")
@@ -261,7 +261,7 @@ impl Request {
         }
     }
 
-    fn standing(&self) -> PullPriority {
+    fn pull_priority(&self) -> PullPriority {
         let number = |value: i64| u64::try_from(value).unwrap_or(0);
         PullPriority {
             min_pending: number(self.min_pending),
@@ -359,7 +359,7 @@ impl Pulls {
 
 impl Pull {
     /// Returns the pull of a listener.
-    pub(in crate::keeper) fn endless(
+    pub(in crate::keeper) fn for_listener(
         to: Address,
         permissions: Arc<dyn Permissions>,
         window_bytes: Option<u64>,

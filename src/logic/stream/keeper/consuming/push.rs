@@ -25,7 +25,7 @@ use crate::rows::{Open, Phase, PositionRow};
 
 /// Upper limit for the unconfirmed deliveries of flow control, in bytes. The allowed amount doubles with each response
 /// until it reaches this limit. Clients buffer at least twice as much.
-const UNANSWERED_BYTES_MAX: u64 = 32 * 1024 * 1024;
+const UNCONFIRMED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// Cost of checking and ending one lease, in visited items.
 const LEASE_VISITS: usize = 4;
 
@@ -34,9 +34,9 @@ const LEASE_VISITS: usize = 4;
 pub(in crate::keeper) struct Signals {
     pub(in crate::keeper) heartbeat_at: Option<Time>,
     /// Size of the deliveries that no flow control response has confirmed.
-    unanswered_bytes: u64,
+    unconfirmed_bytes: u64,
     /// Number of flow control responses so far.
-    answers: u32,
+    responses: u32,
     request: Option<Request>,
 }
 
@@ -58,14 +58,14 @@ impl Signals {
 
     /// Returns the number of bytes that may be unconfirmed. It grows, so that a long round trip does not limit the
     /// throughput.
-    fn unanswered_bytes_max(&self) -> u64 {
-        UNANSWERED_BYTES_MIN.saturating_mul(2_u64.saturating_pow(self.answers)).min(UNANSWERED_BYTES_MAX)
+    fn unconfirmed_bytes_max(&self) -> u64 {
+        UNANSWERED_BYTES_MIN.saturating_mul(2_u64.saturating_pow(self.responses)).min(UNCONFIRMED_BYTES_MAX)
     }
 }
 
 impl Consumer {
     /// Returns true if each message goes to all listeners.
-    fn copies(&self) -> bool {
+    fn fans_out(&self) -> bool {
         self.row.config.is_push() && self.row.config.deliver_group.is_empty()
     }
 
@@ -73,8 +73,8 @@ impl Consumer {
     /// message.
     pub(in crate::keeper) fn is_stalled(&self, flow: &Flow) -> bool {
         let signals = &self.pulls.signals;
-        signals.unanswered_bytes > signals.unanswered_bytes_max()
-            || (self.copies() && !self.pulls.queue.iter().all(|pull| flow.admits(pull)))
+        signals.unconfirmed_bytes > signals.unconfirmed_bytes_max()
+            || (self.fans_out() && !self.pulls.queue.iter().all(|pull| flow.admits(pull)))
     }
 
     /// Checks that the consumer may change its deliver subject to that of `new`.
@@ -105,12 +105,12 @@ impl Consumers<'_> {
         }
         consumer.pulls.signals.note_activity(config, now);
         if config.flow_control {
-            consumer.pulls.signals.unanswered_bytes += bytes;
+            consumer.pulls.signals.unconfirmed_bytes += bytes;
         }
-        if consumer.copies() && consumer.pulls.queue.len() > 1 {
+        if consumer.fans_out() && consumer.pulls.queue.len() > 1 {
             self.copy_delivery(id, seq, bytes)?;
         }
-        self.request_answer(id)
+        self.request_flow_control(id)
     }
 
     /// Copies the latest delivery to all listeners except the last one, which already has it.
@@ -129,25 +129,25 @@ impl Consumers<'_> {
     }
 
     /// Sends a flow control request when half of the allowed size is unconfirmed, so that a fast client never waits.
-    fn request_answer(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+    fn request_flow_control(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let consumer = self.catalog().consumer(id)?;
         let signals = &consumer.pulls.signals;
-        if signals.request.is_some() || signals.unanswered_bytes <= signals.unanswered_bytes_max() / 2 {
+        if signals.request.is_some() || signals.unconfirmed_bytes <= signals.unconfirmed_bytes_max() / 2 {
             return Ok(());
         }
         let stream = &self.catalog().stream(id.stream)?.row.config.name;
-        let reply = self.sites().own_form(format!(
+        let reply = self.sites().to_own_form(format!(
             "{FLOW_PREFIX}{stream}.{}.{}-{}",
-            consumer.row.config.name, consumer.position.delivery, signals.answers
+            consumer.row.config.name, consumer.position.delivery, signals.responses
         ));
-        let request = Request { reply: reply.clone(), bytes: signals.unanswered_bytes };
-        self.tell_listeners(id, "100 FlowControl Request", &reply)?;
+        let request = Request { reply: reply.clone(), bytes: signals.unconfirmed_bytes };
+        self.send_status(id, "100 FlowControl Request", &reply)?;
         self.catalog_mut().consumer_mut(id)?.pulls.signals.request = Some(request);
         Ok(())
     }
 
     /// Handles a client's flow control response: `$JS.FC.<stream>.<consumer>.<token>`.
-    pub(super) fn take_answer(&mut self, operation: &Operation) -> Result<(), ApiError> {
+    pub(super) fn on_flow_control_response(&mut self, operation: &Operation) -> Result<(), ApiError> {
         // Skip the tokens `$JS` and `FC`.
         let mut names = operation.subject.split('.').skip(2);
         let id = self.catalog().consumer_id(names.next().unwrap_or_default(), names.next().unwrap_or_default())?;
@@ -157,14 +157,14 @@ impl Consumers<'_> {
         let Some(request) = signals.request.take_if(|request| home_form(&request.reply) == *operation.subject) else {
             return Ok(());
         };
-        signals.unanswered_bytes -= request.bytes;
-        signals.answers = signals.answers.saturating_add(1);
+        signals.unconfirmed_bytes -= request.bytes;
+        signals.responses = signals.responses.saturating_add(1);
         self.wake(Owner::Consumer(id), self.now());
-        self.request_answer(id)
+        self.request_flow_control(id)
     }
 
     /// Sends a heartbeat if it is due.
-    pub(super) fn beat(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+    pub(super) fn send_heartbeat(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let Parts { catalog, budget, now, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
         let signals = &mut consumer.pulls.signals;
@@ -184,7 +184,7 @@ impl Consumers<'_> {
         let amount = Amount { messages, bytes: messages * status.len() as u64 };
         let paid_at = budget.charge(Work::Heartbeat, None, amount, now);
         signals.heartbeat_at = signals.heartbeat_at.map(|time| time.max(paid_at));
-        self.tell_listeners(id, &status, "")
+        self.send_status(id, &status, "")
     }
 
     /// Sends a status to the listeners, after their messages. A status without `reply` is not sent to congested
@@ -192,7 +192,7 @@ impl Consumers<'_> {
     ///
     /// Unlike the heartbeat of a pull, the status waits for the commit of these messages. A client assumes that a
     /// delivery is lost if a heartbeat mentions it before it arrives.
-    fn tell_listeners(&mut self, id: ConsumerId, status: &str, reply: &str) -> Result<(), ApiError> {
+    fn send_status(&mut self, id: ConsumerId, status: &str, reply: &str) -> Result<(), ApiError> {
         let Parts { catalog, cache, flow, output, .. } = self.parts();
         for pull in &catalog.consumer(id)?.pulls.queue {
             if !flow.is_congested(pull.to.origin) || !reply.is_empty() {
@@ -226,7 +226,7 @@ impl Consumers<'_> {
         let config = &consumer.row.config;
         let mut leased = Vec::new();
         for (&seq, &open) in consumer.open() {
-            if matches!(open.phase, Phase::Leased(_)) && !config.is_last(open.deliveries) {
+            if matches!(open.phase, Phase::Leased(_)) && !config.is_delivery_limit_reached(open.deliveries) {
                 leased.push((seq, open));
             }
         }

@@ -58,7 +58,7 @@ impl Copies<'_> {
 
     /// Records the time of a mirror's origin. A mirror that has expired messages far too early by this clock restarts
     /// its replication, if it is empty or mirrors a bucket.
-    pub(super) fn hear_clock(&mut self, id: SourceId, ns: u64) -> Result<(), ApiError> {
+    pub(super) fn record_origin_clock(&mut self, id: SourceId, ns: u64) -> Result<(), ApiError> {
         let stream = self.catalog().stream(id.stream)?;
         if stream.row.config.mirror.is_none() {
             return Ok(());
@@ -82,7 +82,7 @@ impl Copies<'_> {
             }
         } else if early_ns > MIRROR_EARLY_NS_MAX && (source.mirrors_bucket() || stream.state.messages == 0) {
             // Any other mirror is not emptied, because it may have the only copy of a message.
-            self.void_position(id);
+            self.restart_replication(id);
         }
         Ok(())
     }
@@ -98,17 +98,17 @@ impl Copies<'_> {
         let affected: Vec<_> =
             bucket_mirrors.filter(|id| self.catalog().stream(id.stream).is_ok_and(expires_by_own_clock)).collect();
         for id in affected {
-            self.void_position(id);
+            self.restart_replication(id);
         }
     }
 
     /// Invalidates the position of a mirror, so that it replicates its origin from the start.
-    fn void_position(&mut self, id: SourceId) {
+    fn restart_replication(&mut self, id: SourceId) {
         let position = self.sources_mut().source_mut(id).ok().and_then(|source| source.row.position.as_mut());
         if let Some(position) = position
-            && !position.is_void()
+            && !position.is_invalidated()
         {
-            position.void();
+            position.invalidate();
             self.touch(id.key());
             self.pause_source(id, self.now());
         }

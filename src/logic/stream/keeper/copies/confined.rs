@@ -5,16 +5,16 @@
 
 use bytes::Bytes;
 use glocal_core::access::bundle::Region;
-use glocal_core::home::subject_takes;
+use glocal_core::home::subject_captures;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::SiteName;
 use glocal_core::origin::{ORIGIN_HEADER, Stamp};
 use glocal_core::sender;
 
 use super::host::{Copies, CopiesView, Parts};
-use crate::config::{StreamConfig, literal};
+use crate::config::{StreamConfig, parse_literal_subject};
 use crate::keeper::publishing::headers::without;
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Owner, Permissions, Sites, SourceId};
 use crate::protocol::{Message, Mode, Request, RequestPurpose};
@@ -30,13 +30,15 @@ pub(in crate::keeper) enum Warrant {
 
 impl Copies<'_> {
     /// Checks that a confined site acts only for its own clients, or for a definition of the home.
-    pub(super) fn warrant(
+    pub(super) fn authorise(
         &self,
         origin: &str,
         request: &Request,
         sender: &dyn Permissions,
     ) -> Result<Warrant, ApiError> {
-        let Some(region) = self.sites().confined_asker(&request.store, sender)? else { return Ok(Warrant::Creator) };
+        let Some(region) = self.sites().confined_requester(&request.store, sender)? else {
+            return Ok(Warrant::Creator);
+        };
         // The request is for a marked stream of the home, from the site's stream of the same name.
         let stream = self.catalog().stream_id(origin).and_then(|id| self.catalog().stream(id));
         let marked = match stream {
@@ -45,7 +47,7 @@ impl Copies<'_> {
             }
             _ => None,
         };
-        match request.want {
+        match request.purpose {
             RequestPurpose::End => Ok(Warrant::Creator),
             RequestPurpose::Messages if request.mode == Mode::Bucket && marked.is_some_and(StreamConfig::is_bucket) => {
                 Ok(Warrant::Definition)
@@ -65,7 +67,7 @@ impl Copies<'_> {
 
     /// Stops active replication to sites that have just become confined. Otherwise they would keep receiving messages
     /// until their next request.
-    pub(super) fn end_unwarranted_runs(&mut self, before: &Sites) {
+    pub(super) fn stop_newly_confined_runs(&mut self, before: &Sites) {
         let Parts { catalog, cache, agenda, answers, sites, quota, now, .. } = self.parts();
         cache.visit(catalog.consumers.len());
         for consumer in catalog.consumers.values_mut() {
@@ -83,7 +85,7 @@ impl Copies<'_> {
 impl Sites {
     /// Checks that a confined site makes a request under its own name. Returns its region, or `None` for any other
     /// sender.
-    pub(in crate::keeper) fn confined_asker(
+    pub(in crate::keeper) fn confined_requester(
         &self,
         store: &str,
         sender: &dyn Permissions,
@@ -97,7 +99,7 @@ impl Sites {
     }
 
     /// At a confined site, refuses a new source or mirror that its origin would not serve.
-    pub(super) fn check_served(
+    pub(super) fn check_origin_would_serve(
         &self,
         config: &StreamConfig,
         store: &str,
@@ -108,12 +110,12 @@ impl Sites {
         if store == own || config.is_at_sites() {
             return Ok(());
         }
-        self.check_reached(store)?;
+        self.check_reachable(store)?;
         if region.has_client(creator.author().name()) { Ok(()) } else { Err(only_own_clients(own)) }
     }
 
     /// At a confined site, refuses replication from another site, because the edge would drop its requests.
-    pub(super) fn check_reached(&self, store: &str) -> Result<(), ApiError> {
+    pub(super) fn check_reachable(&self, store: &str) -> Result<(), ApiError> {
         let own = self.own_name();
         if self.own_region().is_none() || store == own || store == SiteName::HOME {
             return Ok(());
@@ -123,14 +125,15 @@ impl Sites {
 
     /// Returns false if the store `from` is confined, and its clients may not write a subject.
     pub(super) fn may_store(&self, from: &str, subject: &str) -> bool {
-        self.confined(from).is_none_or(|region| literal(subject).is_some_and(|name| region.may_store(name)))
+        self.confined(from)
+            .is_none_or(|region| parse_literal_subject(subject).is_some_and(|name| region.may_store(name)))
     }
 
     /// Removes from a message of the store `from` any sender or origin header that a confined site may not claim.
     pub(super) fn without_false_claims(&self, from: &str, message: Message) -> Message {
         let Some(region) = self.confined(from) else { return message };
         let headers: Bytes = match sender::without(&message.headers) {
-            Some(stripped) if !sender::names_only(region, &message.headers) => stripped.into(),
+            Some(stripped) if !sender::claims_only_region(region, &message.headers) => stripped.into(),
             _ => message.headers,
         };
         Message { headers: with_own_origin(&headers, &message.subject, from, region), ..message }
@@ -142,7 +145,7 @@ impl CopiesView<'_> {
     ///
     /// The site may have acknowledged the message under older rules. A refused message therefore waits or is
     /// quarantined, and is never dropped.
-    pub(super) fn check_copied(&self, id: SourceId, message: &Message) -> Result<(), ApiError> {
+    pub(super) fn check_replicated(&self, id: SourceId, message: &Message) -> Result<(), ApiError> {
         let source = self.sources.source(id)?;
         let from = source.store(self.sites);
         if self.sites.confined(from).is_none() {
@@ -152,7 +155,7 @@ impl CopiesView<'_> {
         let config = &stream.row.config;
         let (cause, remedy) = if !self.sites.may_store(from, &message.subject) {
             ("its clients may not write", "grant that right")
-        } else if config.is_defined_as(&source.row.origin.stream) && !collects(stream, &message.subject) {
+        } else if config.defines_site_stream(&source.row.origin.stream) && !has_subject(stream, &message.subject) {
             ("this stream does not have", "add that subject")
         } else {
             return Ok(());
@@ -169,8 +172,8 @@ impl CopiesView<'_> {
 /// Returns true if a stream at every site accepts a subject from a confined site. Its readers need permissions only for
 /// the stream's own subjects, so any other subject could block them. That includes a subject that an update has just
 /// removed.
-fn collects(stream: &Stream, subject: &str) -> bool {
-    literal(subject).is_some_and(|name| stream.subjects().iter().any(|own| subject_takes(own, name)))
+fn has_subject(stream: &Stream, subject: &str) -> bool {
+    parse_literal_subject(subject).is_some_and(|name| stream.subjects().iter().any(|own| subject_captures(own, name)))
 }
 
 /// Returns headers whose origin, if they have one, names the confined `site` and a subject that its clients may write.
@@ -178,11 +181,11 @@ fn collects(stream: &Stream, subject: &str) -> bool {
 fn with_own_origin(block: &Bytes, subject: &str, site: &str, region: Region<'_>) -> Bytes {
     let rest = without(block, &[ORIGIN_HEADER]);
     let is_own = |stamp: &Stamp<'_>| {
-        stamp.subject == subject || literal(stamp.subject).is_some_and(|name| region.may_store(name))
+        stamp.subject == subject || parse_literal_subject(stamp.subject).is_some_and(|name| region.may_store(name))
     };
-    match Stamp::of(block).filter(is_own) {
+    match Stamp::from_block(block).filter(is_own) {
         // A different store name is corrected rather than dropped, because the site may have been renamed.
-        Some(stamp) => rewrite(&rest, &[(ORIGIN_HEADER, &Stamp { store: site, ..stamp }.to_string())], &[]),
+        Some(stamp) => rewrite_headers(&rest, &[(ORIGIN_HEADER, &Stamp { store: site, ..stamp }.to_string())], &[]),
         None => rest,
     }
 }

@@ -42,7 +42,7 @@ pub(in crate::keeper) struct Definitions {
     /// Offers that a site has not accepted, by the time of their next request.
     due: BTreeSet<(Time, StreamId, SiteName)>,
     /// Streams whose definition a client has set since the start.
-    stated: BTreeSet<StreamId>,
+    set_by_client: BTreeSet<StreamId>,
     /// At a site: false if the last search found no message that the home has collected.
     may_trim: bool,
     /// At a site: missing streams that the home has replicated before and still requests, with the time of its last
@@ -59,6 +59,6 @@ impl Definitions {
 impl Copies<'_> {
     /// Performs one step of work on definitions. When no work is due, returns the time of the next work.
     pub(in crate::keeper) fn maintain_definitions(&mut self) -> Result<Progress<Option<Time>>, StepError> {
-        if self.site().is_some() { self.trim_copied() } else { Ok(self.send_next_offer()) }
+        if self.site().is_some() { self.trim_collected() } else { Ok(self.send_next_offer()) }
     }
 }

@@ -97,10 +97,10 @@ impl Keeper {
     /// Handles a message that the store `from` has sent to the reply key of a peer session, a claim, a source or a
     /// mirror.
     pub(crate) fn copied(&mut self, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
-        if self.answer_peer(from, key, &payload) || self.answer_claim(from, key, &payload) {
+        if self.handle_peer_response(from, key, &payload) || self.on_claim_response(from, key, &payload) {
             return;
         }
-        self.copies().take_reply(from, key, headers, payload);
+        self.copies().on_reply(from, key, headers, payload);
     }
 
     /// Returns the totals of all sources and mirrors, and the `max` most urgent of them.
@@ -162,7 +162,7 @@ impl Copies<'_> {
             -> Result<Progress<bool>, StepError>;
         fn append_expiring(&mut self, admission: &Admission, marks: Entry, ttl: Option<Ttl>) -> Result<u64, StepError>;
         fn state_mut(&mut self, stream: StreamId) -> Result<&mut StateRow, ApiError>;
-        fn resume(&mut self, id: StreamId) -> Result<(), ApiError>;
+        fn record_resumption(&mut self, id: StreamId) -> Result<(), ApiError>;
 
         // Deleting messages.
         fn remove(&mut self, stream: StreamId, seq: u64) -> Result<bool, StepError>;
@@ -203,8 +203,8 @@ impl Copies<'_> {
         fn serve_peer(&mut self, operation: &Operation) -> Option<Result<Progress, StepError>>;
     }
 
-    pub(super) fn release_to_copy(message: Locked, creator: &dyn Permissions) -> Option<Stored> {
-        Keeper::release_to_copy(message, creator)
+    pub(super) fn unlock_for_replication(message: Locked, creator: &dyn Permissions) -> Option<Stored> {
+        Keeper::unlock_for_replication(message, creator)
     }
 
     pub(super) fn open_push(&mut self, id: ConsumerId) {

@@ -34,7 +34,7 @@ impl Copies<'_> {
         let stream = id.stream;
         let config = &self.catalog().stream(stream)?.row.config;
         let allows_rollups = config.allow_rollup_hdrs;
-        let ttl = Ttl::of_copy(&Directives::parse(&message.headers), config);
+        let ttl = Ttl::of_replicated(&Directives::parse(&message.headers), config);
         // The timestamp 0 is reserved to mean "no message".
         let ns = message.ns.max(1);
         let stored = Stored { subject, ns, headers: message.headers.clone(), payload: message.payload.clone() };
@@ -72,7 +72,7 @@ impl Copies<'_> {
         // Load the index block now, because the append must not stop for a missing row after this change.
         self.cache().block(stream, seq)?;
         if self.catalog().stream(stream)?.is_loaded {
-            self.resume(stream)?;
+            self.record_resumption(stream)?;
         }
         let state = self.state_mut(stream)?;
         state.last = seq - 1;
@@ -141,7 +141,7 @@ impl Copies<'_> {
         let Parts { catalog, cache, answers, now, .. } = self.parts();
         let mut successors = Vec::new();
         let late_floor = catalog.tenant.delivery;
-        for consumer in catalog.consumers_of_mut(old).filter(|consumer| consumer.outlives_history()) {
+        for consumer in catalog.consumers_of_mut(old).filter(|consumer| consumer.survives_reset()) {
             if !consumer.row.config.is_push() {
                 let pulls = std::mem::take(&mut consumer.pulls);
                 answers.extend(pulls.queue.iter().map(|pull| pull.end(StatusLine::LeadershipChange)));
@@ -236,15 +236,15 @@ impl Stream {
 
     /// Returns the time from which the age of a message counts. A mirror's timestamps come from its origin's clock,
     /// which may be ahead.
-    pub(in crate::keeper) const fn born_ns(&self, clock: &Clock, ns: u64) -> u64 {
-        if self.row.config.mirror.is_some() { ns } else { clock.past(ns) }
+    pub(in crate::keeper) const fn age_start_ns(&self, clock: &Clock, ns: u64) -> u64 {
+        if self.row.config.mirror.is_some() { ns } else { clock.age_start_ns(ns) }
     }
 }
 
 impl Consumer {
     /// Returns true if the consumer stays when its mirror is reset. The consumer of a downstream source or mirror does
     /// not, because that copy must notice the reset.
-    fn outlives_history(&self) -> bool {
+    fn survives_reset(&self) -> bool {
         self.row.config.is_durable() && !self.is_transient && self.row.copy.is_none()
     }
 }

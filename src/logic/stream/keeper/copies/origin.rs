@@ -63,25 +63,29 @@ struct AuthorisedRequest<'a> {
 
 impl Copies<'_> {
     /// Handles the request of a copy for the stream `origin`.
-    pub(in crate::keeper) fn serve_copy(&mut self, origin: &str, operation: &Operation) -> Result<Progress, StepError> {
+    pub(in crate::keeper) fn serve_replication(
+        &mut self,
+        origin: &str,
+        operation: &Operation,
+    ) -> Result<Progress, StepError> {
         if !operation.permissions.is_store() {
             return Err(ApiError::not_permitted().into());
         }
         // Peer sessions and definitions share this subject with replication requests.
         if is_peer_request(&operation.payload) {
-            return self.serve_peer(operation).unwrap_or_else(|| Err(unreadable().into()));
+            return self.serve_peer(operation).unwrap_or_else(|| Err(unreadable_request().into()));
         }
-        if Definition::is_in(&operation.payload) {
-            return self.serve_definition(origin, operation);
+        if Definition::is_definition(&operation.payload) {
+            return self.serve_definition_request(origin, operation);
         }
-        let request = Request::decode(&operation.payload).ok_or_else(unreadable)?;
-        let warrant = self.warrant(origin, &request, &*operation.permissions)?;
-        if request.want == RequestPurpose::Claim {
+        let request = Request::decode(&operation.payload).ok_or_else(unreadable_request)?;
+        let warrant = self.authorise(origin, &request, &*operation.permissions)?;
+        if request.purpose == RequestPurpose::Claim {
             return self.judge_claim(&request, operation);
         }
         let name = consumer_name(&request.store, &request.stream, request.copy);
         let existing = self.catalog().consumer_id(origin, &name).ok();
-        if request.want == RequestPurpose::End {
+        if request.purpose == RequestPurpose::End {
             self.end_replication(existing, &request)?;
             return Ok(Progress::Done(()));
         }
@@ -102,12 +106,12 @@ impl Copies<'_> {
             creator: &creator,
             warrant,
         };
-        if let RequestPurpose::Purge { keep } = request.want {
+        if let RequestPurpose::Purge { keep } = request.purpose {
             return self.purge_for_mirror(existing, &asked, keep, operation);
         }
         // The permissions are looked up again for each batch, so only the check matters here.
         self.creator_permissions(stream, &name, &filters, &creator)?;
-        if existing.is_some_and(|id| !self.catalog().is_of_copy(id)) {
+        if existing.is_some_and(|id| !self.catalog().belongs_to_copy(id)) {
             return Err(ApiError::consumer_name_in_use().into());
         }
 
@@ -123,7 +127,7 @@ impl Copies<'_> {
     /// Deletes the consumer of a copy that no longer exists. A client's consumer with the same name stays.
     fn end_replication(&mut self, consumer: Option<ConsumerId>, request: &Request) -> Result<(), StepError> {
         if let Some(id) = consumer
-            && self.catalog().is_of_copy(id)
+            && self.catalog().belongs_to_copy(id)
         {
             self.catalog_mut().consumer_mut(id)?.run = None;
             self.delete_consumer(id)?;
@@ -151,7 +155,7 @@ impl Copies<'_> {
         self.view().check_not_bucket_mirror(asked.stream)?;
         let ([subject], Some(position), Mode::Bucket) = (asked.filters, &asked.request.position, asked.request.mode)
         else {
-            return Err(unreadable().into());
+            return Err(unreadable_request().into());
         };
         if self.job().scope.is_none() {
             if self.continuation(asked.stream, consumer, asked.request)?.restart.is_some() {
@@ -192,13 +196,13 @@ impl Copies<'_> {
         let mut from = self.continuation(asked.stream, fitting, request)?;
         self.visit(self.catalog().stream(asked.stream)?.row.earlier_lives.0.len());
         if from.restart.is_some() && request.mode != Mode::Source {
-            self.tell_restart(asked, from)?;
+            self.send_restart_notice(asked, from)?;
             return Ok(Progress::Done(()));
         }
 
         // Each step repeats all checks, so other operations may run between the steps of the searches.
         let job = self.job();
-        job.turn_to(Owner::Stream(asked.stream));
+        job.set_search_owner(Owner::Stream(asked.stream));
         job.may_step_aside = true;
         if from.is_new {
             from.after = done!(self.start_of(asked, fitting)?);
@@ -208,7 +212,7 @@ impl Copies<'_> {
                 done!(self.move_back(id, from.after)?);
                 id
             }
-            None => done!(self.add_copy(asked, existing, from.after)?),
+            None => done!(self.create_copy_consumer(asked, existing, from.after)?),
         };
 
         let run = Run::new(request, asked.to.clone(), Arc::clone(asked.creator), from, self.now());
@@ -230,7 +234,7 @@ impl Copies<'_> {
     }
 
     /// Notifies a mirror that it must restart its replication.
-    fn tell_restart(&mut self, asked: &AuthorisedRequest<'_>, from: Continuation) -> Result<(), ApiError> {
+    fn send_restart_notice(&mut self, asked: &AuthorisedRequest<'_>, from: Continuation) -> Result<(), ApiError> {
         let position = asked.request.position.as_ref();
         let mut origin_state = self.origin_state(asked.stream, asked.request.number)?;
         if asked.request.mode == Mode::Mirror
@@ -240,7 +244,7 @@ impl Copies<'_> {
         }
         let notice = CopyBatch {
             number: asked.request.number,
-            previous: Position::mark(position),
+            previous: Position::checksum(position),
             // A mirror that stores this position gets the same notice again.
             position: position.cloned().unwrap_or_default(),
             restart: from.restart,
@@ -248,7 +252,7 @@ impl Copies<'_> {
             origin_state,
             ..CopyBatch::default()
         };
-        self.answer_copy(asked.to, &notice, notice.encode(self.quota().payload_bytes as usize));
+        self.send_parts(asked.to, &notice, notice.encode(self.quota().payload_bytes as usize));
         Ok(())
     }
 
@@ -282,7 +286,7 @@ impl Copies<'_> {
     }
 
     /// Creates the consumer for a copy that has the messages up to the sequence `after`. It replaces `old`.
-    fn add_copy(
+    fn create_copy_consumer(
         &mut self,
         asked: &AuthorisedRequest<'_>,
         old: Option<ConsumerId>,
@@ -311,7 +315,7 @@ impl Copies<'_> {
         let pending = done!(self.count_after(stream, looked, asked.filters)?);
         let id = ConsumerId { stream, number: self.catalog_mut().next_number()? };
         self.delete_predecessors(asked, old)?;
-        self.insert_copy(id, asked, config, looked, pending);
+        self.insert_copy_consumer(id, asked, config, looked, pending);
 
         if self.view().awaits_copy(stream)? {
             self.catalog_mut().stream_mut(stream)?.row.was_copied = true;
@@ -345,7 +349,7 @@ impl Copies<'_> {
         ApiError { description, ..*refusal }.into()
     }
 
-    fn insert_copy(
+    fn insert_copy_consumer(
         &mut self,
         id: ConsumerId,
         asked: &AuthorisedRequest<'_>,
@@ -414,7 +418,7 @@ impl CopiesView<'_> {
 
 impl Catalog {
     /// Returns true if a consumer belongs to a source or mirror.
-    pub(in crate::keeper) fn is_of_copy(&self, id: ConsumerId) -> bool {
+    pub(in crate::keeper) fn belongs_to_copy(&self, id: ConsumerId) -> bool {
         self.consumer(id).is_ok_and(|consumer| consumer.row.copy.is_some())
     }
 
@@ -453,6 +457,6 @@ impl AuthorisedRequest<'_> {
     }
 }
 
-fn unreadable() -> ApiError {
+fn unreadable_request() -> ApiError {
     ApiError::new(ErrorKind::BadRequest, "the origin cannot read the request of this copy: upgrade the origin's broker")
 }

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use glocal_core::home::{EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{COPY_PATH_MAX, HEADERS_BYTES_MAX};
-use glocal_core::origin::{ORIGIN_HEADER, Stamp, split_place};
+use glocal_core::origin::{ORIGIN_HEADER, Stamp, split_stream_at_store};
 use glocal_core::sender;
 
 use crate::keeper::Sites;
 use crate::keeper::publishing::headers::{raw_value, value_in, without, without_sender};
 use crate::keeper::requests::advisory::reason_text;
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 
 /// Headers that a source adds.
 const STAMPS: [&str; 3] = [ORIGIN_HEADER, SOURCE_HEADER, PATH_HEADER];
@@ -45,13 +45,13 @@ impl Path {
     }
 
     /// Adds an origin, after the streams of which it is a mirror. Mirrors change no header.
-    pub(in crate::keeper) fn through(mut self, upstream: &[String], origin: String) -> Self {
+    pub(in crate::keeper) fn with_origin(mut self, upstream: &[String], origin: String) -> Self {
         self.0.extend(upstream.iter().cloned().chain([origin]));
         self
     }
 
     /// Decides if a message with this path may enter the stream `own`.
-    pub(in crate::keeper) fn passage(&self, own: &str) -> PathVerdict {
+    pub(in crate::keeper) fn verdict(&self, own: &str) -> PathVerdict {
         if self.0.iter().any(|passed| passed == own) {
             PathVerdict::Loop
         } else if self.0.len() > COPY_PATH_MAX {
@@ -69,9 +69,9 @@ impl Path {
 
     /// Returns the stream and the store at which the last `count` entries begin. The search stops at a confined site,
     /// because that site can forge the entries before its own.
-    pub(in crate::keeper) fn beginning(&self, count: usize, sites: &Sites) -> Option<(&str, &str)> {
+    pub(in crate::keeper) fn first_place(&self, count: usize, sites: &Sites) -> Option<(&str, &str)> {
         let mut first = None;
-        for (stream, store) in self.0.iter().rev().take(count).map_while(|place| split_place(place)) {
+        for (stream, store) in self.0.iter().rev().take(count).map_while(|place| split_stream_at_store(place)) {
             first = Some((stream, store));
             if sites.confined(store).is_some() {
                 break;
@@ -92,14 +92,14 @@ impl Path {
         for headers in [&[origin, place, path][..], &[origin, path]] {
             let added: usize = headers.iter().map(|(name, value)| name.len() + value.len() + LINE_FRAME_BYTES).sum();
             if own.len() + added <= HEADERS_BYTES_MAX {
-                return rewrite(&own, headers, &[]);
+                return rewrite_headers(&own, headers, &[]);
             }
         }
         // Drop the publisher's headers. Stopping replication instead would let any publisher block all later messages.
         let dropped = (DROPPED_HEADER, "true");
         let kept = sender::read(block).and_then(|name| sender::with(&[], name)).unwrap_or_default();
-        let short = rewrite(&kept, &[origin, place, path, dropped], &[]);
-        if short.len() <= HEADERS_BYTES_MAX { short } else { rewrite(&kept, &[dropped], &[]) }
+        let short = rewrite_headers(&kept, &[origin, place, path, dropped], &[]);
+        if short.len() <= HEADERS_BYTES_MAX { short } else { rewrite_headers(&kept, &[dropped], &[]) }
     }
 }
 

@@ -28,7 +28,7 @@ use crate::rows::{Entry, Quarantine, StateRow, Stored, StreamRow};
 mod release;
 mod requests;
 
-pub(in crate::keeper) use requests::{Action, Sweep};
+pub(in crate::keeper) use requests::{Action, QuarantineScan};
 
 /// Percentage of the tenant's quota that one site's quarantines may use in all streams together. A stolen site must
 /// leave capacity for the others.
@@ -55,7 +55,7 @@ impl QuarantineReport {
 
 impl Copies<'_> {
     /// Puts a message of a source into the quarantine. Fails if the quarantine is full, which stops only this source.
-    pub(super) fn set_aside(&mut self, id: SourceId, message: Stored) -> Result<Outcome, StepError> {
+    pub(super) fn quarantine_message(&mut self, id: SourceId, message: Stored) -> Result<Outcome, StepError> {
         let source = self.sources().source(id)?;
         let site = source.store(self.sites());
         let wanted = Quarantine {
@@ -116,7 +116,7 @@ impl Copies<'_> {
             return Ok(id);
         }
         let stream = &self.catalog().stream(StreamId(wanted.stream))?.row.config.name;
-        let config = StreamConfig::of_quarantine(stream, &wanted.site);
+        let config = StreamConfig::for_quarantine(stream, &wanted.site);
         self.check_memory(config_bytes(&config))?;
         let row = StreamRow { quarantine: Some(Box::new(wanted)), ..StreamRow::new(config, self.clock().ns) };
         self.put_new_stream(row, Vec::new())
@@ -134,7 +134,7 @@ impl Copies<'_> {
 
 impl CopiesView<'_> {
     /// Returns true if a stream quarantines the messages that it refuses.
-    pub(super) fn sets_aside(&self, stream: StreamId) -> bool {
+    pub(super) fn has_quarantine(&self, stream: StreamId) -> bool {
         self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.quarantine_bytes().is_some())
     }
 

@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{CALM_COPY_IDLE_MS, CALM_COPY_REST_MS};
+use glocal_core::limits::{CALM_REPLICATION_IDLE_MS, CALM_REPLICATION_PAUSE_MS};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::site::ALL_SITES;
 use glocal_core::time::Time;
@@ -88,7 +88,7 @@ pub(in crate::keeper) struct Run {
     /// Time at which the request is retransmitted if no message arrives.
     pub(in crate::keeper) repeats_at: Time,
     /// Time of the last request.
-    asked_at: Time,
+    requested_at: Time,
     pub(in crate::keeper) assembly: Assembly,
     /// Batches from the first compressed one onwards. They follow `batches`.
     arrivals: VecDeque<arrivals::Arrival>,
@@ -125,17 +125,17 @@ impl Run {
 
     /// Records a stored batch. Returns true if the next request can be delayed, because the edge is calm and the origin
     /// has been idle for a long time.
-    fn rests_after(&mut self, has_content: bool, now: Time) -> bool {
+    fn note_batch(&mut self, has_content: bool, now: Time) -> bool {
         self.idle_since = if has_content { None } else { self.idle_since.or(Some(now)) };
-        let is_long_idle = self.idle_since.is_some_and(|since| now >= since.plus_millis(CALM_COPY_IDLE_MS));
+        let is_long_idle = self.idle_since.is_some_and(|since| now >= since.plus_millis(CALM_REPLICATION_IDLE_MS));
         self.is_resting = is_long_idle && self.number & Request::CALM != 0;
         if self.is_resting {
-            self.repeats_at = now.plus_millis(CALM_COPY_REST_MS);
+            self.repeats_at = now.plus_millis(CALM_REPLICATION_PAUSE_MS);
         }
         self.is_resting
     }
 
-    pub(in crate::keeper) const fn is_of_marked(&self) -> bool {
+    pub(in crate::keeper) const fn is_for_marked_stream(&self) -> bool {
         self.number & Request::OF_MARKED != 0
     }
 
@@ -147,7 +147,7 @@ impl Run {
         let mut held = first.messages.len();
         let mut left = first.lag;
         for (before, batch) in self.batches.iter().zip(self.batches.iter().skip(1)) {
-            if !batch.follows(Some(&before.position)) || !batch.position.has_lives_of(&first.position) {
+            if !batch.follows(Some(&before.position)) || !batch.position.has_same_lives(&first.position) {
                 break;
             }
             held += batch.messages.len();

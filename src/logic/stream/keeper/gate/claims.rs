@@ -10,7 +10,7 @@
 
 use glocal_core::home::{subject_overlaps, subjects_collide};
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::mqtt::{ANSWER_PREFIX, RETAINED_PREFIX};
+use glocal_core::mqtt::{REPLY_PREFIX, RETAINED_PREFIX};
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::time::Time;
 
@@ -18,7 +18,7 @@ use super::{may_request, name_of};
 use crate::config::{StreamConfig, Transform};
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::{Answer, Keeper, Operation, Permissions, Progress, StepError, Target, done};
-use crate::protocol::{Request, RequestPurpose, refusal};
+use crate::protocol::{Request, RequestPurpose, parse_refusal};
 
 /// Maximum time that a site waits for the home to approve the subjects of a stream, in milliseconds. It is shorter than
 /// the clients' timeout of 5 s.
@@ -76,13 +76,13 @@ impl Keeper {
         let is_home_reachable = !self.sources.unreachable.contains(SiteName::HOME);
         match &self.job().claim {
             Claim::Decided(verdict) => Ok(Progress::Done(verdict.clone()?)),
-            Claim::Unasked if is_home_reachable => self.ask_home(name, subjects, permissions),
+            Claim::Unasked if is_home_reachable => self.send_claim(name, subjects, permissions),
             &Claim::Asked { until, .. } if until > now && is_home_reachable => self.pause_until(until),
-            Claim::Unasked | Claim::Asked { .. } | Claim::Unanswered => self.judge_alone(subjects),
+            Claim::Unasked | Claim::Asked { .. } | Claim::Unanswered => self.decide_without_home(subjects),
         }
     }
 
-    fn ask_home(
+    fn send_claim(
         &mut self,
         name: &str,
         subjects: &[RawFilter],
@@ -90,7 +90,7 @@ impl Keeper {
     ) -> Result<Progress, StepError> {
         let number = self.copies().next_request_number();
         let request = Request {
-            want: RequestPurpose::Claim,
+            purpose: RequestPurpose::Claim,
             store: self.store_name().to_owned(),
             stream: name.to_owned(),
             number,
@@ -107,7 +107,7 @@ impl Keeper {
     }
 
     /// Decides a claim without the home, from the last known subjects of the home.
-    fn judge_alone(&mut self, subjects: &[RawFilter]) -> Result<Progress, StepError> {
+    fn decide_without_home(&mut self, subjects: &[RawFilter]) -> Result<Progress, StepError> {
         let known = self.subjects_of_home();
         let known: Vec<_> = known.iter().collect();
         let job = self.job.get_or_insert_default();
@@ -124,7 +124,7 @@ impl Keeper {
 
     /// Handles the response of the store `from` to the request with this key. Returns false if the key is not that of a
     /// claim.
-    pub(in crate::keeper) fn answer_claim(&mut self, from: Option<&SiteName>, key: &str, payload: &[u8]) -> bool {
+    pub(in crate::keeper) fn on_claim_response(&mut self, from: Option<&SiteName>, key: &str, payload: &[u8]) -> bool {
         let Some(answered) = key.strip_prefix(KEY_PREFIX).and_then(|number| number.parse::<u64>().ok()) else {
             return false;
         };
@@ -136,7 +136,7 @@ impl Keeper {
         let Some(job) = self.aside.all_jobs_mut().find(|job| is_answered(&job.claim)) else {
             return true;
         };
-        job.claim = match refusal(payload) {
+        job.claim = match parse_refusal(payload) {
             Some(error) if error.is(ErrorKind::NotPermitted) => {
                 Claim::Decided(Err(ApiError { description: reason_text(error.description.as_bytes()), ..error }))
             }
@@ -201,7 +201,7 @@ fn check_unreserved(subject: &RawFilter) -> Result<(), ApiError> {
     let is_taken = |prefix: &&str| {
         RawFilter::parse(format!("{prefix}>").as_bytes()).is_ok_and(|reserved| subject_overlaps(subject, &reserved))
     };
-    match [RETAINED_PREFIX, ANSWER_PREFIX].into_iter().find(is_taken) {
+    match [RETAINED_PREFIX, REPLY_PREFIX].into_iter().find(is_taken) {
         Some(prefix) => Err(ApiError::stream_config(format!(
             "the subject '{subject}' cannot be stored: the broker uses the names below '{prefix}' for MQTT"
         ))),

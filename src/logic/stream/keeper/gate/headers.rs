@@ -11,13 +11,13 @@ use glocal_core::sender;
 
 use crate::keeper::publishing::directives::{Directives, Header, STALLED};
 use crate::keeper::publishing::headers::{without, without_sender, without_status};
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 
 /// Prefixes of the headers that have already taken effect in another stream.
-const SPENT: [&str; 5] = ["Nats-Expected-", "Nats-Rollup", "Nats-Schedule", "Nats-Batch-", ACKS_HEADER];
+const APPLIED_PREFIXES: [&str; 5] = ["Nats-Expected-", "Nats-Rollup", "Nats-Schedule", "Nats-Batch-", ACKS_HEADER];
 
 /// Prefix of the headers that record the history of a dead letter.
-const OF_LETTER: &str = "Glocal-Dead-";
+const DEAD_LETTER_PREFIX: &str = "Glocal-Dead-";
 
 /// Removes the headers that only stores write or read.
 pub(super) fn of_client(block: &Bytes) -> Bytes {
@@ -54,31 +54,35 @@ pub(super) fn of_mirrored(block: &Bytes) -> Bytes {
 
 /// Returns the headers of a message that a source stores, without conditions, roll-ups and acknowledgements.
 pub(super) fn of_sourced(block: &Bytes) -> Bytes {
-    dropping(&without(block, &[STALLED]), &["Nats-Expected-", "Nats-Rollup", ACKS_HEADER])
+    without_prefixes(&without(block, &[STALLED]), &["Nats-Expected-", "Nats-Rollup", ACKS_HEADER])
 }
 
 /// Returns the headers of a republished message, without its origin and the headers that have already taken effect.
 pub(super) fn of_republished(block: &Bytes) -> Bytes {
-    dropping(&without(block, &[STALLED, ORIGIN_HEADER]), &SPENT)
+    without_prefixes(&without(block, &[STALLED, ORIGIN_HEADER]), &APPLIED_PREFIXES)
 }
 
 /// Returns the headers of a message that becomes a dead letter, or returns to its own stream, with `added` in front.
 pub(super) fn of_letter(block: &[u8], added: &[(&str, &str)]) -> Bytes {
-    rewrite(block, added, &["Nats-Rollup", OF_LETTER])
+    rewrite_headers(block, added, &["Nats-Rollup", DEAD_LETTER_PREFIX])
 }
 
 /// Removes the origin of a dead letter that was itself replicated, because it does not describe the original message.
-pub(super) fn of_opened(block: &Bytes) -> Bytes {
-    if Stamp::of(block).is_some() { without(block, &[ORIGIN_HEADER]) } else { of_mirrored(block) }
+pub(super) fn of_redriven(block: &Bytes) -> Bytes {
+    if Stamp::from_block(block).is_some() { without(block, &[ORIGIN_HEADER]) } else { of_mirrored(block) }
 }
 
 /// Returns the headers of a dead letter that is redriven into a stream other than its original one.
 pub(super) fn of_redirected(block: &Bytes) -> Bytes {
-    dropping(&dropping(&of_client(block), &SPENT), &[OF_LETTER])
+    without_prefixes(&without_prefixes(&of_client(block), &APPLIED_PREFIXES), &[DEAD_LETTER_PREFIX])
 }
 
 /// Removes the headers whose names start with one of these prefixes.
-pub(super) fn dropping(block: &Bytes, prefixes: &[&str]) -> Bytes {
+pub(super) fn without_prefixes(block: &Bytes, prefixes: &[&str]) -> Bytes {
     let is_dropped = |line: &[u8]| prefixes.iter().any(|prefix| line.starts_with(prefix.as_bytes()));
-    if block.split(|byte| *byte == b'\n').any(is_dropped) { rewrite(block, &[], prefixes) } else { block.clone() }
+    if block.split(|byte| *byte == b'\n').any(is_dropped) {
+        rewrite_headers(block, &[], prefixes)
+    } else {
+        block.clone()
+    }
 }

@@ -19,19 +19,19 @@ use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;
 
 use super::Publish;
-use crate::config::{Transform, literal};
+use crate::config::{Transform, parse_literal_subject};
 use crate::keeper::Keeper;
 
 impl Keeper {
     /// Returns true if the subject of a publish also stores names that its sender may not write.
     pub(in crate::keeper) fn joins_others(&self, publish: &Publish<'_>) -> Result<bool, ApiError> {
         let stream = self.catalog.stream(publish.stream())?;
-        let Some(transform) = stream.renaming() else { return Ok(false) };
+        let Some(transform) = stream.subject_transform() else { return Ok(false) };
         let stored = publish.subject();
         let direct = if transform.matches(stored) { None } else { RawFilter::parse(stored.as_bytes()).ok() };
-        let origins = transform.origins(stored).into_iter().chain(direct);
+        let origins = transform.original_subjects(stored).into_iter().chain(direct);
         let mut names =
-            origins.flat_map(|names| stream.subjects().iter().filter_map(move |subject| common(&names, subject)));
+            origins.flat_map(|names| stream.subjects().iter().filter_map(move |subject| intersect(&names, subject)));
         Ok(names.any(|names| names.as_str() != publish.name() && !publish.permissions().writes_all(&names)))
     }
 
@@ -52,14 +52,14 @@ impl Keeper {
 
 /// Returns true if the rules of a mirror can store the messages of several names under a subject.
 pub(super) fn is_joined(transforms: &[Transform], subject: &str) -> bool {
-    let mut origins = transforms.iter().filter_map(|transform| transform.origins(subject));
+    let mut origins = transforms.iter().filter_map(|transform| transform.original_subjects(subject));
     let Some(first) = origins.next() else { return false };
-    let has_wildcard = literal(first.as_str()).is_none();
+    let has_wildcard = parse_literal_subject(first.as_str()).is_none();
     has_wildcard || origins.any(|other| other != first)
 }
 
 /// Returns the intersection of two filters. `names` must not contain `>`.
-fn common(names: &RawFilter, subject: &RawFilter) -> Option<RawFilter> {
+fn intersect(names: &RawFilter, subject: &RawFilter) -> Option<RawFilter> {
     if !names.overlaps(subject) {
         return None;
     }

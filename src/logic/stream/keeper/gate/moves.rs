@@ -9,8 +9,8 @@ use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::sender::{self, SENDER_HEADER};
 
 use super::joins::is_joined;
-use super::{Admission, Locked, Payment, Stop, check_move, check_write, headers, may_request, name_of, writes};
-use crate::config::{Transform, literal};
+use super::{Admission, Locked, Payment, Stop, check_move, check_write, headers, may_request, may_write_all, name_of};
+use crate::config::{Transform, parse_literal_subject};
 use crate::keeper::bounds::budget::Work;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::publishing::directives::{Directives, Header};
@@ -26,7 +26,7 @@ impl Keeper {
     ///
     /// A request that changes nothing replaces the previous agent only if that agent has lost the necessary
     /// permissions.
-    pub(in crate::keeper) fn adopt_letters(
+    pub(in crate::keeper) fn set_dead_letter_agent(
         &mut self,
         id: ConsumerId,
         permissions: &dyn Permissions,
@@ -78,7 +78,7 @@ impl Keeper {
         let mut facts = facts.to_vec();
         // Another agent's redrive would store the message a second time, which would let a reader replay messages that
         // it may not write.
-        if stays && agent.as_ref().is_some_and(|agent| !writes(&**agent, &message.subject)) {
+        if stays && agent.as_ref().is_some_and(|agent| !may_write_all(&**agent, &message.subject)) {
             facts.push((Header::DeadRedrive.name(), "denied"));
         }
         let headers = if self.catalog.stream(stream)?.row.config.stores_sender() {
@@ -115,12 +115,14 @@ impl Keeper {
         if is_migrated || directives.has_line(Header::DeadRedrive) {
             return Ok(None);
         }
-        let Some(subject) = directives.text(Header::DeadSubject).filter(|subject| literal(subject).is_some()) else {
+        let Some(subject) =
+            directives.text(Header::DeadSubject).filter(|subject| parse_literal_subject(subject).is_some())
+        else {
             return Ok(None);
         };
         // The message returns to the stream that its header names, or else goes where a publish to its subject would.
         let named = directives.text(Header::DeadStream).and_then(|name| self.catalog.stream_id(name).ok());
-        let direct = named.filter(|named| self.takes_back(*named, subject, from, permissions));
+        let direct = named.filter(|named| self.accepts_redrive(*named, subject, from, permissions));
         let Some(stream) = direct.or_else(|| self.stream_of_publish(subject)).filter(|stream| *stream != from) else {
             return Ok(None);
         };
@@ -129,14 +131,14 @@ impl Keeper {
 
         let mut subject = Arc::from(subject);
         let headers = if named != Some(stream) {
-            subject = self.rename(stream, &subject)?.unwrap_or(subject);
+            subject = self.transformed_subject(stream, &subject)?.unwrap_or(subject);
             headers::of_redirected(&letter.headers)
         } else if directives.has_line(Header::DeadSender) {
             // The dead letter names the consumer's agent as its sender, so restore the original one.
             let author = directives.text(Header::DeadSender).map(|author| (SENDER_HEADER, author));
-            headers::of_letter(&without_sender(headers::of_opened(&letter.headers)), author.as_slice())
+            headers::of_letter(&without_sender(headers::of_redriven(&letter.headers)), author.as_slice())
         } else {
-            headers::of_letter(&headers::of_opened(&letter.headers), &[])
+            headers::of_letter(&headers::of_redriven(&letter.headers), &[])
         };
         let message = Stored { subject, ns: self.clock.ns, headers, payload: letter.payload.clone() };
         let message = self.with_writer(stream, message, permissions)?;
@@ -146,13 +148,13 @@ impl Keeper {
 
     /// Returns true if a stream accepts a redriven message although a publish to `subject` would not store it there
     /// unchanged.
-    fn takes_back(&mut self, id: StreamId, subject: &str, from: StreamId, permissions: &dyn Permissions) -> bool {
+    fn accepts_redrive(&mut self, id: StreamId, subject: &str, from: StreamId, permissions: &dyn Permissions) -> bool {
         let Ok(stream) = self.catalog.stream(id) else { return false };
         let config = &stream.row.config;
-        let has_sources = config.is_copy() && config.mirror.is_none();
-        let renames = stream.renaming().is_some();
-        let is_advisory = literal(subject).is_some_and(|name| !may_be_stored(name));
-        if !(has_sources || renames || is_advisory) || !self.takes_any_payload(id) {
+        let has_sources = config.is_replica() && config.mirror.is_none();
+        let renames = stream.subject_transform().is_some();
+        let is_advisory = parse_literal_subject(subject).is_some_and(|name| !may_be_stored(name));
+        if !(has_sources || renames || is_advisory) || !self.accepts_moved_messages(id) {
             return false;
         }
         // Releases up to 0.6.0 let any client set the header with the stream's name. The dead letter must therefore be
@@ -161,7 +163,7 @@ impl Keeper {
         const LOOKUP_VISITS: usize = 4;
         let sends_letters = self.catalog.consumers_of(id).any(|consumer| {
             self.cache.visit(LOOKUP_VISITS);
-            let target = consumer.row.config.dead_letter().and_then(literal);
+            let target = consumer.row.config.dead_letter().and_then(parse_literal_subject);
             target.is_some_and(|target| self.catalog.look_up(target).stream == Some(from))
         });
         sends_letters || may_request(permissions, "UPDATE", &config.name)
@@ -169,10 +171,10 @@ impl Keeper {
 
     /// Returns the stream that would store a client's publish, if the store may move messages there.
     fn stream_of_publish(&mut self, subject: &str) -> Option<StreamId> {
-        if !may_be_stored(literal(subject)?) {
+        if !may_be_stored(parse_literal_subject(subject)?) {
             return None;
         }
-        self.stream_for(subject).filter(|stream| self.takes_any_payload(*stream))
+        self.stream_for(subject).filter(|stream| self.accepts_moved_messages(*stream))
     }
 
     /// Admits the message of a schedule that is due. Schedules of releases up to 0.6.0 have no `author`, and were
@@ -189,7 +191,7 @@ impl Keeper {
         if let Some(author) = author {
             check_write(&*self.gate.agent(author)?, target)?;
         }
-        if self.lacks_outbox(stream) {
+        if self.is_outbox_full(stream) {
             return Err(ApiError::above_rate());
         }
         let message = Stored { subject: target.into(), ns: self.clock.ns, headers, payload: schedule.payload };
@@ -217,7 +219,7 @@ impl Keeper {
             headers::of_sourced(&message.headers)
         } else if transforms.iter().any(Transform::renames) && rolls_up() && is_joined(transforms, &message.subject) {
             // Without the header, a mirror of this mirror deletes nothing either.
-            headers::dropping(&headers::of_mirrored(&message.headers), &[Header::Rollup.name()])
+            headers::without_prefixes(&headers::of_mirrored(&message.headers), &[Header::Rollup.name()])
         } else {
             headers::of_mirrored(&message.headers)
         };
@@ -241,14 +243,14 @@ impl Keeper {
         payload: &Bytes,
         failed: Option<ConsumerId>,
     ) -> Option<Admission> {
-        let stream = self.stream_for(subject).filter(|stream| self.takes_any_payload(*stream))?;
+        let stream = self.stream_for(subject).filter(|stream| self.accepts_moved_messages(*stream))?;
         let message = Stored { subject: subject.into(), ns: 0, headers: Bytes::new(), payload: payload.clone() };
         let payment = if failed.is_some() { Payment::Afterwards(Work::Failure, failed) } else { Payment::Included };
         Some(Admission::new(stream, message, payment))
     }
 
     /// Returns false for a stream of counters. A message that the store moves there would replace a sum.
-    fn takes_any_payload(&self, stream: StreamId) -> bool {
+    fn accepts_moved_messages(&self, stream: StreamId) -> bool {
         self.catalog.stream(stream).is_ok_and(|stream| !stream.row.config.allow_msg_counter)
     }
 }

@@ -10,7 +10,7 @@
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 
-use super::{may_request, writes};
+use super::{may_request, may_write_all};
 use crate::config::{ConsumerConfig, limit};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{ConsumerId, Keeper, Permissions, StepError};
@@ -35,7 +35,7 @@ impl Keeper {
         permissions: &dyn Permissions,
     ) -> Result<ConsumerId, ApiError> {
         let id = self.catalog.consumer_id(stream, name)?;
-        let is_hidden = self.is_watcher(stream, name, permissions) && !self.has_made(id, permissions);
+        let is_hidden = self.is_watcher(stream, name, permissions) && !self.is_creator(id, permissions);
         if is_hidden { Err(ErrorKind::ConsumerNotFound.into()) } else { Ok(id) }
     }
 
@@ -48,7 +48,7 @@ impl Keeper {
         old: Option<ConsumerId>,
         permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
-        let is_own = !config.is_durable() && old.is_none_or(|old| self.has_made(old, permissions));
+        let is_own = !config.is_durable() && old.is_none_or(|old| self.is_creator(old, permissions));
         if is_own || !self.is_watcher(stream, &config.name, permissions) {
             return Ok(());
         }
@@ -81,7 +81,7 @@ impl Keeper {
     ///
     /// Client libraries leave a consumer behind each time they list keys. At the limit, the client's least recently
     /// used idle consumer is therefore deleted.
-    pub(in crate::keeper) fn make_room_for_watcher(
+    pub(in crate::keeper) fn enforce_watcher_share(
         &mut self,
         stream: &str,
         name: &str,
@@ -129,10 +129,10 @@ impl Keeper {
         let found = self.catalog.stream_id(stream).and_then(|id| self.catalog.stream(id));
         found.is_ok_and(|stream| stream.row.config.is_bucket())
             && permissions.keeps_to_own()
-            && !writes(permissions, &format!("$JS.API.CONSUMER.RESET.{stream}.{consumer}"))
+            && !may_write_all(permissions, &format!("$JS.API.CONSUMER.RESET.{stream}.{consumer}"))
     }
 
-    fn has_made(&self, id: ConsumerId, permissions: &dyn Permissions) -> bool {
+    fn is_creator(&self, id: ConsumerId, permissions: &dyn Permissions) -> bool {
         self.catalog.consumer(id).is_ok_and(|consumer| consumer.creator == Some(AccountId::of_sender(permissions)))
     }
 }
@@ -140,6 +140,6 @@ impl Keeper {
 /// Returns a predicate for the streams whose names a client may list. Client libraries search this list for the stream
 /// of a subject.
 pub(in crate::keeper) fn listed_for(permissions: &dyn Permissions) -> impl Fn(&str) -> bool {
-    let sees_all = !permissions.keeps_to_own() || writes(permissions, "$JS.API.STREAM.LIST");
+    let sees_all = !permissions.keeps_to_own() || may_write_all(permissions, "$JS.API.STREAM.LIST");
     move |stream| sees_all || may_request(permissions, "INFO", stream)
 }

@@ -9,8 +9,8 @@ use glocal_core::limits::PUBLISH_ACKS_MAX;
 use glocal_core::mqtt::RETAINED_PREFIX;
 use glocal_core::name::RawFilter;
 
-use super::{Admission, Payment, check_retained, check_write, headers, may_request, sees};
-use crate::config::literal;
+use super::{Admission, Payment, check_retained, check_write, headers, may_read_all, may_request};
+use crate::config::parse_literal_subject;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::headers::{check_lines, with_sender};
@@ -61,8 +61,8 @@ impl<'o> Publish<'o> {
 
     /// Returns true if responses may depend on the stored messages of the subject. The permission to write a subject
     /// does not imply the permission to read it.
-    pub(in crate::keeper) fn is_of_reader(&self) -> bool {
-        sees(self.permissions(), self.subject())
+    pub(in crate::keeper) fn sender_may_read(&self) -> bool {
+        may_read_all(self.permissions(), self.subject())
     }
 
     /// Returns the message as its sender has written it.
@@ -91,7 +91,7 @@ pub(in crate::keeper) fn check_retained_publish(
 
 impl Keeper {
     /// Checks the permissions for a publish that has just arrived. The sender's broker has checked the subject.
-    pub(in crate::keeper) fn clear_publish<'o>(
+    pub(in crate::keeper) fn authorise_publish<'o>(
         &mut self,
         stream: StreamId,
         operation: &'o Operation,
@@ -99,9 +99,10 @@ impl Keeper {
     ) -> Result<Publish<'o>, ApiError> {
         check_lines(&operation.headers)?;
         check_retained_publish(operation, directives)?;
-        let publish = Publish { stream, operation, directives, renamed: self.rename(stream, &operation.subject)? };
+        let publish =
+            Publish { stream, operation, directives, renamed: self.transformed_subject(stream, &operation.subject)? };
         directives.present().try_for_each(|header| self.check_header(&publish, header))?;
-        if self.lacks_outbox(stream) {
+        if self.is_outbox_full(stream) {
             let description = "the stream republishes faster than the tenant's rate allows: try again later".into();
             return Err(ApiError { description, ..ApiError::above_rate() });
         }
@@ -110,14 +111,14 @@ impl Keeper {
 
     /// Checks the permissions for a message that has waited for the end of its batch, because the rules may have
     /// changed in the meantime.
-    pub(in crate::keeper) fn clear_staged<'o>(
+    pub(in crate::keeper) fn authorise_staged<'o>(
         &mut self,
         stream: StreamId,
         operation: &'o Operation,
         directives: &'o Directives<'o>,
     ) -> Result<Publish<'o>, ApiError> {
         check_write(&*operation.permissions, &operation.subject)?;
-        self.clear_publish(stream, operation, directives)
+        self.authorise_publish(stream, operation, directives)
     }
 
     /// Checks the permission for the effect of one header. A refusal depends only on the rules, never on the stored
@@ -150,25 +151,25 @@ impl Keeper {
             }
             // With `subject_transform`, the message's own subject can also hold messages that were published under
             // other subjects.
-            Header::Rollup if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
+            Header::Rollup if value.is_some() && self.catalog.stream(stream)?.subject_transform().is_some() => {
                 let may_purge = may_request(permissions, "PURGE", &self.catalog.stream(stream)?.row.config.name);
                 if may_purge { Ok(()) } else { self.check_joined(publish, header.name(), "purge the stream") }
             }
-            Header::ExpectedSubjectSequence if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
+            Header::ExpectedSubjectSequence if value.is_some() && self.catalog.stream(stream)?.subject_transform().is_some() => {
 let is_about_own_subject = directives.text(Header::ExpectedSubject).is_none_or(|other| *other == **publish.subject());
                 // The result of the condition would reveal a sequence to a sender that may not read the subject.
-let reveals_sequence = is_about_own_subject && !publish.is_of_reader();
+let reveals_sequence = is_about_own_subject && !publish.sender_may_read();
 if reveals_sequence { self.check_joined(publish, header.name(), "read that subject") } else { Ok(()) }
             }
             // A schedule would outlive the grant of its sender. A value that is not a subject gets a specific error
             // later.
-            Header::ScheduleTarget | Header::Scheduler => match value.filter(|subject| literal(subject).is_some()) {
-                Some(subject) => check_own(permissions).and_then(|()| check_write(permissions, subject)),
+            Header::ScheduleTarget | Header::Scheduler => match value.filter(|subject| parse_literal_subject(subject).is_some()) {
+                Some(subject) => check_own_tenant(permissions).and_then(|()| check_write(permissions, subject)),
                 None => Ok(()),
             },
             // Another agent's redrive would publish a forged dead letter there.
             Header::DeadSubject => {
-                let mut subjects = directives.texts(header).filter(|subject| literal(subject).is_some());
+                let mut subjects = directives.texts(header).filter(|subject| parse_literal_subject(subject).is_some());
                 subjects.try_for_each(|subject| check_write(permissions, subject))
             }
             // These headers affect only the message's own subject. For the scope of an id, see `duplicates`.
@@ -204,12 +205,12 @@ if reveals_sequence { self.check_joined(publish, header.name(), "read that subje
     fn deletes_history(&self, publish: &Publish<'_>, header: Header) -> Result<bool, ApiError> {
         let config = &self.catalog.stream(publish.stream)?.row.config;
         // A stream without schedules refuses them later, with a specific error.
-        let has_effect = header == Header::Rollup || config.takes_schedules();
-        Ok(has_effect && config.guards_history_of(publish.subject()))
+        let has_effect = header == Header::Rollup || config.accepts_schedules();
+        Ok(has_effect && config.needs_purge_permission(publish.subject()))
     }
 
     /// Checks the permissions for the header `Glocal-Acks`.
-    pub(in crate::keeper) fn clear_acknowledgements(
+    pub(in crate::keeper) fn authorise_acknowledgements(
         &mut self,
         operation: &Operation,
         directives: &Directives<'_>,
@@ -219,8 +220,8 @@ if reveals_sequence { self.check_joined(publish, header.name(), "read that subje
         }
         let subjects = acknowledged_subjects(directives)?;
         for subject in &subjects {
-            check_own(&*operation.permissions)?;
-            if literal(subject).is_none() || !subject.starts_with(ACK_PREFIX) {
+            check_own_tenant(&*operation.permissions)?;
+            if parse_literal_subject(subject).is_none() || !subject.starts_with(ACK_PREFIX) {
                 return Err(ApiError::no_acknowledgement());
             }
             check_write(&*operation.permissions, subject)?;
@@ -242,13 +243,13 @@ if reveals_sequence { self.check_joined(publish, header.name(), "read that subje
         let permissions = publish.permissions();
         // The subjects of acknowledgements mean nothing to later readers.
         if directives.has_line(Header::Acks) {
-            message.headers = headers::dropping(&message.headers, &[ACKS_HEADER]);
+            message.headers = headers::without_prefixes(&message.headers, &[ACKS_HEADER]);
         }
         // A redrive can put a dead letter into the named stream even if no publish could. The header is therefore kept
         // only for an agent that may update that stream, and so has this power anyway.
         let may_enter = |name: &str| may_request(permissions, "UPDATE", name);
         if directives.has_line(Header::DeadStream) && !directives.texts(Header::DeadStream).all(may_enter) {
-            message.headers = headers::dropping(&message.headers, &[Header::DeadStream.name()]);
+            message.headers = headers::without_prefixes(&message.headers, &[Header::DeadStream.name()]);
         }
         message.headers = headers::of_client(&message.headers);
         if self.catalog.stream(stream)?.row.config.stores_sender() {
@@ -262,7 +263,7 @@ if reveals_sequence { self.check_joined(publish, header.name(), "read that subje
     }
 
     /// Admits a message that a store has republished. It was checked and charged when it was sent, see
-    /// [`Self::release_republished`].
+    /// [`Self::unlock_republished`].
     pub(in crate::keeper) fn admit_republished(
         &mut self,
         stream: StreamId,
@@ -272,7 +273,7 @@ if reveals_sequence { self.check_joined(publish, header.name(), "read that subje
         if !sender.comes_from_store() {
             return Err(ApiError::not_permitted());
         }
-        let subject = self.rename(stream, &message.subject)?.unwrap_or(message.subject);
+        let subject = self.transformed_subject(stream, &message.subject)?.unwrap_or(message.subject);
         let message = Stored { subject, headers: headers::of_republished(&message.headers), ..message };
         let message = self.with_writer(stream, message, sender)?;
         Ok(Admission::new(stream, message, Payment::ByOperation))
@@ -286,7 +287,8 @@ if reveals_sequence { self.check_joined(publish, header.name(), "read that subje
         target: Option<&str>,
         administrator: &dyn Permissions,
     ) -> Result<Admission, ApiError> {
-        if !literal(&message.subject).is_some_and(|name| may_be_stored(name) || name.as_str().starts_with(EVENT_PREFIX))
+        if !parse_literal_subject(&message.subject)
+            .is_some_and(|name| may_be_stored(name) || name.as_str().starts_with(EVENT_PREFIX))
         {
             return Err(ApiError::new(ErrorKind::BadRequest, "no stream can store its subject"));
         }
@@ -316,9 +318,13 @@ if reveals_sequence { self.check_joined(publish, header.name(), "read that subje
     }
 
     /// Returns the subject that `subject_transform` gives a message, or `None` if the subject stays.
-    pub(super) fn rename(&mut self, stream: StreamId, subject: &Arc<str>) -> Result<Option<Arc<str>>, ApiError> {
+    pub(super) fn transformed_subject(
+        &mut self,
+        stream: StreamId,
+        subject: &Arc<str>,
+    ) -> Result<Option<Arc<str>>, ApiError> {
         let stream = self.catalog.stream(stream)?;
-        let Some(transform) = stream.renaming() else { return Ok(None) };
+        let Some(transform) = stream.subject_transform() else { return Ok(None) };
         if !transform.matches(subject) {
             return Ok(None);
         }
@@ -343,11 +349,11 @@ if reveals_sequence { self.check_joined(publish, header.name(), "read that subje
 }
 
 fn check_purge(permissions: &dyn Permissions, stream: &str) -> Result<(), ApiError> {
-    check_own(permissions)?;
+    check_own_tenant(permissions)?;
     check_write(permissions, &format!("$JS.API.STREAM.PURGE.{stream}"))
 }
 
-fn check_own(permissions: &dyn Permissions) -> Result<(), ApiError> {
+fn check_own_tenant(permissions: &dyn Permissions) -> Result<(), ApiError> {
     if permissions.is_own() { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 

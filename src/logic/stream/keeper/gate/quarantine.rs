@@ -43,7 +43,7 @@ impl Keeper {
         check_subject(permissions, &message.subject)
             .and_then(|()| check_move(permissions, &subject, &message.headers))
             .map_err(|_| ApiError::new(ErrorKind::NotPermitted, "this client may not read and write the subject"))?;
-        let headers = headers::dropping(&headers::of_sourced(&message.headers), &[Header::Ttl.name()]);
+        let headers = headers::without_prefixes(&headers::of_sourced(&message.headers), &[Header::Ttl.name()]);
         let message = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };
         let payment = self.await_turn(Work::Failure, Owner::LongRequests, stream, message.size())?;
         Ok(Admission::new(stream, message, payment))

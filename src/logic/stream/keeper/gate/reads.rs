@@ -15,7 +15,7 @@ use crate::keeper::publishing::directives::Header;
 use crate::keeper::publishing::headers::{without_sender, without_status};
 use crate::keeper::publishing::republish::Republication;
 use crate::keeper::reading::search::check_subject;
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, ConsumerId, Keeper, Owner, Permissions, StepError, StreamId, Target};
 use crate::key::Kind;
@@ -98,7 +98,7 @@ impl Keeper {
         if pull.bytes.is_some_and(|left| bytes > left) {
             return Ok(None);
         }
-        self.flow.send(pull, bytes, self.now);
+        self.flow.count_delivery(pull, bytes, self.now);
         if is_uncovered && self.budget.is_limited() {
             let to = pull.to.clone();
             self.catalog.consumer_mut(id)?.repeats_at = self.charge(Work::Repeat, &to, Amount::message(bytes));
@@ -117,21 +117,24 @@ impl Keeper {
         let Target::Requester { shown: Some(subject), .. } = &delivery.target else { return None };
         check_subject(&*pull.permissions, subject).ok()?;
         self.cache.cost += bytes / READ_BYTES_PER_COST;
-        self.flow.send(pull, bytes, self.now);
+        self.flow.count_delivery(pull, bytes, self.now);
         let target = Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(subject)) };
         Some(Answer { target, ..delivery.clone() })
     }
 
     /// Opens a message for a source or mirror. The rate limit is charged at the receiving store, whose window throttles
     /// the origin.
-    pub(in crate::keeper) fn release_to_copy(Locked(message): Locked, creator: &dyn Permissions) -> Option<Stored> {
+    pub(in crate::keeper) fn unlock_for_replication(
+        Locked(message): Locked,
+        creator: &dyn Permissions,
+    ) -> Option<Stored> {
         check_subject(creator, &message.subject).ok()?;
         Some(message)
     }
 
     /// Returns a republished message for the subscribers of its new subject. With `may_wait`, it waits for the tenant's
     /// rate.
-    pub(in crate::keeper) fn release_republished(
+    pub(in crate::keeper) fn unlock_republished(
         &mut self,
         republication: &Republication,
         may_wait: bool,
@@ -151,9 +154,9 @@ impl Keeper {
         let headers = if sender::read(headers).is_some() {
             let name = agent.sender().unwrap_or_default();
             let tenant = name.split('/').next().unwrap_or_default();
-            rewrite(&without_sender(headers.clone()), &[(SENDER_HEADER, tenant)], &[Header::DeadSender.name()])
+            rewrite_headers(&without_sender(headers.clone()), &[(SENDER_HEADER, tenant)], &[Header::DeadSender.name()])
         } else {
-            super::headers::dropping(headers, &[Header::DeadSender.name()])
+            super::headers::without_prefixes(headers, &[Header::DeadSender.name()])
         };
         Ok(Answer { headers, ..Answer::new(Target::Republished(Arc::clone(subject)), message.payload.clone()) })
     }

@@ -4,20 +4,20 @@
 use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::ruled_name;
+use glocal_core::mqtt::name_for_rules;
 use glocal_core::time::UnixTime;
 
 use super::{Admission, Locked, Payment, headers};
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 use crate::keeper::{Keeper, StepError, StreamId};
 use crate::rows::Stored;
 
 impl Keeper {
     /// Admits a retained message. Its publisher has been checked by the publisher's broker, or by
-    /// [`Self::may_pass_on`].
+    /// [`Self::author_may_publish`].
     pub(in crate::keeper) fn admit_retained(stream: StreamId, message: Stored) -> Result<Admission, ApiError> {
         // Inbox subjects must not be stored, because readers of stored messages are not checked for inbox ownership.
-        if !literal(ruled_name(&message.subject)).is_some_and(may_be_stored) {
+        if !parse_literal_subject(name_for_rules(&message.subject)).is_some_and(may_be_stored) {
             return Err(ApiError::not_permitted());
         }
         let message = Stored { headers: headers::of_client(&message.headers), ..message };
@@ -35,7 +35,7 @@ impl Keeper {
     }
 
     /// Returns true if the author of a message that was published at the time `ns` could publish it now.
-    pub(in crate::keeper) fn may_pass_on(&self, message: &Message<'_>, ns: u64) -> bool {
+    pub(in crate::keeper) fn author_may_publish(&self, message: &Message<'_>, ns: u64) -> bool {
         let published = UnixTime::of_millis(ns / 1_000_000);
         self.gate.store.as_ref().is_some_and(|store| store.may_have_published(message, published))
     }

@@ -21,10 +21,10 @@ use super::counter::Counter;
 use super::directives::{Directives, Header};
 use super::headers::raw_value;
 use super::publish::{BatchEnd, Prepared, Receipt, Rollup};
-use super::results::Results;
-use super::room::Ahead;
+use super::results::AcknowledgedJobs;
+use super::room::BatchPrefix;
 use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::requests::api::check_api_level;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::state::catalog::{Hash, matches};
@@ -80,7 +80,7 @@ enum CommitMode {
 #[derive(Debug)]
 pub(in crate::keeper) struct Commit {
     batch: AtomicBatch,
-    results: Results,
+    results: AcknowledgedJobs,
     /// Number of messages whose jobs are in `results`.
     collected: usize,
     has_read_jobs: bool,
@@ -135,7 +135,7 @@ impl Commit {
     fn new(batch: AtomicBatch) -> Self {
         Self {
             batch,
-            results: Results::default(),
+            results: AcknowledgedJobs::default(),
             collected: 0,
             has_read_jobs: false,
             prepared: Vec::new(),
@@ -197,7 +197,7 @@ impl Operation {
         const HEADER: &str = "Nats-Required-Api-Level";
         check_api_level(self)?;
         let has_level = raw_value(&self.headers, HEADER).is_some();
-        let headers = if has_level { rewrite(&self.headers, &[], &[HEADER]) } else { self.headers.clone() };
+        let headers = if has_level { rewrite_headers(&self.headers, &[], &[HEADER]) } else { self.headers.clone() };
         Ok(Self { headers, ..self.clone() })
     }
 }
@@ -259,7 +259,7 @@ impl Keeper {
             return Err(ErrorKind::NoAtomicBatches.into());
         }
         // An MQTT client would treat the acknowledgement of a buffered message as proof that the message is stored.
-        if operation.is_of_device() {
+        if operation.is_from_mqtt_session() {
             return Err(ApiError::unsupported_header(BATCH_ID_HEADER));
         }
         let id =
@@ -273,7 +273,7 @@ impl Keeper {
             Ok(Some(_)) => return Ok(Some(batch)),
             Ok(None) => {}
             Err(error) => {
-                self.abandon(key, &batch, reason_of(&error));
+                self.abandon(key, &batch, abandon_reason(&error));
                 return Err(error);
             }
         }
@@ -343,7 +343,7 @@ impl Keeper {
         if ending == Some(CommitMode::WithoutMessage) {
             // Readers find the end of a batch by this header.
             let last = batch.messages.last_mut().ok_or(ErrorKind::BatchIncomplete)?;
-            let headers = rewrite(&last.headers, &[(BATCH_COMMIT_HEADER, "1")], &[]);
+            let headers = rewrite_headers(&last.headers, &[(BATCH_COMMIT_HEADER, "1")], &[]);
             // `rewrite` drops the other headers if the block would be too large.
             raw_value(&headers, BATCH_ID_HEADER).ok_or_else(ApiError::message_too_large)?;
             last.headers = headers;
@@ -432,7 +432,7 @@ impl Keeper {
         done!(self.settle(stream)?);
         for message in commit.batch.messages.iter().skip(commit.collected).take(STEP_MESSAGES) {
             self.cache.cost += message.headers.len() as u64;
-            let acknowledgements = self.clear_acknowledgements(message, &Directives::parse(&message.headers))?;
+            let acknowledgements = self.authorise_acknowledgements(message, &Directives::parse(&message.headers))?;
             self.add_results(&mut commit.results, acknowledgements)?;
             if commit.results.named > ATOMIC_BATCH_MESSAGES_MAX {
                 return Err(ApiError::too_many_batch_acks().into());
@@ -455,12 +455,12 @@ impl Keeper {
         self.cache.cost += message.headers.len() as u64;
         let directives = Directives::parse(&message.headers);
         self.check_form(stream, &directives, message)?;
-        let publish = self.clear_staged(stream, message, &directives)?;
+        let publish = self.authorise_staged(stream, message, &directives)?;
 
         let id = self.id_of(&publish)?;
         let id_hash = directives.raw(Header::MessageId).map(|id| self.catalog.hash(id));
         if let Some((id, hash)) = id.zip(id_hash) {
-            if commit.ids.contains(&hash) || self.repeated(stream, id, &*message.permissions)?.is_some() {
+            if commit.ids.contains(&hash) || self.duplicate_of(stream, id, &*message.permissions)?.is_some() {
                 return Err(ApiError::from(ErrorKind::DuplicateInBatch).into());
             }
             // The id needs memory that is charged later, so check only that the publisher has any left.
@@ -474,7 +474,7 @@ impl Keeper {
         let counter = written.and_then(|written| written.counter.as_deref());
         let prepared = done!(self.prepare(&publish, id, counter)?);
         commit.check_rollup(&prepared)?;
-        let ahead = Ahead {
+        let ahead = BatchPrefix {
             messages: commit.prepared.len() as u64,
             bytes: commit.prepared_bytes,
             of_subject: written.map_or(0, |written| written.messages),
@@ -487,7 +487,7 @@ impl Keeper {
 
 /// Returns the reason that nats-server gives in the advisory for an abandoned batch. Returns `None` for a malformed
 /// commit, which has no advisory.
-fn reason_of(error: &ApiError) -> Option<&'static str> {
+fn abandon_reason(error: &ApiError) -> Option<&'static str> {
     match ErrorKind::of(error.code, error.err_code)? {
         ErrorKind::InvalidBatchCommit => None,
         ErrorKind::BatchTooLarge => Some("large"),

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use serde::Serialize;
 
 /// JSON text that precedes the values of `stream`, `domain` and `seq`.
-const STREAM: &str = r#"{"stream":""#;
-const DOMAIN: &str = r#"","domain":""#;
-const SEQ: &str = r#"","seq":"#;
+const STREAM_PREFIX: &str = r#"{"stream":""#;
+const DOMAIN_PREFIX: &str = r#"","domain":""#;
+const SEQ_PREFIX: &str = r#"","seq":"#;
 
 /// Body of a `PubAck`.
 #[derive(Debug, Default, Serialize)]
@@ -36,16 +36,17 @@ impl Confirmation<'_> {
         }
         let mut digits = itoa::Buffer::new();
         let seq = digits.format(seq);
-        let domain_bytes = domain.map_or(0, |domain| DOMAIN.len() + domain.len());
+        let domain_bytes = domain.map_or(0, |domain| DOMAIN_PREFIX.len() + domain.len());
         // A string with spare capacity would need a second allocation to become `Bytes`.
-        let mut json = String::with_capacity(STREAM.len() + stream.len() + domain_bytes + SEQ.len() + seq.len() + 1);
-        json.push_str(STREAM);
+        let mut json =
+            String::with_capacity(STREAM_PREFIX.len() + stream.len() + domain_bytes + SEQ_PREFIX.len() + seq.len() + 1);
+        json.push_str(STREAM_PREFIX);
         json.push_str(stream);
         if let Some(domain) = domain {
-            json.push_str(DOMAIN);
+            json.push_str(DOMAIN_PREFIX);
             json.push_str(domain);
         }
-        json.push_str(SEQ);
+        json.push_str(SEQ_PREFIX);
         json.push_str(seq);
         json.push('}');
         json.into()

@@ -18,14 +18,14 @@ use serde::Deserialize;
 use super::directives::{Directives, Header};
 use super::headers::raw_value;
 use crate::keeper::gate::Publish;
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
 use crate::limits::{COPIED_COUNTER_CHARS_MAX, COUNTER_CHARS_MAX};
 use crate::rows::Stored;
 
 /// Header with [`Counter::sources`] as JSON.
-const SOURCES: &str = "Nats-Counter-Sources";
-/// Header space that is reserved for the sender and for the line of [`SOURCES`], excluding its value, in bytes.
+const SOURCES_HEADER: &str = "Nats-Counter-Sources";
+/// Header space that is reserved for the sender and for the line of [`SOURCES_HEADER`], excluding its value, in bytes.
 const SPARE_BYTES: usize = 512;
 
 /// Value of one subject.
@@ -38,7 +38,7 @@ pub(in crate::keeper) struct Counter {
 
 impl Counter {
     pub(in crate::keeper) fn of(message: &Stored) -> Option<Self> {
-        let sources = raw_value(&message.headers, SOURCES).map(serde_json::from_slice).transpose().ok()?;
+        let sources = raw_value(&message.headers, SOURCES_HEADER).map(serde_json::from_slice).transpose().ok()?;
         Some(Self { total: total_in(&message.payload)?, sources: sources.unwrap_or_default() })
     }
 
@@ -51,17 +51,18 @@ impl Counter {
     pub(in crate::keeper) fn write_to(&self, message: &mut Stored) {
         message.payload = format!(r#"{{"val":"{}"}}"#, self.total).into();
         // A header that the publisher has set must never be mistaken for the values of origins.
-        message.headers = rewrite(&message.headers, &[], &[SOURCES]);
+        message.headers = rewrite_headers(&message.headers, &[], &[SOURCES_HEADER]);
         if !self.sources.is_empty() {
             let sources = serde_json::to_string(&self.sources).unwrap_or_default();
             let fits = message.headers.len() + sources.len() + SPARE_BYTES <= HEADERS_BYTES_MAX;
-            message.headers = rewrite(if fits { &message.headers } else { &[] }, &[(SOURCES, &sources)], &[]);
+            message.headers =
+                rewrite_headers(if fits { &message.headers } else { &[] }, &[(SOURCES_HEADER, &sources)], &[]);
         }
     }
 
     /// Updates one origin's share of the sum, and rewrites the origin's message to hold the new sum. Returns `None` if
     /// the message is not a counter, or is too large.
-    fn take_over(mut self, message: &mut Stored, origin: &str, subject: &str) -> Option<()> {
+    fn add_origin_value(mut self, message: &mut Stored, origin: &str, subject: &str) -> Option<()> {
         let name = Header::Increment.name();
         raw_value(&message.headers, name)?;
         let new = total_in(&message.payload)?;
@@ -72,7 +73,7 @@ impl Counter {
         };
         let increment = new - previous;
         self.total += &increment;
-        message.headers = rewrite(&message.headers, &[(name, &increment.to_string())], &[]);
+        message.headers = rewrite_headers(&message.headers, &[(name, &increment.to_string())], &[]);
         self.write_to(message);
         // `write_to` drops large headers, and a message without its path header could be replicated in a loop for ever.
         raw_value(&message.headers, PATH_HEADER)?;
@@ -112,7 +113,9 @@ impl Keeper {
         subject_at_origin: &str,
     ) -> Result<Progress<bool>, StepError> {
         let counter = done!(self.counter(stream, &message.subject)?);
-        Ok(Progress::Done(counter.and_then(|counter| counter.take_over(message, origin, subject_at_origin)).is_some()))
+        Ok(Progress::Done(
+            counter.and_then(|counter| counter.add_origin_value(message, origin, subject_at_origin)).is_some(),
+        ))
     }
 
     /// Returns the stored value of a subject, or `None` if its last message is not a counter.

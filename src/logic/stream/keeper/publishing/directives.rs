@@ -12,7 +12,7 @@ use glocal_core::mqtt::RESPONSE_HEADER;
 pub(in crate::keeper) const STALLED: &str = "Nats-Consumer-Stalled";
 /// Prefixes of the headers that request an action from the store or from a reader. A publish is refused if it has a
 /// matching header that is not a [`Header`], because ignoring a condition could cause a lost update.
-const REQUESTS: [&str; 7] =
+const REQUEST_PREFIXES: [&str; 7] =
     ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", ACKS_HEADER, STALLED];
 
 /// Defines [`Header`] from a table of variants and names.
@@ -82,7 +82,7 @@ pub(in crate::keeper) struct Directives<'b> {
     values: [&'b [u8]; Header::ALL.len()],
     /// One bit for each header that has a line.
     seen: u32,
-    /// True if a line matches [`REQUESTS`], but is not a [`Header`].
+    /// True if a line matches [`REQUEST_PREFIXES`], but is not a [`Header`].
     has_unsupported: bool,
 }
 
@@ -156,7 +156,7 @@ fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 }
 
 fn is_request(name: &[u8], value: &[u8]) -> bool {
-    text_of(value).is_some() && REQUESTS.iter().any(|start| name.starts_with(start.as_bytes()))
+    text_of(value).is_some() && REQUEST_PREFIXES.iter().any(|start| name.starts_with(start.as_bytes()))
 }
 
 /// Returns a trimmed value, or `None` if it is empty. Invalid UTF-8 must be refused rather than ignored, so it yields a

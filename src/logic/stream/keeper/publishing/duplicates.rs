@@ -37,7 +37,7 @@ use crate::keeper::{Author, Keeper, Permissions, StepError, StreamId};
 ///
 /// The variants are the three kinds of senders in the module's table, in the same order.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::keeper) enum Scoped {
+pub(in crate::keeper) enum ScopedId {
     Wide { all: Hash, subject: Hash, name: Option<Hash> },
     Narrow { all: Hash, subject: Hash, name: Option<Hash>, claimed: Hash, agent: Hash },
     Guest { all: Hash, tenant: Hash },
@@ -45,15 +45,15 @@ pub(in crate::keeper) enum Scoped {
 
 impl Keeper {
     /// Returns the id of a publish, if it has one.
-    pub(in crate::keeper) fn id_of(&self, publish: &Publish<'_>) -> Result<Option<Scoped>, ApiError> {
+    pub(in crate::keeper) fn id_of(&self, publish: &Publish<'_>) -> Result<Option<ScopedId>, ApiError> {
         // An id applies only to the topic's own stream. The retained messages of different topics may share an id.
         match publish.directives().raw(Header::MessageId) {
-            Some(id) if !publish.subject().starts_with(RETAINED_PREFIX) => self.scoped(id, publish).map(Some),
+            Some(id) if !publish.subject().starts_with(RETAINED_PREFIX) => self.scoped_id(id, publish).map(Some),
             _ => Ok(None),
         }
     }
 
-    fn scoped(&self, id: &[u8], publish: &Publish<'_>) -> Result<Scoped, ApiError> {
+    fn scoped_id(&self, id: &[u8], publish: &Publish<'_>) -> Result<ScopedId, ApiError> {
         let permissions = publish.permissions();
         let all = self.catalog.hash(id);
         // Each scope has its own hash key, so a crafted id cannot collide with an id of another scope.
@@ -63,38 +63,43 @@ impl Keeper {
             Hash { high, low }
         };
         let agent = match permissions.author() {
-            Author::Guest(tenant) => return Ok(Scoped::Guest { all, tenant: within("tenant", tenant) }),
+            Author::Guest(tenant) => return Ok(ScopedId::Guest { all, tenant: within("tenant", tenant) }),
             Author::Agent(agent) => agent,
         };
         let subject = within("subject", publish.subject());
         let stream = self.catalog.stream(publish.stream())?;
-        let name = stream.renaming().map(|_| within("name", publish.name()));
+        let name = stream.subject_transform().map(|_| within("name", publish.name()));
         if stream.subjects().iter().all(|filter| permissions.writes_all(filter)) {
-            return Ok(Scoped::Wide { all, subject, name });
+            return Ok(ScopedId::Wide { all, subject, name });
         }
         let claimed = if self.joins_others(publish)? { name.unwrap_or(subject) } else { subject };
-        Ok(Scoped::Narrow { all, subject, name, claimed, agent: within("agent", agent) })
+        Ok(ScopedId::Narrow { all, subject, name, claimed, agent: within("agent", agent) })
     }
 
     /// Returns the sequence of the original message if a publish is a duplicate.
-    pub(in crate::keeper) fn repeated(
+    pub(in crate::keeper) fn duplicate_of(
         &self,
         stream: StreamId,
-        id: Scoped,
+        id: ScopedId,
         permissions: &dyn Permissions,
     ) -> Result<Option<u64>, StepError> {
         let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
         let latest = self.latest_use(stream, id, permissions)?;
-        Ok(latest.filter(|used| self.clock.ns - self.clock.past(used.ns) < window_ns).map(|used| used.seq))
+        Ok(latest.filter(|used| self.clock.ns - self.clock.age_start_ns(used.ns) < window_ns).map(|used| used.seq))
     }
 
     /// Returns the latest use of an id that counts for a sender. It can be older than the duplicate window.
-    fn latest_use(&self, stream: StreamId, id: Scoped, permissions: &dyn Permissions) -> Result<Option<Id>, StepError> {
+    fn latest_use(
+        &self,
+        stream: StreamId,
+        id: ScopedId,
+        permissions: &dyn Permissions,
+    ) -> Result<Option<Id>, StepError> {
         let find = |hash| self.ids.find(stream, hash).copied();
         let uses = match id {
-            Scoped::Wide { all, subject, name } => [find(all), find(subject), name.and_then(find), None],
-            Scoped::Guest { all, tenant } => [find(all).filter(|used| used.is_shared), find(tenant), None, None],
-            Scoped::Narrow { all, subject, name, agent, .. } => {
+            ScopedId::Wide { all, subject, name } => [find(all), find(subject), name.and_then(find), None],
+            ScopedId::Guest { all, tenant } => [find(all).filter(|used| used.is_shared), find(tenant), None, None],
+            ScopedId::Narrow { all, subject, name, agent, .. } => {
                 // An id with the scope of the whole tenant must not reveal a message that is hidden from this sender.
                 let wide = match find(all) {
                     Some(used) if used.is_shared || used.subject_tag == Some(tag_of(subject)) => Some(used),
@@ -125,7 +130,7 @@ impl Keeper {
         stream: StreamId,
         directives: &Directives<'_>,
         ns: u64,
-    ) -> Result<Option<Scoped>, ApiError> {
+    ) -> Result<Option<ScopedId>, ApiError> {
         let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
         let Some(id) = directives.raw(Header::MessageId) else { return Ok(None) };
         if self.clock.ns.saturating_sub(ns) >= window_ns {
@@ -134,19 +139,26 @@ impl Keeper {
         let all = self.catalog.hash(id);
         // The id's memory is charged later, so check only that any is left.
         self.check_memory(0)?;
-        Ok(Some(Scoped::Wide { all, subject: all, name: None }))
+        Ok(Some(ScopedId::Wide { all, subject: all, name: None }))
     }
 
     /// Remembers the id of a stream's newest message, which has the time `ns`.
-    pub(in crate::keeper) fn remember_id(&mut self, stream: StreamId, id: Scoped, seq: u64, ns: u64, payer: AccountId) {
+    pub(in crate::keeper) fn remember_id(
+        &mut self,
+        stream: StreamId,
+        id: ScopedId,
+        seq: u64,
+        ns: u64,
+        payer: AccountId,
+    ) {
         let hashes = match id {
-            Scoped::Wide { all, .. } => [Some(all), None],
-            Scoped::Narrow { claimed, agent, .. } => [Some(claimed), Some(agent)],
-            Scoped::Guest { tenant, .. } => [Some(tenant), None],
+            ScopedId::Wide { all, .. } => [Some(all), None],
+            ScopedId::Narrow { claimed, agent, .. } => [Some(claimed), Some(agent)],
+            ScopedId::Guest { tenant, .. } => [Some(tenant), None],
         };
         // The id of a migrated message has no hash in the scope of its subject.
         let subject_tag = match id {
-            Scoped::Wide { all, subject, .. } if subject != all => Some(tag_of(subject)),
+            ScopedId::Wide { all, subject, .. } if subject != all => Some(tag_of(subject)),
             _ => None,
         };
         for hash in hashes.into_iter().flatten() {
@@ -162,7 +174,7 @@ impl Keeper {
         let stream = publish.stream();
         let permissions = publish.permissions();
         let last = self.state(stream)?.last;
-        let id = self.scoped(expected, publish)?;
+        let id = self.scoped_id(expected, publish)?;
         if self.latest_use(stream, id, permissions)?.is_some_and(|used| used.seq == last) {
             return Ok(());
         }

@@ -118,7 +118,7 @@ impl Ids {
         let mut read = Read(value);
         let mut ns = 0_u64;
         let mut is_shared = true;
-        while !read.is_over() {
+        while !read.is_empty() {
             let seq = key.a.checked_mul(INDEX_BLOCK)?.checked_add(read.number()?)?;
             ns = ns.wrapping_add(read.number()?);
             let hash = Hash { high: read.number()?, low: read.number()? };

@@ -68,7 +68,7 @@ impl Keeper {
             self.cache.block(stream, seq)?;
         }
         if self.catalog.stream(stream)?.is_loaded {
-            self.resume(stream)?;
+            self.record_resumption(stream)?;
         }
         self.pay(admission);
         self.catalog.resize(stream, self.state(stream)?.bytes + bytes);
@@ -181,20 +181,20 @@ impl Keeper {
         if seq < state.unrecorded {
             self.unrecord(stream, &entry)?;
         }
-        self.erase(stream, &entry)?;
+        self.delete_rows(stream, &entry)?;
 
         // Long requests have counted messages in earlier steps, and their counts must stay exact.
         for count in self.aside.counts() {
             self.cache.visit(1);
             count.note_removed(stream, &entry);
         }
-        self.unchoose(stream, Some(&entry));
+        self.remove_from_scans(stream, Some(&entry));
         self.consumers().withdraw(stream, &entry, is_schedule, by);
         Ok(true)
     }
 
     /// Deletes the rows of a message.
-    pub(in crate::keeper) fn erase(&mut self, stream: StreamId, entry: &Entry) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn delete_rows(&mut self, stream: StreamId, entry: &Entry) -> Result<(), ApiError> {
         self.cache.cost += entry.bytes / READ_BYTES_PER_COST;
         self.cache.put_entry(stream, entry.seq, None);
         self.cache.put(stream.key(Kind::Message, entry.seq, 0), None);
@@ -226,7 +226,7 @@ impl Keeper {
         for count in self.aside.counts() {
             count.note_cleared(stream);
         }
-        self.unchoose(stream, None);
+        self.remove_from_scans(stream, None);
         self.agenda.wake(Owner::Stream(stream), self.now);
         Ok(())
     }

@@ -9,10 +9,10 @@ use glocal_core::name::{RawFilter, RawName};
 use super::confirmation::Confirmation;
 use super::counter::Counter;
 use super::directives::{Directives, Header};
-use super::duplicates::Scoped;
-use super::results::Results;
-use super::room::{Ahead, Allowance, Shape};
-use crate::config::{Discard, StreamConfig, literal};
+use super::duplicates::ScopedId;
+use super::results::AcknowledgedJobs;
+use super::room::{Allowance, BatchPrefix, Shape};
+use crate::config::{Discard, StreamConfig, parse_literal_subject};
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::copies::path::check_expected_site;
@@ -37,9 +37,9 @@ pub(in crate::keeper) struct Prepared {
     pub(in crate::keeper) counter: Option<Box<Counter>>,
     /// Size of the publish itself, if its sender may not read the counter. Limits then apply to this size, so that a
     /// refusal does not reveal the size of the sum.
-    blind_shape: Option<Shape>,
+    publisher_shape: Option<Shape>,
     pub(in crate::keeper) rollup: Option<Rollup>,
-    id: Option<Scoped>,
+    id: Option<ScopedId>,
     ttl: Option<Ttl>,
     /// First due time of the message's schedule, or 0 if it has none.
     due_ns: u64,
@@ -81,10 +81,10 @@ impl Keeper {
             Some(stream) if is_publish => stream,
             _ => {
                 self.copies().check_not_moved(&operation.subject)?;
-                if operation.is_of_device() {
+                if operation.is_from_mqtt_session() {
                     self.answer(operation, Bytes::new());
                 }
-                self.answer_without_bucket(operation);
+                self.refuse_missing_bucket(operation);
                 return Ok(Progress::Done(()));
             }
         };
@@ -126,8 +126,8 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress<Receipt>, StepError> {
         self.check_form(stream, directives, operation)?;
-        let publish = self.clear_publish(stream, operation, directives)?;
-        let acknowledgements = self.clear_acknowledgements(operation, directives)?;
+        let publish = self.authorise_publish(stream, operation, directives)?;
+        let acknowledgements = self.authorise_acknowledgements(operation, directives)?;
         done!(self.expire_before_publish(stream, directives)?);
         done!(self.settle_for_capacity(stream)?);
         let results = self.read_results(acknowledgements)?;
@@ -136,7 +136,7 @@ impl Keeper {
         // attempt has made false.
         let id = self.id_of(&publish)?;
         if let Some(id) = id {
-            if let Some(seq) = self.repeated(stream, id, &*operation.permissions)? {
+            if let Some(seq) = self.duplicate_of(stream, id, &*operation.permissions)? {
                 // Another job may have published the same result. This job is finished, too, or it would be redelivered
                 // for ever.
                 self.finish_jobs(&results)?;
@@ -147,15 +147,15 @@ impl Keeper {
         }
         self.check_results(&results)?;
         let prepared = done!(self.prepare(&publish, id, None)?);
-        self.check_capacity_of(&prepared, &results, Ahead::default(), &*operation.permissions)
-            .inspect_err(|_| self.note_without_capacity(stream, prepared.admission.message()))?;
+        self.check_capacity_of(&prepared, &results, BatchPrefix::default(), &*operation.permissions)
+            .inspect_err(|_| self.remember_refused_publish(stream, prepared.admission.message()))?;
 
         // Read all rows first, because the step must not have a cache miss after its first removal.
         if prepared.cancelled.is_some() || !results.is_empty() {
             self.cache.block(stream, self.state(stream)?.last)?;
         }
         if let Some(seq) = prepared.cancelled {
-            self.prepare_further(&results, stream, seq)?;
+            self.prepare_extra_removal(&results, stream, seq)?;
         }
         self.finish_jobs(&results)?;
         if let Some(seq) = prepared.cancelled {
@@ -184,7 +184,7 @@ impl Keeper {
     pub(in crate::keeper) fn prepare(
         &mut self,
         publish: &Publish<'_>,
-        id: Option<Scoped>,
+        id: Option<ScopedId>,
         counter: Option<&Counter>,
     ) -> Result<Progress<Prepared>, StepError> {
         let counter = done!(self.incremented(publish, counter)?);
@@ -198,15 +198,24 @@ impl Keeper {
         let rollup = if due_ns == 0 { rollup } else { Some(Rollup::Subject) };
 
         let mut message = publish.message(self.clock.ns);
-        let is_sum_hidden = counter.is_some() && !publish.is_of_reader();
+        let is_sum_hidden = counter.is_some() && !publish.sender_may_read();
         let blind_shape = if is_sum_hidden { Some(Shape::of(&message)) } else { None };
         if let Some(counter) = &counter {
             counter.write_to(&mut message);
         }
         let ttl = Ttl::read(publish.directives(), Header::Ttl, config)?;
-        let ttl = ttl.map(|ttl| ttl.fit(config, &mut message.headers));
+        let ttl = ttl.map(|ttl| ttl.raise_to_marker_ttl(config, &mut message.headers));
         let admission = self.admit_publish(publish, message)?;
-        Ok(Progress::Done(Prepared { admission, counter, blind_shape, rollup, id, ttl, due_ns, cancelled }))
+        Ok(Progress::Done(Prepared {
+            admission,
+            counter,
+            publisher_shape: blind_shape,
+            rollup,
+            id,
+            ttl,
+            due_ns,
+            cancelled,
+        }))
     }
 
     /// Checks that a prepared message fits into its stream and the quota. `ahead` describes the earlier messages of its
@@ -214,15 +223,15 @@ impl Keeper {
     pub(in crate::keeper) fn check_capacity_of(
         &mut self,
         prepared: &Prepared,
-        results: &Results,
-        ahead: Ahead,
+        results: &AcknowledgedJobs,
+        ahead: BatchPrefix,
         permissions: &dyn Permissions,
     ) -> Result<(), StepError> {
         let stream = prepared.admission.stream();
         let message = prepared.admission.message();
         self.check_writer(stream, message)?;
         let freed = self.capacity_of_jobs(results, stream, message, ahead)?;
-        let shape = prepared.blind_shape.clone().unwrap_or_else(|| Shape::of(message));
+        let shape = prepared.publisher_shape.clone().unwrap_or_else(|| Shape::of(message));
         let reserve_credit_bytes =
             self.check_reserve(stream, prepared.admission.writer(), ahead.bytes + shape.bytes)?;
         let credit_bytes = reserve_credit_bytes.saturating_add(freed.credit_bytes);
@@ -246,7 +255,7 @@ impl Keeper {
         let marks = Entry { is_rollup: *rollup == Some(Rollup::Subject), due_ns: *due_ns, ..Entry::default() };
         let seq = self.append_expiring(admission, marks, prepared.ttl)?;
         if *due_ns != 0 {
-            self.sign_schedule(stream.key(Kind::Schedule, *due_ns, seq), name_of(permissions));
+            self.set_schedule_author(stream.key(Kind::Schedule, *due_ns, seq), name_of(permissions));
         }
         // The replaced messages are deleted by the steps of `settle`. The state only notes that work.
         match rollup {
@@ -265,11 +274,11 @@ impl Keeper {
             self.remember_id(stream, id, seq, admission.message().ns, AccountId::of_sender(permissions));
         }
         if self.has_writers(stream, &admission.message().subject) {
-            self.ledger.introduce(permissions.author().name());
+            self.ledger.record_name(permissions.author().name());
         }
         self.catalog.tenant.published += 1;
         let total = match &prepared.counter {
-            Some(counter) if prepared.blind_shape.is_none() => Some(counter.total()),
+            Some(counter) if prepared.publisher_shape.is_none() => Some(counter.total()),
             _ => None,
         };
         Ok(Receipt { seq, is_duplicate: false, total })
@@ -292,7 +301,7 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<(), StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        if (!config.no_ack || operation.is_of_device())
+        if (!config.no_ack || operation.is_from_mqtt_session())
             && let Some(to) = operation.reply.clone()
         {
             let confirmation = Confirmation {
@@ -317,7 +326,7 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        literal(&operation.subject).ok_or_else(ApiError::wildcard_subject)?;
+        parse_literal_subject(&operation.subject).ok_or_else(ApiError::wildcard_subject)?;
         check_expected_site(&operation.headers, self.sites.own_name())?;
         if config.sealed {
             return Err(ApiError::sealed());

@@ -16,11 +16,11 @@ use glocal_core::time::Time;
 use super::directives::{Directives, Header};
 use super::headers::without;
 use super::room::Allowance;
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::copies::path::{Path, PathVerdict};
 use crate::keeper::gate::{Locked, Stop};
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::limits::OUTBOX_BYTES_MAX;
@@ -114,10 +114,10 @@ impl Keeper {
         let mut message = self.message(id, seq, 1)?;
         let full_name = self.copies_view().full_name(id)?;
         let path = Path::of(message.headers());
-        let has_looped = path.passage(&full_name) != PathVerdict::Open;
-        let path = path.through(&[], full_name);
+        let has_looped = path.verdict(&full_name) != PathVerdict::Open;
+        let path = path.with_origin(&[], full_name);
         // No stream has an empty name, so this checks only the length.
-        let is_too_long = path.passage("") != PathVerdict::Open;
+        let is_too_long = path.verdict("") != PathVerdict::Open;
         if has_looped || is_too_long {
             return Err(ApiError::copy_loop().into());
         }
@@ -129,7 +129,7 @@ impl Keeper {
             ("Nats-Stream", row.config.name.as_str()),
             ("Nats-Subject", message.subject()),
             ("Nats-Sequence", &seq.to_string()),
-            ("Nats-Time-Stamp", &text_of(message.ns())),
+            ("Nats-Time-Stamp", &format_rfc3339(message.ns())),
             ("Nats-Last-Sequence", &previous.to_string()),
             (PATH_HEADER, &path.text()),
         ];
@@ -138,7 +138,7 @@ impl Keeper {
             added.push(("Nats-Msg-Size", size.as_str()));
         }
         // A republished message is a new message, and may lack the payload, so it must not keep the origin header.
-        let headers = rewrite(&without(message.headers(), &[ORIGIN_HEADER]), &added, &[]);
+        let headers = rewrite_headers(&without(message.headers(), &[ORIGIN_HEADER]), &added, &[]);
         if is_headers_only {
             message.drop_payload();
         }
@@ -164,7 +164,7 @@ impl Keeper {
         // Markers and dead letters enter their streams even if the outbox is full, and are never dropped. To keep the
         // outbox bounded, the rate limit is ignored once the outbox reaches twice its size limit.
         let may_wait = self.outbox.bytes - first.bytes() < 2 * self.outbox_bytes_max();
-        match self.release_republished(&first, may_wait) {
+        match self.unlock_republished(&first, may_wait) {
             Ok(answer) => self.output.answers.push(answer),
             Err(Stop::Refused(_)) => self.lost.refused += 1,
             Err(Stop::Waits(until)) => {
@@ -184,7 +184,7 @@ impl Keeper {
         directives: &Directives<'_>,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        if Path::of(&operation.headers).passage(&self.copies_view().full_name(stream)?) != PathVerdict::Open {
+        if Path::of(&operation.headers).verdict(&self.copies_view().full_name(stream)?) != PathVerdict::Open {
             return Err(ApiError::copy_loop().into());
         }
         done!(self.settle_for_capacity(stream)?);
@@ -193,7 +193,7 @@ impl Keeper {
             return Err(ApiError::from(ErrorKind::IncrementWithPayload).into());
         }
         let Operation { subject, mut headers, payload, .. } = operation.clone();
-        let ttl = Ttl::of_copy(directives, config).map(|ttl| ttl.fit(config, &mut headers));
+        let ttl = Ttl::of_replicated(directives, config).map(|ttl| ttl.raise_to_marker_ttl(config, &mut headers));
         let message = Stored { subject, ns: self.clock.ns, headers, payload };
         let admission = self.admit_republished(stream, message, &*operation.permissions)?;
         self.check_capacity(stream, admission.message(), Allowance::default())?;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::home::ACKS_HEADER;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 
-use super::room::{Ahead, Allowance};
+use super::room::{Allowance, BatchPrefix};
 use crate::config::{AckPolicy, limit};
 use crate::keeper::gate::Acknowledgements;
 use crate::keeper::{ConsumerId, Keeper, StepError, StreamId};
@@ -18,7 +18,7 @@ use crate::store::KeyRange;
 
 /// Jobs that a publish finishes.
 #[derive(Debug, Default)]
-pub(in crate::keeper) struct Results {
+pub(in crate::keeper) struct AcknowledgedJobs {
     /// Number of the latest delivery, by consumer and sequence.
     jobs: BTreeMap<(ConsumerId, u64), u64>,
     /// Subject of the first acknowledgement that is stale.
@@ -35,7 +35,7 @@ struct Freed {
     bytes: u64,
 }
 
-impl Results {
+impl AcknowledgedJobs {
     /// Returns true if the publish finishes no job.
     pub(in crate::keeper) fn is_empty(&self) -> bool {
         self.jobs.is_empty()
@@ -48,8 +48,11 @@ impl Results {
 
 impl Keeper {
     /// Returns the jobs of a publish, and reads all rows that [`Self::finish_jobs`] needs. It changes nothing.
-    pub(in crate::keeper) fn read_results(&mut self, acknowledgements: Acknowledgements) -> Result<Results, StepError> {
-        let mut results = Results::default();
+    pub(in crate::keeper) fn read_results(
+        &mut self,
+        acknowledgements: Acknowledgements,
+    ) -> Result<AcknowledgedJobs, StepError> {
+        let mut results = AcknowledgedJobs::default();
         self.add_results(&mut results, acknowledgements)?;
         self.read_jobs(&mut results)?;
         Ok(results)
@@ -58,7 +61,7 @@ impl Keeper {
     /// Adds the jobs of a publish. [`Self::read_jobs`] must follow.
     pub(in crate::keeper) fn add_results(
         &self,
-        results: &mut Results,
+        results: &mut AcknowledgedJobs,
         acknowledgements: Acknowledgements,
     ) -> Result<(), StepError> {
         for subject in acknowledgements.into_subjects() {
@@ -71,7 +74,7 @@ impl Keeper {
         Ok(())
     }
 
-    fn add_result(&self, results: &mut Results, subject: String) -> Result<(), StepError> {
+    fn add_result(&self, results: &mut AcknowledgedJobs, subject: String) -> Result<(), StepError> {
         let delivery = self.catalog.delivery(&subject, &self.sites);
         // With the policy `all`, an acknowledgement can take any number of steps.
         if let Some(delivery) = delivery
@@ -89,7 +92,7 @@ impl Keeper {
 
     /// Reads the rows of all jobs, and records their sizes. The rows are scattered, so all missing rows are requested
     /// in one read.
-    pub(in crate::keeper) fn read_jobs(&mut self, results: &mut Results) -> Result<(), StepError> {
+    pub(in crate::keeper) fn read_jobs(&mut self, results: &mut AcknowledgedJobs) -> Result<(), StepError> {
         if results.is_empty() {
             return Ok(());
         }
@@ -101,7 +104,7 @@ impl Keeper {
             note_missing(self.read_front(stream, &messages), &mut missing)?;
         }
         // Read the range at the front first. Single cached rows would split it into many reads.
-        self.ask_for(&missing)?;
+        self.request_rows(&missing)?;
 
         for &(id, seq) in results.jobs.keys() {
             if note_missing(self.prepare_finish(id, seq), &mut missing)? == Some(true) {
@@ -111,13 +114,13 @@ impl Keeper {
                 freed.bytes += bytes;
             }
         }
-        self.ask_for(&missing)
+        self.request_rows(&missing)
     }
 
     /// Reads the rows needed to remove one more message after the jobs have been removed.
-    pub(in crate::keeper) fn prepare_further(
+    pub(in crate::keeper) fn prepare_extra_removal(
         &mut self,
-        results: &Results,
+        results: &AcknowledgedJobs,
         stream: StreamId,
         seq: u64,
     ) -> Result<(), StepError> {
@@ -140,14 +143,14 @@ impl Keeper {
     }
 
     /// Aborts the step if rows are missing. The read fetches the first range, and the first row of every other range.
-    fn ask_for(&mut self, missing: &[KeyRange]) -> Result<(), StepError> {
+    fn request_rows(&mut self, missing: &[KeyRange]) -> Result<(), StepError> {
         let Some((first, others)) = missing.split_first() else { return Ok(()) };
-        self.cache.want(others.iter().map(|range| range.start));
+        self.cache.prefetch(others.iter().map(|range| range.start));
         Err(StepError::Missing(*first))
     }
 
     /// Refuses the publish if one of its acknowledgements is stale.
-    pub(in crate::keeper) fn check_results(&mut self, results: &Results) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn check_results(&mut self, results: &AcknowledgedJobs) -> Result<(), ApiError> {
         let Some(subject) = &results.stale else { return Ok(()) };
         self.catalog.stale_acknowledgements += 1;
         Err(ApiError::stale_delivery(subject))
@@ -157,10 +160,10 @@ impl Keeper {
     /// drain a queue that fills its quota.
     pub(in crate::keeper) fn capacity_of_jobs(
         &self,
-        results: &Results,
+        results: &AcknowledgedJobs,
         stream: StreamId,
         message: &Stored,
-        ahead: Ahead,
+        ahead: BatchPrefix,
     ) -> Result<Allowance, ApiError> {
         let counts_bytes = limit(self.catalog.stream(stream)?.row.config.max_bytes).is_some();
         let frees_enough = |freed: &Freed| {
@@ -172,10 +175,10 @@ impl Keeper {
     }
 
     /// Finishes the jobs whose deliveries are the latest ones.
-    pub(in crate::keeper) fn finish_jobs(&mut self, results: &Results) -> Result<(), StepError> {
+    pub(in crate::keeper) fn finish_jobs(&mut self, results: &AcknowledgedJobs) -> Result<(), StepError> {
         for (&(id, seq), &number) in &results.jobs {
             self.catalog.consumer_mut(id)?.used_at = self.now;
-            self.consumers().count_done(id, seq, number)?;
+            self.consumers().finish_and_count(id, seq, number)?;
         }
         Ok(())
     }

@@ -25,12 +25,12 @@ pub(in crate::keeper) struct Allowance {
     /// True if the message deletes the others of its subject, so that it fits into a full subject.
     pub(in crate::keeper) is_rollup: bool,
     /// Earlier messages of the same atomic batch. They are not stored yet, but already count towards the limits.
-    pub(in crate::keeper) ahead: Ahead,
+    pub(in crate::keeper) ahead: BatchPrefix,
 }
 
 /// Totals of the earlier messages of an atomic batch, see [`Allowance::ahead`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::keeper) struct Ahead {
+pub(in crate::keeper) struct BatchPrefix {
     pub(in crate::keeper) messages: u64,
     pub(in crate::keeper) bytes: u64,
     /// Number of these messages that have the same subject as the new message.
@@ -280,7 +280,7 @@ impl Keeper {
     /// Returns true if a limit of the stream deletes an older message for this one.
     fn displaces(&self, stream_id: StreamId, message: &Shape) -> Result<bool, StepError> {
         let stream = self.catalog.stream(stream_id)?;
-        Ok(stream.is_over(1, message.bytes) || self.is_subject_full(stream_id, &message.subject, 0)?)
+        Ok(stream.exceeds_limits(1, message.bytes) || self.is_subject_full(stream_id, &message.subject, 0)?)
     }
 
     /// Returns the error for a publish above the quota. It names the largest stream if the agent may request that

@@ -14,12 +14,12 @@ use jiff::tz::TimeZone;
 use super::directives::{Directives, Header};
 use super::room::Allowance;
 use crate::clock;
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 use crate::cron::{Cron, zone_named};
 use crate::keeper::bounds::budget::{Amount, Work};
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::gate::{Admission, Locked, Publish};
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
 use crate::key::{Key, Kind};
 use crate::limits::STREAM_RETRY_MS;
@@ -29,11 +29,11 @@ use crate::rows::{Entry, Stored};
 const SCHEDULE_PERIOD_NS_MIN: u64 = 1_000_000_000;
 
 /// Prefixes of the headers that are removed from the published copy.
-const DROPPED: [&str; 6] =
+const DROPPED_PREFIXES: [&str; 6] =
     ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup", ORIGIN_HEADER];
 
 /// First byte of the row of a schedule. The name of its publisher follows, except in rows of releases up to 0.6.0.
-const PUBLISHES: u8 = 0;
+const SCHEDULE_TAG: u8 = 0;
 
 /// Value of `Nats-Schedule`. Times are in nanoseconds.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Keeper {
             return Ok(0);
         }
         let config = &self.catalog.stream(stream)?.row.config;
-        if !config.takes_schedules() {
+        if !config.accepts_schedules() {
             return Err(ApiError::no_schedules().into());
         }
         // An index entry has only one due time, so a message cannot have both a schedule and a TTL.
@@ -64,7 +64,10 @@ impl Keeper {
             |error: ApiError| if error.is(ErrorKind::InvalidTtl) { ApiError::schedule_ttl() } else { error };
         Ttl::read(directives, Header::ScheduleTtl, config).map_err(as_schedule_error)?;
         let pattern = Pattern::of(directives)?;
-        let target = directives.text(Header::ScheduleTarget).and_then(literal).ok_or_else(ApiError::schedule_target)?;
+        let target = directives
+            .text(Header::ScheduleTarget)
+            .and_then(parse_literal_subject)
+            .ok_or_else(ApiError::schedule_target)?;
         // A copy under the schedule's own subject would hide the schedule. The copy is stored in the same stream.
         if *target.as_str() == **publish.subject() || self.stream_for(target.as_str()) != Some(stream) {
             return Err(ApiError::schedule_target().into());
@@ -96,7 +99,7 @@ impl Keeper {
         let is_stored = |target: &RawName<'_>| {
             self.catalog.stream(stream).is_ok_and(|stream| stream.subjects().iter().any(|one| one.matches(*target)))
         };
-        let target = directives.text(Header::ScheduleTarget).and_then(literal);
+        let target = directives.text(Header::ScheduleTarget).and_then(parse_literal_subject);
         target.filter(is_stored).ok_or_else(ApiError::schedule_target)?;
         Ttl::read(directives, Header::ScheduleTtl, &self.catalog.stream(stream)?.row.config)?;
         self.due_ns(&pattern, ns.min(self.clock.ns), self.clock.ns).ok_or_else(ApiError::schedule_pattern)
@@ -129,7 +132,7 @@ impl Keeper {
         let directives = publish.directives();
         let subject = match (directives.text(Header::ScheduleNext), directives.text(Header::Scheduler)) {
             (None, None) => return Ok(Progress::Done(None)),
-            (Some("purge"), Some(subject)) if *subject != **publish.subject() => literal(subject),
+            (Some("purge"), Some(subject)) if *subject != **publish.subject() => parse_literal_subject(subject),
             _ => None,
         };
         let subject = subject.ok_or_else(ApiError::scheduler)?;
@@ -189,7 +192,8 @@ impl Keeper {
         let Some(target) = directives.text(Header::ScheduleTarget) else { return self.drop_schedule(key, entry) };
         let mut headers = headers_of_copy(&block, &entry.subject, &directives, next_ns);
         let config = &self.catalog.stream(stream)?.row.config;
-        let ttl = Ttl::read(&directives, Header::ScheduleTtl, config)?.map(|ttl| ttl.fit(config, &mut headers));
+        let ttl = Ttl::read(&directives, Header::ScheduleTtl, config)?
+            .map(|ttl| ttl.raise_to_marker_ttl(config, &mut headers));
 
         let author = self.author_of(key)?;
         let admitted = self.admit_scheduled(stream, message, author.as_deref(), target, headers, next_ns.is_some());
@@ -229,13 +233,13 @@ impl Keeper {
     }
 
     /// Notes the publisher of a new schedule in its row.
-    pub(in crate::keeper) fn sign_schedule(&mut self, key: Key, author: &str) {
-        self.cache.put(key, Some([&[PUBLISHES], author.as_bytes()].concat()));
+    pub(in crate::keeper) fn set_schedule_author(&mut self, key: Key, author: &str) {
+        self.cache.put(key, Some([&[SCHEDULE_TAG], author.as_bytes()].concat()));
     }
 
     /// Returns the publisher of a schedule, if its row has one.
     pub(super) fn author_of(&self, key: Key) -> Result<Option<String>, StepError> {
-        let name = self.cache.value(key, key.next())?.and_then(|value| value.strip_prefix(&[PUBLISHES]));
+        let name = self.cache.value(key, key.next())?.and_then(|value| value.strip_prefix(&[SCHEDULE_TAG]));
         Ok(name.filter(|name| !name.is_empty()).map(|name| String::from_utf8_lossy(name).into_owned()))
     }
 
@@ -245,7 +249,7 @@ impl Keeper {
         let moved = Key { a: entry.due_ns, ..key };
         self.cache.put(key, None);
         self.index(StreamId::of(key), entry)?;
-        self.sign_schedule(moved, author.as_deref().unwrap_or_default());
+        self.set_schedule_author(moved, author.as_deref().unwrap_or_default());
         Ok(())
     }
 
@@ -258,12 +262,12 @@ impl Keeper {
 
 /// Returns the headers of the message that the schedule under `subject` publishes.
 fn headers_of_copy(block: &[u8], subject: &str, directives: &Directives<'_>, next_ns: Option<u64>) -> Bytes {
-    let next = next_ns.map_or_else(|| "purge".to_owned(), clock::text_of);
+    let next = next_ns.map_or_else(|| "purge".to_owned(), clock::format_rfc3339);
     let mut added = vec![(Header::Scheduler.name(), subject), (Header::ScheduleNext.name(), &next)];
     if let Some(ttl) = directives.text(Header::ScheduleTtl) {
         added.push((Header::Ttl.name(), ttl));
     }
-    rewrite(block, &added, &DROPPED)
+    rewrite_headers(block, &added, &DROPPED_PREFIXES)
 }
 
 impl Pattern {

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::directives::{Directives, Header};
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::config::read_json;
 use crate::keeper::reading::search::{Search, optional_filter};
 use crate::keeper::requests::answers::merged;
@@ -104,8 +104,8 @@ impl Keeper {
             "subject": &*entry.subject,
             "schedule": directives.text(Header::Schedule),
             "target": directives.text(Header::ScheduleTarget),
-            "created": text_of(message.ns),
-            "next": text_of(entry.due_ns),
+            "created": format_rfc3339(message.ns),
+            "next": format_rfc3339(entry.due_ns),
             "author": author,
         })))
     }

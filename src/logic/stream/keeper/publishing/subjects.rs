@@ -9,14 +9,14 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 
 use super::messages::DeletedBy;
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 use crate::keeper::{Cache, Catalog, Keeper, Progress, StepError, StreamId, done};
 use crate::key::{Key, Kind};
 use crate::limits::UNSUMMARIZED_MESSAGES_MAX;
 use crate::rows::{Entry, SubjectRow};
 
 /// Number of sequences in the row of a subject. Older messages are found in the index.
-const NEWEST: usize = 64;
+const NEWEST_SEQUENCES_MAX: usize = 64;
 
 impl SubjectRow {
     /// Counts a message that is newer than all others.
@@ -28,7 +28,7 @@ impl SubjectRow {
         // Only a forged row names later sequences. The encoding needs them in order.
         self.newest.truncate(self.newest.partition_point(|other| *other < seq));
         self.newest.push(seq);
-        self.newest.drain(..self.newest.len().saturating_sub(NEWEST));
+        self.newest.drain(..self.newest.len().saturating_sub(NEWEST_SEQUENCES_MAX));
     }
 }
 
@@ -135,7 +135,7 @@ impl Keeper {
     ) -> Result<Progress<Option<u64>>, StepError> {
         // The remaining space of a full disk is reserved for acknowledgements and deletions, not for new rows.
         let wants_rows = is_frequent && !self.is_full;
-        if literal(filter).is_some() && (wants_rows || self.state(stream)?.unrecorded != 0) {
+        if parse_literal_subject(filter).is_some() && (wants_rows || self.state(stream)?.unrecorded != 0) {
             done!(self.record_next(stream)?);
             let row = self.subject(stream, filter)?;
             // If all the newest messages were deleted, only the index has the older ones.

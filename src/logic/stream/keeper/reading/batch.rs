@@ -75,7 +75,7 @@ impl Keeper {
     ) -> Result<Progress, StepError> {
         let stream = self.catalog.stream_id(name)?;
         let job = self.job();
-        job.turn_to(Owner::Stream(stream));
+        job.set_search_owner(Owner::Stream(stream));
         job.may_step_aside = true;
         let mut batch = match job.take_state::<BatchGet>() {
             Some(batch) => batch,
@@ -266,7 +266,7 @@ impl Keeper {
                 Err(error) => {
                     // Read the remaining messages together with this one.
                     let later = sequences.iter().take(batch.messages_max).skip(index + 1);
-                    self.cache.want(later.map(|seq| stream.key(Kind::Message, *seq, 0)));
+                    self.cache.prefetch(later.map(|seq| stream.key(Kind::Message, *seq, 0)));
                     return Err(error);
                 }
                 Ok(message) => message,

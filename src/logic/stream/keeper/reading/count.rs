@@ -8,7 +8,7 @@ use glocal_core::name::RawFilter;
 
 use super::spans::Spans;
 use super::walk::{Matched, Walk};
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 use crate::keeper::state::catalog::matches;
 use crate::keeper::{Cache, Keeper, Progress, StepError, StreamId, done};
 use crate::rows::{Entry, Pending};
@@ -30,7 +30,7 @@ impl Count {
         Self { stream, filters: filters.into(), from, next: from, matching: 0, first: None }
     }
 
-    fn is_of(&self, stream: StreamId, filters: &[RawFilter]) -> bool {
+    fn has_selection(&self, stream: StreamId, filters: &[RawFilter]) -> bool {
         self.stream == stream && *self.filters == *filters
     }
 
@@ -102,7 +102,7 @@ impl Keeper {
         let job = self.job.get_or_insert_default();
         // The consumer may have moved since the last step. The old count helps only if it covers the new position.
         let count = match job.count.take() {
-            Some(count) if count.is_of(stream, filters) && (count.from..count.next).contains(&from) => count,
+            Some(count) if count.has_selection(stream, filters) && (count.from..count.next).contains(&from) => count,
             _ => Count::new(stream, filters, from),
         };
         let count = job.count.insert(count);
@@ -124,7 +124,9 @@ impl Keeper {
             _ if looked >= state.last => return Ok(Some(Pending::default())),
             [] if looked < state.first => return Ok(Some(Pending { messages: state.messages, from: 0 })),
             [] if !has_gaps => return Ok(Some(Pending { messages: state.last - looked, from: 0 })),
-            [filter] if state.unrecorded > state.last && literal(filter.as_str()).is_some() => filter.as_str(),
+            [filter] if state.unrecorded > state.last && parse_literal_subject(filter.as_str()).is_some() => {
+                filter.as_str()
+            }
             _ => return Ok(None),
         };
         let row = match self.subject(stream, subject) {

@@ -11,9 +11,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::search::optional_filter;
-use crate::clock::{self, text_of};
+use crate::clock::{self, format_rfc3339};
 use crate::config::read_json;
-use crate::keeper::requests::answers::{merged, rewrite};
+use crate::keeper::requests::answers::{merged, rewrite_headers};
 use crate::keeper::{Address, Answer, Keeper, Operation, Owner, Progress, StepError, done};
 use crate::rows::Stored;
 
@@ -66,11 +66,11 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
         let query: GetRequest = read_json(&operation.payload)?;
-        let (seq, mut message) = done!(self.choose(name, &query, operation)?);
+        let (seq, mut message) = done!(self.select_message(name, &query, operation)?);
         let mut bytes_left = None;
         if let Some(from) = query.glocal_from_byte {
             // Half of the payload limit leaves space for base64 and the JSON around it.
-            bytes_left = Some(cut(&mut message, from, self.quota.payload_bytes as usize / 2));
+            bytes_left = Some(trim_to_part(&mut message, from, self.quota.payload_bytes as usize / 2));
         }
 
         // Base64 encodes three bytes as four.
@@ -81,7 +81,7 @@ impl Keeper {
         let is_last_part = bytes_left.is_none_or(|left| left == 0);
         self.fetched.add(Volume { messages: is_last_part.into(), ..Volume::of(&message.payload) });
         let encoded = |bytes: &[u8]| if bytes.is_empty() { None } else { Some(STANDARD.encode(bytes)) };
-        let metadata = json!({ "subject": &*message.subject, "seq": seq, "time": text_of(message.ns) });
+        let metadata = json!({ "subject": &*message.subject, "seq": seq, "time": format_rfc3339(message.ns) });
         let contents = json!({
             "data": encoded(&message.payload),
             "hdrs": encoded(&message.headers),
@@ -118,7 +118,7 @@ impl Keeper {
             return self.get_batch(name, &query, to, operation);
         }
 
-        let (seq, message) = done!(self.choose(name, &query, operation)?);
+        let (seq, message) = done!(self.select_message(name, &query, operation)?);
         let answer = self.direct_answer(name, &query, to, seq, message, None)?;
         self.output.answers.push(answer);
         Ok(Progress::Done(()))
@@ -135,7 +135,7 @@ impl Keeper {
         position: Option<BatchPosition>,
     ) -> Result<Answer, ApiError> {
         let seq = seq.to_string();
-        let time = text_of(message.ns);
+        let time = format_rfc3339(message.ns);
         let mut added = vec![
             ("Nats-Stream", name),
             ("Nats-Subject", &message.subject),
@@ -148,7 +148,7 @@ impl Keeper {
         }
         // Without headers, the messages of several subjects could not be told apart.
         let omits_headers = query.no_hdr && query.multi_last.is_empty();
-        let headers = if omits_headers { Bytes::new() } else { rewrite(&message.headers, &added, &[]) };
+        let headers = if omits_headers { Bytes::new() } else { rewrite_headers(&message.headers, &added, &[]) };
         if headers.len() + message.payload.len() > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large());
         }
@@ -157,7 +157,7 @@ impl Keeper {
     }
 
     /// Finds a message that the sender of a request may read.
-    fn choose(
+    fn select_message(
         &mut self,
         name: &str,
         query: &GetRequest,
@@ -168,7 +168,7 @@ impl Keeper {
             return Err(ApiError::several_messages().into());
         }
         let job = self.job();
-        job.turn_to(Owner::Stream(stream));
+        job.set_search_owner(Owner::Stream(stream));
         job.may_step_aside = true;
 
         // A malformed filter finds nothing, or is refused below.
@@ -217,7 +217,7 @@ pub(in crate::keeper) fn time_ns(text: Option<&str>) -> Result<Option<u64>, ApiE
 
 /// Trims a message's headers and payload to at most `bytes_max` bytes, starting at the offset `from`. Returns the
 /// number of bytes after that part.
-fn cut(message: &mut Stored, mut from: usize, mut bytes_max: usize) -> usize {
+fn trim_to_part(message: &mut Stored, mut from: usize, mut bytes_max: usize) -> usize {
     let mut left = 0;
     for part in [&mut message.headers, &mut message.payload] {
         let skipped = part.split_to(from.min(part.len()));

@@ -12,7 +12,7 @@ use glocal_core::name::RawFilter;
 
 use super::spans::Spans;
 use super::walk::{Matched, Walk};
-use crate::config::{DeliverPolicy, literal};
+use crate::config::{DeliverPolicy, parse_literal_subject};
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::publishing::subjects::{subject_key, subject_row};
 use crate::keeper::state::catalog::Hash;
@@ -21,7 +21,7 @@ use crate::limits::{CONFIG_FILTERS_MAX, ROWS_AHEAD_MAX};
 use crate::rows::Entry;
 
 /// Estimated memory of one subject during a scan, in bytes.
-const SCANNED_BYTES: u64 = 80;
+const SUBJECT_BYTES: u64 = 80;
 /// Number of subject rows that one step decodes.
 const STEP_ROWS: usize = 64;
 
@@ -108,7 +108,7 @@ impl Latest {
             let row = subject_row(catalog, cache, self.stream, filter.as_str()).inspect_err(|_| {
                 // Request the next rows together with the missing one, to save round trips to the store.
                 let later = unread.clone().take(ROWS_AHEAD_MAX);
-                cache.want(later.map(|filter| subject_key(catalog, self.stream, filter.as_str())));
+                cache.prefetch(later.map(|filter| subject_key(catalog, self.stream, filter.as_str())));
             })?;
             cache.visit(CANDIDATE_VISITS + row.newest.len() / SEQUENCES_PER_VISIT);
             self.unread -= 1;
@@ -137,13 +137,13 @@ impl Latest {
     }
 
     fn bytes(&self) -> u64 {
-        self.sequences.len() as u64 * SCANNED_BYTES
+        self.sequences.len() as u64 * SUBJECT_BYTES
     }
 }
 
 /// Returns true if there are filters, and none has a wildcard.
 pub(in crate::keeper) fn are_literal(filters: &[RawFilter]) -> bool {
-    !filters.is_empty() && filters.iter().all(|filter| literal(filter.as_str()).is_some())
+    !filters.is_empty() && filters.iter().all(|filter| parse_literal_subject(filter.as_str()).is_some())
 }
 
 impl Consumer {
@@ -207,11 +207,11 @@ impl Keeper {
 
     /// Runs one step of the rescan that restores a consumer's chosen sequences. If another consumer's rescan is
     /// running, that rescan is completed first.
-    pub(in crate::keeper) fn choose_again(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
+    pub(in crate::keeper) fn rescan_chosen(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         if !self.catalog.consumer(id)?.chosen.is_unknown {
             return Ok(Progress::Done(()));
         }
-        self.drop_useless_rescan();
+        self.cancel_stale_rescan();
         let consumer = self.catalog.consumer(id)?;
         let unrecorded = self.state(id.stream)?.unrecorded;
         let mut rescan = self.rescan.take().unwrap_or_else(|| {
@@ -251,11 +251,11 @@ impl Keeper {
         if self.catalog.consumer(id)?.chosen.is_unknown {
             self.job().may_step_aside = true;
         }
-        self.choose_again(id)
+        self.rescan_chosen(id)
     }
 
     /// Cancels the rescan if its consumer was deleted, was repositioned or has new filters.
-    pub(in crate::keeper) fn drop_useless_rescan(&mut self) {
+    pub(in crate::keeper) fn cancel_stale_rescan(&mut self) {
         self.rescan.take_if(|rescan| {
             let Ok(consumer) = self.catalog.consumer(rescan.consumer) else { return true };
             !consumer.chosen.is_unknown || !Arc::ptr_eq(&consumer.filters, &rescan.latest.filters)
@@ -263,7 +263,7 @@ impl Keeper {
     }
 
     /// Removes a deleted message from the scans of its stream. `None` stands for all messages.
-    pub(in crate::keeper) fn unchoose(&mut self, stream: StreamId, deleted: Option<&Entry>) {
+    pub(in crate::keeper) fn remove_from_scans(&mut self, stream: StreamId, deleted: Option<&Entry>) {
         let of_requests = self.aside.jobs_mut().filter_map(|job| job.latest.as_mut());
         let of_consumer = self.rescan.as_mut().map(|rescan| &mut rescan.latest);
         for latest in of_requests.chain(of_consumer).filter(|latest| latest.stream == stream) {

@@ -33,7 +33,7 @@ impl Keeper {
         seq: u64,
     ) -> Result<Progress, StepError> {
         let is_expired = self.is_expired(stream, seq);
-        self.work_if(stream, is_expired)
+        self.maintain_if(stream, is_expired)
     }
 
     /// Delays a request until its stream has deleted the expired messages. `request` is the subject after `$JS.API.`.
@@ -44,7 +44,7 @@ impl Keeper {
             ["DIRECT", "GET", name, _] | ["STREAM", "MSG", "GET", name] => (name, None),
             // A watcher waits for as many messages as the response reports as pending, so that number must be exact.
             // Work queues are excluded, because the update of their consumers cannot yield to other operations.
-            ["CONSUMER", "CREATE", name, _] | ["CONSUMER", "DURABLE", "CREATE", name] if !self.is_queue(name) => {
+            ["CONSUMER", "CREATE", name, _] | ["CONSUMER", "DURABLE", "CREATE", name] if !self.is_work_queue(name) => {
                 (name, None)
             }
             // Clients send this request before any other, so the wait is limited. The response then counts the messages
@@ -58,7 +58,7 @@ impl Keeper {
         Ok(progress)
     }
 
-    fn is_queue(&self, name: &str) -> bool {
+    fn is_work_queue(&self, name: &str) -> bool {
         let stream = self.catalog.stream_id(name).and_then(|id| self.catalog.stream(id));
         stream.is_ok_and(|stream| stream.row.config.retention == Retention::WorkQueue)
     }
@@ -83,8 +83,8 @@ impl Keeper {
         };
         self.job().expiry = Expiry::Awaited { until_ns, began };
         if wait_ms_max.is_none_or(|millis| self.now < began.plus_millis(millis)) {
-            let is_overdue = self.is_overdue(stream, until_ns);
-            done!(self.work_if(stream, is_overdue)?);
+            let is_overdue = self.may_have_expired(stream, until_ns);
+            done!(self.maintain_if(stream, is_overdue)?);
         }
         self.job().expiry = Expiry::Passed;
         Ok(Progress::Done(()))
@@ -92,7 +92,7 @@ impl Keeper {
 
     /// Runs one step of a stream's maintenance if `is_needed` is true. Refusals are ignored, so that a damaged row does
     /// not block readers.
-    fn work_if(&mut self, stream: StreamId, is_needed: Result<bool, StepError>) -> Result<Progress, StepError> {
+    fn maintain_if(&mut self, stream: StreamId, is_needed: Result<bool, StepError>) -> Result<Progress, StepError> {
         let result = match is_needed {
             Ok(true) => self.maintain_stream(stream),
             Ok(false) => return Ok(Progress::Done(())),
@@ -106,7 +106,7 @@ impl Keeper {
     }
 
     /// Returns true if a stream may contain a message that had expired at the time `ns`.
-    fn is_overdue(&self, stream_id: StreamId, ns: u64) -> Result<bool, StepError> {
+    fn may_have_expired(&self, stream_id: StreamId, ns: u64) -> Result<bool, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let has_ttls = stream.row.config.allow_msg_ttl && !stream.row.config.sealed;
         // `schedule_ns` is the stream's earliest deadline, or 0 if it has none.
@@ -118,14 +118,14 @@ impl Keeper {
 
     fn is_expired(&self, stream: StreamId, seq: u64) -> Result<bool, StepError> {
         // Fast path: this check almost never needs a row.
-        if !self.is_overdue(stream, self.clock.ns)? {
+        if !self.may_have_expired(stream, self.clock.ns)? {
             return Ok(false);
         }
         let stored = self.catalog.stream(stream)?;
         let now_ns = stored.aging_ns(&self.clock);
         let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
         let max_age = stored.row.config.max_age;
-        let age_ns = now_ns.saturating_sub(stored.born_ns(&self.clock, entry.ns));
+        let age_ns = now_ns.saturating_sub(stored.age_start_ns(&self.clock, entry.ns));
         // A `max_age` or `due_ns` of 0 means that there is no such limit.
         let is_too_old = max_age != 0 && entry.due_ns != NEVER_NS && age_ns >= max_age;
         let is_past_ttl = (1..=now_ns).contains(&entry.due_ns);

@@ -16,7 +16,7 @@ use crate::rows::{Entry, INDEX_BLOCK};
 /// Number of comparisons in one step of a search.
 pub(in crate::keeper) const STEP_COMPARISONS: usize = 1024;
 /// Number of sequences at the end of a stream that [`Keeper::find_last`] searches first.
-const FIRST_PART: u64 = 16;
+const FIRST_PART_SEQUENCES: u64 = 16;
 
 /// Factor by which [`Keeper::find_last`] enlarges the searched part after a part without a match.
 const PART_GROWTH: u64 = 16;
@@ -27,7 +27,7 @@ pub(in crate::keeper) struct Search {
     next: u64,
     /// Last sequence of the stream when the search began. Later messages are ignored.
     pub(in crate::keeper) last: u64,
-    is_over: bool,
+    is_finished: bool,
     /// First sequence of the part that [`Keeper::find_last`] searches now.
     part_from: u64,
     /// Result of a search for one message. The fields below collect the results of the callers' visitors.
@@ -66,9 +66,9 @@ impl Keeper {
         let spans = self.spans(stream)?;
         let job = self.job.get_or_insert_default();
         let search = job.next_search(|| Search { next: from, last, ..Search::default() })?;
-        if !search.is_over {
+        if !search.is_finished {
             done!(search.follow(Walk::new(spans, filters, search.last).since(from_ns), &mut self.cache, visit)?);
-            search.is_over = true;
+            search.is_finished = true;
         }
         Ok(Progress::Done(search))
     }
@@ -101,10 +101,10 @@ impl Keeper {
         let state = self.state(stream)?;
         let spans = self.spans(stream)?;
         let job = self.job.get_or_insert_default();
-        let from = state.last.saturating_sub(FIRST_PART);
+        let from = state.last.saturating_sub(FIRST_PART_SEQUENCES);
         let search =
             job.next_search(|| Search { next: from, part_from: from, last: state.last, ..Search::default() })?;
-        if search.is_over {
+        if search.is_finished {
             return Ok(Progress::Done(search.found));
         }
 
@@ -121,7 +121,7 @@ impl Keeper {
         }
         let floor = search.found.map_or(state.first, |found| found + 1);
         if floor > search.last {
-            search.is_over = true;
+            search.is_finished = true;
             return Ok(Progress::Done(search.found));
         }
 

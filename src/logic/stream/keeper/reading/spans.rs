@@ -47,18 +47,18 @@ impl Spans {
     }
 
     /// Returns the first span that no deletion at the front has reached.
-    const fn after_front(&self) -> u64 {
+    const fn first_intact_span(&self) -> u64 {
         self.first / SPAN + 1
     }
 
     /// Returns true if the counts in the summary of a span are exact, provided that it has one.
-    pub(in crate::keeper) fn is_counted(&self, span: u64) -> bool {
-        (self.counted_from.max(self.after_front())..self.end).contains(&span)
+    pub(in crate::keeper) fn has_exact_counts(&self, span: u64) -> bool {
+        (self.counted_from.max(self.first_intact_span())..self.end).contains(&span)
     }
 
     /// Writes the summary of a full span. Returns false if the span gets no summary.
     pub(in crate::keeper) fn summarize(&self, cache: &mut Cache, span: u64) -> Result<bool, StepError> {
-        if !self.may_write || span < self.after_front() {
+        if !self.may_write || span < self.first_intact_span() {
             return Ok(false);
         }
         let last = (span + 1) * SPAN - 1;
@@ -112,7 +112,7 @@ impl Keeper {
             return Ok(false);
         }
         let spans = self.spans(stream)?;
-        let next = spans.end.max(spans.after_front());
+        let next = spans.end.max(spans.first_intact_span());
         let filled = (state.last + 1) / SPAN;
         if next >= filled {
             return Ok(false);
@@ -135,7 +135,7 @@ impl Keeper {
         let span = seq / SPAN;
         let key = spans.key(span);
         if spans.is_log
-            && spans.is_counted(span)
+            && spans.has_exact_counts(span)
             && let Err(missing @ StepError::Missing(_)) = self.cache.value(key, key.next())
         {
             return Err(missing);
@@ -152,7 +152,7 @@ impl Keeper {
             return Ok(());
         }
 
-        if spans.is_counted(span) {
+        if spans.has_exact_counts(span) {
             if spans.is_log {
                 self.lower_counts(key, entry);
                 return Ok(());
@@ -170,7 +170,7 @@ impl Keeper {
     fn lower_counts(&mut self, key: Key, entry: &Entry) {
         let value = match self.cache.value(key, key.next()) {
             Ok(None) => return,
-            Ok(Some(value)) => summary::without(value, &entry.subject),
+            Ok(Some(value)) => summary::without_message(value, &entry.subject),
             Err(_) => None,
         };
         self.cache.cost += value.as_ref().map_or(0, Vec::len) as u64 / READ_BYTES_PER_COST;

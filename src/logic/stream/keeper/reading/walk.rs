@@ -37,7 +37,7 @@ pub(in crate::keeper) struct Walk<'f> {
     /// Messages that were stored before this time do not match.
     from_ns: u64,
     /// True if the visitor wants [`Matched::Span`].
-    counts: bool,
+    reports_spans: bool,
 }
 
 /// Next move of a walk.
@@ -51,7 +51,7 @@ enum Move {
 
 impl<'f> Walk<'f> {
     pub(in crate::keeper) const fn new(spans: Spans, filters: &'f [RawFilter], last: u64) -> Self {
-        Self { spans, filters, last, from_ns: 0, counts: false }
+        Self { spans, filters, last, from_ns: 0, reports_spans: false }
     }
 
     /// Excludes the messages that were stored before `from_ns`.
@@ -61,7 +61,7 @@ impl<'f> Walk<'f> {
 
     /// Makes the walk report whole spans whose counts are exact. The filters must not overlap.
     pub(in crate::keeper) const fn counting(self) -> Self {
-        Self { counts: true, ..self }
+        Self { reports_spans: true, ..self }
     }
 
     /// Moves a cursor to the next match, and returns it.
@@ -126,7 +126,7 @@ impl<'f> Walk<'f> {
             return Ok(Move::To(self.spans.first));
         }
         let span = from / SPAN;
-        let needs_all = self.filters.is_empty() && self.from_ns == 0 && !self.counts;
+        let needs_all = self.filters.is_empty() && self.from_ns == 0 && !self.reports_spans;
         if needs_all || span >= self.spans.end {
             return Ok(Move::Scan(self.last));
         }
@@ -152,7 +152,7 @@ impl<'f> Walk<'f> {
         let visited = self.filters.len().max(1) * (summary.group_count + bytes / SEARCHED_BYTES_PER_VISIT);
         cache.visit(1 + visited);
 
-        let is_exact = self.counts && self.spans.is_counted(span) && span_last <= self.last;
+        let is_exact = self.reports_spans && self.spans.has_exact_counts(span) && span_last <= self.last;
         let skips_span = match count {
             Some(0) => true,
             Some(count) if is_exact => visitor(Matched::Span(count)),

@@ -12,7 +12,7 @@ use glocal_core::jetstream::ApiError;
 use serde_json::{Value, json};
 
 use super::answers::merged;
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::keeper::gate::Admission;
 use crate::keeper::publishing::room::Allowance;
 use crate::keeper::state::audit::Findings;
@@ -78,7 +78,7 @@ pub(in crate::keeper) enum Action {
 
 impl Action {
     /// Returns the token in the subject, and the word in the payload.
-    const fn words(self) -> (&'static str, &'static str) {
+    const fn token_and_verb(self) -> (&'static str, &'static str) {
         match self {
             Self::Created => ("CREATED", "create"),
             Self::Updated => ("UPDATED", "modify"),
@@ -127,7 +127,7 @@ impl Keeper {
         let body = json!({
             "type": format!("io.nats.jetstream.advisory.v1.{kind}"),
             "id": format!("{}-{kind}", open.delivery),
-            "timestamp": text_of(self.clock.ns),
+            "timestamp": format_rfc3339(self.clock.ns),
             "stream": stream,
             "consumer": consumer,
             "stream_seq": seq,
@@ -140,12 +140,12 @@ impl Keeper {
     }
 
     pub(in crate::keeper) fn advise_stream(&mut self, id: StreamId, action: Action) -> Result<(), ApiError> {
-        let (token, word) = action.words();
+        let (token, word) = action.token_and_verb();
         self.advise_about_stream(id, token, "stream_action", json!({ "action": word }))
     }
 
     pub(in crate::keeper) fn advise_consumer(&mut self, id: ConsumerId, action: Action) -> Result<(), ApiError> {
-        let (token, word) = action.words();
+        let (token, word) = action.token_and_verb();
         self.advise_about_consumer(id, token, "consumer_action", json!({ "action": word }))
     }
 
@@ -184,7 +184,7 @@ impl Keeper {
         let body = json!({
             "type": format!("io.nats.jetstream.advisory.v1.{kind}"),
             "id": format!("{:016x}", id.high),
-            "timestamp": text_of(self.clock.ns),
+            "timestamp": format_rfc3339(self.clock.ns),
             "stream": row.config.name,
         });
         self.send_advisory(name, &merged(merged(body, details), json!({ "domain": self.site() })), None);

@@ -128,7 +128,7 @@ impl Keeper {
 
         let stream = match self.confirming_stream(&operation.subject) {
             Some(name) => name,
-            None if operation.is_of_device() => "",
+            None if operation.is_from_mqtt_session() => "",
             None => return None,
         };
         operation.refusal(error, stream)
@@ -184,7 +184,7 @@ pub(in crate::keeper) fn merged(mut object: Value, more: Value) -> Value {
 
 /// Returns a header block that starts with the headers in `added`. An existing header is omitted if `added` has its
 /// name, if its name starts with a prefix in `dropped`, or if the block would be too large.
-pub(in crate::keeper) fn rewrite(block: &[u8], added: &[(&str, &str)], dropped: &[&str]) -> Bytes {
+pub(in crate::keeper) fn rewrite_headers(block: &[u8], added: &[(&str, &str)], dropped: &[&str]) -> Bytes {
     const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
     const BLOCK_END: &[u8] = b"\r\n";
 
@@ -230,7 +230,7 @@ pub(in crate::keeper) fn rewrite(block: &[u8], added: &[(&str, &str)], dropped: 
 
 /// Returns the header lines that identify a replicated message: its origin and its path.
 fn origin_lines(block: &[u8]) -> Option<String> {
-    let stamp = Stamp::of(block)?;
-    let (_, path) = origin::lines(block).find(|(name, _)| *name == PATH_HEADER)?;
+    let stamp = Stamp::from_block(block)?;
+    let (_, path) = origin::glocal_headers(block).find(|(name, _)| *name == PATH_HEADER)?;
     Some(format!("{ORIGIN_HEADER}: {stamp}\r\n{PATH_HEADER}: {path}\r\n"))
 }

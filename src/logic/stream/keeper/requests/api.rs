@@ -6,7 +6,7 @@ use glocal_core::site::COPY_PREFIX;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::keys::fit_keys;
+use super::keys::strip_keys_if_requested;
 use super::strict::check_body;
 use crate::config::read_json;
 use crate::keeper::copies::quarantine::Action;
@@ -40,7 +40,7 @@ impl Keeper {
     /// Serves an API request. `request` is the subject after `$JS.API.`.
     pub(in crate::keeper) fn request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
         if let Some(origin) = operation.subject.strip_prefix(COPY_PREFIX) {
-            return self.copies().serve_copy(origin, operation);
+            return self.copies().serve_replication(origin, operation);
         }
         if !operation.permissions.is_own() {
             return Err(ApiError::not_permitted().into());
@@ -66,16 +66,16 @@ impl Keeper {
             return self.get_directly(request, operation);
         }
         if let Some(name) = request.strip_prefix("STREAM.PURGE.")
-            && self.copies().pass_purge_on(name, operation)?
+            && self.copies().forward_purge(name, operation)?
         {
             return Ok(Progress::Done(()));
         }
 
         // The fifth token keeps its dots, because it can be the filter of a new consumer.
         let tokens: Vec<&str> = request.splitn(5, '.').collect();
-        let mut content = done!(self.carry_out(&tokens, operation)?);
+        let mut content = done!(self.execute_api_request(&tokens, operation)?);
         self.note_api_request(&tokens);
-        fit_keys(&mut content, operation);
+        strip_keys_if_requested(&mut content, operation);
         self.respond_to_api_request(request, &tokens, content, operation)
     }
 
@@ -117,7 +117,7 @@ impl Keeper {
     }
 
     /// Executes a request, and returns the body of its response.
-    fn carry_out(&mut self, tokens: &[&str], operation: &Operation) -> Result<Progress<Value>, StepError> {
+    fn execute_api_request(&mut self, tokens: &[&str], operation: &Operation) -> Result<Progress<Value>, StepError> {
         check_body(tokens, &operation.payload)?;
         let query = || read_json::<Query>(&operation.payload);
         match *tokens {

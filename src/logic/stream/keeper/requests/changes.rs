@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use glocal_core::home::CHANGES_HEADER;
-use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
+use glocal_core::jetstream::{ApiError, ErrorKind, is_valid_name};
 use serde_json::{Value, json};
 
 use super::answers::{error_json, merged};
 use super::draft::Draft;
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::{Keeper, Operation, Progress, StepError, done};
 use crate::limits::{CHANGE_SET_FILTERS_MAX, CHANGE_SET_MAX, CHANGE_SET_REFUSALS_MAX, MOVING_STREAMS_MAX};
@@ -98,7 +98,7 @@ pub(in crate::keeper) struct ChangeSet {
     /// Rank of each change in the draft. The creation of a stream that already exists unchanged has no entry.
     ranks: BTreeMap<usize, Rank>,
     /// Number of the filters in the draft.
-    filters: usize,
+    filter_count: usize,
     /// Memory that the checked changes will take, in bytes.
     added_bytes: u64,
     /// Changes of the streams that exchange subjects.
@@ -136,7 +136,7 @@ impl ChangeSet {
             tasks,
             draft: Draft { keeps_filters: true, ..Draft::default() },
             ranks: BTreeMap::new(),
-            filters: 0,
+            filter_count: 0,
             added_bytes: 0,
             moving: BTreeSet::new(),
             refusals: BTreeMap::new(),
@@ -226,7 +226,7 @@ impl ChangeSet {
         Ok(())
     }
 
-    fn answer(&self) -> Value {
+    fn response_body(&self) -> Value {
         let refusal = |(index, error)| merged(error_json(error), json!({ "index": index }));
         let refused: Vec<_> = self.refusals.iter().take(CHANGE_SET_REFUSALS_MAX).map(refusal).collect();
         json!({ "made": self.made, "refused": refused, "refused_total": self.refusals.len() })
@@ -254,7 +254,7 @@ impl Change {
     /// Checks that the sender may send the single request.
     fn check_permission(&self) -> Result<(), ApiError> {
         let subject = &self.operation.subject;
-        if literal(subject).is_some_and(|name| self.operation.permissions.may_write(name)) {
+        if parse_literal_subject(subject).is_some_and(|name| self.operation.permissions.may_write(name)) {
             return Ok(());
         }
         Err(ApiError::new(
@@ -276,7 +276,7 @@ impl Keeper {
             let set = Box::new(ChangeSet::read(operation)?);
             self.job().put_state(set);
         }
-        Ok(self.continue_changes()?.map(ChangeSet::answer))
+        Ok(self.continue_changes()?.map(ChangeSet::response_body))
     }
 
     /// Runs one step of the current job's set of changes. Returns the set when it is finished.
@@ -299,7 +299,7 @@ impl Keeper {
                 return unfinished;
             }
         }
-        if set.filters > CHANGE_SET_FILTERS_MAX {
+        if set.filter_count > CHANGE_SET_FILTERS_MAX {
             return Err(too_large().into());
         }
         self.job().begin_next_request();
@@ -317,7 +317,7 @@ impl Keeper {
             Task::FindGiven(index) => return self.find_given(set, index),
             Task::Decide => set.decide(),
             Task::Move => self.apply_moving_streams(set)?,
-            Task::Make(index) => return self.make_change(set, index),
+            Task::Make(index) => return self.apply_change(set, index),
             Task::Settle(index) => {
                 self.job().may_step_aside = true;
                 return self.settle(self.catalog.stream_id(&set.change(index)?.stream)?);
@@ -333,18 +333,18 @@ impl Keeper {
         // definition.
         let stream_id = |index: &usize| self.catalog.stream_id(&set.changes.get(*index)?.stream).ok();
         moving.sort_by_key(|index| !stream_id(index).is_some_and(|id| self.catalog.marked.contains(&id)));
-        moving.into_iter().try_for_each(|index| self.make_stream(set, index))
+        moving.into_iter().try_for_each(|index| self.apply_stream_change(set, index))
     }
-    fn make_change(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
+    fn apply_change(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
         let change = set.change(index)?;
-        let Some(name) = change.consumer() else { return Ok(Progress::Done(self.make_stream(set, index)?)) };
+        let Some(name) = change.consumer() else { return Ok(Progress::Done(self.apply_stream_change(set, index)?)) };
         self.cache.cost += change.operation.payload.len() as u64;
-        done!(self.put_wanted_consumer(&set.draft, &change.stream, &[name], &change.operation)?);
+        done!(self.create_or_update_consumer(&set.draft, &change.stream, &[name], &change.operation)?);
         set.made.push(index);
         Ok(Progress::Done(()))
     }
 
-    fn make_stream(&mut self, set: &mut ChangeSet, index: usize) -> Result<(), ApiError> {
+    fn apply_stream_change(&mut self, set: &mut ChangeSet, index: usize) -> Result<(), ApiError> {
         let Change { stream: name, kind, operation } = set.change(index)?;
         let stream = set.draft.streams.remove(&name).ok_or_else(ApiError::stream_not_found)?;
         self.cache.cost += operation.payload.len() as u64;
@@ -368,10 +368,10 @@ fn read_request(request: &str) -> Option<(&str, ChangeKind)> {
     let (stream, kind) = match *request.splitn(5, '.').collect::<Vec<_>>() {
         ["STREAM", "CREATE", stream] => (stream, ChangeKind::Creation),
         ["STREAM", "UPDATE", stream] => (stream, ChangeKind::Update),
-        ["CONSUMER", "CREATE", stream, name] if is_name(name) => (stream, ChangeKind::Consumer(name.to_owned())),
+        ["CONSUMER", "CREATE", stream, name] if is_valid_name(name) => (stream, ChangeKind::Consumer(name.to_owned())),
         _ => return None,
     };
-    if is_name(stream) { Some((stream, kind)) } else { None }
+    if is_valid_name(stream) { Some((stream, kind)) } else { None }
 }
 
 fn malformed(rule: &str) -> ApiError {

@@ -74,7 +74,7 @@ impl Keeper {
 
     /// Schedules a check of the messages that a consumer has not finished, if its stream has retention by interest. The
     /// stream deletes those that no consumer needs any more.
-    fn check_interest(&mut self, id: ConsumerId) -> Result<(), ApiError> {
+    fn schedule_interest_check(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         if self.catalog.stream(id.stream)?.row.config.retention != Retention::Interest {
             return Ok(());
         }

@@ -39,7 +39,7 @@ impl Draft {
     }
 
     /// Same as [`Self::stream`] for a stream that clients can use.
-    pub(in crate::keeper) fn open_stream<'s>(
+    pub(in crate::keeper) fn usable_stream<'s>(
         &'s self,
         catalog: &'s Catalog,
         name: &str,
@@ -51,7 +51,7 @@ impl Draft {
     }
 
     /// Returns the subjects that the streams of the draft will have, except those of the stream `name`.
-    pub(super) fn subjects_beside<'s>(&'s self, name: &'s str) -> impl Iterator<Item = &'s RawFilter> {
+    pub(super) fn subjects_except<'s>(&'s self, name: &'s str) -> impl Iterator<Item = &'s RawFilter> {
         self.streams.iter().filter(move |(other, _)| *other != name).flat_map(|(_, stream)| stream.subjects())
     }
 

@@ -10,22 +10,23 @@ use crate::keeper::Operation;
 use crate::keeper::publishing::headers::raw_value;
 
 /// Keys that nats-server has in the information about a source or mirror.
-const KEYS_OF_COPY: [&str; 7] = ["name", "lag", "active", "external", "filter_subject", "subject_transforms", "error"];
+const NATS_SOURCE_KEYS: [&str; 7] =
+    ["name", "lag", "active", "external", "filter_subject", "subject_transforms", "error"];
 
 /// Removes Glocal's own keys from the information about streams and consumers, if [`KEYS_HEADER`] requests this.
-pub(in crate::keeper) fn fit_keys(content: &mut Value, operation: &Operation) {
+pub(in crate::keeper) fn strip_keys_if_requested(content: &mut Value, operation: &Operation) {
     if raw_value(&operation.headers, KEYS_HEADER) != Some(b"nats") {
         return;
     }
-    remove_added(content);
+    remove_glocal_keys(content);
     for list in ["streams", "consumers"] {
         if let Some(Value::Array(items)) = content.get_mut(list) {
-            items.iter_mut().for_each(remove_added);
+            items.iter_mut().for_each(remove_glocal_keys);
         }
     }
 }
 
-fn remove_added(info: &mut Value) {
+fn remove_glocal_keys(info: &mut Value) {
     let Some(info) = info.as_object_mut() else { return };
     info.remove("num_dead");
     if let Some(Value::Object(config)) = info.get_mut("config") {
@@ -51,6 +52,6 @@ fn move_order_to_metadata(config: &mut Map<String, Value>) {
 /// Removes Glocal's own keys from the information about a source or mirror.
 fn retain_nats_keys(source: &mut Value) {
     if let Some(source) = source.as_object_mut() {
-        source.retain(|key, _| KEYS_OF_COPY.contains(&key.as_str()));
+        source.retain(|key, _| NATS_SOURCE_KEYS.contains(&key.as_str()));
     }
 }

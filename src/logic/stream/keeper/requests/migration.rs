@@ -90,7 +90,7 @@ impl Keeper {
         // `BEGIN` and `OPEN` respond with the stream's information. The other actions return their own responses.
         let stream = match action {
             "CHECK" => return self.check_migration(name, &request()?, operation),
-            "BEGIN" if is_retained && request()?.import.is_some() => self.begin_values()?,
+            "BEGIN" if is_retained && request()?.import.is_some() => self.begin_retained_import()?,
             "BEGIN" => done!(self.begin_migration(name, &request()?, operation)?),
             "HOLD" => return Ok(Progress::Done(self.hold_payload(target?, operation)?)),
             "STORE" => return self.unpack(target?, operation),
@@ -106,7 +106,7 @@ impl Keeper {
     }
 
     /// Returns the stream of retained messages for an import.
-    fn begin_values(&mut self) -> Result<StreamId, ApiError> {
+    fn begin_retained_import(&mut self) -> Result<StreamId, ApiError> {
         // The home would treat a value that exists only at a site as deleted.
         if self.site().is_some() {
             return Err(ApiError::new(ErrorKind::BadRequest, "only the home imports retained values"));
@@ -115,7 +115,7 @@ impl Keeper {
     }
 
     /// Returns the stream that earlier requests have created for this origin, whether it is closed or open.
-    fn migrated(&self, name: &str, origin: &str) -> Result<Option<StreamId>, ApiError> {
+    fn find_migrated(&self, name: &str, origin: &str) -> Result<Option<StreamId>, ApiError> {
         let Some(stream) = self.catalog.any_id(name) else { return Ok(None) };
         let reason = match &self.catalog.stream(stream)?.row.migration {
             Some(migration) if migration.origin == origin => return Ok(Some(stream)),
@@ -135,7 +135,7 @@ impl Keeper {
         if request.origin.len() > MIGRATION_ORIGIN_BYTES_MAX {
             return Err(ApiError::bad_request().into());
         }
-        let known = self.migrated(name, &request.origin)?;
+        let known = self.find_migrated(name, &request.origin)?;
         if let Some(stream) = known
             && !self.catalog.stream(stream)?.row.is_closed()
         {
@@ -225,15 +225,15 @@ impl Keeper {
         let start_seq = request.position.map_or(request.start_seq, |position| position.looked.saturating_add(1));
         // The upper bound keeps later sums of sequences from overflowing.
         let mut first = start_seq.clamp(state.first, 2 * FIRST_SEQUENCE_MAX.max(state.first));
-        if let Some(ns) = time_of(request.start_time.as_deref())? {
-            self.job().turn_to(Owner::Stream(stream));
+        if let Some(ns) = parse_optional_time(request.start_time.as_deref())? {
+            self.job().set_search_owner(Owner::Stream(stream));
             first = first.max(done!(self.find_first(stream, 0, &[], ns)?).unwrap_or(state.last + 1));
         }
         let id = done!(self.add_consumer(stream, config, filters, Some(first))?);
         if let Some(position) = request.position {
             self.continue_from(id, position)?;
         }
-        self.adopt_letters(id, &*operation.permissions, true)?;
+        self.set_dead_letter_agent(id, &*operation.permissions, true)?;
         Ok(Progress::Done(self.consumer_info(id)?))
     }
 
@@ -245,7 +245,7 @@ impl Keeper {
             let reason = format!("last_seq must be from {} to {FIRST_SEQUENCE_MAX}", state.last);
             return Err(ApiError::new(ErrorKind::BadRequest, reason).into());
         }
-        let last_ns = time_of(request.last_time.as_deref())?.unwrap_or(state.last_ns);
+        let last_ns = parse_optional_time(request.last_time.as_deref())?.unwrap_or(state.last_ns);
         // A closed stream reserves no subjects.
         done!(self.check_subjects(&Draft::default(), Some(id), &config, &filters)?);
 
@@ -275,7 +275,7 @@ impl Keeper {
 fn read_migrated(name: &str, settings: &Map<String, Value>) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
     let (config, filters) = read_config(name, Value::Object(settings.clone()).to_string().as_bytes())?;
     // The replication position is not stored in the messages, so a migrated stream would replicate them again.
-    if config.is_copy() {
+    if config.is_replica() {
         let reason =
             "a mirror or a stream with sources cannot be migrated: leave it out, and create it after its origins";
         return Err(ApiError::stream_config(reason));
@@ -283,6 +283,6 @@ fn read_migrated(name: &str, settings: &Map<String, Value>) -> Result<(StreamCon
     Ok((config, filters))
 }
 
-fn time_of(text: Option<&str>) -> Result<Option<u64>, ApiError> {
+fn parse_optional_time(text: Option<&str>) -> Result<Option<u64>, ApiError> {
     text.map(|text| clock::parse(text).ok_or_else(ApiError::bad_request)).transpose()
 }

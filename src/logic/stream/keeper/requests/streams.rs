@@ -14,8 +14,8 @@ use super::answers::{Page, merged};
 use super::api::Query;
 use super::draft::Draft;
 use super::patch::{patch_in, patched_stream};
-use crate::clock::text_of;
-use crate::config::{StreamConfig, limit, name_ignored, read_json, unknown_metadata, unknown_settings};
+use crate::clock::format_rfc3339;
+use crate::config::{StreamConfig, limit, list_ignored, read_json, unknown_metadata, unknown_settings};
 use crate::keeper::gate::{check_direct_mirror, listed_for};
 use crate::keeper::publishing::mapping::mapping_agent;
 use crate::keeper::reading::search::{Search, check_filters, check_subject, optional_filter};
@@ -31,7 +31,7 @@ use crate::rows::{Entry, StateRow, StreamRow};
 const FILTERS_PER_STREAM: usize = 8;
 
 /// Maximum number of messages for which `num_subjects` is counted in a stream that has no subject rows.
-const COUNTED_MESSAGES: u64 = 16_384;
+const COUNTED_MESSAGES_MAX: u64 = 16_384;
 
 /// Maximum number of names on one page of `STREAM.NAMES`.
 const NAMES_PAGE_MAX: usize = 1024;
@@ -42,7 +42,7 @@ const COUNTED_SUBJECT_BYTES: u64 = 64;
 /// Share of a page that is allowed for each sequence in the list of deleted messages, in bytes.
 const DELETED_SEQUENCE_BYTES: usize = 64;
 /// Maximum number of closed streams that a list names.
-const CLOSED_NAMES_LISTED: usize = 64;
+const CLOSED_NAMES_MAX: usize = 64;
 
 /// Work of matching one subject filter for a list of streams, in visits (see `Cache::visit`).
 const LISTED_FILTER_VISITS: usize = 4;
@@ -80,7 +80,7 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
         let (config, filters) = read_config(name, &operation.payload)?;
-        let stream_id = match self.created_before(&config)? {
+        let stream_id = match self.find_identical_stream(&config)? {
             Some(stream_id) => stream_id,
             None => {
                 let permissions = &*operation.permissions;
@@ -92,12 +92,12 @@ impl Keeper {
                 )?
             }
         };
-        Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
+        Ok(Progress::Done(merged(self.configuration_response(stream_id, operation)?, json!({ "did_create": true }))))
     }
 
     /// Returns the stream that already has this configuration, or `None` if the name is free. Creation is idempotent,
     /// because clients create their streams at every start.
-    pub(super) fn created_before(&self, config: &StreamConfig) -> Result<Option<StreamId>, ApiError> {
+    pub(super) fn find_identical_stream(&self, config: &StreamConfig) -> Result<Option<StreamId>, ApiError> {
         match self.catalog.stream_id(&config.name) {
             Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == *config => Ok(Some(stream_id)),
             Ok(_) => Err(ApiError::stream_exists()),
@@ -179,12 +179,12 @@ impl Keeper {
     }
 
     /// Returns the response to a creation or update: the stream's information, with the settings that were ignored.
-    fn configured(&self, stream_id: StreamId, operation: &Operation) -> Result<Value, ApiError> {
+    fn configuration_response(&self, stream_id: StreamId, operation: &Operation) -> Result<Value, ApiError> {
         let settings = read_json(&operation.payload)?;
-        let replaced = self.catalog.stream(stream_id)?.row.config.replaced(&settings);
-        let info = name_ignored(self.stream_info(stream_id, Value::Null)?, replaced);
-        let info = name_ignored(info, unknown_settings::<StreamConfig>(&settings));
-        Ok(name_ignored(
+        let replaced = self.catalog.stream(stream_id)?.row.config.overridden_settings(&settings);
+        let info = list_ignored(self.stream_info(stream_id, Value::Null)?, replaced);
+        let info = list_ignored(info, unknown_settings::<StreamConfig>(&settings));
+        Ok(list_ignored(
             info,
             unknown_metadata(
                 &settings,
@@ -247,7 +247,7 @@ impl Keeper {
 
         self.job().may_step_aside = true;
         done!(self.settle(stream_id)?);
-        Ok(Progress::Done(self.configured(stream_id, operation)?))
+        Ok(Progress::Done(self.configuration_response(stream_id, operation)?))
     }
 
     /// Renews the sources, mappings and definition of a stream under the permissions of an update's sender. This
@@ -362,7 +362,7 @@ impl Keeper {
         let filters = config.subjects_in(filters);
         let others = self.catalog.filters.iter().filter(|stored| Some(stored.stream) != own);
         let others = others.filter(|stored| !draft.replaced.contains(&stored.stream)).map(|stored| &stored.filter);
-        let others: Vec<_> = others.chain(draft.subjects_beside(&config.name)).collect();
+        let others: Vec<_> = others.chain(draft.subjects_except(&config.name)).collect();
         // Each step has parsed the configuration again, and has compared its subjects with each other.
         self.cache.visit(filters.len() * filters.len());
         let max = (self.quota.streams as usize * FILTERS_PER_STREAM).max(CONFIG_FILTERS_MAX);
@@ -440,14 +440,14 @@ impl Keeper {
         let job = self.job();
         job.may_step_aside = true;
         // Each step must make the same searches, so this is decided once, however the stream grows.
-        if job.turn_to(Owner::Stream(stream_id)) {
-            let counts_subjects = state.unrecorded == 0 && state.messages <= COUNTED_MESSAGES;
+        if job.set_search_owner(Owner::Stream(stream_id)) {
+            let counts_subjects = state.unrecorded == 0 && state.messages <= COUNTED_MESSAGES_MAX;
             job.put_state(StreamDescription { counts_subjects });
         }
         let counts_subjects = job.state::<StreamDescription>().counts_subjects;
 
         // Run the searches that the request asks for.
-        let deleted = if query.deleted_details { done!(self.deleted(stream_id)?) } else { Vec::new() };
+        let deleted = if query.deleted_details { done!(self.deleted_sequences(stream_id)?) } else { Vec::new() };
         let count =
             if counts_subjects { done!(self.count_subjects(stream_id, &[])?).map_or(0, BTreeMap::len) } else { 0 };
         let SubjectPage { counts: subjects, range } = if filters.is_empty() {
@@ -520,7 +520,7 @@ impl Keeper {
     }
 
     /// Returns the first deleted sequences after the first message.
-    fn deleted(&mut self, stream: StreamId) -> Result<Progress<Vec<u64>>, StepError> {
+    fn deleted_sequences(&mut self, stream: StreamId) -> Result<Progress<Vec<u64>>, StepError> {
         let sequences_max = self.page_bytes() / DELETED_SEQUENCE_BYTES;
         // `found` is the sequence after the last message so far, where the next gap begins.
         let note_gap = |search: &mut Search, entry: &Entry| {
@@ -577,8 +577,8 @@ impl Keeper {
     /// Lists the closed streams under `missing`, where nats-server lists the streams that are offline.
     fn closed_streams_info(&self) -> Value {
         let closed = self.catalog.streams.values().filter(|stream| stream.row.is_closed());
-        let omitted = NonZero::new(closed.clone().count().saturating_sub(CLOSED_NAMES_LISTED));
-        let names: Vec<_> = closed.map(|stream| &stream.row.config.name).take(CLOSED_NAMES_LISTED).collect();
+        let omitted = NonZero::new(closed.clone().count().saturating_sub(CLOSED_NAMES_MAX));
+        let names: Vec<_> = closed.map(|stream| &stream.row.config.name).take(CLOSED_NAMES_MAX).collect();
         let missing = if names.is_empty() { None } else { Some(names) };
         json!({ "missing": missing, "glocal_missing_omitted": omitted })
     }
@@ -590,19 +590,20 @@ impl Keeper {
             "messages": state.messages,
             "bytes": state.bytes,
             "first_seq": if state.last == 0 { 0 } else { state.first },
-            "first_ts": text_of(state.first_ns),
+            "first_ts": format_rfc3339(state.first_ns),
             "last_seq": state.last,
-            "last_ts": text_of(state.last_ns),
+            "last_ts": format_rfc3339(state.last_ns),
             "consumer_count": self.catalog.consumers_of(stream_id).count(),
         });
         // A zero becomes null, which `merged` leaves out.
         let subjects = NonZero::new(state.subjects);
         let deleted = NonZero::new((state.last + 1).saturating_sub(state.first).saturating_sub(state.messages));
         let state = merged(merged(always, json!({ "num_subjects": subjects, "num_deleted": deleted })), more);
-        let created = text_of(row.created_ns);
-        let info = json!({ "config": row.config, "created": created, "state": state, "ts": text_of(self.clock.ns) });
+        let created = format_rfc3339(row.created_ns);
+        let info =
+            json!({ "config": row.config, "created": created, "state": state, "ts": format_rfc3339(self.clock.ns) });
         let info = merged(info, self.copies_view().definition_info(stream_id));
-        Ok(name_ignored(merged(info, self.copies_view().copies_info(stream_id)), self.ignored_by(&row.config)))
+        Ok(list_ignored(merged(info, self.copies_view().copies_info(stream_id)), self.ignored_by(&row.config)))
     }
 }
 

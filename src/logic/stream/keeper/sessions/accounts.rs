@@ -52,7 +52,7 @@ impl Sessions {
     ///
     /// The subscriptions of ended sessions are removed first. Each peer therefore learns of their removal before it
     /// must admit a new filter.
-    pub(super) fn make_way(&mut self, keeper: &mut Keeper) -> Progress {
+    pub(super) fn reclaim_memory(&mut self, keeper: &mut Keeper) -> Progress {
         if let Some(number) = self.maintenance.dismantling.pop_first() {
             self.dismantle_client(keeper, number);
             return Progress::More;
@@ -62,7 +62,7 @@ impl Sessions {
             return Progress::Done(());
         }
         let Some(unused) = self.filters.unused.first_of_largest().cloned() else { return Progress::Done(()) };
-        self.end_unused(keeper, unused);
+        self.evict_unused(keeper, unused);
         Progress::More
     }
 
@@ -72,8 +72,8 @@ impl Sessions {
             if keeper.has_memory_for(account, bytes) {
                 return true;
             }
-            let Some(first) = self.unused_to_end(keeper, account).cloned() else { break };
-            self.end_unused(keeper, first);
+            let Some(first) = self.eviction_candidate(keeper, account).cloned() else { break };
+            self.evict_unused(keeper, first);
         }
         let is_within_share = keeper.is_within_share(account, Resource::Memory, bytes, keeper.memory_bytes_max);
         keeper.refuse_account(account, StoreResource::SessionMemory, is_within_share);
@@ -82,7 +82,7 @@ impl Sessions {
 
     /// Returns the unused filter to evict for an account: one of its own, or else one of the largest payer. A payer
     /// within its fair share keeps its filters until memory is short.
-    fn unused_to_end(&self, keeper: &Keeper, account: AccountId) -> Option<&UnusedFilter> {
+    fn eviction_candidate(&self, keeper: &Keeper, account: AccountId) -> Option<&UnusedFilter> {
         let unused = &self.filters.unused;
         if let Some(filter) = unused.first_of(account) {
             return Some(filter);
@@ -105,7 +105,7 @@ impl Sessions {
     }
 
     /// Stops following the retained messages of a filter, here or at a site.
-    pub(super) fn end_unused(&mut self, keeper: &mut Keeper, UnusedFilter { peer, filter, .. }: UnusedFilter) {
+    pub(super) fn evict_unused(&mut self, keeper: &mut Keeper, UnusedFilter { peer, filter, .. }: UnusedFilter) {
         let Some(site) = peer else {
             return self.change_filter(keeper, &filter, |holders| holders.own = OwnDemand::default());
         };

@@ -68,8 +68,9 @@ impl Sessions {
     /// Compares the stored counters of the queues with those in `loaded`.
     fn compare_queues(&self, loaded: &Self, findings: &mut Findings) {
         let [in_memory, stored] = [self, loaded].map(|sessions| {
-            let counts =
-                |queue: &Queue| (queue.sent, queue.next, queue.size, queue.unanswered, queue.dropped, queue.received);
+            let counts = |queue: &Queue| {
+                (queue.sent, queue.next, queue.size, queue.unacknowledged, queue.dropped, queue.received)
+            };
             sessions.queues.all().map(|(number, queue)| (number, counts(queue))).collect::<Vec<_>>()
         });
         findings.compare("rows of queues", in_memory, stored);
@@ -178,7 +179,7 @@ fn audit_queue(number: Number, queue: &Queue, slots: &[Slot], findings: &mut Fin
     findings.compare(format_args!("size of queue {number}"), queue.size, amount_of(&|_| true));
     findings.compare(
         format_args!("unanswered part of queue {number}"),
-        queue.unanswered,
+        queue.unacknowledged,
         amount_of(&|slot| slot.seq < queue.sent),
     );
     let in_flight = Amount { messages: queue.in_flight.len() as u64, bytes: queue.in_flight_bytes };

@@ -27,7 +27,7 @@ pub(super) struct Authors {
     /// Sequences whose entries are not counted yet.
     pub(super) uncounted: Range<u64>,
     /// True if the queue belongs to a peer store, whose entries have another format than those of a client.
-    is_of_peer: bool,
+    is_peer_queue: bool,
     /// Name of the store's tenant.
     tenant: Box<str>,
     /// Sequence at which the next search for an entry to drop begins. Earlier searches have spared the entries before
@@ -38,9 +38,9 @@ pub(super) struct Authors {
 }
 
 impl Authors {
-    pub(super) fn new(uncounted: Range<u64>, is_of_peer: bool, tenant: &str) -> Self {
+    pub(super) fn new(uncounted: Range<u64>, is_peer_queue: bool, tenant: &str) -> Self {
         let tenant = tenant.into();
-        Self { sizes: BTreeMap::new(), uncounted, is_of_peer, tenant, spared_until: 0, drops_values: false }
+        Self { sizes: BTreeMap::new(), uncounted, is_peer_queue, tenant, spared_until: 0, drops_values: false }
     }
 
     /// Returns the estimated memory in bytes.
@@ -49,9 +49,9 @@ impl Authors {
     }
 
     /// Returns the author of the entry with this value.
-    pub(super) fn of_entry(&self, value: &Bytes) -> AccountId {
+    pub(super) fn author_of_entry(&self, value: &Bytes) -> AccountId {
         let of_encoded = |encoded: &Bytes| Some(author_of(&Message::decode(encoded)?, &self.tenant));
-        let author = if self.is_of_peer {
+        let author = if self.is_peer_queue {
             match ForPeer::split(value).and_then(|(_, body)| ForPeer::decode(&body)).map(|entry| entry.item) {
                 Some(Item::Message(.., message)) => of_encoded(&message),
                 Some(Item::Want(change)) => change.payer,
@@ -98,11 +98,11 @@ pub(super) fn author_of(message: &Message<'_>, tenant: &str) -> AccountId {
         // A message from the retained table has no credential.
         return if message.writer.is_some() { writer_in(message.headers) } else { AccountId::NOBODY };
     }
-    AccountId::of(&name_in(message.author, tenant))
+    AccountId::of(&identity_in(message.author, tenant))
 }
 
 /// Returns the identity in a credential, in the form of [`crate::keeper::Author`].
-pub(super) fn name_in(credential: &[u8], own_tenant: &str) -> String {
+pub(super) fn identity_in(credential: &[u8], own_tenant: &str) -> String {
     // The time is irrelevant, because only the name is read.
     match Credential::decode(credential, UnixTime(0)).map(|credential| credential.leaf) {
         Some(LeafName { tenant, region: Some(region), agent: Some(agent), .. }) if tenant.as_str() == own_tenant => {

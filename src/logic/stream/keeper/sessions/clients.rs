@@ -22,7 +22,7 @@ pub(super) const PACKET_ID_BYTES: u64 = 40;
 
 /// Number of open packet ids that a session may hold without a memory check, so that QoS 2 still works for an account
 /// at its limit.
-pub(super) const FREE_PACKET_IDS: usize = 8;
+pub(super) const UNCHECKED_PACKET_IDS_MAX: usize = 8;
 
 /// Size up to which the will of a resumed session needs no memory check, in bytes. An account above its limit can thus
 /// still resume its sessions.
@@ -265,7 +265,7 @@ impl Sessions {
             client.expiry_seconds = expiry_seconds;
             client.absent_ns = absent_ns;
         });
-        self.plan_absence(keeper, number);
+        self.schedule_expiry(keeper, number);
     }
 
     /// Detaches a session from its connection, and returns the connection if there was one.
@@ -286,16 +286,17 @@ impl Sessions {
     }
 
     /// Schedules the expiry of a session without a connection. Later jumps of the wall clock do not affect the expiry.
-    pub(super) fn plan_absence(&mut self, keeper: &Keeper, number: Number) {
+    pub(super) fn schedule_expiry(&mut self, keeper: &Keeper, number: Number) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         let seconds = client.expiry_seconds.min(self.terms.session_seconds);
-        let ends_at = keeper.clock.time_at(keeper.clock.past(client.absent_ns) + u64::from(seconds) * NANOS_PER_SECOND);
+        let ends_at =
+            keeper.clock.time_at(keeper.clock.age_start_ns(client.absent_ns) + u64::from(seconds) * NANOS_PER_SECOND);
         client.ends_at = Some(ends_at);
         self.timers.set(number, Some(client.will_due().map_or(ends_at, |due| due.min(ends_at))));
     }
 
     /// Handles the timer of a client's session: its expiry, its will or a retry of its deliveries.
-    pub(super) fn tend_client(&mut self, keeper: &mut Keeper, number: Number) {
+    pub(super) fn handle_client_timer(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(client) = self.clients.get(&number) else { return };
         if client.ends_at.is_some_and(|time| time <= keeper.now) {
             // The timer stays due until the session has ended.

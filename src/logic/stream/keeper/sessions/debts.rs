@@ -82,7 +82,7 @@ pub(super) struct Debts {
     /// Unpaid debts, in the order of their due times.
     open: BTreeMap<DueKey, Debt>,
     /// Key in `open` of each slot's debt.
-    places: BTreeMap<Slot, DueKey>,
+    due_keys: BTreeMap<Slot, DueKey>,
     last_number: u64,
     /// Paid debts whose commits are not confirmed yet, each with the number of its commit.
     unconfirmed: VecDeque<(u64, DueKey, Debt)>,
@@ -138,7 +138,7 @@ impl Debts {
     }
 
     pub(super) fn get(&self, slot: Slot) -> Option<&Debt> {
-        self.open.get(self.places.get(&slot)?)
+        self.open.get(self.due_keys.get(&slot)?)
     }
 
     /// Returns the due time of the first debt. Nothing is due while the disk is full.
@@ -209,12 +209,12 @@ impl Debts {
     }
 
     fn insert(&mut self, place: DueKey, debt: Debt) {
-        self.places.insert(debt.slot, place);
+        self.due_keys.insert(debt.slot, place);
         self.open.insert(place, debt);
     }
 
     fn remove(&mut self, slot: Slot) -> Option<(DueKey, Debt)> {
-        let place = self.places.remove(&slot)?;
+        let place = self.due_keys.remove(&slot)?;
         Some((place, self.open.remove(&place)?))
     }
 

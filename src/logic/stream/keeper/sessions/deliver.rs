@@ -8,7 +8,7 @@ use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{Acknowledgement, Attachment, Delivery, Event, Notice, STORED_PACKET_IDS, packet_id};
 use glocal_core::mqtt::{EXPIRY_HEADER, RETAIN_HEADER, class_of, expiry};
 
-use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketId};
+use super::clients::{PACKET_ID_BYTES, PacketId, UNCHECKED_PACKET_IDS_MAX};
 use super::entry::{Audience, ForClient};
 use super::queues::Slot;
 use super::{Number, Sessions};
@@ -127,7 +127,7 @@ impl Sessions {
     fn may_send(&self, keeper: &Keeper, number: Number, seq: u64) -> bool {
         let Some(client) = self.clients.get(&number) else { return false };
         // A client that completes no delivery of QoS 2 would make the store hold ever more ids.
-        let lacks_memory = client.packet_ids.len() >= FREE_PACKET_IDS
+        let lacks_memory = client.packet_ids.len() >= UNCHECKED_PACKET_IDS_MAX
             && matches!(client.packet_ids.last(), Some(PacketId::Releasing(_)))
             && !keeper.has_memory_for(client.account, PACKET_ID_BYTES);
         if lacks_memory || client.packet_ids.contains(&PacketId::Releasing(packet_id(seq))) {
@@ -153,7 +153,7 @@ impl Sessions {
         if !is_admitted {
             self.waiting.insert((account, number));
             // Retry on a timer, because no session is woken when another account frees capacity.
-            self.timers.wake(number, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
+            self.timers.set_if_earlier(number, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
         }
         is_admitted
     }
@@ -174,9 +174,9 @@ impl Sessions {
 
     fn send(&mut self, keeper: &mut Keeper, (number, attachment): (Number, Attachment), slot: Slot, entry: ForClient) {
         let seq = slot.seq;
-        let is_repeat = self.queues.send(keeper, number, slot);
+        let is_duplicate = self.queues.send(keeper, number, slot);
         let is_initial = self.clients.get(&number).is_some_and(|client| seq < client.scanned_until);
-        let delivery = Delivery { seq, is_repeat, is_initial, ..delivery_of(keeper, entry) };
+        let delivery = Delivery { seq, is_duplicate, is_initial, ..delivery_of(keeper, entry) };
         keeper.cache.visit(DELIVERY_VISITS);
         keeper.notify(Notice::Event(attachment, Event::Delivery(Box::new(delivery))));
     }
@@ -276,7 +276,7 @@ fn drop_reason(keeper: &Keeper, entry: Option<&ForClient>, seq: u64, attached_fr
         Some(DropReason::Parked)
     } else if has_expired(keeper, &message, entry.ns) {
         Some(DropReason::Aged)
-    } else if !keeper.may_pass_on(&message, entry.ns) {
+    } else if !keeper.author_may_publish(&message, entry.ns) {
         Some(DropReason::Revoked)
     } else {
         None
@@ -290,7 +290,7 @@ fn delivery_of(keeper: &Keeper, entry: ForClient) -> Delivery {
         qos,
         is_retained,
         wants_sender,
-        is_repeat: false,
+        is_duplicate: false,
         is_initial: false,
         made_at: keeper.now,
         age_ms: age_ms(keeper, ns),
@@ -307,5 +307,5 @@ fn has_expired(keeper: &Keeper, message: &Message<'_>, ns: u64) -> bool {
 }
 
 const fn age_ms(keeper: &Keeper, ns: u64) -> u64 {
-    keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / NANOS_PER_MILLI
+    keeper.clock.ns.saturating_sub(keeper.clock.age_start_ns(ns)) / NANOS_PER_MILLI
 }

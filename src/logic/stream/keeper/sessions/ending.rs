@@ -12,7 +12,7 @@ use crate::keeper::{Keeper, Progress};
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Ending {
     /// Key of the last session that was visited.
-    passed: Option<Arc<str>>,
+    last_visited: Option<Arc<str>>,
     ended: Ended,
 }
 
@@ -22,7 +22,7 @@ impl Sessions {
     pub(super) fn end_sessions(&mut self, keeper: &mut Keeper, end: &Arc<End>) -> Progress {
         // Keys are sorted, so the matching sessions are adjacent. Without a client id, `prefix` ends after the owner.
         let prefix = format!("{} {}", end.owner, end.client_id.as_deref().unwrap_or_default());
-        let last_visited = keeper.job().state::<Ending>().passed.as_deref();
+        let last_visited = keeper.job().state::<Ending>().last_visited.as_deref();
         let from = last_visited.map_or(Bound::Included(prefix.as_str()), Bound::Excluded);
         let matches = |key: &str| if end.client_id.is_some() { key == prefix } else { key.starts_with(&prefix) };
         let next = self.by_key.range::<str, _>((from, Bound::Unbounded)).next().filter(|(key, _)| matches(key));
@@ -41,7 +41,7 @@ impl Sessions {
             ended.sessions += 1;
             ended.messages += messages;
         }
-        keeper.job().state::<Ending>().passed = Some(key);
+        keeper.job().state::<Ending>().last_visited = Some(key);
         Progress::More
     }
 }

@@ -109,11 +109,11 @@ impl Loss {
 }
 
 /// Reads a variant by its position in a list.
-pub(super) fn variant<T: Copy>(read: &mut Read<'_>, all: &[T]) -> Option<T> {
+pub(super) fn read_variant<T: Copy>(read: &mut Read<'_>, all: &[T]) -> Option<T> {
     all.get(usize::try_from(read.number()?).ok()?).copied()
 }
 
-pub(super) fn filter(read: &mut Read<'_>) -> Option<RawFilter> {
+pub(super) fn read_filter(read: &mut Read<'_>) -> Option<RawFilter> {
     RawFilter::parse(read.bytes()?).ok()
 }
 
@@ -260,12 +260,14 @@ impl ForPeer {
         let read = &mut Read(body);
         let seen = read.number()?;
         let item = match read.number()? {
-            tag::MESSAGE => {
-                Item::Message(variant(read, &Audience::ALL)?, variant(read, &Loss::ALL)?, body.slice_ref(read.0))
-            }
+            tag::MESSAGE => Item::Message(
+                read_variant(read, &Audience::ALL)?,
+                read_variant(read, &Loss::ALL)?,
+                body.slice_ref(read.0),
+            ),
             tag::WANT => Item::Want(WantChange {
-                filter: filter(read)?,
-                want: variant(read, &DemandLevel::ALL)?,
+                filter: read_filter(read)?,
+                want: read_variant(read, &DemandLevel::ALL)?,
                 needs_values: read.number()? != 0,
                 payer: read.number().map(AccountId),
             }),
@@ -273,10 +275,10 @@ impl ForPeer {
             tag::ASK_LIST => Item::AskList,
             tag::LIST_BEGIN => Item::ListBegin,
             tag::LIST_END => Item::ListEnd,
-            tag::VALUES_BEGIN => Item::ValuesBegin(filter(read)?),
-            tag::VALUES_END => Item::ValuesEnd(filter(read)?),
+            tag::VALUES_BEGIN => Item::ValuesBegin(read_filter(read)?),
+            tag::VALUES_END => Item::ValuesEnd(read_filter(read)?),
             tag::RESTORED => Item::Restored(read.number()?),
-            tag::UNFOLLOWED => Item::Unfollowed(filter(read)?),
+            tag::UNFOLLOWED => Item::Unfollowed(read_filter(read)?),
             _ => Item::Nothing,
         };
         Some(Self { seen, item })

@@ -16,7 +16,7 @@ use crate::keeper::Keeper;
 use crate::limits::MQTT_FAN_OUT_COST_MAX;
 
 /// Allowance for the time on the link, which the age of a peer's entry does not include, in milliseconds.
-const JITTER_MS: u64 = 500;
+const LINK_DELAY_MS: u64 = 500;
 
 /// Work of offering a message to one session, in visits (see `Cache::visit`).
 const RECEIVER_VISITS: usize = 8;
@@ -69,7 +69,7 @@ impl Sessions {
     pub(super) fn fan_out(&mut self, keeper: &mut Keeper) {
         let Some(mut fan_out) = self.fan_outs.pop_front() else { return };
         let encoded = fan_out.message.clone();
-        let Some(message) = Message::decode(&encoded) else { return fan_out.erase(keeper) };
+        let Some(message) = Message::decode(&encoded) else { return fan_out.delete_rows(keeper) };
         let mut receivers = fan_out.receivers.take().unwrap_or_else(|| self.receivers(keeper, &fan_out, &message));
 
         let cost_before = keeper.cache.cost;
@@ -101,7 +101,7 @@ impl Sessions {
         }
         self.limit_queues(keeper);
 
-        let Some(&(next, _)) = receivers.last() else { return fan_out.erase(keeper) };
+        let Some(&(next, _)) = receivers.last() else { return fan_out.delete_rows(keeper) };
         // Store the progress. Row 0 is used only if the fan-out has no row yet.
         fan_out.next = next;
         fan_out.receivers = Some(receivers);
@@ -121,7 +121,7 @@ impl Sessions {
         }
         // The session tracks the ids of live copies only from the takeover on, so it cannot deduplicate older messages.
         let age_ms = keeper.clock.ns.saturating_sub(fan_out.ns) / NANOS_PER_MILLI;
-        keeper.now.plus_millis(MQTT_OVERLAP_MS) < live_until.plus_millis(age_ms.saturating_add(JITTER_MS))
+        keeper.now.plus_millis(MQTT_OVERLAP_MS) < live_until.plus_millis(age_ms.saturating_add(LINK_DELAY_MS))
     }
 
     /// Returns the receivers that still lack a message, in the form of [`FanOut::receivers`].

@@ -24,7 +24,7 @@ const MQTT_WILDCARD_LINGER_SECONDS: u64 = 600;
 pub(super) const WANT_BYTES: u64 = 64;
 
 /// Encoded form of a leading `$` in a topic. A filter with a leading wildcard does not match these topics.
-const DOLLAR: &str = "%24";
+const ENCODED_DOLLAR: &str = "%24";
 
 /// Number of nanoseconds in one second.
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -50,7 +50,7 @@ pub(super) struct Demand {
 
 /// Distinct accounts among the holders of a filter. Two are enough to determine whether one account holds it alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Names {
+struct HolderAccounts {
     /// The first two accounts. Each has the number of a peer if it holds the filter only through that peer.
     first: [Option<(AccountId, Option<Number>)>; 2],
     /// True if there are more than two accounts.
@@ -77,7 +77,7 @@ pub(super) struct Summary {
     highest: (DemandLevel, Number),
     /// Highest demand among the other peers.
     second: DemandLevel,
-    names: Names,
+    accounts: HolderAccounts,
 }
 
 /// Index of all filters of a session store.
@@ -116,7 +116,7 @@ impl Demand {
     }
 }
 
-impl Names {
+impl HolderAccounts {
     /// Records that an account holds the filter, either at this store or `through` a peer.
     fn add(&mut self, account: AccountId, through: Option<Number>) {
         // Find the account's own entry, or else the first free one.
@@ -198,17 +198,17 @@ impl Holders {
     pub(super) fn summary(&self) -> Summary {
         let mut summary = Summary { own: self.own, ..Summary::default() };
         if self.own.want != DemandLevel::Nothing {
-            summary.names.add(self.own.payer, None);
+            summary.accounts.add(self.own.payer, None);
         }
         // Subscriptions are sorted by account, so the last one reveals a second account besides the payer.
         if let Some((account, ..)) = self.subscriptions.last() {
-            summary.names.add(*account, None);
+            summary.accounts.add(*account, None);
         }
         // Sites send all their retained messages anyway, so the home does not forward a demand for values only.
         for &Demand { peer: number, want, payer } in
             self.peers.iter().filter(|demand| demand.want > DemandLevel::Values)
         {
-            summary.names.add(payer, Some(number));
+            summary.accounts.add(payer, Some(number));
             summary.second = summary.second.max(want.min(summary.highest.0));
             summary.highest = summary.highest.max((want, number));
         }
@@ -225,19 +225,24 @@ impl Holders {
 
 impl Summary {
     /// Returns the demand to announce to a peer: that of this store's clients and of its other peers.
-    pub(super) fn toward(&self, peer: Number) -> DemandLevel {
+    pub(super) fn demand_toward(&self, peer: Number) -> DemandLevel {
         let (highest, holder) = self.highest;
         self.own.want.max(if holder == peer { self.second } else { highest })
     }
 
     /// Returns the account that a peer must charge for the demand, if only one account holds the filter.
     pub(super) fn payer_toward(&self, peer: Number) -> Option<AccountId> {
-        self.names.only_one_besides(peer)
+        self.accounts.only_one_besides(peer)
     }
 
     /// Returns the entry that announces the demand to a peer.
     pub(super) fn change_for(&self, peer: Number, filter: &RawFilter, needs_values: bool) -> WantChange {
-        WantChange { filter: filter.clone(), want: self.toward(peer), needs_values, payer: self.payer_toward(peer) }
+        WantChange {
+            filter: filter.clone(),
+            want: self.demand_toward(peer),
+            needs_values,
+            payer: self.payer_toward(peer),
+        }
     }
 }
 
@@ -261,7 +266,7 @@ impl Filters {
             Some((token, later)) => (token, Some(later)),
             None => (rest, None),
         };
-        let takes_wildcards = !prefix.is_empty() || !token.starts_with(DOLLAR);
+        let takes_wildcards = !prefix.is_empty() || !token.starts_with(ENCODED_DOLLAR);
         let wildcards: &[&str] = if takes_wildcards { &["*", ">"] } else { &[] };
         let literal = if matches!(token, "*" | ">") { None } else { Some(token) };
         let length = prefix.len();
@@ -297,7 +302,7 @@ impl Filters {
         self.all
             .iter()
             .filter(|(filter, _)| may_learn(filter))
-            .fold(0, |digest, (filter, holders)| digest ^ digest_of(filter, holders.summary().toward(peer)))
+            .fold(0, |digest, (filter, holders)| digest ^ digest_of(filter, holders.summary().demand_toward(peer)))
     }
 }
 
@@ -318,7 +323,7 @@ pub(super) fn digest_of(filter: &RawFilter, want: DemandLevel) -> u64 {
 
 /// Returns true if a filter must not match a topic, because the topic begins with `$` and the filter with a wildcard.
 pub(super) fn is_hidden(filter: &RawFilter, name: &str) -> bool {
-    name.starts_with(DOLLAR) && has_leading_wildcard(filter)
+    name.starts_with(ENCODED_DOLLAR) && has_leading_wildcard(filter)
 }
 
 fn has_leading_wildcard(filter: &RawFilter) -> bool {
@@ -361,7 +366,7 @@ mod tests {
         let holders = Holders { peers, ..Holders::default() };
         let payers = [1, 2, 3].map(|peer| holders.summary().payer_toward(peer));
         assert_eq!(payers, [Some(AccountId(2)), Some(AccountId(1)), None]);
-        let toward = [1, 2, 3].map(|peer| holders.summary().toward(peer));
+        let toward = [1, 2, 3].map(|peer| holders.summary().demand_toward(peer));
         assert_eq!(toward, [DemandLevel::Persistent, DemandLevel::Lossy, DemandLevel::Persistent]);
     }
 }

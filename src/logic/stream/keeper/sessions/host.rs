@@ -170,7 +170,7 @@ impl Keeper {
     #[inline]
     pub(in crate::keeper) fn note_appended(&mut self, message: &Stored) {
         if self.sessions.is_some() && message.subject.starts_with(RETAINED_PREFIX) {
-            self.with_sessions(|sessions, keeper| sessions.pass_value_on(keeper, message));
+            self.with_sessions(|sessions, keeper| sessions.replicate_value(keeper, message));
         }
     }
 
@@ -197,11 +197,16 @@ impl Keeper {
     }
 
     /// Handles the response of a peer. Returns false if the key is not that of a peer session.
-    pub(in crate::keeper) fn answer_peer(&mut self, from: Option<&SiteName>, key: &str, payload: &Bytes) -> bool {
+    pub(in crate::keeper) fn handle_peer_response(
+        &mut self,
+        from: Option<&SiteName>,
+        key: &str,
+        payload: &Bytes,
+    ) -> bool {
         if key != PEER_KEY {
             return false;
         }
-        self.with_sessions(|sessions, keeper| sessions.take_part(keeper, from, payload));
+        self.with_sessions(|sessions, keeper| sessions.receive_part(keeper, from, payload));
         true
     }
 

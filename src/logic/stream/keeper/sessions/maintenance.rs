@@ -46,7 +46,7 @@ pub(super) struct Maintenance {
     /// Number from which the sessions must be compared with a new bundle.
     review_from: Option<Number>,
     /// True if the work that needs disk space is suspended.
-    is_stopped: bool,
+    is_suspended: bool,
     /// Peer whose queue is too long for the current publish.
     pub(super) slowing_peer: Option<Number>,
 }
@@ -76,7 +76,7 @@ impl Sessions {
         if self.is_behind() || !self.ready.is_empty() || can_receive || self.has_maintenance(keeper) {
             return Some(keeper.now);
         }
-        let linger_ends = self.filters.unused.next_end().map(|(ns, _)| keeper.clock.time_at(*ns));
+        let linger_ends = self.filters.unused.next_expiry().map(|(ns, _)| keeper.clock.time_at(*ns));
         // The keeper detects free disk space only in a step, so a degraded store polls.
         let is_degraded = self.state == StoreState::Degraded;
         let polls_at = if is_degraded { Some(keeper.now.plus_millis(MQTT_STORE_RETRY_MS)) } else { None };
@@ -88,7 +88,7 @@ impl Sessions {
         if self.is_behind() || self.debts.is_due(keeper) {
             return self.catch_up(keeper).map(drop);
         }
-        let was_stopped = std::mem::replace(&mut self.maintenance.is_stopped, keeper.is_full);
+        let was_stopped = std::mem::replace(&mut self.maintenance.is_suspended, keeper.is_full);
         if was_stopped && !keeper.is_full {
             self.ready.extend(self.scans.keys());
         }
@@ -97,7 +97,7 @@ impl Sessions {
             let has_worked = match self.maintenance.turn {
                 WorkKind::Send => self.send_next(keeper)?,
                 WorkKind::Receive => self.receive_next(keeper)?,
-                WorkKind::Timer => self.tend_next(keeper),
+                WorkKind::Timer => self.handle_next_timer(keeper),
                 WorkKind::Clean => self.clean(keeper)?,
             };
             self.maintenance.turn = self.maintenance.turn.next();
@@ -110,7 +110,7 @@ impl Sessions {
 
     /// Lets the next ready session send. Returns false if no session is ready.
     fn send_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
-        let Some(number) = following(&self.ready, self.maintenance.last_sender) else { return Ok(false) };
+        let Some(number) = next_in_turn(&self.ready, self.maintenance.last_sender) else { return Ok(false) };
 
         // Generate the store's own entries first, so that they share a batch instead of causing one each.
         if self.generate_entries(keeper, number)? == Progress::Done(()) {
@@ -131,7 +131,7 @@ impl Sessions {
 
     /// Runs one step of the work that adds the store's own entries to a session's queue: retained values and filters.
     fn generate_entries(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
-        if self.scan(keeper, number)? == Progress::More || self.make_up_for_limits(keeper, number) == Progress::More {
+        if self.scan(keeper, number)? == Progress::More || self.repair_after_limits(keeper, number) == Progress::More {
             return Ok(Progress::More);
         }
         Ok(self.list_filters(keeper, number))
@@ -142,30 +142,30 @@ impl Sessions {
         if keeper.is_full {
             return Ok(false);
         }
-        let Some(number) = following(&self.inbound, self.maintenance.last_receiver) else { return Ok(false) };
-        self.take_entry(keeper, number)?;
+        let Some(number) = next_in_turn(&self.inbound, self.maintenance.last_receiver) else { return Ok(false) };
+        self.apply_next_entry(keeper, number)?;
         self.maintenance.last_receiver = number;
         Ok(true)
     }
 
     /// Handles the first due timer. Returns false if none is due.
-    fn tend_next(&mut self, keeper: &mut Keeper) -> bool {
+    fn handle_next_timer(&mut self, keeper: &mut Keeper) -> bool {
         let Some(number) = self.timers.due(keeper.now).next() else { return false };
         if self.clients.contains_key(&number) {
-            self.tend_client(keeper, number);
+            self.handle_client_timer(keeper, number);
         } else {
             self.timers.set(number, None);
-            self.tend_peer(keeper, number);
+            self.handle_peer_timer(keeper, number);
         }
         true
     }
 
     fn has_maintenance(&self, keeper: &Keeper) -> bool {
-        let Maintenance { ended, unreviewed, review_from, is_stopped, .. } = &self.maintenance;
+        let Maintenance { ended, unreviewed, review_from, is_suspended, .. } = &self.maintenance;
         !ended.is_empty()
             || !unreviewed.is_empty()
             || review_from.is_some()
-            || *is_stopped != keeper.is_full
+            || *is_suspended != keeper.is_full
             || keeper.has_uncounted_retained()
             || !self.trimming.uncounted.is_empty()
             || self.stale_filter(keeper).is_some()
@@ -174,7 +174,7 @@ impl Sessions {
     /// Returns a filter without subscribers that must be removed, because it has expired or because memory is short.
     fn stale_filter(&self, keeper: &Keeper) -> Option<UnusedFilter> {
         let unused = &self.filters.unused;
-        if let Some((ends_ns, filter)) = unused.next_end().filter(|(ns, _)| *ns <= keeper.clock.ns) {
+        if let Some((ends_ns, filter)) = unused.next_expiry().filter(|(ns, _)| *ns <= keeper.clock.ns) {
             return Some(UnusedFilter { peer: None, ends_ns: *ends_ns, filter: filter.clone() });
         }
         if keeper.is_short_of_memory() { unused.first_of_largest().cloned() } else { None }
@@ -192,7 +192,7 @@ impl Sessions {
         } else if keeper.has_uncounted_retained() {
             keeper.count_retained()?;
         } else if let Some(unused) = self.stale_filter(keeper) {
-            self.end_unused(keeper, unused);
+            self.evict_unused(keeper, unused);
         } else if !self.trimming.uncounted.is_empty() {
             self.count_authors(keeper)?;
         } else {
@@ -217,7 +217,7 @@ impl Sessions {
                 // The operator may have shortened the life of sessions.
                 let lifetime_ms = u64::from(self.terms.session_seconds) * 1000;
                 *ends_at = (*ends_at).min(keeper.now.plus_millis(lifetime_ms));
-                self.timers.wake(number, *ends_at);
+                self.timers.set_if_earlier(number, *ends_at);
             }
         }
     }
@@ -248,6 +248,6 @@ impl Sessions {
 }
 
 /// Returns the first number of a set after `last`, and wraps around at the end.
-fn following(numbers: &BTreeSet<Number>, last: Number) -> Option<Number> {
+fn next_in_turn(numbers: &BTreeSet<Number>, last: Number) -> Option<Number> {
     numbers.range(last.saturating_add(1)..).next().or_else(|| numbers.first()).copied()
 }

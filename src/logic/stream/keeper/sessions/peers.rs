@@ -95,13 +95,13 @@ pub(super) struct Peer {
     /// True if the peer must be sent a digest of this store's filters, to compare with its own copy.
     pub(super) needs_check: bool,
     /// Sequence after the last check in the queue.
-    checked: u64,
+    check_end_seq: u64,
     snapshot: Option<Snapshot>,
     pub(super) recovery: Recovery,
     pub(super) last_values: LastValues,
     values: ValuesAtSite,
     /// Acknowledgements to publishers that wait for this peer.
-    held: DelayedAcks,
+    delayed_acks: DelayedAcks,
 }
 
 impl Peer {
@@ -239,21 +239,22 @@ impl Sessions {
         let Some(peer) = self.peers.get_mut(&number) else { return };
         peer.sending = None;
         peer.receiving.stop();
-        peer.held.release_all(keeper);
+        peer.delayed_acks.release_all(keeper);
         self.inbound.remove(&number);
         self.queues.rewind(&mut keeper.ledger, number);
     }
 
     /// Does the timed work of a peer session, and sets its next time.
-    pub(super) fn tend_peer(&mut self, keeper: &mut Keeper, number: Number) {
+    pub(super) fn handle_peer_timer(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
-        peer.held.release(keeper);
-        let times = [peer.held.wakes_at(), peer.receiving.asks_at, peer.sending.as_ref().and_then(Sending::probes_at)];
+        peer.delayed_acks.release(keeper);
+        let times =
+            [peer.delayed_acks.wakes_at(), peer.receiving.asks_at, peer.sending.as_ref().and_then(Sending::probes_at)];
         for time in times.into_iter().flatten().filter(|time| *time > keeper.now) {
-            self.timers.wake(number, time);
+            self.timers.set_if_earlier(number, time);
         }
         if peer.receiving.asks_at.is_some_and(|time| time <= keeper.now) {
-            self.ask(keeper, number);
+            self.request_batches(keeper, number);
         }
         self.ask_for_return(keeper, number);
         self.expire_unchecked(keeper, number);
@@ -284,7 +285,7 @@ impl Sessions {
     }
 
     /// Returns true if a peer is likely to respond to a new entry soon: it is responsive, and its backlog is short.
-    pub(super) fn is_near(&self, keeper: &Keeper, number: Number) -> bool {
+    pub(super) fn is_responsive(&self, keeper: &Keeper, number: Number) -> bool {
         let Some(sending) = self.peers.get(&number).and_then(|peer| peer.sending.as_ref()) else { return false };
         let backlog_bytes = self.queues.get(number).map_or(0, |queue| queue.size.bytes);
         sending.waited_ms(keeper.now) < MQTT_VALUES_WAIT_MS_MAX

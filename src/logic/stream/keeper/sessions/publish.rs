@@ -10,11 +10,11 @@ use glocal_core::mqtt::stored::{Enqueued, Publish, StoreState};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use serde_json::json;
 
-use super::authors::name_in;
-use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketIdUse, no_memory};
+use super::authors::identity_in;
+use super::clients::{PACKET_ID_BYTES, PacketIdUse, UNCHECKED_PACKET_IDS_MAX, no_memory};
 use super::entry::Audience;
 use super::fan_out::FanOut;
-use super::stale::{ArrivalPath, tagged};
+use super::stale::{ArrivalPath, with_arrival_path};
 use super::table::{self, Outcome, Value, Write};
 use super::{Number, Sessions};
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
@@ -86,7 +86,8 @@ impl Sessions {
         if publish.follows_since.is_some() && publish.follows_since <= client.gap_at {
             return false;
         }
-        let needs_capacity = client.packet_ids.len() >= FREE_PACKET_IDS && client.unreleased(open.id).is_none();
+        let needs_capacity =
+            client.packet_ids.len() >= UNCHECKED_PACKET_IDS_MAX && client.unreleased(open.id).is_none();
         if !needs_capacity || self.admit(keeper, client.account, PACKET_ID_BYTES) {
             return true;
         }
@@ -100,13 +101,13 @@ impl Sessions {
         done!(self.catch_up(keeper)?);
         self.maintenance.slowing_peer = None;
         let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(NO_SOURCE);
-        if self.is_repeat(source, publish) {
+        if self.is_duplicate(source, publish) {
             return Ok(Progress::Done(None));
         }
         if !self.debts.is_empty()
             && let Some(message) = Message::decode(&publish.message)
         {
-            let agent = name_in(message.author, keeper.tenant_name());
+            let agent = identity_in(message.author, keeper.tenant_name());
             self.supersede_will(keeper, &message, &agent, keeper.clock.ns);
         }
         if keeper.is_full {
@@ -126,13 +127,13 @@ impl Sessions {
             let taken = PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
             self.set_unreleased(keeper, source, open.id, Some(taken));
         }
-        self.pass_on(keeper, fan_out, &outcome);
+        self.fan_out_by_outcome(keeper, fan_out, &outcome);
         Ok(Progress::Done(if let Outcome::Refused(error) = outcome { Some(error) } else { None }))
     }
 
     /// Returns true if a publish is a duplicate. A known packet id alone proves nothing, because rows from a backup
     /// lack the later releases of ids.
-    fn is_repeat(&self, source: Number, publish: &Publish) -> bool {
+    fn is_duplicate(&self, source: Number, publish: &Publish) -> bool {
         let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else { return false };
         let Some(known) = client.unreleased(open.id) else { return false };
         let is_same_request = known == PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
@@ -146,25 +147,25 @@ impl Sessions {
         publish.follows_since.is_some() && publish.follows_since <= self.gap_at
     }
 
-    /// Writes a message to the table, if it is retained. [`Self::pass_on`] must follow in the same step.
+    /// Writes a message to the table, if it is retained. [`Self::fan_out_by_outcome`] must follow in the same step.
     pub(super) fn retain(&self, keeper: &mut Keeper, fan_out: &FanOut) -> Result<Progress<Outcome>, MissingRows> {
         let Some(message) = Message::decode(&fan_out.message).filter(|message| message.writer.is_some()) else {
             return Ok(Progress::Done(Outcome::Changed));
         };
         // A value from another store's table has no connection, and keeps its writer.
         let has_connection = message.writer != Some(Writer::default());
-        let agent = if has_connection { Some(name_in(message.author, keeper.tenant_name())) } else { None };
+        let agent = if has_connection { Some(identity_in(message.author, keeper.tenant_name())) } else { None };
         let path = if self.peers.contains_key(&fan_out.source) {
             ArrivalPath::Peer(fan_out.source)
         } else {
             ArrivalPath::Here
         };
-        let message = tagged(message, path);
+        let message = with_arrival_path(message, path);
         table::write(keeper, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref() })
     }
 
     /// Begins the fan-out of a message, unless the outcome of [`Self::retain`] shows that it is stale or redundant.
-    pub(super) fn pass_on(&mut self, keeper: &mut Keeper, mut fan_out: FanOut, outcome: &Outcome) {
+    pub(super) fn fan_out_by_outcome(&mut self, keeper: &mut Keeper, mut fan_out: FanOut, outcome: &Outcome) {
         let class = || class_of(Message::decode(&fan_out.message).map_or(1, |message| message.qos));
         match outcome {
             Outcome::Changed => {}
@@ -185,7 +186,7 @@ impl Sessions {
     }
 
     /// Replicates a value that a client of another protocol has written to the table.
-    pub(super) fn pass_value_on(&mut self, keeper: &mut Keeper, stored: &Stored) {
+    pub(super) fn replicate_value(&mut self, keeper: &mut Keeper, stored: &Stored) {
         if !self.peers.is_empty() {
             let Value { message, ns, .. } = Value::of(keeper, stored);
             self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Nobody, Audience::Silent, NO_SOURCE));
@@ -224,13 +225,13 @@ pub(super) fn retain_for_broker(
     if let Some(sessions) = &mut sessions {
         sessions.supersede_will(keeper, &written, agent, ns);
     }
-    let written = tagged(written, origin.map_or(ArrivalPath::Here, ArrivalPath::Broker));
+    let written = with_arrival_path(written, origin.map_or(ArrivalPath::Here, ArrivalPath::Broker));
     let outcome = done!(table::write(keeper, Write { message: &written, ns, agent: Some(agent) })?);
     match (outcome, sessions) {
         (Outcome::Refused(error), _) => return Err(error.into()),
         (Outcome::Stale, Some(sessions)) => sessions.plan_correction(keeper, message.name, agent),
         (Outcome::Changed | Outcome::Same, Some(sessions)) => {
-            let signed = table::signed(&message, agent);
+            let signed = table::with_writer_header(&message, agent);
             sessions.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Silent, Audience::Silent, NO_SOURCE));
         }
         // Without a fan-out, the publish is counted here. An empty payload is a deletion.

@@ -57,7 +57,7 @@ pub(super) struct Queue {
     pub(super) next: u64,
     pub(super) size: Amount,
     /// Part of `size` that lies before `sent`: entries that were sent, but not acknowledged.
-    pub(super) unanswered: Amount,
+    pub(super) unacknowledged: Amount,
     /// Number of messages that a limit has ever dropped.
     pub(super) dropped: u64,
     /// For a peer: sequence of the next entry in the opposite queue.
@@ -110,8 +110,8 @@ impl Queue {
     /// Returns the amount that counts for the limits of one queue.
     pub(super) const fn unsent(&self) -> Amount {
         Amount {
-            messages: self.size.messages.saturating_sub(self.unanswered.messages),
-            bytes: self.size.bytes.saturating_sub(self.unanswered.bytes),
+            messages: self.size.messages.saturating_sub(self.unacknowledged.messages),
+            bytes: self.size.bytes.saturating_sub(self.unacknowledged.bytes),
         }
     }
 
@@ -127,7 +127,7 @@ impl Queue {
     }
 
     pub(super) fn slot(&self, seq: u64, value: &Bytes) -> Slot {
-        let author = self.authors.as_ref().map_or(AccountId::NOBODY, |authors| authors.of_entry(value));
+        let author = self.authors.as_ref().map_or(AccountId::NOBODY, |authors| authors.author_of_entry(value));
         Slot { seq, bytes: value.len() as u64, author }
     }
 
@@ -144,7 +144,7 @@ impl Queue {
     }
 
     /// Sets `first` to the oldest entry in flight, or to the cursor if there is none.
-    fn move_first(&mut self) {
+    fn update_first(&mut self) {
         self.first = self.in_flight.first_key_value().map_or(self.cursor, |(seq, _)| *seq);
     }
 }
@@ -203,7 +203,7 @@ impl Queues {
         let queue = self.change(cache, number);
         if queue.cursor == queue.next {
             queue.cursor += count;
-            queue.move_first();
+            queue.update_first();
         }
         queue.next += count;
     }
@@ -213,14 +213,14 @@ impl Queues {
         let Some(queue) = self.all.get_mut(&number) else { return Ok(None) };
         let found = queue.read(&keeper.cache, number, queue.cursor)?;
         queue.cursor = found.as_ref().map_or(queue.next, |found| found.slot.seq);
-        queue.move_first();
+        queue.update_first();
 
         // The size of a damaged entry is not known, so the counts are corrected when nothing else is left.
         let size = Amount { messages: queue.in_flight.len() as u64, bytes: queue.in_flight_bytes };
         if found.is_none() && queue.size != size {
             keeper.ledger.transfer(Resource::Queued, (queue.account, queue.size.bytes), (queue.account, size.bytes));
             queue.size = size;
-            queue.unanswered = size;
+            queue.unacknowledged = size;
             queue.change_authors(&mut keeper.ledger, |authors| *authors = None);
             keeper.cache.touch(row_key(number));
         }
@@ -237,7 +237,7 @@ impl Queues {
         let is_retransmission = slot.seq < queue.sent;
         if !is_retransmission {
             queue.sent = slot.seq + 1;
-            queue.unanswered.add(slot.bytes);
+            queue.unacknowledged.add(slot.bytes);
             keeper.cache.touch(row_key(number));
         }
         is_retransmission
@@ -253,7 +253,7 @@ impl Queues {
             // Replace the map to free its memory, because an empty `BTreeMap` keeps its last node.
             queue.in_flight = BTreeMap::new();
         }
-        queue.move_first();
+        queue.update_first();
         self.remove(keeper, number, slot);
         Some(slot.bytes)
     }
@@ -262,11 +262,11 @@ impl Queues {
     pub(super) fn remove(&mut self, keeper: &mut Keeper, number: Number, slot: Slot) {
         let queue = self.change(&mut keeper.cache, number);
         if slot.seq < queue.sent {
-            queue.unanswered.remove(slot.bytes);
+            queue.unacknowledged.remove(slot.bytes);
         }
         if queue.cursor == slot.seq {
             queue.cursor += 1;
-            queue.move_first();
+            queue.update_first();
         }
         keeper.ledger.credit(queue.account, Resource::Queued, slot.bytes.min(queue.size.bytes));
         queue.size.remove(slot.bytes);
@@ -298,11 +298,21 @@ impl Queues {
     /// Returns the beginning of a queue's row.
     pub(super) fn encode(&self, number: Number) -> Option<Vec<u8>> {
         let Queue {
-            first, sent, next, size, unanswered, dropped, received, heard_ns, next_at_start, confirmed, ..
+            first,
+            sent,
+            next,
+            size,
+            unacknowledged,
+            dropped,
+            received,
+            heard_ns,
+            next_at_start,
+            confirmed,
+            ..
         } = self.get(number)?;
         let mut out = Vec::new();
         out.number(*first).number(*sent).number(*next).number(size.messages).number(size.bytes);
-        out.number(*dropped).number(*received).number(unanswered.messages).number(unanswered.bytes);
+        out.number(*dropped).number(*received).number(unacknowledged.messages).number(unacknowledged.bytes);
         out.number(*heard_ns).number(*next_at_start).number(*confirmed);
         Some(out)
     }
@@ -316,12 +326,12 @@ impl Queues {
         let dropped = read.number()?;
         let received = read.number()?;
         // Rows of earlier releases end here.
-        let unanswered = Amount { messages: read.number().unwrap_or(0), bytes: read.number().unwrap_or(0) };
+        let unacknowledged = Amount { messages: read.number().unwrap_or(0), bytes: read.number().unwrap_or(0) };
         let heard_ns = read.number().unwrap_or(0);
         let next_at_start = read.number().unwrap_or(0);
         let confirmed = read.number().unwrap_or(0);
         let of_peer = Queue { received, heard_ns, next_at_start, confirmed, ..Queue::default() };
-        let queue = Queue { first, sent, next, size, unanswered, dropped, cursor: first, ..of_peer };
+        let queue = Queue { first, sent, next, size, unacknowledged, dropped, cursor: first, ..of_peer };
         self.all.insert(number, Box::new(queue));
         Some(())
     }

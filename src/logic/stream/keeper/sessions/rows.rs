@@ -19,7 +19,7 @@ use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::time::Time;
 
 use super::clients::{Client, PacketId, PacketIdUse, StoredWill};
-use super::entry::{Audience, DemandLevel, filter, variant};
+use super::entry::{Audience, DemandLevel, read_filter, read_variant};
 use super::fan_out::FanOut;
 use super::filters::{Demand, OwnDemand};
 use super::peers::{LastValue, Peer};
@@ -141,12 +141,12 @@ impl Client {
     fn decode(read: &mut Read<'_>) -> Option<Self> {
         let key = read.text()?.into();
         let credential = Bytes::copy_from_slice(read.bytes()?);
-        let expiry_seconds = read.small()?;
+        let expiry_seconds = read.number_u32()?;
         let absent_ns = read.number()?;
         let mut client = Self { credential, expiry_seconds, absent_ns, is_loaded: true, ..Self::new(key, true) };
-        if !read.is_over() {
-            let will = Will { message: Bytes::copy_from_slice(read.bytes()?), delay_seconds: read.small()? };
-            let connection = read.small()?;
+        if !read.is_empty() {
+            let will = Will { message: Bytes::copy_from_slice(read.bytes()?), delay_seconds: read.number_u32()? };
+            let connection = read.number_u32()?;
             client.will = Some(Box::new(StoredWill { will, connection, connected_ns: read.number()?, due: None }));
         }
         Some(client)
@@ -198,7 +198,7 @@ impl FanOut {
     }
 
     /// Deletes the rows of the fan-out, if it has any.
-    pub(super) fn erase(&self, keeper: &mut Keeper) {
+    pub(super) fn delete_rows(&self, keeper: &mut Keeper) {
         let Some(row) = self.row else { return };
         for part in [MESSAGE_PART, PROGRESS_PART] {
             keeper.cache.put(Key::new(Kind::Session, FAN_OUT_TABLE, row, part), None);
@@ -233,13 +233,13 @@ impl Sessions {
         match key.stream {
             QUEUE_TABLE => {
                 self.queues.load(number, read)?;
-                self.owed.extend(OwedValues::decode(read).map(|owed| (number, owed)));
+                self.loaded_scans.extend(OwedValues::decode(read).map(|owed| (number, owed)));
             }
             CLIENT_TABLE => self.insert_client(number, Client::decode(read)?),
             SUBSCRIPTION_TABLE => self.load_subscription(number, key.b, decode_subscription(read)?),
             PACKET_ID_TABLE => {
                 let id = PacketId::decode(*key, read)?;
-                self.owner(number).packet_ids.insert(id);
+                self.client_of_row(number).packet_ids.insert(id);
             }
             PEER_TABLE => {
                 let site = SiteName::parse_store(read.text()?).ok()?;
@@ -250,8 +250,8 @@ impl Sessions {
                 self.peers.insert(number, Box::new(peer));
             }
             WANT_TABLE => {
-                let filter = filter(read)?;
-                let want = variant(read, &DemandLevel::ALL)?;
+                let filter = read_filter(read)?;
+                let want = read_variant(read, &DemandLevel::ALL)?;
                 let payer = read.number().map_or(self.account_of(number), AccountId);
                 self.load_want(&filter, Demand { peer: number, want, payer });
             }
@@ -270,7 +270,7 @@ impl Sessions {
 
     /// Returns the session that a row belongs to. If it is missing, creates an ended session, which only deletes its
     /// rows.
-    pub(super) fn owner(&mut self, number: Number) -> &mut Client {
+    pub(super) fn client_of_row(&mut self, number: Number) -> &mut Client {
         self.clients.entry(number).or_insert_with(|| {
             let ended = Client { is_persistent: true, has_ended: true, ..Client::default() };
             self.maintenance.ended.insert(number);
@@ -279,8 +279,8 @@ impl Sessions {
     }
 
     fn load_own(&mut self, read: &mut Read<'_>) -> Option<()> {
-        let filter = filter(read)?;
-        let want = variant(read, &DemandLevel::ALL)?;
+        let filter = read_filter(read)?;
+        let want = read_variant(read, &DemandLevel::ALL)?;
         let is_synced = read.number()? != 0;
         let unused_ns = read.number()?;
         let last_payer = read.number().map_or(AccountId::NOBODY, AccountId);
@@ -294,13 +294,13 @@ impl Sessions {
     fn load_fan_out(&mut self, key: Key, value: &Bytes) -> Option<()> {
         let read = &mut Read(value);
         if key.b != MESSAGE_PART {
-            self.fan_outs.back_mut().filter(|last| last.row == Some(key.a))?.next = read.small()?;
+            self.fan_outs.back_mut().filter(|last| last.row == Some(key.a))?.next = read.number_u32()?;
             return Some(());
         }
         let ns = read.number()?;
-        let here = variant(read, &Audience::ALL)?;
-        let elsewhere = variant(read, &Audience::ALL)?;
-        let source = read.small()?;
+        let here = read_variant(read, &Audience::ALL)?;
+        let elsewhere = read_variant(read, &Audience::ALL)?;
+        let source = read.number_u32()?;
         let fan_out = FanOut::new(value.slice_ref(read.0), ns, here, elsewhere, source);
         self.fan_outs.push_back(FanOut { row: Some(key.a), ..fan_out });
         Some(())
@@ -346,20 +346,20 @@ impl Sessions {
             && let Some(will) = &mut client.will
         {
             let delay_ns = u64::from(will.will.delay_seconds) * NANOS_PER_SECOND;
-            will.due = Some(keeper.clock.time_at(keeper.clock.past(client.absent_ns) + delay_ns));
+            will.due = Some(keeper.clock.time_at(keeper.clock.age_start_ns(client.absent_ns) + delay_ns));
         }
-        self.plan_absence(keeper, number);
+        self.schedule_expiry(keeper, number);
     }
 }
 
 fn decode_subscription(read: &mut Read<'_>) -> Option<Subscription> {
     let text = read.text()?.into();
     let options = read.number()?.try_into().ok()?;
-    let id = read.small()?;
+    let id = read.number_u32()?;
     let wants_sender = read.number()? != 0;
     let mut filters = Vec::new();
-    while !read.is_over() {
-        filters.push(filter(read)?);
+    while !read.is_empty() {
+        filters.push(read_filter(read)?);
     }
     Some(Subscription { text, filters: filters.into(), options, id, wants_sender })
 }

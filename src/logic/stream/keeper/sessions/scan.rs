@@ -26,7 +26,7 @@ use crate::keeper::{Keeper, MissingRows, Progress, done};
 use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 
 /// Maximum number of scans whose positions are stored in a queue's row. Each commit of the queue writes them.
-const MQTT_NOTED_SCANS_MAX: usize = 16;
+const MQTT_STORED_SCANS_MAX: usize = 16;
 
 /// Maximum number of entries in one group, see [`ScanPacing`].
 const GROUP_ENTRIES_MAX: usize = 4 * MQTT_STEP_ITEMS_MAX;
@@ -54,7 +54,7 @@ struct Scan {
 pub(super) struct Scans {
     in_order: BTreeMap<ScanKey, Scan>,
     /// Keys in `in_order`, by the id of the scan.
-    places: BTreeMap<u64, ScanKey>,
+    keys_by_id: BTreeMap<u64, ScanKey>,
     /// Key of the scan that is running, or that has run last.
     current: ScanKey,
     last_position: u64,
@@ -77,7 +77,7 @@ pub(super) struct ScanPacing {
     entries: usize,
     bytes: usize,
     /// Sequence that the queue's cursor must reach first.
-    mark: u64,
+    resume_seq: u64,
 }
 
 impl OwedValues {
@@ -104,7 +104,7 @@ impl Scans {
     fn choose(&mut self, keeper: &mut Keeper, is_for_peer: bool) -> Result<&mut Scan, Time> {
         let (last_payer, _) = self.current;
         if self.in_order.get(&self.current).is_some_and(|scan| scan.has_begun) {
-            if let Some(time) = keeper.budget.values_pause_until(last_payer, keeper.now)
+            if let Some(time) = keeper.budget.retained_paused_until(last_payer, keeper.now)
                 && !is_for_peer
             {
                 return Err(time);
@@ -116,7 +116,7 @@ impl Scans {
         let first = self.first_key_after(last_payer).ok_or(keeper.now)?;
         let mut key = first;
         let mut earliest = Time(u64::MAX);
-        while let Some(time) = keeper.budget.values_pause_until(key.0, keeper.now) {
+        while let Some(time) = keeper.budget.retained_paused_until(key.0, keeper.now) {
             keeper.cache.visit(PAYER_VISITS);
             earliest = earliest.min(time);
             key = self.first_key_after(key.0).filter(|next| *next != first).ok_or(earliest)?;
@@ -133,8 +133,8 @@ impl Scans {
 }
 
 impl ScanPacing {
-    pub(super) const fn is_open(&self, cursor: u64) -> bool {
-        cursor >= self.mark
+    pub(super) const fn may_continue(&self, cursor: u64) -> bool {
+        cursor >= self.resume_seq
     }
 
     /// Counts an entry. `next` is the sequence after it.
@@ -142,7 +142,7 @@ impl ScanPacing {
         self.entries += 1;
         self.bytes += bytes;
         if self.entries >= GROUP_ENTRIES_MAX || self.bytes >= MQTT_PAGE_BYTES {
-            *self = Self { mark: next, ..Self::default() };
+            *self = Self { resume_seq: next, ..Self::default() };
         }
     }
 }
@@ -184,13 +184,13 @@ impl Sessions {
         scans.last_position += 1;
         let place = (payer, scans.last_position);
         scans.in_order.insert(place, scan);
-        scans.places.insert(id, place);
+        scans.keys_by_id.insert(id, place);
         self.ready.insert(number);
     }
 
     pub(super) fn end_scan(&mut self, keeper: &mut Keeper, number: Number, id: u64) {
         let Some(scans) = self.scans.get_mut(&number) else { return };
-        let Some(place) = scans.places.remove(&id) else { return };
+        let Some(place) = scans.keys_by_id.remove(&id) else { return };
         scans.in_order.remove(&place);
         let is_last = scans.in_order.is_empty();
         if is_last {
@@ -220,14 +220,14 @@ impl Sessions {
             Some(scans) if self.is_persistent(number) => scans,
             _ => return OwedValues::default(),
         };
-        let first = scans.in_order.values().take(MQTT_NOTED_SCANS_MAX);
+        let first = scans.in_order.values().take(MQTT_STORED_SCANS_MAX);
         let noted = first.map(|Scan { id, search, .. }| [*id, search.cursor, search.last]).collect();
-        OwedValues { scans: noted, has_more: scans.in_order.len() > MQTT_NOTED_SCANS_MAX }
+        OwedValues { scans: noted, has_more: scans.in_order.len() > MQTT_STORED_SCANS_MAX }
     }
 
     /// Resumes the unfinished scans that were loaded from the rows.
     pub(super) fn resume_scans(&mut self, keeper: &mut Keeper) {
-        for (number, OwedValues { scans, has_more }) in std::mem::take(&mut self.owed) {
+        for (number, OwedValues { scans, has_more }) in std::mem::take(&mut self.loaded_scans) {
             if let Some(peer) = self.peers.get_mut(&number) {
                 peer.note_lost_values();
             }
@@ -262,12 +262,12 @@ impl Sessions {
     }
 
     pub(super) fn has_scan(&self, number: Number, id: u64) -> bool {
-        self.scans.get(&number).is_some_and(|scans| scans.places.contains_key(&id))
+        self.scans.get(&number).is_some_and(|scans| scans.keys_by_id.contains_key(&id))
     }
 
     /// Returns true if a subscription has got no retained message from its scan yet.
     pub(super) fn awaits_scan(&self, number: Number, id: u64) -> bool {
-        let scan = self.scans.get(&number).and_then(|scans| scans.in_order.get(scans.places.get(&id)?));
+        let scan = self.scans.get(&number).and_then(|scans| scans.in_order.get(scans.keys_by_id.get(&id)?));
         // Sequences begin at 1. A scan that was resumed after a restart has a higher cursor.
         scan.is_some_and(|scan| !scan.has_begun && scan.search.cursor <= 1)
     }
@@ -280,13 +280,13 @@ impl Sessions {
         let cursor = self.queues.get(number).map_or(0, |queue| queue.cursor);
         let is_absent = self.clients.get(&number).is_some_and(|client| client.attachment.is_none());
         let Some(scans) = self.scans.get_mut(&number) else { return Ok(Progress::Done(())) };
-        if !scans.pace.is_open(cursor) || is_absent || keeper.is_full {
+        if !scans.pace.may_continue(cursor) || is_absent || keeper.is_full {
             return Ok(Progress::Done(()));
         }
         let scan = match scans.choose(keeper, self.peers.contains_key(&number)) {
             Ok(scan) => scan,
             Err(time) => {
-                self.timers.wake(number, time);
+                self.timers.set_if_earlier(number, time);
                 return Ok(Progress::Done(()));
             }
         };
@@ -307,7 +307,7 @@ impl Sessions {
             return Ok(Progress::More);
         };
         let value = Value::of(keeper, &stored);
-        if self.is_lacking_at(keeper, number, &value) {
+        if self.must_send_value(keeper, number, &value) {
             self.queue_scanned_value(keeper, number, id, &value);
         }
         Ok(Progress::More)
@@ -338,7 +338,7 @@ impl Sessions {
             scans.pace.add(value.message.len(), next);
             let (payer, _) = scans.current;
             if payer != AccountId::NOBODY {
-                keeper.budget.charge_value(payer, value.message.len() as u64, keeper.now);
+                keeper.budget.charge_retained(payer, value.message.len() as u64, keeper.now);
             }
         }
     }
@@ -346,14 +346,15 @@ impl Sessions {
     /// Starts the current scan of a session. At a site, the scan first waits briefly for the home's values.
     fn start_scan(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let is_of_peer = self.peers.contains_key(&number);
-        let is_home_near = keeper.site().is_some() && self.peers.iter().any(|(home, _)| self.is_near(keeper, *home));
+        let is_home_near =
+            keeper.site().is_some() && self.peers.iter().any(|(home, _)| self.is_responsive(keeper, *home));
         let Some(scan) = self.scans.get_mut(&number).and_then(|scans| scans.in_order.get_mut(&scans.current)) else {
             return Progress::Done(());
         };
         let is_unsynced =
             |filter| self.filters.all.get::<RawFilter>(filter).is_some_and(|holders| !holders.own.is_synced);
         if is_home_near && keeper.now < scan.waits_until && scan.filters.iter().any(is_unsynced) {
-            self.timers.wake(number, scan.waits_until);
+            self.timers.set_if_earlier(number, scan.waits_until);
             return Progress::Done(());
         }
         scan.has_begun = true;

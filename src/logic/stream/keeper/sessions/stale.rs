@@ -28,7 +28,7 @@ use crate::rows::Stored;
 
 /// Age up to which a retained message proves that its connection is still open, in milliseconds. An older message was
 /// delayed by a partition.
-const MQTT_PROMPT_MS_MAX: u64 = 1_000;
+const MQTT_FRESH_MS_MAX: u64 = 1_000;
 
 /// Number of low bits that the table keeps of a connection's number. The high bits encode its [`ArrivalPath`].
 const CONNECTION_BITS: u32 = 16;
@@ -50,7 +50,7 @@ pub(super) enum ArrivalPath {
 }
 
 /// Returns a message whose connection number includes the arrival path, as the table stores it.
-pub(super) fn tagged(message: Message<'_>, path: ArrivalPath) -> Message<'_> {
+pub(super) fn with_arrival_path(message: Message<'_>, path: ArrivalPath) -> Message<'_> {
     let tag = match path {
         ArrivalPath::Here => 0,
         ArrivalPath::Peer(number) => (number << KIND_BITS) | PEER_KIND,
@@ -78,13 +78,14 @@ pub(super) fn is_stale(keeper: &Keeper, write: Write<'_>, new: &Stored, value: &
     // returned the value.
     let is_earlier_connection = new_began_ms < began_ms && began_ms <= keeper.clock.ns / NANOS_PER_MILLI;
     let age_ms = keeper.clock.ns.saturating_sub(write.ns) / NANOS_PER_MILLI;
-    let is_fresh = !write.message.is_will && age_ms <= MQTT_PROMPT_MS_MAX && write.ns >= keeper.clock.past(value.ns);
+    let is_fresh =
+        !write.message.is_will && age_ms <= MQTT_FRESH_MS_MAX && write.ns >= keeper.clock.age_start_ns(value.ns);
     is_earlier_connection && !is_fresh
 }
 
 impl Sessions {
     /// Fans out a stale message, followed by the current value of its topic. Other sites apply both to their tables.
-    pub(super) fn pass_stale_on(&mut self, keeper: &mut Keeper, stale: FanOut, value: Option<Value>) {
+    pub(super) fn fan_out_stale(&mut self, keeper: &mut Keeper, stale: FanOut, value: Option<Value>) {
         let source = stale.source;
         self.begin_fan_out(keeper, stale);
         if let Some(Value { message, ns, .. }) = value {
@@ -99,6 +100,6 @@ impl Sessions {
         // The sites' tables have not changed, so their subscribers get the value only if it is sent as a new message.
         let fan_out = FanOut::new(topic.encode().into(), keeper.clock.ns, Audience::Value, Audience::All, 0);
         let debt = Debt::new(Duty::Correct, Slot::of_correction(keeper, &topic), agent, &fan_out);
-        self.owe(keeper, debt, keeper.now.plus_millis(MQTT_STALE_REPEAT_MS));
+        self.add_debt(keeper, debt, keeper.now.plus_millis(MQTT_STALE_REPEAT_MS));
     }
 }

@@ -32,7 +32,7 @@ impl Sessions {
     ) -> Progress {
         let Some(&number) = self.attached.get(&attachment) else { return Progress::Done(()) };
         let (part, progress) = self.next_part(keeper, added);
-        for NewSubscription { subscription, needs_values } in part {
+        for NewSubscription { subscription, needs_retained } in part {
             let id = keeper.catalog.hash(&*subscription.text).low;
             let Some(client) = self.clients.get(&number) else { continue };
             let account = client.account;
@@ -40,13 +40,13 @@ impl Sessions {
             let is_changed = old.is_none_or(|old| **old != *subscription);
             let lacks_disk = keeper.is_full && client.is_persistent;
             // Only a new subscription can be refused. The response below lists it.
-            if old.is_none() && (lacks_disk || !self.admit(keeper, account, self.new_bytes(subscription))) {
+            if old.is_none() && (lacks_disk || !self.admit(keeper, account, self.added_bytes(subscription))) {
                 continue;
             }
             if is_changed {
                 self.replace_subscription(keeper, number, id, Some(subscription));
             }
-            if *needs_values {
+            if *needs_retained {
                 self.begin_paid_scan(keeper, (number, account), id, &subscription.filters);
                 self.newcomers.add((number, id), keeper.now);
             }
@@ -68,7 +68,7 @@ impl Sessions {
     }
 
     /// Returns the memory of a subscription, plus that of its filters that are not in the index yet, in bytes.
-    fn new_bytes(&self, subscription: &Subscription) -> u64 {
+    fn added_bytes(&self, subscription: &Subscription) -> u64 {
         let new_filters = subscription.filters.iter().filter(|filter| !self.filters.all.contains_key(*filter));
         bytes_of(subscription) + new_filters.map(filter_bytes).sum::<u64>()
     }
@@ -144,11 +144,11 @@ impl Sessions {
 
     /// Adds a subscription that was loaded from a row, without notifying peers or the broker.
     pub(super) fn load_subscription(&mut self, number: Number, id: u64, subscription: Subscription) {
-        let account = self.owner(number).account;
+        let account = self.client_of_row(number).account;
         for filter in &subscription.filters {
             self.holders(filter).add((account, number, id), want_of(&subscription, true));
         }
-        self.owner(number).subscriptions.insert(id, Box::new(subscription));
+        self.client_of_row(number).subscriptions.insert(id, Box::new(subscription));
     }
 
     /// Changes the holders of a filter, and announces the result to the broker and the peers.
@@ -159,7 +159,7 @@ impl Sessions {
         let charge = |holders: &Holders| (holders.payer(), if holders.is_empty() { 0 } else { filter_bytes(filter) });
         let old_charge = charge(holders);
         change(holders);
-        holders.own = next_own(keeper, holders);
+        holders.own = next_own_demand(keeper, holders);
         let after = holders.summary();
         keeper.ledger.transfer(Resource::Memory, old_charge, charge(holders));
         if holders.is_empty() {
@@ -177,7 +177,7 @@ impl Sessions {
         if before.interest != after.interest {
             keeper.notify_now(Notice::Interest(filter.clone(), after.interest));
         }
-        self.tell_peers(keeper, filter, before, after);
+        self.announce_to_peers(keeper, filter, before, after);
     }
 
     /// Returns the holders of a filter, which may be new.
@@ -186,8 +186,8 @@ impl Sessions {
     }
 
     /// Queues a change of a filter's demand for each peer whose view of it has changed.
-    fn tell_peers(&mut self, keeper: &mut Keeper, filter: &RawFilter, before: Summary, after: Summary) {
-        let announced = |summary: &Summary, peer| (summary.toward(peer), summary.payer_toward(peer));
+    fn announce_to_peers(&mut self, keeper: &mut Keeper, filter: &RawFilter, before: Summary, after: Summary) {
+        let announced = |summary: &Summary, peer| (summary.demand_toward(peer), summary.payer_toward(peer));
         let changed = self.peers.keys().copied().filter(|peer| announced(&before, *peer) != announced(&after, *peer));
         for peer in changed.collect::<Vec<_>>() {
             let needs_values = keeper.site().is_some() && before.own.want == DemandLevel::Nothing;
@@ -200,7 +200,7 @@ impl Sessions {
 }
 
 /// Returns the demand of this store's own clients after a change.
-fn next_own(keeper: &Keeper, holders: &Holders) -> OwnDemand {
+fn next_own_demand(keeper: &Keeper, holders: &Holders) -> OwnDemand {
     let own = holders.own;
     match holders.local_want() {
         DemandLevel::Nothing if keeper.site().is_none() || own.want == DemandLevel::Nothing => OwnDemand::default(),

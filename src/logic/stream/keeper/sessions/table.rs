@@ -9,13 +9,13 @@ use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{Message, Writer};
-use glocal_core::mqtt::{EXPIRY_HEADER, QOS_HEADER, RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, ruled_name};
+use glocal_core::mqtt::{EXPIRY_HEADER, QOS_HEADER, RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, name_for_rules};
 use glocal_core::name::RawFilter;
 
 use super::filters::is_hidden;
+use super::ignore_refusal;
 use super::stale::is_stale;
-use super::tolerate;
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::publishing::directives::Header;
@@ -23,7 +23,7 @@ use crate::keeper::publishing::headers::{raw_value, without};
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::publishing::room::{Allowance, Shape};
 use crate::keeper::reading::walk::Walk;
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::writers::WRITER_HEADER;
 use crate::keeper::{Keeper, MissingRows, Progress, StepError, StreamId, done};
 use crate::rows::{Entry, Stored};
@@ -74,7 +74,7 @@ pub(super) struct Search {
     filters: Vec<RawFilter>,
     /// The last filter, without the prefix. If it begins with a wildcard, the search hides the topics that begin with
     /// `$`.
-    shown: Option<RawFilter>,
+    last_filter: Option<RawFilter>,
     /// Next sequence to examine.
     pub(super) cursor: u64,
     /// Last sequence of the search. Later values reach the subscriber as new messages.
@@ -83,7 +83,7 @@ pub(super) struct Search {
 
 impl Value {
     pub(super) fn of(keeper: &Keeper, stored: &Stored) -> Self {
-        let name = ruled_name(&stored.subject);
+        let name = name_for_rules(&stored.subject);
         let message = Message {
             qos: number_in(&stored.headers, QOS_HEADER)
                 .and_then(|qos| qos.try_into().ok())
@@ -96,7 +96,7 @@ impl Value {
             payload: &stored.payload,
             ..Message::default()
         };
-        Self { name: name.into(), ns: keeper.clock.past(stored.ns), message: message.encode().into() }
+        Self { name: name.into(), ns: keeper.clock.age_start_ns(stored.ns), message: message.encode().into() }
     }
 
     /// Returns the message that deletes a topic's value.
@@ -107,7 +107,7 @@ impl Value {
 
     /// Returns the current value of a topic.
     pub(super) fn read(keeper: &mut Keeper, name: &str) -> Result<Progress<Self>, StepError> {
-        let Some(stream) = stream_of(keeper) else { return Ok(Progress::Done(Self::deleted(keeper, name))) };
+        let Some(stream) = table_stream(keeper) else { return Ok(Progress::Done(Self::deleted(keeper, name))) };
         let Some(entry) = done!(entry_of(keeper, stream, &format!("{RETAINED_PREFIX}{name}"))?) else {
             return Ok(Progress::Done(Self::deleted(keeper, name)));
         };
@@ -121,28 +121,33 @@ impl Search {
     pub(super) fn new(keeper: &Keeper, filters: &[RawFilter]) -> Self {
         // A filter that is too long with the prefix matches no stored name.
         let prefixed = |filter| RawFilter::parse(format!("{RETAINED_PREFIX}{filter}").as_bytes()).ok();
-        let last = stream_of(keeper).and_then(|stream| keeper.state(stream).ok()).map_or(0, |state| state.last);
-        Self { filters: filters.iter().filter_map(prefixed).collect(), shown: filters.last().cloned(), cursor: 1, last }
+        let last = table_stream(keeper).and_then(|stream| keeper.state(stream).ok()).map_or(0, |state| state.last);
+        Self {
+            filters: filters.iter().filter_map(prefixed).collect(),
+            last_filter: filters.last().cloned(),
+            cursor: 1,
+            last,
+        }
     }
 
     /// Returns the next value without advancing, or `None` at the end. A damaged index ends the search.
     pub(super) fn peek(&mut self, keeper: &mut Keeper) -> Result<Progress<Option<Entry>>, MissingRows> {
-        Ok(tolerate(self.find(keeper))?.unwrap_or(Progress::Done(None)))
+        Ok(ignore_refusal(self.find(keeper))?.unwrap_or(Progress::Done(None)))
     }
 
     /// Advances past the value that [`Self::peek`] has returned.
-    pub(super) const fn pass(&mut self, entry: &Entry) {
+    pub(super) const fn advance_past(&mut self, entry: &Entry) {
         self.cursor = entry.seq + 1;
     }
 
     /// Returns the next value and advances, or returns `None` at the end. Damaged values are skipped.
     pub(super) fn next(&mut self, keeper: &mut Keeper) -> Result<Progress<Option<Stored>>, MissingRows> {
-        let (Some(entry), Some(stream)) = (done!(self.peek(keeper)?), stream_of(keeper)) else {
+        let (Some(entry), Some(stream)) = (done!(self.peek(keeper)?), table_stream(keeper)) else {
             return Ok(Progress::Done(None));
         };
         let ahead = if self.only_subject().is_some() { 1 } else { READ_AHEAD.min(self.last - entry.seq + 1) };
-        let stored = tolerate(keeper.read_for_sessions(stream, entry.seq, ahead))?;
-        self.pass(&entry);
+        let stored = ignore_refusal(keeper.read_for_sessions(stream, entry.seq, ahead))?;
+        self.advance_past(&entry);
         match stored {
             Some(stored) if !stored.payload.is_empty() => Ok(Progress::Done(Some(stored))),
             // Skip a damaged value, or an empty one, which other protocols can store.
@@ -153,14 +158,14 @@ impl Search {
     /// Returns the subject of a search with one literal filter.
     fn only_subject(&self) -> Option<&str> {
         let [only] = self.filters.as_slice() else { return None };
-        if literal(only.as_str()).is_some() { Some(only.as_str()) } else { None }
+        if parse_literal_subject(only.as_str()).is_some() { Some(only.as_str()) } else { None }
     }
 
     fn find(&mut self, keeper: &mut Keeper) -> Result<Progress<Option<Entry>>, StepError> {
         if self.filters.is_empty() || self.cursor > self.last {
             return Ok(Progress::Done(None));
         }
-        let Some(stream) = stream_of(keeper) else { return Ok(Progress::Done(None)) };
+        let Some(stream) = table_stream(keeper) else { return Ok(Progress::Done(None)) };
         if let Some(subject) = self.only_subject() {
             let entry = done!(entry_of(keeper, stream, subject)?);
             return Ok(Progress::Done(entry.filter(|entry| (self.cursor..=self.last).contains(&entry.seq))));
@@ -170,10 +175,10 @@ impl Search {
         let walk = Walk::new(keeper.spans(stream)?, &self.filters, self.last.min(keeper.state(stream)?.last));
         let found = done!(walk.find(&mut keeper.cache, &mut self.cursor)?);
         if let Some(entry) = &found
-            && let Some(filter) = &self.shown
-            && is_hidden(filter, ruled_name(&entry.subject))
+            && let Some(filter) = &self.last_filter
+            && is_hidden(filter, name_for_rules(&entry.subject))
         {
-            self.pass(entry);
+            self.advance_past(entry);
             return Ok(Progress::More);
         }
         Ok(Progress::Done(found))
@@ -196,7 +201,7 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     if write.agent.is_some() {
         keeper.check_pending(&new)?;
     }
-    if is_deletion && stream_of(keeper).is_none() {
+    if is_deletion && table_stream(keeper).is_none() {
         return Ok(Progress::Done(Outcome::Same));
     }
     let stream = keeper.ensure_retained_stream()?;
@@ -219,7 +224,7 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     let admission = Keeper::admit_retained(stream, new)?;
     keeper.append_expiring(&admission, Entry::default(), ttl)?;
     if let Some(agent) = write.agent {
-        keeper.ledger.introduce(agent);
+        keeper.ledger.record_name(agent);
     }
     Ok(Progress::Done(Outcome::Changed))
 }
@@ -240,7 +245,7 @@ fn compare_with_old(
     }
 
     // A damaged value is simply replaced.
-    let Some(old) = tolerate(keeper.read_for_sessions(stream, old_seq, 1))? else { return Ok(None) };
+    let Some(old) = ignore_refusal(keeper.read_for_sessions(stream, old_seq, 1))? else { return Ok(None) };
     if may_be_stale && is_stale(keeper, write, new, &old) {
         return Ok(Some(Outcome::Stale));
     }
@@ -260,13 +265,13 @@ pub(super) fn import(keeper: &mut Keeper, exported: &Stored) -> Result<Progress,
 
 /// Deletes a value that a search has found.
 pub(super) fn remove(keeper: &mut Keeper, entry: &Entry) -> Result<(), MissingRows> {
-    let Some(stream) = stream_of(keeper) else { return Ok(()) };
-    tolerate(keeper.remove(stream, entry.seq)).map(drop)
+    let Some(stream) = table_stream(keeper) else { return Ok(()) };
+    ignore_refusal(keeper.remove(stream, entry.seq)).map(drop)
 }
 
 /// Returns a value with its agent in the header, so that other stores charge the same account.
-pub(super) fn signed(value: &Message<'_>, agent: &str) -> Bytes {
-    let headers = rewrite(value.headers, &[(WRITER_HEADER, &writer_header(agent, value.writer, 0))], &[]);
+pub(super) fn with_writer_header(value: &Message<'_>, agent: &str) -> Bytes {
+    let headers = rewrite_headers(value.headers, &[(WRITER_HEADER, &writer_header(agent, value.writer, 0))], &[]);
     Message { headers: &headers, ..*value }.encode().into()
 }
 
@@ -279,7 +284,7 @@ fn writer_header(agent: &str, writer: Option<Writer>, ns: u64) -> String {
     format!("{agent:016x} {client:016x} {connection:016x} {began_ms:x}")
 }
 
-fn stream_of(keeper: &Keeper) -> Option<StreamId> {
+fn table_stream(keeper: &Keeper) -> Option<StreamId> {
     keeper.catalog.stream_id(RETAINED_STREAM).ok()
 }
 
@@ -295,7 +300,7 @@ fn entry_of(keeper: &mut Keeper, stream: StreamId, subject: &str) -> Result<Prog
 fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Result<(Stored, Option<Ttl>), ApiError> {
     let subject = format!("{RETAINED_PREFIX}{}", message.name);
     let added_bytes = if agent.is_some() { message.reply.len() + ADDED_HEADER_BYTES } else { 0 };
-    if literal(&subject).is_none() || message.headers.len() + added_bytes > HEADERS_BYTES_MAX {
+    if parse_literal_subject(&subject).is_none() || message.headers.len() + added_bytes > HEADERS_BYTES_MAX {
         return Err(ApiError::message_too_large());
     }
     let mut added = vec![(QOS_HEADER, message.qos.to_string())];
@@ -314,7 +319,7 @@ fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Resu
         added.push((WRITER_HEADER, writer_header(agent, message.writer, ns)));
     }
     let added: Vec<_> = added.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let headers = rewrite(message.headers, &added, &[]);
+    let headers = rewrite_headers(message.headers, &added, &[]);
     let payload = Bytes::copy_from_slice(message.payload);
     Ok((Stored { subject: subject.into(), ns: ns.max(1), headers, payload }, ttl_seconds.map(Ttl::Seconds)))
 }

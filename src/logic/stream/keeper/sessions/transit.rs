@@ -20,7 +20,7 @@ const MQTT_TRANSIT_LATE_MS_MAX: u64 = 10_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Transit {
     /// Smallest recent difference between the two clocks, in milliseconds.
-    usual_ms: Option<i128>,
+    baseline_ms: Option<i128>,
     /// Time since which all messages are late.
     late_since: Option<Time>,
 }
@@ -33,13 +33,13 @@ impl Transit {
     /// Records a message that arrives now, and returns its delay in milliseconds.
     pub(super) fn delay_ms(&mut self, sent_ms: u64, now: Time) -> u64 {
         let difference_ms = i128::from(now.as_millis()) - i128::from(sent_ms);
-        let baseline_ms = self.usual_ms.unwrap_or(difference_ms);
+        let baseline_ms = self.baseline_ms.unwrap_or(difference_ms);
         let delay_ms = u64::try_from(difference_ms - baseline_ms).unwrap_or(0);
         if delay_ms <= MQTT_TRANSIT_JITTER_MS_MAX {
             // The baseline falls at once, and rises by at most 1 ms per message, so it follows the drift of the clocks.
-            *self = Self { usual_ms: Some(difference_ms.min(baseline_ms + 1)), late_since: None };
+            *self = Self { baseline_ms: Some(difference_ms.min(baseline_ms + 1)), late_since: None };
         } else if now > self.late_since.get_or_insert(now).plus_millis(MQTT_TRANSIT_LATE_MS_MAX) {
-            *self = Self { usual_ms: Some(difference_ms), late_since: None };
+            *self = Self { baseline_ms: Some(difference_ms), late_since: None };
             return 0;
         }
         delay_ms

@@ -25,7 +25,7 @@ pub(super) struct Unused {
     /// Payers, ordered by their number of filters.
     ranking: BTreeSet<(usize, AccountId)>,
     /// Filters that this store itself follows, ordered by expiry.
-    by_end: BTreeSet<(u64, RawFilter)>,
+    by_expiry: BTreeSet<(u64, RawFilter)>,
 }
 
 impl Unused {
@@ -37,12 +37,12 @@ impl Unused {
         if let Some((payer, old)) = old {
             self.change(payer, |filters| filters.remove(&old));
             if old.peer.is_none() {
-                self.by_end.remove(&(old.ends_ns, old.filter));
+                self.by_expiry.remove(&(old.ends_ns, old.filter));
             }
         }
         if let Some((payer, new)) = new {
             if new.peer.is_none() {
-                self.by_end.insert((new.ends_ns, new.filter.clone()));
+                self.by_expiry.insert((new.ends_ns, new.filter.clone()));
             }
             self.change(payer, |filters| filters.insert(new));
         }
@@ -81,7 +81,7 @@ impl Unused {
     }
 
     /// Returns the expiry time and the filter, for this store's own filter that expires first.
-    pub(super) fn next_end(&self) -> Option<&(u64, RawFilter)> {
-        self.by_end.first()
+    pub(super) fn next_expiry(&self) -> Option<&(u64, RawFilter)> {
+        self.by_expiry.first()
     }
 }

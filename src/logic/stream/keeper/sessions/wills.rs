@@ -20,13 +20,13 @@ use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
 use glocal_core::mqtt::stored::{Publish, StoreState, StoredReceivers};
 use glocal_core::time::Time;
 
-use super::authors::name_in;
+use super::authors::identity_in;
 use super::debts::{Debt, Duty, Slot};
 use super::entry::Audience;
 use super::fan_out::FanOut;
 use super::publish::queued_answer;
 use super::table::{Outcome, Value};
-use super::{Number, Sessions, tolerate};
+use super::{Number, Sessions, ignore_refusal};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, Target, done};
 
@@ -50,7 +50,7 @@ pub(in crate::keeper) struct AcceptedWill;
 
 impl Sessions {
     /// Runs one step of publishing the will of a connection at this broker. The store has caught up before each step.
-    pub(super) fn take_will(
+    pub(super) fn accept_will(
         &mut self,
         keeper: &mut Keeper,
         publish: &Publish,
@@ -92,7 +92,8 @@ impl Sessions {
         let Some(stored) = client.will.as_mut() else { return };
         stored.due = None;
         let (key, stored) = (Arc::clone(&client.key), stored.clone());
-        let will = Message::decode(&stored.will.message).filter(|will| keeper.may_pass_on(will, stored.connected_ns));
+        let will =
+            Message::decode(&stored.will.message).filter(|will| keeper.author_may_publish(will, stored.connected_ns));
         let Some(will) = will else {
             keeper.count_dropped(DropReason::Revoked, 1);
             return self.end_will(keeper, &key, stored.connection);
@@ -110,19 +111,19 @@ impl Sessions {
 
         // Streams, other protocols and other brokers get a live copy.
         let live = Answer::new(Target::Republished(will.name.into()), Bytes::copy_from_slice(will.payload));
-        let headers = marked(will.headers, Mark { takers: StoredReceivers::All, session: 0, id: 0 }).into();
+        let headers = marked(will.headers, Mark { receivers: StoredReceivers::All, session: 0, id: 0 }).into();
         keeper.output.answers.push(Answer { headers, ..live });
     }
 
     fn owe_will(&mut self, keeper: &mut Keeper, will: &Message<'_>, will_of: (Arc<str>, u32), fan_out: &FanOut) {
         let slot = Slot::of_will(keeper, will, &will_of.0, will_of.1);
-        let agent = name_in(will.author, keeper.tenant_name());
+        let agent = identity_in(will.author, keeper.tenant_name());
         let debt = Debt { will_of: Some(will_of), ..Debt::new(Duty::Publish, slot, &agent, fan_out) };
-        self.owe(keeper, debt, Time::IMMEDIATELY);
+        self.add_debt(keeper, debt, Time::IMMEDIATELY);
     }
 
     /// Adds a debt. Counts a will as dropped if the debt replaces it, or if there is no memory for it.
-    pub(super) fn owe(&mut self, keeper: &mut Keeper, debt: Debt, due: Time) {
+    pub(super) fn add_debt(&mut self, keeper: &mut Keeper, debt: Debt, due: Time) {
         let replaces_will =
             self.debts.get(debt.slot).is_some_and(|old| old.duty == Duty::Publish && !old.here.is_value());
         if replaces_will {
@@ -147,7 +148,7 @@ impl Sessions {
         let Some(will) = Message::decode(&owed.message) else { return };
         let message = Message { author: will.author, ..*message }.encode().into();
         let debt = Debt { duty: Duty::Retain, message, ns, here: Audience::Value, elsewhere: Audience::Silent, ..owed };
-        self.owe(keeper, debt, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
+        self.add_debt(keeper, debt, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
     }
 
     /// Runs one step of the first debt. Returns false if no debt is due.
@@ -159,7 +160,8 @@ impl Sessions {
         let is_refused = payment == Payment::NotRetained;
         // A will from a session's row is removed from the row in this commit. After a failed commit, the row still has
         // the will, so the debt need not be kept.
-        let is_from_row = debt.will_of.as_ref().is_some_and(|(key, connection)| self.has_left_will(key, *connection));
+        let is_from_row =
+            debt.will_of.as_ref().is_some_and(|(key, connection)| self.has_orphaned_will(key, *connection));
         if let Some((key, connection)) = &debt.will_of {
             self.end_will(keeper, key, *connection);
         }
@@ -170,14 +172,14 @@ impl Sessions {
         }
         if is_refused {
             let debt = Debt { duty: Duty::Retain, here: Audience::Value, elsewhere: Audience::Silent, ..debt };
-            self.owe(keeper, debt, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
+            self.add_debt(keeper, debt, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
         }
         Ok(true)
     }
 
     /// Returns true if the row of a session has the will of this connection, and the store has assumed that the
     /// connection is dead.
-    fn has_left_will(&self, key: &str, connection: u32) -> bool {
+    fn has_orphaned_will(&self, key: &str, connection: u32) -> bool {
         let Some(client) = self.by_key.get(key).and_then(|number| self.clients.get(number)) else { return false };
         client.published_will == Some(connection)
             && client.will.as_ref().is_some_and(|will| will.connection == connection)
@@ -193,7 +195,7 @@ impl Sessions {
 
         // A correction and a retry both depend on the topic's current value.
         if debt.duty != Duty::Publish {
-            let Some(read) = tolerate(Value::read(keeper, message.name))? else { return Ok(COMPLETE) };
+            let Some(read) = ignore_refusal(Value::read(keeper, message.name))? else { return Ok(COMPLETE) };
             let value = done!(read);
             if debt.duty == Duty::Correct {
                 self.begin_fan_out(keeper, FanOut { message: value.message, ns: value.ns, ..fan_out });
@@ -205,7 +207,7 @@ impl Sessions {
             }
         }
 
-        if !keeper.may_pass_on(&message, debt.ns) {
+        if !keeper.author_may_publish(&message, debt.ns) {
             keeper.count_dropped(DropReason::Revoked, 1);
             return Ok(COMPLETE);
         }
@@ -214,7 +216,7 @@ impl Sessions {
         let is_refused = matches!(&outcome, Outcome::Refused(error) if error.is(ErrorKind::ResourceLimits));
         // A will reaches its subscribers even if it is not retained. A failed retry must not deliver it again.
         if !is_refused || debt.duty == Duty::Publish {
-            self.pass_on(keeper, fan_out, &outcome);
+            self.fan_out_by_outcome(keeper, fan_out, &outcome);
         }
         Ok(if is_refused { Progress::Done(Payment::NotRetained) } else { COMPLETE })
     }

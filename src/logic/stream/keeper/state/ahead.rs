@@ -28,7 +28,7 @@ impl Keeper {
         missing: KeyRange,
         waiting: impl Iterator<Item = &'o Operation>,
     ) -> Vec<KeyRange> {
-        let mut keys = self.cache.take_wanted();
+        let mut keys = self.cache.take_prefetch_keys();
         // Rows that are read while the keeper opens or rebuilds are not cached, so reading ahead would not help.
         if !self.is_open() || !self.rebuilds.is_empty() {
             return vec![missing];
@@ -38,8 +38,8 @@ impl Keeper {
         if is_for_publish {
             self.add_rows_of_publishes(&mut keys, waiting);
         }
-        self.ahead = keys.into_iter().filter(|key| !missing.contains(key)).collect();
-        let single_rows = self.ahead.iter().map(|key| KeyRange::new(*key, key.next()));
+        self.read_ahead = keys.into_iter().filter(|key| !missing.contains(key)).collect();
+        let single_rows = self.read_ahead.iter().map(|key| KeyRange::new(*key, key.next()));
         std::iter::once(missing).chain(single_rows).collect()
     }
 
@@ -54,7 +54,7 @@ impl Keeper {
         if matches!(result, Err(StepError::Missing(_))) {
             let later = self.cache.block(stream, entry.seq)?.iter().filter(|other| other.seq > entry.seq);
             let keys: Vec<_> = later.map(|other| subject_key(&self.catalog, stream, &other.subject)).collect();
-            self.cache.want(keys.into_iter());
+            self.cache.prefetch(keys.into_iter());
         }
         result
     }
@@ -82,14 +82,14 @@ impl Keeper {
             return None;
         }
         let key = subject_key(&self.catalog, stream_id, subject);
-        if !self.cache.knows(key) {
+        if !self.cache.is_cached(key) {
             return Some(key);
         }
         // A full subject also needs the index block of its oldest message, which the publish deletes.
         let max = limit(stream.row.config.max_msgs_per_subject)?;
         let row = self.subject(stream_id, subject).ok().filter(|row| row.messages >= max)?;
         let block = block_key(stream_id, row.oldest()?);
-        if self.cache.knows(block) { None } else { Some(block) }
+        if self.cache.is_cached(block) { None } else { Some(block) }
     }
 
     /// Passes the result of a read to the cache. `ahead` are the keys that were read besides the range `asked`.

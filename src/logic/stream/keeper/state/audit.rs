@@ -54,7 +54,7 @@ pub(in crate::keeper) struct Findings(Vec<Mismatch>);
 /// Spaces the audits of a large tenant, so that their cost grows with its commits, and not with its commits times its
 /// rows.
 #[derive(Debug, Default)]
-pub(crate) struct AuditPace {
+pub(crate) struct AuditPacer {
     /// Number of commits since the last audit.
     skipped: u64,
 }
@@ -91,7 +91,7 @@ impl Display for Mismatch {
     }
 }
 
-impl AuditPace {
+impl AuditPacer {
     /// Counts a commit. Returns true if it is to be audited.
     pub(crate) fn is_due(&mut self, keeper: &Keeper, rows: &BTreeMap<Key, Bytes>) -> bool {
         // The audit of each consumer scans the messages of its stream, which is cheaper than decoding them.

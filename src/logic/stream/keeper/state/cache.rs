@@ -65,7 +65,7 @@ pub(crate) enum Deadline {
 pub(in crate::keeper) struct Cache {
     rows: Table,
     /// Ranges that are completely cached, by start and end. The store has no other rows in them.
-    known: BTreeMap<Key, Key>,
+    complete_ranges: BTreeMap<Key, Key>,
     /// Ranges of damaged pages. The readers of their rows get an error, unless the cache has the row.
     lost: Vec<KeyRange>,
     /// Rows that the next commit writes or deletes.
@@ -81,7 +81,7 @@ pub(in crate::keeper) struct Cache {
     /// Values that are waiting to be freed, one per step.
     garbage: Vec<Garbage>,
     /// Rows that the next read should prefetch.
-    wanted: BTreeSet<Key>,
+    prefetch_keys: BTreeSet<Key>,
     commits_begun: u64,
     commits_stored: u64,
     /// Memory that was added since the last eviction, in bytes.
@@ -104,7 +104,7 @@ impl Cache {
 
     fn row(&self, key: Key, end: Key) -> Result<Option<&Value>, StepError> {
         let row = self.rows.value(key);
-        if row.is_some() || self.knows(key) { Ok(row) } else { Err(self.missing(key, end)) }
+        if row.is_some() || self.is_cached(key) { Ok(row) } else { Err(self.missing(key, end)) }
     }
 
     /// Returns the first key from `start` on that has the same kind and stream.
@@ -118,7 +118,7 @@ impl Cache {
         if first == Some(start) {
             return Ok(first);
         }
-        let known = self.known_until(start);
+        let known = self.complete_until(start);
         // The store may have an earlier row in any gap that was not read.
         if first.unwrap_or(end) <= known { Ok(first) } else { Err(self.missing(known, end)) }
     }
@@ -134,8 +134,8 @@ impl Cache {
     }
 
     /// Returns the end of the completely cached range that contains `key`, or `key` itself if there is none.
-    fn known_until(&self, key: Key) -> Key {
-        self.known.range(..=key).next_back().map_or(key, |(_, end)| key.max(*end))
+    fn complete_until(&self, key: Key) -> Key {
+        self.complete_ranges.range(..=key).next_back().map_or(key, |(_, end)| key.max(*end))
     }
 
     /// Returns the entries in the block of a sequence.
@@ -179,7 +179,7 @@ impl Cache {
         });
         if is_empty {
             // A search must be able to skip the deleted block without a read.
-            self.learn(key, block_key(stream, seq + INDEX_BLOCK));
+            self.mark_complete(key, block_key(stream, seq + INDEX_BLOCK));
         }
     }
 
@@ -273,13 +273,13 @@ impl Cache {
     }
 
     /// Requests more rows to be prefetched with those that the step has missed.
-    pub(in crate::keeper) fn want(&mut self, keys: impl Iterator<Item = Key>) {
-        self.wanted = keys.take(ROWS_AHEAD_MAX).filter(|key| !self.knows(*key)).collect();
-        self.visit(PREFETCH_VISITS * self.wanted.len());
+    pub(in crate::keeper) fn prefetch(&mut self, keys: impl Iterator<Item = Key>) {
+        self.prefetch_keys = keys.take(ROWS_AHEAD_MAX).filter(|key| !self.is_cached(*key)).collect();
+        self.visit(PREFETCH_VISITS * self.prefetch_keys.len());
     }
 
-    pub(in crate::keeper) fn take_wanted(&mut self) -> BTreeSet<Key> {
-        std::mem::take(&mut self.wanted)
+    pub(in crate::keeper) fn take_prefetch_keys(&mut self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.prefetch_keys)
     }
 
     /// Caches all stored rows of a range. Returns the keys of the rows that do not decode.
@@ -287,7 +287,7 @@ impl Cache {
         let mut damaged = Vec::new();
         for Row { key, value } in rows {
             // The cache may have a newer version, or a deletion that is not committed yet.
-            if self.knows(key) {
+            if self.is_cached(key) {
                 self.visit(1);
                 continue;
             }
@@ -310,14 +310,14 @@ impl Cache {
             self.visit(items);
         }
         self.added_bytes += OVERHEAD_BYTES as u64;
-        self.learn(range.start, range.end);
+        self.mark_complete(range.start, range.end);
         damaged
     }
 
     /// Records that the store cannot read a row. Returns false, and records nothing, if the cache already has a newer
     /// state of the row.
     pub(in crate::keeper) fn give_damaged(&mut self, key: Key) -> bool {
-        if self.knows(key) {
+        if self.is_cached(key) {
             return false;
         }
         self.rows.insert_stored(key, Value::Damaged);
@@ -332,20 +332,20 @@ impl Cache {
 
     /// Returns true if the cache has a row, or can prove that the row does not exist, because it was deleted here or a
     /// read has covered its key.
-    pub(in crate::keeper) fn knows(&self, key: Key) -> bool {
-        self.rows.knows(key) || self.known_until(key) > key
+    pub(in crate::keeper) fn is_cached(&self, key: Key) -> bool {
+        self.rows.contains(key) || self.complete_until(key) > key
     }
 
     /// Marks a range as completely cached, and merges it with adjacent or overlapping ranges.
-    fn learn(&mut self, mut start: Key, mut end: Key) {
-        while let Some((&old_start, &old_end)) = self.known.range(..=end).next_back()
+    fn mark_complete(&mut self, mut start: Key, mut end: Key) {
+        while let Some((&old_start, &old_end)) = self.complete_ranges.range(..=end).next_back()
             && old_end >= start
         {
-            self.known.remove(&old_start);
+            self.complete_ranges.remove(&old_start);
             start = start.min(old_start);
             end = end.max(old_end);
         }
-        self.known.insert(start, end);
+        self.complete_ranges.insert(start, end);
     }
 
     pub(in crate::keeper) fn has_changes(&self) -> bool {
@@ -387,14 +387,14 @@ impl Cache {
     }
 
     pub(in crate::keeper) fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.known.is_empty() && self.lost.is_empty()
+        self.rows.is_empty() && self.complete_ranges.is_empty() && self.lost.is_empty()
     }
 
     /// Evicts all rows that have no uncommitted change.
     pub(in crate::keeper) fn evict(&mut self) {
         // Changes whose commit has not succeeded yet exist only here.
         self.rows.evict(self.commits_stored);
-        self.known = BTreeMap::new();
+        self.complete_ranges = BTreeMap::new();
         self.lost = Vec::new();
         self.added_bytes = 0;
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use glocal_core::home::subject_takes;
+use glocal_core::home::subject_captures;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, RawName};
 use serde::Serialize;
@@ -13,7 +13,7 @@ use siphasher::sip128::SipHasher13;
 use super::audit::Findings;
 use crate::config::{ConsumerConfig, Discard, Mappings, Transform, limit};
 use crate::keeper::bounds::rolling::Debt;
-use crate::keeper::consuming::consumer::{Consumer, Counted};
+use crate::keeper::consuming::consumer::{Consumer, ConsumerCounts};
 use crate::keeper::consuming::routes::Routes;
 use crate::keeper::copies::aging::Aging;
 use crate::keeper::publishing::room::{Shape, Shares};
@@ -106,7 +106,7 @@ impl Stream {
     }
 
     /// Returns the rule of `subject_transform`.
-    pub(in crate::keeper) fn renaming(&self) -> Option<&Transform> {
+    pub(in crate::keeper) fn subject_transform(&self) -> Option<&Transform> {
         self.mappings.as_ref()?.input.as_ref()
     }
 
@@ -127,7 +127,7 @@ impl Stream {
 
     /// Returns true if the stream would have to delete its oldest message after growing by these amounts. A stream with
     /// `discard: new` never does, even if an update has lowered a limit.
-    pub(in crate::keeper) fn is_over(&self, more_messages: u64, more_bytes: u64) -> bool {
+    pub(in crate::keeper) fn exceeds_limits(&self, more_messages: u64, more_bytes: u64) -> bool {
         let config = &self.row.config;
         if config.discard == Discard::New {
             return false;
@@ -234,7 +234,7 @@ impl Catalog {
     /// Returns the ordering key of a subject at a consumer, see [`crate::rows::Open::order`].
     #[expect(clippy::cast_possible_truncation, reason = "two subjects with one hash only wait for each other")]
     pub(in crate::keeper) fn order(&self, config: &ConsumerConfig, subject: &str) -> u32 {
-        if config.per_subject().is_some() { self.hash(subject).high as u32 } else { 0 }
+        if config.pending_per_subject_max().is_some() { self.hash(subject).high as u32 } else { 0 }
     }
 
     /// Returns a number that no stream or consumer has had.
@@ -338,7 +338,7 @@ impl Catalog {
             for candidate in rest.iter().take_while(|stored| stored.prefix() == prefix) {
                 compared += 1;
                 // Filters do not overlap, so the first match is the only one.
-                if subject_takes(&candidate.filter, name) {
+                if subject_captures(&candidate.filter, name) {
                     return Lookup { stream: Some(candidate.stream), compared };
                 }
             }
@@ -475,7 +475,8 @@ impl Catalog {
         let of_consumers = self.consumers.values().map(|consumer| config_bytes(&consumer.row.config));
         findings.compare("memory of configurations", self.config_bytes, of_streams.chain(of_consumers).sum());
 
-        let sum = |count: fn(Counted) -> usize| self.consumers.values().map(|consumer| count(consumer.counted)).sum();
+        let sum =
+            |count: fn(ConsumerCounts) -> usize| self.consumers.values().map(|consumer| count(consumer.counted)).sum();
         findings.compare("open messages of the tenant", self.open, sum(|counted| counted.open));
         findings.compare("pulls of the tenant", self.pulls, sum(|counted| counted.pulls));
         findings.compare("chosen sequences of the tenant", self.chosen, sum(|counted| counted.chosen));

@@ -182,12 +182,7 @@ impl Keeper {
     }
 
     /// Makes a damaged message a dead message of a consumer. It stays in its stream until a client deletes it.
-    pub(in crate::keeper) fn pass_over_damaged(
-        &mut self,
-        id: ConsumerId,
-        seq: u64,
-        open: Open,
-    ) -> Result<(), StepError> {
+    pub(in crate::keeper) fn give_up_damaged(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError> {
         self.consumers().set_open(id, seq, Some(Open { phase: Phase::Dead, ..open }))?;
         self.catalog.tenant.dead += 1;
         Ok(self.advise(Event::Damaged, id, seq, open)?)

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::Now;
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::keeper::publishing::directives::Directives;
 use crate::keeper::publishing::schedule::repeating;
 use crate::keeper::{Keeper, Owner, Progress, StepError, StreamId};
@@ -43,7 +43,7 @@ impl Keeper {
         if !self.is_open() {
             return;
         }
-        if self.clock.go_back(now) {
+        if self.clock.rewind_if_ahead(now) {
             self.rewrite_times(expected_ns);
             self.copies().distrust_expiry();
         }
@@ -56,10 +56,10 @@ impl Keeper {
         if jump_ns > CLOCK_AHEAD_NS_MAX {
             let effect =
                 if self.clock.ns > expected_ns { "messages expire and schedules run early" } else { "it was ahead" };
-            self.output.jump = Some(format!(
+            self.output.clock_jump = Some(format!(
                 "their clock has jumped from {} to {}: {effect}; check the time service of this machine",
-                text_of(expected_ns),
-                text_of(self.clock.ns)
+                format_rfc3339(expected_ns),
+                format_rfc3339(self.clock.ns)
             ));
         }
     }

@@ -37,7 +37,7 @@ pub(in crate::keeper) struct Opening {
     pulls: BTreeMap<ConsumerId, Pulls>,
     revisions: Revisions,
     /// Rows of states and positions that are expected, but have not been read yet.
-    awaited: BTreeSet<Key>,
+    expected: BTreeSet<Key>,
     /// Remaining ranges after damaged session rows, as a stack.
     later: Vec<KeyRange>,
 }
@@ -46,9 +46,9 @@ impl Opening {
     /// Records a loaded row. Each stream must be followed by its state, and each consumer by its position.
     fn note(&mut self, key: Key) {
         match key.kind {
-            Kind::Stream => self.awaited.insert(Key { kind: Kind::State, ..key }),
-            Kind::Consumer => self.awaited.insert(Key { kind: Kind::Position, ..key }),
-            _ => self.awaited.remove(&key),
+            Kind::Stream => self.expected.insert(Key { kind: Kind::State, ..key }),
+            Kind::Consumer => self.expected.insert(Key { kind: Kind::Position, ..key }),
+            _ => self.expected.remove(&key),
         };
     }
 }
@@ -60,7 +60,7 @@ impl Default for Opening {
             rest,
             pulls: BTreeMap::new(),
             revisions: Revisions::default(),
-            awaited: BTreeSet::new(),
+            expected: BTreeSet::new(),
             later: Vec::new(),
         }
     }
@@ -77,7 +77,7 @@ impl Keeper {
     }
 
     /// Skips rows of sessions that cannot be read, so that they do not keep the tenant's streams closed.
-    fn open_without(&mut self, asked: KeyRange, damaged: KeyRange) {
+    fn skip_damaged_sessions(&mut self, asked: KeyRange, damaged: KeyRange) {
         let Some(opening) = &mut self.opening else { return };
         opening.later.push(KeyRange::new(damaged.end.min(asked.end), asked.end));
         opening.rest = KeyRange::new(asked.start, damaged.start.max(asked.start));
@@ -86,7 +86,7 @@ impl Keeper {
 
     /// Handles the result of reading the range `asked`. After an error, the caller must call [`Self::reset`].
     pub(crate) fn give(&mut self, asked: KeyRange, result: Result<Rows, ReadError>) -> Result<(), ReadError> {
-        let ahead = std::mem::take(&mut self.ahead);
+        let ahead = std::mem::take(&mut self.read_ahead);
         let rows = match result {
             Ok(rows) => rows,
             Err(error) => return self.handle_read_error(asked, error),
@@ -118,9 +118,9 @@ impl Keeper {
             }
             ReadError::Lost(lost) if self.is_open() => self.note_lost(asked, lost),
             ReadError::Damaged(key) if self.is_opening_sessions(asked) && asked.contains(&key) => {
-                self.open_without(asked, KeyRange::new(key, key.next()));
+                self.skip_damaged_sessions(asked, KeyRange::new(key, key.next()));
             }
-            ReadError::Lost(lost) if self.is_opening_sessions(asked) => self.open_without(asked, lost),
+            ReadError::Lost(lost) if self.is_opening_sessions(asked) => self.skip_damaged_sessions(asked, lost),
             _ => return Err(error),
         }
         Ok(())
@@ -139,7 +139,7 @@ impl Keeper {
             // Without its state a stream would use its sequences again, and without its position a consumer would start
             // over.
             if rest.is_empty()
-                && let Some(missing) = opening.awaited.first()
+                && let Some(missing) = opening.expected.first()
             {
                 return Err(ReadError::Damaged(*missing));
             }
@@ -159,7 +159,7 @@ impl Keeper {
         if read.end < PENDING_ROWS.end && !self.catalog.consumers.is_empty() {
             return Some(PENDING_ROWS);
         }
-        if read.end < KeyRange::SOURCES.end && !self.catalog.copying_streams().is_empty() {
+        if read.end < KeyRange::SOURCES.end && !self.catalog.replicating_streams().is_empty() {
             return Some(KeyRange::SOURCES);
         }
         if read.end.kind < Kind::Session && self.sessions.is_some() {
@@ -254,7 +254,7 @@ impl Keeper {
         for id in self.catalog.consumers.keys().copied().collect::<Vec<_>>() {
             self.consumers().open_push(id);
         }
-        for stream in self.catalog.copying_streams() {
+        for stream in self.catalog.replicating_streams() {
             // The sites may have changed. After a failure, timed work tries again.
             if self.copies().plan_sources(stream, None).is_err() {
                 self.agenda.wake(Owner::Source(SourceId::planner(stream)), self.now);

@@ -11,7 +11,7 @@ use glocal_core::jetstream::ApiError;
 use serde_json::{Value, json};
 
 use super::catalog::Stream;
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::keeper::{Keeper, StreamId};
 use crate::key::Kind;
 use crate::limits::RESUMPTIONS_MAX;
@@ -28,7 +28,7 @@ pub(in crate::keeper) struct Revisions {
 
 impl Keeper {
     /// Records a resumption at the stream's next sequence.
-    pub(in crate::keeper) fn resume(&mut self, id: StreamId) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn record_resumption(&mut self, id: StreamId) -> Result<(), ApiError> {
         self.copies().end_life(id)?;
         let stream = self.catalog.stream_mut(id)?;
         let new = Resumption { seq: stream.state.last + 1, ns: self.clock.ns };
@@ -43,7 +43,7 @@ impl Keeper {
     /// Returns the resumptions of a stream as JSON for a response.
     pub(in crate::keeper) fn resumptions(&self, id: StreamId) -> Result<Value, ApiError> {
         let resumed = self.catalog.stream(id)?.row.resumed.iter();
-        Ok(resumed.map(|resumption| json!({ "seq": resumption.seq, "ts": text_of(resumption.ns) })).collect())
+        Ok(resumed.map(|resumption| json!({ "seq": resumption.seq, "ts": format_rfc3339(resumption.ns) })).collect())
     }
 
     /// Returns the last revision of each key-value bucket.
@@ -74,7 +74,7 @@ impl Keeper {
         if self.state(id)?.last >= last {
             return Ok(());
         }
-        self.resume(id)?;
+        self.record_resumption(id)?;
         let state = self.state_mut(id)?;
         state.last = last;
         state.last_ns = ns;

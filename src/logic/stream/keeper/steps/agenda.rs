@@ -119,7 +119,7 @@ impl Agenda {
     }
 
     /// Gives the next step to a waiting operation, unless a stream is unsettled.
-    pub(in crate::keeper) fn give_way(&mut self) {
+    pub(in crate::keeper) fn yield_to_operation(&mut self) {
         self.lead = self.lead.max(COMMIT_QUANTUM_BYTES);
     }
 
@@ -130,14 +130,14 @@ impl Agenda {
 
     /// Schedules a step for an owner at `time` or earlier.
     pub(in crate::keeper) fn wake(&mut self, owner: Owner, time: Time) {
-        self.timers.wake(Rank::of(owner), time);
+        self.timers.set_if_earlier(Rank::of(owner), time);
     }
 
     /// Makes all owners compute their times again, after a jump of the clock.
     pub(in crate::keeper) fn wake_all(&mut self, now: Time) {
         let all: Vec<_> = self.timers.due(Time(u64::MAX)).collect();
         for rank in all {
-            self.timers.wake(rank, now);
+            self.timers.set_if_earlier(rank, now);
         }
     }
 

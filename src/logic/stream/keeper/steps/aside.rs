@@ -29,7 +29,7 @@ const HELD_PUBLISHES_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const HELD_MEMORY_DIVISOR: u64 = 4;
 /// Queue position for a request that has just run a step: behind the other running requests, and before the waiting
 /// ones.
-const LAST_TURN: usize = LONG_REQUESTS_RUNNING_MAX - 1;
+const LAST_RUNNING_POSITION: usize = LONG_REQUESTS_RUNNING_MAX - 1;
 
 /// Maximum number of running and paused requests together.
 const ASIDE_REQUESTS_MAX: usize = 2 * LONG_REQUESTS_MAX;
@@ -87,10 +87,10 @@ impl Aside {
             return;
         };
         self.held_bytes -= operation.bytes();
-        self.take_turn(LongRequest { operation, job: Box::new(Job::publishing_to(stream)) }, LAST_TURN);
+        self.insert_at(LongRequest { operation, job: Box::new(Job::publishing_to(stream)) }, LAST_RUNNING_POSITION);
     }
 
-    fn take_turn(&mut self, request: LongRequest, position: usize) {
+    fn insert_at(&mut self, request: LongRequest, position: usize) {
         self.requests.insert(position.min(self.requests.len()), request);
     }
 
@@ -192,13 +192,13 @@ impl Keeper {
         let request = LongRequest { operation, job };
         if let Err(MissingRows(range)) = result {
             // A step that has missed rows is repeated before another request can evict them.
-            self.aside.take_turn(request, 0);
+            self.aside.insert_at(request, 0);
             return Err(StepError::Missing(range));
         }
         if request.job.resumes_at.is_some() {
             self.aside.paused.push(request);
         } else {
-            self.aside.take_turn(request, LAST_TURN);
+            self.aside.insert_at(request, LAST_RUNNING_POSITION);
         }
         Ok(Progress::More)
     }

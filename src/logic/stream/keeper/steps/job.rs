@@ -43,8 +43,8 @@ pub(in crate::keeper) struct Job {
     // Progress of the shared helpers. One operation may call several of them.
     searches: Vec<Search>,
     /// Number of searches that the current step has reached.
-    used: usize,
-    /// Stream or consumer of the searches, see [`Self::turn_to`].
+    searches_reached: usize,
+    /// Stream or consumer of the searches, see [`Self::set_search_owner`].
     searched: Option<Owner>,
     pub(in crate::keeper) count: Option<Count>,
     pub(in crate::keeper) latest: Option<Latest>,
@@ -112,27 +112,27 @@ impl Job {
     /// Makes the next step search again.
     pub(in crate::keeper) fn forget_searches(&mut self) {
         self.searches.clear();
-        self.used = 0;
+        self.searches_reached = 0;
     }
 
     /// Returns the next search of this step. `begin` is called only if no earlier step has reached it.
     pub(in crate::keeper) fn next_search(&mut self, begin: impl FnOnce() -> Search) -> Result<&mut Search, ApiError> {
-        if self.used == self.searches.len() {
+        if self.searches_reached == self.searches.len() {
             self.searches.push(begin());
         }
-        let search = self.searches.get_mut(self.used).ok_or_else(ApiError::bad_request)?;
-        self.used += 1;
+        let search = self.searches.get_mut(self.searches_reached).ok_or_else(ApiError::bad_request)?;
+        self.searches_reached += 1;
         Ok(search)
     }
 
     /// Prepares the next step, which begins with the first search again.
     pub(in crate::keeper) const fn rewind(&mut self) {
-        self.used = 0;
+        self.searches_reached = 0;
     }
 
     /// Sets the stream or consumer of the next searches. If the owner has changed, discards the earlier searches and
     /// returns true.
-    pub(in crate::keeper) fn turn_to(&mut self, owner: Owner) -> bool {
+    pub(in crate::keeper) fn set_search_owner(&mut self, owner: Owner) -> bool {
         if self.searched == Some(owner) {
             return false;
         }

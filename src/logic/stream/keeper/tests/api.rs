@@ -112,7 +112,7 @@ fn a_get_finds_the_first_message_from_a_time() {
         home.publish(subject, payload);
         home.pass(1000);
     }
-    let at = |millis: u64| crate::clock::text_of(START_NS + millis * 1_000_000);
+    let at = |millis: u64| crate::clock::format_rfc3339(START_NS + millis * 1_000_000);
     for (request, beginning, payload) in [
         (json!({ "start_time": at(500) }), "NATS/1.0\r\nNats-Stream", "1"),
         (json!({ "start_time": at(1000), "next_by_subj": "s.a" }), "NATS/1.0\r\nNats-Stream", "2"),

@@ -1,6 +1,6 @@
 //! A site's backlog has owners, and a site makes room in time.
 
-use glocal_core::mqtt::ANSWER_PREFIX;
+use glocal_core::mqtt::REPLY_PREFIX;
 use glocal_core::outcome::StoreResource;
 
 use super::devices::{Devices, Packet};
@@ -74,7 +74,7 @@ fn a_flood_in_a_cut_leaves_the_neighbours_what_they_have_written_in_a_day() {
         let now = stores.homes[PLANT].now().time;
         let [refusal] = &stores.homes[PLANT].keeper.survey_refusals(now)[..] else { panic!() };
         assert_eq!(
-            (refusal.room, refusal.is_within_share, &refusal.clients.names[..]),
+            (refusal.resource, refusal.is_within_share, &refusal.clients.names[..]),
             (StoreResource::Backlog, false, &["greedy".to_owned()][..])
         );
 
@@ -229,7 +229,7 @@ fn a_site_refuses_a_message_whose_subject_has_left_for_the_home() {
     let mut stores = plant();
     stores.homes[PLANT].keeper.set_permissions(Arc::new(Informed));
     let mut answer_to = |subject: &str| {
-        let reply = Some(Address { inbox: format!("{ANSWER_PREFIX}1").into(), origin: BrokerIndex(1), token: 2 });
+        let reply = Some(Address { inbox: format!("{REPLY_PREFIX}1").into(), origin: BrokerIndex(1), token: 2 });
         let (headers, payload) = (Bytes::new(), Bytes::new());
         let publish =
             Operation { subject: subject.into(), headers, payload, reply, permissions: Arc::new(All), mqtt: None };

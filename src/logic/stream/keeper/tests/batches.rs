@@ -32,7 +32,7 @@ fn batches_and_last_messages_follow_their_bounds() {
             home.pass(1000);
         }
         home.ask("STREAM.MSG.DELETE.B", &json!({ "seq": 4 }));
-        let at = |millis: u64| crate::clock::text_of(START_NS + millis * 1_000_000);
+        let at = |millis: u64| crate::clock::format_rfc3339(START_NS + millis * 1_000_000);
         for (request, expected) in [
             (json!({ "seq": 3, "batch": 2 }), "3/2/0 5/1/3 204/1/5"),
             (json!({ "seq": 1, "batch": 9, "next_by_subj": "k.b" }), "2/1/0 5/0/2 204/0/5"),

@@ -230,7 +230,7 @@ fn is_current(stores: &mut Stores, stream: &str) -> bool {
 fn any_one_definition_brings_a_site_the_whole_move_also_after_a_cut_and_a_restart() {
     fn only<const STREAM: char>(_: usize, answer: &Answer) -> bool {
         let is_other = matches!(&answer.target, Target::Store { stream, .. } if !stream.starts_with(STREAM));
-        is_other && Definition::is_in(&answer.payload)
+        is_other && Definition::is_definition(&answer.payload)
     }
     for (is_cold, loses) in [(false, only::<'A'> as fn(_, &_) -> _), (true, only::<'B'>), (false, only::<'C'>)] {
         let mut stores = with_two_streams(is_cold);
@@ -257,7 +257,7 @@ fn a_site_that_ignores_companions_gets_a_swap_without_a_refusal() {
     let mut stores = with_two_streams(false);
     stores.ignores_companions = Some(MILL);
     stores.loses = |_, answer| {
-        assert!(crate::protocol::refusal(&answer.payload).is_none_or(|error| error.err_code != 10065));
+        assert!(crate::protocol::parse_refusal(&answer.payload).is_none_or(|error| error.err_code != 10065));
         false
     };
     make_at_home(&mut stores, &swap());

@@ -98,7 +98,12 @@ fn a_definition_lets_a_site_keep_one_mirror_of_its_bucket() {
         // The mill's name, further mirrors, and a purge in the name of the definition's author.
         send(
             &mut stores,
-            Request { store: "mill".to_owned(), created_ns: u64::MAX, want: RequestPurpose::Messages, ..copy.clone() },
+            Request {
+                store: "mill".to_owned(),
+                created_ns: u64::MAX,
+                purpose: RequestPurpose::Messages,
+                ..copy.clone()
+            },
         );
         let mill = stores.ask(HOME, "CONSUMER.LIST.KV_c", &json!({})).to_string();
         assert_eq!(mill.contains(&crate::protocol::consumer_name("mill", "KV_c", 0)), !is_confined);

@@ -71,7 +71,7 @@ fn a_change_in_a_cut_waits_and_a_taken_definition_is_not_sent_again() {
     stores.pass(6000);
     assert_eq!(subjects(&mut stores, MILL), json!(["r.>", "s.>"]));
     stores.loses = |_, answer| {
-        assert!(!Definition::is_in(&answer.payload));
+        assert!(!Definition::is_definition(&answer.payload));
         false
     };
     stores.update(HOME, "R", merged_with(marked(&["r.>", "s.>"]), json!({ "max_msgs": 9 })));

@@ -246,7 +246,7 @@ impl Devices {
         let subscription = Subscription { text: filter.into(), filters, options: qos, id: 0, wants_sender: false };
         self.request(
             number,
-            Request::Subscribe(attachment, vec![NewSubscription { subscription, needs_values: true }]),
+            Request::Subscribe(attachment, vec![NewSubscription { subscription, needs_retained: true }]),
         );
     }
 

@@ -1,6 +1,6 @@
 //! The store's view of a forward: stalls, losses, dead letters and notes.
 
-use glocal_core::jetstream::forward::{NOTE_HEADER, NOTE_LIFE_MS};
+use glocal_core::jetstream::forward::{NOTE_HEADER, NOTE_LIFETIME_MS};
 
 use super::*;
 use crate::keeper::consuming::forward::{MISSED_REPORT_MS, STALLED_MS};
@@ -84,7 +84,7 @@ fn a_note_expires_and_has_no_free_text() {
     let mut home = forwarding(json!({}));
     for (sent, kept) in [("secret", None), ("refused <b>x!", Some("refused")), ("login 28P01 x", Some("login 28P01"))] {
         note(&mut home, sent);
-        assert_eq!(report_after(&mut home, NOTE_LIFE_MS - 1).note.map(|note| note.to_string()).as_deref(), kept);
+        assert_eq!(report_after(&mut home, NOTE_LIFETIME_MS - 1).note.map(|note| note.to_string()).as_deref(), kept);
     }
     assert_eq!(report_after(&mut home, 1).note, None);
 }

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use glocal_core::access::bundle::Extent;
-use glocal_core::mqtt::{PAGE_REQUEST, PageRequest, RETAIN_REQUEST, Retained, Unread, ruled_filter};
+use glocal_core::mqtt::{PAGE_REQUEST, PageRequest, RETAIN_REQUEST, Retained, UnreadRange, filter_for_rules};
 use glocal_core::sender;
 
 use super::stores::{HOME, PLANT, Stores, origin};
@@ -59,7 +59,7 @@ impl Rules {
 
 impl Ruled {
     fn covers(&self, allowed: &Mutex<Vec<RawFilter>>, filter: &RawFilter) -> bool {
-        self.name != "eve" || allowed.lock().unwrap().iter().any(|one| one.covers(&ruled_filter(filter)))
+        self.name != "eve" || allowed.lock().unwrap().iter().any(|one| one.covers(&filter_for_rules(filter)))
     }
 }
 
@@ -391,7 +391,7 @@ fn no_answer_tells_whether_a_denied_name_is_retained() {
             let condition = "Nats-Expected-Last-Subject-Sequence: 0\r\nNats-Expected-Last-Subject-Sequence-Subject: *.retained.secret";
             let refusal = home.publish_with("$MQTT.retained.mine.a", condition, "x");
             assert_eq!(refusal["error"]["code"], 403);
-            send(home, PAGE_REQUEST, PageRequest { unread: Unread { first: 0, last: u64::MAX }, filters: "secret" }.encode())
+            send(home, PAGE_REQUEST, PageRequest { unread: UnreadRange { first: 0, last: u64::MAX }, filters: "secret" }.encode())
         })
     };
     assert_eq!(answers_with("secret"), answers_with("other"));

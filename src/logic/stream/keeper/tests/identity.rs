@@ -19,7 +19,7 @@ fn collecting(settings: &Value) -> Stores {
 
 /// Returns the stamps of a stream's messages, with an empty text for none.
 fn stamps(stores: &Stores, at: usize, stream: &str) -> Vec<String> {
-    let text = |block: &[u8]| Stamp::of(block).map(|stamp| stamp.to_string()).unwrap_or_default();
+    let text = |block: &[u8]| Stamp::from_block(block).map(|stamp| stamp.to_string()).unwrap_or_default();
     stores.stored(at, stream).iter().map(|(_, message)| text(&message.headers)).collect()
 }
 
@@ -190,7 +190,7 @@ fn headers_that_had_room_beside_the_path_have_room_beside_the_origin() {
     assert!(stores.stored(HOME, "R")[0].1.headers.ends_with(b"hhh\r\n\r\n"));
     // A direct get adds headers of its own.
     let answers = stores.homes[HOME].send("$JS.API.DIRECT.GET.R", "", r#"{"seq":1}"#);
-    assert_eq!(Stamp::of(&answers[0].headers).unwrap().to_string(), of_plant(&stores)[0]);
+    assert_eq!(Stamp::from_block(&answers[0].headers).unwrap().to_string(), of_plant(&stores)[0]);
 }
 
 #[test]

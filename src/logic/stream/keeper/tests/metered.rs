@@ -1,6 +1,6 @@
 //! Copies and peer sessions over a metered or calm edge.
 
-use glocal_core::limits::{METERED_LEASE_MS, METERED_LINGER_MS, METERED_LINGER_SLACK_MS, METERED_REST_MS};
+use glocal_core::limits::{METERED_LEASE_MS, METERED_LINGER_MS, METERED_LINGER_SLACK_MS, METERED_REFRESH_MS};
 use glocal_core::mesh::edge::Pace;
 
 use super::devices::Devices;
@@ -39,7 +39,7 @@ fn idle_copies_rest_and_say_so_and_a_new_message_leaves_at_once() {
     let mut stores = stores();
     let carried = stores.carried;
     stores.pass(METERED_LEASE_MS + 60_000);
-    assert_eq!(stores.carried - carried, 4 * METERED_LEASE_MS / METERED_REST_MS, "a batch and a request for each");
+    assert_eq!(stores.carried - carried, 4 * METERED_LEASE_MS / METERED_REFRESH_MS, "a batch and a request for each");
     assert_eq!([stores.shown(HOME, "R", "state"), stores.shown(PLANT, "P", "state")], ["quiet"; 2]);
     stores.publish(PLANT, "r.a", "1");
     stores.publish(HOME, "p.a", "2");
@@ -82,7 +82,7 @@ fn a_mirror_that_rests_learns_of_a_lost_batch_and_of_a_lost_run() {
 fn a_copy_that_has_missed_the_end_of_a_rest_gets_an_answer_soon() {
     let mut stores = stores();
     stores.cut = Some(PLANT);
-    stores.pass(METERED_REST_MS);
+    stores.pass(METERED_REFRESH_MS);
     assert_eq!(stores.shown(PLANT, "P", "state"), "unreachable");
     stores.cut = None;
     stores.pass(26_000);
@@ -129,7 +129,7 @@ fn devices() -> (Devices, usize, usize) {
 fn peer_sessions_rest_and_only_the_site_gathers_messages() {
     let (mut devices, office, press) = devices();
     let carried = devices.stores.carried;
-    devices.pass(METERED_REST_MS / 2);
+    devices.pass(METERED_REFRESH_MS / 2);
     assert_eq!(devices.stores.carried, carried);
 
     for word in ["1", "2", "3"] {
@@ -185,7 +185,7 @@ fn a_peer_whose_confirmation_was_lost_repeats_it_and_rests_again() {
 
     devices.pass(60_000);
     let carried = devices.stores.carried;
-    devices.pass(METERED_REST_MS / 2);
+    devices.pass(METERED_REFRESH_MS / 2);
     assert_eq!(devices.stores.carried, carried);
 }
 

@@ -88,7 +88,7 @@ fn sequences_times_and_the_places_of_consumers_stay() {
     home.ask("MIGRATE.OPEN.S", &json!({ "last_seq": 250 }));
 
     let first = home.ask("STREAM.MSG.GET.S", &json!({ "seq": 3 }));
-    assert_eq!(first["message"]["time"], crate::clock::text_of(START_NS - 997));
+    assert_eq!(first["message"]["time"], crate::clock::format_rfc3339(START_NS - 997));
     assert_eq!(home.publish("s.new", "new"), 251);
     assert_eq!(payloads(&home.pull("S", "c", 9)), ["200", "201", "new"]);
 }
@@ -103,7 +103,7 @@ fn a_schedule_does_not_repeat_what_the_other_server_has_published() {
         "NATS/1.0\r\nNats-Schedule: @every 10s\r\nNats-Schedule-Target: s.job\r\n\r\n".into();
     assert_eq!(store(&mut home, &schedule)["seq"], 1);
     home.pass(25_000);
-    let last_time = crate::clock::text_of(START_NS + 20_000_000_000);
+    let last_time = crate::clock::format_rfc3339(START_NS + 20_000_000_000);
     home.ask("MIGRATE.OPEN.S", &json!({ "last_seq": 3, "last_time": last_time }));
 
     let mut last_after = |millis| {
@@ -181,7 +181,7 @@ fn an_imported_consumer_has_the_open_messages_of_its_origin() {
         "MIGRATE.CONSUMER.S",
         &json!({ "consumer": { "durable_name": "c", "ack_policy": "explicit" }, "position": position }),
     );
-    let until = crate::clock::text_of(START_NS + 3_600_000_000_000);
+    let until = crate::clock::format_rfc3339(START_NS + 3_600_000_000_000);
     let unfinished = json!([{ "seq": 1, "deliveries": 3, "dead": true }, { "seq": 2, "deliveries": 1, "until": until }, { "seq": 4, "deliveries": 2 }]);
     for _ in 0..2 {
         assert_eq!(

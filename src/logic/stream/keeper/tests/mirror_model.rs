@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::stores::{HOME, PLANT, Stores, origin};
 use super::*;
-use crate::limits::{COPY_FULL_MS, RESUMPTIONS_MAX};
+use crate::limits::{COPY_FULL_REQUEST_INTERVAL_MS, RESUMPTIONS_MAX};
 
 const HOUR_NS: u64 = 3600 * 1_000_000_000;
 const KEYS: u8 = 8;
@@ -178,7 +178,7 @@ impl Knowledge {
     /// far as it knows.
     fn check(&mut self, world: &mut World, history: &[usize], is_filtered: bool) {
         // A full source asks again only after a pause.
-        let is_current = world.is_current_after(16) || world.is_current_after(COPY_FULL_MS / 1000);
+        let is_current = world.is_current_after(16) || world.is_current_after(COPY_FULL_REQUEST_INTERVAL_MS / 1000);
         let matches = |number: &usize| !is_filtered || world.keys[number - 1].is_multiple_of(2);
         let copied = world.numbers(PLANT);
         let held: Vec<_> = world.numbers(HOME).into_iter().filter(matches).collect();
@@ -248,7 +248,7 @@ fn a_filtered_source_tells_known_losses_from_gaps_when_its_origin_has_lost_the_c
     let mut world = World::new(json!({}), json!({ "sources": [source] }));
     world.apply(Event::Quota { is_small: true });
     [0, 1].repeat(8).into_iter().for_each(|key| world.put(key));
-    assert!(!world.is_current_after(COPY_FULL_MS / 1000));
+    assert!(!world.is_current_after(COPY_FULL_REQUEST_INTERVAL_MS / 1000));
     let lag = world.stores.shown(PLANT, "KV_c", "lag").as_u64().unwrap();
     assert!(lag > 1);
 

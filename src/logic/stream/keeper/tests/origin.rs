@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use glocal_core::jetstream::ErrorKind;
-use glocal_core::limits::{COPY_RUN_MS, COPY_WINDOW_BYTES_MAX};
+use glocal_core::limits::{REPLICATION_LEASE_MS, REPLICATION_WINDOW_BYTES_MAX};
 use glocal_core::name::SiteName;
 
 use super::copier::{Copier, Store};
@@ -98,7 +98,7 @@ fn a_source_neither_gets_nor_misses_a_schedule_wherever_that_is_when_it_runs() {
             if stage == "unsent" {
                 restart(&mut home);
             }
-            let at = crate::clock::text_of(home.now().unix_ns + 1_000_000_000);
+            let at = crate::clock::format_rfc3339(home.now().unix_ns + 1_000_000_000);
             let headers = format!("NATS/1.0\r\nNats-Schedule: @at {at}\r\nNats-Schedule-Target: s.a\r\n\r\n");
             let mut answers = publish(&mut home, "before");
             answers.extend(home.send("s.later", headers, stage).into_iter().filter(|answer| answer.is_delivery));
@@ -364,7 +364,7 @@ fn a_backlog_leaves_within_a_window_and_in_short_steps() {
     }
     let largest = *sizes.iter().max().unwrap();
     assert!(
-        sizes[0] <= 3 * COPY_BATCH_BYTES && largest.abs_diff(COPY_WINDOW_BYTES_MAX) <= COPY_BATCH_BYTES,
+        sizes[0] <= 3 * COPY_BATCH_BYTES && largest.abs_diff(REPLICATION_WINDOW_BYTES_MAX) <= COPY_BATCH_BYTES,
         "{sizes:?}"
     );
     assert_eq!((copier.messages.len(), home.count("S")), (2000, 0));
@@ -390,7 +390,7 @@ fn an_idle_copy_gets_signs_of_life_and_writes_nothing() {
         assert_eq!(copier.take(&home.pass(COPY_IDLE_MS)), 1);
         assert!(copier.confirm(&mut home).is_empty());
     }
-    assert_eq!(copier.take(&home.pass(COPY_RUN_MS)), 1, "each request has one answer");
+    assert_eq!(copier.take(&home.pass(REPLICATION_LEASE_MS)), 1, "each request has one answer");
     restart(&mut home);
     copier.catch_up(&mut home);
     assert!(home.meter.rows_written.is_empty() && copier.request.position == position, "{:?}", home.meter);
@@ -436,7 +436,7 @@ fn clients_can_see_and_delete_the_consumer_of_a_copy_but_not_use_it() {
     let mut copier = Copier::new(Mode::Source, &["s.a"]);
     copier.catch_up(&mut home);
     publish(&mut home, "a");
-    home.pass(2 * COPY_RUN_MS);
+    home.pass(2 * REPLICATION_LEASE_MS);
     let info = consumers(&mut home).remove(0);
     assert_eq!((&info["num_pending"], &info["config"]["metadata"]["glocal.copy"]), (&json!(1), &json!("ALL@hq")));
     let name = info["name"].as_str().unwrap();
@@ -456,7 +456,7 @@ fn clients_can_see_and_delete_the_consumer_of_a_copy_but_not_use_it() {
     second.request.created_ns = 1;
     second.catch_up(&mut home);
     assert!(second.refusal.is_none() && consumers(&mut home)[0]["name"] != name);
-    second.request.want = RequestPurpose::End;
+    second.request.purpose = RequestPurpose::End;
     assert!(second.confirm(&mut home).is_empty() && consumers(&mut home).is_empty());
 }
 

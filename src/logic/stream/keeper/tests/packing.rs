@@ -61,7 +61,7 @@ fn flood(stores: &mut Stores, count: usize, change: impl Fn(&mut Vec<u8>)) -> (u
     let Request { number, position, .. } = Request::decode(&asked.payload).unwrap();
     let payload = vec![0; 200_000].into();
     let messages = vec![Message { seq: 1, ns: 1, subject: "r".into(), headers: Bytes::new(), payload }];
-    let previous = Position::mark(position.as_ref());
+    let previous = Position::checksum(position.as_ref());
     let position = Position { through: 1, ..Position::default() };
     let batch = CopyBatch { number, previous, position, messages, ..CopyBatch::default() };
     let mut packed = batch.encode_with(Some(&mut Packer::default()), 1000).remove(0).to_vec();

@@ -29,7 +29,7 @@ impl Devices {
             let text = format!("replies.{number}.{index}");
             let filters = [RawFilter::parse(text.as_bytes()).unwrap()].into();
             let subscription = Subscription { text: text.into(), filters, options: 1, id: 0, wants_sender: false };
-            NewSubscription { subscription, needs_values: false }
+            NewSubscription { subscription, needs_retained: false }
         };
         self.request(number, Request::Subscribe(self.attachment(number), (0..count).map(subscription).collect()));
     }

@@ -58,7 +58,7 @@ fn a_forbidden_message_is_set_aside_and_released_once_with_its_identity() {
     assert_eq!(stores.words(HOME, "R"), "a late");
     let ns = stores.stored(PLANT, "R")[0].1.ns;
     let identity = Stamp { ns, seq: 1, stream: "R", store: "plant", subject: "r.old.x" };
-    assert_eq!(Stamp::of(&stores.stored(HOME, "R")[1].1.headers), Some(identity));
+    assert_eq!(Stamp::from_block(&stores.stored(HOME, "R")[1].1.headers), Some(identity));
     assert_eq!(stores.homes[HOME].keeper.catalog.streams.len(), 1);
 }
 

@@ -179,7 +179,7 @@ fn consumers_begin_where_their_policy_says() {
         (json!({ "deliver_policy": "new" }), 0, ""),
         (json!({ "deliver_policy": "by_start_sequence", "opt_start_seq": 150 }), 51, "149"),
         (
-            json!({ "deliver_policy": "by_start_time", "opt_start_time": crate::clock::text_of(START_NS + 9_500_000_000) }),
+            json!({ "deliver_policy": "by_start_time", "opt_start_time": crate::clock::format_rfc3339(START_NS + 9_500_000_000) }),
             190,
             "10",
         ),
@@ -229,7 +229,7 @@ fn a_consumer_that_does_not_exist_has_no_responders() {
 fn unused_consumers_disappear_and_paused_ones_wait() {
     let mut home = queue(json!({}));
     home.publish("q", "job");
-    let until = crate::clock::text_of(START_NS + 5_000_000_000);
+    let until = crate::clock::format_rfc3339(START_NS + 5_000_000_000);
     assert_eq!(home.ask("CONSUMER.PAUSE.Q.w", &json!({ "pause_until": until }))["paused"], true);
     assert!(home.send("$JS.API.CONSUMER.MSG.NEXT.Q.w", "", r#"{"expires":9000000000}"#).is_empty());
     assert!(home.pass(4000).is_empty());

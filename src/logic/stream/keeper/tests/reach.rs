@@ -185,7 +185,7 @@ fn the_list_of_schedules_has_each_one_once_and_no_expiring_message() {
     let listed: Vec<_> = [&first, &second].into_iter().flat_map(|page| page["schedules"].as_array().unwrap()).collect();
     let sequences: Vec<_> = listed.iter().map(|schedule| schedule["seq"].as_u64().unwrap()).collect();
     assert_eq!(sequences, (1..).step_by(2).take(count).collect::<Vec<u64>>());
-    let [created, next] = [START_NS, START_NS + 3_600_000_000_000].map(crate::clock::text_of);
+    let [created, next] = [START_NS, START_NS + 3_600_000_000_000].map(crate::clock::format_rfc3339);
     let expected = json!({
         "seq": 1, "subject": "s.later.0", "schedule": "@every 1h", "target": "s.now", "created": created, "next": next,
         "author": null,

@@ -8,7 +8,7 @@ use super::*;
 /// Returns room, share, lasting and clients of each recent refusal.
 fn refusals(home: &mut Home) -> Vec<(StoreResource, bool, bool, String)> {
     let reports = home.keeper.survey_refusals(home.now().time);
-    reports.into_iter().map(|of| (of.room, of.is_within_share, of.is_lasting, of.clients.to_string())).collect()
+    reports.into_iter().map(|of| (of.resource, of.is_within_share, of.is_lasting, of.clients.to_string())).collect()
 }
 
 fn is_refused(home: &mut Home, name: &'static str, subject: &str, bytes: usize) -> bool {

@@ -2,7 +2,9 @@
 
 use glocal_core::access::bundle::RetainedTerms;
 use glocal_core::mqtt::message::{Provenance, Writer};
-use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread, ruled_filter, ruled_name};
+use glocal_core::mqtt::{
+    PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, UnreadRange, filter_for_rules, name_for_rules,
+};
 
 use super::*;
 use crate::keeper::writers::WRITER_HEADER;
@@ -16,11 +18,11 @@ impl Permissions for NoSecrets {
     }
 
     fn may_read(&self, filter: &RawFilter) -> bool {
-        !RawFilter::parse(b"secret.>").unwrap().overlaps(&ruled_filter(filter))
+        !RawFilter::parse(b"secret.>").unwrap().overlaps(&filter_for_rules(filter))
     }
 
     fn may_write(&self, name: RawName<'_>) -> bool {
-        !ruled_name(name.as_str()).starts_with("secret.")
+        !name_for_rules(name.as_str()).starts_with("secret.")
     }
 }
 
@@ -67,7 +69,7 @@ impl Home {
     /// Returns the retained messages as `name=payload`, and the number of pages.
     fn retained(&mut self, filters: &str) -> (Vec<String>, usize) {
         let (mut found, mut pages) = (Vec::new(), 0);
-        let mut unread = Unread::ALL;
+        let mut unread = UnreadRange::ALL;
         while !unread.is_empty() {
             let answer = self.ask_for_device(PAGE_REQUEST, PageRequest { unread, filters }.encode());
             assert!(answer.len() <= self.keeper.quota.payload_bytes as usize);

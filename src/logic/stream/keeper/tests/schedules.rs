@@ -13,7 +13,7 @@ fn scheduler() -> Home {
 fn after(seconds: u64) -> String {
     format!(
         "Nats-Schedule: @at {}\r\nNats-Schedule-Target: now",
-        crate::clock::text_of(START_NS + seconds * 1_000_000_000)
+        crate::clock::format_rfc3339(START_NS + seconds * 1_000_000_000)
     )
 }
 
@@ -96,7 +96,7 @@ fn a_clock_that_was_ahead_recovers_with_or_without_a_restart() {
         home.create("AGE", json!({ "subjects": ["age"], "max_age": 10_000_000_000_u64 }));
         home.start_ns += DAY_NS;
         home.publish_with("age", "Nats-Msg-Id: 1", "");
-        assert!(home.keeper.output.jump.take().is_some());
+        assert!(home.keeper.output.clock_jump.take().is_some());
         home.publish_with("later.tick", "Nats-Schedule: @every 8s\r\nNats-Schedule-Target: now", "tick");
         home.publish("now", "delayed");
         let delayed = home.pull("S", "w", 1);
@@ -106,7 +106,7 @@ fn a_clock_that_was_ahead_recovers_with_or_without_a_restart() {
             home.restart();
         }
         home.publish_with("later.a", &after(3600), "in an hour");
-        assert!(home.keeper.output.jump.take().is_some_and(|line| line.contains("it was ahead")));
+        assert!(home.keeper.output.clock_jump.take().is_some_and(|line| line.contains("it was ahead")));
         home.restart();
         assert!(home.pull("S", "w", 9).is_empty());
         home.pass(9999);

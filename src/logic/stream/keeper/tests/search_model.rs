@@ -97,7 +97,7 @@ fn change(first: u64, last: u64) -> impl Strategy<Value = Change> {
         body: json!({ "batch": batch, "no_wait": true }),
         acknowledges,
     });
-    let since = (0..36_u64).prop_map(|millis| crate::clock::text_of(START_NS + millis * 1_000_000));
+    let since = (0..36_u64).prop_map(|millis| crate::clock::format_rfc3339(START_NS + millis * 1_000_000));
     prop_oneof![
         6 => (0..3 * SPAN).prop_map(Change::Publish),
         6 => create,

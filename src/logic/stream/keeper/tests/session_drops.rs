@@ -58,7 +58,7 @@ fn a_store_that_cannot_work_owes_no_message_with_qos_0() {
             sent_at: Time::default(),
             follows_since: None,
         });
-        home.turn_away(&Operation {
+        home.refuse_unserved(&Operation {
             subject: request.subject().into(),
             headers: Bytes::new(),
             payload: Bytes::new(),

@@ -563,6 +563,6 @@ fn a_name_that_keeps_making_sessions_is_refused_above_its_share() {
     }
     let home = &mut devices.stores.homes[HOME];
     let refusals = home.keeper.survey_refusals(home.now().time);
-    let found: Vec<_> = refusals.iter().map(|refusal| (refusal.room, refusal.is_within_share)).collect();
+    let found: Vec<_> = refusals.iter().map(|refusal| (refusal.resource, refusal.is_within_share)).collect();
     assert_eq!(found, [(glocal_core::outcome::StoreResource::SessionMemory, false)]);
 }

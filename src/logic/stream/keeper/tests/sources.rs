@@ -427,7 +427,7 @@ fn a_hostile_origin_stores_nothing_outside_the_filter_and_holds_bounded_memory()
         let Request { number, position, .. } = Request::decode(&asked.payload).unwrap();
         let payload = vec![0; 60_000].into();
         let messages = vec![Message { seq: 1, ns: 1, subject: subject.into(), headers: Bytes::new(), payload }];
-        let previous = Position::mark(position.as_ref());
+        let previous = Position::checksum(position.as_ref());
         let position = Position { through: 1, ..Position::default() };
         let batch =
             CopyBatch { number, previous, position, messages, ..CopyBatch::default() }.encode(1 << 20).remove(0);

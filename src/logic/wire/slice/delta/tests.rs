@@ -64,7 +64,7 @@ fn the_next_message_of_a_flow_costs_its_payload_and_a_few_bytes() {
 
 #[test]
 fn a_mark_costs_only_the_end_of_its_id() {
-    let mark = |id| marked(b"", Mark { takers: StoredReceivers::All, session: 0x0123_4567_89ab, id });
+    let mark = |id| marked(b"", Mark { receivers: StoredReceivers::All, session: 0x0123_4567_89ab, id });
     let message = |id| relay(1, [b"a.b", b"", &mark(id), b""]);
     let size = size_after(&message(0x1122_3344_5566_7701), &message(0x1122_3344_5566_7702));
     // The size, two pieces, and the five bytes from the field with the last digit on.
@@ -120,7 +120,7 @@ fn pieces_may_refer_only_to_the_last_head_of_their_own_lane() {
 
 fn any_frame() -> impl Strategy<Value = Vec<u8>> {
     let text = || prop_oneof![Just(Vec::new()), Just(b"a.b.c".to_vec()), prop::collection::vec(97..99_u8, 0..200)];
-    let mark = |id| marked(b"", Mark { takers: StoredReceivers::All, session: 7, id });
+    let mark = |id| marked(b"", Mark { receivers: StoredReceivers::All, session: 7, id });
     let headers = prop_oneof![text(), (0..300_u64).prop_map(mark)];
     let message = (0..600_u64, text(), text(), headers, text())
         .prop_map(|(seq, name, reply, headers, payload)| relay(seq, [&name, &reply, &headers, &payload]));

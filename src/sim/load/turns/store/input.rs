@@ -195,11 +195,11 @@ impl FromStr for Input {
     fn from_str(text: &str) -> Result<Self, Violation> {
         let bad = |what: &str| Violation(format!("an input has '{what}', see src/sim/load/turns/store/input.rs"));
         let steps = text.strip_prefix(PREFIX).ok_or_else(|| bad(text))?.split(';');
-        Ok(Self { steps: steps.map(|text| step(text).ok_or_else(|| bad(text))).collect::<Result<_, _>>()? })
+        Ok(Self { steps: steps.map(|text| parse_step(text).ok_or_else(|| bad(text))).collect::<Result<_, _>>()? })
     }
 }
 
-fn step(text: &str) -> Option<Step> {
+fn parse_step(text: &str) -> Option<Step> {
     let mut tokens = text.split_whitespace();
     let times = tokens.next()?.parse().ok()?;
     let name = tokens.next()?;

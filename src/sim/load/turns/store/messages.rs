@@ -2,15 +2,15 @@
 //! measurement's input.
 
 use glocal_core::limits::ATOMIC_BATCH_MESSAGES_MAX;
-use glocal_core::mqtt::{PAGE_REQUEST, PageRequest, RETAIN_REQUEST, Retained, Unread};
+use glocal_core::mqtt::{PAGE_REQUEST, PageRequest, RETAIN_REQUEST, Retained, UnreadRange};
 use serde_json::{Value, json};
 
 use super::input::{Step, Verb};
 
 /// Maximum number of subjects, filters or sources in one configuration.
-const LIST_ITEMS: usize = 127;
+const LIST_ITEMS_MAX: usize = 127;
 /// Maximum size of metadata, in bytes.
-const METADATA_BYTES: usize = 20_000;
+const METADATA_BYTES_MAX: usize = 20_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Message for the home.
@@ -34,11 +34,11 @@ impl Repetition<'_> {
         let number = self.number();
         let count = step.option("count");
         let message = match step.verb {
-            Verb::Stream => request(&format!("STREAM.CREATE.s{number}"), &self.stream()),
-            Verb::Update => request(&format!("STREAM.UPDATE.s{number}"), &self.stream()),
-            Verb::Copy => request(&format!("STREAM.CREATE.c{at}"), &self.copy()),
+            Verb::Stream => request(&format!("STREAM.CREATE.s{number}"), &self.stream_config()),
+            Verb::Update => request(&format!("STREAM.UPDATE.s{number}"), &self.stream_config()),
+            Verb::Copy => request(&format!("STREAM.CREATE.c{at}"), &self.replica_config()),
             Verb::Archive => request("STREAM.CREATE.a", &json!({ "name": "a", "subjects": ["$JS.EVENT.ADVISORY.>"] })),
-            Verb::Consumer => request(&format!("CONSUMER.CREATE.s{number}.w{at}"), &self.consumer()),
+            Verb::Consumer => request(&format!("CONSUMER.CREATE.s{number}.w{at}"), &self.consumer_request()),
             Verb::Pub => self.publish(at, ""),
             Verb::Batch => return self.batch(),
             Verb::Pull => {
@@ -47,10 +47,13 @@ impl Repetition<'_> {
             }
             Verb::Ack => {
                 let Some(subject) = delivered.pop() else { return Vec::new() };
-                plain(subject, self.of_kind(["+ACK", "+TERM", "-NAK"]).into())
+                without_headers(subject, self.of_kind(["+ACK", "+TERM", "-NAK"]).into())
             }
             Verb::Retain => self.retain(),
-            Verb::Page => plain(PAGE_REQUEST.to_owned(), PageRequest { unread: Unread::ALL, filters: ">" }.encode()),
+            Verb::Page => without_headers(
+                PAGE_REQUEST.to_owned(),
+                PageRequest { unread: UnreadRange::ALL, filters: ">" }.encode(),
+            ),
             Verb::Get => {
                 let gets = [json!({ "seq": 1, "batch": count.max(1) }), json!({ "multi_last": [">"] })];
                 request(&format!("DIRECT.GET.s{number}"), &self.of_kind(gets))
@@ -69,7 +72,7 @@ impl Repetition<'_> {
             }
             Verb::Delete => {
                 let names = [format!("STREAM.DELETE.s{number}"), format!("CONSUMER.DELETE.s0.w{number}")];
-                plain(format!("$JS.API.{}", self.of_kind(names)), Vec::new())
+                without_headers(format!("$JS.API.{}", self.of_kind(names)), Vec::new())
             }
             Verb::Sub | Verb::Wait | Verb::Restart => return Vec::new(),
         };
@@ -96,13 +99,13 @@ impl Repetition<'_> {
         choices.into_iter().nth(kind).unwrap_or_default()
     }
 
-    fn list(self) -> std::ops::Range<usize> {
-        0..self.step.option("count").min(LIST_ITEMS)
+    fn list_indexes(self) -> std::ops::Range<usize> {
+        0..self.step.option("count").min(LIST_ITEMS_MAX)
     }
 
     /// Completes a stream's configuration with its name, the options `size` and `republish`, and the settings in
     /// `more`.
-    fn configured(self, name: &str, mut config: Value, more: Value) -> Value {
+    fn complete_config(self, name: &str, mut config: Value, more: Value) -> Value {
         let republish = if self.step.option("republish") > 0 {
             Some(json!({ "src": ">", "dest": format!("again.{name}.>") }))
         } else {
@@ -115,13 +118,13 @@ impl Repetition<'_> {
 
     fn metadata(self) -> Value {
         // Each entry takes about 12 bytes of JSON.
-        let keys = 0..self.step.option("size").min(METADATA_BYTES) / 12;
+        let keys = 0..self.step.option("size").min(METADATA_BYTES_MAX) / 12;
         keys.map(|key| (format!("k{key}"), json!("v"))).collect()
     }
 
-    fn stream(self) -> Value {
+    fn stream_config(self) -> Value {
         let name = format!("s{}", self.number());
-        let more = self.list().map(|other| format!("{name}x.*.{other}"));
+        let more = self.list_indexes().map(|other| format!("{name}x.*.{other}"));
         let subjects: Vec<_> = std::iter::once(format!("{name}.*")).chain(more).collect();
         let config = json!({
             "subjects": subjects, "allow_atomic": true, "allow_direct": true, "allow_msg_ttl": true, "allow_rollup_hdrs": true,
@@ -133,20 +136,20 @@ impl Repetition<'_> {
             json!({ "max_msgs_per_subject": 1 }),
             json!({ "max_msgs": 10, "max_age": SECOND_NS }),
         ];
-        self.configured(&name, config, self.of_kind(kinds))
+        self.complete_config(&name, config, self.of_kind(kinds))
     }
 
-    fn copy(self) -> Value {
-        let others = self.list().map(|other| json!({ "name": format!("s{}", other + 1) }));
+    fn replica_config(self) -> Value {
+        let others = self.list_indexes().map(|other| json!({ "name": format!("s{}", other + 1) }));
         let sources: Vec<_> = std::iter::once(json!({ "name": "s0" })).chain(others).collect();
         let kinds = [json!({ "sources": sources }), json!({ "mirror": { "name": "s0" } })];
-        self.configured(&format!("c{}", self.at), json!({}), self.of_kind(kinds))
+        self.complete_config(&format!("c{}", self.at), json!({}), self.of_kind(kinds))
     }
 
-    fn consumer(self) -> Value {
+    fn consumer_request(self) -> Value {
         let Self { at, .. } = self;
         let stream = format!("s{}", self.number());
-        let filters: Vec<_> = self.list().map(|other| format!("{stream}.{other}")).collect();
+        let filters: Vec<_> = self.list_indexes().map(|other| format!("{stream}.{other}")).collect();
         let mut config = json!({
             "durable_name": format!("w{at}"), "ack_policy": "explicit", "max_ack_pending": 16_384, "max_waiting": 4096,
             "metadata": self.metadata(), "filter_subjects": Some(filters).filter(|filters| !filters.is_empty()),
@@ -175,7 +178,7 @@ impl Repetition<'_> {
     }
 
     fn batch(self) -> Vec<Message> {
-        let most = (super::STEP_BYTES / (1 + self.step.option("size"))).clamp(1, ATOMIC_BATCH_MESSAGES_MAX);
+        let most = (super::STEP_BYTES_MAX / (1 + self.step.option("size"))).clamp(1, ATOMIC_BATCH_MESSAGES_MAX);
         let count = self.step.option("count").clamp(1, most);
         let message = |seq: usize| {
             let commit = if seq == count { "Nats-Batch-Commit: 1\r\n" } else { "" };
@@ -191,15 +194,15 @@ impl Repetition<'_> {
         let mut request = Vec::new();
         Retained { name: &subject, headers: headers.as_bytes(), payload: &payload, age_seconds: 0 }
             .encode_into(&mut request);
-        plain(RETAIN_REQUEST.to_owned(), request)
+        without_headers(RETAIN_REQUEST.to_owned(), request)
     }
 }
 
 fn request(name: &str, body: &Value) -> Message {
-    plain(format!("$JS.API.{name}"), body.to_string().into_bytes())
+    without_headers(format!("$JS.API.{name}"), body.to_string().into_bytes())
 }
 
-const fn plain(subject: String, payload: Vec<u8>) -> Message {
+const fn without_headers(subject: String, payload: Vec<u8>) -> Message {
     Message { subject, headers: String::new(), payload }
 }
 

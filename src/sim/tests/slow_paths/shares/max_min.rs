@@ -47,7 +47,8 @@ impl Resource {
     fn sent(&self, world: &World) -> BTreeMap<usize, u64> {
         let mut sent = BTreeMap::new();
         for (edge, side) in &self.hops {
-            for (tenant, bytes) in world.bridges[*edge].iter().flat_map(|bridge| &bridge.ends[*side].wrote.bytes) {
+            for (tenant, bytes) in world.bridges[*edge].iter().flat_map(|bridge| &bridge.ends[*side].written_tap.bytes)
+            {
                 *sent.entry(*tenant).or_default() += bytes;
             }
         }

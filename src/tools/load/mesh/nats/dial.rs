@@ -22,7 +22,7 @@ use crate::limits::BENCH_NATS_LINE_BYTES;
 use crate::mesh::LoadError;
 
 /// Encrypted connection to a server.
-pub(crate) type Stream = tokio_rustls::client::TlsStream<PastInfo>;
+pub(crate) type Stream = tokio_rustls::client::TlsStream<InfoSkipper>;
 
 /// A connection whose CONNECT the server has accepted.
 pub(crate) struct Connected {
@@ -62,25 +62,25 @@ impl ServerInfo {
 
 /// TCP stream that strips the clear-text INFO, which a server may send before the TLS handshake.
 #[derive(Debug)]
-pub(crate) struct PastInfo {
+pub(crate) struct InfoSkipper {
     tcp: TcpStream,
     /// The clear-text INFO, if the server sent one.
     info: BytesMut,
     /// Bytes that were read but not passed on yet.
     rest: BytesMut,
     /// True once only TLS records can follow.
-    is_past: bool,
+    is_info_skipped: bool,
 }
 
-impl AsyncRead for PastInfo {
+impl AsyncRead for InfoSkipper {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        while !this.is_past {
+        while !this.is_info_skipped {
             let mut storage = [0; INFO_READ_BYTES];
             let mut part = ReadBuf::new(&mut storage);
             std::task::ready!(Pin::new(&mut this.tcp).poll_read(context, &mut part))?;
             this.rest.extend_from_slice(part.filled());
-            this.is_past = pass(&mut this.info, &mut this.rest) || part.filled().is_empty();
+            this.is_info_skipped = split_off_info(&mut this.info, &mut this.rest) || part.filled().is_empty();
             if this.rest.len() > BENCH_NATS_LINE_BYTES {
                 return Poll::Ready(Err(io::Error::other("INFO is too long")));
             }
@@ -95,7 +95,7 @@ impl AsyncRead for PastInfo {
 }
 
 /// Moves INFO from the read bytes to `info`. Returns `true` once only TLS follows: no TLS record begins with an `I`.
-fn pass(info: &mut BytesMut, read: &mut BytesMut) -> bool {
+fn split_off_info(info: &mut BytesMut, read: &mut BytesMut) -> bool {
     match read.first() {
         None => false,
         Some(b'I') => match read.iter().position(|byte| *byte == b'\n') {
@@ -109,7 +109,7 @@ fn pass(info: &mut BytesMut, read: &mut BytesMut) -> bool {
     }
 }
 
-impl AsyncWrite for PastInfo {
+impl AsyncWrite for InfoSkipper {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().tcp).poll_write(context, bytes)
     }
@@ -132,7 +132,7 @@ pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<
             glocal_client::dial_host(host, address.port(), TcpStream::connect).await.context("cannot reach it")?;
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from(host.to_owned()).context("not a host")?;
-        let tcp = PastInfo { tcp, info: BytesMut::new(), rest: BytesMut::new(), is_past: false };
+        let tcp = InfoSkipper { tcp, info: BytesMut::new(), rest: BytesMut::new(), is_info_skipped: false };
         let mut stream = TlsConnector::from(tls).connect(name, tcp).await.context("the TLS handshake failed")?;
         let mut unread = std::mem::take(&mut stream.get_mut().0.info);
         let info = exchange_connect(&mut stream, &mut unread).await?;
@@ -221,7 +221,7 @@ mod tests {
             for part in parts {
                 assert!(!past);
                 read.extend_from_slice(part);
-                past = pass(&mut info, &mut read);
+                past = split_off_info(&mut info, &mut read);
             }
             (info.to_vec(), read.to_vec(), past)
         };

@@ -12,7 +12,7 @@ const LIMITS: ClientLimits = ClientLimits {
     line_bytes_max: BENCH_NATS_LINE_BYTES,
     payload_bytes_max: MAX_PAYLOAD_BYTES_CEILING as usize + BENCH_NATS_LINE_BYTES,
 };
-const REFUSAL: &[u8] = b"Permissions Violation";
+const REFUSAL_PREFIX: &[u8] = b"Permissions Violation";
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Item {
 
 /// Operations of one read.
 #[derive(Debug, Default)]
-pub(crate) struct Read {
+pub(crate) struct Operations {
     /// Messages by the number of their subscription, in order.
     pub(crate) batches: Vec<(usize, Vec<Item>)>,
     /// Permissions violations, after which the session stays open.
@@ -52,8 +52,8 @@ struct BufferedMessage {
 }
 
 /// Removes every complete operation from `buffer`.
-pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
-    let mut read = Read::default();
+pub(crate) fn take_operations(buffer: &mut BytesMut) -> anyhow::Result<Operations> {
+    let mut read = Operations::default();
     let mut found: Vec<BufferedMessage> = Vec::new();
     let mut used = 0;
     read.missing = loop {
@@ -69,7 +69,7 @@ pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
             ServerOp::Pong => read.pongs += 1,
             ServerOp::Info(_) | ServerOp::Ok => {}
             ServerOp::Err(text) => {
-                let list = if text.starts_with(REFUSAL) { &mut read.refusals } else { &mut read.errors };
+                let list = if text.starts_with(REFUSAL_PREFIX) { &mut read.refusals } else { &mut read.errors };
                 list.push(String::from_utf8_lossy(text).into_owned());
             }
             ServerOp::Msg { subject, sid, reply, headers, payload } => {
@@ -114,7 +114,7 @@ mod tests {
         let bytes = b"PING\r\nMSG a.b 1 3\r\none\r\n-ERR 'Permissions Violation for Publish to \"x\"'\r\nMSG _INBOX.q.7 0 0\r\n\r\n\
             HMSG _INBOX.q.8 0 16 16\r\nNATS/1.0 503\r\n\r\n\r\nMSG a.b 1 r.s 3\r\ntwo\r\nPONG\r\n-ERR 'Slow Consumer'\r\nMSG a.b 1 4\r\nth";
         let mut buffer = BytesMut::from(&bytes[..]);
-        let read = take(&mut buffer).unwrap();
+        let read = take_operations(&mut buffer).unwrap();
         assert_eq!((read.pings, read.pongs, read.missing), (1, 1, 4));
         assert_eq!(read.refusals, ["Permissions Violation for Publish to \"x\""]);
         assert_eq!(read.errors, ["Slow Consumer"]);
@@ -125,11 +125,11 @@ mod tests {
         assert_eq!(seen, [(Some(7), false), (Some(8), true)]);
         assert_eq!(&buffer[..], b"MSG a.b 1 4\r\nth");
         buffer.extend_from_slice(b"ee\r\n");
-        assert_eq!(take(&mut buffer).unwrap().batches[0].1[0].payload, "thee");
+        assert_eq!(take_operations(&mut buffer).unwrap().batches[0].1[0].payload, "thee");
     }
 
     #[test]
     fn bytes_of_another_protocol_are_an_error() {
-        assert!(take(&mut BytesMut::from(&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..])).is_err());
+        assert!(take_operations(&mut BytesMut::from(&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..])).is_err());
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct TenantQueues {
 struct Inner {
     queues: HashMap<TenantKey, Queue>,
     /// Tenants with a new connection.
-    fresh: Vec<TenantKey>,
+    reconnected: Vec<TenantKey>,
 }
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl TenantQueues {
         {
             let mut inner = self.inner.lock();
             inner.queues.insert(tenant, Queue { batches: sender, cancel });
-            inner.fresh.push(tenant);
+            inner.reconnected.push(tenant);
         }
         Self::resume(link, tenant);
         batches
@@ -60,12 +60,12 @@ impl TenantQueues {
     }
 
     /// Returns the tenants that have got a new connection since the last call.
-    pub(crate) fn take_fresh(&self) -> Vec<TenantKey> {
-        std::mem::take(&mut self.inner.lock().fresh)
+    pub(crate) fn take_reconnected(&self) -> Vec<TenantKey> {
+        std::mem::take(&mut self.inner.lock().reconnected)
     }
 
     /// Sends the writes to the connections of their tenants. Writes for a connection that has just ended are lost.
-    pub(crate) fn hand(&self, writes: Vec<StreamWrite>) {
+    pub(crate) fn distribute(&self, writes: Vec<StreamWrite>) {
         let mut batches: Vec<(TenantKey, Writes)> = Vec::new();
         for write in writes {
             match batches.iter_mut().find(|(tenant, _)| *tenant == write.tenant) {

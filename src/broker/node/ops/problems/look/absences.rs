@@ -33,7 +33,7 @@ pub(super) async fn keep_sampling(context: &Context) {
             continue;
         }
         sample(context, &periods, &context.control.edges().await);
-        let durable = context.ops.watch.absences.lock().as_ref().map(Absences::durable).unwrap_or_default();
+        let durable = context.ops.problem_history.absences.lock().as_ref().map(Absences::durable).unwrap_or_default();
         // A broker that is shutting down loses all its neighbours. These absences must not be saved.
         if durable == saved || context.lame_duck.is_cancelled() {
             continue;
@@ -64,7 +64,7 @@ pub(super) fn sample(context: &Context, periods: &GracePeriods, edges: &[KnownEd
     let is_away = context.trust().bundle().head().resigner.as_ref().is_none_or(|hub| absent.contains(&hub.to_string()));
     let own_period_s = if is_away { periods.of(&own) } else { 0 };
 
-    let mut absences = context.ops.watch.absences.lock();
+    let mut absences = context.ops.problem_history.absences.lock();
     let absences = absences.get_or_insert_with(|| Absences::resumed(absence_file::read(&context.config().state_dir)));
     let (now, date) = (context.clock.now(), unix_now());
     absences.note(absent, |broker| periods.of(broker).max(own_period_s), now, date);

@@ -14,7 +14,7 @@ use crate::ops::problems::facts::{Incident, Store};
 /// Records the current counters, and returns the recent incidents that the view may show.
 pub(super) fn recent(view: &View<'_>, store: &Store) -> Vec<Incident> {
     let recent = {
-        let mut incidents = view.context.ops.watch.incidents.lock();
+        let mut incidents = view.context.ops.problem_history.incidents.lock();
         note_broker(view, store, &mut incidents);
         for tenant in view.tenants.iter() {
             note_tenant(view, tenant, &mut incidents);
@@ -27,7 +27,7 @@ pub(super) fn recent(view: &View<'_>, store: &Store) -> Vec<Incident> {
         let lasted_ms = last.micros_since(began) / 1000;
         let incident = Incident { lasted_ms, ..Incident::new(kind, count, view.millis_since(last)) };
         match key {
-            None if view.is_whole() => shown.push(incident),
+            None if view.covers_all_tenants() => shown.push(incident),
             None => {}
             Some(key) => {
                 if let Some(tenant) = view.tenants.by_key(key)
@@ -93,7 +93,7 @@ fn with_clients(view: &View<'_>, store: &Store, tenant: &Tenant, mut incident: I
 
 /// Returns the clients whose sessions have lost messages to a full queue, in memory or in the store.
 fn slow_receivers(view: &View<'_>, store: &Store, tenant: &Tenant) -> ClientNames {
-    let losing = view.context.shared.session_registry.losing(tenant.key());
+    let losing = view.context.shared.session_registry.principals_with_losses(tenant.key());
     let stored =
         store.survey.mqtt.iter().filter(|(key, _)| *key == tenant.key()).flat_map(|(_, report)| &report.holders);
     let stored = stored.filter(|holder| holder.dropped > 0 && is_client(&holder.name));

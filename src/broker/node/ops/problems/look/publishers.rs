@@ -13,7 +13,7 @@ pub(super) fn failing(view: &View<'_>) -> Vec<Publishers> {
 
 fn of_tenant(view: &View<'_>, tenant: &Tenant) -> Option<Publishers> {
     let publishers = &tenant.lines_so_far()?.publishers;
-    let unreceived = publishers.unreceived(|subject| is_repaired(tenant, subject), view.now);
+    let unreceived = publishers.unreceived(|subject| has_receiver_now(tenant, subject), view.now);
     let refused = publishers.refused(view.now);
     if unreceived.is_empty() && refused.is_empty() {
         return None;
@@ -23,7 +23,7 @@ fn of_tenant(view: &View<'_>, tenant: &Tenant) -> Option<Publishers> {
 
 /// Returns true if a subject certainly has a receiver now. A table that is not in sync assumes remote receivers for all
 /// subjects.
-fn is_repaired(tenant: &Tenant, subject: &[u8]) -> bool {
+fn has_receiver_now(tenant: &Tenant, subject: &[u8]) -> bool {
     let Ok(name) = RawName::parse(subject) else { return false };
     let found = tenant.table().find(Class::Ctrl, name, &tenant.section());
     let is_stored_here = found.homes.iter().any(|(broker, _)| broker.is_none());

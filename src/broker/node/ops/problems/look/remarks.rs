@@ -1,7 +1,7 @@
 //! Collects *remarks*: problems whose texts other components of the broker supply. `glocal status --json` also has a
 //! field for each kind.
 
-use glocal_core::limits::PROBLEM_LASTING_MS;
+use glocal_core::limits::PROBLEM_ONGOING_MS;
 use glocal_core::name::{SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::shell_word;
@@ -32,13 +32,13 @@ pub(super) fn all(
 ) -> Vec<Remark> {
     let context = view.context;
     let only = view.only.map(|tenant| tenant.id());
-    let mut found = if view.is_whole() { of_broker(view) } else { Vec::new() };
+    let mut found = if view.covers_all_tenants() { of_broker(view) } else { Vec::new() };
     let mut add =
         |reason, tenant: Option<&TenantId>, text| found.push(Remark::new(reason, tenant.map(TenantId::as_str), text));
     for text in context.streams.warnings(&view.trust, only) {
         add(Reason::StreamsMissing, None, text);
     }
-    for (tenant, text) in context.streams.left.warnings(&view.trust, only) {
+    for (tenant, text) in context.streams.orphaned.warnings(&view.trust, only) {
         add(Reason::StreamsLeft, Some(&tenant), text);
     }
     for refusal in refusals.iter().filter(|refusal| only.is_none() || refusal.tenant.as_ref() == only) {
@@ -74,7 +74,7 @@ fn of_broker(view: &View<'_>) -> Vec<Remark> {
         enrolment::CLOSED_PORTS => (Reason::PortClosed, text),
         _ => (Reason::Enrolment, text),
     });
-    let of_proxies = proxies::of_broker(&context.config().state_dir).into_iter().flat_map(of_proxy);
+    let of_proxies = proxies::records_of_broker(&context.config().state_dir).into_iter().flat_map(of_proxy);
     pending
         .chain(duplicates)
         .chain(enrolment)
@@ -119,7 +119,7 @@ fn awaits_restart(view: &View<'_>) -> Option<String> {
 
 fn system_advice(view: &View<'_>) -> Vec<String> {
     let context = view.context;
-    let mut lines = if context.bridges.tunnels.open() > 0 { congestion_advice() } else { Vec::new() };
+    let mut lines = if context.bridges.tunnels.open_count() > 0 { congestion_advice() } else { Vec::new() };
     lines.extend(context.streams.store().priority_error().map(|error| {
         format!(
             "checkpoints delay commits, because their thread cannot lower its priority: {error}; allow the system \
@@ -146,7 +146,7 @@ fn far_topics(view: &View<'_>, tenant: &Tenant) -> Option<String> {
 }
 
 fn failing_devices(view: &View<'_>) -> impl Iterator<Item = Remark> {
-    let lines = view.context.clients.relapses.lines(view.only.map(|tenant| tenant.id()), view.now);
+    let lines = view.context.clients.repeated_errors.lines(view.only.map(|tenant| tenant.id()), view.now);
     lines.into_iter().map(|(tenant, clients, text)| Remark {
         clients,
         ..Remark::new(Reason::DeviceFailing, Some(tenant.as_str()), text)
@@ -165,7 +165,7 @@ fn dropping_queues(view: &View<'_>, store: &Store) -> Vec<Remark> {
         // An empty queue has caught up since its losses.
         Count { tenant, name: name.to_owned(), value: queue.lost, may_be_new: queue.backlog > 0 }
     });
-    let idle = view.context.ops.watch.peer_losses.review(counts, view.now);
+    let idle = view.context.ops.problem_history.peer_losses.review(counts, view.now);
     let mut found = Vec::new();
     for ((key, name, queue), idle_ms) in queues.zip(idle) {
         let Some((owner, idle_ms)) = store.owners.get(&key).zip(idle_ms) else { continue };
@@ -174,7 +174,7 @@ fn dropping_queues(view: &View<'_>, store: &Store) -> Vec<Remark> {
              queues_percent or the store's stream_bytes in the plan",
             owner.tenant, queue.lost
         );
-        let is_over = queue.is_connected && idle_ms >= PROBLEM_LASTING_MS;
+        let is_over = queue.is_connected && idle_ms >= PROBLEM_ONGOING_MS;
         found.push(Remark { is_over, ..Remark::new(Reason::QueueDrops, Some(&owner.tenant), text) });
     }
     found

@@ -23,11 +23,11 @@ const EXPLAINED_TENANTS_MAX: usize = 32;
 /// Minimum unplanned cost of another broker's edge that is assumed to be a penalty. It equals a round trip of 250 ms.
 const PENALTY_MIN: u32 = 50;
 
-type ByName<'e> = BTreeMap<&'e str, &'e KnownEdge>;
+type EdgesByName<'e> = BTreeMap<&'e str, &'e KnownEdge>;
 
 /// Returns the state of the routes. `reached` has the brokers that are reachable over edges of any tenant.
 pub(super) fn routing(view: &View<'_>, edges: &[KnownEdge], reached: &BTreeSet<&str>) -> Routing {
-    let by_name: ByName<'_> = edges.iter().map(|edge| (edge.name.as_str(), edge)).collect();
+    let by_name: EdgesByName<'_> = edges.iter().map(|edge| (edge.name.as_str(), edge)).collect();
     let is_penalised = |edge: &&KnownEdge| edge.cost_parts.is_some_and(|parts| parts.penalty_left_s.is_some());
     let suspects = view.shown_tenants().filter(|tenant| lacks_a_route(view, tenant, &by_name, reached));
     let missing = suspects.take(EXPLAINED_TENANTS_MAX).flat_map(|tenant| missing_paths(view, tenant, edges, reached));
@@ -44,7 +44,7 @@ pub(super) fn routing(view: &View<'_>, edges: &[KnownEdge], reached: &BTreeSet<&
 }
 
 /// Returns true if a tenant has no route to a broker on one of its edges, although that broker is reachable.
-fn lacks_a_route(view: &View<'_>, tenant: &Tenant, edges: &ByName<'_>, reached: &BTreeSet<&str>) -> bool {
+fn lacks_a_route(view: &View<'_>, tenant: &Tenant, edges: &EdgesByName<'_>, reached: &BTreeSet<&str>) -> bool {
     let section = tenant.section();
     let ends = section.edges.iter().filter_map(|name| edges.get(name.as_str())).flat_map(|edge| &edge.ends);
     let mut in_reach = ends.filter(|end| reached.contains(end.as_str())).filter_map(|end| NodeId::parse(end).ok());
@@ -99,7 +99,7 @@ fn has_other_edge(edge: &Edge, edges: &[KnownEdge]) -> bool {
 
 /// Returns a route that uses a metered edge, although an unmetered path is up. A route that a change of costs has
 /// displaced is preferred.
-fn metered_route(view: &View<'_>, edge: &Edge, edges: &ByName<'_>) -> Option<MeteredRoute> {
+fn metered_route(view: &View<'_>, edge: &Edge, edges: &EdgesByName<'_>) -> Option<MeteredRoute> {
     let peer = view.context.shared.brokers().index(edge.peer())?;
     // Every route over an edge begins with the route to its peer.
     let takes_edge =
@@ -110,7 +110,7 @@ fn metered_route(view: &View<'_>, edge: &Edge, edges: &ByName<'_>) -> Option<Met
 }
 
 /// Returns the tenant's routes that begin with the metered `edge`, although an unmetered path to their targets is up.
-fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &ByName<'_>) -> Vec<MeteredRoute> {
+fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &EdgesByName<'_>) -> Vec<MeteredRoute> {
     let shared = &view.context.shared;
     let section = tenant.section();
     let (traffic, lines) = (section.edge_traffic(), section.lines());
@@ -155,11 +155,11 @@ fn surcharge(edge: &KnownEdge, planned: StatedCost) -> u32 {
     }
     // Every edge costs at least 1. A small unplanned cost is a measured round trip, and not a penalty.
     let unplanned = edge.cost.unwrap_or(0).saturating_sub(1).saturating_sub(planned.metric);
-    if unplanned >= planned.rate() + PENALTY_MIN { unplanned } else { planned.rate().min(unplanned) }
+    if unplanned >= planned.rate_cost() + PENALTY_MIN { unplanned } else { planned.rate_cost().min(unplanned) }
 }
 
 /// Returns the state of this broker's drain, if the plan drains it.
-fn drain(view: &View<'_>, edges: &ByName<'_>) -> Option<Drain> {
+fn drain(view: &View<'_>, edges: &EdgesByName<'_>) -> Option<Drain> {
     let config = view.context.config();
     let drained: Vec<_> = config.edges.iter().filter(|edge| edge.is_drained).collect();
     if drained.is_empty() {
@@ -178,7 +178,7 @@ fn drain(view: &View<'_>, edges: &ByName<'_>) -> Option<Drain> {
 }
 
 /// Returns true if a tenant's only working, undrained path between two neighbours leads through this broker.
-fn needs_this_broker(view: &View<'_>, tenant: &Tenant, edges: &ByName<'_>) -> bool {
+fn needs_this_broker(view: &View<'_>, tenant: &Tenant, edges: &EdgesByName<'_>) -> bool {
     let own = &view.context.shared.node;
     let section = tenant.section();
     let mut neighbours = BTreeSet::new();

@@ -8,11 +8,11 @@ use glocal_store::{CellStatus, Role};
 use super::View;
 use crate::context::home::recent::Count;
 use crate::ops::problems::copies::origin;
-use crate::ops::problems::facts::{Mesh, Owner, Store};
+use crate::ops::problems::facts::{Mesh, Store, TenantStore};
 
 /// Returns the state of the store. If `has_survey` is false, the store has not responded, and its last survey is used.
 pub(super) fn store(view: &View<'_>, mesh: &Mesh, has_survey: bool, outlook: Option<Outlook>) -> Store {
-    let watch = &view.context.ops.watch;
+    let watch = &view.context.ops.problem_history;
     let files = view.context.streams.store();
     let (surveyed_at, survey) = watch.survey();
     let keys = keys(&survey.tenants).chain(keys(&survey.mqtt)).chain(keys(&survey.refusals)).chain(keys(&survey.gaps));
@@ -29,7 +29,7 @@ pub(super) fn store(view: &View<'_>, mesh: &Mesh, has_survey: bool, outlook: Opt
         has_failed: files.has_failed(),
         lost_files: files.lost_files(),
         is_disk_full: files.is_full(),
-        damaged_rows: if survey.damaged > 0 && view.is_whole() { Some(survey.damaged) } else { None },
+        damaged_rows: if survey.damaged > 0 && view.covers_all_tenants() { Some(survey.damaged) } else { None },
         cell: files.cell_status().as_ref().map(cell),
         outlook,
         survey,
@@ -41,7 +41,7 @@ fn keys<T>(items: &[(TenantKey, T)]) -> impl Iterator<Item = TenantKey> {
 }
 
 /// Returns a tenant's store on this broker, and which of its other stores are unreachable.
-fn owner(view: &View<'_>, mesh: &Mesh, key: TenantKey) -> Option<Owner> {
+fn owner(view: &View<'_>, mesh: &Mesh, key: TenantKey) -> Option<TenantStore> {
     let tenant = view.tenants.by_key(key).filter(|tenant| view.shows(tenant.id()))?;
     let section = tenant.section();
     let mut lost_stores = Vec::new();
@@ -53,7 +53,7 @@ fn owner(view: &View<'_>, mesh: &Mesh, key: TenantKey) -> Option<Owner> {
             }
         }
     }
-    Some(Owner {
+    Some(TenantStore {
         tenant: tenant.id().to_string(),
         site: section.store_at(&view.context.shared.node).and_then(|store| store.site.cloned()),
         lost_stores: lost_stores.into_iter().collect(),

@@ -30,7 +30,7 @@ pub(super) struct SmallRecords {
 impl SmallRecords {
     /// `port_bytes` is the size of the port's records.
     pub(super) fn new(stream: TlsStream, port_bytes: usize) -> Self {
-        let asked = stream.get_ref().0.asked_record_bytes().filter(|bytes| *bytes < port_bytes);
+        let asked = stream.get_ref().0.requested_record_bytes().filter(|bytes| *bytes < port_bytes);
         let data_bytes_max = asked.map(|bytes| bytes.max(MQTT_RECORD_BYTES_MIN) - HEADER_BYTES - RECORD_CIPHER_BYTES);
         Self { stream, data_bytes_max }
     }

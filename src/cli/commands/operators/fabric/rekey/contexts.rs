@@ -14,7 +14,7 @@ pub(super) struct Contexts {
     /// Contexts that now have a new key.
     pub(super) replaced: Vec<String>,
     /// Contexts whose files Glocal does not manage. Their keys are marked as exposed, and they need new tokens.
-    pub(super) ended: Vec<String>,
+    pub(super) needing_tokens: Vec<String>,
 }
 
 /// Gives a new key to each context of this user that has a certificate of a retired CA.
@@ -39,7 +39,7 @@ pub(super) fn replace(control: &Control) -> anyhow::Result<Contexts> {
         if !keys.has_files_of(&name, &file) {
             let key = pki::key_id(&old)?;
             control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.mark_exposed(key)?)))?;
-            contexts.ended.push(name);
+            contexts.needing_tokens.push(name);
             continue;
         }
         let key = pki::new_key()?;

@@ -11,7 +11,7 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::inspect::date;
 use glocal_fabric::plan::TenantPlan;
 use glocal_fabric::rekey::{Phase, ROOT_KEY, Rekey};
-use glocal_fabric::words::{join, some};
+use glocal_fabric::words::{join, join_first_few};
 use serde_json::{Value, json};
 
 use super::contexts::Contexts;
@@ -54,9 +54,15 @@ impl Report {
         let deadline = Instant::now() + BROKERS_TIMEOUT;
         loop {
             let report = Self::of(control, rekey.clone())?;
-            let awaits_broker =
-                report.stragglers.iter().any(|straggler| !straggler.is_agent && straggler.lack <= MissingStep::Root);
-            if !awaits_broker || !rekey.is_open() || !control.installation.is_running() || Instant::now() > deadline {
+            let awaits_broker = report
+                .stragglers
+                .iter()
+                .any(|straggler| !straggler.is_agent && straggler.missing_step <= MissingStep::Root);
+            if !awaits_broker
+                || !rekey.is_in_progress()
+                || !control.installation.is_running()
+                || Instant::now() > deadline
+            {
                 return Ok(Self { contexts, ..report });
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -64,7 +70,7 @@ impl Report {
     }
 
     /// Fails if ending the overlap would lock out any broker or client.
-    pub(super) fn require_nobody(&self) -> anyhow::Result<()> {
+    pub(super) fn ensure_no_stragglers(&self) -> anyhow::Result<()> {
         if self.stragglers.is_empty() {
             return Ok(());
         }
@@ -76,7 +82,7 @@ impl Report {
     pub(super) fn print(&self, json: bool) -> anyhow::Result<ExitCode> {
         output::print(json, &self.document(), |out| {
             out.line(&self.headline())?;
-            out.lines(self.unlisted())?;
+            out.lines(self.own_ca_advice())?;
             if self.stragglers.is_empty() {
                 return out.line(&self.next_step());
             }
@@ -91,11 +97,11 @@ impl Report {
     /// Returns the lines after a step of the rekey.
     pub(super) fn lines(&self) -> Vec<String> {
         let mut lines = vec![self.headline()];
-        if self.rekey.is_open() {
-            lines.extend(self.replaced().map(|key| format!("replaced {}", key.display())));
+        if self.rekey.is_in_progress() {
+            lines.extend(self.replaced_key_paths().map(|key| format!("replaced {}", key.display())));
             lines.push("tokens from before the rekey have ended".to_owned());
         }
-        let Contexts { replaced, ended } = &self.contexts;
+        let Contexts { replaced, needing_tokens: ended } = &self.contexts;
         lines.extend(replaced.iter().map(|name| format!("replaced the key of context '{name}'")));
         if !ended.is_empty() {
             lines.push(format!(
@@ -104,13 +110,13 @@ impl Report {
             ));
         }
         if self.rekey.replaces_root {
-            lines.push(self.single_root().to_owned());
+            lines.push(self.single_root_advice().to_owned());
         }
         if self.rekey.replaces_root && self.has_root_key {
             lines
                 .push(format!("move the new root's key, {}, to a safe place", self.directory.join(ROOT_KEY).display()));
         }
-        lines.extend(self.unlisted());
+        lines.extend(self.own_ca_advice());
         lines.push(self.next_step());
         lines.push("make a backup now: earlier ones lack the new keys".to_owned());
         lines
@@ -118,7 +124,7 @@ impl Report {
 
     pub(super) fn document(&self) -> Value {
         let entry = |straggler: &Straggler| {
-            let needs = match straggler.lack {
+            let needs = match straggler.missing_step {
                 MissingStep::Renewal => "renewal",
                 MissingStep::Root => "root",
                 MissingStep::Files => "files",
@@ -128,20 +134,20 @@ impl Report {
             json!({"name": straggler.name, "kind": kind(straggler), "needs": needs, "last_seen": last_seen})
         };
         json!({
-            "state": if self.rekey.is_open() { "overlap" } else { "finished" },
+            "state": if self.rekey.is_in_progress() { "overlap" } else { "finished" },
             "epoch": self.rekey.epoch,
             "root": self.rekey.replaces_root,
             "began": date(UnixTime(self.rekey.began)),
             "behind": self.stragglers.iter().map(entry).collect::<Vec<_>>(),
             "tenants_with_own_ca": self.with_own_ca.iter().map(TenantId::as_str).collect::<Vec<_>>(),
-            "replaced_keys": self.replaced().collect::<Vec<_>>(),
+            "replaced_keys": self.replaced_key_paths().collect::<Vec<_>>(),
             "replaced_contexts": self.contexts.replaced,
-            "ended_contexts": self.contexts.ended,
+            "ended_contexts": self.contexts.needing_tokens,
         })
     }
 
-    fn single_root(&self) -> &'static str {
-        if self.rekey.is_open() {
+    fn single_root_advice(&self) -> &'static str {
+        if self.rekey.is_in_progress() {
             "a device with room for only one root keeps the old one until --finish, and needs the new one right after it"
         } else {
             "a device with room for only one root needs the new one now"
@@ -149,16 +155,16 @@ impl Report {
     }
 
     /// Returns a line about the tenants with their own CA, whose clients need the new root but cannot be listed.
-    fn unlisted(&self) -> Option<String> {
+    fn own_ca_advice(&self) -> Option<String> {
         if !self.rekey.replaces_root || self.with_own_ca.is_empty() {
             return None;
         }
         let root = self.directory.join("root/root.pem");
-        let tenants = some(self.with_own_ca.iter());
+        let tenants = join_first_few(self.with_own_ca.iter());
         Some(format!("the clients of {tenants} have their own CA and are not listed; give them {}", root.display()))
     }
 
-    fn replaced(&self) -> impl Iterator<Item = PathBuf> {
+    fn replaced_key_paths(&self) -> impl Iterator<Item = PathBuf> {
         self.rekey.replaced.iter().map(|key| self.directory.join(key))
     }
 
@@ -174,7 +180,7 @@ impl Report {
     }
 
     fn next_step(&self) -> String {
-        match (self.stragglers.len(), self.rekey.is_open()) {
+        match (self.stragglers.len(), self.rekey.is_in_progress()) {
             (0, true) => {
                 "everybody has followed; 'glocal fabric rekey --finish' ends the old CAs. Before that, copy the \
                  folders of 'glocal enrol' to their devices, and restart programs that read their files only once"
@@ -190,7 +196,7 @@ impl Report {
     }
 
     fn names(&self) -> String {
-        some(self.stragglers.iter().map(|straggler| &straggler.name))
+        join_first_few(self.stragglers.iter().map(|straggler| &straggler.name))
     }
 }
 
@@ -199,7 +205,7 @@ const fn kind(straggler: &Straggler) -> &'static str {
 }
 
 const fn remedy(straggler: &Straggler) -> &'static str {
-    match (straggler.lack, straggler.is_agent) {
+    match (straggler.missing_step, straggler.is_agent) {
         (MissingStep::Renewal, true) => {
             "a renewal: 'glocal renew', or within an hour by itself; for a device of a list, 'glocal enrol'"
         }

@@ -22,14 +22,14 @@ use crate::shared::terminal::output::{self, complain, note};
 pub(crate) struct Mode {
     pub(crate) is_confirmed: bool,
     pub(crate) is_forced: bool,
-    pub(crate) is_dry: bool,
+    pub(crate) is_dry_run: bool,
 }
 
 /// Applies a plan to the running fabric; by default the controller's own file.
 pub(crate) fn run(
     file: Option<&Path>,
     options: Options,
-    Mode { is_confirmed, is_forced, is_dry }: Mode,
+    Mode { is_confirmed, is_forced, is_dry_run }: Mode,
     common: &Common,
 ) -> anyhow::Result<ExitCode> {
     let Options { above, rotate, consent, .. } = options;
@@ -54,30 +54,30 @@ pub(crate) fn run(
         // directory has missed.
         drop(control.turn()?);
         let change = Change { above: Some(above), rotate, ..control.change() };
-        let apply = PlanApply::begin(directory, text, new.clone(), change).map_err(explained)?;
-        caution(&control, &apply, is_confirmed || is_dry)?;
+        let apply = PlanApply::begin(directory, text, new.clone(), change).map_err(add_hint)?;
+        warn_and_confirm(&control, &apply, is_confirmed || is_dry_run)?;
         let mut preview = None;
-        if is_dry || !apply.is_repair() {
-            preview = Some(apply.check(&control.turn()?).map_err(explained)?);
+        if is_dry_run || !apply.is_repair() {
+            preview = Some(apply.check(&control.turn()?).map_err(add_hint)?);
         }
 
-        let old = apply.previous_plan().map_err(explained)?;
+        let old = apply.previous_plan().map_err(add_hint)?;
         let drain = Drain::between(&control, &old, &new, is_forced)?;
         drain.check()?;
-        if is_dry && let Some(mut preview) = preview {
-            let differences = apply.dry_run(&control.turn()?, &mut preview).map_err(explained)?;
-            return show(&preview, &differences, common.json);
+        if is_dry_run && let Some(mut preview) = preview {
+            let differences = apply.dry_run(&control.turn()?, &mut preview).map_err(add_hint)?;
+            return print_dry_run(&preview, &differences, common.json);
         }
         drain.run("nothing was changed")?;
 
-        let (changed, differences) = apply.commit(&control.turn()?).map_err(explained)?;
+        let (changed, differences) = apply.commit(&control.turn()?).map_err(add_hint)?;
         let code = control.conclude(&changed, &differences, json!({"differences": differences}), common.json)?;
         drain.confirm(&changed).map(|()| code)
     })
 }
 
 /// Warns of side effects, and asks for confirmation unless the user has already confirmed.
-fn caution(control: &Control, apply: &PlanApply<'_>, is_confirmed: bool) -> anyhow::Result<()> {
+fn warn_and_confirm(control: &Control, apply: &PlanApply<'_>, is_confirmed: bool) -> anyhow::Result<()> {
     let PlanApply { plan: new, removals, missed, .. } = apply;
     for difference in missed.iter().flat_map(|missed| &missed.differences) {
         note(&format!("since this directory's last apply: {difference}"));
@@ -102,7 +102,7 @@ fn caution(control: &Control, apply: &PlanApply<'_>, is_confirmed: bool) -> anyh
 }
 
 /// Adds a hint for the user to an error of the apply.
-fn explained(error: PlanApplyError) -> anyhow::Error {
+fn add_hint(error: PlanApplyError) -> anyhow::Error {
     match error {
         PlanApplyError::Refused(error) => advised(error),
         PlanApplyError::Overruled(_) => with_hint(
@@ -113,7 +113,7 @@ fn explained(error: PlanApplyError) -> anyhow::Error {
     }
 }
 
-fn show(preview: &Preview, differences: &[String], json: bool) -> anyhow::Result<ExitCode> {
+fn print_dry_run(preview: &Preview, differences: &[String], json: bool) -> anyhow::Result<ExitCode> {
     let warnings = &preview.applied.warnings;
     for text in &preview.applied.notes {
         complain("note", text);

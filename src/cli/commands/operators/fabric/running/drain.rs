@@ -22,7 +22,7 @@ use crate::shared::terminal::output::{complain, counted, note};
 
 /// Time for which the sites must have no backlog. It exceeds the time for which a site on a metered edge delays
 /// messages.
-const QUIET: Duration = Duration::from_secs(5);
+const QUIET_PERIOD: Duration = Duration::from_secs(5);
 /// Timeout for a backlog to drain. It applies once before the pause, unless `--wait` is given, and once during it.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Length of a pause, in seconds. It exceeds the sum of all timeouts during the pause.
@@ -46,9 +46,9 @@ struct LeavingSite<'p> {
 #[derive(Default)]
 struct Obstacles {
     /// Problems that waiting does not solve.
-    lasting: Vec<String>,
+    permanent: Vec<String>,
     /// Backlogs that are still being replicated.
-    passing: Vec<String>,
+    temporary: Vec<String>,
 }
 
 impl<'d> Drain<'d> {
@@ -70,7 +70,7 @@ impl<'d> Drain<'d> {
         if !sites.is_empty() {
             let bundle = control.directory.bundle()?;
             sites.retain(|site| {
-                reports::standing(&control.directory, old, &bundle, site.broker) != Membership::NotJoined
+                reports::membership(&control.directory, old, &bundle, site.broker) != Membership::NotJoined
             });
         }
         Ok(Self { control, sites, is_forced })
@@ -78,19 +78,19 @@ impl<'d> Drain<'d> {
 
     /// Fails if messages cannot reach a home, or if a broker does not support pausing. Changes nothing.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        let mut found = self.obstacles().lasting;
+        let mut found = self.obstacles().permanent;
         for site in self.sites.iter().filter(|site| !self.can_pause(site)) {
             let broker = &site.broker.id;
             found.push(format!(
                 "{broker} has not reported release 0.9.0, so it would store new messages until its removal"
             ));
         }
-        self.require_none(&found, "nothing was changed")
+        self.ensure_no_obstacles(&found, "nothing was changed")
     }
 
     /// Same as [`Self::check`], for sites whose clients will be revoked and that therefore need no pause.
     pub(super) fn check_links(&self) -> anyhow::Result<()> {
-        self.require_none(&self.obstacles().lasting, "nothing was changed")
+        self.ensure_no_obstacles(&self.obstacles().permanent, "nothing was changed")
     }
 
     /// Pauses the sites, and waits until the homes have their messages. `state` describes the state of the fabric in
@@ -100,17 +100,17 @@ impl<'d> Drain<'d> {
             return Ok(());
         }
         // An existing backlog drains before the pause, so that clients are not locked out meanwhile.
-        poll(self.control.wait().unwrap_or(BACKLOG_TIMEOUT), || self.backlogs().passing.is_empty());
+        poll(self.control.wait().unwrap_or(BACKLOG_TIMEOUT), || self.backlogs().temporary.is_empty());
         note("waiting for the last messages of the sites; their brokers admit no client of the tenant meanwhile");
         let version = match self.sign(Some(self.pause())) {
             Ok(changed) => changed.applied.bundle_version,
-            Err(error) => return self.require_none(&[format!("the sites cannot be paused: {error:#}")], state),
+            Err(error) => return self.ensure_no_obstacles(&[format!("the sites cannot be paused: {error:#}")], state),
         };
         let mut left = self.await_brokers(version, "the pause");
         if left.is_empty() {
             left = self.await_quiet();
         }
-        let result = self.require_none(&left, state);
+        let result = self.ensure_no_obstacles(&left, state);
         if result.is_err() {
             self.sign(None)?;
         }
@@ -132,7 +132,7 @@ impl<'d> Drain<'d> {
         }
         // A broker that is removed with its site does not report any more, and the user is told to stop it.
         let staying = self.sites.iter().filter(|site| changed.plan.node(&site.broker.id).is_some());
-        let lacking = || self.lacking(staying.clone(), changed.applied.bundle_version, "the removal");
+        let lacking = || self.unconfirmed_lines(staying.clone(), changed.applied.bundle_version, "the removal");
         if poll(TIMEOUT, || lacking().is_empty()) {
             return Ok(());
         }
@@ -142,7 +142,7 @@ impl<'d> Drain<'d> {
     }
 
     /// Prints the obstacles, and fails if there are any, unless the user abandons the messages with `--force`.
-    pub(super) fn require_none(&self, obstacles: &[String], state: &str) -> anyhow::Result<()> {
+    pub(super) fn ensure_no_obstacles(&self, obstacles: &[String], state: &str) -> anyhow::Result<()> {
         obstacles.iter().for_each(|obstacle| complain("warning", obstacle));
         if obstacles.is_empty() || self.is_forced {
             return Ok(());
@@ -171,12 +171,17 @@ impl<'d> Drain<'d> {
 
     /// Waits for the sites' brokers. Returns a line for each one that lacks the version.
     fn await_brokers(&self, version: u64, what: &str) -> Vec<String> {
-        let lacking = || self.lacking(self.sites.iter(), version, what);
+        let lacking = || self.unconfirmed_lines(self.sites.iter(), version, what);
         poll(TIMEOUT, || !self.control.installation.is_running() || lacking().is_empty());
         lacking()
     }
 
-    fn lacking<'l>(&self, sites: impl Iterator<Item = &'l LeavingSite<'l>>, version: u64, what: &str) -> Vec<String> {
+    fn unconfirmed_lines<'l>(
+        &self,
+        sites: impl Iterator<Item = &'l LeavingSite<'l>>,
+        version: u64,
+        what: &str,
+    ) -> Vec<String> {
         let has_version = |broker: &NodePlan| {
             let report = reports::read(&self.control.directory, &broker.id);
             broker.is_controller() || report.is_some_and(|report| report.version >= version)
@@ -185,26 +190,26 @@ impl<'d> Drain<'d> {
         lacking.map(|site| format!("{} has not confirmed {what}", site.broker.id)).collect()
     }
 
-    /// Waits until there has been no backlog for [`QUIET`]. Returns the obstacles that remain.
+    /// Waits until there has been no backlog for [`QUIET_PERIOD`]. Returns the obstacles that remain.
     fn await_quiet(&self) -> Vec<String> {
         let began = Instant::now();
         let mut quiet_since = began;
         loop {
-            let Obstacles { lasting, passing } = self.obstacles();
-            if !passing.is_empty() {
+            let Obstacles { permanent, temporary } = self.obstacles();
+            if !temporary.is_empty() {
                 quiet_since = Instant::now();
             }
-            let is_hopeless = !lasting.is_empty() && !self.is_forced;
-            let is_overdue = !passing.is_empty() && began.elapsed() > BACKLOG_TIMEOUT;
-            if is_hopeless || is_overdue || quiet_since.elapsed() > QUIET {
-                return [lasting, passing, Vec::from_iter(self.end_of_pause())].concat();
+            let is_hopeless = !permanent.is_empty() && !self.is_forced;
+            let is_overdue = !temporary.is_empty() && began.elapsed() > BACKLOG_TIMEOUT;
+            if is_hopeless || is_overdue || quiet_since.elapsed() > QUIET_PERIOD {
+                return [permanent, temporary, Vec::from_iter(self.early_end_of_pause())].concat();
             }
             std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Returns an obstacle if the pause has ended early.
-    fn end_of_pause(&self) -> Option<String> {
+    fn early_end_of_pause(&self) -> Option<String> {
         let bundle = self.control.directory.bundle().ok();
         let is_paused = |leaving: &LeavingSite<'_>| {
             let section = bundle.as_ref().and_then(|bundle| bundle.section(leaving.tenant.id.as_str()));
@@ -233,7 +238,7 @@ impl<'d> Drain<'d> {
             let title = format!("site {name} of {}", tenant.id);
             let Some(status) = status_of_home(self.control, tenant) else {
                 found
-                    .lasting
+                    .permanent
                     .push(format!("only the home knows if {title} has a backlog; 'glocal stream list' shows it"));
                 continue;
             };
@@ -241,12 +246,12 @@ impl<'d> Drain<'d> {
             // A source for all sites also lists sites without the stream. These have no messages to lose.
             for copy in copies.filter(|copy| copy.state != "missing" || copy.lag > 0) {
                 let lag = if copy.lag == 0 { "messages".to_owned() } else { counted(copy.lag, "message") };
-                let list = if copy.cause.is_none() { &mut found.passing } else { &mut found.lasting };
+                let list = if copy.cause.is_none() { &mut found.temporary } else { &mut found.permanent };
                 list.push(format!("{title} may have {lag} in {} that the home lacks ({})", copy.origin, copy.state));
             }
             let has_queue = bundle.as_ref().and_then(|bundle| bundle.section(tenant.id.as_str())?.mqtt()).is_some();
             if with_queues && has_queue && !status.drained_sites.contains(&format!("{}/{name}", tenant.id)) {
-                found.passing.push(format!("{title} may have MQTT messages that the home lacks"));
+                found.temporary.push(format!("{title} may have MQTT messages that the home lacks"));
             }
         }
         found

@@ -41,7 +41,7 @@ impl LastUsage {
     pub(super) fn wait(&self, silent: &[String]) {
         let began = Instant::now();
         let is_awaited = |(broker, records): &(NodeId, RecordDirectory)| {
-            !silent.contains(&broker.to_string()) && !self.is_whole(records)
+            !silent.contains(&broker.to_string()) && !self.is_complete(records)
         };
         while self.version.is_some() && self.brokers.iter().any(is_awaited) && began.elapsed() < TIMEOUT {
             std::thread::sleep(POLL_INTERVAL);
@@ -55,7 +55,7 @@ impl LastUsage {
                 complain("warning", &format!("{broker} has sent no usage, so 'glocal usage' lacks its counts"));
                 continue;
             }
-            let cause = if self.is_whole(records) {
+            let cause = if self.is_complete(records) {
                 let Err(error) = records.close() else { continue };
                 format!("the last record of {broker} cannot be closed: {error}")
             } else {
@@ -66,7 +66,7 @@ impl LastUsage {
     }
 
     /// Returns true if a broker's records include all counts up to the revocation of its clients.
-    fn is_whole(&self, records: &RecordDirectory) -> bool {
+    fn is_complete(&self, records: &RecordDirectory) -> bool {
         self.version.is_some_and(|version| records.settled() >= version)
     }
 }

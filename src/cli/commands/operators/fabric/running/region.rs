@@ -51,7 +51,7 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
     let blockers: Vec<_> =
         unconfirmed.iter().map(|broker| format!("{broker} has not confirmed the revocation")).collect();
     let state = "the clients are revoked, and the brokers stay";
-    drain.require_none(&blockers, state)?;
+    drain.ensure_no_obstacles(&blockers, state)?;
     // Clients of other regions, and those of a tenant's own CA, may still use these brokers.
     if blockers.is_empty() {
         drain.run(state)?;
@@ -114,7 +114,7 @@ fn sites_in<'p>(plan: &'p Plan, region: &'p Label) -> impl Iterator<Item = (&'p 
 }
 
 /// Prints a note that the clients of a region keep working after a site or broker of the region is removed.
-pub(super) fn tell_of_clients(old: &Plan, new: &Plan) {
+pub(super) fn note_remaining_clients(old: &Plan, new: &Plan) {
     let count = |plan: &Plan, region: &Label| {
         (plan.nodes.iter().filter(|node| node.id.region() == region).count(), sites_in(plan, region).count())
     };

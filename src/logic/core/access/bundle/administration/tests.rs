@@ -16,7 +16,7 @@ fn bundle(change: impl FnOnce(&mut Section)) -> Bundle {
     change(&mut acme);
     let mut head = Head::empty(label("demo"), UnixTime(0), UnixTime(2_000));
     head.roots = vec![KeyId([1; 32])];
-    head.list([(DIGEST, &acme)]);
+    head.set_sections([(DIGEST, &acme)]);
     Bundle::assemble(head, vec![(DIGEST, acme)]).unwrap()
 }
 
@@ -33,7 +33,7 @@ fn revoked(agent: &str, before: i64) -> Revocation {
 }
 
 fn changed(bundle: &Bundle, base: SectionDigest, part: TenantPart) -> Result<Section, TenantRefusal> {
-    bundle.changed(&alice(), &TenantChange { base, part }, &[], NOW)
+    bundle.section_after_change(&alice(), &TenantChange { base, part }, &[], NOW)
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn only_new_revocations_that_reach_the_time_of_their_request_mean_all_certificat
     assert_eq!(request.revocations_until_now(bundle.section("acme").unwrap()), [revoked("bob", 1_001)]);
 
     let further = revoked("bob", 99_999);
-    let section = bundle.changed(&alice(), &change, std::slice::from_ref(&further), NOW).unwrap();
+    let section = bundle.section_after_change(&alice(), &change, std::slice::from_ref(&further), NOW).unwrap();
     assert!(section.revocations.contains(&further));
 }
 

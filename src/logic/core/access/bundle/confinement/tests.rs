@@ -28,7 +28,7 @@ fn section(rules: &[&str]) -> Section {
     let mut section = Section::new(TenantId::parse("acme").unwrap(), [0; 32]);
     section.streams = Some(StreamTerms::new(broker("hq/b")));
     section.set_sites(vec![site("plant", "plant/b"), site("south", "south/b"), site("annex", "hq/annex")]);
-    section.rules = rules.iter().map(|text| rule(text)).chain(AgentRule::confining()).collect();
+    section.rules = rules.iter().map(|text| rule(text)).chain(AgentRule::confinement_marker()).collect();
     section
 }
 

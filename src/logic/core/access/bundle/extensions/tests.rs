@@ -20,7 +20,7 @@ fn unknown(kind: u16, critical: bool) -> Extension {
 
 fn head_with(section: &Section) -> Head {
     let mut head = head_for(&[]);
-    head.list([([1; 32], section)]);
+    head.set_sections([([1; 32], section)]);
     head
 }
 

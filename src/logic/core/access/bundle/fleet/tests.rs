@@ -100,7 +100,7 @@ fn a_rule_of_an_earlier_release_keeps_its_literal_token() {
         (reads(&acme, "a", "orders.a"), reads(&acme, "a", "orders.{agent}")),
         (Err(Deny::NotInAllowList), Ok(()))
     );
-    assert!(!acme.has_fleets());
+    assert!(!acme.has_fleets_extension());
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn piece(tenant: &str, edges: &[&str], mark: u8) -> EncodedSection {
 fn signed(version: u64, pieces: &[EncodedSection]) -> SignedHead {
     let mut head = head_for(&["e1", "e2"]);
     head.version = version;
-    head.list(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
+    head.set_sections(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
     let mut digest = [0; 32];
     digest[0] = version.to_le_bytes()[0];
     let bytes = Bytes::from(version.to_le_bytes().to_vec());
@@ -36,7 +36,7 @@ fn heads_are_ordered_and_two_of_one_version_are_distinguished() {
         let mut head = signed(version, &[]).head;
         head.epoch = epoch;
         head.fabric = label(fabric);
-        held.standing(&head, &{
+        held.relation_of(&head, &{
             let mut bytes = [0; 32];
             bytes[0] = digest;
             bytes
@@ -71,9 +71,9 @@ fn a_section_whose_successor_has_other_critical_types_stays_for_seconds() {
     let soon = NOW.0 + BUNDLE_SWITCH_SECONDS_MAX;
     assert_eq!(awaited(&next), [("beta", NOW.0 + DAY, false), ("acme", soon, false)]);
     assert!(next.bundle().section("acme").is_some() && next.bundle().section("gone").is_none());
-    assert_eq!(awaited(&next.with([switched]).unwrap()), [("beta", NOW.0 + DAY, false)]);
+    assert_eq!(awaited(&next.with_sections([switched]).unwrap()), [("beta", NOW.0 + DAY, false)]);
 
-    let late = next.expired(UnixTime(soon)).unwrap().unwrap();
+    let late = next.without_expired(UnixTime(soon)).unwrap().unwrap();
     assert!(late.bundle().section("acme").is_none() && late.bundle().section("beta").is_some());
 }
 
@@ -89,13 +89,13 @@ fn a_tenant_stays_on_the_mesh_until_its_new_section_arrives_and_for_a_day_at_mos
     assert_eq!(awaited(&next), [("acme", NOW.0 + DAY, false)]);
     assert_eq!(next.awaited().next().unwrap().edges, [label("e1")], "its neighbours there may have the new one");
     assert!(next.wants(&new.digest));
-    assert!(next.expired(UnixTime(NOW.0 + DAY - 1)).is_none());
-    let late = next.expired(UnixTime(NOW.0 + DAY)).unwrap().unwrap();
+    assert!(next.without_expired(UnixTime(NOW.0 + DAY - 1)).is_none());
+    let late = next.without_expired(UnixTime(NOW.0 + DAY)).unwrap().unwrap();
     assert!(late.bundle().section("acme").is_none() && late.bundle().section("beta").is_some());
     assert_eq!(awaited(&late), [("acme", NOW.0 + DAY, true)], "and it is still said who is missing");
-    assert!(late.expired(UnixTime(i64::MAX)).is_none());
+    assert!(late.without_expired(UnixTime(i64::MAX)).is_none());
     for held in [next, late] {
-        let held = held.with([new.clone()]).unwrap();
+        let held = held.with_sections([new.clone()]).unwrap();
         assert!(held.bundle().edge_allows(&label("e2"), "acme") && !held.bundle().edge_allows(&label("e1"), "acme"));
         assert_eq!(awaited(&held), []);
     }
@@ -119,7 +119,7 @@ fn the_day_begins_with_the_first_head_that_outdates_a_section() {
     let later = UnixTime(NOW.0 + DAY - 1);
     let third = with_head(&second, 3, &[piece("acme", &[], 3), piece("beta", &[], 3)], later);
     assert_eq!(awaited(&third), [("acme", NOW.0 + DAY, false), ("beta", later.0 + DAY, false)]);
-    let over = third.expired(UnixTime(NOW.0 + DAY)).unwrap().unwrap();
+    let over = third.without_expired(UnixTime(NOW.0 + DAY)).unwrap().unwrap();
     assert!(over.bundle().section("acme").is_none() && over.bundle().section("beta").is_some());
     let back = with_head(&over, 4, &[acme], later);
     assert!(back.bundle().section("acme").is_some(), "a change that was taken back needs no new section");
@@ -151,7 +151,7 @@ fn a_file_that_a_resigner_has_overtaken_still_brings_its_sections() {
     let third = with_head(&with_head(&held, 2, &all, NOW), 3, &all, NOW);
     let next = third.renewed(signed(2, &all), vec![acme.clone()], true, NOW).unwrap();
     assert_eq!(next.signed().head.version, 3);
-    assert!(next.piece(&acme.digest).is_some() && next.bundle().section("beta").is_none());
+    assert!(next.section(&acme.digest).is_some() && next.bundle().section("beta").is_none());
     assert!(!next.is_same(&third) && next.is_same(&next.renewed(signed(2, &all), vec![acme], true, NOW).unwrap()));
     // A section that has changed since then is still awaited.
     let newer = piece("beta", &["e2"], 3);
@@ -167,7 +167,7 @@ fn awaited_sections_survive_a_restart_with_their_deadline() {
     let next = with_head(&holding(1, &[old]), 2, std::slice::from_ref(&new), NOW);
     let again = |at: i64| {
         let signed = SignedHead::clone(next.signed());
-        let pieces = next.pieces().cloned().collect();
+        let pieces = next.sections().cloned().collect();
         HeldBundle::new(signed, pieces).unwrap().restored(next.earlier().to_vec(), UnixTime(at)).unwrap()
     };
     assert!(again(NOW.0 + 5).bundle().edge_allows(&label("e1"), "acme"));
@@ -221,8 +221,8 @@ fn sections_cross_the_edges_of_their_old_and_their_new_version_only() {
 fn sections_that_the_head_does_not_list_are_refused() {
     let acme = piece("acme", &["e1"], 1);
     let held = holding(1, std::slice::from_ref(&acme));
-    assert!(matches!(held.with([piece("beta", &["e1"], 1)]), Err(BundleError::UnlistedSection(_))));
-    assert!(matches!(held.with([piece("acme", &["e1"], 7)]), Err(BundleError::RepeatedSection(_))));
+    assert!(matches!(held.with_sections([piece("beta", &["e1"], 1)]), Err(BundleError::UnlistedSection(_))));
+    assert!(matches!(held.with_sections([piece("acme", &["e1"], 7)]), Err(BundleError::RepeatedSection(_))));
     assert!(!held.wants(&acme.digest) && !held.wants(&[9; 32]));
     let bad = piece("beta", &["nowhere"], 1);
     let head = signed(2, &[acme, bad.clone()]);

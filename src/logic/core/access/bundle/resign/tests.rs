@@ -22,7 +22,7 @@ fn held() -> Head {
     }
 }
 
-const STATE: SignerState = SignerState { key_epoch: 2, newest_seen: (2, 4), set_aside: (0, 0), up_for_seconds: 1000 };
+const STATE: SignerState = SignerState { key_epoch: 2, newest_seen: (2, 4), reserved: (0, 0), uptime_seconds: 1000 };
 
 fn at(now: i64) -> Resign {
     resign(&own(), &held(), &STATE, UnixTime(now))
@@ -65,7 +65,7 @@ fn a_clock_that_is_plainly_wrong_signs_nothing() {
 #[test]
 fn no_version_is_ever_signed_twice() {
     // This version was reserved before a crash. It may have been signed, so it is not used again.
-    let version = |set_aside| match resign(&own(), &held(), &SignerState { set_aside, ..STATE }, UnixTime(HALF)) {
+    let version = |reserved| match resign(&own(), &held(), &SignerState { reserved, ..STATE }, UnixTime(HALF)) {
         Resign::Sign(head) => head.version,
         other => panic!("{other:?}"),
     };
@@ -73,7 +73,7 @@ fn no_version_is_ever_signed_twice() {
     assert_eq!(version((2, 9)), 10);
     assert_eq!(version((2, 2)), 5);
     assert_eq!(version((1, 900)), 5, "versions of an earlier epoch say nothing of this one");
-    let last = SignerState { set_aside: (2, u64::MAX), ..STATE };
+    let last = SignerState { reserved: (2, u64::MAX), ..STATE };
     assert_eq!(held_up(&held(), last, HALF), ResignHold::Exhausted);
 }
 
@@ -86,8 +86,8 @@ fn a_newer_bundle_that_could_not_be_taken_is_not_signed_over() {
 
 #[test]
 fn after_a_start_it_listens_first() {
-    let settled = |up_for_seconds, head: &Head, now| {
-        resign(&own(), head, &SignerState { up_for_seconds, ..STATE }, UnixTime(now))
+    let settled = |uptime_seconds, head: &Head, now| {
+        resign(&own(), head, &SignerState { uptime_seconds, ..STATE }, UnixTime(now))
     };
     assert_eq!(settled(0, &held(), HALF), Resign::Wait(UnixTime(HALF + RESIGN_SETTLE_SECONDS_MAX)));
     assert_eq!(settled(59, &held(), HALF), Resign::Wait(UnixTime(HALF + 1)));
@@ -100,8 +100,8 @@ fn after_a_start_it_listens_first() {
 
 #[test]
 fn tries_are_further_and_further_apart() {
-    let pauses: Vec<_> = (1..=5).map(resign_pause_ms).collect();
+    let pauses: Vec<_> = (1..=5).map(resign_backoff_ms).collect();
     assert_eq!(pauses, [1_000, 2_000, 4_000, 8_000, 16_000]);
-    assert_eq!(resign_pause_ms(u32::MAX), RESIGN_RETRY_MS_MAX);
-    assert_eq!(resign_pause_ms(0), RESIGN_RETRY_MS_MIN);
+    assert_eq!(resign_backoff_ms(u32::MAX), RESIGN_RETRY_MS_MAX);
+    assert_eq!(resign_backoff_ms(0), RESIGN_RETRY_MS_MIN);
 }

@@ -11,7 +11,7 @@
 /// link, and the wait of an acknowledgement on a slow return path.
 const QUEUE_MICROS: u64 = 1_500_000;
 /// Limit before the first acknowledgement, in bytes: 4 s at 64 kbit/s.
-const FIRST_BYTES: usize = 32 * 1024;
+const INITIAL_BYTES: usize = 32 * 1024;
 /// Bytes that each origin adds to its measured share. This additive increase makes the shares of all origins converge.
 const INCREASE_BYTES: usize = 2 * 1024;
 /// Largest factor of growth in one round trip. A shaped edge passes a short burst at once, which says little about its
@@ -24,7 +24,7 @@ pub(super) struct FlightLimit(usize);
 
 impl Default for FlightLimit {
     fn default() -> Self {
-        Self(FIRST_BYTES)
+        Self(INITIAL_BYTES)
     }
 }
 

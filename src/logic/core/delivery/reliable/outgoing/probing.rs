@@ -21,7 +21,7 @@ pub(super) struct Probing {
     since: Time,
     last_probe: Time,
     /// Time at which a probe is due regardless of the timeout.
-    hastened: Option<Time>,
+    forced_probe_at: Option<Time>,
     suspected_at: Option<Time>,
     /// Time of the first proof of a loss.
     lost_since: Option<Time>,
@@ -39,20 +39,20 @@ impl Probing {
     }
 
     /// Schedules a probe at the time `at`, before the timeout.
-    pub(super) fn hasten(&mut self, at: Time) {
-        self.hastened.get_or_insert(at);
+    pub(super) fn force_probe(&mut self, at: Time) {
+        self.forced_probe_at.get_or_insert(at);
     }
 
     /// Notes a sign of a loss, which a probe at the time `at` must confirm.
     pub(super) fn suspect(&mut self, at: Time) {
         if self.suspected_at.is_none() {
             self.suspected_at = Some(at);
-            self.hastened = Some(at);
+            self.forced_probe_at = Some(at);
         }
     }
 
     /// Records that a full lane explains the losses so far, so that they do not count towards abandoning the copy.
-    pub(super) const fn excuse(&mut self) {
+    pub(super) const fn clear_loss(&mut self) {
         self.lost_since = None;
     }
 
@@ -60,10 +60,10 @@ impl Probing {
     pub(super) fn take_due(&mut self, sent: Time, timeout_micros: u64, now: Time) -> bool {
         let last = self.since.max(sent).max(self.last_probe);
         let pause_micros = timeout_micros.max(self.backoff_micros(last));
-        let is_due = now >= last.plus_micros(pause_micros) || self.hastened.is_some_and(|at| now >= at);
+        let is_due = now >= last.plus_micros(pause_micros) || self.forced_probe_at.is_some_and(|at| now >= at);
         if is_due {
             self.last_probe = now;
-            self.hastened = None;
+            self.forced_probe_at = None;
         }
         is_due
     }
@@ -94,7 +94,7 @@ impl Probing {
     }
 
     /// Returns true if the first proof of a loss is at least [`RELIABLE_GIVE_UP_MS`] old.
-    pub(super) fn is_fruitless(&self, now: Time) -> bool {
+    pub(super) fn has_repair_timed_out(&self, now: Time) -> bool {
         self.lost_since.is_some_and(|since| now >= since.plus_millis(RELIABLE_GIVE_UP_MS))
     }
 }

@@ -38,9 +38,9 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// Removes and returns all copies for one target.
     pub(super) fn give_up(&mut self, broker: BrokerIndex, budget: &Budget) -> Vec<Orphan<M>> {
         let Some(target) = self.targets.get_mut(&broker) else { return Vec::new() };
-        target.sent = 0;
+        target.in_flight_count = 0;
         target.bytes = 0;
-        target.flight = 0;
+        target.in_flight_bytes = 0;
         let copies = std::mem::take(&mut target.copies);
         copies.into_iter().filter_map(|copy| self.orphan(copy, budget)).collect()
     }
@@ -48,11 +48,11 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// Turns a copy that was removed from its target into an orphan, and releases its reference to the message.
     fn orphan(&mut self, copy: UnackedCopy, budget: &Budget) -> Option<Orphan<M>> {
         let message = self.unacknowledged.get(copy.seq)?.message.clone();
-        let kept_before = self.kept;
-        let receipt = self.copy_done(copy.seq, copy.counts);
-        budget.give(kept_before - self.kept);
-        let UnackedCopy { bytes, groups, plain, counts, .. } = copy;
-        Some(Orphan { message, bytes, groups, plain, counts, receipt })
+        let kept_before = self.kept_bytes;
+        let receipt = self.copy_done(copy.seq, copy.counts_for_receipt);
+        budget.release(kept_before - self.kept_bytes);
+        let UnackedCopy { bytes, groups, has_plain_subscribers, counts_for_receipt, .. } = copy;
+        Some(Orphan { message, bytes, groups, has_plain_subscribers, counts_for_receipt, receipt })
     }
 
     /// Removes and returns all copies when this broker begins a new incarnation. Each target's copies are in sequence,
@@ -81,7 +81,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         let message = stored.message.clone();
         // The copy stays until it is acknowledged, so the orphan needs its own share of the receipt.
         self.retain(receipt);
-        Some(Orphan { message, bytes, groups, plain: false, counts: true, receipt })
+        Some(Orphan { message, bytes, groups, has_plain_subscribers: false, counts_for_receipt: true, receipt })
     }
 
     /// Removes and returns the copies of message `seq` for `brokers`, to which it can never be sent. Later copies no

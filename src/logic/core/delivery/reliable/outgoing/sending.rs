@@ -1,6 +1,6 @@
 //! Chooses the copies and probes to send, at each tick and after each response of a target.
 
-use super::target::Outlook;
+use super::target::RouteStatus;
 use super::{Accepted, Budget, Due, FirstHop, MessageTarget, Outgoing, Route, Sending, Step};
 use crate::mesh::routes::BrokerIndex;
 use crate::time::Time;
@@ -18,7 +18,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         let busy: Vec<_> = busy.map(|(broker, _)| *broker).collect();
         let mut due = Due::default();
         for broker in busy {
-            self.visit(broker, route(broker), usize::MAX, budget, now, &mut due);
+            self.collect_due(broker, route(broker), usize::MAX, budget, now, &mut due);
         }
         self.add_companions(&mut due.sendings, now);
         due
@@ -34,16 +34,16 @@ impl<M: Clone, R> Outgoing<M, R> {
     ) -> Due<M> {
         let mut due = Due::default();
         if self.targets.get(&broker).is_some_and(|target| !target.copies.is_empty()) {
-            self.visit(broker, route(), RESPONSE_BYTES_MAX, budget, now, &mut due);
+            self.collect_due(broker, route(), RESPONSE_BYTES_MAX, budget, now, &mut due);
             self.add_companions(&mut due.sendings, now);
         }
         due
     }
 
     /// Releases the waiting copies of a new message that share their first hop with a copy that is sent now.
-    pub(super) fn join_steps(&mut self, accepted: &mut Accepted<M>, wanted: &[MessageTarget], now: Time) {
+    pub(super) fn release_with_sent_copies(&mut self, accepted: &mut Accepted<M>, wanted: &[MessageTarget], now: Time) {
         let leaving = wanted.iter().zip(&accepted.steps).filter(|(_, step)| step.is_some());
-        for first_hop in leaving.filter_map(|(target, _)| target.way) {
+        for first_hop in leaving.filter_map(|(target, _)| target.first_hop) {
             self.release_over(first_hop, accepted.seq, now, &mut accepted.earlier);
         }
         self.add_companions(&mut accepted.earlier, now);
@@ -57,7 +57,7 @@ impl<M: Clone, R> Outgoing<M, R> {
     }
 
     /// Adds one target's due copies, probe and orphans to `due`. Stops adding copies when `bytes_left` is used up.
-    fn visit(
+    fn collect_due(
         &mut self,
         broker: BrokerIndex,
         route: Option<Route>,
@@ -67,14 +67,14 @@ impl<M: Clone, R> Outgoing<M, R> {
         due: &mut Due<M>,
     ) {
         let Some(target) = self.targets.get_mut(&broker) else { return };
-        match target.look(route, now) {
-            Outlook::Open => {}
-            Outlook::Unreachable => return,
-            Outlook::Blocked { seq } => {
+        match target.check_route(route, now) {
+            RouteStatus::Open => {}
+            RouteStatus::Unreachable => return,
+            RouteStatus::Blocked { seq } => {
                 due.orphans.extend(self.refuse(seq, [broker], budget));
                 return;
             }
-            Outlook::Gone => {
+            RouteStatus::Gone => {
                 let orphans = self.give_up(broker, budget);
                 due.orphans.extend(orphans.into_iter().map(|orphan| (broker, orphan)));
                 return;
@@ -100,7 +100,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         // The loop also visits the copies that `release_over` appends.
         let mut index = 0;
         while let Some(&Sending { seq, target, .. }) = sendings.get(index) {
-            if let Some(first_hop) = self.targets.get(&target).and_then(|target| target.way) {
+            if let Some(first_hop) = self.targets.get(&target).and_then(|target| target.first_hop) {
                 self.release_over(first_hop, seq, now, sendings);
             }
             index += 1;
@@ -114,7 +114,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         let Some(stored) = self.unacknowledged.get_mut(seq) else { return };
         let released: Vec<_> = stored.unsent.extract_if(.., |(_, hop)| *hop == first_hop).collect();
         for (broker, _) in released {
-            let Some(target) = self.targets.get_mut(&broker).filter(|target| target.way == Some(first_hop)) else {
+            let Some(target) = self.targets.get_mut(&broker).filter(|target| target.first_hop == Some(first_hop))
+            else {
                 continue;
             };
             while let Some((copy, step)) = target.next_through(seq, now)

@@ -23,10 +23,10 @@ pub(super) struct UnackedCopy {
     pub(super) seq: u64,
     pub(super) bytes: usize,
     pub(super) groups: Groups,
-    pub(super) plain: bool,
-    pub(super) counts: bool,
+    pub(super) has_plain_subscribers: bool,
+    pub(super) counts_for_receipt: bool,
     /// Time at which the message was accepted.
-    pub(super) since: Time,
+    pub(super) accepted_at: Time,
     /// Time of the last transmission; `None` before the first one.
     pub(super) sent: Option<Time>,
     pub(super) is_retransmission: bool,
@@ -38,11 +38,11 @@ pub(super) struct UnackedCopy {
 pub(super) struct DoneCopy {
     pub(super) seq: u64,
     /// True if the publisher's receipt waits for this copy.
-    pub(super) counts: bool,
+    pub(super) counts_for_receipt: bool,
 }
 
-/// Result of [`Target::look`].
-pub(super) enum Outlook {
+/// Result of [`Target::check_route`].
+pub(super) enum RouteStatus {
     /// Copies can be sent.
     Open,
     /// There is no route now.
@@ -59,11 +59,11 @@ pub(super) struct Target {
     pub(super) incarnation: u64,
     pub(super) copies: VecDeque<UnackedCopy>,
     /// Number of copies in flight. These are a prefix of `copies`.
-    pub(super) sent: usize,
+    pub(super) in_flight_count: usize,
     /// Size of all copies.
     pub(super) bytes: usize,
     /// Size of the copies in flight, in bytes.
-    pub(super) flight: usize,
+    pub(super) in_flight_bytes: usize,
     pub(super) newest_sent: u64,
     pub(super) window: Window,
     /// Bytes by which the copies may exceed the window, because they were accepted while the target did not respond.
@@ -72,7 +72,7 @@ pub(super) struct Target {
     /// Size of all acknowledged copies. It wraps around.
     delivered: usize,
     pub(super) waiters: Waiters,
-    pub(super) way: Option<FirstHop>,
+    pub(super) first_hop: Option<FirstHop>,
     /// Round-trip time of the idle route.
     route_micros: u64,
     pub(super) unreachable_since: Option<Time>,
@@ -82,9 +82,9 @@ pub(super) struct Target {
     /// Time before which no copy is sent, since a lane on the path was full.
     not_before: Time,
     /// Probe that has proved the loss of the first copy, or of its acknowledgement.
-    proof: Option<Time>,
+    loss_proof: Option<Time>,
     /// True if the first copy must be retransmitted.
-    missing: bool,
+    is_first_lost: bool,
     /// True if the target has later copies, but not the first one.
     has_gap: bool,
 }
@@ -102,7 +102,7 @@ impl Target {
         if self.copies.is_empty() {
             // The time without copies does not count as silence of the target.
             self.last_acknowledgement = now;
-            self.way = wanted.way;
+            self.first_hop = wanted.first_hop;
             self.unreachable_since = None;
             self.overdraft = 0;
             self.has_gap = false;
@@ -116,9 +116,9 @@ impl Target {
             seq,
             bytes,
             groups: wanted.groups.clone(),
-            plain: wanted.plain,
-            counts: wanted.counts,
-            since: now,
+            has_plain_subscribers: wanted.has_plain_subscribers,
+            counts_for_receipt: wanted.counts_for_receipt,
+            accepted_at: now,
             sent: None,
             is_retransmission: false,
             delivered_before: 0,
@@ -126,11 +126,11 @@ impl Target {
         self.bytes += bytes;
 
         // Only `check_route` switches to another path, because all earlier copies must be sent on that path first.
-        if wanted.way.is_none() || self.way != wanted.way {
+        if wanted.first_hop.is_none() || self.first_hop != wanted.first_hop {
             return None;
         }
         // Earlier copies that are lost or still unsent must be sent first.
-        if self.missing || self.sent + 1 < self.copies.len() {
+        if self.is_first_lost || self.in_flight_count + 1 < self.copies.len() {
             return None;
         }
         self.next(now).map(|(_, step)| step)
@@ -146,14 +146,14 @@ impl Target {
         while self.copies.front().is_some_and(|copy| copy.seq <= through) {
             let Some(copy) = self.copies.pop_front() else { break };
             // After a rewind, an acknowledged copy may no longer count as in flight.
-            if self.sent > 0 {
-                self.sent -= 1;
-                self.flight -= copy.bytes;
+            if self.in_flight_count > 0 {
+                self.in_flight_count -= 1;
+                self.in_flight_bytes -= copy.bytes;
             }
             self.bytes -= copy.bytes;
             freed_bytes += copy.bytes;
             largest_bytes = largest_bytes.max(copy.bytes);
-            done.push(DoneCopy { seq: copy.seq, counts: copy.counts });
+            done.push(DoneCopy { seq: copy.seq, counts_for_receipt: copy.counts_for_receipt });
             last_acknowledged = Some(copy);
         }
         // Half of the freed bytes repay the overdraft, and the other half is available to publishers.
@@ -185,7 +185,7 @@ impl Target {
     /// that proved the loss, that copy is lost too, and all copies are retransmitted.
     fn end_repair(&mut self, now: Time) {
         if let Some(next_sent) = self.first_in_flight().and_then(|copy| copy.sent)
-            && let Some(probe) = self.proof
+            && let Some(probe) = self.loss_proof
             && next_sent < probe
         {
             self.rewind(0);
@@ -194,8 +194,8 @@ impl Target {
     }
 
     fn forget_loss(&mut self, now: Time) {
-        self.proof = None;
-        self.missing = false;
+        self.loss_proof = None;
+        self.is_first_lost = false;
         self.probing.restart(now);
     }
 
@@ -219,15 +219,15 @@ impl Target {
         self.window.smooth(now.micros_since(probe));
         if self.probing.echoed(probe, now) {
             self.window.lost(seq, self.newest_sent);
-            self.proof = Some(probe);
-            self.missing = true;
+            self.loss_proof = Some(probe);
+            self.is_first_lost = true;
         }
     }
 
     /// Notes that a lane on the path had no capacity for message `seq`.
     pub(super) fn overflowed(&mut self, seq: u64, now: Time) {
         let Ok(index) = self.copies.binary_search_by_key(&seq, |copy| copy.seq) else { return };
-        let is_in_flight = index < self.sent;
+        let is_in_flight = index < self.in_flight_count;
         if !is_in_flight {
             return;
         }
@@ -235,57 +235,57 @@ impl Target {
         let pause_micros = self.window.round_trip_micros().unwrap_or(0).max(RELIABLE_FULL_LANE_MS * 1000);
         let resumes_at = now.plus_micros(pause_micros.min(self.window.timeout_micros()));
         if index == 0 {
-            self.probing.excuse();
+            self.probing.clear_loss();
         }
         if copy.is_retransmission {
             // The report may be about an earlier transmission, so a probe decides.
-            self.probing.hasten(resumes_at);
+            self.probing.force_probe(resumes_at);
             return;
         }
         self.window.lost(seq, self.newest_sent);
         self.rewind(index);
-        self.flight_limit.overflowed(self.flight);
+        self.flight_limit.overflowed(self.in_flight_bytes);
         self.not_before = resumes_at;
     }
 
     /// Returns the round-trip time without queueing. The route's cost and the lowest measurement are both upper bounds:
     /// the cost includes configured metrics, and the measurement may include the queues of other senders.
     pub(super) fn idle_round_trip_micros(&self) -> u64 {
-        self.route_micros.min(self.window.least_micros())
+        self.route_micros.min(self.window.min_rtt_micros())
     }
 
     /// Adopts the current route, and checks whether copies must be abandoned.
-    pub(super) fn look(&mut self, route: Option<Route>, now: Time) -> Outlook {
+    pub(super) fn check_route(&mut self, route: Option<Route>, now: Time) -> RouteStatus {
         let has_lasted = |since: Time, millis| now >= since.plus_millis(millis);
         if has_lasted(self.last_acknowledgement, RELIABLE_SILENT_MS_MAX) {
-            return Outlook::Gone;
+            return RouteStatus::Gone;
         }
-        let Some(Route { way: first_hop, round_trip_ms }) = route else {
+        let Some(Route { first_hop, round_trip_ms }) = route else {
             let since = *self.unreachable_since.get_or_insert(now);
-            return if has_lasted(since, RELIABLE_GIVE_UP_MS) { Outlook::Gone } else { Outlook::Unreachable };
+            return if has_lasted(since, RELIABLE_GIVE_UP_MS) { RouteStatus::Gone } else { RouteStatus::Unreachable };
         };
         self.route_micros = round_trip_ms.saturating_mul(1000);
         let has_returned = self.unreachable_since.take().is_some();
-        if self.way != Some(first_hop) {
+        if self.first_hop != Some(first_hop) {
             // Copies on the old path may be lost, so all are retransmitted without a probe.
-            self.way = Some(first_hop);
+            self.first_hop = Some(first_hop);
             self.window.rerouted();
             self.not_before = now;
             self.rewind(0);
         } else if has_returned {
             self.forget_loss(now);
-            self.probing.hasten(now);
+            self.probing.force_probe(now);
         }
 
-        let has_repair_failed = self.missing && self.probing.is_fruitless(now);
+        let has_repair_failed = self.is_first_lost && self.probing.has_repair_timed_out(now);
         if !has_repair_failed {
-            return Outlook::Open;
+            return RouteStatus::Open;
         }
         match self.first_in_flight() {
-            Some(first) if self.has_gap => Outlook::Blocked { seq: first.seq },
+            Some(first) if self.has_gap => RouteStatus::Blocked { seq: first.seq },
             // A target that acknowledges the retransmissions has the copy, and waits for a subscriber.
-            Some(_) if has_lasted(self.last_acknowledgement, RELIABLE_GIVE_UP_MS) => Outlook::Gone,
-            _ => Outlook::Open,
+            Some(_) if has_lasted(self.last_acknowledgement, RELIABLE_GIVE_UP_MS) => RouteStatus::Gone,
+            _ => RouteStatus::Open,
         }
     }
 
@@ -297,13 +297,13 @@ impl Target {
 
     /// Returns the oldest copy, if it is in flight.
     pub(super) fn first_in_flight(&self) -> Option<&UnackedCopy> {
-        if self.sent > 0 { self.copies.front() } else { None }
+        if self.in_flight_count > 0 { self.copies.front() } else { None }
     }
 
     /// Marks the copies from `at` on as not in flight.
     pub(super) fn rewind(&mut self, at: usize) {
-        self.sent = self.sent.min(at);
-        self.flight = self.copies.iter().take(self.sent).map(|copy| copy.bytes).sum();
+        self.in_flight_count = self.in_flight_count.min(at);
+        self.in_flight_bytes = self.copies.iter().take(self.in_flight_count).map(|copy| copy.bytes).sum();
     }
 
     /// Returns the next copy to send: a missing first one, or one that fits the limits for bytes in flight.
@@ -311,29 +311,31 @@ impl Target {
         if now < self.not_before {
             return None;
         }
-        if std::mem::take(&mut self.missing) {
+        if std::mem::take(&mut self.is_first_lost) {
             return self.transmit(0, now);
         }
         // One copy may always be in flight, even if it is larger than the window.
         if let Some(first) = self.first_in_flight() {
-            let bytes = self.copies.get(self.sent)?.bytes;
-            if self.flight + bytes > self.window.bytes() || self.flight - first.bytes >= self.flight_limit.bytes() {
+            let bytes = self.copies.get(self.in_flight_count)?.bytes;
+            if self.in_flight_bytes + bytes > self.window.bytes()
+                || self.in_flight_bytes - first.bytes >= self.flight_limit.bytes()
+            {
                 return None;
             }
         }
-        self.transmit(self.sent, now)
+        self.transmit(self.in_flight_count, now)
     }
 
     /// Returns the next unsent copy up to message `seq`, ignoring the limits for bytes in flight. Returns `None` while
     /// the target is unreachable or copies await retransmission.
     pub(super) fn next_through(&mut self, seq: u64, now: Time) -> Option<(&UnackedCopy, Step)> {
-        let is_new = self.copies.get(self.sent).is_some_and(|copy| copy.seq <= seq && copy.sent.is_none());
-        if is_new && self.unreachable_since.is_none() { self.transmit(self.sent, now) } else { None }
+        let is_new = self.copies.get(self.in_flight_count).is_some_and(|copy| copy.seq <= seq && copy.sent.is_none());
+        if is_new && self.unreachable_since.is_none() { self.transmit(self.in_flight_count, now) } else { None }
     }
 
     /// Marks the copy at index `at` as sent, and returns it with its additional fields.
     fn transmit(&mut self, at: usize, now: Time) -> Option<(&UnackedCopy, Step)> {
-        if self.sent == 0 {
+        if self.in_flight_count == 0 {
             self.forget_loss(now);
         }
         let previous_seq = at.checked_sub(1).and_then(|index| self.copies.get(index)).map(|copy| copy.seq);
@@ -343,9 +345,9 @@ impl Target {
             Some(previous_seq) => u32::try_from(copy.seq - previous_seq).ok()?,
             None => 0,
         };
-        if at == self.sent {
-            self.sent += 1;
-            self.flight += copy.bytes;
+        if at == self.in_flight_count {
+            self.in_flight_count += 1;
+            self.in_flight_bytes += copy.bytes;
         }
         copy.is_retransmission = copy.sent.is_some();
         copy.sent = Some(now);

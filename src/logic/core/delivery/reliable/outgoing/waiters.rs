@@ -10,7 +10,7 @@ use crate::time::Time;
 
 /// Time for which a publisher keeps its position without retrying, in milliseconds. It spans many ticks, even on a busy
 /// machine.
-const PLACE_MS: u64 = 250;
+const POSITION_TIMEOUT_MS: u64 = 250;
 /// Maximum number of publishers for which capacity is reserved. This limits the work for each request.
 const RESERVED_MAX: usize = 32;
 
@@ -18,12 +18,12 @@ const RESERVED_MAX: usize = 32;
 struct Waiter {
     publisher: u64,
     bytes: usize,
-    asked_at: Time,
+    retried_at: Time,
 }
 
 impl Waiter {
     fn has_expired(&self, now: Time) -> bool {
-        now >= self.asked_at.plus_millis(PLACE_MS)
+        now >= self.retried_at.plus_millis(POSITION_TIMEOUT_MS)
     }
 }
 
@@ -52,7 +52,7 @@ impl Waiters {
     pub(super) fn wait(&mut self, publisher: u64, bytes: usize, now: Time) {
         let next = self.by_ticket.last_key_value().map_or(0, |(ticket, _)| ticket + 1);
         let ticket = *self.tickets.entry(publisher).or_insert(next);
-        self.by_ticket.insert(ticket, Waiter { publisher, bytes, asked_at: now });
+        self.by_ticket.insert(ticket, Waiter { publisher, bytes, retried_at: now });
     }
 
     pub(super) fn leave(&mut self, publisher: u64) {

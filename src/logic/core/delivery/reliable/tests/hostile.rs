@@ -61,7 +61,7 @@ fn early_messages_are_bounded_in_bytes_and_number() {
             let position = Position { bytes, ..position(1, 1, seq, 1) };
             match incoming.offer(&position, Deliverer(0), &budget, now, &mut Vec::new()) {
                 Verdict::Early => {
-                    incoming.keep(&position, seq, &budget);
+                    incoming.buffer(&position, seq, &budget);
                     held += 1;
                 }
                 verdict => assert_eq!(verdict, Verdict::Full),
@@ -76,7 +76,7 @@ fn early_messages_are_bounded_in_bytes_and_number() {
     }
     let mut incoming = Incoming::<u64>::default();
     let none = budget_of(MEMORY_STEP_BYTES);
-    none.take(2 * MEMORY_STEP_BYTES);
+    none.reserve(2 * MEMORY_STEP_BYTES);
     let verdict = incoming.offer(&position(1, 1, 2, 1), Deliverer(0), &none, now, &mut Vec::new());
     assert_eq!(verdict, Verdict::Full, "the node's own bound");
 }
@@ -89,7 +89,7 @@ fn messages_that_wait_for_a_lost_origin_are_given_up() {
     let keep = |incoming: &mut Incoming<u64>, origin| {
         let position = position(origin, 3, 2, 1);
         assert_eq!(incoming.offer(&position, Deliverer(0), &budget, now, &mut Vec::new()), Verdict::Early);
-        incoming.keep(&position, u64::from(origin), &budget);
+        incoming.buffer(&position, u64::from(origin), &budget);
     };
     keep(&mut incoming, 1);
     keep(&mut incoming, 2);
@@ -103,7 +103,7 @@ fn messages_that_wait_for_a_lost_origin_are_given_up() {
     assert_eq!(ended.len(), 1);
     incoming.give_up(now.plus_millis(RELIABLE_GIVE_UP_MS), &budget, &mut ended);
     assert_eq!((&ended[..], budget.used()), (&[1, 2][..], 0));
-    assert!(incoming.is_idle() && incoming.flows() == 2, "the numbers are remembered");
+    assert!(incoming.is_idle() && incoming.flow_count() == 2, "the numbers are remembered");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_flood_of_origins_is_bounded_and_idle_ones_make_room() {
     }
     assert_eq!(offer(u32::MAX, now), Verdict::TooMany);
     assert_eq!(offer(u32::MAX, now.plus_millis(RELIABLE_IDLE_MS)), Verdict::Deliver);
-    assert_eq!(incoming.flows(), 1);
+    assert_eq!(incoming.flow_count(), 1);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn two_bringers_never_deliver_at_once() {
     incoming.delivered(BrokerIndex(1), 1, one, &budget, now);
     let second = position(1, 1, 2, 1);
     assert_eq!(incoming.offer(&second, two, &budget, now, &mut Vec::new()), Verdict::Early);
-    incoming.keep(&second, 2, &budget);
+    incoming.buffer(&second, 2, &budget);
     assert_eq!(incoming.acknowledge(BrokerIndex(1), two).unwrap().through, 0, "not in the lanes yet");
     assert_eq!(incoming.ready(BrokerIndex(1), two, now), None);
     assert_eq!(incoming.acknowledge(BrokerIndex(1), one).unwrap().through, 1);

@@ -69,7 +69,7 @@ fn late_responses_never_widen_the_traffic() {
 #[test]
 fn slow_pullers_do_not_keep_a_list_from_others() {
     let Pair { local, mut streams, .. } = SlowPath::with_filters(2_000).pair;
-    let pull = Pull { stream: 1, taken: 0, have: Sum::default(), end: false };
+    let pull = Pull { stream: 1, received: 0, have: Sum::default(), end: false };
     let last = u32::try_from(INTEREST_LISTINGS_MAX).unwrap();
     for puller in 0..=last {
         streams.pull(BrokerIndex(puller), pull, &local, Time(0), usize::MAX);

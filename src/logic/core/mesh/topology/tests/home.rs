@@ -45,7 +45,7 @@ fn terms_are_in_no_digest_and_still_reach_a_broker_that_has_missed_them() {
     let before = mesh.node(0).digest(true);
     mesh.node(0).announce_term(5);
     assert_eq!(mesh.node(0).digest(true), before, "a broker that skips the record has the same digest");
-    mesh.node(0).take(key(0), usize::MAX);
+    mesh.node(0).take_messages(key(0), usize::MAX);
     mesh.run_until_idle();
     assert_eq!(terms(&mut mesh, 2), []);
     mesh.pass(LINK_DIGEST_MS);

@@ -14,7 +14,7 @@ fn records_of_a_late_site(mesh: &mut Mesh) -> Vec<LinkRecord> {
     let mut seen = Vec::new();
     let mut step = |mesh: &mut Mesh, end: usize| {
         let from = mesh.edges[0][end];
-        let sent = mesh.node(from).take(key(0), usize::MAX);
+        let sent = mesh.node(from).take_messages(key(0), usize::MAX);
         seen.extend(sent.iter().filter_map(|message| match message {
             LinkMessage::Record(record) => Some(record.clone()),
             LinkMessage::Neighbour(_) => None,
@@ -67,10 +67,10 @@ fn a_metered_edge_compares_digests_when_they_rest_or_are_overdue() {
             mesh.converge();
         }
         mesh.tick(millis);
-        !mesh.node(1).take(key(0), usize::MAX).is_empty()
+        !mesh.node(1).take_messages(key(0), usize::MAX).is_empty()
     };
     let period = crate::limits::LINK_DIGEST_MS;
-    let overdue = 3 * period + crate::limits::METERED_REST_MS;
+    let overdue = 3 * period + crate::limits::METERED_REFRESH_MS;
     let rounds = [(period, true), (2 * period, true), (3 * period, false), (4 * period, false), (overdue, true)];
     assert_eq!(rounds.map(|(millis, flaps)| compares_at(millis, flaps)), [false, false, true, false, true]);
 }
@@ -94,7 +94,7 @@ fn a_saturated_edge_comes_up_although_its_round_trip_takes_five_seconds() {
 fn comes_up_with_late_answers(mut mesh: Mesh) {
     let mut late = VecDeque::from(vec![Vec::new(); 5]);
     for second in 1..=30 {
-        late.push_back(mesh.node(1).take(key(0), usize::MAX));
+        late.push_back(mesh.node(1).take_messages(key(0), usize::MAX));
         for message in late.pop_front().unwrap() {
             mesh.node(0).on_message(key(0), message).unwrap();
         }

@@ -20,9 +20,9 @@ fn robbed() -> Mesh {
     let thief = FakeLinkCrypto::new(&node, LATEST);
     let consent = |bytes: &[u8]| Consent { incarnation: LATEST, signature: thief.sign(bytes) };
     let down = LinkStatement::Down.signed_bytes(&label("demo"), &label("e1"), LATEST, LATEST);
-    let observes = Observer::signed_bytes(&label("demo"), &node, LATEST, u64::MAX, true);
+    let observes = ObserverRecord::signed_bytes(&label("demo"), &node, LATEST, u64::MAX, true);
     let state = LinkState::Down { epoch: LATEST, by: 1, end: consent(&down) };
-    let observer = Observer { node: node.clone(), seq: u64::MAX, present: true, end: consent(&observes) };
+    let observer = ObserverRecord { node: node.clone(), seq: u64::MAX, present: true, end: consent(&observes) };
     let said = [
         LinkRecord::Key(thief.own_key()),
         LinkRecord::State { edge: label("e1"), state },

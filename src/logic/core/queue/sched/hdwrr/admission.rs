@@ -43,14 +43,14 @@ impl Hdwrr {
         }
         let pushed = self.push_to_flow(tenant, class, frame, now, drops);
         self.update(tenant);
-        if !self.resting.is_empty() {
-            self.end_early_rest(tenant, now);
+        if !self.throttled.is_empty() {
+            self.unthrottle_if_earlier(tenant, now);
         }
         pushed
     }
 
     /// Returns true if `held` bytes are at least the tenant's share of the threshold.
-    pub(super) fn reaches_part(&self, flow: &Flow, held: usize) -> bool {
+    pub(super) fn reaches_share(&self, flow: &Flow, held: usize) -> bool {
         held as u128 * u128::from(self.weight_sum) >= self.config.held_bytes_max as u128 * u128::from(flow.weight)
     }
 
@@ -68,9 +68,9 @@ impl Hdwrr {
         let config = &self.config.classes;
 
         // Below the threshold, an empty queue takes any one frame, so that a tenant without memory never stalls.
-        let needs_memory = is_full || flow.held > 0;
-        self.is_short = needs_memory && flow.is_short_of(&frame, tenant, self.pool.as_ref());
-        if self.is_short {
+        let needs_memory = is_full || flow.held_bytes > 0;
+        self.is_memory_short = needs_memory && flow.lacks_memory_for(&frame, tenant, self.pool.as_ref());
+        if self.is_memory_short {
             let has_freed_memory = may_enter && flow.displace_lossy(tenant, class, &frame, is_full, drops);
             if !has_freed_memory {
                 return flow.lanes.push_in_place(config, class, frame, now);
@@ -79,7 +79,7 @@ impl Hdwrr {
 
         let lane_held = flow.lanes.lane(class).held();
         if class == Class::Live {
-            flow.backpressure.pushed(lane_held, frame.held(), config.lane_max(class), now);
+            flow.backpressure.on_push(lane_held, frame.held(), config.lane_max(class), now);
         }
         // The limit of a reliable lane is a threshold too. Small frames would otherwise keep a large one out.
         if class.is_reliable() && may_enter && frame.len() > SMALL_BYTES && lane_held < config.lane_max(class) {
@@ -88,7 +88,7 @@ impl Hdwrr {
 
         // A frame that may not enter must displace its own size from its lane. Only a `live` lane allows that.
         let excess = if may_enter { 0 } else { frame.held() };
-        let pressure = Pressure { excess, is_short: self.sums.held > self.config.held_bytes_max / 2 };
+        let pressure = Pressure { excess, is_memory_short: self.sums.held > self.config.held_bytes_max / 2 };
         flow.lanes.push(config, class, frame, pressure, now)
     }
 
@@ -100,7 +100,7 @@ impl Hdwrr {
             return false;
         }
         let Some(flow) = self.flows.get(&tenant) else { return false };
-        flow.lanes.lane(class).held() < SMALL_BYTES || !self.reaches_part(flow, flow.held)
+        flow.lanes.lane(class).held() < SMALL_BYTES || !self.reaches_share(flow, flow.held_bytes)
     }
 }
 
@@ -118,14 +118,14 @@ impl Flow {
         drops: &mut Drops,
     ) -> bool {
         let reliable = self.lanes.lane(Class::Ctrl).held() + self.lanes.lane(Class::Bulk).held();
-        let lossy = self.held - reliable;
+        let lossy = self.held_bytes - reliable;
         // The frame may be larger than all that it displaces only where an empty queue would take it.
         let fits = lossy >= frame.held() || (!is_edge_full && reliable < SMALL_BYTES);
         // Lossy frames yield only while they hold more memory than the reliable lane.
         if !class.is_reliable() || lossy <= self.lanes.lane(class).held() || !fits {
             return false;
         }
-        self.lanes.shed(self.held.saturating_sub(frame.held()), Some(tenant), drops);
+        self.lanes.shed(self.held_bytes.saturating_sub(frame.held()), Some(tenant), drops);
         true
     }
 }

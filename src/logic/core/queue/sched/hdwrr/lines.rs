@@ -16,7 +16,7 @@ impl Hdwrr {
         }
         for tenant in self.sorted_tenants() {
             self.change(tenant, Flow::waive_credit);
-            self.end_rest(tenant);
+            self.unthrottle(tenant);
         }
     }
 
@@ -35,7 +35,7 @@ impl Hdwrr {
         self.credits.grant(direction, credit);
         if self.flows.contains_key(&credit.tenant) {
             self.update(credit.tenant);
-            self.end_early_rest(credit.tenant, now);
+            self.unthrottle_if_earlier(credit.tenant, now);
         } else {
             self.credits.settle(credit.tenant, [0; 4]);
         }

@@ -28,14 +28,14 @@ impl Share {
     }
 
     /// Returns true if the tenant may not hold `bytes` more here. The queue may always grow to `capacity_min` bytes.
-    fn is_short(&mut self, held: usize, bytes: usize, capacity_min: usize) -> bool {
+    fn lacks_memory(&mut self, held: usize, bytes: usize, capacity_min: usize) -> bool {
         if let Some(left) = self.credit.checked_sub(bytes) {
             self.credit = left;
             return false;
         }
 
         // The local credit is used up, so the shared account decides.
-        let capacity = self.charge.account().room().max(capacity_min);
+        let capacity = self.charge.account().holder_capacity().max(capacity_min);
         let Some(left) = capacity.checked_sub(held + bytes) else {
             self.credit = 0;
             return true;
@@ -48,17 +48,22 @@ impl Share {
 impl Flow {
     /// Returns true if the tenant's account has no memory for a frame. Pinned frames, such as records and responses of
     /// brokers, have the same minimum capacity as responses to clients.
-    pub(super) fn is_short_of(&mut self, frame: &QueuedFrame, tenant: TenantKey, pool: Option<&Arc<Pool>>) -> bool {
-        if self.held + frame.held() <= MEMORY_STEP_BYTES {
+    pub(super) fn lacks_memory_for(
+        &mut self,
+        frame: &QueuedFrame,
+        tenant: TenantKey,
+        pool: Option<&Arc<Pool>>,
+    ) -> bool {
+        if self.held_bytes + frame.held() <= MEMORY_STEP_BYTES {
             return false;
         }
         self.open_share(tenant, pool);
         let capacity_min = if frame.pinned { SESSION_CONTROL_QUEUE_BYTES_MIN } else { MEMORY_STEP_BYTES };
-        self.share.as_mut().is_some_and(|share| share.is_short(self.held, frame.held(), capacity_min))
+        self.share.as_mut().is_some_and(|share| share.lacks_memory(self.held_bytes, frame.held(), capacity_min))
     }
 
     pub(super) fn charge(&mut self, tenant: TenantKey, pool: Option<&Arc<Pool>>) {
-        let held = self.held;
+        let held = self.held_bytes;
         if held >= MEMORY_STEP_BYTES {
             self.open_share(tenant, pool);
         }
@@ -85,13 +90,13 @@ impl Hdwrr {
     #[must_use]
     pub fn backlog(&self, tenant: TenantKey, class: Class) -> Backlog {
         let Some(flow) = self.flows.get(&tenant) else { return Backlog::default() };
-        let capacity_bytes = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().room());
+        let capacity_bytes = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().holder_capacity());
         flow.lanes.backlog(&self.config.classes, class, capacity_bytes)
     }
 
     /// Returns the reason for drops in the last push.
-    pub const fn lost_by(&self) -> DropReason {
-        if self.is_short { DropReason::Memory } else { DropReason::LaneFull }
+    pub const fn last_drop_reason(&self) -> DropReason {
+        if self.is_memory_short { DropReason::Memory } else { DropReason::LaneFull }
     }
 
     /// Drops frames in the lossy lanes of tenants that exceed their memory limits, until each queue is at its part.
@@ -99,8 +104,8 @@ impl Hdwrr {
     pub fn shed(&mut self, drops: &mut Drops) {
         let mut tenants = Vec::new();
         for (tenant, flow) in &self.flows {
-            let held_max = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().keep());
-            if flow.held > held_max {
+            let held_max = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().stalled_holder_max());
+            if flow.held_bytes > held_max {
                 tenants.push((*tenant, held_max));
             }
         }

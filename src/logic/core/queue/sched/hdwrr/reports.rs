@@ -9,7 +9,7 @@ impl Hdwrr {
     /// Returns each tenant with queued frames, and the time at which its oldest frame was queued, in any order.
     pub fn waiting_since(&self) -> impl Iterator<Item = (TenantKey, Time)> {
         self.flows.iter().filter_map(|(tenant, flow)| {
-            let oldest = Class::ALL.into_iter().filter_map(|class| flow.lanes.lane(class).since()).min()?;
+            let oldest = Class::ALL.into_iter().filter_map(|class| flow.lanes.lane(class).oldest_queued_at()).min()?;
             Some((*tenant, oldest))
         })
     }
@@ -17,9 +17,13 @@ impl Hdwrr {
     /// Returns true if the edge has used three quarters of its limit for all lanes, and the tenant three quarters of
     /// its share of that limit. The tenant can then lose frames although none of its lanes is full.
     #[must_use]
-    pub fn fills_its_part(&self, tenant: TenantKey) -> bool {
+    pub fn is_near_its_share(&self, tenant: TenantKey) -> bool {
         let is_edge_full = self.sums.held > self.config.held_bytes_max / 4 * 3;
         // Four thirds of the held bytes reach the share exactly if the held bytes reach three quarters of it.
-        is_edge_full && self.flows.get(&tenant).is_some_and(|flow| self.reaches_part(flow, flow.held + flow.held / 3))
+        is_edge_full
+            && self
+                .flows
+                .get(&tenant)
+                .is_some_and(|flow| self.reaches_share(flow, flow.held_bytes + flow.held_bytes / 3))
     }
 }

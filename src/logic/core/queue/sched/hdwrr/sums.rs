@@ -27,11 +27,11 @@ impl Sums {
         let held = flow.lanes.held();
         let begun = flow.lanes.begun_bytes();
         self.bytes = self.bytes - flow.bytes + bytes;
-        self.held = self.held - flow.held + held;
-        self.begun = self.begun - flow.begun + begun;
+        self.held = self.held - flow.held_bytes + held;
+        self.begun = self.begun - flow.begun_bytes + begun;
         flow.bytes = bytes;
-        flow.held = held;
-        flow.begun = begun;
+        flow.held_bytes = held;
+        flow.begun_bytes = begun;
         flow.charge(tenant, pool);
     }
 }

@@ -16,7 +16,7 @@ impl Flow {
         let weights =
             terms.map(|terms| terms.class_weights).filter(|weights| *weights != EdgeTerms::DEFAULT.class_weights);
         self.lanes.set_weights(weights);
-        self.lanes.set_resting([false; 4]);
+        self.lanes.set_throttled([false; 4]);
     }
 }
 
@@ -40,7 +40,7 @@ impl Hdwrr {
         if let Some(flow) = self.flows.get_mut(&tenant) {
             flow.set_terms(Some(&terms));
             // The tenant's next turn shows whether it is still above a cap.
-            self.end_rest(tenant);
+            self.unthrottle(tenant);
         }
     }
 
@@ -52,52 +52,52 @@ impl Hdwrr {
 
     /// Returns true if a lane waits because its class or its tenant is above a cap.
     #[must_use]
-    pub fn rests(&self, tenant: TenantKey, class: Class) -> bool {
-        self.flows.get(&tenant).is_some_and(|flow| flow.lanes.rests(class) || flow.rests.is_some())
+    pub fn is_throttled(&self, tenant: TenantKey, class: Class) -> bool {
+        self.flows.get(&tenant).is_some_and(|flow| flow.lanes.is_throttled(class) || flow.throttled_until.is_some())
     }
 
     /// Returns the number of tenants that wait because all their frames are above a cap.
-    pub fn resting(&self) -> usize {
-        self.resting.len()
+    pub fn throttled_count(&self) -> usize {
+        self.throttled.len()
     }
 
     /// Returns the time at which the first throttled tenant may continue. The drainer must return by itself then, and
     /// call [`Self::wake`].
     pub fn wakes_at(&self) -> Option<Time> {
-        self.resting.first().map(|(until, _)| *until)
+        self.throttled.first().map(|(until, _)| *until)
     }
 
     /// Resumes all tenants whose throttling has expired.
     pub fn wake(&mut self, now: Time) {
-        while let Some(&(until, tenant)) = self.resting.first()
+        while let Some(&(until, tenant)) = self.throttled.first()
             && until <= now
         {
-            self.end_rest(tenant);
+            self.unthrottle(tenant);
         }
     }
 
     /// Suspends a tenant that is above a cap, until `until`.
-    pub(super) fn rest(&mut self, tenant: TenantKey, until: Time) {
-        self.resting.insert((until, tenant));
-        self.change(tenant, |flow| flow.rests = Some(until));
+    pub(super) fn throttle(&mut self, tenant: TenantKey, until: Time) {
+        self.throttled.insert((until, tenant));
+        self.change(tenant, |flow| flow.throttled_until = Some(until));
     }
 
     /// Resumes a throttled tenant if a new frame may be sent earlier. Its next turn shows how much earlier.
-    pub(super) fn end_early_rest(&mut self, tenant: TenantKey, now: Time) {
+    pub(super) fn unthrottle_if_earlier(&mut self, tenant: TenantKey, now: Time) {
         let (Some(flow), Some(shaper)) = (self.flows.get_mut(&tenant), self.tenant_shapers.get(&tenant)) else {
             return;
         };
-        let Some(until) = flow.rests else { return };
+        let Some(until) = flow.throttled_until else { return };
         let new_until = shaper.apply_caps(&mut flow.lanes, now);
         if new_until.is_none_or(|new_until| new_until < until) {
-            self.end_rest(tenant);
+            self.unthrottle(tenant);
         }
     }
 
-    pub(super) fn end_rest(&mut self, tenant: TenantKey) {
-        if let Some(until) = self.flows.get_mut(&tenant).and_then(|flow| flow.rests) {
-            self.resting.remove(&(until, tenant));
-            self.change(tenant, |flow| flow.rests = None);
+    pub(super) fn unthrottle(&mut self, tenant: TenantKey) {
+        if let Some(until) = self.flows.get_mut(&tenant).and_then(|flow| flow.throttled_until) {
+            self.throttled.remove(&(until, tenant));
+            self.change(tenant, |flow| flow.throttled_until = None);
         }
     }
 
@@ -105,7 +105,7 @@ impl Hdwrr {
     pub fn gate(&mut self, is_on: bool) {
         self.open = if is_on { Some(HashSet::new()) } else { None };
         for tenant in self.sorted_tenants() {
-            self.change(tenant, |flow| flow.is_held = is_on);
+            self.change(tenant, |flow| flow.is_gated = is_on);
         }
     }
 
@@ -120,7 +120,7 @@ impl Hdwrr {
     pub fn hold(&mut self, tenant: TenantKey) {
         if self.open.as_mut().is_some_and(|open| open.remove(&tenant)) {
             for key in tenant.both() {
-                self.change(key, |flow| flow.is_held = true);
+                self.change(key, |flow| flow.is_gated = true);
             }
         }
     }
@@ -129,7 +129,7 @@ impl Hdwrr {
     pub fn release(&mut self, tenant: TenantKey) {
         if self.open.as_mut().is_some_and(|open| open.insert(tenant)) {
             for key in tenant.both() {
-                self.change(key, |flow| flow.is_held = false);
+                self.change(key, |flow| flow.is_gated = false);
             }
         }
     }

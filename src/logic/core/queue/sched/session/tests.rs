@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::limits::MEMORY_STEP_BYTES;
-use crate::quota::memory::{MemoryBounds, Pool};
+use crate::quota::memory::{MemoryLimits, Pool};
 
 #[test]
 fn a_reliable_lane_that_stays_full_is_stuck() {
@@ -11,14 +11,14 @@ fn a_reliable_lane_that_stays_full_is_stuck() {
     let start = Time::from_millis(7);
     while lanes.push(Class::Tele, frame(), start) == Pushed::Queued {}
     assert!(!lanes.is_stuck(start.plus_millis(SLOW_CONSUMER_MS_MAX)), "other classes drop, and that is all");
-    while lanes.ask(Class::Ctrl, 512, 0, start) >= 512 {
-        assert_eq!(lanes.push(Class::Ctrl, frame().admitted(true), start), Pushed::Queued);
+    while lanes.free_capacity(Class::Ctrl, 512, 0, start) >= 512 {
+        assert_eq!(lanes.push(Class::Ctrl, frame().with_admitted(true), start), Pushed::Queued);
     }
     assert!(!lanes.is_stuck(start.plus_millis(SLOW_CONSUMER_MS_MAX - 1)));
     assert!(lanes.is_stuck(start.plus_millis(SLOW_CONSUMER_MS_MAX)));
     let late = start.plus_millis(SLOW_CONSUMER_MS_MAX);
-    assert_eq!(lanes.ask(Class::Ctrl, 512, 0, late), usize::MAX, "nobody waits for it");
-    assert_eq!(lanes.push(Class::Ctrl, frame().admitted(true), late), Pushed::DroppedNewest);
+    assert_eq!(lanes.free_capacity(Class::Ctrl, 512, 0, late), usize::MAX, "nobody waits for it");
+    assert_eq!(lanes.push(Class::Ctrl, frame().with_admitted(true), late), Pushed::DroppedNewest);
     // A session whose client reads again is not stuck.
     lanes.fill(usize::MAX, late, &mut Vec::new(), &mut Drops::new());
     assert!(!lanes.is_stuck(start.plus_millis(2 * SLOW_CONSUMER_MS_MAX)));
@@ -33,10 +33,10 @@ fn unread_messages_of_observers_are_dropped_without_a_time_limit() {
         let mut lanes = SessionLanes::new(ClassConfig::new(1024));
         while lanes.push(class, frame(), start) == Pushed::Queued {}
         assert_eq!(lanes.push(class, frame(), late), Pushed::DroppedNewest, "to be counted");
-        assert_eq!(lanes.lost_by(), DropReason::LaneFull);
+        assert_eq!(lanes.last_drop_reason(), DropReason::LaneFull);
         assert!(!lanes.is_stuck(late.plus_millis(SLOW_CONSUMER_MS_MAX)), "{class}: nobody promised it anything");
         // Reliable messages for the same session wait, behind the frames that fill its lane.
-        assert_eq!(lanes.ask(class, 512, 0, late), 1024 - lanes.classes.lane(class).held());
+        assert_eq!(lanes.free_capacity(class, 512, 0, late), 1024 - lanes.classes.lane(class).held());
         assert!(!lanes.is_stuck(late.plus_millis(SLOW_CONSUMER_MS_MAX - 1)));
         assert!(lanes.is_stuck(late.plus_millis(SLOW_CONSUMER_MS_MAX)), "{class}");
     }
@@ -45,13 +45,13 @@ fn unread_messages_of_observers_are_dropped_without_a_time_limit() {
 #[test]
 fn room_that_was_asked_for_is_kept_and_a_refusal_starts_the_clock() {
     let mut lanes = SessionLanes::new(ClassConfig::new(1024));
-    let frame = || QueuedFrame::new(Bytes::from_static(&[0; 512])).admitted(true);
+    let frame = || QueuedFrame::new(Bytes::from_static(&[0; 512])).with_admitted(true);
     let start = Time::from_millis(7);
     let all = usize::MAX;
-    assert_eq!(lanes.ask(Class::Bulk, 4096, 0, start), all, "an empty lane takes any one");
-    assert_eq!(lanes.ask(Class::Bulk, 512, 640, start), 1024 - 640, "not beside what is still to come");
+    assert_eq!(lanes.free_capacity(Class::Bulk, 4096, 0, start), all, "an empty lane takes any one");
+    assert_eq!(lanes.free_capacity(Class::Bulk, 512, 640, start), 1024 - 640, "not beside what is still to come");
     assert!((0..3).all(|_| lanes.push(Class::Bulk, frame(), start) == Pushed::Queued), "over the limit, as promised");
-    assert_eq!(lanes.ask(Class::Bulk, 512, 0, start), 0);
+    assert_eq!(lanes.free_capacity(Class::Bulk, 512, 0, start), 0);
     assert!(lanes.is_stuck(start.plus_millis(SLOW_CONSUMER_MS_MAX)));
 }
 
@@ -59,7 +59,7 @@ const KIB: usize = 1024;
 const NOW: Time = Time::from_millis(7);
 
 fn account(tenant_kib: usize) -> (Arc<Pool>, Arc<Account>) {
-    let bounds = MemoryBounds { node_bytes: 1 << 30, tenant_bytes: tenant_kib * KIB };
+    let bounds = MemoryLimits { node_bytes: 1 << 30, tenant_bytes: tenant_kib * KIB };
     let pool = Arc::new(Pool::new(bounds));
     (Arc::clone(&pool), Arc::new(Account::new(pool)))
 }
@@ -79,7 +79,7 @@ fn frame(number: u32) -> QueuedFrame {
 fn fill_up(lanes: &mut SessionLanes, class: Class, frames: u32) -> u32 {
     let mut queued = 0;
     for batch in (0..frames).step_by(8) {
-        lanes.begin();
+        lanes.refresh_limits();
         for number in batch..(batch + 8).min(frames) {
             queued += u32::from(lanes.push(class, frame(number), NOW) == Pushed::Queued);
         }
@@ -99,7 +99,7 @@ fn read_all(lanes: &mut SessionLanes) -> Vec<u32> {
 fn without_a_tenant_nothing_is_charged_or_limited() {
     let mut lanes = SessionLanes::default();
     assert_eq!(fill_up(&mut lanes, Class::Tele, 4096), 4096);
-    assert_eq!(lanes.lost_by(), DropReason::LaneFull);
+    assert_eq!(lanes.last_drop_reason(), DropReason::LaneFull);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn short_of_memory_each_class_has_its_rule_and_active_readers_lose_nothing() {
     assert_eq!(account.used(), 384 * KIB, "the first took all of it, and the second its part");
     live.shed(NOW, &mut Drops::new());
     assert_eq!(account.used(), 256 * KIB);
-    assert_eq!((live.lost_by(), tele.lost_by()), (DropReason::Memory, DropReason::Memory));
+    assert_eq!((live.last_drop_reason(), tele.last_drop_reason()), (DropReason::Memory, DropReason::Memory));
     for round in 0..100 {
         for class in [Class::Live, Class::Tele] {
             assert_eq!(fill_up(&mut reader, class, 8), 8, "round {round}");
@@ -152,23 +152,23 @@ fn short_of_memory_publishers_wait_and_only_silent_readers_are_stuck() {
     let (_, account) = account(64);
     let mut hog = session(&account);
     let mut reader = session(&account);
-    while hog.ask(Class::Ctrl, KIB, 0, NOW) >= KIB {
-        assert_eq!(hog.push(Class::Ctrl, frame(0).admitted(true), NOW), Pushed::Queued);
+    while hog.free_capacity(Class::Ctrl, KIB, 0, NOW) >= KIB {
+        assert_eq!(hog.push(Class::Ctrl, frame(0).with_admitted(true), NOW), Pushed::Queued);
         hog.charge_memory();
     }
     assert_eq!(account.used(), 80 * KIB, "a step more than it may have");
-    assert!(hog.ask(Class::Bulk, KIB, 0, NOW) < KIB, "there is no room in the other lane either");
+    assert!(hog.free_capacity(Class::Bulk, KIB, 0, NOW) < KIB, "there is no room in the other lane either");
     // A large message finds no room, but no frame is waiting to be read. So the client is not at fault.
-    assert_eq!(reader.ask(Class::Ctrl, 512 * KIB, 0, NOW), 64 * KIB);
-    assert!(reader.ask(Class::Ctrl, KIB, 0, NOW) >= KIB, "a small one does");
+    assert_eq!(reader.free_capacity(Class::Ctrl, 512 * KIB, 0, NOW), 64 * KIB);
+    assert!(reader.free_capacity(Class::Ctrl, KIB, 0, NOW) >= KIB, "a small one does");
     let late = NOW.plus_millis(SLOW_CONSUMER_MS_MAX);
     assert!(hog.is_stuck(late) && !reader.is_stuck(late));
     assert_eq!(hog.push(Class::Ctrl, frame(1), NOW), Pushed::DroppedNewest, "an observer's copy is refused");
-    assert_eq!(hog.push(Class::Ctrl, frame(1).admitted(true), NOW), Pushed::Queued, "what was promised is kept");
+    assert_eq!(hog.push(Class::Ctrl, frame(1).with_admitted(true), NOW), Pushed::Queued, "what was promised is kept");
     assert_eq!(hog.push(Class::Live, frame(1).pinned(), NOW), Pushed::Queued, "and what others depend on");
     read_all(&mut hog);
     assert!(!hog.is_stuck(late));
-    assert_eq!(reader.ask(Class::Ctrl, 512 * KIB, 0, NOW), usize::MAX);
+    assert_eq!(reader.free_capacity(Class::Ctrl, 512 * KIB, 0, NOW), usize::MAX);
 }
 
 #[test]
@@ -181,13 +181,13 @@ fn silent_readers_lose_lossy_messages_and_have_five_seconds_for_the_rest() {
     let mut drops = Drops::new();
     lanes.shed(NOW, &mut drops);
     assert!(drops.is_empty(), "while its tenant may hold as much, nothing is given up");
-    pool.set(MemoryBounds { node_bytes: 1 << 30, tenant_bytes: 512 * KIB });
+    pool.set(MemoryLimits { node_bytes: 1 << 30, tenant_bytes: 512 * KIB });
     lanes.shed(NOW, &mut drops);
     let shed: Vec<_> = drops.drain().map(|drop| (drop.class, drop.reason, drop.frames)).collect();
     assert_eq!(shed, [(Class::Live, DropReason::Memory, 300), (Class::Tele, DropReason::Memory, 88)]);
     assert_eq!(account.used(), 512 * KIB);
     assert!(!lanes.is_stuck(NOW.plus_millis(SLOW_CONSUMER_MS_MAX)), "that was enough");
-    pool.set(MemoryBounds { node_bytes: 1 << 30, tenant_bytes: 128 * KIB });
+    pool.set(MemoryLimits { node_bytes: 1 << 30, tenant_bytes: 128 * KIB });
     lanes.shed(NOW, &mut drops);
     assert_eq!(drops.frames(), 212);
     assert_eq!(account.used(), 288 * KIB, "what was acknowledged is never shed");
@@ -203,10 +203,10 @@ fn lossy_classes_make_room_for_acknowledged_ones() {
     fill_up(&mut lanes, Class::Tele, 200);
     assert_eq!(account.used(), 80 * KIB, "full");
     for _ in 0..64 {
-        assert!(lanes.ask(Class::Ctrl, KIB, 0, NOW) >= KIB);
-        assert_eq!(lanes.push(Class::Ctrl, frame(0).admitted(true), NOW), Pushed::Queued);
+        assert!(lanes.free_capacity(Class::Ctrl, KIB, 0, NOW) >= KIB);
+        assert_eq!(lanes.push(Class::Ctrl, frame(0).with_admitted(true), NOW), Pushed::Queued);
     }
-    assert!(lanes.ask(Class::Ctrl, KIB, 0, NOW) < KIB);
+    assert!(lanes.free_capacity(Class::Ctrl, KIB, 0, NOW) < KIB);
     let mut drops = Drops::new();
     lanes.shed(NOW, &mut drops);
     assert_eq!((drops.frames(), account.used()), (80, 64 * KIB));
@@ -226,7 +226,7 @@ fn answers_that_are_not_read_count_and_end_a_session_sooner_where_memory_is_shor
     // Answers behind messages count against the same limit.
     let mut lanes = session(&account);
     fill_up(&mut lanes, Class::Tele, 512);
-    lanes.begin();
+    lanes.refresh_limits();
     let pinned = (0..1024).filter(|number| lanes.push(Class::Live, frame(*number).pinned(), NOW) == Pushed::Queued);
     assert!((176..=256).contains(&pinned.count()), "up to 256 KiB in all");
     let (_, plenty) = self::account(1 << 20);
@@ -288,12 +288,12 @@ fn answers_follow_earlier_messages_and_displaced_messages_are_reported() {
 fn a_frame_that_was_begun_can_be_finished_where_memory_is_short() {
     let (_, account) = account(64);
     let mut lanes = session(&account);
-    let begun = QueuedFrame::new(Bytes::from(vec![7; 300 * KIB])).admitted(true);
+    let begun = QueuedFrame::new(Bytes::from(vec![7; 300 * KIB])).with_admitted(true);
     assert_eq!(lanes.push(Class::Ctrl, begun, NOW), Pushed::Queued);
     lanes.charge_memory();
-    lanes.begin();
+    lanes.refresh_limits();
     lanes.fill(KIB, NOW, &mut Vec::new(), &mut Drops::new());
-    assert!(lanes.unfinished_bytes() > lanes.room());
+    assert!(lanes.unfinished_bytes() > lanes.capacity_bytes());
     lanes.fill(lanes.unfinished_bytes(), NOW, &mut Vec::new(), &mut Drops::new());
     assert_eq!(lanes.unfinished_bytes(), 0);
 }
@@ -326,16 +326,21 @@ fn a_client_that_does_not_read_its_answers_is_not_read_where_memory_is_short() {
         lanes.push_response(Class::ALL[number % 4], Bytes::from(vec![0; KIB]), NOW).unwrap();
     }
     let late = NOW.plus_millis(SLOW_CONSUMER_MS_MAX);
-    assert!(lanes.owes_answers(NOW) && lanes.owes_answers(late) && !lanes.is_stuck(NOW) && lanes.is_stuck(late));
+    assert!(
+        lanes.has_response_backlog(NOW)
+            && lanes.has_response_backlog(late)
+            && !lanes.is_stuck(NOW)
+            && lanes.is_stuck(late)
+    );
     lanes.fill(KIB, late, &mut Vec::new(), &mut Drops::new());
-    assert!(lanes.owes_answers(late) && !lanes.is_stuck(late), "it reads");
+    assert!(lanes.has_response_backlog(late) && !lanes.is_stuck(late), "it reads");
     while lanes.fill(KIB, late, &mut Vec::new(), &mut Drops::new()) > 0 {}
-    assert!(!lanes.owes_answers(late));
+    assert!(!lanes.has_response_backlog(late));
     let mut lanes = SessionLanes::default();
     lanes.push_control(Bytes::from(vec![0; 1024 * KIB])).unwrap();
-    assert!(!lanes.owes_answers(NOW), "there is room for more");
+    assert!(!lanes.has_response_backlog(NOW), "there is room for more");
     lanes.push_control(Bytes::from(vec![0; 1024 * KIB])).unwrap();
-    assert!(lanes.owes_answers(NOW));
+    assert!(lanes.has_response_backlog(NOW));
 }
 
 proptest! {
@@ -345,7 +350,7 @@ proptest! {
     fn the_pool_is_always_bounded(
         steps in prop::collection::vec((0..24usize, 0..4usize, 1..64u32, 0..20u8), 1..400),
     ) {
-        let bounds = MemoryBounds { node_bytes: 2048 * KIB, tenant_bytes: 1024 * KIB };
+        let bounds = MemoryLimits { node_bytes: 2048 * KIB, tenant_bytes: 1024 * KIB };
         let pool = Arc::new(Pool::new(bounds));
         let accounts: Vec<_> = (0..4).map(|_| Arc::new(Account::new(Arc::clone(&pool)))).collect();
         let mut sessions: Vec<_> = (0..24).map(|number: usize| session(&accounts[number % 4])).collect();
@@ -356,7 +361,7 @@ proptest! {
                 0 => drop(read_all(lanes)),
                 1 => lanes.shed(NOW, &mut Drops::new()),
                 _ => {
-                    lanes.begin();
+                    lanes.refresh_limits();
                     for number in 0..frames {
                         let _ = lanes.push(Class::ALL[class], frame(number), NOW);
                     }

@@ -180,7 +180,7 @@ fn purging_reports_all_and_even_partly_sent_frames() {
     assert_eq!(hdwrr.tenant_backlog(A), 0);
     while slice_of(&mut hdwrr).is_some() {}
     hdwrr.purge(C, &mut drops);
-    assert_eq!(hdwrr.entries(), 0);
+    assert_eq!(hdwrr.flow_count(), 0);
 }
 
 #[test]

@@ -125,12 +125,12 @@ fn new_messages_of_a_tenant_in_debt_wake_the_writer_for_its_timer() {
     push(&mut hdwrr, A, Class::Live, 100);
     assert!(!hdwrr.is_empty());
     assert_eq!(slice_of(&mut hdwrr).unwrap().class, Class::Live);
-    assert!(hdwrr.rests(A, Class::Bulk) && !hdwrr.rests(A, Class::Live) && hdwrr.resting() == 0);
+    assert!(hdwrr.is_throttled(A, Class::Bulk) && !hdwrr.is_throttled(A, Class::Live) && hdwrr.throttled_count() == 0);
     assert_eq!(slice_of(&mut hdwrr), None);
-    assert_eq!(hdwrr.resting(), 1);
+    assert_eq!(hdwrr.throttled_count(), 1);
     let sent = drain(&mut hdwrr, ZERO, Time(9 * SECOND.0), |_, _, _| {});
     assert_eq!(sent.into_iter().collect::<Vec<_>>(), [((A, Class::Bulk), 100)]);
-    assert_eq!((hdwrr.entries(), hdwrr.wakes_at()), (0, None));
+    assert_eq!((hdwrr.flow_count(), hdwrr.wakes_at()), (0, None));
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn a_purge_of_a_resting_tenant_leaves_nothing() {
     assert!(hdwrr.wakes_at().is_some());
     hdwrr.purge(A, &mut Drops::new());
     hdwrr.check();
-    assert_eq!((hdwrr.wakes_at(), hdwrr.entries(), hdwrr.backlog_bytes()), (None, 0, 0));
+    assert_eq!((hdwrr.wakes_at(), hdwrr.flow_count(), hdwrr.backlog_bytes()), (None, 0, 0));
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn held_frames_wait_and_delay_no_other_tenant() {
     assert_eq!(hdwrr.tenant_backlog(A), 40_000);
     hdwrr.release(A);
     assert_eq!(served(&mut hdwrr), [A]);
-    assert_eq!((hdwrr.backlog_bytes(), hdwrr.entries()), (0, 0));
+    assert_eq!((hdwrr.backlog_bytes(), hdwrr.flow_count()), (0, 0));
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_purge_of_held_frames_leaves_nothing() {
     let mut drops = Drops::new();
     hdwrr.purge(A, &mut drops);
     hdwrr.check();
-    assert_eq!((drops.bytes(), hdwrr.backlog_bytes(), hdwrr.entries()), (1000, 0, 0));
+    assert_eq!((drops.bytes(), hdwrr.backlog_bytes(), hdwrr.flow_count()), (1000, 0, 0));
     push(&mut hdwrr, A, Class::Live, 500);
     assert_eq!(served(&mut hdwrr), [], "it is held all the same");
     hdwrr.gate(false);
@@ -97,6 +97,6 @@ fn any_order_of_holds_and_releases_brings_every_byte_out_once() {
         while let Some(slice) = slice_of(&mut hdwrr) {
             sent += slice.bytes;
         }
-        assert_eq!((pushed, hdwrr.entries()), (sent, 0));
+        assert_eq!((pushed, hdwrr.flow_count()), (sent, 0));
     }
 }

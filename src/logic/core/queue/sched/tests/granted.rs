@@ -89,7 +89,7 @@ fn a_lone_granted_queue_uses_the_whole_edge() {
     let next: Vec<_> = (0..3).map(|_| slice_of(&mut hdwrr).unwrap()).map(|slice| (slice.tenant, slice.bytes)).collect();
     assert_eq!(next, [(A, 16_319), (A.granted(), 1_632), (A, 3_681)]);
     while slice_of(&mut hdwrr).is_some() {}
-    assert_eq!(hdwrr.entries(), 0);
+    assert_eq!(hdwrr.flow_count(), 0);
 }
 
 #[test]
@@ -130,5 +130,5 @@ fn one_call_holds_releases_and_purges_both_queues() {
     assert_eq!(slice_of(&mut hdwrr), None);
     hdwrr.purge(A, &mut drops);
     hdwrr.check();
-    assert_eq!((hdwrr.backlog_bytes(), hdwrr.entries()), (0, 0));
+    assert_eq!((hdwrr.backlog_bytes(), hdwrr.flow_count()), (0, 0));
 }

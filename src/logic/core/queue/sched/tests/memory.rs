@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::limits::{MEMORY_STEP_BYTES, QUEUED_FRAME_OVERHEAD_BYTES};
-use crate::quota::memory::{Account, MemoryBounds, Pool};
+use crate::quota::memory::{Account, MemoryLimits, Pool};
 
 const STEP: usize = MEMORY_STEP_BYTES;
 const FRAME: usize = 1024 - QUEUED_FRAME_OVERHEAD_BYTES;
@@ -18,7 +18,7 @@ struct World {
 }
 
 fn world(node_steps: usize, tenant_steps: usize) -> World {
-    let bounds = MemoryBounds { node_bytes: node_steps * STEP, tenant_bytes: tenant_steps * STEP };
+    let bounds = MemoryLimits { node_bytes: node_steps * STEP, tenant_bytes: tenant_steps * STEP };
     let pool = Arc::new(Pool::new(bounds));
     let a = pool.open(A);
     let b = pool.open(B);
@@ -31,7 +31,7 @@ impl World {
     fn push(&mut self, tenant: TenantKey, class: Class) -> (Pushed, DropReason) {
         let pushed = self.hdwrr.push(tenant, class, frame(FRAME), ZERO, &mut Drops::new());
         self.hdwrr.check();
-        (pushed, self.hdwrr.lost_by())
+        (pushed, self.hdwrr.last_drop_reason())
     }
 
     /// Pushes until a frame is lost. Returns the number of queued frames.
@@ -113,7 +113,7 @@ fn tenants_above_their_memory_shed_lossy_messages() {
     let mut drops = Drops::new();
     world.hdwrr.shed(&mut drops);
     assert!(drops.is_empty(), "nobody holds too much");
-    world.a.set_own(Some(12 * STEP as u64));
+    world.a.set_own_max(Some(12 * STEP as u64));
     world.hdwrr.shed(&mut drops);
     world.hdwrr.check();
     assert!(drops.iter().all(|drop| drop.tenant == Some(A) && drop.reason == DropReason::Memory));
@@ -124,12 +124,12 @@ fn tenants_above_their_memory_shed_lossy_messages() {
     // It may always keep one step.
     world.hdwrr.purge(A, &mut Drops::new());
     (0..32).for_each(|_| assert_eq!(world.push(A, Class::Tele).0, Pushed::Queued));
-    world.a.set_own(Some(1));
+    world.a.set_own_max(Some(1));
     world.hdwrr.shed(&mut Drops::new());
     world.hdwrr.check();
     assert_eq!(world.a.used(), STEP);
     while slice_of(&mut world.hdwrr).is_some() {}
-    assert_eq!((world.hdwrr.entries(), world.pool.used()), (0, 0));
+    assert_eq!((world.hdwrr.flow_count(), world.pool.used()), (0, 0));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn beyond_the_threshold_of_the_edge_each_frame_must_fit_its_account() {
     hog.set_held(5 * STEP);
     let large = QueuedFrame::new(Bytes::from(vec![0; 10 * STEP]));
     assert_eq!(world.hdwrr.push(B, Class::Ctrl, large.clone(), ZERO, &mut Drops::new()), Pushed::DroppedNewest);
-    assert_eq!(world.hdwrr.lost_by(), DropReason::Memory);
+    assert_eq!(world.hdwrr.last_drop_reason(), DropReason::Memory);
     drop(hog);
     assert_eq!(world.hdwrr.push(B, Class::Ctrl, large, ZERO, &mut Drops::new()), Pushed::Queued);
 }

@@ -154,7 +154,7 @@ impl World {
         let lost = self.refused + self.dropped_oldest + self.drops.bytes();
         assert_eq!(self.pushed, self.sent + lost + self.hdwrr.backlog_bytes() as u64);
         assert!(self.hdwrr.held_bytes() <= 9 * 4 * 15_000 + 60_000);
-        assert!(self.hdwrr.entries() <= 9);
+        assert!(self.hdwrr.flow_count() <= 9);
         let by_tenant: usize = (0..6).map(|key| self.hdwrr.tenant_backlog(TenantKey(key))).sum();
         assert_eq!(by_tenant, self.hdwrr.backlog_bytes());
         self.hdwrr.check();
@@ -190,6 +190,6 @@ proptest! {
         world.check();
         prop_assert!(world.hdwrr.is_empty());
         prop_assert!(world.lanes.values().all(|(partial, _)| partial.is_empty()));
-        prop_assert_eq!((world.hdwrr.entries(), world.hdwrr.held_bytes()), (0, 0));
+        prop_assert_eq!((world.hdwrr.flow_count(), world.hdwrr.held_bytes()), (0, 0));
     }
 }

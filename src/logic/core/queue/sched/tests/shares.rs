@@ -192,13 +192,13 @@ fn idleness_leaves_neither_credit_nor_debt() {
         for _ in 0..3 {
             slice_of(&mut hdwrr).unwrap();
         }
-        assert_eq!(hdwrr.entries(), 1);
+        assert_eq!(hdwrr.flow_count(), 1);
         push(&mut hdwrr, A, Class::Bulk, 10_000);
         let slice = slice_of(&mut hdwrr).unwrap();
         assert_eq!((slice.tenant, slice.bytes), (A, 1200));
         assert_eq!(slice_of(&mut hdwrr).unwrap().tenant, B);
         while slice_of(&mut hdwrr).is_some() {}
-        assert_eq!(hdwrr.entries(), 0);
+        assert_eq!(hdwrr.flow_count(), 0);
     }
 }
 

@@ -10,7 +10,7 @@
 use crate::time::Time;
 
 /// Divisor of a packet that gives the least cap, and the increase for each packet that has met a queue.
-const PACKET_PARTS: u64 = 32;
+const PACKET_DIVISOR: u64 = 32;
 /// Number of losses among the latest 32 packets that sets the cap.
 const LOSSES_MIN: u32 = 5;
 /// Largest window that gets a cap, in packets. A larger one can still shrink by the ordinary rules.
@@ -33,7 +33,7 @@ pub(super) struct Cap {
     acknowledged_bytes: u64,
     lost_bytes: u64,
     /// Least round trip of the connection. The window's own estimate is no use, because it adopts a standing queue.
-    least_micros: Option<u64>,
+    min_rtt_micros: Option<u64>,
     /// Least round trips of the previous period and of the current one.
     recent_micros: [u64; 2],
     period_ends: Time,
@@ -63,13 +63,13 @@ impl Cap {
     pub(super) fn on_round_trip(&mut self, micros: u64, now: Time) {
         let [_, current] = self.recent_micros;
         if now >= self.period_ends {
-            let is_recent = self.least_micros.is_some() && now < self.period_ends.plus_micros(PERIOD_MICROS);
+            let is_recent = self.min_rtt_micros.is_some() && now < self.period_ends.plus_micros(PERIOD_MICROS);
             self.recent_micros = [if is_recent { current } else { micros }, micros];
             self.period_ends = now.plus_micros(PERIOD_MICROS);
         }
         let [_, current] = &mut self.recent_micros;
         *current = micros.min(*current);
-        self.least_micros = Some(self.least_micros.map_or(micros, |least| least.min(micros)));
+        self.min_rtt_micros = Some(self.min_rtt_micros.map_or(micros, |least| least.min(micros)));
         self.rtt_micros = micros;
         self.now = now;
     }
@@ -80,7 +80,7 @@ impl Cap {
         self.losses = self.losses.unbounded_shl(packets);
         if let Some(cap) = self.bytes {
             // The cap grows slowly while the path has a queue, and by half of the acknowledged bytes otherwise.
-            let raised = cap + if self.has_queue() { bytes / PACKET_PARTS } else { bytes / 2 };
+            let raised = cap + if self.has_queue() { bytes / PACKET_DIVISOR } else { bytes / 2 };
             self.bytes = if raised <= window_bytes { Some(raised) } else { None };
         }
     }
@@ -97,14 +97,14 @@ impl Cap {
             self.losses.count_ones() >= LOSSES_MIN && window_bytes <= WINDOW_PACKETS_MAX * packet_bytes;
         if self.bytes.is_some() || is_overflowing {
             let before = self.bytes.unwrap_or(window_bytes);
-            self.bytes = Some((before / 2).max(packet_bytes / PACKET_PARTS));
+            self.bytes = Some((before / 2).max(packet_bytes / PACKET_DIVISOR));
             self.halves_at = self.now.plus_micros(self.rtt_micros);
         }
     }
 
     fn has_queue(&self) -> bool {
         let [previous, current] = self.recent_micros;
-        self.least_micros.is_some_and(|least| previous.min(current) > least + least / 4 + QUEUE_MICROS_MIN)
+        self.min_rtt_micros.is_some_and(|least| previous.min(current) > least + least / 4 + QUEUE_MICROS_MIN)
     }
 }
 

@@ -8,7 +8,7 @@
 use super::round::RoundSample;
 
 /// Divisor of the round-trip time. It gives the initial headroom, and the largest queueing delay that is ignored.
-const FIRST_ONE_IN: u64 = 64;
+const RTT_DIVISOR: u64 = 64;
 /// Number of rounds without growth after headroom has overrun a path that shows no queue, such as a policer.
 const PAUSE_ROUNDS: u8 = 24;
 
@@ -41,15 +41,15 @@ impl Headroom {
 
     /// Returns true if even the fastest packet of the round was delayed by a queue.
     pub(super) const fn finds_queue(&self, round: &RoundSample, path_micros: u64) -> bool {
-        self.queue_micros(round, path_micros) > path_micros / FIRST_ONE_IN
+        self.queue_micros(round, path_micros) > path_micros / RTT_DIVISOR
     }
 
     const fn queue_micros(&self, round: &RoundSample, path_micros: u64) -> u64 {
-        round.least_rtt_micros.saturating_sub(path_micros.saturating_add(self.jitter_micros / 2))
+        round.min_rtt_micros.saturating_sub(path_micros.saturating_add(self.jitter_micros / 2))
     }
 
     /// Adjusts the headroom after a round with a full window and without congestion.
-    pub(super) fn fit(&mut self, round: &RoundSample, path_micros: u64) {
+    pub(super) fn adjust(&mut self, round: &RoundSample, path_micros: u64) {
         self.paused_rounds = self.paused_rounds.saturating_sub(1);
         if self.finds_queue(round, path_micros) {
             self.micros = self.micros.saturating_sub(self.queue_micros(round, path_micros) / 2);
@@ -59,13 +59,13 @@ impl Headroom {
             // a short queue.
             let used_micros = round.mean_rtt_micros().saturating_sub(path_micros);
             let limit_micros = used_micros.saturating_add(path_micros / 4).min(path_micros);
-            self.step_micros = self.step_micros.saturating_mul(2).max(path_micros / FIRST_ONE_IN).min(limit_micros);
+            self.step_micros = self.step_micros.saturating_mul(2).max(path_micros / RTT_DIVISOR).min(limit_micros);
             self.micros = self.micros.saturating_add(self.step_micros).min(limit_micros);
         }
     }
 
     /// Resets the headroom because of a long queue.
-    pub(super) const fn give_up(&mut self) {
+    pub(super) const fn reset(&mut self) {
         self.micros = 0;
         self.step_micros = 0;
     }
@@ -76,6 +76,6 @@ impl Headroom {
         if self.micros >= path_micros / 8 {
             self.paused_rounds = PAUSE_ROUNDS;
         }
-        self.give_up();
+        self.reset();
     }
 }

@@ -11,28 +11,28 @@ const AGE_MICROS_MIN: u64 = 10_000_000;
 /// Age at which the minimum is measured afresh, in round trips.
 const AGE_ROUND_TRIPS: u64 = 40;
 /// Minimum duration of a measurement, in microseconds.
-const MEASURING_MICROS_MIN: u64 = 10_000;
+const MEASUREMENT_MICROS_MIN: u64 = 10_000;
 
 /// Minimum round-trip time, and the state of its measurement.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LeastRtt {
+pub(super) struct MinRtt {
     micros: u64,
     /// Minimum round-trip time of full packets, which are sent while the whole window is in use.
     full_micros: Option<u64>,
-    measured: Time,
-    measuring: Option<Measuring>,
+    measured_at: Time,
+    measurement: Option<Measurement>,
 }
 
 /// Measurement in progress.
 #[derive(Clone, Copy, Debug)]
-struct Measuring {
+struct Measurement {
     until: Time,
     least_micros: u64,
 }
 
-impl LeastRtt {
+impl MinRtt {
     pub(super) const fn new(micros: u64, now: Time) -> Self {
-        Self { micros, full_micros: None, measured: now, measuring: None }
+        Self { micros, full_micros: None, measured_at: now, measurement: None }
     }
 
     /// Returns the minimum round-trip time of full packets. They are acknowledged in pairs, which take `pair_micros` to
@@ -45,7 +45,7 @@ impl LeastRtt {
     }
 
     pub(super) const fn is_measuring(&self) -> bool {
-        self.measuring.is_some()
+        self.measurement.is_some()
     }
 
     /// Adds a round-trip sample. `is_limited` is true if the sender has not filled its window.
@@ -54,18 +54,18 @@ impl LeastRtt {
         if !is_limited {
             self.full_micros = Some(self.full_micros.unwrap_or(micros).min(micros));
         }
-        if let Some(measuring) = &mut self.measuring {
+        if let Some(measuring) = &mut self.measurement {
             measuring.least_micros = measuring.least_micros.min(micros);
             if now >= measuring.until {
                 *self = Self { full_micros: Some(measuring.least_micros), ..Self::new(measuring.least_micros, now) };
             }
         } else if is_limited && micros <= self.micros.saturating_add(self.micros / 16) {
             // A sample within a sixteenth of the minimum, taken without a full window, confirms the minimum.
-            self.measured = now;
-        } else if now.micros_since(self.measured) > self.micros.saturating_mul(AGE_ROUND_TRIPS).max(AGE_MICROS_MIN) {
+            self.measured_at = now;
+        } else if now.micros_since(self.measured_at) > self.micros.saturating_mul(AGE_ROUND_TRIPS).max(AGE_MICROS_MIN) {
             // The minimum is old, so a measurement of two round trips begins.
-            let duration_micros = micros.saturating_mul(2).max(MEASURING_MICROS_MIN);
-            self.measuring = Some(Measuring { until: now.plus_micros(duration_micros), least_micros: micros });
+            let duration_micros = micros.saturating_mul(2).max(MEASUREMENT_MICROS_MIN);
+            self.measurement = Some(Measurement { until: now.plus_micros(duration_micros), least_micros: micros });
         }
     }
 }

@@ -11,27 +11,27 @@ const BURST_PERIODS: u8 = 8;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WindowedMax {
     /// Maximum of the previous period.
-    before: u64,
+    previous: u64,
     /// Maximum of the current period, which began at `since`.
-    now: u64,
+    current: u64,
     since: Time,
 }
 
 impl WindowedMax {
     pub(super) fn add(&mut self, value: u64, now: Time, period_micros: u64) {
         if now.micros_since(self.since) > period_micros {
-            *self = Self { before: self.now, now: 0, since: now };
+            *self = Self { previous: self.current, current: 0, since: now };
         }
-        self.now = self.now.max(value);
+        self.current = self.current.max(value);
     }
 
     /// Forgets all other values.
     pub(super) const fn replace(&mut self, value: u64, now: Time) {
-        *self = Self { before: 0, now: value, since: now };
+        *self = Self { previous: 0, current: value, since: now };
     }
 
     pub(super) fn value(&self) -> u64 {
-        self.now.max(self.before)
+        self.current.max(self.previous)
     }
 }
 
@@ -41,17 +41,17 @@ impl WindowedMax {
 /// only while the rate is more than half of the rate with full additions. If it falls below that, full additions are
 /// made for [`BURST_PERIODS`], and the rate is learned afresh, since the path may have become slower.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct NeededBurst {
+pub(super) struct BurstAllowance {
     /// True if less is added.
-    sparing: bool,
+    is_reduced: bool,
     /// Number of periods before less is tried.
-    keep: u8,
+    full_periods_left: u8,
     /// Greatest rate of those periods and since.
-    known: u64,
+    reference_rate: u64,
     period: WindowedMax,
 }
 
-impl NeededBurst {
+impl BurstAllowance {
     /// Applies the rate of a round without idle time.
     pub(super) fn add(&mut self, rate: u64, now: Time, period_micros: u64) {
         let is_period_over = now.micros_since(self.period.since) > period_micros;
@@ -59,18 +59,18 @@ impl NeededBurst {
         if !is_period_over {
             return;
         }
-        let period_rate = self.period.before;
-        if self.sparing && period_rate < self.known / 2 {
-            *self = Self { keep: BURST_PERIODS, period: self.period, ..Self::default() };
+        let period_rate = self.period.previous;
+        if self.is_reduced && period_rate < self.reference_rate / 2 {
+            *self = Self { full_periods_left: BURST_PERIODS, period: self.period, ..Self::default() };
             return;
         }
-        self.known = self.known.max(period_rate);
-        self.sparing = self.keep == 0 && self.known > 0;
-        self.keep = self.keep.saturating_sub(1);
+        self.reference_rate = self.reference_rate.max(period_rate);
+        self.is_reduced = self.full_periods_left == 0 && self.reference_rate > 0;
+        self.full_periods_left = self.full_periods_left.saturating_sub(1);
     }
 
     /// Returns the most that may be added, in microseconds of the rate.
     pub(super) const fn micros(&self) -> u64 {
-        if self.sparing { SEND_BURST_MICROS_MIN } else { SEND_BURST_MICROS_MAX }
+        if self.is_reduced { SEND_BURST_MICROS_MIN } else { SEND_BURST_MICROS_MAX }
     }
 }

@@ -9,7 +9,7 @@ use crate::time::Time;
 const ROUND_MICROS_MIN: u64 = 20_000;
 /// A round is congested if it loses more than one byte in this number. Radio links lose fewer bytes even without
 /// congestion.
-const LOST_ONE_IN: u64 = 8;
+const LOSS_DIVISOR: u64 = 8;
 /// Minimum number of lost packets that makes a round congested. In a small window, fewer losses can be random.
 const LOST_PACKETS_MIN: u64 = 4;
 
@@ -23,10 +23,10 @@ pub(super) struct RoundSample {
     is_marked: bool,
     /// True if the sender was application-limited at some time, and did not fill its window.
     pub(super) is_limited: bool,
-    pub(super) least_rtt_micros: u64,
-    greatest_rtt_micros: u64,
+    pub(super) min_rtt_micros: u64,
+    max_rtt_micros: u64,
     /// Longest round trip of any packet, also of those that were acknowledged together with later ones.
-    longest_rtt_micros: u64,
+    max_packet_rtt_micros: u64,
     /// Largest increase from one round trip to a later one.
     rise_micros: u64,
     /// Largest decrease from one round trip to a later one.
@@ -43,9 +43,9 @@ impl RoundSample {
             lost_bytes: 0,
             is_marked: false,
             is_limited: false,
-            least_rtt_micros: u64::MAX,
-            greatest_rtt_micros: 0,
-            longest_rtt_micros: 0,
+            min_rtt_micros: u64::MAX,
+            max_rtt_micros: 0,
+            max_packet_rtt_micros: 0,
             rise_micros: 0,
             fall_micros: 0,
             rtt_sum: 0,
@@ -55,20 +55,20 @@ impl RoundSample {
     pub(super) fn add(&mut self, delivered: Delivered) {
         self.bytes = self.bytes.saturating_add(delivered.bytes);
         self.is_limited |= delivered.limited;
-        self.least_rtt_micros = self.least_rtt_micros.min(delivered.rtt_micros);
-        self.greatest_rtt_micros = self.greatest_rtt_micros.max(delivered.rtt_micros);
-        self.rise_micros = self.rise_micros.max(delivered.rtt_micros - self.least_rtt_micros);
-        self.fall_micros = self.fall_micros.max(self.greatest_rtt_micros - delivered.rtt_micros);
+        self.min_rtt_micros = self.min_rtt_micros.min(delivered.rtt_micros);
+        self.max_rtt_micros = self.max_rtt_micros.max(delivered.rtt_micros);
+        self.rise_micros = self.rise_micros.max(delivered.rtt_micros - self.min_rtt_micros);
+        self.fall_micros = self.fall_micros.max(self.max_rtt_micros - delivered.rtt_micros);
         self.rtt_sum = self.rtt_sum.saturating_add(delivered.rtt_micros.saturating_mul(delivered.bytes));
     }
 
     pub(super) fn add_packet(&mut self, rtt_micros: u64) {
-        self.longest_rtt_micros = self.longest_rtt_micros.max(rtt_micros);
+        self.max_packet_rtt_micros = self.max_packet_rtt_micros.max(rtt_micros);
     }
 
     /// Returns the difference between the shortest and the longest round trip of the round's packets.
     pub(super) const fn spread_micros(&self) -> u64 {
-        self.longest_rtt_micros.saturating_sub(self.least_rtt_micros)
+        self.max_packet_rtt_micros.saturating_sub(self.min_rtt_micros)
     }
 
     pub(super) const fn add_lost(&mut self, bytes: u64) {
@@ -102,7 +102,7 @@ impl RoundSample {
     /// Returns true if the path has marked packets, or has lost more than a bad link explains.
     pub(super) const fn is_overrun(&self, packet_bytes: u64) -> bool {
         let sent = self.bytes.saturating_add(self.lost_bytes);
-        let is_heavy = self.lost_bytes > sent / LOST_ONE_IN && self.lost_bytes >= LOST_PACKETS_MIN * packet_bytes;
+        let is_heavy = self.lost_bytes > sent / LOSS_DIVISOR && self.lost_bytes >= LOST_PACKETS_MIN * packet_bytes;
         is_heavy || self.is_marked
     }
 }

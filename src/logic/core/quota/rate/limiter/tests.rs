@@ -1,5 +1,5 @@
 use super::*;
-use crate::quota::rate::RateBounds;
+use crate::quota::rate::RateCeilings;
 use proptest::prelude::*;
 
 const SECOND: u64 = 1_000_000;
@@ -15,9 +15,9 @@ fn messages(rate: u64) -> RateLimits {
 }
 
 /// Publishes one message, and gives back unused tokens.
-fn publish(limiter: &mut RateLimiter, class: Class, bytes: u64, at: u64) -> Result<(), Over> {
+fn publish(limiter: &mut RateLimiter, class: Class, bytes: u64, at: u64) -> Result<(), OverLimit> {
     let result = limiter.pay(class, bytes, Time(at));
-    if !matches!(result, Err(Over::Wait(_))) {
+    if !matches!(result, Err(OverLimit::Wait(_))) {
         limiter.done();
     }
     limiter.refund();
@@ -41,10 +41,10 @@ fn sessions_share_their_tenants_rate_and_get_a_retry_time() {
     let (_, mut all) = limiters(messages(100), 2);
     assert_eq!(granted(&mut all[0], Class::Live, 60, 0), 60);
     assert_eq!(granted(&mut all[1], Class::Tele, 60, 0), 40);
-    assert_eq!(publish(&mut all[0], Class::Live, 10, 0), Err(Over::Refused(10)));
-    assert_eq!(publish(&mut all[0], Class::Live, 10, 9_500), Err(Over::Refused(1)), "rounded up");
+    assert_eq!(publish(&mut all[0], Class::Live, 10, 0), Err(OverLimit::Refused(10)));
+    assert_eq!(publish(&mut all[0], Class::Live, 10, 9_500), Err(OverLimit::Refused(1)), "rounded up");
     assert_eq!(publish(&mut all[0], Class::Live, 10, 10_000), Ok(()));
-    assert_eq!(publish(&mut all[1], Class::Live, 10, 10_000), Err(Over::Refused(10)));
+    assert_eq!(publish(&mut all[1], Class::Live, 10, 10_000), Err(OverLimit::Refused(10)));
 }
 
 #[test]
@@ -52,10 +52,10 @@ fn bytes_count_as_messages_do() {
     let limits = RateLimits { bytes_per_s: Some(1_000), burst_ms: 500, ..messages(1_000_000) };
     let (_, mut all) = limiters(limits, 1);
     assert_eq!(publish(&mut all[0], Class::Live, 400, 0), Ok(()));
-    assert_eq!(publish(&mut all[0], Class::Live, 200, 0), Err(Over::Refused(100)));
+    assert_eq!(publish(&mut all[0], Class::Live, 200, 0), Err(OverLimit::Refused(100)));
     assert_eq!(publish(&mut all[0], Class::Live, 100, 0), Ok(()), "less is there");
     assert_eq!(publish(&mut all[0], Class::Live, 5_000, 500_000), Ok(()), "more than a burst when it is full");
-    assert_eq!(publish(&mut all[0], Class::Live, 1, 500_000), Err(Over::Refused(4_501)), "and a debt follows");
+    assert_eq!(publish(&mut all[0], Class::Live, 1, 500_000), Err(OverLimit::Refused(4_501)), "and a debt follows");
 }
 
 #[test]
@@ -63,10 +63,10 @@ fn a_session_has_limits_of_its_own() {
     let limits = RateLimits { session_messages_per_s: Some(10), session_bytes_per_s: Some(1_000), ..messages(1_000) };
     let (_, mut all) = limiters(limits, 2);
     assert_eq!(granted(&mut all[0], Class::Live, 50, 0), 10);
-    assert_eq!(publish(&mut all[0], Class::Live, 10, 0), Err(Over::Refused(100)));
+    assert_eq!(publish(&mut all[0], Class::Live, 10, 0), Err(OverLimit::Refused(100)));
     assert_eq!(granted(&mut all[1], Class::Live, 50, 0), 10, "each its own");
     assert_eq!(publish(&mut all[1], Class::Live, 950, SECOND / 2), Ok(()));
-    assert_eq!(publish(&mut all[1], Class::Live, 100, SECOND / 2), Err(Over::Refused(50)), "bytes, too");
+    assert_eq!(publish(&mut all[1], Class::Live, 100, SECOND / 2), Err(OverLimit::Refused(50)), "bytes, too");
     let alone = RateLimits { session_messages_per_s: Some(10), ..RateLimits::NONE };
     assert_eq!(granted(&mut limiters(alone, 1).1[0], Class::Tele, 50, 0), 10, "also where the tenant has none");
 }
@@ -89,9 +89,9 @@ fn a_class_takes_its_share_at_most() {
     let limits = RateLimits { live_percent: 20, ctrl_percent: 50, ..messages(100) };
     let (_, mut all) = limiters(limits, 1);
     assert_eq!(granted(&mut all[0], Class::Live, 100, 0), 20);
-    assert_eq!(publish(&mut all[0], Class::Live, 10, 0), Err(Over::Refused(50)));
+    assert_eq!(publish(&mut all[0], Class::Live, 10, 0), Err(OverLimit::Refused(50)));
     assert_eq!(granted(&mut all[0], Class::Ctrl, 50, 0), 50);
-    assert_eq!(publish(&mut all[0], Class::Ctrl, 10, 0), Err(Over::Wait(Time(20_000))));
+    assert_eq!(publish(&mut all[0], Class::Ctrl, 10, 0), Err(OverLimit::Wait(Time(20_000))));
     // The waiting message is charged already.
     assert_eq!(granted(&mut limiters(limits, 1).1[0], Class::Tele, 200, 0), 100, "others have the whole");
 }
@@ -103,14 +103,14 @@ fn reliable_messages_wait_for_an_exact_time_and_are_paid_once() {
     // A tenth of a second of the rate is left to classes that do not wait.
     assert_eq!((0..90).filter(|_| publish(limiter, Class::Ctrl, 10, 0).is_ok()).count(), 90);
     for early in [0, 5_000, 9_999] {
-        assert_eq!(publish(limiter, Class::Ctrl, 10, early), Err(Over::Wait(Time(10_000))));
+        assert_eq!(publish(limiter, Class::Ctrl, 10, early), Err(OverLimit::Wait(Time(10_000))));
     }
     assert_eq!(publish(limiter, Class::Ctrl, 10, 10_000), Ok(()));
-    assert_eq!(publish(limiter, Class::Bulk, 10, 10_000), Err(Over::Wait(Time(20_000))));
+    assert_eq!(publish(limiter, Class::Bulk, 10, 10_000), Err(OverLimit::Wait(Time(20_000))));
     assert_eq!(limiter.pay(Class::Bulk, 10, Time(20_000)), Ok(()));
     assert_eq!(limiter.pay(Class::Bulk, 10, Time(20_000)), Ok(()), "the same message again: it was paid");
     limiter.done();
-    assert_eq!(limiter.pay(Class::Bulk, 10, Time(20_000)), Err(Over::Wait(Time(30_000))), "the next one was not");
+    assert_eq!(limiter.pay(Class::Bulk, 10, Time(20_000)), Err(OverLimit::Wait(Time(30_000))), "the next one was not");
 }
 
 #[test]
@@ -119,11 +119,15 @@ fn waiting_publishes_are_refused_after_five_seconds_and_the_next_at_once() {
     let limiter = &mut all[0];
     assert_eq!(publish(limiter, Class::Ctrl, 2_000, 0), Ok(()), "a debt of 19 s");
     let end = RELIABLE_WAIT_MS_MAX * 1000;
-    assert_eq!(publish(limiter, Class::Ctrl, 10, 0), Err(Over::Wait(Time(end))));
-    assert_eq!(publish(limiter, Class::Ctrl, 10, end / 2), Err(Over::Wait(Time(end))));
-    assert_eq!(publish(limiter, Class::Ctrl, 10, end), Err(Over::Refused(14_200)));
-    assert_eq!(publish(limiter, Class::Ctrl, 10, end), Err(Over::Refused(14_200)), "no second wait in vain");
-    assert_eq!(publish(limiter, Class::Ctrl, 10, 15 * SECOND), Err(Over::Wait(Time(19_200_000))), "this one is not");
+    assert_eq!(publish(limiter, Class::Ctrl, 10, 0), Err(OverLimit::Wait(Time(end))));
+    assert_eq!(publish(limiter, Class::Ctrl, 10, end / 2), Err(OverLimit::Wait(Time(end))));
+    assert_eq!(publish(limiter, Class::Ctrl, 10, end), Err(OverLimit::Refused(14_200)));
+    assert_eq!(publish(limiter, Class::Ctrl, 10, end), Err(OverLimit::Refused(14_200)), "no second wait in vain");
+    assert_eq!(
+        publish(limiter, Class::Ctrl, 10, 15 * SECOND),
+        Err(OverLimit::Wait(Time(19_200_000))),
+        "this one is not"
+    );
     assert_eq!(publish(limiter, Class::Ctrl, 10, 19_200_000), Ok(()));
 }
 
@@ -140,7 +144,7 @@ fn waiting_sessions_get_turns_during_floods() {
         if at >= due {
             match publish(&mut all[1], Class::Ctrl, 10, at) {
                 Ok(()) => sent += 1,
-                Err(Over::Wait(until)) => due = until.0,
+                Err(OverLimit::Wait(until)) => due = until.0,
                 Err(refused) => panic!("{refused:?}"),
             }
         }
@@ -157,7 +161,7 @@ fn a_trickle_passes_a_flood_of_classes_that_wait() {
         while at >= due {
             match publish(&mut all[0], Class::Bulk, 10, at) {
                 Ok(()) => bulk += 1,
-                Err(Over::Wait(until)) => due = until.0,
+                Err(OverLimit::Wait(until)) => due = until.0,
                 Err(refused) => panic!("{refused:?}"),
             }
         }
@@ -172,12 +176,16 @@ fn a_trickle_passes_a_flood_of_classes_that_wait() {
 fn unused_tokens_and_advance_payments_are_refunded() {
     let (ingress, mut all) = limiters(messages(1_000), 3);
     assert_eq!(all[0].pay(Class::Live, 10, Time(0)), Ok(()));
-    assert_eq!(all[0].stock[0], Some(Lease([Some(5), None])), "5 ms of the rate");
+    assert_eq!(all[0].leases[0], Some(Lease([Some(5), None])), "5 ms of the rate");
     assert_eq!(granted(&mut all[1], Class::Live, 2_000, 0), 994);
     drop(all.remove(0));
     assert_eq!(granted(&mut all[0], Class::Live, 2_000, 0), 5, "what a session that ends had in stock");
-    assert!(matches!(publish(&mut all[1], Class::Ctrl, 10, 0), Err(Over::Wait(_))));
-    assert_eq!(publish(&mut all[0], Class::Live, 10, 1_000), Err(Over::Refused(1)), "the next is for whoever waits");
+    assert!(matches!(publish(&mut all[1], Class::Ctrl, 10, 0), Err(OverLimit::Wait(_))));
+    assert_eq!(
+        publish(&mut all[0], Class::Live, 10, 1_000),
+        Err(OverLimit::Refused(1)),
+        "the next is for whoever waits"
+    );
     drop(all.remove(1));
     assert_eq!(granted(&mut all[0], Class::Live, 10, 2_000), 2, "what it had paid in advance");
     assert_eq!(ingress.limits(), messages(1_000));
@@ -204,13 +212,13 @@ fn limits_change_on_live_sessions_without_loss_or_gain() {
     ingress.set(messages(1_000));
     assert_eq!(granted(&mut all[0], Class::Live, 1_000, 0), 0, "a new limit is no gift");
     assert_eq!(granted(&mut all[0], Class::Live, 1_000, 10_000), 10, "and holds from now on");
-    assert!(matches!(publish(&mut all[1], Class::Ctrl, 10, 10_000), Err(Over::Wait(_))));
+    assert!(matches!(publish(&mut all[1], Class::Ctrl, 10, 10_000), Err(OverLimit::Wait(_))));
     ingress.set(messages(10_000));
-    assert_eq!(publish(&mut all[1], Class::Ctrl, 10, 10_000), Err(Over::Wait(Time(110_100))), "asked again");
+    assert_eq!(publish(&mut all[1], Class::Ctrl, 10, 10_000), Err(OverLimit::Wait(Time(110_100))), "asked again");
     ingress.set(RateLimits::NONE);
     assert_eq!(publish(&mut all[1], Class::Ctrl, 10, 10_000), Ok(()));
     assert_eq!(granted(&mut all[0], Class::Live, 5_000, 10_000), 5_000);
-    ingress.set(messages(10).within(&RateBounds { tenant_messages_per_s: Some(5), ..RateBounds::default() }));
+    ingress.set(messages(10).within(&RateCeilings { tenant_messages_per_s: Some(5), ..RateCeilings::default() }));
     assert_eq!(granted(&mut all[0], Class::Live, 100, 10_000), 5);
     // Earned tokens stay, as far as they fit.
     let (ingress, mut all) = limiters(messages(100), 1);
@@ -263,8 +271,8 @@ proptest! {
                 waiting[first] = None;
                 match publish(&mut all[first], class, bytes, until) {
                     Ok(()) => grants.push((until, class, bytes)),
-                    Err(Over::Wait(again)) => prop_assert!(false, "told {until}, then {again:?}"),
-                    Err(Over::Refused(_)) => {}
+                    Err(OverLimit::Wait(again)) => prop_assert!(false, "told {until}, then {again:?}"),
+                    Err(OverLimit::Refused(_)) => {}
                 }
             }
             now = next;
@@ -274,8 +282,8 @@ proptest! {
             let class = Class::ALL[usize::from(class)];
             match publish(&mut all[session], class, bytes, now) {
                 Ok(()) => grants.push((now, class, bytes)),
-                Err(Over::Wait(until)) => waiting[session] = Some((class, bytes, until.0)),
-                Err(Over::Refused(ms)) => prop_assert!(ms >= 1),
+                Err(OverLimit::Wait(until)) => waiting[session] = Some((class, bytes, until.0)),
+                Err(OverLimit::Refused(ms)) => prop_assert!(ms >= 1),
             }
         }
         let window = |of: &dyn Fn(Class) -> bool, rate: u64, cost: &dyn Fn(u64) -> u64| {
@@ -310,15 +318,15 @@ proptest! {
         let mut size = sizes.next();
         while let Some(bytes) = size.filter(|_| now < 60 * SECOND) {
             for (session, class, flood) in [(0, Class::Live, 1), (1, Class::Bulk, 700), (2, Class::Ctrl, 3)] {
-                if now >= due[session] && let Err(Over::Wait(until)) = publish(&mut all[session], class, flood, now) {
+                if now >= due[session] && let Err(OverLimit::Wait(until)) = publish(&mut all[session], class, flood, now) {
                     due[session] = until.0;
                 }
             }
             if now >= due[3] {
                 match publish(&mut all[3], Class::Ctrl, bytes, now) {
                     Ok(()) => size = sizes.next(),
-                    Err(Over::Wait(until)) => due[3] = until.0,
-                    Err(Over::Refused(_)) => prop_assert!(false, "refused at {now}"),
+                    Err(OverLimit::Wait(until)) => due[3] = until.0,
+                    Err(OverLimit::Refused(_)) => prop_assert!(false, "refused at {now}"),
                 }
             }
             now += 2_000;
@@ -336,15 +344,15 @@ fn a_request_is_refused_at_once_and_whole_or_waits_for_its_rest() {
     assert_eq!(granted(limiter, Class::Live, 20, 0), 10);
 
     admission.begin();
-    assert_eq!(publish(limiter, Class::Bulk, 10, 0), Err(Over::Refused(100)));
-    assert_eq!(publish(limiter, Class::Bulk, 10, SECOND), Err(Over::Refused(100)), "the rest of the request");
+    assert_eq!(publish(limiter, Class::Bulk, 10, 0), Err(OverLimit::Refused(100)));
+    assert_eq!(publish(limiter, Class::Bulk, 10, SECOND), Err(OverLimit::Refused(100)), "the rest of the request");
     assert_eq!(limiter.pay_with(Class::Ctrl, 10, Time(SECOND), || Excess::Acknowledges), Ok(()));
     limiter.done();
 
     admission.begin();
     assert_eq!(publish(limiter, Class::Bulk, 10, SECOND), Ok(()));
     let first_over = (0..20).find_map(|_| publish(limiter, Class::Bulk, 10, SECOND).err());
-    assert!(matches!(first_over, Some(Over::Wait(_))), "{first_over:?}");
+    assert!(matches!(first_over, Some(OverLimit::Wait(_))), "{first_over:?}");
 }
 
 #[test]
@@ -359,5 +367,5 @@ fn acknowledgements_without_deliveries_count_as_messages() {
     };
     let (passed, over) = (0..10_000).find_map(|count| Some((count, acknowledge()?))).unwrap();
     assert_eq!(passed, FREE_ACKS_MIN + 500 * FREE_ACKS_PER_DELIVERY + 9, "one token is left to other classes");
-    assert!(matches!(over, Over::Wait(_)));
+    assert!(matches!(over, OverLimit::Wait(_)));
 }

@@ -3,7 +3,7 @@
 use glocal_core::access::bundle::Section;
 use glocal_core::access::naming::NamingMode;
 use glocal_core::delivery::replies::Address;
-use glocal_core::quota::memory::MemoryBounds;
+use glocal_core::quota::memory::MemoryLimits;
 
 use super::*;
 use crate::fixtures::grant;
@@ -150,7 +150,7 @@ fn open_calls_have_a_limit_and_take_the_callers_memory_until_they_end() {
     while cast.line.nodes[A].driver.sweep(cast.line.now) {}
     assert!(cast.reserved(A, "private") < before[1] + (64 << 10));
 
-    cast.line.nodes[A].shared.tenants().memory().set(MemoryBounds::of_node(8 << 20));
+    cast.line.nodes[A].shared.tenants().memory().set(MemoryLimits::of_node(8 << 20));
     let refusal = (0..SESSION_CALLS_MAX).find_map(|_| cast.request("svc.none", INBOX));
     assert_eq!(refusal.as_deref(), Some("memory"));
     cast.line.nodes[A].client("private", "newcomer");

@@ -42,7 +42,7 @@ impl Line {
         for _ in 0..=millis / 500 {
             self.now = self.now.plus_millis(500);
             for node in &mut self.nodes {
-                node.driver.follow(self.now);
+                node.driver.fast_tick(self.now);
                 node.driver.commit(self.now);
             }
             self.carry();
@@ -184,7 +184,7 @@ fn a_delivery_that_is_lost_with_its_workers_broker_is_no_lost_publish() {
     let (_worker, address) = line.puller(A);
     line.deliver(&mut port, &address, b"job");
     line.cut = true;
-    incarnations(&line.nodes[B].shared, line.nodes[A].shared.own, 8);
+    set_incarnation(&line.nodes[B].shared, line.nodes[A].shared.own, 8);
     line.pass(RELIABLE_TICK_MS);
     assert_eq!([DropReason::TargetGone, DropReason::Gone].map(|reason| line.drops(B, Class::Bulk, reason)), [0, 1]);
 }
@@ -216,7 +216,7 @@ fn no_responders_means_that_nothing_was_stored() {
 
     alice.feed(&mut line.nodes[A], &publish(None, None, "z", "_INBOX.a", b"")).unwrap();
     line.cut = true;
-    incarnations(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
+    set_incarnation(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
     line.pass(RELIABLE_TICK_MS);
     assert_eq!(line.drops(A, Class::Bulk, DropReason::TargetGone), 1);
     assert!(!has_no_responders(&mut alice), "the home may have stored it before its restart");

@@ -13,7 +13,7 @@ use crate::fixtures::{filter, label, node};
 use crate::inquiry::reach::Edges;
 use crate::inquiry::trace::{Probe, Step, Tracer};
 use crate::inquiry::usage::Query;
-use crate::inquiry::{Asker, Question};
+use crate::inquiry::{InquiryRequester, Question};
 use crate::limits::{INQUIRIES_WAITING_MAX, TRACE_WAITED_MS};
 use crate::session::home_port::{Port, Response};
 use crate::shared::inquiries::Inquiry;
@@ -52,7 +52,7 @@ impl Line {
     pub(super) fn trace(&self, at: usize, agent: &str, subject: &str) -> Step {
         let node = &self.nodes[at];
         let tenant = node.tenant("tenantA");
-        let asker = Asker::of(&tenant, &principal("tenantA", agent, Role::Tenant), Role::Tenant).unwrap();
+        let asker = InquiryRequester::of(&tenant, &principal("tenantA", agent, Role::Tenant), Role::Tenant).unwrap();
         let edges = Edges { head: &head(), up: &BTreeSet::new() };
         let targets = (at != A).then(|| vec![NODES[B].to_owned()]);
         let probe = Probe { subject: subject.to_owned(), targets, ..Probe::default() };
@@ -113,7 +113,7 @@ fn only_superusers_ask_about_another_tenant_and_a_reply_is_no_inquiry() {
     assert_eq!(line.inquiries(B).len(), 1);
 
     let tenant = line.nodes[B].tenant("tenantA");
-    assert!(Asker::of(&tenant, &principal("tenantB", "bob", Role::Tenant), Role::Tenant).is_none());
+    assert!(InquiryRequester::of(&tenant, &principal("tenantB", "bob", Role::Tenant), Role::Tenant).is_none());
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn an_inquiry_that_is_lost_with_its_broker_is_no_lost_message() {
     line.cut = true;
     line.inquire(&mut alice, ASK_B, "_INBOX.a");
     line.cut = false;
-    incarnations(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
+    set_incarnation(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
     line.pass(RELIABLE_TICK_MS);
     assert_eq!([DropReason::TargetGone, DropReason::Gone].map(|reason| line.drops(A, Class::Ctrl, reason)), [0, 1]);
 }
@@ -155,7 +155,7 @@ fn an_agent_may_only_trace_its_own_messages() {
         Question::Disconnect { session: 1, run: None },
     ];
     let allowed = |agent| {
-        let asker = Asker::of(&tenant, &principal("tenantA", agent, Role::Tenant), Role::Tenant).unwrap();
+        let asker = InquiryRequester::of(&tenant, &principal("tenantA", agent, Role::Tenant), Role::Tenant).unwrap();
         questions.each_ref().map(|question| asker.may_ask(question))
     };
     assert_eq!(allowed("alice"), [true, false, false, false, false]);

@@ -76,7 +76,7 @@ fn a_broker_without_publishers_follows_the_home_alone() {
     line.say(G, &mut other, subscribe(1, "other"));
     let mut alice = line.listener(A);
     let tenant = line.nodes[A].tenant("tenantA");
-    let filters = |line: &Line| line.nodes[A].driver.control().interest().remote_filters(tenant.key());
+    let filters = |line: &Line| line.nodes[A].driver.control().interest().remote_filter_count(tenant.key());
     assert_eq!((filters(&line), tenant.table().in_sync()), (1, false));
 
     let mut publisher = line.client(A, "publisher");

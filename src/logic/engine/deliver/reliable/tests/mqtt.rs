@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use glocal_core::limits::{LINK_COST_MICROS, MISSED_MS_MAX};
 use glocal_core::mqtt::stored::Enqueued;
-use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread};
+use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, UnreadRange};
 
 use super::*;
 use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_POLL_MS};
@@ -45,7 +45,7 @@ impl Line {
     }
 
     fn confirm_queued(&self, at: usize, request: &Request) {
-        self.nodes[at].shared.tell_publisher(request.reply.as_ref().unwrap(), Enqueued::default());
+        self.nodes[at].shared.notify_publisher(request.reply.as_ref().unwrap(), Enqueued::default());
     }
 
     fn answer(&mut self, at: usize, port: &mut Port, request: Request, payload: impl Into<Bytes>) {
@@ -151,7 +151,7 @@ fn stored_publishes_for_a_broker_that_is_cut_off_leave_most_memory_to_other_brok
     line.say(B, &mut far, subscribe(1, "s.>"));
     let mut publishers: Vec<_> = (0..80).map(|_| line.publisher("camera")).collect();
     let memory_bytes = 8 << 20;
-    let bounds = glocal_core::quota::memory::MemoryBounds { node_bytes: 1 << 30, tenant_bytes: memory_bytes };
+    let bounds = glocal_core::quota::memory::MemoryLimits { node_bytes: 1 << 30, tenant_bytes: memory_bytes };
     line.nodes[A].shared.reliable.memory.set(bounds);
     line.cut_region_a();
 
@@ -222,10 +222,10 @@ fn retained_messages_go_only_to_the_home_and_never_follow_a_newer_one() {
     writer.publish(&mut line.nodes[A], "!a/b=new", 0, 0);
     line.carry();
     let mut first = line.requests_at(B).into_iter().next();
-    let rest = Unread { first: 3, last: 3 };
+    let rest = UnreadRange { first: 3, last: 3 };
     for (asked, names, unread, wanted) in [
-        (Unread::ALL, &["a", "a.b"][..], rest, &["a/b=new", "!a=old q1 #1"][..]),
-        (rest, &["a.c"], Unread { first: 4, last: 3 }, &["!a/c=old q1 #2"]),
+        (UnreadRange::ALL, &["a", "a.b"][..], rest, &["a/b=new", "!a=old q1 #1"][..]),
+        (rest, &["a.c"], UnreadRange { first: 4, last: 3 }, &["!a/c=old q1 #2"]),
     ] {
         let request = first.take().unwrap_or_else(|| line.request_at(B));
         assert_eq!(&*request.subject, PAGE_REQUEST);

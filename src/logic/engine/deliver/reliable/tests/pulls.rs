@@ -164,7 +164,7 @@ fn a_pull_and_its_deliveries_wait_for_a_slow_path_but_not_for_a_dead_home() {
     }
     assert!(port.is_waiting());
     assert_eq!(line.drops(B, Class::Bulk, DropReason::Congested), 0);
-    let later = line.now.plus_millis(crate::shared::transit::INBOUND_MS + 1000);
+    let later = line.now.plus_millis(crate::shared::transit::INBOUND_LIFETIME_MS + 1000);
     assert!(line.nats_text(&mut alice, later).contains("408"));
 }
 

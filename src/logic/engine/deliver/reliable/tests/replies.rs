@@ -22,7 +22,7 @@ impl Line {
     }
 
     fn remote_filters(&self, at: usize) -> usize {
-        self.nodes[at].driver.control().interest().remote_filters(self.nodes[at].tenant("tenantA").key())
+        self.nodes[at].driver.control().interest().remote_filter_count(self.nodes[at].tenant("tenantA").key())
     }
 }
 
@@ -82,7 +82,7 @@ fn an_inbox_that_gets_only_the_answers_of_stores_is_not_announced() {
     let _replier = line.replier(A);
     let mut caller = line.client(B, "caller");
     line.say(B, &mut caller, inbox(1, "_INBOX.fedcba9876543210.*"));
-    assert_eq!((line.nodes[B].driver.control().subscriptions(), line.remote_filters(A)), (1, 0));
+    assert_eq!((line.nodes[B].driver.control().subscription_count(), line.remote_filters(A)), (1, 0));
     line.say(B, &mut caller, inbox(2, "_INBOX.0123456789abcdef.*"));
     assert_eq!(line.remote_filters(A), 1);
 }

@@ -131,7 +131,7 @@ fn a_request_whose_acknowledgement_is_lost_never_gets_no_responders() {
             assert_eq!(messages(&near.read()), ["x.y=ask"]);
 
             line.cut = true;
-            incarnations(&line.nodes[A].shared, line.nodes[G].shared.own, 8);
+            set_incarnation(&line.nodes[A].shared, line.nodes[G].shared.own, 8);
             line.pass(RELIABLE_TICK_MS);
             let got = alice.read();
             assert_eq!((acks(&got), unanswered(&got)), (vec![(9, 0)], vec![]), "{class:?} {queue:?}");

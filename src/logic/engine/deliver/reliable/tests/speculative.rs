@@ -22,7 +22,7 @@ impl Line {
     fn stall_for(&mut self, millis: u64) {
         for _ in 0..=millis / 500 {
             self.now = self.now.plus_millis(500);
-            self.nodes[A].driver.follow(self.now);
+            self.nodes[A].driver.fast_tick(self.now);
             self.nodes[A].driver.commit(self.now);
         }
     }

@@ -25,10 +25,10 @@ pub(super) struct Pending {
     /// Receivers that have the message from this attempt or an earlier one. [`Self::result`] adds the stream.
     pub(super) done: ServedReceivers,
     /// Number of the retransmission that has taken this publish over, or 0.
-    pub(super) heir: u64,
+    pub(super) successor: u64,
     /// True if that retransmission inherits the result of this publish. The retransmission of a refused publish is a
     /// separate attempt.
-    pub(super) leaves_result: bool,
+    pub(super) passes_result_on: bool,
     /// True if the publish no longer waits for any store.
     pub(super) is_overdue: bool,
     /// Prefix of the topic, if a refusal can be explained only in the log.
@@ -40,7 +40,7 @@ pub(super) struct Pending {
     pub(super) is_open: bool,
     pub(super) awaits_brokers: bool,
     /// True if the wait for other brokers expires after `MQTT_TIMEOUT_MS_MAX`.
-    pub(super) is_impatient: bool,
+    pub(super) has_broker_timeout: bool,
     pub(super) store: Store,
     pub(super) awaits_queues: bool,
     pub(super) awaits_retaining: bool,
@@ -74,15 +74,15 @@ impl Pending {
             fingerprint: sent.fingerprint,
             is_duplicate: sent.is_duplicate || done.is_any(),
             done,
-            heir: 0,
-            leaves_result: false,
+            successor: 0,
+            passes_result_on: false,
             is_overdue: false,
             topic: clip(logged_topic.as_bytes(), MQTT_LOGGED_TOPIC_BYTES_MAX).into(),
             since: now,
             is_orphan: false,
             is_open,
             awaits_brokers: is_open,
-            is_impatient: false,
+            has_broker_timeout: false,
             store: if is_open { Store::Awaited } else { Store::None },
             awaits_queues: is_open,
             awaits_retaining: false,
@@ -95,11 +95,11 @@ impl Pending {
         self.is_open = false;
         if !copies.is_at_home {
             self.store = Store::None;
-        } else if copies.is_guess && self.store == Store::Awaited {
+        } else if copies.is_speculative && self.store == Store::Awaited {
             self.store = Store::Guessed;
         }
         match copies.queued {
-            Some(receivers) => self.done.takers = receivers,
+            Some(receivers) => self.done.served_by_store = receivers,
             None => self.awaits_queues = false,
         }
     }
@@ -135,8 +135,8 @@ impl Pending {
     }
 
     /// Returns the time at which the waits with the timeout `MQTT_TIMEOUT_MS_MAX` expire, if there are any.
-    pub(super) fn patient_until(&self) -> Option<Time> {
-        let waits = self.store == Store::Guessed || (self.awaits_brokers && self.is_impatient);
+    pub(super) fn short_wait_deadline(&self) -> Option<Time> {
+        let waits = self.store == Store::Guessed || (self.awaits_brokers && self.has_broker_timeout);
         if waits { Some(self.since.plus_millis(MQTT_TIMEOUT_MS_MAX)) } else { None }
     }
 

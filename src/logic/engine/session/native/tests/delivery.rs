@@ -37,7 +37,7 @@ fn composite_and_foreign_names_are_refused_both_ways() {
     }
     let got = a.say(&mut node, subscribe(1, "T.*.>"));
     assert_eq!(denied(&got), [(0, 1, "all-tenants".to_owned())]);
-    assert_eq!(node.driver.control().subscriptions(), 1, "only b's own");
+    assert_eq!(node.driver.control().subscription_count(), 1, "only b's own");
     assert!(b.read().is_empty() && node.counted("tenantB").iter().all(|count| *count == 0));
     let tenant = node.tenant("tenantA");
     assert_eq!(tenant.counters().denials(Access::Write, Deny::CrossTenant), 2);
@@ -246,7 +246,7 @@ fn a_subscription_ends_after_its_maximum() {
         a.publish(&mut node, "x", n.to_string().as_bytes());
     }
     assert_eq!(messages(&b.read()), ["x=0", "x=1"]);
-    assert_eq!(node.driver.control().subscriptions(), 0);
+    assert_eq!(node.driver.control().subscription_count(), 0);
     assert_eq!(node.tenant("tenantA").table().filters(), 0, "nothing is left in the table");
 }
 

@@ -29,7 +29,7 @@ fn every_control() -> Vec<Control> {
 /// Feeds one frame to a session and asserts that the session ends without any effect.
 fn refused(node: &Node, client: &mut Client, bytes: &[u8], what: &str) {
     let mut effects = Effects::default();
-    let state = || (node.counted("tenantA"), node.counted("tenantB"), node.driver.control().subscriptions());
+    let state = || (node.counted("tenantA"), node.counted("tenantB"), node.driver.control().subscription_count());
     let before = state();
     let end = client.session.on_bytes(bytes, NOW, &mut effects);
     assert!(end.is_err(), "{what}: {end:?}");

@@ -1,6 +1,6 @@
 //! Finds the streams about which the home and a site disagree, for `glocal status`.
 
-use glocal_core::limits::{COPY_RUN_MS, METERED_REFUSAL_MS_MAX, METERED_REST_MS};
+use glocal_core::limits::{METERED_REFRESH_MS, METERED_REFUSAL_MS_MAX, REPLICATION_LEASE_MS};
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
@@ -83,13 +83,13 @@ impl CopiesView<'_> {
         }
         let Some(collector) = self.catalog.collector_of(id) else {
             // A new stream has no collector until the home's first request arrives.
-            let is_old = self.clock.ns_at(now) / 1_000_000 > stream.row.created_ns / 1_000_000 + COPY_RUN_MS;
+            let is_old = self.clock.ns_at(now) / 1_000_000 > stream.row.created_ns / 1_000_000 + REPLICATION_LEASE_MS;
             return stream.row.was_copied || is_old;
         };
         match &collector.run {
-            Some(run) => !run.is_of_marked(),
+            Some(run) => !run.is_for_marked_stream(),
             // The home's requests pause on a metered edge, so it counts as gone only after two such pauses.
-            None => now > collector.used_at.plus_millis(2 * METERED_REST_MS),
+            None => now > collector.used_at.plus_millis(2 * METERED_REFRESH_MS),
         }
     }
 }

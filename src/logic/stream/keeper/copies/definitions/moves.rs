@@ -11,9 +11,9 @@
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, SiteName};
-use glocal_core::site::is_of_bucket;
+use glocal_core::site::is_bucket_subject;
 
-use crate::config::{StreamConfig, literal};
+use crate::config::{StreamConfig, parse_literal_subject};
 use crate::keeper::copies::host::Copies;
 use crate::keeper::requests::changes::{Change, ChangeKind, ChangeSet, Purpose};
 use crate::keeper::{Answer, Operation, Progress, StepError, StreamId, Target, done};
@@ -87,7 +87,7 @@ impl Copies<'_> {
 
     /// At a site: applies a definition together with its companions. Definitions that the site would refuse are
     /// skipped, because each is also sent in its own request, whose response gives the reason.
-    pub(super) fn take_together(
+    pub(super) fn apply_with_companions(
         &mut self,
         name: &str,
         definition: &Definition,
@@ -106,7 +106,7 @@ impl Copies<'_> {
         }
         let made: Vec<_> = done!(self.continue_changes()?).made_streams().map(str::to_owned).collect();
         for (name, definition) in all.iter().filter(|(name, _)| made.iter().any(|other| other == name)) {
-            self.note_taken(name, definition.changed_ns)?;
+            self.note_applied(name, definition.changed_ns)?;
         }
         Ok(Progress::Done(()))
     }
@@ -125,10 +125,10 @@ impl Copies<'_> {
     /// At a site: refuses a publish whose subject has moved to a stream of the home while the message was in flight.
     /// Otherwise an MQTT client would get an acknowledgement for a message that no store has.
     pub(in crate::keeper) fn check_not_moved(&mut self, subject: &str) -> Result<(), ApiError> {
-        if self.site().is_none() || is_of_bucket(subject) {
+        if self.site().is_none() || is_bucket_subject(subject) {
             return Ok(());
         }
-        let Some(name) = literal(subject) else { return Ok(()) };
+        let Some(name) = parse_literal_subject(subject) else { return Ok(()) };
         let of_home = self.subjects_of_home();
         self.visit(of_home.len());
         if of_home.iter().any(|filter| filter.matches(name)) {
@@ -138,7 +138,7 @@ impl Copies<'_> {
     }
 
     /// At a site: stores the time of the definition that was applied to a stream.
-    pub(super) fn note_taken(&mut self, name: &str, changed_ns: u64) -> Result<(), ApiError> {
+    pub(super) fn note_applied(&mut self, name: &str, changed_ns: u64) -> Result<(), ApiError> {
         let id = self.catalog().stream_id(name)?;
         if changed_ns > self.defined(id).map_or(0, |defined| defined.changed_ns) {
             self.catalog_mut().stream_mut(id)?.row.defined =

@@ -19,7 +19,7 @@ use crate::keeper::requests::answers::merged;
 use crate::keeper::{Answer, Owner, Permissions, Progress, StreamId, Target};
 use crate::key::Kind;
 use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN};
-use crate::protocol::{Definition, Verdict, refusal};
+use crate::protocol::{Definition, Verdict, parse_refusal};
 use crate::rows::Defined;
 
 /// State of a definition at one site.
@@ -94,7 +94,7 @@ impl Copies<'_> {
         // Clients send their stream configurations again at every start. A short-lived client must not become the
         // author of a working definition.
         if is_unchanged && !is_new_definition && !has_faults && !author_lost_permission {
-            definitions.stated.insert(id);
+            definitions.set_by_client.insert(id);
             return Ok(());
         }
 
@@ -108,7 +108,7 @@ impl Copies<'_> {
         self.note_move(id, old)?;
         // Sending an unchanged configuration again is how a client retries a failed definition.
         if is_new_definition || is_unchanged {
-            self.definitions_mut().stated.insert(id);
+            self.definitions_mut().set_by_client.insert(id);
             self.plan_offers(id);
         }
         Ok(())
@@ -137,7 +137,7 @@ impl Copies<'_> {
             _ => None,
         };
         let Some(defined) = defined else {
-            definitions.stated.remove(&id);
+            definitions.set_by_client.remove(&id);
             return;
         };
         let known = defined.confirmed.len();
@@ -256,19 +256,19 @@ impl Copies<'_> {
 
     /// Handles a site's response to the offer with this number. A status from the mesh has no payload, and changes
     /// nothing.
-    pub(in crate::keeper::copies) fn answer_offer(
+    pub(in crate::keeper::copies) fn on_offer_response(
         &mut self,
         id: StreamId,
         site: &SiteName,
         number: u64,
         payload: &[u8],
     ) {
-        let is_stated = self.definitions().stated.contains(&id);
+        let is_stated = self.definitions().set_by_client.contains(&id);
         let Some(offer) = self.offer_mut(id, site) else { return };
         if offer.number != number {
             return;
         }
-        let fault = match (serde_json::from_slice(payload), refusal(payload)) {
+        let fault = match (serde_json::from_slice(payload), parse_refusal(payload)) {
             (Ok(Verdict::Taken), _) => None,
             // A client has set this definition since the start, so it is the latest, whatever the clocks say. The next
             // retransmission carries a time that the site accepts.

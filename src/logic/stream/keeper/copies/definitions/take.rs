@@ -6,7 +6,7 @@ use std::sync::Arc;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use serde_json::{Value, json};
 
-use crate::config::{StreamConfig, literal};
+use crate::config::{StreamConfig, parse_literal_subject};
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::gate::Claim;
 use crate::keeper::requests::patch::patched;
@@ -30,7 +30,7 @@ impl DefinedConfig {
 
 impl Copies<'_> {
     /// Handles a definition of the stream `name`.
-    pub(in crate::keeper::copies) fn serve_definition(
+    pub(in crate::keeper::copies) fn serve_definition_request(
         &mut self,
         name: &str,
         operation: &Operation,
@@ -47,8 +47,8 @@ impl Copies<'_> {
         if definition.is_yielding {
             return Ok(Progress::Done(()));
         }
-        done!(self.take_together(name, &definition, operation)?);
-        let verdict = done!(self.take_definition(name, &definition, operation)?);
+        done!(self.apply_with_companions(name, &definition, operation)?);
+        let verdict = done!(self.apply_definition(name, &definition, operation)?);
         // The site's broker must know the new subjects before the home reports the site as current.
         let answer = operation
             .reply
@@ -58,7 +58,7 @@ impl Copies<'_> {
         Ok(Progress::Done(()))
     }
 
-    fn take_definition(
+    fn apply_definition(
         &mut self,
         name: &str,
         definition: &Definition,
@@ -80,7 +80,7 @@ impl Copies<'_> {
             let request = wanted.request(permissions, operation);
             done!(if exists { self.update_stream(name, &request)? } else { self.create_stream(name, &request)? });
         }
-        self.note_taken(name, definition.changed_ns)?;
+        self.note_applied(name, definition.changed_ns)?;
         Ok(Progress::Done(Verdict::Taken))
     }
 
@@ -122,10 +122,10 @@ impl Copies<'_> {
         author: &str,
         operation: &Operation,
     ) -> Result<Arc<dyn Permissions>, ApiError> {
-        let creation = self.sites().own_form(format!("$JS.API.STREAM.CREATE.{name}"));
-        let update = self.sites().own_form(format!("$JS.API.STREAM.UPDATE.{name}"));
+        let creation = self.sites().to_own_form(format!("$JS.API.STREAM.CREATE.{name}"));
+        let update = self.sites().to_own_form(format!("$JS.API.STREAM.UPDATE.{name}"));
         if let Some(permissions) = operation.permissions.of_agent(author) {
-            let mut requests = [&update, &creation].into_iter().filter_map(|request| literal(request));
+            let mut requests = [&update, &creation].into_iter().filter_map(|request| parse_literal_subject(request));
             if requests.any(|request| permissions.may_write(request)) {
                 return Ok(permissions);
             }

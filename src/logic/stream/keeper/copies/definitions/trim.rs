@@ -43,7 +43,7 @@ impl Copies<'_> {
     }
 
     /// Deletes the oldest message that the home has confirmed.
-    pub(super) fn trim_copied(&mut self) -> Result<Progress<Option<Time>>, StepError> {
+    pub(super) fn trim_collected(&mut self) -> Result<Progress<Option<Time>>, StepError> {
         /// Cost of checking one marked log, in visited items.
         const LOG_VISITS: usize = 4;
         self.visit(LOG_VISITS * self.catalog().marked.len());

@@ -30,11 +30,11 @@ impl Consumer {
     }
 
     /// Returns true for the consumer of a source, and false for the consumer of a mirror or a client.
-    pub(super) fn is_of_source(&self) -> bool {
+    pub(super) fn belongs_to_source(&self) -> bool {
         self.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Source)
     }
 
-    pub(super) fn is_of_bucket_mirror(&self) -> bool {
+    pub(super) fn belongs_to_bucket_mirror(&self) -> bool {
         self.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Bucket)
     }
 
@@ -56,7 +56,7 @@ impl Consumer {
             return false;
         }
         if seq > self.position.looked {
-            if is_schedule && self.is_of_source() {
+            if is_schedule && self.belongs_to_source() {
                 self.forget_schedule(seq, cache);
             } else {
                 self.position_mut(cache).delivery += 1;
@@ -104,14 +104,14 @@ impl Consumer {
     }
 
     /// Moves the position of a source over the next pending message, which is a schedule.
-    fn pass_schedule(&mut self, seq: u64, cache: &mut Cache) {
-        self.pass(seq, 1, cache);
+    fn skip_schedule(&mut self, seq: u64, cache: &mut Cache) {
+        self.advance(seq, 1, cache);
         self.position.delivery = cache.lowered(self.position.delivery, 1);
         self.forget_schedule(seq, cache);
     }
 
     /// Moves the position to a later sequence, over `count` pending messages.
-    fn pass(&mut self, seq: u64, count: u64, cache: &mut Cache) {
+    fn advance(&mut self, seq: u64, count: u64, cache: &mut Cache) {
         if seq <= self.position.looked {
             return;
         }
@@ -155,7 +155,7 @@ impl Copies<'_> {
     /// Returns true for the consumer of a source whose origin may have schedules.
     pub(super) fn may_skip_schedules(&self, id: ConsumerId) -> Result<bool, ApiError> {
         Ok(self.catalog().stream(id.stream)?.row.config.allow_msg_schedules
-            && self.catalog().consumer(id)?.is_of_source())
+            && self.catalog().consumer(id)?.belongs_to_source())
     }
 
     /// Moves the consumer of a copy forwards to the confirmed sequence. A stream that deletes such messages takes a
@@ -169,7 +169,7 @@ impl Copies<'_> {
         }
         let before = self.cache().deadline;
         let cost_before = self.cache().cost;
-        let progress = self.pass_confirmed(id, confirmed)?;
+        let progress = self.advance_over_confirmed(id, confirmed)?;
         // `reports_finished` visits each consumer of the stream, so it is skipped if a commit is required anyway.
         if before < Deadline::BeforeAnswers && !self.reports_finished(id.stream)? {
             let cost = self.cache().cost - cost_before;
@@ -182,12 +182,12 @@ impl Copies<'_> {
     /// reported deletion.
     fn reports_finished(&self, stream: StreamId) -> Result<bool, ApiError> {
         let deletes = self.catalog().stream(stream)?.row.config.retention != Retention::Limits;
-        Ok(deletes && self.catalog().consumers_of(stream).any(Consumer::is_of_bucket_mirror))
+        Ok(deletes && self.catalog().consumers_of(stream).any(Consumer::belongs_to_bucket_mirror))
     }
 
     /// Performs one step of [`Self::follow_confirmation`]. It counts messages in bulk, up to the first one that needs
     /// its own step.
-    fn pass_confirmed(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
+    fn advance_over_confirmed(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
         self.note_confirmed(id.stream);
         let stream = self.catalog().stream(id.stream)?;
         let deletes = stream.row.config.retention != Retention::Limits;
@@ -197,7 +197,7 @@ impl Copies<'_> {
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
         if consumer.position.pending == 0 {
-            consumer.pass(confirmed, 0, cache);
+            consumer.advance(confirmed, 0, cache);
             return Ok(Progress::Done(()));
         }
 
@@ -215,7 +215,7 @@ impl Copies<'_> {
             true
         })?;
         if next > last || progress == Progress::More {
-            consumer.pass(if next > last { confirmed } else { next - 1 }, count, cache);
+            consumer.advance(if next > last { confirmed } else { next - 1 }, count, cache);
             return Ok(Progress::More);
         }
 
@@ -226,11 +226,11 @@ impl Copies<'_> {
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
         // The walk has counted the messages before this one.
-        consumer.pass(next - 1, count, cache);
+        consumer.advance(next - 1, count, cache);
         if is_schedule && skips_schedules {
-            consumer.pass_schedule(next, cache);
+            consumer.skip_schedule(next, cache);
         } else {
-            consumer.pass(next, 1, cache);
+            consumer.advance(next, 1, cache);
         }
         if is_deleted {
             self.remove(id.stream, next)?;

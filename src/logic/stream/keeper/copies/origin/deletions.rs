@@ -32,7 +32,7 @@ const COPY_DELETION_PAUSE_US: u64 = 10;
 impl Deletions {
     /// Returns true if the stored ranges cover all deletions that a mirror at this position lacks, and no deletion that
     /// the mirror has seen was undone.
-    pub(super) fn knows(&self, position: &Position) -> bool {
+    pub(super) fn can_continue_from(&self, position: &Position) -> bool {
         let Position { report, erased, .. } = position;
         let covers = |own: &Erased| own.since_ns == erased.since_ns && own.count >= erased.count;
         let is_open = !self.reported.is_empty() && report.id == self.report;
@@ -42,7 +42,7 @@ impl Deletions {
 
     /// Counts a deletion. Each start has its own count, identified by `since_ns`, the time at which the rows were
     /// loaded.
-    fn count(&mut self, since_ns: u64) {
+    fn count_deletion(&mut self, since_ns: u64) {
         if let Some(last) = self.erased.last_mut()
             && last.since_ns == since_ns
         {
@@ -58,7 +58,7 @@ impl Deletions {
     }
 
     /// Adds a range. If there are then too many ranges, the two nearest are merged.
-    fn note(&mut self, range: RangeInclusive<u64>) {
+    fn add_range(&mut self, range: RangeInclusive<u64>) {
         let (mut from, mut to) = range.into_inner();
         self.noted.retain(|&(other_from, other_to)| {
             let touches = other_from <= to.saturating_add(1) && from <= other_to.saturating_add(1);
@@ -74,7 +74,7 @@ impl Deletions {
         }
         let pairs = self.noted.iter().zip(self.noted.iter().skip(1));
         if let Some((&(from, _), &(_, to))) = pairs.min_by_key(|((_, end), (next, _))| next.saturating_sub(*end)) {
-            self.note(from..=to);
+            self.add_range(from..=to);
         }
     }
 }
@@ -87,15 +87,15 @@ impl Consumer {
             return false;
         }
         cache.visit(row.deletions.noted.len());
-        row.deletions.note(range);
-        row.deletions.count(self.loaded_ns);
+        row.deletions.add_range(range);
+        row.deletions.count_deletion(self.loaded_ns);
         self.touch(Kind::Consumer, 0, cache);
         true
     }
 
     /// Returns the latest count of deletions for a position, and marks it as sent. That mark is committed before the
     /// batch is sent.
-    pub(super) fn serve_erased(&mut self, cache: &mut Cache) -> Erased {
+    pub(super) fn take_deletion_count(&mut self, cache: &mut Cache) -> Erased {
         let Some(deletions) = self.row.copy.as_mut().map(|row| &mut row.deletions) else { return Erased::default() };
         let Some(&erased) = deletions.erased.last() else { return Erased::default() };
         if !std::mem::replace(&mut deletions.is_served, true) {
@@ -128,15 +128,15 @@ impl Copies<'_> {
             if deletions.noted.is_empty() {
                 return Ok(Progress::Done(None));
             }
-            if self.now() < reporting.rests_until {
-                return Ok(Progress::Done(Some(reporting.rests_until)));
+            if self.now() < reporting.paused_until {
+                return Ok(Progress::Done(Some(reporting.paused_until)));
             }
             self.open_report(id)?;
             return Ok(Progress::More);
         }
         // This run has not begun the open report yet.
         if reporting.id != deletions.report {
-            reporting = Reporting { id: deletions.report, next: Some(0), passed: 0, ..reporting };
+            reporting = Reporting { id: deletions.report, next: Some(0), scanned: 0, ..reporting };
         }
         let Some(next) = reporting.next else { return Ok(Progress::Done(None)) };
 
@@ -146,13 +146,13 @@ impl Copies<'_> {
             let entries = self.entries(id.stream, from.max(next))?;
             let scanned = entries.len();
             reporting.next = Some(find_gaps(entries, from.max(next)..=to, &mut gaps));
-            reporting.passed += scanned as u64;
+            reporting.scanned += scanned as u64;
             self.visit(scanned);
         } else {
             // Widened ranges can make every report scan the whole stream, so the pause is proportional to the work.
-            reporting.rests_until = self.now().plus_micros(reporting.passed * COPY_DELETION_PAUSE_US);
+            reporting.paused_until = self.now().plus_micros(reporting.scanned * COPY_DELETION_PAUSE_US);
         }
-        let run = self.served_run(id)?;
+        let run = self.run_mut(id)?;
         run.reporting = reporting;
         run.draft.deleted.extend(gaps);
         run.draft.ends_report = reporting.next.is_none();

@@ -30,7 +30,7 @@ pub(super) struct Continuation {
     /// True if the copy has no message of this history, so that its configured start applies.
     pub(super) is_new: bool,
     /// True if the copy has specified its first sequence. Each later sequence that was deleted then counts as missed.
-    pub(super) is_named: bool,
+    pub(super) has_start_sequence: bool,
     /// Latest common life, with its end at the origin.
     pub(super) life: Option<HistoryEpoch>,
 }
@@ -45,9 +45,9 @@ impl Copies<'_> {
     ) -> Result<Continuation, ApiError> {
         let new = Continuation { is_new: true, ..Continuation::default() };
         let Some(position) = &request.position else {
-            return Ok(Continuation { is_named: matches!(request.start, Start::Sequence(_)), ..new });
+            return Ok(Continuation { has_start_sequence: matches!(request.start, Start::Sequence(_)), ..new });
         };
-        if position.stream != self.stream_mark(stream)? {
+        if position.stream != self.stream_identity(stream)? {
             return Ok(Continuation { restart: Some(Restart::Replaced), ..new });
         }
 
@@ -64,13 +64,14 @@ impl Copies<'_> {
             return Ok(Continuation { after: common, restart, life: Some(life), ..Continuation::default() });
         }
         // If the origin cannot list the deletions that the mirror lacks, the mirror must start again.
-        let lacks_deletions = request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.knows(position));
+        let lacks_deletions =
+            request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.can_continue_from(position));
         let restart = if lacks_deletions { Some(Restart::Deletions) } else { None };
         Ok(Continuation { after: position.through, restart, life: Some(life), ..Continuation::default() })
     }
 
     /// Returns a number that distinguishes a stream from earlier streams with the same name.
-    pub(super) fn stream_mark(&self, stream: StreamId) -> Result<u64, ApiError> {
+    pub(super) fn stream_identity(&self, stream: StreamId) -> Result<u64, ApiError> {
         // No life begins at this sequence, so the number differs from the ids of all lives.
         self.life_id(stream, Resumption { seq: u64::MAX, ns: 0 })
     }
@@ -103,7 +104,7 @@ impl Copies<'_> {
 
     /// Records at the consumer that a batch includes the current life. This record is committed before the batch is
     /// sent.
-    pub(super) fn serve_life(&mut self, id: ConsumerId, life: u64) -> Result<(), ApiError> {
+    pub(super) fn record_sent_life(&mut self, id: ConsumerId, life: u64) -> Result<(), ApiError> {
         let Some(row) = &mut self.catalog_mut().consumer_mut(id)?.row.copy else { return Ok(()) };
         if row.served != life {
             row.served = life;

@@ -13,9 +13,9 @@ use crate::keeper::reading::walk::Walk;
 use crate::keeper::{ConsumerId, Progress, StepError, StreamId, done};
 use crate::protocol::{CopyBatch, Mode, OriginState, Position, Report, Request};
 
-/// Two upper bounds for [`OriginState::kept`].
+/// Two upper bounds for [`OriginState::kept_messages_max`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Kept {
+pub(super) struct KeptBounds {
     /// Number of sequences between the position and the end of the latest common life.
     sequences: u64,
     /// Number of matching messages after the position, without those of later lives before `next`.
@@ -29,7 +29,7 @@ impl Copies<'_> {
     /// Returns the origin's state for any batch of a run, or `None` if the copy does not support it.
     pub(super) fn origin_state(&self, stream: StreamId, number: u64) -> Result<Option<OriginState>, ApiError> {
         let clock_ns = self.catalog().stream(stream)?.aging_ns(self.clock());
-        if number & Request::TAKES_OUTLOOK == 0 {
+        if number & Request::TAKES_ORIGIN_STATE == 0 {
             return Ok(None);
         }
         Ok(Some(OriginState { clock_ns, ..OriginState::default() }))
@@ -42,21 +42,22 @@ impl Copies<'_> {
         before: Option<&Position>,
         batch: &mut CopyBatch,
     ) -> Result<(), ApiError> {
-        let run = self.served_run(id)?;
+        let run = self.run_mut(id)?;
         let kept = run.kept.take();
         let gaps = run.cursor.as_mut().map_or(0, |cursor| std::mem::take(&mut cursor.gaps));
         let Some(mut origin_state) = self.origin_state(id.stream, batch.number)? else { return Ok(()) };
-        origin_state.gaps = gaps;
-        origin_state.kept = kept.map(|kept| kept.sequences.min(kept.messages));
+        origin_state.uncertain_deletions = gaps;
+        origin_state.kept_messages_max = kept.map(|kept| kept.sequences.min(kept.messages));
         let consumer = self.catalog().consumer(id)?;
         let Some(row) = &consumer.row.copy else { return Ok(()) };
         let deletions = &row.deletions;
         let is_reported = batch.position.report == Report { id: deletions.report, is_partial: false };
         // The mirror still lacks some deletions.
         if !deletions.noted.is_empty() || !(deletions.reported.is_empty() || is_reported) {
-            origin_state.holds = Some(if consumer.filters.is_empty() { self.state(id.stream)?.messages } else { 0 });
+            origin_state.mirror_messages_max =
+                Some(if consumer.filters.is_empty() { self.state(id.stream)?.messages } else { 0 });
         }
-        if row.mode != Mode::Bucket && !before.is_some_and(|before| before.has_lives_of(&batch.position)) {
+        if row.mode != Mode::Bucket && !before.is_some_and(|before| before.has_same_lives(&batch.position)) {
             origin_state.lives = self.all_lives(id.stream)?;
         }
         batch.origin_state = Some(origin_state);
@@ -65,7 +66,11 @@ impl Copies<'_> {
 
     /// Begins to compute `OriginState::kept`, once the consumer is at the beginning of its run. Returns `None` if the
     /// copy does not need it.
-    pub(super) fn first_kept(&self, id: ConsumerId, from: Continuation) -> Result<Option<Kept>, ApiError> {
+    pub(super) fn initial_kept_bounds(
+        &self,
+        id: ConsumerId,
+        from: Continuation,
+    ) -> Result<Option<KeptBounds>, ApiError> {
         let consumer = self.catalog().consumer(id)?;
         let position = consumer.run.as_ref().and_then(|run| run.position.as_ref());
         let (Some(position), Some(row), Some(life)) = (position, &consumer.row.copy, from.life) else {
@@ -76,7 +81,7 @@ impl Copies<'_> {
         }
         // A recount reports the loss of awaited messages itself, so they must not count a second time.
         let (awaited, last_announced) = match consumer.awaited(from) {
-            Some(awaited) if !consumer.has_count(from) => awaited,
+            Some(awaited) if !consumer.continues_count(from) => awaited,
             _ => (0, from.after),
         };
         let sequences = awaited + life.end.saturating_sub(last_announced);
@@ -84,11 +89,11 @@ impl Copies<'_> {
         // count.
         if row.count_id != position.match_count.id || self.may_skip_schedules(id)? {
             // An empty range (`next` above `last`) means that no search follows.
-            return Ok(Some(Kept { sequences, messages: sequences, next: 1, last: 0 }));
+            return Ok(Some(KeptBounds { sequences, messages: sequences, next: 1, last: 0 }));
         }
         let messages = consumer.matched().saturating_sub(position.match_count.messages);
         let last = if sequences == 0 { 0 } else { self.state(id.stream)?.last };
-        Ok(Some(Kept { sequences, messages, next: life.end.saturating_add(1), last }))
+        Ok(Some(KeptBounds { sequences, messages, next: life.end.saturating_add(1), last }))
     }
 
     /// Subtracts the messages of later lives from the count.
@@ -97,7 +102,7 @@ impl Copies<'_> {
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
         let kept = consumer.run.as_mut().and_then(|run| run.kept.as_mut());
-        let Some(Kept { messages, next, last, .. }) = kept else { return Ok(Progress::Done(())) };
+        let Some(KeptBounds { messages, next, last, .. }) = kept else { return Ok(Progress::Done(())) };
         if *next > *last {
             return Ok(Progress::Done(()));
         }

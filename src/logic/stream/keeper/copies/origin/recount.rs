@@ -34,11 +34,11 @@ pub(super) struct Recount {
 
 impl Consumer {
     /// Returns true if the consumer's count continues the count in the copy's position.
-    pub(super) fn has_count(&self, from: Continuation) -> bool {
+    pub(super) fn continues_count(&self, from: Continuation) -> bool {
         let Some(row) = &self.row.copy else { return false };
         match self.run.as_ref().and_then(|run| run.position.as_ref()) {
             // A copy without a position has missed every deleted message that its consumer has counted.
-            None => !from.is_named && !row.is_count_late,
+            None => !from.has_start_sequence && !row.is_count_late,
             Some(position) => from.restart.is_none() && row.count_id == position.match_count.id,
         }
     }
@@ -64,7 +64,7 @@ impl Consumer {
         let run = self.run.as_ref()?;
         let matched = self.matched().saturating_sub(run.cursor?.schedules);
         if let Some(position) = &run.position
-            && run.from.is_none_or(|from| self.has_count(from))
+            && run.from.is_none_or(|from| self.continues_count(from))
             && let Some(horizon) = position.horizon()
             && horizon.matched == matched
         {
@@ -74,7 +74,7 @@ impl Consumer {
     }
 
     fn needs_horizon(&self) -> bool {
-        !self.filters.is_empty() && !self.is_of_bucket_mirror()
+        !self.filters.is_empty() && !self.belongs_to_bucket_mirror()
     }
 }
 
@@ -84,7 +84,7 @@ impl Copies<'_> {
         let consumer = self.catalog().consumer(id)?;
         let unsent = consumer.position.pending;
         let cursor = Cursor { through: consumer.position.looked, unsent, ..Cursor::default() };
-        if consumer.has_count(from) {
+        if consumer.continues_count(from) {
             let position = consumer.run.as_ref().and_then(|run| run.position.as_ref());
             return Ok(Cursor { accounted: position.map_or(0, |position| position.match_count.messages), ..cursor });
         }
@@ -126,7 +126,7 @@ impl Copies<'_> {
         })?);
 
         cursor.uncounted = awaited.saturating_sub(*kept);
-        if run.number & Request::TAKES_OUTLOOK == 0 {
+        if run.number & Request::TAKES_ORIGIN_STATE == 0 {
             // A copy of release 0.6.0 reports only one figure, which must not understate the loss.
             cursor.uncounted += *gaps;
         } else {

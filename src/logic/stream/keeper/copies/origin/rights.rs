@@ -6,8 +6,8 @@ use std::sync::Arc;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;
 
-use super::unreadable;
-use crate::config::literal;
+use super::unreadable_request;
+use crate::config::parse_literal_subject;
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reach::check_filters_in;
 use crate::keeper::{Permissions, StreamId};
@@ -31,7 +31,8 @@ pub(super) struct Creator {
 
 impl Creator {
     pub(super) fn of(request: &Request, sender: &Arc<dyn Permissions>) -> Result<Self, ApiError> {
-        let renamed = request.renamed.iter().map(|text| RawFilter::parse(text.as_bytes()).map_err(|_| unreadable()));
+        let renamed =
+            request.renamed.iter().map(|text| RawFilter::parse(text.as_bytes()).map_err(|_| unreadable_request()));
         let renamed = renamed.collect::<Result<_, _>>()?;
         Ok(Self { name: request.creator.clone(), renamed, sender: Arc::clone(sender) })
     }
@@ -78,11 +79,11 @@ impl Copies<'_> {
         check_filters_in(stream, &*permissions, read)
             .map_err(|_| creator.forbidden("read all subjects that it copies"))?;
         // The subject is checked in its site form, so that rules that exclude an agent from this site also apply.
-        let creation = sites.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
+        let creation = sites.to_own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
         // The numbers are arbitrary: they only give the subject the shape of an acknowledgement.
         let acknowledgement = format!("$JS.ACK.{origin}.{name}.1.1.1.1.0");
         for (action, subject) in [("create a consumer", creation), ("acknowledge messages", acknowledgement)] {
-            if !literal(&subject).is_some_and(|subject| permissions.may_write(subject)) {
+            if !parse_literal_subject(&subject).is_some_and(|subject| permissions.may_write(subject)) {
                 return Err(creator.forbidden(&format!("{action} of the stream '{origin}'")));
             }
         }
@@ -94,9 +95,9 @@ impl Copies<'_> {
 
     /// Returns the current permissions of a mirror's client, if it could purge the stream `origin` itself.
     pub(super) fn purger_permissions(&self, origin: &str, client: &Creator) -> Result<Arc<dyn Permissions>, ApiError> {
-        let purge = self.sites().own_form(format!("$JS.API.STREAM.PURGE.{origin}"));
+        let purge = self.sites().to_own_form(format!("$JS.API.STREAM.PURGE.{origin}"));
         if let Some(permissions) = client.sender.of_agent(&client.name)
-            && let Some(subject) = literal(&purge)
+            && let Some(subject) = parse_literal_subject(&purge)
             && permissions.may_write(subject)
         {
             return Ok(permissions);

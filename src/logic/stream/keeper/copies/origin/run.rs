@@ -11,12 +11,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::limits::{
-    COPY_RUN_MS, COPY_WINDOW_BYTES_MAX, METERED_LEASE_MS, METERED_LINGER_MS, METERED_REST_MS, RELIABLE_WINDOW_BYTES_MAX,
+    METERED_LEASE_MS, METERED_LINGER_MS, METERED_REFRESH_MS, RELIABLE_WINDOW_BYTES_MAX, REPLICATION_LEASE_MS,
+    REPLICATION_WINDOW_BYTES_MAX,
 };
 use glocal_core::time::Time;
 
 use super::history::Continuation;
-use super::origin_state::Kept;
+use super::origin_state::KeptBounds;
 use super::recount::Recount;
 use super::rights::Creator;
 use crate::clock::earliest;
@@ -51,18 +52,18 @@ pub(in crate::keeper) struct Run {
     pub(super) cursor: Option<Cursor>,
     /// Count of the awaited messages that the origin still has. The first batch reports it, so that the copy can
     /// compute how many a restore has lost.
-    pub(super) kept: Option<Kept>,
+    pub(super) kept: Option<KeptBounds>,
     pub(super) draft: Draft,
     pub(super) window: Window,
     pub(super) packer: Packer,
     /// Deadline for the next batch, which is then sent even if it is empty. It is `None` if no batch is required.
-    pub(super) answers_at: Option<Time>,
+    pub(super) batch_due_at: Option<Time>,
     /// Earliest time for a batch that is not full.
     pub(super) lingers_until: Time,
     pub(super) ends_at: Time,
     pub(super) reporting: Reporting,
     /// True while deletions are sent before messages, because the mirror is full.
-    pub(super) makes_room: bool,
+    pub(super) sends_deletions_first: bool,
 }
 
 /// Progress of a run through the origin's messages.
@@ -105,9 +106,9 @@ pub(super) struct Reporting {
     /// First sequence that is not reported. It is `None` when the report is complete.
     pub(super) next: Option<u64>,
     /// Number of messages that the report has scanned.
-    pub(super) passed: u64,
+    pub(super) scanned: u64,
     /// Earliest time for the next report.
-    pub(super) rests_until: Time,
+    pub(super) paused_until: Time,
 }
 
 /// Congestion window over the unconfirmed batches.
@@ -115,17 +116,17 @@ pub(super) struct Reporting {
 pub(super) struct Window {
     /// Mark of the confirmed position.
     confirmed: u64,
-    under_way: VecDeque<Sent>,
+    in_flight: VecDeque<Sent>,
     used_bytes: usize,
     size_bytes: usize,
     /// Window limit that the copy has requested.
-    asked_bytes: usize,
+    requested_bytes: usize,
     /// Shortest time in which a batch was confirmed, in microseconds.
-    least_rtt_micros: u64,
+    rtt_micros_min: u64,
     /// Encoded size of the largest batch that was recently confirmed in time, in bytes, and the time at which this
     /// estimate expires.
-    carried_bytes: usize,
-    carried_until: Time,
+    timely_batch_bytes: usize,
+    timely_batch_expiry: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -139,7 +140,7 @@ struct Sent {
 }
 
 impl Run {
-    pub(in crate::keeper) const fn is_of_marked(&self) -> bool {
+    pub(in crate::keeper) const fn is_for_marked_stream(&self) -> bool {
         self.number & Request::OF_MARKED != 0
     }
 
@@ -158,17 +159,17 @@ impl Run {
             window: Window::new(request),
             packer: Packer::default(),
             // The first batch is sent at once. It reports the lag, and shows that the origin is reachable.
-            answers_at: Some(now),
+            batch_due_at: Some(now),
             lingers_until: now,
-            ends_at: now.plus_millis(COPY_RUN_MS),
+            ends_at: now.plus_millis(REPLICATION_LEASE_MS),
             reporting: Reporting::default(),
-            makes_room: request.window_bytes == Request::NO_CAPACITY,
+            sends_deletions_first: request.window_bytes == Request::NO_CAPACITY,
         }
     }
 
     /// Handles a further request. Returns false if its position does not belong to this run.
     pub(super) fn renew(&mut self, request: &Request, creator: &Arc<Creator>, now: Time) -> bool {
-        let mark = Position::mark(request.position.as_ref());
+        let mark = Position::checksum(request.position.as_ref());
         // The position of the first request may belong to a lost history, so it confirms nothing here.
         let has_progress = mark != self.window.confirmed;
         if has_progress {
@@ -177,16 +178,16 @@ impl Run {
             }
             self.confirmed = request.position.as_ref().map_or(0, Position::through);
         }
-        self.window.asked_bytes = asked_bytes(request);
+        self.window.requested_bytes = requested_window_bytes(request);
         self.creator = Arc::clone(creator);
         // A copy retransmits its request if a batch is lost.
-        let is_retransmission = !has_progress && self.answers_at.is_some();
-        if self.is_metered() && !is_retransmission && self.window.under_way.is_empty() {
-            self.answers_at = Some(next_multiple(now, METERED_REST_MS));
+        let is_retransmission = !has_progress && self.batch_due_at.is_some();
+        if self.is_metered() && !is_retransmission && self.window.in_flight.is_empty() {
+            self.batch_due_at = Some(next_multiple(now, METERED_REFRESH_MS));
             self.ends_at = now.plus_millis(METERED_LEASE_MS);
         } else {
-            self.answers_at = earliest(self.answers_at, Some(next_multiple(now, COPY_IDLE_MS)));
-            self.ends_at = now.plus_millis(COPY_RUN_MS);
+            self.batch_due_at = earliest(self.batch_due_at, Some(next_multiple(now, COPY_IDLE_MS)));
+            self.ends_at = now.plus_millis(REPLICATION_LEASE_MS);
         }
         true
     }
@@ -196,10 +197,10 @@ impl Run {
         let gathers = self.is_metered() && self.mode == Mode::Source && !was_full;
         let linger_ms = if gathers { METERED_LINGER_MS } else { COPY_LINGER_MS };
         self.lingers_until = now.plus_millis(if has_messages { linger_ms } else { 0 });
-        self.answers_at = None;
-        if self.is_metered() && !self.window.under_way.is_empty() {
+        self.batch_due_at = None;
+        if self.is_metered() && !self.window.in_flight.is_empty() {
             // An idle copy on a metered edge would not notice the loss of this batch. The next one reveals it.
-            self.answers_at = Some(now.plus_millis(2 * COPY_IDLE_MS));
+            self.batch_due_at = Some(now.plus_millis(2 * COPY_IDLE_MS));
         }
     }
 
@@ -208,7 +209,7 @@ impl Run {
     }
 
     /// Returns true if the copy may be idle for so long that it must be notified when its run ends.
-    pub(in crate::keeper) const fn may_rest(&self) -> bool {
+    pub(in crate::keeper) const fn may_idle_long(&self) -> bool {
         self.number & (Request::METERED | Request::CALM) != 0
     }
 
@@ -230,7 +231,7 @@ impl Run {
         let part_bytes = self.window.part_bytes(now).min(quota.payload_bytes as usize);
         let packer = if packs { Some(&mut self.packer) } else { None };
         let parts = batch.encode_with(packer, part_bytes);
-        if let Some(sent) = self.window.under_way.back_mut()
+        if let Some(sent) = self.window.in_flight.back_mut()
             && sent.encoded_bytes == 0
         {
             sent.encoded_bytes = parts.iter().map(Bytes::len).sum();
@@ -248,27 +249,27 @@ pub(super) fn answers(to: &Address, parts: Vec<Bytes>) -> impl Iterator<Item = A
 impl Window {
     fn new(request: &Request) -> Self {
         Self {
-            confirmed: Position::mark(request.position.as_ref()),
-            under_way: VecDeque::new(),
+            confirmed: Position::checksum(request.position.as_ref()),
+            in_flight: VecDeque::new(),
             used_bytes: 0,
             size_bytes: COPY_WINDOW_BYTES_MIN,
-            asked_bytes: asked_bytes(request),
-            least_rtt_micros: u64::MAX,
-            carried_bytes: 0,
-            carried_until: Time::default(),
+            requested_bytes: requested_window_bytes(request),
+            rtt_micros_min: u64::MAX,
+            timely_batch_bytes: 0,
+            timely_batch_expiry: Time::default(),
         }
     }
 
     /// Returns true if another batch may be sent. The last batch may exceed the window, because a message may be larger
     /// than any window.
     pub(super) fn has_capacity(&self) -> bool {
-        self.used_bytes < self.size_bytes.min(self.asked_bytes)
+        self.used_bytes < self.size_bytes.min(self.requested_bytes)
     }
 
     /// Returns the size of a part that arrives within a few seconds. On a fast link, batches need no parts, which would
     /// cost time.
     fn part_bytes(&self, now: Time) -> usize {
-        let carried_bytes = if now < self.carried_until { self.carried_bytes } else { 0 };
+        let carried_bytes = if now < self.timely_batch_expiry { self.timely_batch_bytes } else { 0 };
         (2 * carried_bytes).max(COPY_PART_BYTES)
     }
 
@@ -276,26 +277,26 @@ impl Window {
     pub(super) fn send(&mut self, mark: u64, contents_bytes: usize, now: Time) {
         let bytes = contents_bytes + BATCH_OVERHEAD_BYTES;
         self.used_bytes += bytes;
-        self.under_way.push_back(Sent { mark, bytes, encoded_bytes: 0, at: now });
+        self.in_flight.push_back(Sent { mark, bytes, encoded_bytes: 0, at: now });
     }
 
     /// Frees the batches up to a position. Returns false if no batch has this position.
     fn confirm(&mut self, mark: u64, now: Time) -> bool {
-        let Some(last) = self.under_way.iter().position(|sent| sent.mark == mark) else { return false };
+        let Some(last) = self.in_flight.iter().position(|sent| sent.mark == mark) else { return false };
         // The window grows only if it is in use, because a nearly empty window is no measure of the link.
         let is_utilised = 2 * self.used_bytes >= self.size_bytes;
-        for sent in self.under_way.drain(..=last) {
+        for sent in self.in_flight.drain(..=last) {
             self.used_bytes -= sent.bytes;
             let is_late = now > sent.at.plus_millis(COPY_CONFIRMATION_MS);
-            if !is_late && (sent.encoded_bytes >= self.carried_bytes || now >= self.carried_until) {
-                self.carried_bytes = sent.encoded_bytes;
-                self.carried_until = now.plus_millis(COPY_FAST_LINK_MS);
+            if !is_late && (sent.encoded_bytes >= self.timely_batch_bytes || now >= self.timely_batch_expiry) {
+                self.timely_batch_bytes = sent.encoded_bytes;
+                self.timely_batch_expiry = now.plus_millis(COPY_FAST_LINK_MS);
             }
             let rtt_micros = now.micros_since(sent.at);
-            self.least_rtt_micros = self.least_rtt_micros.min(rtt_micros);
+            self.rtt_micros_min = self.rtt_micros_min.min(rtt_micros);
             // Only a path that holds more than the usual window, without a queue, needs a larger one.
-            let is_queued = rtt_micros - self.least_rtt_micros >= self.least_rtt_micros / 2;
-            let bytes_max = if is_queued { COPY_WINDOW_BYTES_MAX } else { RELIABLE_WINDOW_BYTES_MAX };
+            let is_queued = rtt_micros - self.rtt_micros_min >= self.rtt_micros_min / 2;
+            let bytes_max = if is_queued { REPLICATION_WINDOW_BYTES_MAX } else { RELIABLE_WINDOW_BYTES_MAX };
             if is_late || self.size_bytes > bytes_max {
                 self.size_bytes = self.size_bytes.saturating_sub(sent.bytes / 2).max(COPY_WINDOW_BYTES_MIN);
             } else if is_utilised {
@@ -314,7 +315,7 @@ const fn next_multiple(now: Time, interval_ms: u64) -> Time {
 }
 
 /// Returns the window limit of a request, in which 0 means no limit.
-fn asked_bytes(request: &Request) -> usize {
+fn requested_window_bytes(request: &Request) -> usize {
     usize::try_from(request.window_bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX)
 }
 

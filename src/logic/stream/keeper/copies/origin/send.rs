@@ -53,7 +53,7 @@ impl Copies<'_> {
         done!(self.follow_confirmation(id, confirmed)?);
         if ends_at <= now {
             if let Some(run) = self.catalog_mut().consumer_mut(id)?.run.take()
-                && run.may_rest()
+                && run.may_idle_long()
             {
                 self.send_all(run.interruption(self.quota().payload_bytes));
             }
@@ -65,22 +65,22 @@ impl Copies<'_> {
         }
         // A new run gets its cursor only now, because the consumer has first had to reach the run's start.
         if let (Some(from), None) = (from, cursor) {
-            self.served_run(id)?.cursor = Some(self.first_cursor(id, from)?);
-            self.served_run(id)?.kept = self.first_kept(id, from)?;
+            self.run_mut(id)?.cursor = Some(self.first_cursor(id, from)?);
+            self.run_mut(id)?.kept = self.initial_kept_bounds(id, from)?;
         }
         done!(self.search_gaps(id)?);
         done!(self.count_kept(id)?);
 
-        let has_capacity = self.served_run(id)?.window.has_capacity();
+        let has_capacity = self.run_mut(id)?.window.has_capacity();
         let next_report_at = if has_capacity { done!(self.fill(id)?) } else { None };
-        let run = self.served_run(id)?;
+        let run = self.run_mut(id)?;
         let sends_at = if has_capacity && run.draft.is_full {
             Some(now)
         } else if has_capacity && !run.draft.messages.is_empty() {
             // A partial batch waits briefly for more messages.
-            earliest(Some(run.lingers_until), run.answers_at)
+            earliest(Some(run.lingers_until), run.batch_due_at)
         } else {
-            run.answers_at
+            run.batch_due_at
         };
         if sends_at.is_none_or(|time| time > now) {
             return Ok(Progress::Done([next_report_at, sends_at, Some(ends_at)].into_iter().flatten().min()));
@@ -88,12 +88,12 @@ impl Copies<'_> {
         if has_capacity {
             self.send_draft(id)?;
         } else {
-            self.send_sign_of_life(id)?;
+            self.send_keep_alive(id)?;
         }
         Ok(Progress::More)
     }
 
-    pub(super) fn served_run(&mut self, id: ConsumerId) -> Result<&mut Run, ApiError> {
+    pub(super) fn run_mut(&mut self, id: ConsumerId) -> Result<&mut Run, ApiError> {
         self.catalog_mut().consumer_mut(id)?.run.as_deref_mut().ok_or_else(ApiError::consumer_not_found)
     }
 
@@ -102,7 +102,7 @@ impl Copies<'_> {
     }
 
     /// Moves the cursor over the next matching message.
-    fn pass_unsent(&mut self, id: ConsumerId, seq: u64) -> Result<(), ApiError> {
+    fn advance_cursor(&mut self, id: ConsumerId, seq: u64) -> Result<(), ApiError> {
         let Parts { catalog, cache, .. } = self.parts();
         let cursor = catalog.consumer_mut(id)?.cursor_mut().ok_or_else(ApiError::consumer_not_found)?;
         cursor.through = seq;
@@ -113,14 +113,14 @@ impl Copies<'_> {
     /// Adds to the next batch until it is full, or nothing is left. Returns the next deadline, if any.
     fn fill(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let has_unsent = self.cursor_mut(id)?.unsent > 0;
-        let run = self.served_run(id)?;
-        if run.makes_room && !run.draft.is_full {
+        let run = self.run_mut(id)?;
+        if run.sends_deletions_first && !run.draft.is_full {
             if let Some(next_report) = done!(self.add_deletions(id)?) {
                 return Ok(Progress::Done(Some(next_report)));
             }
-            self.served_run(id)?.makes_room = false;
+            self.run_mut(id)?.sends_deletions_first = false;
         }
-        let draft = &mut self.served_run(id)?.draft;
+        let draft = &mut self.run_mut(id)?.draft;
         // A batch has either messages or deletions.
         draft.is_full |= has_unsent && !draft.deleted.is_empty();
         if draft.is_full {
@@ -137,28 +137,28 @@ impl Copies<'_> {
     fn add_message(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let Some(entry) = done!(self.next_unsent(id)?) else { return Err(ApiError::damaged().into()) };
         let seq = entry.seq;
-        if self.catalog().consumer(id)?.is_of_source() && self.is_schedule(id.stream, &entry)? {
-            self.pass_unsent(id, seq)?;
+        if self.catalog().consumer(id)?.belongs_to_source() && self.is_schedule(id.stream, &entry)? {
+            self.advance_cursor(id, seq)?;
             self.cursor_mut(id)?.schedules += 1;
             return Ok(Progress::Done(()));
         }
         done!(self.expire_before_delivery(id.stream, seq)?);
         let message = match self.message(id.stream, seq, READ_AHEAD) {
             Ok(message) => message,
-            Err(StepError::Refused(_)) => return self.pass_damaged(id, seq).map(Progress::Done),
+            Err(StepError::Refused(_)) => return self.skip_damaged(id, seq).map(Progress::Done),
             Err(missing) => return Err(missing),
         };
 
         let permissions = self.draft_permissions(id)?;
         // `None` if the creator may not read the message.
-        let message = match Self::release_to_copy(message, &*permissions) {
+        let message = match Self::unlock_for_replication(message, &*permissions) {
             Some(stored) => {
-                let Stored { subject, ns, headers, payload } = self.fitted_to_copy(id, stored)?;
+                let Stored { subject, ns, headers, payload } = self.adapt_for_old_copy(id, stored)?;
                 Some(Message { seq, ns, subject, headers, payload })
             }
             None => None,
         };
-        let run = self.served_run(id)?;
+        let run = self.run_mut(id)?;
         let draft = &mut run.draft;
         // A stream can hold subjects outside its configuration, which the creator may be unable to read. The messages
         // before such a message are sent first.
@@ -173,20 +173,20 @@ impl Copies<'_> {
         draft.bytes += message.bytes();
         draft.messages.push(message);
         draft.is_full = draft.bytes >= COPY_BATCH_BYTES || draft.messages.len() >= COPY_BATCH_ITEMS_MAX;
-        self.pass_unsent(id, seq)?;
+        self.advance_cursor(id, seq)?;
         Ok(Progress::Done(()))
     }
 
     /// Removes the origin header from a message for a copy of release 0.8.0, if that copy is a source or might refuse
     /// the message as too large.
-    fn fitted_to_copy(&self, id: ConsumerId, message: Stored) -> Result<Stored, ApiError> {
+    fn adapt_for_old_copy(&self, id: ConsumerId, message: Stored) -> Result<Stored, ApiError> {
         let consumer = self.catalog().consumer(id)?;
         if consumer.run.as_ref().is_some_and(|run| run.number & Request::TAKES_ORIGIN != 0) {
             return Ok(message);
         }
         let bytes_max = limit(self.catalog().stream(id.stream)?.row.config.max_msg_size).unwrap_or(u64::MAX);
         let fits = Shape::of(&message).content_bytes <= bytes_max.min(self.quota().payload_bytes.into());
-        if fits && !consumer.is_of_source() {
+        if fits && !consumer.belongs_to_source() {
             return Ok(message);
         }
         Ok(Stored { headers: without(&message.headers, &[ORIGIN_HEADER]), ..message })
@@ -207,21 +207,21 @@ impl Copies<'_> {
 
     /// Skips a damaged message, so that it counts as missed. If the stream deletes confirmed messages, replication
     /// stops at the message instead, so that damage never causes its deletion.
-    fn pass_damaged(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
+    fn skip_damaged(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
         let config = &self.catalog().stream(id.stream)?.row.config;
         if config.retention == Retention::Limits {
-            self.pass_unsent(id, seq)?;
+            self.advance_cursor(id, seq)?;
             return Ok(());
         }
         let reason = format!("the message {seq} of the stream '{}' is damaged: delete it to go on", config.name);
-        let draft = &mut self.served_run(id)?.draft;
+        let draft = &mut self.run_mut(id)?.draft;
         draft.is_full = true;
         if draft.messages.is_empty() { Err(ApiError::new(ErrorKind::Damaged, reason).into()) } else { Ok(()) }
     }
 
     /// Returns the permissions of the creator. The first call for each batch checks them against the current rules.
     fn draft_permissions(&mut self, id: ConsumerId) -> Result<Arc<dyn Permissions>, ApiError> {
-        let run = self.served_run(id)?;
+        let run = self.run_mut(id)?;
         if let Some(permissions) = &run.draft.permissions {
             return Ok(Arc::clone(permissions));
         }
@@ -230,7 +230,7 @@ impl Copies<'_> {
         let name = consumer.row.config.name.clone();
         let filters = Arc::clone(&consumer.filters);
         let permissions = self.creator_permissions(id.stream, &name, &filters, &creator)?;
-        self.served_run(id)?.draft.permissions = Some(Arc::clone(&permissions));
+        self.run_mut(id)?.draft.permissions = Some(Arc::clone(&permissions));
         Ok(permissions)
     }
 
@@ -239,21 +239,21 @@ impl Copies<'_> {
         // This checks the creator's permissions even if the batch has no message.
         self.draft_permissions(id)?;
         let position = self.next_position(id)?;
-        let is_bucket = self.catalog().consumer(id)?.is_of_bucket_mirror();
+        let is_bucket = self.catalog().consumer(id)?.belongs_to_bucket_mirror();
         let cursor = self.cursor_mut(id)?;
         let Cursor { unsent, accounted, uncounted, .. } = *cursor;
         *cursor =
             Cursor { through: position.through, accounted: position.match_count.messages, uncounted: 0, ..*cursor };
 
         let now = self.now();
-        let run = self.served_run(id)?;
+        let run = self.run_mut(id)?;
         let Draft { messages, deleted, bytes, is_full, .. } = std::mem::take(&mut run.draft);
         // Deletions that free space can lie beyond the position, where the mirror has no messages.
         let deleted = deleted.into_iter().map(|range| *range.start()..=position.through.min(*range.end()));
         let deleted: Vec<_> = deleted.filter(|range| !range.is_empty()).collect();
         let missed = position.match_count.messages.saturating_sub(accounted + messages.len() as u64) + uncounted;
-        let previous = Position::mark(run.position.as_ref());
-        let mark = Position::mark(Some(&position));
+        let previous = Position::checksum(run.position.as_ref());
+        let mark = Position::checksum(Some(&position));
         if mark != previous {
             run.window.send(mark, bytes + size_of_val(deleted.as_slice()), now);
         }
@@ -270,7 +270,7 @@ impl Copies<'_> {
             deleted,
             origin_state: None,
         };
-        self.send_of_run(id, batch)
+        self.send_batch(id, batch)
     }
 
     /// Returns the position after the draft.
@@ -279,7 +279,7 @@ impl Copies<'_> {
         let through = if unsent == 0 { through.max(self.state(id.stream)?.last) } else { through };
         let lives = self.lives_through(id, through)?;
         let Parts { catalog, cache, .. } = self.parts();
-        let erased = catalog.consumer_mut(id)?.serve_erased(cache);
+        let erased = catalog.consumer_mut(id)?.take_deletion_count(cache);
 
         let consumer = self.catalog().consumer(id)?;
         let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Err(ApiError::damaged()) };
@@ -295,7 +295,7 @@ impl Copies<'_> {
             MatchCount { id: row.count_id, messages: consumer.matched().saturating_sub(unsent + schedules) };
         self.with_horizon(
             id,
-            Position { through, stream: self.stream_mark(id.stream)?, lives, match_count, report, erased },
+            Position { through, stream: self.stream_identity(id.stream)?, lives, match_count, report, erased },
         )
     }
 
@@ -309,23 +309,23 @@ impl Copies<'_> {
     /// Returns the lives for a position that has passed a sequence.
     fn lives_through(&mut self, id: ConsumerId, through: u64) -> Result<Vec<HistoryEpoch>, ApiError> {
         let lives = self.lives(id.stream)?;
-        self.serve_life(id, lives.last().map_or(0, |life| life.id))?;
+        self.record_sent_life(id, lives.last().map_or(0, |life| life.id))?;
         Ok(lives.into_iter().map(|life| HistoryEpoch { end: life.end.min(through), ..life }).collect())
     }
 
     /// Responds to a request with an empty batch, as a keep-alive while the window is full.
-    fn send_sign_of_life(&mut self, id: ConsumerId) -> Result<(), StepError> {
+    fn send_keep_alive(&mut self, id: ConsumerId) -> Result<(), StepError> {
         let unsent = self.cursor_mut(id)?.unsent;
         let now = self.now();
-        let run = self.served_run(id)?;
-        run.answers_at = None;
+        let run = self.run_mut(id)?;
+        run.batch_due_at = None;
         let Some(before) = run.position.clone() else { return Ok(()) };
-        let previous = Position::mark(Some(&before));
+        let previous = Position::checksum(Some(&before));
         // The position must include each life whose messages the lag counts.
         let position = Position { lives: self.lives_through(id, before.through)?, ..before };
         let position = self.with_horizon(id, position)?;
-        let mark = Position::mark(Some(&position));
-        let run = self.served_run(id)?;
+        let mark = Position::checksum(Some(&position));
+        let run = self.run_mut(id)?;
         if mark != previous {
             run.window.send(mark, 0, now);
         }
@@ -338,24 +338,24 @@ impl Copies<'_> {
             upstream: self.view().upstream(id.stream),
             ..CopyBatch::default()
         };
-        self.send_of_run(id, batch)
+        self.send_batch(id, batch)
     }
 
-    fn send_of_run(&mut self, id: ConsumerId, mut batch: CopyBatch) -> Result<(), StepError> {
-        let run = self.served_run(id)?;
+    fn send_batch(&mut self, id: ConsumerId, mut batch: CopyBatch) -> Result<(), StepError> {
+        let run = self.run_mut(id)?;
         let to = run.to.clone();
         let before = run.position.replace(batch.position.clone());
         self.add_origin_state(id, before.as_ref(), &mut batch)?;
         let (quota, now) = (self.quota(), self.now());
-        let run = self.served_run(id)?;
+        let run = self.run_mut(id)?;
         let parts = run.encode(&batch, &quota, now);
         let cost = run.packer.take_cost();
         self.charge(cost);
-        self.answer_copy(&to, &batch, parts);
+        self.send_parts(&to, &batch, parts);
         Ok(())
     }
 
-    pub(super) fn answer_copy(&mut self, to: &Address, batch: &CopyBatch, parts: Vec<Bytes>) {
+    pub(super) fn send_parts(&mut self, to: &Address, batch: &CopyBatch, parts: Vec<Bytes>) {
         // The cost of the messages was charged when they were read.
         self.charge(BATCH_COST);
         self.visit(batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.lives.0.len()));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 use crate::keeper::copies::host::{Copies, CopiesView};
 use crate::keeper::copies::path::without_stamps;
 use crate::keeper::gate::{Locked, Stop};
@@ -53,7 +53,7 @@ impl CopiesView<'_> {
         }
         // The message must come from the site's present broker. A revoked or replaced one may have been stolen.
         let is_same_sender = match (self.sites.brokers.get(&held.site), &held.broker) {
-            (Some(present), Some(sender)) => present.has_spared(sender),
+            (Some(present), Some(sender)) => present.still_trusts(sender),
             (present, sender) => present == sender.as_ref(),
         };
         if !is_same_sender {
@@ -62,8 +62,9 @@ impl CopiesView<'_> {
         if !self.sites.may_store(&held.site, message.subject()) {
             return Err(refusal("the site's clients may not write the subject"));
         }
-        let (stream, subject) =
-            self.place_of(held, message.subject()).ok_or_else(|| refusal("the stream does not take the subject"))?;
+        let (stream, subject) = self
+            .release_target(held, message.subject())
+            .ok_or_else(|| refusal("the stream does not take the subject"))?;
         let content_bytes = (without_stamps(message.headers()).len() + message.payload_bytes()) as u64;
         if self.never_fits(stream, &Shape { subject: Arc::clone(&subject), bytes: message.size(), content_bytes }) {
             return Err(refusal("the message is too large for the stream"));
@@ -72,10 +73,10 @@ impl CopiesView<'_> {
     }
 
     /// Returns the stream and the subject under which this store would now collect a message of the site.
-    fn place_of(&self, held: &Quarantine, subject: &Arc<str>) -> Option<(StreamId, Arc<str>)> {
-        let name = literal(subject)?;
+    fn release_target(&self, held: &Quarantine, subject: &Arc<str>) -> Option<(StreamId, Arc<str>)> {
+        let name = parse_literal_subject(subject)?;
         let refusing = StreamId(held.stream);
-        if self.catalog.stream(refusing).ok()?.row.config.is_defined_as(&held.origin) {
+        if self.catalog.stream(refusing).ok()?.row.config.defines_site_stream(&held.origin) {
             // The subject may have moved to another stream at every site.
             let stream = self.catalog.look_up(name).stream?;
             let config = &self.catalog.stream(stream).ok()?.row.config;

@@ -12,7 +12,7 @@ use glocal_core::jetstream::ApiError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::config::read_json;
 use crate::keeper::copies::host::Copies;
 use crate::keeper::publishing::messages::READ_AHEAD;
@@ -62,7 +62,7 @@ struct Cursor {
 
 /// Progress of one request.
 #[derive(Debug, Default)]
-pub(in crate::keeper) struct Sweep {
+pub(in crate::keeper) struct QuarantineScan {
     cursor: Cursor,
     began_ns: u64,
     visited: usize,
@@ -87,26 +87,26 @@ impl Copies<'_> {
         let stream = self.catalog().stream_id(name)?;
         let filters = optional_filter(&request.filter)?;
         check_filters(permissions, &filters)?;
-        if self.job().find_state::<Box<Sweep>>().is_none() {
-            self.begin_sweep(stream, &request)?;
+        if self.job().find_state::<Box<QuarantineScan>>().is_none() {
+            self.begin_scan(stream, &request)?;
         }
 
         let next = done!(self.next_quarantined(stream, request.site.as_deref())?);
         let has_more = next.is_some();
         let (quarantine, entry) = match next {
             Some(next) if !self.is_page_full() => next,
-            _ => return Ok(Progress::Done(self.end_sweep(action, name, request.filter, has_more, permissions))),
+            _ => return Ok(Progress::Done(self.end_scan(action, name, request.filter, has_more, permissions))),
         };
         if matches(&filters, &entry.subject) {
             done!(self.handle_quarantined(action, quarantine, entry.seq, permissions)?);
         }
-        let scan = self.sweep();
+        let scan = self.scan();
         scan.cursor.seq = entry.seq + 1;
         scan.visited += 1;
         Ok(Progress::More)
     }
 
-    fn begin_sweep(&mut self, stream: StreamId, request: &Request) -> Result<(), ApiError> {
+    fn begin_scan(&mut self, stream: StreamId, request: &Request) -> Result<(), ApiError> {
         // A misspelt site must not look like an empty quarantine. A removed site can still have messages.
         if let Some(site) = request.site.as_deref()
             && !self.sites().has(site)
@@ -115,7 +115,11 @@ impl Copies<'_> {
             return Err(ApiError::unknown_site(site));
         }
         let first = Cursor { last_number: self.catalog().tenant.number, ..Cursor::default() };
-        let scan = Sweep { cursor: request.cursor.unwrap_or(first), began_ns: self.clock().ns, ..Sweep::default() };
+        let scan = QuarantineScan {
+            cursor: request.cursor.unwrap_or(first),
+            began_ns: self.clock().ns,
+            ..QuarantineScan::default()
+        };
         let job = self.job();
         job.put_state(Box::new(scan));
         job.may_step_aside = true;
@@ -128,7 +132,7 @@ impl Copies<'_> {
         stream: StreamId,
         site: Option<&str>,
     ) -> Result<Progress<Option<(StreamId, Entry)>>, StepError> {
-        let cursor = self.sweep().cursor;
+        let cursor = self.scan().cursor;
         self.visit(self.catalog().quarantined.len());
         let mut next = None;
         for (id, held, state) in self.catalog().quarantines_of(stream) {
@@ -147,7 +151,7 @@ impl Copies<'_> {
             }
         }
         let Some(next) = next else { return Ok(Progress::Done(None)) };
-        self.sweep().cursor = next;
+        self.scan().cursor = next;
         Ok(Progress::More)
     }
 
@@ -156,7 +160,7 @@ impl Copies<'_> {
         // One more message may follow, and base64 makes it larger, so the list stops well below the size of a response.
         const RESPONSE_DIVISOR: usize = 4;
         let bytes_max = LIST_BYTES_MAX.min(self.page_bytes() / RESPONSE_DIVISOR);
-        let scan = self.sweep();
+        let scan = self.scan();
         let is_late = scan.visited > 0 && now_ns.saturating_sub(scan.began_ns) > PAGE_NS_MAX;
         is_late || scan.visited >= PAGE_MESSAGES_MAX || scan.listed_bytes > bytes_max
     }
@@ -171,13 +175,13 @@ impl Copies<'_> {
         match action {
             Action::List => self.list_quarantined(quarantine, seq, permissions)?,
             Action::Release => match self.release(quarantine, seq, permissions) {
-                Ok(Progress::Done(())) => self.sweep().removed += 1,
-                Err(StepError::Refused(error)) => *self.sweep().kept.entry(error.description).or_default() += 1,
+                Ok(Progress::Done(())) => self.scan().removed += 1,
+                Err(StepError::Refused(error)) => *self.scan().kept.entry(error.description).or_default() += 1,
                 unfinished => return unfinished,
             },
             Action::Discard => {
                 self.remove(quarantine, seq)?;
-                self.sweep().removed += 1;
+                self.scan().removed += 1;
             }
         }
         if self.state(quarantine)?.messages == 0 {
@@ -200,7 +204,7 @@ impl Copies<'_> {
         };
         let site = self.catalog().stream(quarantine)?.row.quarantine.as_ref().map(|held| &held.site);
         let item = merged(json!({ "site": site }), contents);
-        let scan = self.sweep();
+        let scan = self.scan();
         scan.listed_bytes += item.to_string().len();
         scan.listed.push(item);
         Ok(())
@@ -221,7 +225,7 @@ impl Copies<'_> {
         message.payload.truncate(self.page_bytes() - message.headers.len());
         Ok(json!({
             "subject": &*message.subject,
-            "time": text_of(message.ns),
+            "time": format_rfc3339(message.ns),
             "hdrs": STANDARD.encode(&message.headers),
             "data": STANDARD.encode(&message.payload),
             "payload_bytes": payload_bytes,
@@ -229,7 +233,7 @@ impl Copies<'_> {
         }))
     }
 
-    fn end_sweep(
+    fn end_scan(
         &mut self,
         action: Action,
         name: &str,
@@ -237,7 +241,7 @@ impl Copies<'_> {
         has_more: bool,
         permissions: &dyn Permissions,
     ) -> Value {
-        let Sweep { cursor, listed, removed, kept, .. } = std::mem::take(self.sweep());
+        let QuarantineScan { cursor, listed, removed, kept, .. } = std::mem::take(self.scan());
         if action == Action::Discard && removed > 0 {
             let purge = RemovalKind::Purge { filter, messages: removed };
             self.note_removal(&format!("{name} (quarantine)"), purge, permissions);
@@ -251,7 +255,7 @@ impl Copies<'_> {
         merged(result, json!({ "cursor": cursor }))
     }
 
-    fn sweep(&mut self) -> &mut Sweep {
-        self.job().state::<Box<Sweep>>()
+    fn scan(&mut self) -> &mut QuarantineScan {
+        self.job().state::<Box<QuarantineScan>>()
     }
 }

@@ -26,7 +26,7 @@ impl Arrival {
 
 impl Run {
     /// Returns true if the requests of the run allow packed batches.
-    pub(super) const fn takes_packed(&self) -> bool {
+    pub(super) const fn accepts_packed(&self) -> bool {
         self.number & Request::TAKES_PACKED != 0
     }
 
@@ -35,7 +35,7 @@ impl Run {
         self.batches.is_empty() && self.arrivals.is_empty()
     }
 
-    pub(super) fn take_plain(&mut self, batch: CopyBatch) {
+    pub(super) fn push_plain(&mut self, batch: CopyBatch) {
         if self.arrivals.is_empty() { self.queue(batch) } else { self.defer(Arrival::Plain(Box::new(batch))) }
     }
 

@@ -11,13 +11,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{METERED_FULL_MS_MAX, METERED_FULL_MS_PER_BYTE, METERED_REST_MS};
+use glocal_core::limits::{METERED_FULL_MS_MAX, METERED_FULL_MS_PER_BYTE, METERED_REFRESH_MS};
 use glocal_core::name::RawName;
 use glocal_core::time::Time;
 use serde_json::json;
 
 use super::{Activity, Fault, Plan, Source, batch_bytes};
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::config::Transform;
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::copies::host::{Copies, Parts};
@@ -26,7 +26,7 @@ use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::room::{Allowance, Shape};
 use crate::keeper::{CopyState, Owner, Progress, SourceId, StepError, done};
 use crate::key::Kind;
-use crate::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_WAIT_MS};
+use crate::limits::{COPY_BATCH_BYTES, COPY_CAPACITY_POLL_MS, COPY_FULL_REQUEST_INTERVAL_MS, COPY_IDLE_MS};
 use crate::protocol::{CopyBatch, Message, Mode, Position, RequestPurpose, Restart};
 use crate::rows::{Entry, SourceRow, Stored};
 
@@ -60,7 +60,7 @@ impl Stop {
 
 impl Source {
     /// Returns the first batch, and the number of its items that have been processed.
-    pub(super) fn current(&self) -> Result<(&CopyBatch, usize), ApiError> {
+    pub(super) fn current_batch(&self) -> Result<(&CopyBatch, usize), ApiError> {
         let run = self.run().ok_or_else(ApiError::bad_request)?;
         Ok((run.batches.front().ok_or_else(ApiError::bad_request)?, run.done))
     }
@@ -69,7 +69,7 @@ impl Source {
     /// itself has set.
     fn forget_kept(&mut self) {
         if let Some(origin_state) = self.run_mut().and_then(|run| run.batches.front_mut()?.origin_state.as_mut()) {
-            origin_state.kept = None;
+            origin_state.kept_messages_max = None;
         }
     }
 }
@@ -77,7 +77,7 @@ impl Source {
 impl Copies<'_> {
     /// Makes one step in the first batch of a copy.
     pub(super) fn store_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
-        let result = self.try_next(id);
+        let result = self.try_store_next(id);
         self.sources_mut().recount(id);
         if let Err(StepError::Refused(error)) = result {
             // The cause is a lost permission, a damaged row, or an invalid batch. No message is skipped, so the copy
@@ -90,10 +90,10 @@ impl Copies<'_> {
     }
 
     /// Processes the next item of the first batch: first its messages, then its deleted ranges, and then its end.
-    fn try_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
+    fn try_store_next(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
         let source = self.sources().source(id)?;
         let plan = source.plan.clone().ok_or_else(ApiError::bad_request)?;
-        let (batch, index) = source.current()?;
+        let (batch, index) = source.current_batch()?;
         let message = batch.messages.get(index).cloned();
         let range = index.checked_sub(batch.messages.len()).and_then(|index| batch.deleted.get(index)).cloned();
         if index == 0 && !self.admit_batch(id, &plan)? {
@@ -102,10 +102,10 @@ impl Copies<'_> {
 
         if let Some(message) = message {
             let message = self.sites().without_false_claims(self.sources().source(id)?.store(self.sites()), message);
-            match done!(self.store_copied(id, &plan, &message)?) {
-                Outcome::Full(shape, error) => return self.block(id, shape, &error),
+            match done!(self.store_replicated(id, &plan, &message)?) {
+                Outcome::Full(shape, error) => return self.wait_for_capacity(id, shape, &error),
                 Outcome::Waits(until) => return Ok(Progress::Done(Some(until))),
-                outcome => self.pass_message(id, &outcome)?,
+                outcome => self.advance_past_message(id, &outcome)?,
             }
         } else if plan.mode == Mode::Bucket
             && let Some(range) = range
@@ -120,14 +120,14 @@ impl Copies<'_> {
 
     /// Returns true if the first batch continues the copy. Otherwise the run ends.
     fn admit_batch(&mut self, id: SourceId, plan: &Plan) -> Result<bool, StepError> {
-        if self.succeed_renamed(id)? {
+        if self.take_over_renamed(id)? {
             return Ok(false);
         }
         let own = self.view().full_name(id.stream)?;
         let last = self.state(id.stream)?.last;
         let source = self.sources_mut().source_mut(id)?;
         // A batch that does not continue from the position shows that an earlier one was lost.
-        let (batch, _) = source.current()?;
+        let (batch, _) = source.current_batch()?;
         if !batch.follows(source.row.position.as_ref()) {
             let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
             run.has_hole = true;
@@ -142,7 +142,7 @@ impl Copies<'_> {
         let Parts { sources, sites, .. } = self.parts();
         let source = sources.source_mut(id)?;
         source.forget_kept();
-        let (batch, _) = source.current()?;
+        let (batch, _) = source.current_batch()?;
         // A mirror whose row was lost has no position, and would get its sequences again.
         let reuses_sequences =
             plan.mode != Mode::Source && batch.messages.first().is_some_and(|message| message.seq <= last);
@@ -166,7 +166,7 @@ impl Copies<'_> {
         source.fault = None;
         source.row.missed = source.row.missed.saturating_add(lost);
         source.row.lag = lag;
-        let id = if plan.mode == Mode::Source { self.enter_history(id)? } else { self.reset_mirror(id)? };
+        let id = if plan.mode == Mode::Source { self.continue_after_restart(id)? } else { self.reset_mirror(id)? };
         self.count_restart(id, restart)?;
         Ok(false)
     }
@@ -175,13 +175,13 @@ impl Copies<'_> {
     /// first batch shows.
     fn lost_by_origin(&self, id: SourceId) -> Result<u64, ApiError> {
         let source = self.sources().source(id)?;
-        let (batch, _) = source.current()?;
-        let kept = batch.origin_state.as_ref().and_then(|origin_state| origin_state.kept);
+        let (batch, _) = source.current_batch()?;
+        let kept = batch.origin_state.as_ref().and_then(|origin_state| origin_state.kept_messages_max);
         Ok(match (batch.restart, kept) {
             // The mirror itself has requested the reset.
-            _ if source.row.position.as_ref().is_some_and(Position::is_void) => 0,
+            _ if source.row.position.as_ref().is_some_and(Position::is_invalidated) => 0,
             (Some(Restart::Restored | Restart::Replaced), _) => source.lag,
-            (None, Some(kept)) if self.knows_lives(id)? => source.lag.saturating_sub(kept),
+            (None, Some(kept)) if self.has_remembered_lives(id)? => source.lag.saturating_sub(kept),
             _ => 0,
         })
     }
@@ -190,13 +190,13 @@ impl Copies<'_> {
     /// messages. These are then counted only once, even if the stream has no capacity for the first message.
     fn enter_batch(&mut self, id: SourceId, lost: u64) -> Result<(), ApiError> {
         let source = self.sources().source(id)?;
-        let (batch, _) = source.current()?;
+        let (batch, _) = source.current_batch()?;
         let is_known = source.row.position.as_ref().is_some_and(|position| {
-            position.has_lives_of(&batch.position) && position.horizon() == batch.position.horizon()
+            position.has_same_lives(&batch.position) && position.horizon() == batch.position.horizon()
         });
-        let gaps = batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.gaps);
+        let gaps = batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.uncertain_deletions);
         let has_losses = batch.missed > 0 || lost > 0 || gaps > 0;
-        if is_known && !has_losses && batch.restart.is_none() && self.knows_lives(id)? {
+        if is_known && !has_losses && batch.restart.is_none() && self.has_remembered_lives(id)? {
             return Ok(());
         }
         self.remember_lives(id)?;
@@ -205,10 +205,10 @@ impl Copies<'_> {
         let batch = source.run_mut().and_then(|run| run.batches.front_mut()).ok_or_else(ApiError::bad_request)?;
         let position = batch.position_after(0);
         // Each attempt to store the first message checks the batch again.
-        batch.previous = Position::mark(position.as_ref());
+        batch.previous = Position::checksum(position.as_ref());
         let missed = std::mem::take(&mut batch.missed).saturating_add(lost);
         if let Some(origin_state) = &mut batch.origin_state {
-            origin_state.gaps = 0;
+            origin_state.uncertain_deletions = 0;
         }
         source.row.position = position;
         source.row.missed = source.row.missed.saturating_add(missed);
@@ -223,7 +223,7 @@ impl Copies<'_> {
 
     /// Moves a source to the position at which its origin continues after a restart, and requests messages from there,
     /// so that the restart is counted only once.
-    fn enter_history(&mut self, id: SourceId) -> Result<SourceId, ApiError> {
+    fn continue_after_restart(&mut self, id: SourceId) -> Result<SourceId, ApiError> {
         self.enter_batch(id, 0)?;
         self.pause_source(id, self.now());
         Ok(id)
@@ -232,12 +232,12 @@ impl Copies<'_> {
     /// Transfers to a new copy the position and counts of a copy whose site has left, if its first batch identifies the
     /// same stream. Renaming a site therefore causes no duplicates. Returns true if the copy sends a new request from
     /// that position.
-    fn succeed_renamed(&mut self, id: SourceId) -> Result<bool, ApiError> {
+    fn take_over_renamed(&mut self, id: SourceId) -> Result<bool, ApiError> {
         let source = self.sources().source(id)?;
         if source.row.position.is_some() {
             return Ok(false);
         }
-        let mark = source.current()?.0.position.stream;
+        let mark = source.current_batch()?.0.position.stream;
         let is_former = |other: &Source| {
             let has_stream = other.row.position.as_ref().is_some_and(|position| position.stream == mark);
             has_stream && other.plan.is_none() && other.row.origin.selection == source.row.origin.selection
@@ -255,9 +255,15 @@ impl Copies<'_> {
     }
 
     /// Checks one message of a batch, and stores, quarantines or skips it.
-    fn store_copied(&mut self, id: SourceId, plan: &Plan, message: &Message) -> Result<Progress<Outcome>, StepError> {
-        let (transform, subject) = match self.view().check_copied(id, message).and_then(|()| select(plan, message)) {
-            Err(_) if self.view().sets_aside(id.stream) => return self.store_refused(id, plan, message),
+    fn store_replicated(
+        &mut self,
+        id: SourceId,
+        plan: &Plan,
+        message: &Message,
+    ) -> Result<Progress<Outcome>, StepError> {
+        let (transform, subject) = match self.view().check_replicated(id, message).and_then(|()| select(plan, message))
+        {
+            Err(_) if self.view().has_quarantine(id.stream) => return self.store_refused(id, plan, message),
             selected => selected?,
         };
         done!(self.settle_for_capacity(id.stream)?);
@@ -294,7 +300,8 @@ impl Copies<'_> {
             return Ok(Progress::Done(Outcome::Missed));
         }
         let config = &self.catalog().stream(id.stream)?.row.config;
-        let ttl = Ttl::of_copy(&directives, config).map(|ttl| ttl.fit(config, &mut stored.headers));
+        let ttl =
+            Ttl::of_replicated(&directives, config).map(|ttl| ttl.raise_to_marker_ttl(config, &mut stored.headers));
         let admission = match self.admit_copy(id, stored) {
             Ok(admission) => admission,
             Err(stop) => return stop.into_outcome().map(Progress::Done),
@@ -302,7 +309,7 @@ impl Copies<'_> {
 
         let shape = Shape::of_copied(admission.message(), &message.headers);
         if let Some(error) = self.capacity_error(id.stream, &shape, Allowance::default())? {
-            if self.view().sets_aside(id.stream) && self.view().never_fits(id.stream, &shape) {
+            if self.view().has_quarantine(id.stream) && self.view().never_fits(id.stream, &shape) {
                 return self.store_refused(id, plan, message);
             }
             return Ok(Progress::Done(Outcome::Full(shape, error)));
@@ -324,15 +331,20 @@ impl Copies<'_> {
         };
         let subject = Arc::clone(&message.subject);
         let stored = Stored { subject, ns: self.clock().ns, headers, payload: message.payload.clone() };
-        self.set_aside(id, stored).map(Progress::Done)
+        self.quarantine_message(id, stored).map(Progress::Done)
     }
 
     /// Makes a copy wait for capacity. It keeps its batches for a while, because the workers of a full queue free space
     /// continuously.
-    fn block(&mut self, id: SourceId, shape: Shape, error: &ApiError) -> Result<Progress<Option<Time>>, StepError> {
+    fn wait_for_capacity(
+        &mut self,
+        id: SourceId,
+        shape: Shape,
+        error: &ApiError,
+    ) -> Result<Progress<Option<Time>>, StepError> {
         let Parts { cache, sources, sites, now, .. } = self.parts();
         let source = sources.source_mut(id)?;
-        let (batch, index) = source.current()?;
+        let (batch, index) = source.current_batch()?;
         let seq = batch.messages.get(index).map_or(0, |message| message.seq);
         let origin = source.origin_name(sites);
         let description = format!("no room for message {seq} of '{origin}': {}", error.description);
@@ -346,23 +358,24 @@ impl Copies<'_> {
             // A periodic request keeps the lag accurate, and detects whether the origin has deleted the message. It
             // also transfers the batches again, so the interval grows with their size.
             let pause_ms = if run.is_metered() {
-                (METERED_FULL_MS_PER_BYTE * run.batch_bytes).clamp(METERED_REST_MS, METERED_FULL_MS_MAX)
+                (METERED_FULL_MS_PER_BYTE * run.batch_bytes).clamp(METERED_REFRESH_MS, METERED_FULL_MS_MAX)
             } else {
-                (COPY_FULL_MS * run.batch_bytes / COPY_BATCH_BYTES as u64).clamp(COPY_IDLE_MS, COPY_FULL_MS)
+                (COPY_FULL_REQUEST_INTERVAL_MS * run.batch_bytes / COPY_BATCH_BYTES as u64)
+                    .clamp(COPY_IDLE_MS, COPY_FULL_REQUEST_INTERVAL_MS)
             };
             source.activity = Activity::Full(shape, now.plus_millis(pause_ms));
         }
         source.lag = lag;
         self.save_lag(id);
-        Ok(Progress::Done(Some(now.plus_millis(COPY_WAIT_MS))))
+        Ok(Progress::Done(Some(now.plus_millis(COPY_CAPACITY_POLL_MS))))
     }
 
     /// Moves the position past the next message of the first batch.
-    fn pass_message(&mut self, id: SourceId, outcome: &Outcome) -> Result<(), ApiError> {
-        self.open_batch(id)?;
+    fn advance_past_message(&mut self, id: SourceId, outcome: &Outcome) -> Result<(), ApiError> {
+        self.record_batch_progress(id)?;
         self.touch(id.key());
         let source = self.sources_mut().source_mut(id)?;
-        let (batch, index) = source.current()?;
+        let (batch, index) = source.current_batch()?;
         source.row.position = batch.position_after(index + 1);
         source.lag = source.lag.saturating_sub(1);
         source.row.lag = source.lag;
@@ -380,7 +393,7 @@ impl Copies<'_> {
     }
 
     /// Records progress. The step that moves the position into a batch also counts the batch's missed messages, once.
-    fn open_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
+    fn record_batch_progress(&mut self, id: SourceId) -> Result<(), ApiError> {
         let source = self.sources_mut().source_mut(id)?;
         source.fault = None;
         source.refusals = 0;
@@ -400,7 +413,7 @@ impl Copies<'_> {
     /// Advances to the position after the first batch, and confirms it. An idle copy changes no row.
     fn finish_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
         let now = self.now();
-        self.open_batch(id)?;
+        self.record_batch_progress(id)?;
         let messages = self.state(id.stream)?.messages;
         let source = self.sources_mut().source_mut(id)?;
         let run = source.run_mut().ok_or_else(ApiError::bad_request)?;
@@ -409,16 +422,18 @@ impl Copies<'_> {
         run.done = 0;
         // The origin may have been waiting for this confirmation, so the timeout for its response starts now.
         run.answered_at = Some(now);
-        let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REST_MS } else { 0 };
+        let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REFRESH_MS } else { 0 };
         // The timeout is two keep-alive intervals, after the longer pause of an idle metered origin.
         run.repeats_at = now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
         let has_moved = source.row.position.as_ref() != Some(&batch.position);
         // Storing a message moves the position, so `has_moved` is false for a batch that ends with one.
         let has_content = has_moved || !batch.messages.is_empty() || batch.lag > 0;
-        let delays_request = source.run_mut().is_some_and(|run| run.rests_after(has_content, now));
+        let delays_request = source.run_mut().is_some_and(|run| run.note_batch(has_content, now));
         source.lag = batch.lag;
-        source.has_surplus =
-            batch.origin_state.and_then(|origin_state| origin_state.holds).is_some_and(|holds| messages > holds);
+        source.has_surplus = batch
+            .origin_state
+            .and_then(|origin_state| origin_state.mirror_messages_max)
+            .is_some_and(|holds| messages > holds);
         if has_moved {
             self.source_row_mut(id)?.position = Some(batch.position);
         }
@@ -436,7 +451,7 @@ impl Copies<'_> {
         let advisory = json!({
             "type": "io.glocal.advisory.v1.copy_restarted",
             "id": format!("{}-{}-{}-restarted", id.number, source.row.restarts, self.clock().ns),
-            "timestamp": text_of(self.clock().ns),
+            "timestamp": format_rfc3339(self.clock().ns),
             "stream": stream,
             "site": self.sites().own_name(),
             "origin": source.row.origin.stream,

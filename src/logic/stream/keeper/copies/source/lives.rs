@@ -16,7 +16,7 @@ use crate::protocol::{HistoryEpoch, Lives, Restart};
 
 impl Copies<'_> {
     /// Returns true if the stream has an entry for the lives of a copy, see [`crate::rows::StreamRow::origin_lives`].
-    pub(super) fn knows_lives(&self, id: SourceId) -> Result<bool, ApiError> {
+    pub(super) fn has_remembered_lives(&self, id: SourceId) -> Result<bool, ApiError> {
         Ok(self.catalog().stream(id.stream)?.row.origin_lives.contains_key(&id.number))
     }
 
@@ -24,9 +24,9 @@ impl Copies<'_> {
     /// same step.
     pub(super) fn remember_lives(&mut self, id: SourceId) -> Result<(), ApiError> {
         let source = self.sources().source(id)?;
-        let (batch, _) = source.current()?;
-        let is_known = source.row.position.as_ref().is_some_and(|position| position.has_lives_of(&batch.position));
-        if is_known && self.knows_lives(id)? {
+        let (batch, _) = source.current_batch()?;
+        let is_known = source.row.position.as_ref().is_some_and(|position| position.has_same_lives(&batch.position));
+        if is_known && self.has_remembered_lives(id)? {
             return Ok(());
         }
         let all = batch.origin_state.as_ref().map_or(&[][..], |origin_state| &origin_state.lives.0);
@@ -66,7 +66,7 @@ impl Copies<'_> {
     pub(super) fn recall_life(&mut self, id: SourceId) -> Result<bool, ApiError> {
         let Parts { catalog, cache, sources, .. } = self.parts();
         let source = sources.source(id)?;
-        let (batch, _) = source.current()?;
+        let (batch, _) = source.current_batch()?;
         let origin_state = if batch.restart == Some(Restart::Restored) { batch.origin_state.as_ref() } else { None };
         let remembered = catalog.stream(id.stream)?.row.origin_lives.get(&id.number);
         let (Some(origin_state), Some(Lives(remembered)), Some(position)) =

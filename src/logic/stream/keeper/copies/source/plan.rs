@@ -39,11 +39,11 @@ impl Copies<'_> {
     /// Schedules the work that follows a change of the sites. The sources for all sites are updated in later steps.
     pub(in crate::keeper::copies) fn follow_sites(&mut self, before: &Sites) {
         if self.sites().confinement.is_some() {
-            self.end_unwarranted_runs(before);
+            self.stop_newly_confined_runs(before);
         }
         self.drop_batches_of_revoked(before);
         self.plan_definitions();
-        for stream in self.catalog().copying_streams() {
+        for stream in self.catalog().replicating_streams() {
             self.wake(Owner::Source(SourceId::planner(stream)), self.now());
         }
     }
@@ -68,7 +68,7 @@ impl Copies<'_> {
         old: Option<StreamId>,
         permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
-        if !config.is_copy() {
+        if !config.is_replica() {
             return Ok(());
         }
         let before: Vec<_> = old.into_iter().flat_map(|id| self.sources().of(id)).map(|(_, source)| source).collect();
@@ -85,7 +85,7 @@ impl Copies<'_> {
                 }
                 self.check_creator(config, origin, permissions)?;
                 if let Some(store) = origin.store() {
-                    self.sites().check_served(config, store, permissions)?;
+                    self.sites().check_origin_would_serve(config, store, permissions)?;
                 }
             }
             for key in self.keys_of(config, origin) {
@@ -103,7 +103,7 @@ impl Copies<'_> {
             self.check_memory(added_bytes)?;
         }
         self.visit(KEY_VISITS * keys.len());
-        self.check_repeats(config, old)?;
+        self.check_duplicates(config, old)?;
         self.check_loop(draft, config)
     }
 
@@ -115,7 +115,7 @@ impl Copies<'_> {
 
     /// Refuses a new entry that would store duplicates of the messages of another entry, or of an entry that it
     /// replaces.
-    fn check_repeats(&mut self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
+    fn check_duplicates(&mut self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
         let before = match old {
             Some(id) => self.plans(id)?,
             None => Vec::new(),
@@ -141,7 +141,7 @@ impl Copies<'_> {
             }
             let duplicates = |other: &Origin, others: &[Transform]| {
                 origin.shares_stream(other, own)
-                    && rules.iter().any(|rule| others.iter().any(|other_rule| other_rule.repeats(rule)))
+                    && rules.iter().any(|rule| others.iter().any(|other_rule| other_rule.may_duplicate(rule)))
             };
             let mut siblings = entries.iter().enumerate().filter(|(other, _)| *other != index);
             if siblings.any(|(_, (other, others))| duplicates(other, others)) {
@@ -151,7 +151,7 @@ impl Copies<'_> {
                 );
                 return Err(ApiError::new(ErrorKind::SourceFiltersOverlap, reason));
             }
-            let mut replaced = used.iter().filter(|plan| plan.origin.selection() != origin.selection());
+            let mut replaced = used.iter().filter(|plan| plan.origin.rules_hash() != origin.rules_hash());
             if origin.start() == Start::First && replaced.any(|plan| duplicates(&plan.origin, &plan.transforms)) {
                 return Err(ApiError::stream_config(format!(
                     "with another filter, the source '{}' would copy its messages again: keep it, and add a source for the \
@@ -184,7 +184,7 @@ impl Copies<'_> {
                 return refusal(format!("write '{}'{hint}", transform.to));
             }
         }
-        let consumer = consumer_name(self.sites().own_name(), &config.name, origin.selection());
+        let consumer = consumer_name(self.sites().own_name(), &config.name, origin.rules_hash());
         let creation = format!("$JS.API.CONSUMER.CREATE.{}.{consumer}", origin.name);
         // The numbers are arbitrary: they only give the subject the shape of an acknowledgement.
         let acknowledgement = format!("{ACK_PREFIX}{}.{consumer}.1.1.1.1.0", origin.name);
@@ -219,7 +219,7 @@ impl Copies<'_> {
                     let reason = format!("detected cycle: '{}' already copies '{}'", copy.name, config.name);
                     return Err(ApiError::new(ErrorKind::CopyLoop, reason));
                 }
-                if let Ok(stream) = draft.open_stream(catalog, &origin.name)
+                if let Ok(stream) = draft.usable_stream(catalog, &origin.name)
                     && seen.insert(&origin.name)
                 {
                     open.push(&stream.row.config);
@@ -231,14 +231,14 @@ impl Copies<'_> {
 
     fn key_of(&self, origin: &Origin, store: Option<&str>) -> OriginKey {
         let store = store.filter(|store| *store != self.sites().own_name()).unwrap_or_default();
-        OriginKey { stream: origin.name.clone(), selection: origin.selection(), store: store.to_owned() }
+        OriginKey { stream: origin.name.clone(), selection: origin.rules_hash(), store: store.to_owned() }
     }
 
     /// Returns the keys of the rows for one entry. For a source with all sites, the template comes first, and the
     /// stream itself is omitted.
     fn keys_of(&self, config: &StreamConfig, origin: &Origin) -> Vec<OriginKey> {
         let mut keys = vec![self.key_of(origin, origin.store())];
-        if origin.is_of_all_sites() {
+        if origin.is_for_all_sites() {
             let of_sites = self.sites().all.iter().map(|site| self.key_of(origin, Some(site.as_str())));
             keys.extend(of_sites.filter(|key| !key.store.is_empty() || origin.name != config.name));
         }
@@ -400,8 +400,8 @@ impl Copies<'_> {
 
 impl Catalog {
     /// Returns the streams that have sources or are mirrors.
-    pub(in crate::keeper) fn copying_streams(&self) -> Vec<StreamId> {
+    pub(in crate::keeper) fn replicating_streams(&self) -> Vec<StreamId> {
         let streams = self.streams.iter().filter(|(_, stream)| !stream.row.is_deleted);
-        streams.filter(|(_, stream)| stream.row.config.is_copy()).map(|(id, _)| *id).collect()
+        streams.filter(|(_, stream)| stream.row.config.is_replica()).map(|(id, _)| *id).collect()
     }
 }

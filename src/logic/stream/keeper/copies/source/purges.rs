@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Plan, Source};
-use crate::config::{Transform, literal, read_json};
+use crate::config::{Transform, parse_literal_subject, read_json};
 use crate::keeper::bounds::retention::Deletion;
 use crate::keeper::copies::host::{Copies, CopiesView, Parts};
 use crate::keeper::gate::name_of;
@@ -23,7 +23,7 @@ use crate::keeper::requests::answers::error_json;
 use crate::keeper::requests::strict::check_body;
 use crate::keeper::{Address, Answer, CopyState, Operation, Owner, SourceId, StreamId};
 use crate::limits::MIRROR_PURGES_MAX;
-use crate::protocol::{Mode, Request, RequestPurpose, refusal};
+use crate::protocol::{Mode, Request, RequestPurpose, parse_refusal};
 
 /// Estimated memory of a waiting purge with the longest reply subject, in bytes.
 const WAITING_BYTES: u64 = 1536;
@@ -58,7 +58,7 @@ impl Purges {
 impl Copies<'_> {
     /// Forwards a purge to the origin, if the stream `name` mirrors a bucket and forwarding is safe. Returns true if
     /// the purge was forwarded.
-    pub(in crate::keeper) fn pass_purge_on(&mut self, name: &str, operation: &Operation) -> Result<bool, ApiError> {
+    pub(in crate::keeper) fn forward_purge(&mut self, name: &str, operation: &Operation) -> Result<bool, ApiError> {
         let Ok(stream) = self.catalog().stream_id(name) else { return Ok(false) };
         let Some((id, source)) = self.sources().of(stream).next() else { return Ok(false) };
         let Some(plan) = source.plan.as_deref() else { return Ok(false) };
@@ -68,7 +68,7 @@ impl Copies<'_> {
         check_body(&["STREAM", "PURGE", name], &operation.payload)?;
         let Deletion { filter, seq, keep } = read_json(&operation.payload)?;
         let store = source.store(self.sites()).to_owned();
-        if seq != 0 || !may_pass_on(plan, &store, &filter) || self.catalog().stream(stream)?.row.config.deny_purge {
+        if seq != 0 || !may_forward(plan, &store, &filter) || self.catalog().stream(stream)?.row.config.deny_purge {
             return Ok(false);
         }
         self.check_contact(source)?;
@@ -77,7 +77,7 @@ impl Copies<'_> {
         let creator = name_of(&*operation.permissions).to_owned();
         let request =
             Request { number, creator, filters: vec![filter], ..self.request_of(id, RequestPurpose::Purge { keep })? };
-        self.ask_origin(id, &request)?;
+        self.send_to_origin(id, &request)?;
         if let Some(client) = operation.reply.clone() {
             self.sources_mut().purges.0.push_back(Waiting { key: (id, number), store, client });
         }
@@ -104,13 +104,13 @@ impl Copies<'_> {
     }
 
     /// Forwards the response of the store `from` to the client. Returns false if no purge waits for that response.
-    pub(super) fn answer_purge(&mut self, from: &str, key: (SourceId, u64), payload: &[u8]) -> bool {
+    pub(super) fn on_purge_response(&mut self, from: &str, key: (SourceId, u64), payload: &[u8]) -> bool {
         let Parts { cache, sources, .. } = self.parts();
         let purges = &mut sources.purges.0;
         cache.visit(purges.len() / PURGES_PER_VISIT);
         let index = purges.iter().position(|waiting| waiting.key == key && waiting.store == from);
         let Some(waiting) = index.and_then(|index| purges.remove(index)) else { return false };
-        if let Some(error) = refusal(payload) {
+        if let Some(error) = parse_refusal(payload) {
             let description = format!("the origin at '{from}' answers: {}", reason_text(error.description.as_bytes()));
             self.end_purge(waiting, json!({ "error": error_json(&ApiError { description, ..error }) }));
         } else if let Ok(Purged { purged }) = serde_json::from_slice(payload) {
@@ -162,11 +162,11 @@ impl CopiesView<'_> {
 }
 
 /// Returns true if a purge with this filter means the same at the origin, which is in `store`.
-fn may_pass_on(plan: &Plan, store: &str, filter: &str) -> bool {
+fn may_forward(plan: &Plan, store: &str, filter: &str) -> bool {
     // NATS clients cannot write the description of an object to another site, and purge the object's chunks even if
     // that write has failed.
     let reaches_origin = store == SiteName::HOME || !filter.starts_with("$O.");
-    let is_copied =
-        literal(filter).is_some_and(|subject| plan.transforms.iter().any(|rule| rule.from.matches(subject)));
+    let is_copied = parse_literal_subject(filter)
+        .is_some_and(|subject| plan.transforms.iter().any(|rule| rule.from.matches(subject)));
     reaches_origin && is_copied && !plan.transforms.iter().any(Transform::renames)
 }

@@ -172,7 +172,7 @@ impl CopiesView<'_> {
     /// Returns the keys `sources` and `mirror` for the information about a stream.
     pub(in crate::keeper) fn copies_info(&self, stream: StreamId) -> Value {
         let mut copies: Vec<_> =
-            self.sources.of(stream).filter_map(|(id, source)| Some((id, source, shown(source)?.1))).collect();
+            self.sources.of(stream).filter_map(|(id, source)| Some((id, source, reportable(source)?.1))).collect();
         copies.sort_by_key(|&(_, source, plan)| (plan.index, &source.row.origin.store));
         match copies.as_slice() {
             [] => Value::Null,
@@ -203,7 +203,7 @@ impl CopiesView<'_> {
             _ => None,
         };
         let active_before = if has_earlier_contact { Some(ns_since(source.since)) } else { None };
-        let has_position = source.row.position.as_ref().is_some_and(|position| !position.is_void());
+        let has_position = source.row.position.as_ref().is_some_and(|position| !position.is_invalidated());
         let required = json!({
             "name": origin.name,
             "lag": source.lag,
@@ -253,7 +253,7 @@ impl CopiesView<'_> {
         let mut survey = CopySurvey::default();
         let mut found = Vec::new();
         for (id, source) in &self.sources.all {
-            let Some((source, plan)) = shown(source) else { continue };
+            let Some((source, plan)) = reportable(source) else { continue };
             // A template only reports that some sites are omitted. That is this store's problem, so it counts here.
             let site = SiteName::parse_store(source.store(self.sites)).unwrap_or_else(|_| self.sites.own.clone());
             let (state, _) = self.copy_state(source, now);
@@ -289,12 +289,12 @@ impl CopiesView<'_> {
 
     /// Returns the number of origins that the information about a stream shows.
     pub(in crate::keeper) fn origin_count(&self, stream: StreamId) -> usize {
-        self.sources.of(stream).filter_map(|(_, source)| shown(source)).count()
+        self.sources.of(stream).filter_map(|(_, source)| reportable(source)).count()
     }
 }
 
 /// Returns a copy with its plan, unless its site has left or it is a template without a problem.
-fn shown(source: &Source) -> Option<(&Source, &Plan)> {
+fn reportable(source: &Source) -> Option<(&Source, &Plan)> {
     if source.is_template() && source.fault.is_none() {
         return None;
     }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::limits::{COPY_RUN_MS, METERED_REFUSAL_MS_MAX, TRANSIT_WAIT_MS_MAX};
+use glocal_core::limits::{METERED_REFUSAL_MS_MAX, REPLICATION_LEASE_MS, TRANSIT_WAIT_MS_MAX};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -19,7 +19,7 @@ use crate::keeper::publishing::room::Allowance;
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, CopyState, Owner, Progress, SourceId, StepError, StreamId, Target};
-use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_WAIT_MS, STREAM_RETRY_MS};
+use crate::limits::{COPY_BATCH_BYTES, COPY_CAPACITY_POLL_MS, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, STREAM_RETRY_MS};
 use crate::protocol::{Assembly, Reply, Request, RequestPurpose, Start};
 
 /// Memory limit of one tenant for batches that its copies have not stored yet, in bytes. Batches beyond the limit are
@@ -84,7 +84,7 @@ impl Copies<'_> {
 
     /// Handles a message that the store `from` has sent to the reply key of a request. Responses to any but the latest
     /// request are ignored.
-    pub(in crate::keeper::copies) fn take_reply(
+    pub(in crate::keeper::copies) fn on_reply(
         &mut self,
         from: Option<&SiteName>,
         key: &str,
@@ -96,9 +96,9 @@ impl Copies<'_> {
         if id == SourceId::planner(id.stream)
             && let Some(site) = from
         {
-            return self.answer_offer(id.stream, site, number, &payload);
+            return self.on_offer_response(id.stream, site, number, &payload);
         }
-        if self.answer_purge(SiteName::store_name(from), (id, number), &payload) {
+        if self.on_purge_response(SiteName::store_name(from), (id, number), &payload) {
             return;
         }
         let held_bytes = self.sources().held_bytes;
@@ -128,8 +128,8 @@ impl Copies<'_> {
         };
         let is_part = matches!(reply, Reply::Part);
         match reply {
-            Reply::Batch(batch) if batch.number == number => run.take_plain(batch),
-            Reply::Packed(_) if !run.takes_packed() => run.has_hole = true,
+            Reply::Batch(batch) if batch.number == number => run.push_plain(batch),
+            Reply::Packed(_) if !run.accepts_packed() => run.has_hole = true,
             Reply::Packed(packed) if fits(packed.bytes()) => run.defer(Arrival::Packed(packed)),
             Reply::Packed(_) => {
                 run.has_overflowed = true;
@@ -206,7 +206,7 @@ impl Copies<'_> {
     }
 
     /// Returns true if a copy belongs to a stream of the home that exists at every site.
-    fn is_of_marked(&self, id: SourceId) -> bool {
+    fn belongs_to_marked_stream(&self, id: SourceId) -> bool {
         self.site().is_none() && self.catalog().marked.contains(&id.stream)
     }
 
@@ -240,13 +240,13 @@ impl Copies<'_> {
         if id == SourceId::planner(id.stream) && self.catalog().streams.contains_key(&id.stream) {
             self.plan_sources(id.stream, None)?;
         }
-        self.note_news(id);
+        self.timestamp_responses(id);
         let Ok(source) = self.sources().source(id) else { return Ok(Progress::Done(None)) };
         if source.plan.is_none() || source.is_template() {
             return Ok(Progress::Done(None));
         }
         let store = source.store(self.sites());
-        let may_request = self.sites().has(store) && self.sites().check_reached(store).is_ok();
+        let may_request = self.sites().has(store) && self.sites().check_reachable(store).is_ok();
         match &source.activity {
             // `begin_run` records the reason as the copy's fault.
             Activity::Running(_) | Activity::Full(..) if !may_request => self.begin_run(id, Capacity::Available)?,
@@ -257,7 +257,7 @@ impl Copies<'_> {
                 let shape = shape.clone();
                 let is_full = self.capacity_error(id.stream, &shape, Allowance::default())?.is_some();
                 if is_full && !is_due {
-                    return Ok(Progress::Done(Some(self.now().plus_millis(COPY_WAIT_MS))));
+                    return Ok(Progress::Done(Some(self.now().plus_millis(COPY_CAPACITY_POLL_MS))));
                 }
                 self.begin_run(id, if is_full { Capacity::Full } else { Capacity::Available })?;
             }
@@ -268,18 +268,19 @@ impl Copies<'_> {
             Activity::Running(run) if run.has_hole => self.end_run(id),
             // These flags are part of the run's number, so a change needs a new run.
             Activity::Running(run)
-                if run.takes_packed() != self.quota().compresses || run.is_of_marked() != self.is_of_marked(id) =>
+                if run.accepts_packed() != self.quota().compresses
+                    || run.is_for_marked_stream() != self.belongs_to_marked_stream(id) =>
             {
                 self.begin_run(id, Capacity::Available)?;
             }
             Activity::Running(run) if run.repeats_at > self.now() => return Ok(Progress::Done(Some(run.repeats_at))),
-            Activity::Running(_) => self.repeat_request(id)?,
+            Activity::Running(_) => self.retransmit_request(id)?,
         }
         Ok(Progress::More)
     }
 
     /// Timestamps the responses since the last step. They arrive between steps, when the keeper has no current time.
-    fn note_news(&mut self, id: SourceId) {
+    fn timestamp_responses(&mut self, id: SourceId) {
         let now = self.now();
         let Ok(source) = self.sources_mut().source_mut(id) else { return };
         let Some(run) = source.run_mut() else { return };
@@ -292,7 +293,7 @@ impl Copies<'_> {
         if run.assembly.bytes() > 0 {
             // Keep sending requests during a long batch. Otherwise the origin would expire the run, and send the later
             // batches again.
-            run.repeats_at = run.repeats_at.min(run.asked_at.plus_millis(COPY_RUN_MS / REQUESTS_PER_RUN));
+            run.repeats_at = run.repeats_at.min(run.requested_at.plus_millis(REPLICATION_LEASE_MS / REQUESTS_PER_RUN));
         }
         let clock_ns = run.clock_ns.take();
         if run.refusal.is_none() {
@@ -300,7 +301,7 @@ impl Copies<'_> {
         }
         if let Some(ns) = clock_ns {
             // This fails only if the stream no longer exists.
-            let _ = self.hear_clock(id, ns);
+            let _ = self.record_origin_clock(id, ns);
         }
     }
 
@@ -312,7 +313,7 @@ impl Copies<'_> {
             self.fail_source(id, Fault { state: CopyState::Missing, error });
             return Ok(());
         }
-        if let Err(error) = self.sites().check_reached(source.store(self.sites())) {
+        if let Err(error) = self.sites().check_reachable(source.store(self.sites())) {
             self.fail_source(id, Fault { state: CopyState::Refused, error });
             return Ok(());
         }
@@ -322,8 +323,8 @@ impl Copies<'_> {
             Pace::Metered => Request::METERED,
         };
         let packed_flag = if self.quota().compresses { Request::TAKES_PACKED } else { 0 };
-        let marked_flag = if self.is_of_marked(id) { Request::OF_MARKED } else { 0 };
-        let features = Request::TAKES_OUTLOOK | Request::TAKES_ORIGIN | packed_flag;
+        let marked_flag = if self.belongs_to_marked_stream(id) { Request::OF_MARKED } else { 0 };
+        let features = Request::TAKES_ORIGIN_STATE | Request::TAKES_ORIGIN | packed_flag;
         // The flags share the request's number, which the origin returns in each batch.
         let number = self.next_request_number() | features | pace | marked_flag;
         let repeats_at = self.now().plus_millis(2 * COPY_PAUSE_MS_MIN);
@@ -342,7 +343,7 @@ impl Copies<'_> {
 
     /// Retransmits a request that may have been lost. The first retransmissions follow quickly, because a new route may
     /// not have a return path yet.
-    fn repeat_request(&mut self, id: SourceId) -> Result<(), ApiError> {
+    fn retransmit_request(&mut self, id: SourceId) -> Result<(), ApiError> {
         let Parts { sources, sites, now, .. } = self.parts();
         let source = sources.source_mut(id)?;
         let store = source.store(sites).to_owned();
@@ -376,17 +377,17 @@ impl Copies<'_> {
         let request = self.request_of(id, want)?;
         let now = self.now();
         if let Some(run) = self.sources_mut().source_mut(id)?.run_mut() {
-            run.asked_at = now;
+            run.requested_at = now;
         }
-        self.ask_origin(id, &request)
+        self.send_to_origin(id, &request)
     }
 
     /// Returns the request of a copy at its current position.
-    pub(super) fn request_of(&self, id: SourceId, want: RequestPurpose) -> Result<Request, ApiError> {
+    pub(super) fn request_of(&self, id: SourceId, purpose: RequestPurpose) -> Result<Request, ApiError> {
         let source = self.sources().source(id)?;
         let row = &self.catalog().stream(id.stream)?.row;
         let mut request = Request {
-            want,
+            purpose,
             store: self.sites().own_name().to_owned(),
             stream: row.config.name.clone(),
             created_ns: row.created_ns,
@@ -418,7 +419,7 @@ impl Copies<'_> {
         Ok(request)
     }
 
-    pub(super) fn ask_origin(&mut self, id: SourceId, request: &Request) -> Result<(), ApiError> {
+    pub(super) fn send_to_origin(&mut self, id: SourceId, request: &Request) -> Result<(), ApiError> {
         let Parts { cache, sources, answers, sites, .. } = self.parts();
         let source = sources.source(id)?;
         let store = source.store(sites);

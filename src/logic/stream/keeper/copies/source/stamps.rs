@@ -33,8 +33,8 @@ impl CopiesView<'_> {
         message: &Message,
     ) -> Result<ControlFlow<Outcome, Bytes>, ApiError> {
         let source = self.sources.source(id)?;
-        let path = Path::of(&message.headers).through(&source.upstream, source.origin_name(self.sites));
-        match path.passage(&self.full_name(id.stream)?) {
+        let path = Path::of(&message.headers).with_origin(&source.upstream, source.origin_name(self.sites));
+        match path.verdict(&self.full_name(id.stream)?) {
             PathVerdict::Open => {}
             PathVerdict::Loop => return Ok(ControlFlow::Break(Outcome::Looped)),
             PathVerdict::TooLong => return Ok(ControlFlow::Break(Outcome::Missed)),
@@ -45,7 +45,7 @@ impl CopiesView<'_> {
             None => (">", ">"),
         };
         let place = format!("{name} {} {filter} {destination} {}", message.seq, message.subject);
-        let origin = Stamp::of(&message.headers).or_else(|| first_stamp(message, &path, source, self.sites));
+        let origin = Stamp::from_block(&message.headers).or_else(|| first_stamp(message, &path, source, self.sites));
         let origin = origin.ok_or_else(ApiError::bad_request)?;
         if self.arrives_directly(id, origin, transform, message)? {
             return Ok(ControlFlow::Break(Outcome::Looped));
@@ -95,8 +95,8 @@ impl Plan {
 /// Returns the stamp for the first copy of a message. `path` ends with the source's origin.
 fn first_stamp<'a>(message: &'a Message, path: &'a Path, source: &Source, sites: &Sites) -> Option<Stamp<'a>> {
     // Mirrors keep the sequences and times of the stream at the start of their chain.
-    let (stream, _) = path.beginning(source.upstream.len() + 1, sites)?;
+    let (stream, _) = path.first_place(source.upstream.len() + 1, sites)?;
     // A source of release 0.8.0 kept neither, but its path still names the first site.
-    let (_, store) = path.beginning(usize::MAX, sites)?;
+    let (_, store) = path.first_place(usize::MAX, sites)?;
     Some(Stamp { ns: message.ns, seq: message.seq, stream, store, subject: &message.subject })
 }

@@ -40,10 +40,10 @@ impl Keeper {
         self.cache.visit(filters.len() * filters.len());
         if change.kind == ChangeKind::Update {
             set.draft.replaced.insert(self.catalog.stream_id(&change.stream)?);
-        } else if self.created_before(&config)?.is_some() {
+        } else if self.find_identical_stream(&config)?.is_some() {
             return Ok(None);
         }
-        set.filters += filters.len();
+        set.filter_count += filters.len();
         let stream = Stream::new(StreamRow::new(config, self.clock.ns), filters.into(), StateRow::default());
         set.draft.streams.insert(change.stream.clone(), stream);
         Ok(Some(Rank::Stream))
@@ -55,7 +55,7 @@ impl Keeper {
         if refused.any(|other| other.consumer().is_none() && other.stream == change.stream) {
             return Ok(None);
         }
-        let wanted = self.read_wanted_consumer(&set.draft, &change.stream, &[name], &change.operation)?;
+        let wanted = self.read_requested_consumer(&set.draft, &change.stream, &[name], &change.operation)?;
         let is_queue = set.draft.stream(&self.catalog, &change.stream)?.row.config.retention == Retention::WorkQueue;
         let rank = match wanted.old.map(|id| self.catalog.consumer(id)).transpose()? {
             None => Rank::NewConsumer,
@@ -63,7 +63,7 @@ impl Keeper {
             Some(old) if is_narrowed(&old.filters, &wanted.filters) => Rank::NarrowedWorkers,
             Some(_) => Rank::Workers,
         };
-        set.filters += wanted.filters.len();
+        set.filter_count += wanted.filters.len();
         set.draft.consumers.entry(change.stream.clone()).or_default().insert(name.to_owned(), wanted.filters);
         Ok(Some(rank))
     }
@@ -150,7 +150,7 @@ impl Keeper {
         change: &Change,
         name: &str,
     ) -> Result<Progress<u64>, StepError> {
-        let wanted = self.read_wanted_consumer(draft, &change.stream, &[name], &change.operation)?;
+        let wanted = self.read_requested_consumer(draft, &change.stream, &[name], &change.operation)?;
         let old_bytes = match wanted.old {
             Some(_) if !wanted.is_changed => return Ok(Progress::Done(0)),
             Some(id) => {
@@ -185,7 +185,7 @@ impl Keeper {
     pub(super) fn find_given(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
         let name = set.change(index)?.stream;
         let Ok(stream_id) = self.catalog.stream_id(&name) else { return Ok(Progress::Done(())) };
-        let others: Vec<_> = set.draft.subjects_beside(&name).collect();
+        let others: Vec<_> = set.draft.subjects_except(&name).collect();
         let present = self.catalog.stream(stream_id)?.subjects();
         if done!(self.job.get_or_insert_default().comparison.overlap(present, &others, &mut self.cache)) {
             set.moving.insert(index);

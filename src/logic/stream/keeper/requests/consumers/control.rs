@@ -7,7 +7,7 @@ use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 use serde_json::{Value, json};
 
 use super::response::{ConsumerInfo, Paused};
-use crate::clock::{self, text_of};
+use crate::clock::{self, format_rfc3339};
 use crate::config::DeliverPolicy;
 use crate::keeper::requests::advisory::Action;
 use crate::keeper::{ConsumerId, Keeper, Owner, Progress, StepError, done};
@@ -26,10 +26,11 @@ impl Keeper {
         // A time in the past resumes the consumer.
         let remaining = NonZero::new(until_ns.saturating_sub(self.clock.ns));
         let mut consumer = self.catalog.remove_consumer(id)?;
-        consumer.row.config.pause_until = remaining.map(|_| text_of(until_ns));
+        consumer.row.config.pause_until = remaining.map(|_| format_rfc3339(until_ns));
         consumer.used_at = self.now;
         self.put_consumer(consumer);
-        let paused = Paused { paused: remaining.is_some(), pause_until: text_of(until_ns), pause_remaining: None };
+        let paused =
+            Paused { paused: remaining.is_some(), pause_until: format_rfc3339(until_ns), pause_remaining: None };
         self.advise_about_consumer(id, "PAUSE", "consumer_pause", json!(paused))?;
         Ok(Paused { pause_remaining: remaining, ..paused })
     }
@@ -73,7 +74,7 @@ impl Keeper {
         let pending = done!(self.count_after(id.stream, next - 1, &filters)?);
 
         // Check before the position changes: the messages that the consumer skips may not be needed any more.
-        self.check_interest(id)?;
+        self.schedule_interest_check(id)?;
         let late_floor = self.catalog.tenant.delivery;
         let consumer = self.catalog.consumer_mut(id)?;
         consumer.replay_to(consumer.position.looked);
@@ -85,7 +86,7 @@ impl Keeper {
 
     /// Deletes a consumer, and cancels its pulls.
     pub(in crate::keeper) fn delete_consumer(&mut self, id: ConsumerId) -> Result<(), StepError> {
-        self.check_interest(id)?;
+        self.schedule_interest_check(id)?;
         self.consumers().close_push(id);
         self.advise_consumer(id, Action::Deleted)?;
         let mut consumer = self.catalog.remove_consumer(id)?;

@@ -4,8 +4,8 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 use serde_json::Value;
 
-use super::wanted::Wanted;
-use crate::config::{ConsumerConfig, DeliverPolicy, name_ignored};
+use super::wanted::RequestedConsumer;
+use crate::config::{ConsumerConfig, DeliverPolicy, list_ignored};
 use crate::keeper::bounds::budget::{Amount, Work};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::consuming::consumer::Consumer;
@@ -24,21 +24,21 @@ impl Keeper {
         rest: &[&str],
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
-        let (id, ignored) = done!(self.put_wanted_consumer(&Draft::default(), name, rest, operation)?);
+        let (id, ignored) = done!(self.create_or_update_consumer(&Draft::default(), name, rest, operation)?);
         done!(self.await_chosen(id)?);
-        Ok(Progress::Done(name_ignored(self.consumer_info(id)?, ignored)))
+        Ok(Progress::Done(list_ignored(self.consumer_info(id)?, ignored)))
     }
 
     /// Executes a request to create or update a consumer. Returns the consumer, and the names of the ignored settings.
-    pub(in crate::keeper::requests) fn put_wanted_consumer(
+    pub(in crate::keeper::requests) fn create_or_update_consumer(
         &mut self,
         draft: &Draft,
         stream: &str,
         rest: &[&str],
         operation: &Operation,
     ) -> Result<Progress<(ConsumerId, Vec<String>)>, StepError> {
-        let Wanted { config, filters, old, is_changed, ignored } =
-            self.read_wanted_consumer(draft, stream, rest, operation)?;
+        let RequestedConsumer { config, filters, old, is_changed, ignored } =
+            self.read_requested_consumer(draft, stream, rest, operation)?;
         let id = match old {
             Some(id) if is_changed => {
                 done!(self.update_consumer(draft, id, config, filters)?);
@@ -46,13 +46,13 @@ impl Keeper {
             }
             Some(id) => id,
             None => {
-                self.make_room_for_watcher(stream, &config.name, &*operation.permissions)?;
+                self.enforce_watcher_share(stream, &config.name, &*operation.permissions)?;
                 let id = done!(self.add_consumer(self.catalog.stream_id(stream)?, config, filters, None)?);
                 self.catalog.consumer_mut(id)?.creator = Some(AccountId::of_sender(&*operation.permissions));
                 id
             }
         };
-        self.adopt_letters(id, &*operation.permissions, is_changed)?;
+        self.set_dead_letter_agent(id, &*operation.permissions, is_changed)?;
         Ok(Progress::Done((id, ignored)))
     }
 
@@ -89,7 +89,7 @@ impl Keeper {
 
         // Each step repeats the checks above, so other operations may run between the steps of the searches.
         let job = self.job();
-        job.turn_to(Owner::Stream(stream));
+        job.set_search_owner(Owner::Stream(stream));
         job.may_step_aside = true;
         let state = self.state(stream)?;
         let first = match start {

@@ -6,7 +6,7 @@ use glocal_core::jetstream::ApiError;
 use serde_json::{Value, json};
 
 use super::response::{ConsumerInfo, SequencePair};
-use crate::clock::text_of;
+use crate::clock::format_rfc3339;
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::requests::answers::Page;
 use crate::keeper::{ConsumerId, Keeper, Operation, Progress, StepError, done};
@@ -79,7 +79,7 @@ impl Keeper {
         Ok(ConsumerInfo {
             stream_name: &self.catalog.stream(id.stream)?.row.config.name,
             name: &config.name,
-            created: text_of(consumer.row.created_ns),
+            created: format_rfc3339(consumer.row.created_ns),
             config,
             ignored: config.ignored().filter(|name| !(self.quota.is_replicated && *name == "num_replicas")).collect(),
             delivered: SequencePair { consumer_seq: position.delivery, stream_seq: position.delivered },
@@ -88,7 +88,7 @@ impl Keeper {
             num_redelivered: consumer.phases.redelivered,
             num_waiting: if config.is_push() { 0 } else { consumer.waiting() },
             num_pending: consumer.pending(),
-            ts: text_of(self.clock.ns),
+            ts: format_rfc3339(self.clock.ns),
             num_dead: NonZero::new(consumer.phases.dead.len()),
             glocal_forward: consumer.forward_info(),
             priority_groups: consumer.groups_info(),
@@ -104,7 +104,7 @@ impl Keeper {
 /// Returns the point up to which all deliveries are acknowledged.
 fn ack_floor(consumer: &Consumer) -> SequencePair {
     let position = &consumer.position;
-    match consumer.floor() {
+    match consumer.first_live() {
         // Nothing has been delivered yet, or the stream's very first message is unacknowledged.
         _ if position.delivery == 0 => SequencePair::default(),
         Some((1, _)) => SequencePair::default(),

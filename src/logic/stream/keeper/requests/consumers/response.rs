@@ -7,7 +7,7 @@ use std::num::NonZero;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::config::{ConsumerConfig, name_ignored};
+use crate::config::{ConsumerConfig, list_ignored};
 
 /// Configuration and state of a consumer.
 #[derive(Debug, Serialize)]
@@ -74,6 +74,6 @@ pub(super) struct Deleted {
 impl ConsumerInfo<'_> {
     /// Returns the body, with the ignored settings in the metadata.
     pub(super) fn to_json(&self) -> Value {
-        name_ignored(json!(self), &self.ignored)
+        list_ignored(json!(self), &self.ignored)
     }
 }

@@ -5,7 +5,7 @@ use glocal_core::home::explain_miss;
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 
-use crate::config::{ConsumerConfig, literal};
+use crate::config::{ConsumerConfig, parse_literal_subject};
 use crate::keeper::reach::check_filters_in;
 use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Keeper, Operation, Permissions, StreamId};
@@ -46,12 +46,14 @@ pub(in crate::keeper::requests) fn check_reach(
         .map_err(|error| explain_refusal(error, read, &*operation.permissions))?;
 
     // The gate checks each dead letter again, but only this check can report an error to the agent.
-    if let Some(subject) = config.dead_letter().and_then(literal)
+    if let Some(subject) = config.dead_letter().and_then(parse_literal_subject)
         && !operation.permissions.may_write(subject)
     {
         return Err(ApiError::not_permitted());
     }
-    if literal(&config.deliver_subject).is_some_and(|subject| !operation.permissions.may_deliver_to(subject)) {
+    if parse_literal_subject(&config.deliver_subject)
+        .is_some_and(|subject| !operation.permissions.may_deliver_to(subject))
+    {
         return Err(ApiError::not_permitted());
     }
     Ok(())

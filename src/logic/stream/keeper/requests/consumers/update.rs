@@ -33,7 +33,7 @@ impl Keeper {
                 skipped_jobs.clear();
             }
             pending = done!(self.count_after(id.stream, position.looked, &filters)?);
-            self.check_interest(id)?;
+            self.schedule_interest_check(id)?;
         }
 
         let is_redirected = self.consumers().redirect(id, &config)?;
@@ -50,7 +50,7 @@ impl Keeper {
         // A busy consumer cannot rewind, so it opens the skipped jobs as undelivered messages.
         for entry in skipped_jobs {
             let order = self.catalog.order(&consumer.row.config, &entry.subject);
-            consumer.set(entry.seq, Some(consumer.undelivered(order)), &mut self.cache);
+            consumer.update_open(entry.seq, Some(consumer.undelivered_state(order)), &mut self.cache);
         }
         self.put_consumer(consumer);
         if is_redirected {
@@ -60,7 +60,7 @@ impl Keeper {
     }
 
     /// Checks that a consumer may get a new configuration. Returns the jobs that it has skipped, see
-    /// [`Self::passed_jobs`].
+    /// [`Self::skipped_jobs`].
     pub(in crate::keeper::requests) fn check_consumer_update(
         &mut self,
         draft: &Draft,
@@ -79,14 +79,14 @@ impl Keeper {
         }
         let stream = self.catalog.stream(id.stream)?.row.config.name.clone();
         done!(self.check_drafted_siblings(draft, &stream, Some(&config.name), false, filters)?);
-        self.passed_jobs(id, filters)
+        self.skipped_jobs(id, filters)
     }
 
     /// Returns the jobs of a work queue that match the new filters, but lie before the consumer's position. No other
     /// consumer can take these jobs.
     ///
     /// An idle consumer rewinds to the first of them, so only that job is returned. A busy consumer must open them all.
-    fn passed_jobs(&mut self, id: ConsumerId, filters: &[RawFilter]) -> Result<Progress<Vec<Entry>>, StepError> {
+    fn skipped_jobs(&mut self, id: ConsumerId, filters: &[RawFilter]) -> Result<Progress<Vec<Entry>>, StepError> {
         if self.catalog.stream(id.stream)?.row.config.retention != Retention::WorkQueue {
             self.job().may_step_aside = true;
             return Ok(Progress::Done(Vec::new()));
@@ -132,10 +132,10 @@ fn fixed_setting(consumer: &Consumer, new: &ConsumerConfig) -> Option<&'static s
         Some("start time can not be updated")
     } else if old.ack_policy != new.ack_policy {
         Some("ack policy can not be updated")
-    } else if old.per_subject() != new.per_subject() && !consumer.is_idle() {
+    } else if old.pending_per_subject_max() != new.pending_per_subject_max() && !consumer.is_idle() {
         // The ordering keys and phases of the open messages depend on the old value.
         Some("max_ack_pending_per_subject can only be updated while no message is open")
     } else {
-        old.fixed_push_setting(new)
+        old.push_update_error(new)
     }
 }

@@ -16,7 +16,7 @@ use crate::rows::ConsumerRow;
 
 /// Consumer configuration that a request specifies.
 #[derive(Debug)]
-pub(in crate::keeper::requests) struct Wanted {
+pub(in crate::keeper::requests) struct RequestedConsumer {
     pub(in crate::keeper::requests) config: ConsumerConfig,
     pub(in crate::keeper::requests) filters: Vec<RawFilter>,
     /// Existing consumer with the same name.
@@ -31,15 +31,15 @@ impl Keeper {
     /// Reads a request to create or update a consumer, and checks it against the stream and the sender's permissions.
     /// `name` is the stream's name. `rest` holds the consumer's name and filter, if the request's subject includes
     /// them.
-    pub(in crate::keeper::requests) fn read_wanted_consumer(
+    pub(in crate::keeper::requests) fn read_requested_consumer(
         &mut self,
         draft: &Draft,
         name: &str,
         rest: &[&str],
         operation: &Operation,
-    ) -> Result<Wanted, ApiError> {
+    ) -> Result<RequestedConsumer, ApiError> {
         let request = self.read_creation(name, rest, operation)?;
-        let stream = draft.open_stream(&self.catalog, name)?;
+        let stream = draft.usable_stream(&self.catalog, name)?;
         if request.stream_name != name && !request.stream_name.is_empty() {
             return Err(ApiError::stream_name_differs());
         }
@@ -62,7 +62,7 @@ impl Keeper {
         self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
         check_reach(stream, &config, &filters, kept, operation)?;
 
-        let mut replaced = config.replaced(&request.config);
+        let mut replaced = config.overridden_settings(&request.config);
         if let Some(Consumer { id, row: ConsumerRow { config: old_config, .. }, .. }) = old {
             self.catalog.check_not_of_copy(*id)?;
             // A worker that creates its consumer at every start must not cancel a pause.
@@ -84,7 +84,7 @@ impl Keeper {
         let mut ignored: Vec<_> = replaced.into_iter().map(str::to_owned).collect();
         ignored.extend(unknown_settings::<ConsumerConfig>(&request.config));
         ignored.extend(unknown_metadata(&request.config, &ConsumerConfig::METADATA));
-        Ok(Wanted { config, filters, old, is_changed, ignored })
+        Ok(RequestedConsumer { config, filters, old, is_changed, ignored })
     }
 
     /// Reads the request to create or update a consumer. A patch is merged with the consumer's configuration.
@@ -95,7 +95,7 @@ impl Keeper {
         let existing = id.and_then(|id| Ok(&self.catalog.consumer(id)?.row.config));
         let Some(patch) = patch_in(operation)? else {
             if let Ok(old) = existing {
-                old.yield_order(request.config.get(PER_SUBJECT_KEY).cloned().as_ref(), &mut request.config);
+                old.drop_stale_order_key(request.config.get(PER_SUBJECT_KEY).cloned().as_ref(), &mut request.config);
             }
             return Ok(request);
         };
@@ -104,7 +104,7 @@ impl Keeper {
         let old = existing?;
         let changes = patch.get("config").and_then(Value::as_object).unwrap_or(&request.config);
         let mut config = patched(old, changes);
-        old.yield_order(changes.get(PER_SUBJECT_KEY), &mut config);
+        old.drop_stale_order_key(changes.get(PER_SUBJECT_KEY), &mut config);
         let body = Value::Object(config).to_string();
         self.cache.cost += body.len() as u64;
         // The size limit of requests also applies to the result. Otherwise, patches could grow a configuration without
@@ -123,7 +123,7 @@ impl Keeper {
         // hash. It includes the time, because the numbers of transient consumers are reused after a restart.
         let seed = format!(" {} {} {}", self.catalog.tenant.number, self.catalog.transient_number, self.clock.ns);
         let invented = format!("{:016x}", self.catalog.hash(seed).high);
-        let config = ConsumerConfig::read(settings)?.named(rest.first().copied().unwrap_or(&invented));
+        let config = ConsumerConfig::read(settings)?.with_generated_name(rest.first().copied().unwrap_or(&invented));
         if rest.first().is_some_and(|name| *name != config.given_name()) {
             return Err(ApiError::consumer_name_differs());
         }

@@ -21,16 +21,16 @@ pub(in crate::keeper) struct Unpacking {
     stream: StreamId,
     batch: MigrationBatch,
     /// Number of the batch's deleted ranges that have been applied.
-    ranges: usize,
+    ranges_done: usize,
     /// Number of the batch's messages that have been applied.
-    messages: usize,
+    messages_done: usize,
 }
 
 impl Keeper {
     /// Buffers the payload of the next batch's first message.
     pub(super) fn hold_payload(&mut self, stream: StreamId, operation: &Operation) -> Result<Value, ApiError> {
         self.held_payload = operation.payload.clone();
-        self.progress_of(stream)
+        self.migration_ack(stream)
     }
 
     /// Runs one step of a `STORE` request.
@@ -42,8 +42,8 @@ impl Keeper {
             None => Box::new(Unpacking {
                 stream,
                 batch: self.read_migration_batch(stream, operation)?,
-                ranges: 0,
-                messages: 0,
+                ranges_done: 0,
+                messages_done: 0,
             }),
         };
         let result = self.unpack_next(&mut unpacking, &*operation.permissions);
@@ -52,11 +52,11 @@ impl Keeper {
         job.may_step_aside = unpacking.batch.messages.is_empty();
         job.put_state(unpacking);
         done!(result?);
-        Ok(Progress::Done(self.progress_of(stream)?))
+        Ok(Progress::Done(self.migration_ack(stream)?))
     }
 
     /// Returns a response in the format of a publish acknowledgement.
-    fn progress_of(&self, stream: StreamId) -> Result<Value, ApiError> {
+    fn migration_ack(&self, stream: StreamId) -> Result<Value, ApiError> {
         let stream = self.catalog.stream(stream)?;
         Ok(json!({ "stream": stream.row.config.name, "seq": stream.state.last }))
     }
@@ -88,18 +88,20 @@ impl Keeper {
     /// Applies the next deletion or message. Messages that an earlier attempt has stored are skipped.
     fn unpack_next(&mut self, unpacking: &mut Unpacking, permissions: &dyn Permissions) -> Result<Progress, StepError> {
         let stream = unpacking.stream;
-        if let Some(range) = unpacking.batch.deleted.get(unpacking.ranges) {
+        if let Some(range) = unpacking.batch.deleted.get(unpacking.ranges_done) {
             done!(self.copies().delete_range(stream, range)?);
-            unpacking.ranges += 1;
+            unpacking.ranges_done += 1;
             return Ok(Progress::More);
         }
-        let Some(message) = unpacking.batch.messages.get(unpacking.messages) else { return Ok(Progress::Done(())) };
+        let Some(message) = unpacking.batch.messages.get(unpacking.messages_done) else {
+            return Ok(Progress::Done(()));
+        };
         if self.is_retained_stream(stream) {
-            done!(self.import_value(message, permissions).map_err(|error| naming(message, error))?);
+            done!(self.import_value(message, permissions).map_err(|error| with_sequence(message, error))?);
         } else if message.seq > self.state(stream)?.last {
-            self.store_migrated(stream, message, permissions).map_err(|error| naming(message, error))?;
+            self.store_migrated(stream, message, permissions).map_err(|error| with_sequence(message, error))?;
         }
-        unpacking.messages += 1;
+        unpacking.messages_done += 1;
         Ok(Progress::More)
     }
 
@@ -117,7 +119,7 @@ impl Keeper {
         let config = &self.catalog.stream(stream)?.row.config;
         let directives = Directives::parse(&message.headers);
         let is_schedule = config.allow_msg_schedules && directives.raw(Header::Schedule).is_some();
-        let ttl = if is_schedule { None } else { Ttl::of_copy(&directives, config) };
+        let ttl = if is_schedule { None } else { Ttl::of_replicated(&directives, config) };
         // The time 0 is reserved to mean "no message".
         let ns = message.ns.max(1);
         let due_ns = if is_schedule { self.resumed_schedule(stream, &directives, ns)? } else { 0 };
@@ -131,7 +133,7 @@ impl Keeper {
         self.copies().leave_hole(stream, message.seq)?;
         self.append_expiring(&admission, Entry { due_ns, ..Entry::default() }, ttl)?;
         if is_schedule {
-            self.sign_schedule(stream.key(Kind::Schedule, due_ns, message.seq), name_of(permissions));
+            self.set_schedule_author(stream.key(Kind::Schedule, due_ns, message.seq), name_of(permissions));
         }
         if let Some(id) = id {
             self.remember_id(stream, id, message.seq, ns, AccountId::NOBODY);
@@ -156,7 +158,7 @@ impl Keeper {
 }
 
 /// Adds the sequence of a message to its refusal.
-fn naming(message: &Message, error: StepError) -> StepError {
+fn with_sequence(message: &Message, error: StepError) -> StepError {
     let StepError::Refused(error) = error else { return error };
     ApiError { description: format!("{} (message {})", error.description, message.seq), ..error }.into()
 }

@@ -24,7 +24,7 @@ struct Findings {
 
 impl Findings {
     /// Returns the value of a successful check, or records the refusal.
-    fn note<T>(&mut self, result: Result<T, ApiError>) -> Option<T> {
+    fn ok_or_record<T>(&mut self, result: Result<T, ApiError>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
             Err(error) => {
@@ -50,7 +50,7 @@ impl Keeper {
             findings.refused.push(error.description);
             settings.remove(key);
         }
-        let parsed = findings.note(read_migrated(name, &settings));
+        let parsed = findings.ok_or_record(read_migrated(name, &settings));
 
         if let Some(consumer) = &request.consumer {
             let (config, filters) = parsed.unwrap_or_default();
@@ -60,14 +60,16 @@ impl Keeper {
         }
 
         // Report how far an earlier attempt has got.
-        let existing_id = findings.note(self.migrated(name, &request.origin)).flatten();
+        let existing_id = findings.ok_or_record(self.find_migrated(name, &request.origin)).flatten();
         let existing = existing_id.map(|id| self.catalog.stream(id)).transpose()?;
         let migration = existing.and_then(|stream| stream.row.migration.clone());
         let bytes = existing.map_or(0, |stream| stream.state.bytes);
 
         if let Some((config, filters)) = parsed {
             done!(self.check_migrated_stream(name, &config, &filters, operation, &mut findings)?);
-            findings.changed.extend(self.ignored_by(&config).chain(config.replaced(&settings)).map(str::to_owned));
+            findings
+                .changed
+                .extend(self.ignored_by(&config).chain(config.overridden_settings(&settings)).map(str::to_owned));
             findings.changed.extend(unknown_settings::<StreamConfig>(&settings));
         }
         let Findings { refused, changed } = findings;
@@ -92,9 +94,9 @@ impl Keeper {
             Err(StepError::Refused(error)) => findings.refused.push(error.description),
             result => drop(done!(result?)),
         }
-        findings.note(self.check_mark(config, None));
-        findings.note(self.check_max_bytes(config, None));
-        findings.note(self.check_config(config, 0));
+        findings.ok_or_record(self.check_mark(config, None));
+        findings.ok_or_record(self.check_max_bytes(config, None));
+        findings.ok_or_record(self.check_config(config, 0));
         match self.check_subjects(&Draft::default(), self.catalog.any_id(name), config, filters) {
             Err(StepError::Refused(error)) => findings.refused.push(format!("in Glocal, {}", error.description)),
             result => done!(result?),
@@ -110,15 +112,15 @@ impl Keeper {
     ) -> Findings {
         let mut findings = Findings::default();
         let read = ConsumerConfig::read(settings).and_then(|config| config.complete(&stream.row.config));
-        let Some(config) = findings.note(read) else { return findings };
-        let filters = findings.note(config.filters()).unwrap_or_default();
+        let Some(config) = findings.ok_or_record(read) else { return findings };
+        let filters = findings.ok_or_record(config.filters()).unwrap_or_default();
         // A stream has no filters only if its configuration was invalid, which the stream's own check reports.
         if !stream.filters.is_empty() {
-            findings.note(check_reach(stream, &config, &filters, &[], operation));
+            findings.ok_or_record(check_reach(stream, &config, &filters, &[], operation));
         }
-        findings.note(self.check_config(&config, 0));
+        findings.ok_or_record(self.check_config(&config, 0));
         let ignored = config.ignored().filter(|name| !(self.quota.is_replicated && *name == "num_replicas"));
-        findings.changed.extend(ignored.chain(config.replaced(settings)).map(str::to_owned));
+        findings.changed.extend(ignored.chain(config.overridden_settings(settings)).map(str::to_owned));
         findings.changed.extend(unknown_settings::<ConsumerConfig>(settings));
         findings
     }

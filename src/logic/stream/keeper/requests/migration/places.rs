@@ -8,8 +8,8 @@ use glocal_core::limits::{ACK_PENDING_MAX, MIGRATION_UNFINISHED_MAX};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Request, time_of};
-use crate::clock::text_of;
+use super::{Request, parse_optional_time};
+use crate::clock::format_rfc3339;
 use crate::keeper::{ConsumerId, Keeper, Progress, StepError, StreamId};
 use crate::limits::DEAD_MESSAGES_MAX;
 use crate::rows::{Open, Phase};
@@ -55,7 +55,11 @@ impl Keeper {
             seq,
             deliveries: open.deliveries,
             dead: open.phase == Phase::Dead,
-            until: if let Phase::Delayed(end) = open.phase { Some(text_of(self.clock.ns_at(end))) } else { None },
+            until: if let Phase::Delayed(end) = open.phase {
+                Some(format_rfc3339(self.clock.ns_at(end)))
+            } else {
+                None
+            },
         };
         let mut open = consumer.open().range(from_seq..);
         let page_length = (self.page_bytes() / UNFINISHED_BYTES).clamp(1, MIGRATION_UNFINISHED_MAX);
@@ -73,7 +77,7 @@ impl Keeper {
         // A consumer with acknowledgements uses this store's delivery numbers, not the exported ones.
         let own_delivery = self.catalog.tenant.delivery;
         let consumer = self.catalog.consumer_mut(id)?;
-        let keeps_number = !consumer.acknowledges() || position.delivery == 0;
+        let keeps_number = !consumer.expects_acks() || position.delivery == 0;
         let row = consumer.position_mut(&mut self.cache);
         row.delivered = position.delivered.min(row.looked);
         row.delivery = if keeps_number { position.delivery.min(IMPORTED_DELIVERY_MAX) } else { own_delivery.max(1) };
@@ -85,7 +89,7 @@ impl Keeper {
     /// the request is idempotent.
     pub(super) fn add_unfinished(&mut self, stream: StreamId, request: &Request) -> Result<Progress<Value>, StepError> {
         let consumer = self.catalog.consumers_of(stream).find(|consumer| consumer.row.config.name == request.name);
-        let consumer = consumer.filter(|consumer| consumer.acknowledges()).ok_or_else(ApiError::bad_request)?;
+        let consumer = consumer.filter(|consumer| consumer.expects_acks()).ok_or_else(ApiError::bad_request)?;
         let (id, looked) = (consumer.id, consumer.position.looked);
         // Upper limit for the active, held and dead messages of one consumer.
         let open_max = 2 * usize::try_from(ACK_PENDING_MAX).unwrap_or_default() + DEAD_MESSAGES_MAX;
@@ -110,8 +114,8 @@ impl Keeper {
         if consumer.open().contains_key(&entry.seq) {
             return Ok(());
         }
-        let undelivered = consumer.undelivered(self.catalog.order(&consumer.row.config, &entry.subject));
-        let delayed_until_ns = time_of(unfinished.until.as_deref())?;
+        let undelivered = consumer.undelivered_state(self.catalog.order(&consumer.row.config, &entry.subject));
+        let delayed_until_ns = parse_optional_time(unfinished.until.as_deref())?;
         let phase = if unfinished.dead {
             Phase::Dead
         } else if unfinished.deliveries == 0 {

@@ -13,36 +13,36 @@ use super::super::entry::{DemandLevel, Item, WantChange};
 use super::super::{Number, Sessions};
 use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::AccountId;
-use crate::keeper::requests::answers::rewrite;
+use crate::keeper::requests::answers::rewrite_headers;
 use crate::keeper::writers::WRITER_HEADER;
 
 impl Sessions {
     /// Returns the region of a peer, if the peer is a confined site.
-    fn confined<'k>(&self, keeper: &'k Keeper, number: Number) -> Option<Region<'k>> {
+    fn confined_region<'k>(&self, keeper: &'k Keeper, number: Number) -> Option<Region<'k>> {
         // Fast path for a tenant without confined sites.
         keeper.sites.confinement.as_ref()?;
         keeper.sites.confined(self.peers.get(&number)?.site.as_ref()?.as_str())
     }
 
     /// Returns true if a peer may get a message with this name.
-    pub(super) fn may_get(&self, keeper: &Keeper, number: Number, name: &str) -> bool {
-        self.confined(keeper, number)
+    pub(super) fn may_send_to_peer(&self, keeper: &Keeper, number: Number, name: &str) -> bool {
+        self.confined_region(keeper, number)
             .is_none_or(|region| RawName::parse_text(name).is_ok_and(|name| region.may_read(name)))
     }
 
     /// Returns true if a peer may learn that others have a filter.
     pub(super) fn may_learn(&self, keeper: &Keeper, number: Number, filter: &RawFilter) -> bool {
-        self.confined(keeper, number).is_none_or(|region| region.may_write_some(filter))
+        self.confined_region(keeper, number).is_none_or(|region| region.may_write_some(filter))
     }
 
     /// Returns true if an entry may be sent to a peer.
     pub(super) fn may_queue(&self, keeper: &Keeper, number: Number, item: &Item) -> bool {
-        if self.confined(keeper, number).is_none() {
+        if self.confined_region(keeper, number).is_none() {
             return true;
         }
         match item {
             Item::Message(.., encoded) => {
-                Message::decode(encoded).is_some_and(|message| self.may_get(keeper, number, message.name))
+                Message::decode(encoded).is_some_and(|message| self.may_send_to_peer(keeper, number, message.name))
             }
             Item::Want(change) => self.may_learn(keeper, number, &change.filter),
             // These items reveal at most the site's own filters.
@@ -52,8 +52,8 @@ impl Sessions {
     }
 
     /// Returns true if a message from a peer is one that a client of its region could have published.
-    pub(super) fn may_take(&self, keeper: &Keeper, number: Number, message: &Message<'_>) -> bool {
-        let Some(region) = self.confined(keeper, number) else { return true };
+    pub(super) fn may_accept_from(&self, keeper: &Keeper, number: Number, message: &Message<'_>) -> bool {
+        let Some(region) = self.confined_region(keeper, number) else { return true };
         let writes = |name: &[u8]| RawName::parse(name).is_ok_and(|name| region.may_write(name));
         let is_own_author = match Credential::decode(message.author, UnixTime(0)) {
             // The author's permissions, including those on the reply subject, are checked later, as for any peer.
@@ -62,13 +62,13 @@ impl Sessions {
                 message.reply.is_empty() || message.reply.starts_with(REPLY_TOKEN.as_bytes()) || writes(message.reply)
             }
         };
-        is_own_author && writes(message.name.as_bytes()) && sender::names_only(region, message.headers)
+        is_own_author && writes(message.name.as_bytes()) && sender::claims_only_region(region, message.headers)
     }
 
     /// Rewrites a retained value without an author, so that the confined site is charged for it. Otherwise, its writer
     /// header could name a client in another region. Values that a restored home has requested keep their writers.
-    pub(super) fn with_true_payer(&self, keeper: &Keeper, number: Number, encoded: Bytes) -> Bytes {
-        if self.confined(keeper, number).is_none() || self.owes_values(number) {
+    pub(super) fn charged_to_site(&self, keeper: &Keeper, number: Number, encoded: Bytes) -> Bytes {
+        if self.confined_region(keeper, number).is_none() || self.owes_values(number) {
             return encoded;
         }
         let Some(message) = Message::decode(&encoded) else { return encoded };
@@ -77,13 +77,13 @@ impl Sessions {
         }
         let AccountId(site) = self.account_of(number);
         // The header names the site's account, and leaves the fields about the writer's connection at zero.
-        let headers = rewrite(message.headers, &[(WRITER_HEADER, &format!("{site:016x} 0 0 0"))], &[]);
+        let headers = rewrite_headers(message.headers, &[(WRITER_HEADER, &format!("{site:016x} 0 0 0"))], &[]);
         Message { headers: &headers, ..message }.encode().into()
     }
 
     /// Returns a peer's demand with a trusted payer, or `None` if no client of its region may subscribe to the filter.
     pub(super) fn checked_want(&self, keeper: &Keeper, number: Number, change: WantChange) -> Option<WantChange> {
-        let Some(region) = self.confined(keeper, number) else { return Some(change) };
+        let Some(region) = self.confined_region(keeper, number) else { return Some(change) };
         // An account's hash does not reveal its region, so each confined region gets separate accounts.
         let payer = change.payer.map(|AccountId(name)| AccountId::of(&format!("@{} {name}", region.name())));
         if change.want == DemandLevel::Nothing || region.may_subscribe(&change.filter) {

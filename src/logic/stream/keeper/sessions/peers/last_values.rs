@@ -80,7 +80,7 @@ impl LastValues {
         self.by_name.get(name).copied()
     }
 
-    pub(super) fn needs_repeat(&self, name: &str) -> bool {
+    pub(super) fn needs_redelivery(&self, name: &str) -> bool {
         self.seq_of(name).and_then(|seq| self.by_seq.get(&seq)).is_some_and(|value| value.needs_repeat)
     }
 
@@ -147,7 +147,7 @@ impl Sessions {
     }
 
     /// Records that subscribers have received an older value after a pending one, which must be delivered again.
-    pub(super) fn plan_repeat(&mut self, keeper: &mut Keeper, number: Number, seq: u64) {
+    pub(super) fn plan_redelivery(&mut self, keeper: &mut Keeper, number: Number, seq: u64) {
         if let Some(value) = self.peers.get_mut(&number).and_then(|peer| peer.last_values.by_seq.get_mut(&seq)) {
             value.needs_repeat = true;
             keeper.store_last_value(number, seq, Some(value));

@@ -77,7 +77,7 @@ impl Sessions {
             Audience::All => want >= DemandLevel::Lossy,
             Audience::Nobody | Audience::Value | Audience::Silent => false,
         };
-        if (!is_wanted && !is_retained) || !self.may_get(keeper, number, message.name) {
+        if (!is_wanted && !is_retained) || !self.may_send_to_peer(keeper, number, message.name) {
             return;
         }
         // The site may have a newer value. It requests all values after it has returned its own to the restored home.
@@ -118,7 +118,8 @@ impl Sessions {
             self.append_entry(keeper, number, item, value.ns).zip(Message::decode(&value.message))
         {
             // A site that returns a pending write must still deliver it to its subscribers again.
-            let needs_repeat = self.peers.get(&number).is_some_and(|peer| peer.last_values.needs_repeat(&value.name));
+            let needs_repeat =
+                self.peers.get(&number).is_some_and(|peer| peer.last_values.needs_redelivery(&value.name));
             // The value is not marked as unwanted: if a later value replaced it, the site would delete the topic
             // meanwhile.
             let value = LastValue { needs_repeat, ..last_value(keeper, &message, slot.bytes) };
@@ -149,7 +150,7 @@ impl Sessions {
         let number = self.maintenance.slowing_peer.take();
         let peer = number.and_then(|number| self.peers.get_mut(&number)).filter(|peer| peer.is_connected());
         let (Some(number), Some(peer)) = (number, peer) else { return keeper.output.answers.push(answer) };
-        let acks = &mut peer.held;
+        let acks = &mut peer.delayed_acks;
         let previous_bytes = acks.waiting.back().map_or(acks.confirmed_bytes, |ack| ack.due_bytes);
         let deadline = keeper.now.plus_millis(MQTT_PEER_HOLD_MS_MAX);
         acks.waiting.push_back(DelayedAck {
@@ -157,7 +158,7 @@ impl Sessions {
             deadline,
             answer,
         });
-        self.timers.wake(number, deadline);
+        self.timers.set_if_earlier(number, deadline);
     }
 }
 

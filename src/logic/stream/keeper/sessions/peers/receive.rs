@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
-use glocal_core::limits::{COPY_WINDOW_BYTES_MAX, METERED_REST_MS};
+use glocal_core::limits::{METERED_REFRESH_MS, REPLICATION_WINDOW_BYTES_MAX};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -38,7 +38,7 @@ pub(super) struct Receiving {
     /// Number of the run. It is at least the wall-clock time of the run's start, in microseconds.
     run: u64,
     /// True if the requests of this run allow packed batches.
-    takes_packed: bool,
+    accepts_packed: bool,
     /// Position after the last batch that has arrived.
     expected: u64,
     /// Concatenated parts of the next batch. `parts` is their number.
@@ -52,15 +52,15 @@ pub(super) struct Receiving {
     /// True if a part was lost. The complete batches before the gap are still applied.
     has_gap: bool,
     /// True if the last batch was empty.
-    has_all: bool,
+    was_last_empty: bool,
     /// True if the peer must be notified that this store has applied a retained message.
     pub(super) owes_receipt: bool,
     /// Time at which the request is retransmitted, or `None` without a run.
     pub(super) asks_at: Option<Time>,
     /// Time from the next request to its retransmission.
-    pause_ms: u64,
+    retransmit_ms: u64,
     /// True if the last request over a metered edge got an empty batch, so that this store polls only rarely.
-    is_resting: bool,
+    polls_rarely: bool,
 }
 
 impl Receiving {
@@ -71,7 +71,7 @@ impl Receiving {
 
     /// Returns true if this store has applied everything that the peer had queued at its last batch.
     pub(super) fn is_drained(&self) -> bool {
-        self.has_all && self.batches.is_empty() && self.parts == 0
+        self.was_last_empty && self.batches.is_empty() && self.parts == 0
     }
 
     /// Returns the time since the run has begun, in milliseconds.
@@ -96,7 +96,7 @@ impl Receiving {
         self.parts = 0;
         let whole = Bytes::from(std::mem::take(&mut self.joined));
         let batch = PeerBatch::decode(&whole).filter(|batch| batch.after == self.expected)?;
-        if last_part.is_packed && !self.takes_packed {
+        if last_part.is_packed && !self.accepts_packed {
             return None;
         }
         let packed = if last_part.is_packed { Some(Packed::parse(&batch.entries)?) } else { None };
@@ -109,7 +109,7 @@ impl Receiving {
         }
         self.bytes = bytes;
         self.expected = batch.until;
-        self.has_all = batch.entries.is_empty();
+        self.was_last_empty = batch.entries.is_empty();
         let delay_ms = match last_part.sent_ms {
             Some(sent_ms) => self.transit.delay_ms(sent_ms, now),
             None => 0,
@@ -142,15 +142,16 @@ impl Sessions {
         let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_ended) else { return };
         let run = (peer.receiving.run + 1).max(keeper.clock.ns / NANOS_PER_MICRO);
         let expected = self.queues.get(number).map_or(0, |queue| queue.received);
-        let takes_packed = keeper.quota.compresses;
-        peer.receiving = Receiving { run, takes_packed, expected, pause_ms: COPY_PAUSE_MS_MIN, ..Receiving::default() };
+        let accepts_packed = keeper.quota.compresses;
+        peer.receiving =
+            Receiving { run, accepts_packed, expected, retransmit_ms: COPY_PAUSE_MS_MIN, ..Receiving::default() };
         self.inbound.remove(&number);
         self.ask_for_values(keeper, number);
-        self.ask(keeper, number);
+        self.request_batches(keeper, number);
     }
 
     /// Sends the request of the current run, once its position is committed, and schedules a retransmission.
-    pub(super) fn ask(&mut self, keeper: &mut Keeper, number: Number) {
+    pub(super) fn request_batches(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
         let position = self.queues.get(number).map_or(0, |queue| queue.received);
         let receiving = &mut peer.receiving;
@@ -159,7 +160,7 @@ impl Sessions {
             run: receiving.run,
             position,
             needs_request: peer.sending.is_none(),
-            takes_packed: receiving.takes_packed,
+            takes_packed: receiving.accepts_packed,
             takes_stamps: true,
             lost_until: peer.sending.as_ref().map_or(0, |sending| sending.lost_until),
             sessions: if keeper.site().is_some() { self.clients.len() as u64 } else { 0 },
@@ -168,17 +169,17 @@ impl Sessions {
         let answer = Answer { reply: PEER_KEY.to_owned(), ..Answer::new(target, request.encode()) };
         keeper.output.answers.push(answer);
 
-        let asks_at = keeper.now.plus_millis(receiving.pause_ms);
+        let asks_at = keeper.now.plus_millis(receiving.retransmit_ms);
         receiving.asks_at = Some(asks_at);
-        receiving.is_resting = false;
-        receiving.pause_ms =
-            Backoff { first: COPY_PAUSE_MS_MIN, longest: MQTT_PEER_IDLE_MS_MAX }.after(receiving.pause_ms);
-        self.timers.wake(number, asks_at);
+        receiving.polls_rarely = false;
+        receiving.retransmit_ms =
+            Backoff { first: COPY_PAUSE_MS_MIN, longest: MQTT_PEER_IDLE_MS_MAX }.after(receiving.retransmit_ms);
+        self.timers.set_if_earlier(number, asks_at);
     }
 
     /// Handles a peer's response. Anything other than a part of the current run is a refusal or is outdated. It is
     /// ignored, and the request is retransmitted later.
-    pub(in crate::keeper::sessions) fn take_part(
+    pub(in crate::keeper::sessions) fn receive_part(
         &mut self,
         keeper: &mut Keeper,
         from: Option<&SiteName>,
@@ -197,26 +198,26 @@ impl Sessions {
         }
         keeper.cache.cost += payload.len() as u64 / READ_BYTES_PER_COST;
         // A peer can exceed its window by one message. The limit allows twice that much.
-        let bytes_max = 2 * (COPY_WINDOW_BYTES_MAX as u64 + u64::from(keeper.quota.payload_bytes));
+        let bytes_max = 2 * (REPLICATION_WINDOW_BYTES_MAX as u64 + u64::from(keeper.quota.payload_bytes));
         receiving.has_gap = receiving.add(&part, bytes_max, keeper.now).is_none();
-        receiving.pause_ms = receiving.pause_ms.max(COPY_IDLE_MS);
+        receiving.retransmit_ms = receiving.retransmit_ms.max(COPY_IDLE_MS);
         if receiving.has_gap || !receiving.batches.is_empty() {
             self.inbound.insert(number);
-        } else if part.is_last && receiving.is_resting {
+        } else if part.is_last && receiving.polls_rarely {
             // This empty batch was not requested: it is a probe, so the peer has missed a confirmation.
-            self.ask(keeper, number);
+            self.request_batches(keeper, number);
         } else if part.is_last && keeper.sources.is_metered(from) {
             // An empty batch proves that no earlier batch was lost. If a confirmation was lost, the peer sends a probe.
-            receiving.is_resting = true;
-            let asks_at = keeper.now.plus_millis(METERED_REST_MS);
+            receiving.polls_rarely = true;
+            let asks_at = keeper.now.plus_millis(METERED_REFRESH_MS);
             receiving.asks_at = Some(asks_at);
-            receiving.pause_ms = COPY_IDLE_MS;
-            self.timers.wake(number, asks_at);
+            receiving.retransmit_ms = COPY_IDLE_MS;
+            self.timers.set_if_earlier(number, asks_at);
         }
     }
 
     /// Runs one step of applying the next entry that a peer has sent.
-    pub(in crate::keeper::sessions) fn take_entry(
+    pub(in crate::keeper::sessions) fn apply_next_entry(
         &mut self,
         keeper: &mut Keeper,
         number: Number,
@@ -270,9 +271,9 @@ impl Sessions {
 
         self.queues.change(&mut keeper.cache, number).received = batch.until;
         receiving.batches.pop_front();
-        receiving.pause_ms = COPY_IDLE_MS;
+        receiving.retransmit_ms = COPY_IDLE_MS;
         let owes_receipt = std::mem::take(&mut receiving.owes_receipt);
-        let has_compression_changed = receiving.takes_packed != keeper.quota.compresses;
+        let has_compression_changed = receiving.accepts_packed != keeper.quota.compresses;
         if owes_receipt {
             self.append_item(keeper, number, Item::Nothing);
         }
@@ -281,7 +282,7 @@ impl Sessions {
         if has_compression_changed {
             self.begin_run(keeper, number);
         } else {
-            self.ask(keeper, number);
+            self.request_batches(keeper, number);
         }
     }
 }

@@ -48,7 +48,7 @@ pub(in crate::keeper::sessions) struct Recovery {
     /// Position in the peer's queue when this store started.
     pub(super) received_at_start: u64,
     /// True once this store has detected its own restore, and has started the recovery with this peer.
-    is_noticed: bool,
+    has_detected_restore: bool,
     /// True if the site's filters were found to be complete since the start.
     pub(super) is_checked: bool,
     /// Number of filter withdrawals that were not sent to the site.
@@ -73,12 +73,12 @@ impl Sessions {
         }
         let Some(recovery) = self.peers.get_mut(&number).map(|peer| &mut peer.recovery) else { return };
         let has_taken_more = request.lost_until > recovery.received_at_start && !recovery.owes_values;
-        if recovery.is_noticed || !(has_sent_more || has_taken_more) {
+        if recovery.has_detected_restore || !(has_sent_more || has_taken_more) {
             return;
         }
         if keeper.site().is_some() {
-            recovery.is_noticed = true;
-            self.distrust_values(keeper);
+            recovery.has_detected_restore = true;
+            self.mark_values_unsynced(keeper);
             self.ask_for_values(keeper, number);
         } else {
             self.recover_home(keeper);
@@ -96,8 +96,10 @@ impl Sessions {
         for site in keeper.sites.all.clone() {
             keeper.cache.visit(self.peers.len());
             let number = self.peer_number(Some(&site)).unwrap_or_else(|| self.add_peer(keeper, Some(site)));
-            let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.recovery.is_noticed) else { continue };
-            peer.recovery.is_noticed = true;
+            let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.recovery.has_detected_restore) else {
+                continue;
+            };
+            peer.recovery.has_detected_restore = true;
             peer.recovery.owes_values = true;
             peer.recovery.asked = None;
             if !peer.recovery.is_checked {
@@ -105,7 +107,7 @@ impl Sessions {
                 self.unchecked.insert(number);
             }
             keeper.store_peer(number, Some(peer));
-            self.timers.wake(number, keeper.now);
+            self.timers.set_if_earlier(number, keeper.now);
             if self.awaits_request(number) {
                 // After another restart, the site's first request must not trigger the same recovery again.
                 let queue = self.queues.change(&mut keeper.cache, number);
@@ -134,7 +136,7 @@ impl Sessions {
         if is_due {
             recovery.asks_at = keeper.now.plus_millis(MQTT_PEER_IDLE_MS_MAX);
         }
-        self.timers.wake(number, recovery.asks_at);
+        self.timers.set_if_earlier(number, recovery.asks_at);
         // Do not repeat a request that is still in the queue.
         let is_queued = recovery.asked.is_some_and(|asked| queue.first.max(sending.confirmed) < asked.latest_end);
         if is_due && !is_queued {
@@ -175,7 +177,7 @@ impl Sessions {
 
     /// At a site, begins to return the values of the last `lost_ms` to the home.
     pub(super) fn return_values(&mut self, keeper: &mut Keeper, number: Number, lost_ms: u64) {
-        self.distrust_values(keeper);
+        self.mark_values_unsynced(keeper);
         let period_ns = lost_ms.saturating_add(RETURN_MARGIN_MS).saturating_mul(NANOS_PER_MILLI);
         let since_ns = keeper.clock.ns.saturating_sub(period_ns);
         self.peers.entry(number).and_modify(|peer| peer.recovery.returns_since_ns = since_ns);
@@ -184,7 +186,7 @@ impl Sessions {
 
     /// Returns true if a scan must send a value of the table to a peer. A site skips the values that the home already
     /// has, or that are still queued for it.
-    pub(in crate::keeper::sessions) fn is_lacking_at(&self, keeper: &Keeper, number: Number, value: &Value) -> bool {
+    pub(in crate::keeper::sessions) fn must_send_value(&self, keeper: &Keeper, number: Number, value: &Value) -> bool {
         if keeper.site().is_none() {
             return true;
         }
@@ -199,7 +201,7 @@ impl Sessions {
 
     /// Records that the site must fetch the values of all its filters again, even if it restarts before requesting
     /// them.
-    fn distrust_values(&mut self, keeper: &mut Keeper) {
+    fn mark_values_unsynced(&mut self, keeper: &mut Keeper) {
         keeper.cache.visit(self.filters.all.len());
         let local = self.filters.all.iter().filter(|(_, holders)| holders.own.want != DemandLevel::Nothing);
         for filter in local.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {

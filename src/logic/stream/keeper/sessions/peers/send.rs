@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::ApiError;
-use glocal_core::limits::{COPY_WINDOW_BYTES_MAX, METERED_LINGER_MS, METERED_LINGER_SLACK_MS};
+use glocal_core::limits::{METERED_LINGER_MS, METERED_LINGER_SLACK_MS, REPLICATION_WINDOW_BYTES_MAX};
 use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
 
@@ -162,7 +162,7 @@ impl Sending {
         let took_ms = now.micros_since(last.sent_at) / MICROS_PER_MILLI;
         self.fastest_ms = self.fastest_ms.min(took_ms);
         if took_ms <= self.fastest_ms + MQTT_PEER_DELAY_MS_MAX {
-            self.window = (self.window + if was_full { bytes } else { 0 }).min(COPY_WINDOW_BYTES_MAX as u64);
+            self.window = (self.window + if was_full { bytes } else { 0 }).min(REPLICATION_WINDOW_BYTES_MAX as u64);
         } else if now >= self.shrinks_at {
             self.window = (self.window / 2).max(MQTT_PEER_WINDOW_BYTES_MIN);
             self.shrinks_at = now.plus_millis(took_ms);
@@ -192,7 +192,7 @@ impl Sending {
 
     /// Returns true if a message of this age is dropped because the link is too slow. Only a growing queue drops
     /// messages, so a short burst loses nothing.
-    fn drops(&self, loss: Loss, age_ms: u64, now: Time) -> bool {
+    fn is_too_late(&self, loss: Loss, age_ms: u64, now: Time) -> bool {
         let age_ms_max = match loss {
             Loss::Never => return false,
             Loss::Plain => MQTT_PEER_PLAIN_MS_MAX,
@@ -213,7 +213,7 @@ impl Sessions {
     ) -> Result<Progress, StepError> {
         done!(self.catch_up(keeper)?);
         let request = Request::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
-        keeper.sites.confined_asker(request.store, &*operation.permissions)?;
+        keeper.sites.confined_requester(request.store, &*operation.permissions)?;
         let site = SiteName::parse_store(request.store).ok().filter(|site| is_peer(keeper, site.as_ref()));
         let (Some(site), Some(to)) = (site, &operation.reply) else {
             return Err(ApiError::unknown_site(request.store).into());
@@ -271,8 +271,8 @@ impl Sessions {
             sending.confirmed = sending.confirmed.max(position);
             sending.confirm(bytes, in_flight_bytes >= sending.window / 2, keeper.now);
         }
-        peer.held.confirmed_bytes += bytes;
-        peer.held.release(keeper);
+        peer.delayed_acks.confirmed_bytes += bytes;
+        peer.delayed_acks.release(keeper);
         bytes > 0
     }
 
@@ -301,7 +301,7 @@ impl Sessions {
         let waiting_bytes = queue.size.bytes.saturating_sub(queue.in_flight_bytes);
         let lingers_until = sending.lingers_until.max(sending.gathers_until);
         if !sending.owes_batch && now < lingers_until && waiting_bytes < batch_bytes {
-            self.timers.wake(number, lingers_until);
+            self.timers.set_if_earlier(number, lingers_until);
             return Ok(Progress::Done(()));
         }
 
@@ -326,7 +326,7 @@ impl Sessions {
         }
         sending.sent_at = now;
         if let Some(time) = sending.probes_at() {
-            self.timers.wake(number, time);
+            self.timers.set_if_earlier(number, time);
         }
         sending.transmit(keeper, batch);
         Ok(Progress::More)
@@ -392,9 +392,9 @@ impl Sessions {
         }
 
         // A slow link drops old messages, but never the last value of a topic.
-        let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.past(ns)) / NANOS_PER_MILLI;
+        let age_ms = keeper.clock.ns.saturating_sub(keeper.clock.age_start_ns(ns)) / NANOS_PER_MILLI;
         if let Item::Message(_, loss, message) = &item
-            && sending.drops(*loss, age_ms, keeper.now)
+            && sending.is_too_late(*loss, age_ms, keeper.now)
             && !peer.last_values.has(seq)
         {
             self.note_lost_value(keeper, number, seq, message);
@@ -404,7 +404,7 @@ impl Sessions {
         }
 
         self.queues.send(keeper, number, *slot);
-        let body = match self.cautious_item(number, &item) {
+        let body = match self.withhold_withdrawal(number, &item) {
             Some(item) => ForPeer { seen, item }.body(),
             None => body,
         };

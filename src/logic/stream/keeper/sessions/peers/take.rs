@@ -7,16 +7,16 @@ use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::{class_of, ruled_name};
+use glocal_core::mqtt::{class_of, name_for_rules};
 use glocal_core::name::RawFilter;
 
 use super::super::entry::{Audience, DemandLevel, ForPeer, Item};
 use super::super::fan_out::FanOut;
 use super::super::filters::Holders;
 use super::super::table::{self, Outcome, Search, Value};
-use super::super::{Number, Sessions, tolerate};
+use super::super::{Number, Sessions, ignore_refusal};
 use super::wire::Entry;
-use crate::config::literal;
+use crate::config::parse_literal_subject;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
 use crate::limits::{MQTT_PEER_LOSSY_MS_MAX, MQTT_STEP_ITEMS_MAX};
@@ -53,18 +53,18 @@ impl Sessions {
         match item {
             Item::Message(audience, _, message) => done!(self.take_message(keeper, number, entry, audience, message)?),
             Item::Want(change) => {
-                done!(self.make_way(keeper));
+                done!(self.reclaim_memory(keeper));
                 if let Some(change) = self.checked_want(keeper, number, change) {
                     self.witness_want(keeper, number, &change.filter, change.want);
-                    self.take_want(keeper, number, &change);
+                    self.apply_want(keeper, number, &change);
                 }
             }
             Item::Unfollowed(filter) => self.unfollow(keeper, &filter),
             Item::Check(digest) => self.check_wants(keeper, number, digest, entry),
             Item::AskList => self.begin_list(keeper, number),
-            Item::ListBegin => self.begin_their_list(keeper, number),
+            Item::ListBegin => self.begin_peer_list(keeper, number),
             Item::ListEnd => {
-                done!(self.end_their_list(keeper, number));
+                done!(self.end_peer_list(keeper, number));
                 self.note_checked(keeper, number, entry);
             }
             Item::ValuesBegin(filter) if is_site => self.begin_snapshot(keeper, number, filter),
@@ -75,12 +75,12 @@ impl Sessions {
             }
             Item::Nothing | Item::ValuesBegin(_) | Item::Restored(_) => {}
         }
-        self.pass_entry(keeper, number, entry);
+        self.advance_past_entry(keeper, number, entry);
         Ok(Progress::Done(()))
     }
 
     /// Advances this store's position in the peer's queue past an entry.
-    fn pass_entry(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
+    fn advance_past_entry(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
         let owes_values = self.owes_values(number);
         let queue = self.queues.change(&mut keeper.cache, number);
         queue.received = entry.seq.saturating_add(1);
@@ -117,17 +117,18 @@ impl Sessions {
         audience: Audience,
         encoded: Bytes,
     ) -> Result<Progress, MissingRows> {
-        let encoded = self.with_true_payer(keeper, number, encoded);
-        let is_sound =
-            |message: &Message<'_>| literal(message.name).is_some() && message.headers.len() <= HEADERS_BYTES_MAX;
+        let encoded = self.charged_to_site(keeper, number, encoded);
+        let is_sound = |message: &Message<'_>| {
+            parse_literal_subject(message.name).is_some() && message.headers.len() <= HEADERS_BYTES_MAX
+        };
         let Some(message) = Message::decode(&encoded).filter(is_sound) else {
             keeper.count_dropped(DropReason::Damaged, 1);
             return Ok(Progress::Done(()));
         };
         let fan_out = fan_out_of(keeper, number, entry, audience, encoded.clone());
         let is_site = keeper.site().is_some();
-        let is_of_region = self.may_take(keeper, number, &message);
-        let is_permitted = is_of_region && keeper.may_pass_on(&message, fan_out.ns);
+        let is_of_region = self.may_accept_from(keeper, number, &message);
+        let is_permitted = is_of_region && keeper.author_may_publish(&message, fan_out.ns);
 
         // The home applies this site's pending value later, so the table keeps that value.
         if is_site
@@ -136,7 +137,7 @@ impl Sessions {
             && let Some(seq) = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(message.name))
         {
             if !fan_out.here.is_value() {
-                self.plan_repeat(keeper, number, seq);
+                self.plan_redelivery(keeper, number, seq);
                 self.begin_fan_out(keeper, fan_out);
             }
             return Ok(Progress::Done(()));
@@ -148,7 +149,7 @@ impl Sessions {
             self.note_returned(keeper, number);
             if let Some(newer) = done!(newer_value(keeper, message.name, fan_out.ns)?) {
                 // The site has ignored the home's values while its own was pending.
-                self.pass_entry(keeper, number, entry);
+                self.advance_past_entry(keeper, number, entry);
                 self.append_value(keeper, number, &newer);
                 return Ok(Progress::Done(()));
             }
@@ -159,9 +160,9 @@ impl Sessions {
         match outcome {
             // The site has acknowledged the message, so its subscribers must get it.
             Some(Outcome::Stale) if !message.is_will && !fan_out.here.is_value() => {
-                self.pass_stale_on(keeper, fan_out, correction);
+                self.fan_out_stale(keeper, fan_out, correction);
             }
-            Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
+            Some(outcome) => self.fan_out_by_outcome(keeper, fan_out, &outcome),
             None if is_of_region => keeper.count_dropped_in(class_of(message.qos), DropReason::Revoked, 1),
             // A site returns all its values, including those that it may only read, so this is not counted as a drop.
             None if is_returned => {}
@@ -188,7 +189,7 @@ impl Sessions {
         let correction = if needs_correction { done!(read_value(keeper, message.name)?) } else { None };
 
         // Advance first, so that the entries that this entry causes report it as seen.
-        self.pass_entry(keeper, number, entry);
+        self.advance_past_entry(keeper, number, entry);
         if let Some(value) = &correction {
             self.append_value(keeper, number, value);
         }
@@ -210,7 +211,7 @@ impl Sessions {
     fn confirm_name(&mut self, keeper: &Keeper, number: Number, name: &str) {
         let snapshot = self.peers.get_mut(&number).and_then(|peer| peer.snapshot.as_mut());
         if let Some(snapshot) = snapshot
-            && let Some(topic) = literal(name)
+            && let Some(topic) = parse_literal_subject(name)
             && snapshot.filter.matches(topic)
         {
             snapshot.confirmed.insert(keeper.catalog.hash(name).low);
@@ -234,13 +235,13 @@ impl Sessions {
             return Ok(Progress::Done(()));
         };
         if let Some(old) = done!(snapshot.old.peek(keeper)?) {
-            let name = ruled_name(&old.subject);
+            let name = name_for_rules(&old.subject);
             let stays =
                 snapshot.confirmed.contains(&keeper.catalog.hash(name).low) || peer.last_values.seq_of(name).is_some();
             if !stays {
                 table::remove(keeper, &old)?;
             }
-            snapshot.old.pass(&old);
+            snapshot.old.advance_past(&old);
             if !stays {
                 let Value { message, ns, .. } = Value::deleted(keeper, name);
                 self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Value, Audience::Nobody, NO_SOURCE));
@@ -273,7 +274,7 @@ fn fan_out_of(keeper: &Keeper, source: Number, entry: &Entry, audience: Audience
 
 /// Returns the value of a name in the retained table, or `None` if a row is damaged.
 fn read_value(keeper: &mut Keeper, name: &str) -> Result<Progress<Option<Value>>, MissingRows> {
-    let Some(read) = tolerate(Value::read(keeper, name))? else { return Ok(Progress::Done(None)) };
+    let Some(read) = ignore_refusal(Value::read(keeper, name))? else { return Ok(Progress::Done(None)) };
     Ok(read.map(Some))
 }
 

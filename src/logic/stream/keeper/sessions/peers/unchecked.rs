@@ -62,7 +62,7 @@ impl Sessions {
 
     /// Returns a replacement for an item that could withdraw a demand which an unchecked site still has. Returns `None`
     /// if the item can be sent unchanged.
-    pub(super) fn cautious_item(&mut self, number: Number, item: &Item) -> Option<Item> {
+    pub(super) fn withhold_withdrawal(&mut self, number: Number, item: &Item) -> Option<Item> {
         if !self.unchecked.iter().any(|other| *other != number) {
             return None;
         }
@@ -88,7 +88,8 @@ impl Sessions {
     pub(super) fn witness_want(&mut self, keeper: &mut Keeper, number: Number, filter: &RawFilter, want: DemandLevel) {
         let is_news = |holders: &&Holders| want == DemandLevel::Persistent && holders.demand_of(number).want != want;
         let Some(summary) = self.filters.all.get(filter).filter(is_news).map(Holders::summary) else { return };
-        let informed = self.peers.keys().copied().filter(|other| *other != number && summary.toward(*other) == want);
+        let informed =
+            self.peers.keys().copied().filter(|other| *other != number && summary.demand_toward(*other) == want);
         for other in informed.filter(|other| self.may_learn(keeper, *other, filter)).collect::<Vec<_>>() {
             self.append_item(keeper, other, Item::Nothing);
         }
@@ -118,7 +119,7 @@ impl Sessions {
         if ends_ns <= keeper.clock.ns {
             self.end_unchecked(keeper, number);
         } else {
-            self.timers.wake(number, keeper.clock.time_at(ends_ns));
+            self.timers.set_if_earlier(number, keeper.clock.time_at(ends_ns));
         }
     }
 

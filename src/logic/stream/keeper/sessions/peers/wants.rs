@@ -37,7 +37,7 @@ impl Sessions {
     }
 
     /// Applies a peer's change of a demand. At the home, a new demand also starts a scan for its retained messages.
-    pub(super) fn take_want(&mut self, keeper: &mut Keeper, number: Number, change: &WantChange) {
+    pub(super) fn apply_want(&mut self, keeper: &mut Keeper, number: Number, change: &WantChange) {
         let WantChange { ref filter, want, needs_values, payer } = *change;
         let demand = Demand { peer: number, want, payer: payer.unwrap_or_else(|| self.account_of(number)) };
         let is_new = self.demand_of(number, filter).want == DemandLevel::Nothing;
@@ -141,7 +141,7 @@ impl Sessions {
     }
 
     /// Handles the start of a peer's list. Each filter counts as withdrawn until the list names it.
-    pub(super) fn begin_their_list(&mut self, keeper: &mut Keeper, number: Number) {
+    pub(super) fn begin_peer_list(&mut self, keeper: &mut Keeper, number: Number) {
         if let Some(peer) = self.peers.get_mut(&number) {
             keeper.cache.visit(peer.wanted.len());
             peer.unlisted = peer.wanted.clone();
@@ -149,7 +149,7 @@ impl Sessions {
     }
 
     /// Removes one of the filters that the peer's list has not named.
-    pub(super) fn end_their_list(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
+    pub(super) fn end_peer_list(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let Some(filter) = self.peers.get(&number).and_then(|peer| peer.unlisted.first().cloned()) else {
             return Progress::Done(());
         };
@@ -206,7 +206,7 @@ impl Sessions {
 
     /// Repairs the effects of limits once there is capacity again: requests a peer's refused filters, and resends its
     /// dropped retained messages.
-    pub(in crate::keeper::sessions) fn make_up_for_limits(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
+    pub(in crate::keeper::sessions) fn repair_after_limits(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let Some(payers) = self.peers.get(&number).map(|peer| &peer.refused_payers) else { return Progress::Done(()) };
         keeper.cache.visit(payers.len());
         let has_capacity = payers.iter().any(|payer| self.has_ample_memory(keeper, *payer));
@@ -233,11 +233,11 @@ impl Sessions {
     pub(in crate::keeper::sessions) fn list_filters(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let peer = self.peers.get_mut(&number).filter(|peer| peer.sending.is_some());
         let (Some(peer), Some(queue)) = (peer, self.queues.get(number)) else { return Progress::Done(()) };
-        let Some(listing) = peer.listing.take_if(|listing| listing.pace.is_open(queue.cursor)) else {
+        let Some(listing) = peer.listing.take_if(|listing| listing.pace.may_continue(queue.cursor)) else {
             // One check at a time keeps a flapping link from filling the queue.
-            if peer.listing.is_none() && peer.needs_check && queue.first >= peer.checked {
+            if peer.listing.is_none() && peer.needs_check && queue.first >= peer.check_end_seq {
                 peer.needs_check = false;
-                peer.checked = queue.next + 1;
+                peer.check_end_seq = queue.next + 1;
                 keeper.cache.visit(FILTER_VISITS * self.filters.all.len());
                 let digest = self.filters.digest_toward(number, |filter| self.may_learn(keeper, number, filter));
                 self.append_item(keeper, number, Item::Check(digest));
@@ -263,7 +263,7 @@ impl Sessions {
             return;
         }
         for (filter, summary) in next {
-            let want = summary.toward(number);
+            let want = summary.demand_toward(number);
             let needs_values = is_site && !summary.own.is_synced;
             if want != DemandLevel::Nothing && (listing.is_complete || needs_values) {
                 self.append_item(keeper, number, Item::Want(summary.change_for(number, &filter, needs_values)));

@@ -49,8 +49,8 @@ fn audit_rows(consumer: &Consumer, rows: &BTreeMap<Key, Bytes>, findings: &mut F
     let blocks = rows.range(id.key(Kind::Open, 0)..=id.key(Kind::Open, u64::MAX));
     let decode = |value| decode_open(value, &Clock::default(), |_| Time::default());
     let stored = blocks.filter_map(|(key, value)| findings.decoded(*key, decode(value))).flatten();
-    let stored: Vec<_> = stored.map(|(seq, open)| (seq, timeless(open))).collect();
-    let open = consumer.open().iter().map(|(seq, open)| (*seq, timeless(*open))).collect();
+    let stored: Vec<_> = stored.map(|(seq, open)| (seq, without_deadline(open))).collect();
+    let open = consumer.open().iter().map(|(seq, open)| (*seq, without_deadline(*open))).collect();
     findings.compare(format_args!("open messages of {id:?}"), open, stored);
 
     let key = id.key(Kind::Position, 0);
@@ -67,7 +67,7 @@ fn audit_rows(consumer: &Consumer, rows: &BTreeMap<Key, Bytes>, findings: &mut F
 
 /// Returns an open message with the deadline of its phase cleared. Deadlines cannot be compared: a row stores none for
 /// a lease, and uses a different clock for a delay.
-const fn timeless(open: Open) -> Open {
+const fn without_deadline(open: Open) -> Open {
     let phase = match open.phase {
         Phase::Leased(_) => Phase::Leased(Time::IMMEDIATELY),
         Phase::Delayed(_) => Phase::Delayed(Time::IMMEDIATELY),

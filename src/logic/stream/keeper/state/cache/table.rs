@@ -45,7 +45,7 @@ impl Table {
     }
 
     /// Returns true if a row is cached, or if its deletion is cached.
-    pub(super) fn knows(&self, key: Key) -> bool {
+    pub(super) fn contains(&self, key: Key) -> bool {
         self.slots.contains_key(&key)
     }
 

@@ -6,7 +6,7 @@ use crate::keeper::bounds::retention::Purge;
 use crate::keeper::bounds::usage::MetricsPage;
 use crate::keeper::consuming::acknowledge::AckAll;
 use crate::keeper::consuming::dead::Redrive;
-use crate::keeper::copies::quarantine::Sweep;
+use crate::keeper::copies::quarantine::QuarantineScan;
 use crate::keeper::gate::ClaimCheck;
 use crate::keeper::publishing::atomic::Commit;
 use crate::keeper::publishing::schedule_list::SchedulePage;
@@ -14,7 +14,7 @@ use crate::keeper::reading::batch::BatchGet;
 use crate::keeper::requests::changes::ChangeSet;
 use crate::keeper::requests::migration::{Reopening, Unpacking};
 use crate::keeper::requests::streams::StreamDescription;
-use crate::keeper::retained::Collected;
+use crate::keeper::retained::PartialPage;
 use crate::keeper::sessions::{AcceptedPublish, AcceptedWill, Ending, SubscriptionChange};
 
 /// Type that one variant of [`OperationState`] holds.
@@ -81,7 +81,7 @@ operation_states! {
     BatchGet(BatchGet),
     Purge(Purge),
     Redrive(Redrive),
-    Quarantine(Box<Sweep>),
+    Quarantine(Box<QuarantineScan>),
 
     // Streams and consumers.
     Changes(Box<ChangeSet>),
@@ -97,5 +97,5 @@ operation_states! {
     Will(AcceptedWill),
     Subscriptions(SubscriptionChange),
     EndSessions(Ending),
-    Retained(Collected),
+    Retained(PartialPage),
 }

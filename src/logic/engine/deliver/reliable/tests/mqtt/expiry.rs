@@ -25,7 +25,7 @@ impl Line {
     }
 }
 
-fn entry(seq: u64, qos: u8, is_repeat: bool, made_at: Time, age_ms: u64) -> Event {
+fn entry(seq: u64, qos: u8, is_duplicate: bool, made_at: Time, age_ms: u64) -> Event {
     let message = Message { qos, name: "s.a", headers: HEADERS, ..Message::default() }.encode().into();
     let ids = Bytes::new();
     let delivery = Delivery {
@@ -33,7 +33,7 @@ fn entry(seq: u64, qos: u8, is_repeat: bool, made_at: Time, age_ms: u64) -> Even
         qos,
         is_retained: false,
         wants_sender: false,
-        is_repeat,
+        is_duplicate,
         is_initial: false,
         made_at,
         age_ms,
@@ -110,7 +110,12 @@ fn a_retained_message_expires_while_its_page_waits_for_the_client() {
         Retained { name, headers: HEADERS, payload: b"1", age_seconds: 1 }.encode_into(&mut messages);
     }
     let request = line.request_at(B);
-    line.answer(B, &mut home, request, Page { unread: Unread { first: 1, last: 0 }, messages: &messages }.encode());
+    line.answer(
+        B,
+        &mut home,
+        request,
+        Page { unread: UnreadRange { first: 1, last: 0 }, messages: &messages }.encode(),
+    );
     assert_eq!(line.got(&mut device).len(), 1);
     line.wait(1000);
     assert_eq!((device.send(&mut line.nodes[A], b"\x40\x02\0\x01"), line.aged()), (vec![], 1));

@@ -37,7 +37,7 @@ impl Plant {
         let (near, _) = line.attached(Hello { id: "stored", ..KEPT_V3 }, Some("s/#"));
         let (clean, _) = line.attached(Hello { id: "clean", ..V3 }, Some("s/#"));
         let [far, plain] = ["far", "plain"].map(|id| line.device(B, Hello { id, ..V3 }, &[("s/#", 2)]));
-        far.session.handle().unwrap().set_taker(StoredReceivers::Persistent);
+        far.session.handle().unwrap().set_receiver_group(StoredReceivers::Persistent);
         Self { line, site, stored: [near, far], live: [clean, plain] }
     }
 

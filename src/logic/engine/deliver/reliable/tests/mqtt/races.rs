@@ -16,7 +16,7 @@ fn value(line: &Line, name: &str, payload: &str) -> Box<Delivery> {
         qos: 0,
         is_retained: true,
         wants_sender: false,
-        is_repeat: false,
+        is_duplicate: false,
         is_initial: true,
         made_at: line.now,
         age_ms: 0,
@@ -75,7 +75,7 @@ fn elsewhere_a_subscriber_reads_twice_more_what_has_changed() {
         line.pass(pause_ms);
         line.got(&mut reader);
         let request = line.request_at(B);
-        assert_eq!(PageRequest::decode(&request.payload).unwrap().unread, Unread { first, ..Unread::ALL });
+        assert_eq!(PageRequest::decode(&request.payload).unwrap().unread, UnreadRange { first, ..UnreadRange::ALL });
         let mut messages = Vec::new();
         for name in names {
             Retained { name, headers: b"", payload: b"v", age_seconds: 0 }.encode_into(&mut messages);
@@ -84,7 +84,7 @@ fn elsewhere_a_subscriber_reads_twice_more_what_has_changed() {
             B,
             &mut home,
             request,
-            Page { unread: Unread { first: last + 1, last }, messages: &messages }.encode(),
+            Page { unread: UnreadRange { first: last + 1, last }, messages: &messages }.encode(),
         );
         assert_eq!(line.got(&mut reader), wanted);
         reader.publish(&mut line.nodes[A], "!t/own=v", 0, 0);

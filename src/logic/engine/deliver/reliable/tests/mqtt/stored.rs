@@ -34,7 +34,7 @@ fn queued(line: &Line) -> Vec<Request> {
 
 /// Passes an event of the session store to a device.
 pub(super) fn tell(device: &Device, attempt: u32, event: Event) {
-    device.session.handle().unwrap().note(Note::Store(attempt, event));
+    device.session.handle().unwrap().push_note(Note::Store(attempt, event));
 }
 
 impl Line {
@@ -169,7 +169,7 @@ fn a_subscription_from_the_time_of_a_full_disk_gets_its_retained_messages_again(
     line.nodes[A].now = line.nodes[A].now.plus_millis(MQTT_STORE_RETRY_MS);
     viewer.run(&mut line.nodes[A]);
     let needs_values = |request: &Request| match request.mqtt.as_deref() {
-        Some(stored::Request::Subscribe(_, added)) => added.first().map(|new| new.needs_values),
+        Some(stored::Request::Subscribe(_, added)) => added.first().map(|new| new.needs_retained),
         _ => None,
     };
     assert_eq!(line.requests_at(A).iter().filter_map(needs_values).collect::<Vec<_>>(), [true]);

@@ -9,7 +9,7 @@ use crate::session::mqtt::DisconnectKind;
 fn page_with(name: &str, payload: &[u8]) -> Vec<u8> {
     let mut messages = Vec::new();
     Retained { name, headers: b"", payload, age_seconds: 0 }.encode_into(&mut messages);
-    Page { unread: Unread { first: 1, last: 0 }, messages: &messages }.encode()
+    Page { unread: UnreadRange { first: 1, last: 0 }, messages: &messages }.encode()
 }
 
 /// Returns the payloads of some packets.

@@ -143,7 +143,7 @@ fn a_store_gets_the_will_in_each_of_its_states() {
         let [request] = line.requests_at(A).try_into().unwrap();
         let Some(requests::Request::Open(attachment, open)) = request.mqtt.as_deref() else { panic!() };
         let opened = Opened { is_persistent: true, ..Opened::default() };
-        line.nodes[A].shared.devices.tell(*attachment, Event::Opened(Box::new(opened)));
+        line.nodes[A].shared.devices.notify(*attachment, Event::Opened(Box::new(opened)));
         assert_eq!(line.got(&mut press), ["CONNACK 00 00"]);
 
         line.nodes[A].tenant("tenantA").set_session_store(state);
