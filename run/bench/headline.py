@@ -35,7 +35,7 @@ def fairness_rows() -> list[list[str]]:
     shares = []
     for rate in ("64 kbit/s", "1 Mbit/s"):
         _, ours, theirs = Column("load", rate).cell("replication;").split(" / ")
-        shares.append([f"replication beside a flood, across four tiers with an edge of {rate}: % of its fair share", ours, theirs, ""])
+        shares.append([f"replication beside a flood, across four brokers with an edge of {rate}: % of its fair share", ours, theirs, ""])
     p99 = Column("link", "p99 beside the flood, ms")
     shared = p99.cell("100 Mbit/s;nats-server .*a route,")
     separate = p99.cell("100 Mbit/s;nats-server .*three connections")

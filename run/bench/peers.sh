@@ -16,7 +16,8 @@ PEERS=nats-2.9,nats-2.15,zenoh,mosquitto,activemq
 ROWS=pair-16,pair-256,pair-1024,request,connect,idle,link,link-1024,link-65536,link-traced,link-small-bulk,link-bulk,link-request,transit,fanout
 usage() {
     cat <<END
-usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW,…] [--many N] [--mtu N] [--defaults] [--write] [--install-only]
+usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW,…] [--many N] [--mtu N [--no-offload]] [--defaults] [--write]
+                          [--install-only]
 
   --rounds N      rounds of each broker in each row, after one that is not counted; figures are medians; 5
   --count N       messages of each round; requests, deliveries and new connections go with it; 400000
@@ -25,6 +26,7 @@ usage: run/bench/peers.sh [--rounds N] [--count N] [--only PEER,…] [--rows ROW
   --many N        messages of 256 B to N subjects in turn, in a row of its own (many-N); with as many as --count, none repeats.
                   May be repeated. Without --rows, nothing else is measured
   --mtu N         measures in a network namespace whose loopback has this MTU, such as Ethernet's 1500; needs root
+  --no-offload    with --mtu: the device has no UDP segmentation offload, so each datagram is received alone; needs ethtool
   --defaults      gives each broker all processors and its default settings, and the pair and link rows 100 subjects in turn. No goals
   --write         replaces docs/figures/peers.md by the tables of this run, and draws their chart; needs Python 3.11
   --install-only  installs the others below target/peers, and ends
@@ -44,7 +46,7 @@ those that this script builds in target/release. KEEP=1 keeps the logs and every
 END
 }
 
-ROUNDS=5 COUNT=400000 WRITE=false INSTALL_ONLY=false MANY=() ROWS_NAMED=false MTU='' ARGUMENTS=("$@")
+ROUNDS=5 COUNT=400000 WRITE=false INSTALL_ONLY=false MANY=() ROWS_NAMED=false MTU='' HAS_OFFLOAD=true ARGUMENTS=("$@")
 while [ $# -gt 0 ]; do
     case $1 in
         --rounds) ROUNDS=${2:?--rounds needs a number} && shift ;;
@@ -53,6 +55,7 @@ while [ $# -gt 0 ]; do
         --rows) ROWS=${2:?--rows needs names} && ROWS_NAMED=true && shift ;;
         --many) MANY+=("${2:?--many needs a number}") && shift ;;
         --mtu) MTU=${2:?--mtu needs a number} && shift ;;
+        --no-offload) HAS_OFFLOAD=false ;;
         --defaults) HAS_DEFAULTS=true ;;
         --write) WRITE=true ;;
         --install-only) INSTALL_ONLY=true ;;
@@ -61,6 +64,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
+$HAS_OFFLOAD || [ -n "$MTU" ] || die "--no-offload needs --mtu" "see run/bench/peers.sh --help"
 [ ${#MANY[@]} -eq 0 ] || $ROWS_NAMED || ROWS=
 for row in ${ROWS//,/ }; do
     case $row in
@@ -94,6 +98,7 @@ if [ -n "$MTU" ]; then
         exit
     fi
     ip link set lo mtu "$MTU" up
+    $HAS_OFFLOAD || ethtool -K lo tx-udp-segmentation off
 fi
 # A thousand subscribers and five thousand idle connections are as many files, at both ends.
 ulimit -n 20000 2>/dev/null || ulimit -n "$(ulimit -Hn)"

@@ -54,6 +54,8 @@ def bridge(output: str) -> list[Row]:
         "256 B, thousand messages/s": ("across one link, 256 B", 1),
         "1 KiB, thousand messages/s": ("across one link, 1 KiB", 1),
         "64 KiB, thousand messages/s": ("across one link, 64 KiB", 1),
+        "256 B with trace headers, thousand messages/s": ("across one link, 256 B with trace headers", 1),
+        "256 B in `bulk`, thousand messages/s": ("across one link, 256 B in bulk", 1),
         "1 KiB in `bulk`, thousand messages/s": ("across one link, 1 KiB in bulk", 1),
         "median round trip of a request, µs": ("request/reply across one link", 3),
         "CPU time of both brokers for a request, µs": ("request/reply across one link", 2),
