@@ -12,6 +12,7 @@ mod administrators;
 mod agents;
 mod brokers;
 mod call;
+mod client_addresses;
 mod est;
 mod fetches;
 mod health;
@@ -319,7 +320,7 @@ async fn route(controller: Arc<Controller>, peer: Arc<Caller>, request: Request<
         (Method::GET, api::BROKER_USAGE, _) => usage::list(call).await,
         (Method::POST, api::BROKER_USAGE, _) => usage::receive(call).await,
         (Method::GET, api::USAGE, _) => administrators::usage(call).await,
-        (Method::GET, api::BROKERS, _) => brokers::addresses(&call),
+        (Method::GET, api::BROKERS, _) => client_addresses::list(&call),
         (Method::GET, api::TOKENS, _) => administrators::list_tokens(call).await,
         (Method::POST, api::TOKENS, _) => administrators::create_token(call).await,
         (Method::DELETE, _, Some(id)) => administrators::delete_token(call, id.to_owned()).await,

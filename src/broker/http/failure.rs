@@ -30,9 +30,9 @@ pub(crate) struct Failure {
     /// Time to wait before the next attempt. `Retry-After` has it in whole seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_after_ms: Option<u64>,
-    /// True if the store of the request has not answered.
+    /// True if the store that the request addresses is unreachable.
     #[serde(skip)]
-    pub(crate) is_store_away: bool,
+    pub(crate) is_store_unreachable: bool,
 }
 
 impl Failure {
@@ -45,7 +45,7 @@ impl Failure {
             _ => 0,
         };
         let retry_after_ms = if matches!(code, 429 | 503) { Some(RETRY_MS) } else { None };
-        Self { code, err_code, description: description.into(), retry_after_ms, is_store_away: false }
+        Self { code, err_code, description: description.into(), retry_after_ms, is_store_unreachable: false }
     }
 
     /// Returns a failure with the number and the status of an error of the JetStream API.
@@ -70,11 +70,11 @@ impl Failure {
         Self::of_kind(ErrorKind::StreamNotFound, text)
     }
 
-    /// Names the request's site in the error text, if that site is the store that has not responded.
+    /// Names the request's site in the error text, if that site is the unreachable store.
     pub(crate) fn with_site_name(self, site: Option<&str>) -> Self {
         match site {
-            Some(site) if self.is_store_away && site != SiteName::HOME => {
-                Self { description: format!("the site {site} is out of reach"), is_store_away: false, ..self }
+            Some(site) if self.is_store_unreachable && site != SiteName::HOME => {
+                Self { description: format!("the site {site} is out of reach"), is_store_unreachable: false, ..self }
             }
             _ => self,
         }
@@ -83,9 +83,11 @@ impl Failure {
     /// Names the outage that left the client's last request without responders, if there was one.
     pub(crate) fn with_outage(self, client: &Client) -> Self {
         match client.take_cut_of_last_request() {
-            Some(cut) if self.code == 503 => {
-                Self { description: format!("nobody answers, because {}", cut.cause()), is_store_away: false, ..self }
-            }
+            Some(outage) if self.code == 503 => Self {
+                description: format!("nobody answers, because {}", outage.cause()),
+                is_store_unreachable: false,
+                ..self
+            },
             _ => self,
         }
     }
@@ -209,7 +211,7 @@ impl From<StreamError> for Failure {
         match error {
             StreamError::Request(RequestError::NoResponders(_)) | StreamError::Status { code: 503, .. } => {
                 let text = "the home of the tenant's streams is out of reach, or the plan names no 'home'";
-                Self { is_store_away: true, ..Self::new(503, text) }
+                Self { is_store_unreachable: true, ..Self::new(503, text) }
             }
             StreamError::Request(error) => error.into(),
             StreamError::Refused { err_code, description } => Self::refused(kind, err_code, description),

@@ -58,10 +58,10 @@ impl Reloader {
         complete: bool,
         from: &str,
     ) -> Result<bool, Refused> {
-        let mut held = self.held.lock().await;
-        let result = held.offer(context, signed, pieces, complete).await;
-        let result = self.record_result(&held, result, context, from);
-        self.restore(context, &mut held).await;
+        let mut update_state = self.update_lock.lock().await;
+        let result = update_state.offer(context, signed, pieces, complete).await;
+        let result = self.record_result(&update_state, result, context, from);
+        self.restore(context, &mut update_state).await;
         result
     }
 
@@ -70,61 +70,61 @@ impl Reloader {
     /// # Errors
     /// The reason for a refusal, already counted and logged.
     pub async fn add(&self, context: &Context, pieces: Vec<EncodedSection>, from: &str) -> Result<bool, Refused> {
-        let mut held = self.held.lock().await;
-        let wanted: Vec<_> = pieces.into_iter().filter(|piece| held.holding.wants(&piece.digest)).collect();
-        let result = held.add(context, wanted).await;
-        let result = self.record_result(&held, result, context, from);
-        self.restore(context, &mut held).await;
+        let mut update_state = self.update_lock.lock().await;
+        let wanted: Vec<_> = pieces.into_iter().filter(|piece| update_state.holding.wants(&piece.digest)).collect();
+        let result = update_state.add(context, wanted).await;
+        let result = self.record_result(&update_state, result, context, from);
+        self.restore(context, &mut update_state).await;
         result
     }
 
     /// Stores the current bundle again if the last attempt failed.
     async fn store_again(&self, context: &Context) {
-        let held = self.held.lock().await;
+        let update_state = self.update_lock.lock().await;
         if self.pending.is_unstored() {
-            store(context, &held.raw, &held.holding);
+            store(context, &update_state.raw, &update_state.holding);
         }
     }
 
     /// Removes grants that have expired, and outdated sections whose successors have not arrived.
     pub(crate) async fn expire(&self, context: &Context) {
-        let mut held = self.held.lock().await;
-        held.remove_expired_grants(context).await;
-        let Some(next) = held.holding.without_expired(unix_now()) else { return };
+        let mut update_state = self.update_lock.lock().await;
+        update_state.remove_expired_grants(context).await;
+        let Some(next) = update_state.holding.without_expired(unix_now()) else { return };
         let result = match next {
-            Ok(next) => held.apply(context, next, None).await.map(|()| true),
+            Ok(next) => update_state.apply(context, next, None).await.map(|()| true),
             Err(error) => Err(Refused::new(BundleRefusal::Malformed, error)),
         };
         // Refusals were already counted and logged.
-        let _ = self.record_result(&held, result, context, "outdated sections");
+        let _ = self.record_result(&update_state, result, context, "outdated sections");
     }
 
     /// Handles a wall clock that was set back: restores the grants and files that had expired only because it was
     /// ahead.
     async fn follow_clock(&self, context: &Context) {
         tracing::info!("the clock was set back: reloading");
-        let mut held = self.held.lock().await;
+        let mut update_state = self.update_lock.lock().await;
         let has_expiring_grant = |section: &Arc<Section>| section.grants.iter().any(|grant| grant.expires.is_some());
-        if held.holding.bundle().sections().any(has_expiring_grant) {
-            held.renew_grants(context).await;
+        if update_state.holding.bundle().sections().any(has_expiring_grant) {
+            update_state.renew_grants(context).await;
         }
-        drop(held);
+        drop(update_state);
         self.reload(context).await;
     }
 
     /// Publishes a successful update to readers and connections, or records its refusal. Returns `result`.
     fn record_result(
         &self,
-        held: &UpdateState,
+        update_state: &UpdateState,
         result: Result<bool, Refused>,
         context: &Context,
         from: &str,
     ) -> Result<bool, Refused> {
         match &result {
             Ok(true) => {
-                let is_newer = self.holding().signed().digest != held.holding.signed().digest;
+                let is_newer = self.holding().signed().digest != update_state.holding.signed().digest;
                 self.refusals.settle(from, is_newer);
-                self.publish(held, context);
+                self.publish(update_state, context);
             }
             Ok(false) => {}
             Err(refused) => self.refusals.record(refused, from, context.clock.now()),
@@ -133,9 +133,9 @@ impl Reloader {
     }
 
     /// Makes the current bundle visible to readers, and notifies the tasks that watch for changes.
-    fn publish(&self, held: &UpdateState, context: &Context) {
-        self.tenant_changes.lock().record(held.holding.bundle());
-        self.bundle.replace(Arc::new(held.holding.clone()));
+    fn publish(&self, update_state: &UpdateState, context: &Context) {
+        self.tenant_changes.lock().record(update_state.holding.bundle());
+        self.bundle.replace(Arc::new(update_state.holding.clone()));
         context.changes.announce();
     }
 }
@@ -252,7 +252,7 @@ impl UpdateState {
     /// Builds the next policy, and checks all sessions and bridges against it.
     async fn enforce(&mut self, context: &Context, bundle: &Arc<Bundle>, tenants: Arc<Tenants>, brokers: Arc<Brokers>) {
         self.epoch += 1;
-        self.grant_end = tenants.next_grant_expiry();
+        self.next_grant_expiry = tenants.next_grant_expiry();
         let policy = Arc::new(start::policy(self.epoch, tenants, &context.config(), bundle));
         let links = self.links.clone();
         let now = context.clock.now();
@@ -262,7 +262,7 @@ impl UpdateState {
 
     /// Removes the grants that have expired since the last policy.
     async fn remove_expired_grants(&mut self, context: &Context) {
-        if self.grant_end.is_some_and(|end| unix_now() >= end) {
+        if self.next_grant_expiry.is_some_and(|expiry| unix_now() >= expiry) {
             self.renew_grants(context).await;
             tracing::info!("a grant has expired");
         }

@@ -13,7 +13,7 @@ use glocal_engine::inquiry::usage::{Query, Row, Sort};
 
 use self::survey::Survey;
 use self::view::List;
-use super::connection::inquire::{Common, warn_of_silent};
+use super::connection::inquire::{InquiryArgs, warn_of_unresponsive};
 use super::terminal::output::{Out, complain, print_further_table, stdout_is_terminal};
 use crate::shared::terminal::output;
 
@@ -37,13 +37,13 @@ impl OrderArgs {
 }
 
 /// Prints a survey as JSON or as tables. The exit code is a failure if a broker or a store did not respond.
-pub(crate) fn print(survey: &Survey, common: &Common) -> anyhow::Result<ExitCode> {
+pub(crate) fn print(survey: &Survey, common: &InquiryArgs) -> anyhow::Result<ExitCode> {
     let mut document = serde_json::to_value(survey)?;
     if let Some(members) = document.as_object_mut() {
         members.insert("omitted".to_owned(), serde_json::to_value(survey.report.omitted())?);
     }
     let printed = output::print(common.json, &document, |out| show(out, survey, common));
-    warn_of_silent(&survey.silent);
+    warn_of_unresponsive(&survey.silent);
     for store in &survey.report.silent_stores {
         complain(
             "warning",
@@ -57,7 +57,7 @@ pub(crate) fn print(survey: &Survey, common: &Common) -> anyhow::Result<ExitCode
     printed.map(|code| if is_whole { code } else { ExitCode::FAILURE })
 }
 
-fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
+fn show(out: &mut Out, survey: &Survey, common: &InquiryArgs) -> anyhow::Result<()> {
     out.line(&view::summary(survey))?;
     let terminal = ratatui::crossterm::terminal::size().ok().filter(|(width, _)| *width > 0 && stdout_is_terminal());
     let mut hides_columns = false;
@@ -101,7 +101,7 @@ fn narrow(header: &mut Vec<&str>, rows: &mut [Vec<String>], sort: Sort, width: u
 }
 
 /// Returns the lines below the tables: commands that stop the busiest session or client, or other places to look.
-fn advice(survey: &Survey, common: &Common) -> Vec<String> {
+fn advice(survey: &Survey, common: &InquiryArgs) -> Vec<String> {
     let own = survey.own.as_ref();
     let objection = |row: &Row| remedy::objection(row, survey.sort, own);
     let (agent, session) = (survey.report.agents.first(), survey.report.sessions.first());

@@ -59,7 +59,7 @@ impl Handshakes {
     }
 
     /// Returns the number of slots that the memory allows, but at most `max`.
-    pub fn places(&self, max: usize) -> usize {
+    pub fn slots(&self, max: usize) -> usize {
         match &self.memory {
             Some((memory, bytes)) => memory.handshakes_max(self.held(), *bytes).min(max),
             None => max,
@@ -86,7 +86,7 @@ impl Handshakes {
     }
 
     fn try_enter(&self, remote: SocketAddr, max: usize) -> Result<Box<HandshakeSlot>, NoSlot> {
-        let max = self.places(max);
+        let max = self.slots(max);
         let now = self.clock.now();
         let peer = Arc::new(Progress::new(now));
         let (ticket, displaced) =

@@ -11,7 +11,7 @@ use crate::folder::{Folder, OpenFile};
 use crate::json;
 use crate::limits::EXPORT_CONFIG_BYTES_MAX;
 use crate::names::{Kind, Names};
-use crate::records::{Contents, Description, Facts};
+use crate::records::{Contents, Description, ObjectMetadata};
 
 const CONTENTS_FILE: &str = "export.json";
 /// Version of the layout. Version 2 added `origin` to the messages, which release 0.8.0 refuses.
@@ -49,8 +49,8 @@ pub(crate) struct Values {
     names: Names,
 }
 
-/// Directory with the metadata file ([`Facts`]) of each object.
-pub(crate) struct FactsDirectory(Values);
+/// Directory with the metadata file ([`ObjectMetadata`]) of each object. Its name has the suffix `.facts`.
+pub(crate) struct MetadataDirectory(Values);
 
 impl Layout {
     /// Creates the directory, or extends an export of the same store. The directory stays locked until the result is
@@ -63,12 +63,7 @@ impl Layout {
             return Err(unusable(format!("another export writes to '{name}'"), "wait for its end"));
         }
         let is_empty = root.names()?.next().is_none();
-        let earlier = if is_empty {
-            None
-        } else {
-            let other_files = |_| unusable(format!("'{name}' has other files than an export"), NEW_DIRECTORY_HINT);
-            Some(Self::open(directory).map_err(other_files)?)
-        };
+        let earlier = if is_empty { None } else { Some(Self::open_earlier(&root, directory)?) };
 
         let mut contents = Contents { format: VERSION, source, streams, ignores_case: root.ignores_case()? };
         if let Some(earlier) = earlier {
@@ -92,17 +87,23 @@ impl Layout {
         Ok(Self { root, contents })
     }
 
+    /// Opens the export that `root`, a directory that is not empty, must contain to be extended.
+    fn open_earlier(root: &Folder, directory: &Path) -> Result<Self> {
+        if root.read(CONTENTS_FILE)?.is_none() {
+            let cause = format!("'{}' has other files than an export", directory.display());
+            return Err(unusable(cause, NEW_DIRECTORY_HINT));
+        }
+        Self::open(directory)
+    }
+
     /// Opens an existing export. Refuses one whose format is newer than [`VERSION`].
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let file = directory.join(CONTENTS_FILE);
-        let hint =
-            "name the directory that 'glocal export' has written; an operator's export needs 'glocal stream import'";
-        let missing = || unusable(format!("'{}' does not exist", file.display()), hint);
         let root = Folder::open(directory).map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory => missing(),
+            std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory => no_export(&file),
             _ => ArchiveError::reading(directory)(error),
         })?;
-        let found: Value = json::read(&root, CONTENTS_FILE)?.ok_or_else(missing)?;
+        let found: Value = json::read(&root, CONTENTS_FILE)?.ok_or_else(|| no_export(&file))?;
         let version = found.get("format").and_then(Value::as_u64).unwrap_or(format::FIRST);
         format::check(version, VERSION)
             .map_err(|newer| unusable(format!("'{}' {newer}", file.display()), format::UPGRADE_HINT))?;
@@ -133,11 +134,9 @@ impl Layout {
     pub(crate) fn open_complete_stream(&self, stream: &str) -> Result<(Files, Description)> {
         let is_nameless = stream == NAMELESS_BUCKET && self.has_nameless_bucket();
         let (kind, name) = if is_nameless { (Kind::Keys, "") } else { Kind::of(stream) };
-        let hint = "nothing was changed; run 'glocal export' again, or choose others with --stream and --bucket";
-        let incomplete = || unusable(format!("the export of {stream} is not complete"), hint);
-        let files = self.files_in(self.root.folder(kind.folder())?.ok_or_else(incomplete)?, name);
+        let files = self.files_in(self.root.folder(kind.folder())?.ok_or_else(|| incomplete(stream))?, name);
         let description =
-            files.description()?.filter(|description| description.count.is_some()).ok_or_else(incomplete)?;
+            files.description()?.filter(|description| description.count.is_some()).ok_or_else(|| incomplete(stream))?;
         if description.config.get("name").and_then(Value::as_str) != Some(stream) {
             return Err(ArchiveError::damaged(&files.path(".json"), "it has another stream"));
         }
@@ -168,12 +167,11 @@ impl Files {
     pub(crate) fn description(&self) -> Result<Option<Description>> {
         let Some(description) = json::read::<Description>(&self.folder, &self.name(".json"))? else { return Ok(None) };
         // An import clones these values several times, so their size is limited.
-        let is_large = |value: &Value| value.to_string().len() > EXPORT_CONFIG_BYTES_MAX;
         let consumer_values = description
             .consumers
             .iter()
             .flat_map(|consumer| consumer.place.iter().map(|place| &place.position).chain([&consumer.config]));
-        if consumer_values.chain([&description.config, &description.state]).any(is_large) {
+        if consumer_values.chain([&description.config, &description.state]).any(is_too_large) {
             let flaw = format!("it has settings of more than {EXPORT_CONFIG_BYTES_MAX} bytes");
             return Err(ArchiveError::damaged(&self.path(".json"), flaw));
         }
@@ -206,12 +204,15 @@ impl Files {
     }
 
     /// Returns `None` if the directory is missing.
-    pub(crate) fn facts(&self) -> Result<Option<FactsDirectory>> {
-        Ok(self.folder.folder(&self.name(".facts"))?.map(|folder| FactsDirectory(Values { folder, names: self.names })))
+    pub(crate) fn metadata(&self) -> Result<Option<MetadataDirectory>> {
+        Ok(self
+            .folder
+            .folder(&self.name(".facts"))?
+            .map(|folder| MetadataDirectory(Values { folder, names: self.names })))
     }
 
-    pub(crate) fn make_facts(&self) -> Result<FactsDirectory> {
-        Ok(FactsDirectory(Values { folder: self.folder.make_folder(&self.name(".facts"))?, names: self.names }))
+    pub(crate) fn make_metadata(&self) -> Result<MetadataDirectory> {
+        Ok(MetadataDirectory(Values { folder: self.folder.make_folder(&self.name(".facts"))?, names: self.names }))
     }
 
     /// Returns the path of a file with this suffix, for errors.
@@ -253,21 +254,38 @@ impl Values {
     }
 }
 
-impl FactsDirectory {
-    pub(crate) fn of(&self, name: &str) -> Result<Option<Facts>> {
+impl MetadataDirectory {
+    pub(crate) fn of(&self, name: &str) -> Result<Option<ObjectMetadata>> {
         json::read(&self.0.folder, &(self.0.names.file_name(name) + ".json"))
     }
 
-    pub(crate) fn write(&self, facts: &Facts) -> Result<()> {
-        json::write(&self.0.folder, &(self.0.names.file_name(&facts.name) + ".json"), facts)
+    pub(crate) fn write(&self, metadata: &ObjectMetadata) -> Result<()> {
+        json::write(&self.0.folder, &(self.0.names.file_name(&metadata.name) + ".json"), metadata)
     }
 
-    /// Returns the facts of all objects, in arbitrary order.
-    pub(crate) fn all(&self) -> Result<impl Iterator<Item = Result<Facts>> + '_> {
-        let folder = &self.0.folder;
-        let read = |name: String| json::read(folder, &name)?.ok_or_else(|| missing(&folder.path_of(&name)));
-        Ok(folder.names()?.map(move |name| name.and_then(read)))
+    /// Returns the metadata of all objects, in arbitrary order.
+    pub(crate) fn all(&self) -> Result<impl Iterator<Item = Result<ObjectMetadata>> + '_> {
+        Ok(self.0.folder.names()?.map(move |file_name| self.read_file(&file_name?)))
     }
+
+    fn read_file(&self, file_name: &str) -> Result<ObjectMetadata> {
+        let folder = &self.0.folder;
+        json::read(folder, file_name)?.ok_or_else(|| missing(&folder.path_of(file_name)))
+    }
+}
+
+fn is_too_large(value: &Value) -> bool {
+    value.to_string().len() > EXPORT_CONFIG_BYTES_MAX
+}
+
+fn no_export(contents_file: &Path) -> ArchiveError {
+    let hint = "name the directory that 'glocal export' has written; an operator's export needs 'glocal stream import'";
+    unusable(format!("'{}' does not exist", contents_file.display()), hint)
+}
+
+fn incomplete(stream: &str) -> ArchiveError {
+    let hint = "nothing was changed; run 'glocal export' again, or choose others with --stream and --bucket";
+    unusable(format!("the export of {stream} is not complete"), hint)
 }
 
 const fn unusable(cause: String, hint: &'static str) -> ArchiveError {
@@ -276,4 +294,31 @@ const fn unusable(cause: String, hint: &'static str) -> ArchiveError {
 
 pub(crate) fn missing(path: &Path) -> ArchiveError {
     ArchiveError::damaged(path, "it is missing")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the error of an export to a directory with one file. Checks that the file is unchanged.
+    fn refusal(file_name: &str, text: &str) -> ArchiveError {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(file_name);
+        std::fs::write(&file, text).unwrap();
+        let error = Layout::begin(directory.path(), "acme".to_owned(), Vec::new()).err().unwrap();
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), text);
+        error
+    }
+
+    #[test]
+    fn a_refused_directory_is_reported_with_the_true_cause() {
+        let foreign = refusal("notes.txt", "text");
+        assert!(foreign.to_string().ends_with("has other files than an export"), "{foreign}");
+
+        let newer = refusal(CONTENTS_FILE, &format!(r#"{{"format":{}}}"#, VERSION + 1));
+        assert!(matches!(newer, ArchiveError::Directory { hint: format::UPGRADE_HINT, .. }), "{newer}");
+
+        let damaged = refusal(CONTENTS_FILE, "{");
+        assert!(matches!(damaged, ArchiveError::Damaged { .. }), "{damaged}");
+    }
 }

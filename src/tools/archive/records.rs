@@ -46,7 +46,7 @@ pub(crate) struct Description {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Chunks {
     pub(crate) messages: u64,
-    /// Digest of all objects' facts. An import uses it to detect that an object was edited.
+    /// Digest of all objects' metadata. An import uses it to detect that an object was edited.
     pub(crate) facts_digest: String,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct ExactPosition {
 
 /// The metadata file of one object.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Facts {
+pub(crate) struct ObjectMetadata {
     pub(crate) name: String,
     pub(crate) description: String,
     pub(crate) headers: BTreeMap<String, Vec<String>>,
@@ -89,7 +89,7 @@ pub(crate) struct Facts {
     pub(crate) size: Option<u64>,
 }
 
-/// Count and digest of the facts of a bucket. The digest does not depend on their order.
+/// Count and digest of the metadata of a bucket's objects. The digest does not depend on their order.
 #[derive(Default)]
 pub(crate) struct Tally {
     pub(crate) count: u64,
@@ -113,7 +113,7 @@ impl Consumer {
     }
 }
 
-impl From<&ObjectInfo> for Facts {
+impl From<&ObjectInfo> for ObjectMetadata {
     fn from(info: &ObjectInfo) -> Self {
         Self {
             name: info.meta.name.clone(),
@@ -130,8 +130,8 @@ impl From<&ObjectInfo> for Facts {
 }
 
 impl Tally {
-    pub(crate) fn add(&mut self, facts: &Facts) {
-        let digest = glocal_pki::sha256(&serde_json::to_vec(facts).unwrap_or_default());
+    pub(crate) fn add(&mut self, metadata: &ObjectMetadata) {
+        let digest = glocal_pki::sha256(&serde_json::to_vec(metadata).unwrap_or_default());
         for (combined, byte) in self.digest.iter_mut().zip(digest) {
             *combined ^= byte;
         }

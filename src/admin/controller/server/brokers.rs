@@ -1,5 +1,4 @@
-//! Handles the HTTP requests with which a broker fetches its bundle and its peers' addresses, and a client fetches the
-//! addresses of its brokers.
+//! Handles the HTTP requests with which a broker fetches its bundle and its peers' addresses.
 //!
 //! Brokers also forward bundles, but a section crosses only the edges of its tenant. Each broker therefore keeps a long
 //! poll open here, which completes when the broker's files change. A broker with a metered edge requests an immediate
@@ -10,13 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use glocal_core::limits::{EXTENSIONS_MAX, FETCH_WAIT_SECONDS};
-use glocal_core::listener::Listener;
-use glocal_core::name::{HostPort, NodeId};
-use glocal_enroll::api::{Brokers, NodeFiles};
-use glocal_fabric::Plan;
-use glocal_fabric::plan::NodePlan;
+use glocal_core::name::NodeId;
+use glocal_enroll::api::NodeFiles;
 use glocal_node::context::controller::clock::Skew;
-use glocal_os::clock::unix_now;
 use hyper::StatusCode;
 
 use super::call::{Call, Response, json, respond};
@@ -89,21 +84,24 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     let mut asked = questions.subscribe();
     tokio::time::sleep(RESPONSE_DELAY).await;
     let health_to = call.parameter("health").map(|_| controller.context.shared.incarnation());
-    let source = || Snapshot { plan: controller.plan(), holding: controller.context.reloader.holding() };
     let named = call.named_controller();
-    let offer_of =
-        |source: &Snapshot| source.offer(node, named.as_ref(), &controller.former_addresses.lock(), health_to);
 
-    let mut present = source();
-    let mut offer = offer_of(&present)?;
+    let mut snapshot = current_snapshot(call);
+    let mut next_offer = snapshot.offer(node, named.as_ref(), &controller.former_addresses.lock(), health_to)?;
+    let mut patch_base = None;
+    let mut confirmed_version = None;
     // If the broker holds the offered bundle, that bundle is the base of a later patch. If it also has the offered
     // settings, its request confirms the bundle's version.
-    let held = offer.as_ref().filter(|offer| offer.is_held(call.parameter("holds")));
-    let base = if held.is_some() { Some(present.clone()) } else { None };
-    let is_confirmed = held.is_some_and(|offer| offer.has_settings_of(call.parameter("tag")));
-    let confirmed = if is_confirmed { Some(present.holding.signed().head.version) } else { None };
+    if let Some(offer) = &next_offer
+        && offer.is_held(call.parameter("holds"))
+    {
+        patch_base = Some(snapshot.clone());
+        if offer.has_settings_of(call.parameter("tag")) {
+            confirmed_version = Some(snapshot.holding.signed().head.version);
+        }
+    }
     // Only log the error, because a full disk must not prevent a broker from receiving a revocation.
-    if let Err(error) = store_report(call, node.clone(), confirmed).await
+    if let Err(error) = store_report(call, node.clone(), confirmed_version).await
         && controller.context.may_log_unknown_peer()
     {
         tracing::warn!("the report of a broker was not stored: {error}");
@@ -111,11 +109,12 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     loop {
         // The change for which a broker waits may be its own revocation.
         call.broker().map_err(Refusal::of_certificate)?;
-        if let Some(offer) = offer.take() {
+        if let Some(offer) = next_offer.take() {
             if call.parameter("tag") != Some(offer.tag()) {
-                let is_confirmed = is_confirmed && base.as_ref().is_some_and(|base| base.is_same(&present));
-                let base = base.map(|base| base.bundle_file(node)).transpose()?;
-                return Ok(Some(NodeFiles { is_confirmed, ..offer.into_files(base.as_deref()) }));
+                let Some(base) = &patch_base else { return Ok(Some(offer.into_files(None))) };
+                let is_confirmed = confirmed_version.is_some() && base.is_same(&snapshot);
+                let base_file = base.bundle_file(node)?;
+                return Ok(Some(NodeFiles { is_confirmed, ..offer.into_files(Some(base_file.as_slice())) }));
             }
             record_contact(call, node).await;
             if call.parameter("rests").is_some() {
@@ -123,7 +122,7 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
             }
         }
         // Wait for a new plan or bundle.
-        while present.is_same(&source()) {
+        while snapshot.is_same(&current_snapshot(call)) {
             if questions.waits_for(node) {
                 return Ok(None);
             }
@@ -132,9 +131,13 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
                 _ = asked.changed() => {}
             }
         }
-        present = source();
-        offer = offer_of(&present)?;
+        snapshot = current_snapshot(call);
+        next_offer = snapshot.offer(node, named.as_ref(), &controller.former_addresses.lock(), health_to)?;
     }
+}
+
+fn current_snapshot(call: &Call) -> Snapshot {
+    Snapshot { plan: call.controller.plan(), holding: call.controller.context.reloader.holding() }
 }
 
 /// Stores a broker's certificate, and then its report. In this order, any broker that has reported can become a member
@@ -170,9 +173,11 @@ async fn store_report(call: &Call, node: NodeId, confirmed: Option<u64>) -> Resu
     stored.await
 }
 
-/// Records that a broker has no revocation that a restored controller lacks. The broker has seen the controller's
-/// current bundle, and has uploaded any data that this bundle lacked. A broker of release 0.7.0 does so only over a
-/// bridge.
+/// Clears the *unheard* mark of a broker that has seen the controller's current bundle.
+///
+/// A controller that was restored from a backup may lack revocations that a marked broker has. A broker that sends the
+/// parameter `returns` has already uploaded the data that the bundle lacked. A broker of release 0.7.0 uploads that
+/// data only over a bridge, so its mark stays until the controller reaches it over bridges.
 async fn record_contact(call: &Call, node: &NodeId) {
     let controller = &call.controller;
     if !controller.directory.unheard_path(node).exists() {
@@ -187,66 +192,4 @@ fn parse_report(call: &Call) -> Option<Report> {
     let version = call.parameter("version")?.parse().ok()?;
     let extensions = call.parameter("extensions")?.split(',').filter_map(|number| number.parse().ok());
     Some(Report { version, extensions: extensions.take(EXTENSIONS_MAX).collect() })
-}
-
-/// Responds with the brokers in the agent's region that serve its tenant. If there are none, responds with the brokers
-/// in the tenant's other regions. For a sealed tenant, only its members are listed.
-pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
-    let agent = call.controller.context.trust().identify_client(&call.peer.chain, unix_now());
-    let agent = agent.map_err(Refusal::of_certificate)?;
-    let plan = call.controller.plan();
-    let tenant = plan.tenant(agent.tenant().as_str());
-    let regions = tenant.map_or(&[][..], |tenant| &tenant.regions);
-    let admits_tenant =
-        |node: &&NodePlan| tenant.is_none_or(|tenant| tenant.may_decrypt_at(&node.id) && plan.serves(node, tenant));
-    let in_regions = |node: &&NodePlan| regions.contains(node.id.region()) || Some(node.id.region()) == agent.region();
-    let candidates = plan.nodes.iter().filter(in_regions).filter(admits_tenant);
-    let mut nodes: Vec<&NodePlan> =
-        candidates.clone().filter(|node| Some(node.id.region()) == agent.region()).collect();
-    if nodes.is_empty() {
-        nodes = candidates.collect();
-    }
-    let is_shared = needs_shared_ports(call, &plan);
-    let named = call.named_controller();
-    let text = |node: &NodePlan, address: HostPort| {
-        if node.is_controller()
-            && let Some(named) = &named
-            && let Some(earlier) = before_move(&plan, named, &address)
-        {
-            return earlier.to_string();
-        }
-        address.to_string()
-    };
-    let native = |node: &NodePlan| {
-        let shared = if is_shared { node.shared_address() } else { None };
-        shared.or(node.client_address(Listener::Native))
-    };
-    let servers = nodes.iter().filter_map(|node| Some(text(node, native(node)?))).collect();
-    let addresses_of =
-        |listener| nodes.iter().filter_map(|node| Some(text(node, node.client_address(listener)?))).collect();
-    Ok(json(&Brokers { servers, nats: addresses_of(Listener::Nats), mqtt: addresses_of(Listener::Mqtt) }))
-}
-
-/// Returns the form that an address of the controller's broker had before a move that the caller has not followed yet.
-/// The earlier address is safer, because the new one may be mistyped.
-fn before_move(plan: &Plan, named: &HostPort, address: &HostPort) -> Option<HostPort> {
-    let present = plan.moved_controller_address(named)?;
-    if !plan.has_controller_host(named) {
-        return None;
-    }
-    if *address == present {
-        return Some(named.clone());
-    }
-    if address.host() != present.host() {
-        return None;
-    }
-    HostPort::new(named.host(), address.port()).ok()
-}
-
-/// Returns true if an agent is behind a proxy, or has joined a controller with a single port. The agent's firewall may
-/// allow no other port.
-fn needs_shared_ports(call: &Call, plan: &Plan) -> bool {
-    let has_single_port = plan.controller().is_some_and(|node| node.client_address(Listener::Single).is_some());
-    let present = call.named_controller().and_then(|named| plan.renewed_controller_address(Some(&named)));
-    call.parameter("via") == Some("proxy") || (has_single_port && present == plan.controller_address())
 }

@@ -13,24 +13,24 @@ use crate::limits::QUIC_HANDSHAKE_BYTES;
 /// Maximum time for which a refused QUIC connection keeps its slot and retransmits the reason, in milliseconds.
 const QUIC_REFUSAL_MS: u64 = 1_000;
 
-/// Returns the next connection, with one of at most `places_max` handshake slots. Returns `None` when `until` is
+/// Returns the next connection, with one of at most `slots_max` handshake slots. Returns `None` when `until` is
 /// cancelled.
 pub(crate) async fn next_connection(
     context: &Context,
     endpoint: &quinn::Endpoint,
     handshakes: &Handshakes,
-    places_max: usize,
+    slots_max: usize,
     until: &CancellationToken,
 ) -> Option<(quinn::Incoming, Box<HandshakeSlot>)> {
     let handshakes = handshakes.charged_to(context.shared.tenants().memory(), QUIC_HANDSHAKE_BYTES);
     loop {
         let incoming = until.run_until_cancelled(endpoint.accept()).await??;
-        if handshakes.held() >= handshakes.places(places_max) / 2 && !incoming.remote_address_validated() {
+        if handshakes.held() >= handshakes.slots(slots_max) / 2 && !incoming.remote_address_validated() {
             // Require address validation, so that packets with forged source addresses cannot use up the slots.
             drop(incoming.retry());
             continue;
         }
-        let Some(slot) = handshakes.enter(canonical(incoming.remote_address()), places_max).await else {
+        let Some(slot) = handshakes.enter(canonical(incoming.remote_address()), slots_max).await else {
             context.counters.connections_refused.add(1);
             incoming.refuse();
             continue;
@@ -43,6 +43,6 @@ pub(crate) async fn next_connection(
 
 /// Frees a connection whose handshake has failed. The connection first keeps its slot for a moment, and retransmits the
 /// reason for the refusal. Otherwise late packets would get a stateless reset, which can hide the reason from the peer.
-pub(crate) async fn free_refused(driver: Driver, place: Box<HandshakeSlot>) {
-    let _ = place.step(Duration::from_millis(QUIC_REFUSAL_MS), driver.ended()).await;
+pub(crate) async fn free_refused(driver: Driver, slot: Box<HandshakeSlot>) {
+    let _ = slot.step(Duration::from_millis(QUIC_REFUSAL_MS), driver.ended()).await;
 }

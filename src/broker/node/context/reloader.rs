@@ -30,7 +30,7 @@ pub use resigner::Resigner;
 #[derive(Debug)]
 pub struct Reloader {
     /// An update holds this lock from its first check to its last effect.
-    pub(crate) held: tokio::sync::Mutex<UpdateState>,
+    pub(crate) update_lock: tokio::sync::Mutex<UpdateState>,
     /// Copy of the current bundle for readers.
     pub(crate) bundle: Live<HeldBundle>,
     /// Values of `-D` at the start. Each reload applies them again.
@@ -57,13 +57,16 @@ pub(crate) struct UpdateState {
     /// Epoch of the policy in force.
     pub(crate) epoch: u64,
     /// Time at which the next grant expires.
-    pub(crate) grant_end: Option<UnixTime>,
+    pub(crate) next_grant_expiry: Option<UnixTime>,
     /// Epoch and version of the newest bundle of this fabric that was verified, even if it was refused.
     pub(crate) newest_seen: (u64, u64),
 }
 
 impl Reloader {
-    /// Creates the reloader. The state in `files` must be older than the contents that were read.
+    /// Creates the reloader.
+    ///
+    /// The caller must record the state of the files in `files` before it reads them. Otherwise a change between the
+    /// two steps would never cause a reload.
     pub(crate) fn new(
         raw: Arc<Config>,
         holding: HeldBundle,
@@ -71,16 +74,16 @@ impl Reloader {
         files: Files,
         signer: Option<BundleSigner>,
     ) -> Self {
-        let held = UpdateState {
+        let update_state = UpdateState {
             raw,
             holding: holding.clone(),
             links: shared.links().iter().cloned().collect(),
             epoch: shared.policy().epoch(),
-            grant_end: shared.tenants().next_grant_expiry(),
+            next_grant_expiry: shared.tenants().next_grant_expiry(),
             newest_seen: shared.bundle(),
         };
         Self {
-            held: tokio::sync::Mutex::new(held),
+            update_lock: tokio::sync::Mutex::new(update_state),
             bundle: Live::new(Arc::new(holding)),
             overrides: Vec::new(),
             resigner: signer.map(Resigner::new),
@@ -103,7 +106,7 @@ impl Reloader {
     }
 
     /// Returns the tenants with changes by their administrators that the bundle in force lacks.
-    pub fn undone_tenants(&self) -> Vec<TenantId> {
+    pub fn tenants_with_lost_changes(&self) -> Vec<TenantId> {
         let holding = self.holding();
         self.tenant_changes.lock().tenants_lacking_changes(holding.bundle()).cloned().collect()
     }

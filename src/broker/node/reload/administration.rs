@@ -81,7 +81,7 @@ impl Reloader {
 
     /// Signs the changes that are allowed, and sends each administrator the result.
     async fn apply_changes(&self, context: &Context, resigner: &Resigner, waiting: Vec<Waiting>) {
-        let mut held = self.held.lock().await;
+        let mut update_state = self.update_lock.lock().await;
         let mut changes = Vec::new();
         let mut allowed = Vec::new();
         for Waiting { administrator, change, extra_revocations: further, done } in waiting {
@@ -91,9 +91,9 @@ impl Reloader {
                 drop(done.send(Err(TenantRefusal::Outdated.to_string())));
                 continue;
             }
-            match changed_section(held.holding.bundle(), &administrator, &change, &further) {
+            match changed_section(update_state.holding.bundle(), &administrator, &change, &further) {
                 Ok(piece) => {
-                    let old = held.holding.bundle().section(administrator.tenant().as_str());
+                    let old = update_state.holding.bundle().section(administrator.tenant().as_str());
                     let items = old.map(|old| differences::describe(old, &piece.section)).unwrap_or_default();
                     changes.push((change.base, piece));
                     allowed.push((administrator, items, done));
@@ -105,14 +105,14 @@ impl Reloader {
         if allowed.is_empty() {
             return;
         }
-        let result = self.sign_changes(context, resigner, &mut held, changes).await;
+        let result = self.sign_changes(context, resigner, &mut update_state, changes).await;
         if let Err(error) = &result {
             tracing::error!("changes of tenants were not signed: {error}");
         }
         for (administrator, items, done) in allowed {
             if result.is_ok() {
                 let tenant = administrator.tenant();
-                let version = held.holding.signed().head.version;
+                let version = update_state.holding.signed().head.version;
                 tracing::info!(%tenant, version, "an administrator has changed the tenant's rules: {administrator}");
                 audit::log(&format!("administrator {}", sender::value_of(&administrator)), unix_now(), &items);
             }
@@ -125,20 +125,22 @@ impl Reloader {
         &self,
         context: &Context,
         resigner: &Resigner,
-        held: &mut UpdateState,
+        update_state: &mut UpdateState,
         changes: Vec<(SectionDigest, EncodedSection)>,
     ) -> Result<(), String> {
-        let state = held.signer_state(context, &resigner.signer).map_err(|error| error.to_string())?;
+        let state = update_state.signer_state(context, &resigner.signer).map_err(|error| error.to_string())?;
         let now = unix_now();
-        let next = successor(&held.raw.node, &held.holding.signed().head, &state, now);
+        let next = successor(&update_state.raw.node, &update_state.holding.signed().head, &state, now);
         let mut next = next.map_err(|hold| hold.to_string())?;
         for (old, piece) in &changes {
             next.replace_section(old, piece.digest, piece.section.id());
         }
-        let signed = held.sign(context, &resigner.signer, next, now).map_err(|error| error.to_string())?;
+        let signed = update_state.sign(context, &resigner.signer, next, now).map_err(|error| error.to_string())?;
         let pieces = changes.into_iter().map(|(_, piece)| piece).collect();
-        let result = held.offer(context, signed, pieces, false).await;
-        self.record_result(held, result, context, "the re-signer").map(drop).map_err(|refused| refused.to_string())
+        let result = update_state.offer(context, signed, pieces, false).await;
+        self.record_result(update_state, result, context, "the re-signer")
+            .map(drop)
+            .map_err(|refused| refused.to_string())
     }
 }
 

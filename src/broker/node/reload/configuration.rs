@@ -79,9 +79,9 @@ impl Reloader {
 
     /// Applies the configuration file, unless it has errors or a changed setting needs a restart.
     async fn reload_config(&self, context: &Context, report: &mut ReloadReport) {
-        let mut held = self.held.lock().await;
+        let mut update_state = self.update_lock.lock().await;
         let overrides = self.overrides.as_slice();
-        let new = match Config::load(&held.raw.file, overrides, glocal_config::environment()) {
+        let new = match Config::load(&update_state.raw.file, overrides, glocal_config::environment()) {
             Ok(loaded) => Arc::new(loaded.config),
             Err(errors) => {
                 for line in errors.to_string().lines() {
@@ -90,19 +90,19 @@ impl Reloader {
                 return;
             }
         };
-        report.restart = needing_restart(&held.raw, &new).into_iter().map(str::to_owned).collect();
-        let changes = describe_changes(&held.raw, &new);
+        report.restart = needing_restart(&update_state.raw, &new).into_iter().map(str::to_owned).collect();
+        let changes = describe_changes(&update_state.raw, &new);
         if !report.restart.is_empty() || changes.is_empty() {
             return;
         }
         let checked = start::check_tenant_leaves(&new, unix_now());
-        if let Err(error) = checked.and_then(|()| start::check_shared(&new, held.holding.bundle())) {
+        if let Err(error) = checked.and_then(|()| start::check_shared(&new, update_state.holding.bundle())) {
             return self.refuse(report, "configuration", error.in_full());
         }
-        let holding = held.holding.clone();
-        match held.apply(context, holding, Some(new)).await {
+        let holding = update_state.holding.clone();
+        match update_state.apply(context, holding, Some(new)).await {
             Ok(()) => {
-                self.publish(&held, context);
+                self.publish(&update_state, context);
                 report.changed.extend(changes);
             }
             Err(refused) => {

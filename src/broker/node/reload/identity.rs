@@ -18,9 +18,9 @@ impl Reloader {
     /// Adds the root certificates that are new in the files. Returns true if there are any. No root is removed, because
     /// the bundle decides which roots are trusted.
     pub(super) async fn reload_roots(&self, context: &Context) -> bool {
-        let held = self.held.lock().await;
-        let Ok(configured) = start::roots(&held.raw, unix_now()) else { return false };
-        let Some(trust) = context.trust().with_roots(&configured, successors::read(&held.raw.state_dir)) else {
+        let update_state = self.update_lock.lock().await;
+        let Ok(configured) = start::roots(&update_state.raw, unix_now()) else { return false };
+        let Some(trust) = context.trust().with_roots(&configured, successors::read(&update_state.raw.state_dir)) else {
             return false;
         };
         put_in_force(context, trust);
@@ -33,8 +33,8 @@ impl Reloader {
     /// The reason for a refusal, with the file name.
     pub(super) async fn reload_identity(&self, context: &Context) -> Result<(), StartError> {
         // Only one update may run at a time. Otherwise a newer bundle could restore the old certificate.
-        let held = self.held.lock().await;
-        let config = &held.raw;
+        let update_state = self.update_lock.lock().await;
+        let config = &update_state.raw;
         let trust = context.trust();
         let certificate = |source| StartError::Credential { key: "node_certificate", source };
         if trust.identity().is_in(&config.certificate_file()).map_err(certificate)? {

@@ -21,20 +21,20 @@ impl Reloader {
     pub(crate) async fn resign(&self, context: &Context) {
         let Some(resigner) = self.resigner() else { return };
         let now = context.clock.now();
-        let mut held = self.held.lock().await;
-        self.restore(context, &mut held).await;
+        let mut update_state = self.update_lock.lock().await;
+        self.restore(context, &mut update_state).await;
         if resigner.is_pausing(now) {
             return;
         }
-        match held.resign(context, &resigner.signer) {
+        match update_state.resign(context, &resigner.signer) {
             Ok(ResignOutcome::Waits(until)) => resigner.note_next(until),
             Ok(ResignOutcome::Signed(signed)) => {
                 let epoch = signed.head.epoch;
                 let version = signed.head.version;
                 let expires = signed.head.expires;
                 let next_renewal = signed.head.half_life();
-                let result = held.offer(context, *signed, Vec::new(), false).await;
-                match self.record_result(&held, result, context, "the re-signer") {
+                let result = update_state.offer(context, *signed, Vec::new(), false).await;
+                match self.record_result(&update_state, result, context, "the re-signer") {
                     Ok(_) => {
                         resigner.signed.add(1);
                         resigner.note_next(next_renewal);

@@ -14,20 +14,20 @@ use crate::context::reloader::{Reloader, Resigner, UpdateState};
 impl Reloader {
     /// Restores the administrators' changes that the current bundle lacks, if this node is its re-signer. The periodic
     /// check retries a failed attempt.
-    pub(super) async fn restore(&self, context: &Context, held: &mut UpdateState) {
+    pub(super) async fn restore(&self, context: &Context, update_state: &mut UpdateState) {
         let Some(resigner) = self.resigner() else { return };
-        if held.holding.signed().head.resigner.as_ref() != Some(&held.raw.node) {
+        if update_state.holding.signed().head.resigner.as_ref() != Some(&update_state.raw.node) {
             return;
         }
-        let restored = self.tenant_changes.lock().restored(held.holding.bundle());
+        let restored = self.tenant_changes.lock().restored(update_state.holding.bundle());
         let now = context.clock.now();
         if restored.is_empty() || resigner.pauses_restoring(now) {
             return;
         }
         let tenants = restored.len();
-        match self.sign_restored(context, resigner, held, restored).await {
+        match self.sign_restored(context, resigner, update_state, restored).await {
             Ok(()) => {
-                let version = held.holding.signed().head.version;
+                let version = update_state.holding.signed().head.version;
                 tracing::info!(
                     tenants,
                     version,
@@ -43,11 +43,12 @@ impl Reloader {
         &self,
         context: &Context,
         resigner: &Resigner,
-        held: &mut UpdateState,
+        update_state: &mut UpdateState,
         restored: Vec<Restored>,
     ) -> Result<(), Failed> {
-        let state = held.signer_state(context, &resigner.signer)?;
-        let mut next = amendment(&held.raw.node, &held.holding.signed().head, &state).map_err(Failed::Hold)?;
+        let state = update_state.signer_state(context, &resigner.signer)?;
+        let mut next =
+            amendment(&update_state.raw.node, &update_state.holding.signed().head, &state).map_err(Failed::Hold)?;
         let mut pieces = Vec::new();
         for Restored { base, section } in restored {
             let bytes =
@@ -56,9 +57,9 @@ impl Reloader {
             next.replace_section(&base, digest, section.id());
             pieces.push(EncodedSection { section: Arc::new(section), digest, bytes: bytes.into() });
         }
-        let signed = held.sign(context, &resigner.signer, next, unix_now())?;
-        let result = held.offer(context, signed, pieces, false).await;
-        let recorded = self.record_result(held, result, context, "the re-signer");
+        let signed = update_state.sign(context, &resigner.signer, next, unix_now())?;
+        let result = update_state.offer(context, signed, pieces, false).await;
+        let recorded = self.record_result(update_state, result, context, "the re-signer");
         recorded.map(drop).map_err(|refused| Failed::Fault(Fault::NotTaken, refused.to_string()))
     }
 }

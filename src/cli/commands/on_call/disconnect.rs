@@ -9,7 +9,7 @@ use glocal_engine::inquiry::Question;
 use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::usage::Row;
 
-use crate::shared::connection::inquire::{Common, InquiryRoute, Prefer};
+use crate::shared::connection::inquire::{InquiryArgs, InquiryRoute, Prefer};
 use crate::shared::ranking::remedy::OwnSession;
 use crate::shared::ranking::view::{agent_name, revoke_command, session_name};
 use crate::shared::terminal::failure::{WithHint as _, usage, with_hint};
@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     flags: stored::Flags,
     #[command(flatten)]
-    common: Common,
+    common: InquiryArgs,
 }
 
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use crate::shared::connection::inquire::{Common, Prefer};
+use crate::shared::connection::inquire::{InquiryArgs, Prefer};
 use crate::shared::ranking::survey::Surveyor;
 use crate::shared::ranking::{OrderArgs, print};
 use crate::shared::terminal::runtime::block_on;
@@ -28,7 +28,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     order: OrderArgs,
     #[command(flatten)]
-    common: Common,
+    common: InquiryArgs,
 }
 
 /// Runs the command.

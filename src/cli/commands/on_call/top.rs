@@ -16,7 +16,7 @@ use ratatui::crossterm::event::{self, Event};
 use tokio::sync::{mpsc, watch};
 
 use self::screen::{Outcome, Screen};
-use crate::shared::connection::inquire::{Common, Prefer};
+use crate::shared::connection::inquire::{InquiryArgs, Prefer};
 use crate::shared::ranking::survey::{Survey, Surveyor};
 use crate::shared::ranking::{self, OrderArgs};
 use crate::shared::terminal::output::{Out, complain, stdout_is_terminal};
@@ -48,7 +48,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "REPORTS", value_parser = count)]
     count: Option<u64>,
     #[command(flatten)]
-    common: Common,
+    common: InquiryArgs,
 }
 
 fn interval(text: &str) -> Result<Duration, String> {
@@ -151,7 +151,7 @@ async fn poll_reports(
 async fn draw(
     terminal: &mut DefaultTerminal,
     mut screen: Screen,
-    common: &Common,
+    common: &InquiryArgs,
     queries: &watch::Sender<Query>,
     mut surveys: mpsc::Receiver<anyhow::Result<Survey>>,
 ) -> anyhow::Result<()> {

@@ -16,7 +16,7 @@ use glocal_settings::human::show_size;
 use serde::Serialize;
 
 use crate::shared::connection::inquire::{
-    Common, Inquirer, InquiryRoute, Prefer, Silent, TenantInquiries, warn_of_silent,
+    Inquirer, InquiryArgs, InquiryRoute, Prefer, TenantInquiries, UnresponsiveBroker, warn_of_unresponsive,
 };
 use crate::shared::messages::{message, topic};
 use crate::shared::terminal::failure::usage;
@@ -53,7 +53,7 @@ pub(crate) struct Args {
     #[arg(long = "as", visible_alias = "client", value_name = "REGION/NAME", value_parser = agent)]
     agent: Option<String>,
     #[command(flatten)]
-    common: Common,
+    common: InquiryArgs,
 }
 
 /// Accepts a client identity with or without its tenant. The broker validates the parts.
@@ -74,7 +74,7 @@ struct Trace {
     steps: Vec<Step>,
     /// Stream that stores the message, if the home reveals its name to this client.
     stream: Option<String>,
-    silent: Vec<Silent>,
+    silent: Vec<UnresponsiveBroker>,
 }
 
 /// Runs the command.
@@ -97,7 +97,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         trace.has_receiver = false;
     }
     output::print(common.json, &serde_json::to_value(&trace)?, |out| show(out, &trace, agent.as_deref(), is_local))?;
-    warn_of_silent(&trace.silent);
+    warn_of_unresponsive(&trace.silent);
     Ok(if trace.has_receiver { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -165,7 +165,7 @@ async fn follow(desk: &mut TenantInquiries, probe: &Probe, first: Step) -> Trace
                     // If the silent broker is a target, an earlier broker has already reported subscribers there.
                     trace.has_receiver |= targets.contains(&node);
                     next.extend(directly(&targets));
-                    trace.silent.push(Silent { node, reason });
+                    trace.silent.push(UnresponsiveBroker { node, reason });
                 }
             }
         }

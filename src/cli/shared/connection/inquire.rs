@@ -28,9 +28,9 @@ pub(crate) use inquirer::{Inquirer, TenantInquiries};
 /// Version of the release that does not support inquiries. Its refusals have no code.
 const RELEASE_WITHOUT_INQUIRIES: &str = "0.1.0";
 
-/// Flags that say whom a command asks, and about which tenant.
+/// Flags of the commands that send inquiries. They select the brokers, the tenant and the output format.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Common {
+pub(crate) struct InquiryArgs {
     /// Asks only about this tenant.
     #[arg(long, value_parser = tenant)]
     pub(crate) tenant: Option<String>,
@@ -67,31 +67,48 @@ pub(crate) enum Prefer {
     Context,
 }
 
+/// Route that the flags and the state of this machine select.
+enum RouteChoice {
+    Socket,
+    Session,
+    /// A session, because the preferred socket has no running broker.
+    FallbackSession,
+}
+
 /// A broker that has not responded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) struct Silent {
+pub(crate) struct UnresponsiveBroker {
     pub(crate) node: String,
     pub(crate) reason: String,
 }
 
-impl Common {
+impl InquiryArgs {
     /// Opens the route that the flags select. With `reconnect`, a session survives a restart of its broker.
     pub(crate) async fn open(&self, prefer: Prefer, reconnect: bool) -> anyhow::Result<InquiryRoute> {
-        if self.uses_socket(prefer)? {
-            return Ok(InquiryRoute::Socket(Socket { broker: self.broker.clone(), timeout: self.timeout }));
+        match self.choose_route(prefer)? {
+            RouteChoice::Socket => {
+                return Ok(InquiryRoute::Socket(Socket { broker: self.broker.clone(), timeout: self.timeout }));
+            }
+            RouteChoice::Session => {}
+            RouteChoice::FallbackSession => {
+                complain("warning", "the broker of this machine does not run, so the current context asks the fabric");
+            }
         }
         Ok(InquiryRoute::Session(Inquirer::new(self.connect.connect(reconnect).await?, self.timeout)))
     }
 
-    fn uses_socket(&self, prefer: Prefer) -> anyhow::Result<bool> {
+    fn choose_route(&self, prefer: Prefer) -> anyhow::Result<RouteChoice> {
         if self.broker.is_named() && self.connect.has_context_flag() {
             return Err(usage(
                 "--context asks the fabric, but --dir and --socket ask one broker of this machine",
                 "pass only one of them",
             ));
         }
-        if self.broker.is_named() || self.connect.names_agent() || self.connect.names_server() {
-            return Ok(self.broker.is_named());
+        if self.broker.is_named() {
+            return Ok(RouteChoice::Socket);
+        }
+        if self.connect.names_agent() || self.connect.names_server() {
+            return Ok(RouteChoice::Session);
         }
         let socket = self.broker.clone().socket().ok();
         let has_socket = socket.as_deref().is_some_and(is_served);
@@ -100,17 +117,10 @@ impl Common {
                 "no broker runs on this machine for this user, and there is no current context",
                 sudo_or("name a broker here with --state-dir, or a client with --context"),
             )),
-            (true, true) => Ok(prefer == Prefer::Socket),
-            (true, false) => Ok(true),
-            (false, true) => {
-                if socket.is_some() && prefer == Prefer::Socket {
-                    complain(
-                        "warning",
-                        "the broker of this machine does not run, so the current context asks the fabric",
-                    );
-                }
-                Ok(false)
-            }
+            (true, false) => Ok(RouteChoice::Socket),
+            (true, true) if prefer == Prefer::Socket => Ok(RouteChoice::Socket),
+            (false, true) if socket.is_some() && prefer == Prefer::Socket => Ok(RouteChoice::FallbackSession),
+            (_, true) => Ok(RouteChoice::Session),
         }
     }
 
@@ -198,8 +208,8 @@ impl Socket {
 }
 
 /// Prints a warning for each broker that has not responded.
-pub(crate) fn warn_of_silent(silent: &[Silent]) {
-    for Silent { node, reason } in silent {
+pub(crate) fn warn_of_unresponsive(brokers: &[UnresponsiveBroker]) {
+    for UnresponsiveBroker { node, reason } in brokers {
         complain("warning", &format!("no answer from {node}: {reason}"));
     }
 }

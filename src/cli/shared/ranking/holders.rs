@@ -7,7 +7,7 @@ use glocal_settings::human::show_size;
 
 use super::remedy::notable_threshold;
 use super::survey::Survey;
-use crate::shared::connection::inquire::Common;
+use crate::shared::connection::inquire::InquiryArgs;
 
 /// Returns the headers and the rows of the holders, and of their stores.
 pub(crate) fn tables(report: &Report) -> [(Vec<&'static str>, Vec<Vec<String>>); 2] {
@@ -45,7 +45,7 @@ fn store_cells(row: &StoreUsage) -> Vec<String> {
 
 /// Suggests commands that delete the top stored session and the top holder's sessions, if these are large. No command
 /// is suggested against the user's own identity.
-pub(crate) fn advice(survey: &Survey, common: &Common) -> Vec<String> {
+pub(crate) fn advice(survey: &Survey, common: &InquiryArgs) -> Vec<String> {
     let command = |tenant: &str, agent: &str, node: &str, which: &str| {
         let is_own = survey.own.as_ref().is_some_and(|own| own.is_named(tenant, agent));
         let (client, node) = (shell_word(format!("{tenant}/{agent}")), shell_word(node));

@@ -9,7 +9,7 @@ use glocal_engine::inquiry::usage::{Query, Report, Sort};
 use serde::Serialize;
 
 use super::remedy::OwnSession;
-use crate::shared::connection::inquire::{Inquirer, InquiryRoute, Silent, TenantInquiries};
+use crate::shared::connection::inquire::{Inquirer, InquiryRoute, TenantInquiries, UnresponsiveBroker};
 
 /// The merged reports of several brokers.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -18,7 +18,7 @@ pub(crate) struct Survey {
     pub(crate) report: Report,
     /// Brokers that have responded; empty for the local socket.
     pub(crate) brokers: Vec<String>,
-    pub(crate) silent: Vec<Silent>,
+    pub(crate) silent: Vec<UnresponsiveBroker>,
     /// Number of further tenants that a superuser's survey has skipped.
     pub(crate) more_tenants: usize,
     /// Sort order of the lists.
@@ -73,7 +73,7 @@ impl Surveyor {
         });
         let mut survey = merge(join_all(requests).await.concat(), longer);
         if survey.brokers.is_empty()
-            && let Some(Silent { node, reason }) = survey.silent.first()
+            && let Some(UnresponsiveBroker { node, reason }) = survey.silent.first()
         {
             anyhow::bail!("no broker has answered; {node}: {reason}");
         }
@@ -131,7 +131,7 @@ fn merge(answers: Responses, query: Query) -> Survey {
                 reports.push(report);
                 survey.brokers.push(node);
             }
-            Err(reason) => survey.silent.push(Silent { node, reason }),
+            Err(reason) => survey.silent.push(UnresponsiveBroker { node, reason }),
         }
     }
     survey.brokers.sort();

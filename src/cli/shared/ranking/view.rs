@@ -7,7 +7,7 @@ use ratatui::text::Line;
 
 use super::remedy::OwnSession;
 use super::survey::Survey;
-use crate::shared::connection::inquire::Common;
+use crate::shared::connection::inquire::InquiryArgs;
 use crate::shared::terminal::output::counted;
 
 /// Number of leading columns that are shown even if the terminal is too narrow.
@@ -179,7 +179,7 @@ pub(crate) fn omitted(report: &Report) -> Option<String> {
     Some(format!("not shown: {}; --limit shows more", parts.join(", ")))
 }
 
-pub(crate) fn revoke_command(row: &Row, common: &Common, own: Option<&OwnSession>) -> Option<String> {
+pub(crate) fn revoke_command(row: &Row, common: &InquiryArgs, own: Option<&OwnSession>) -> Option<String> {
     if own.is_some_and(|own| own.is_agent(row)) {
         return None;
     }
@@ -208,7 +208,7 @@ pub(crate) fn advice_for_nameless(row: &Row) -> Option<[String; 2]> {
     ])
 }
 
-pub(crate) fn disconnect_command(row: &Row, common: &Common) -> Option<String> {
+pub(crate) fn disconnect_command(row: &Row, common: &InquiryArgs) -> Option<String> {
     let (session, tenant) = (shell_word(session_name(row)?), shell_word(&row.tenant));
     Some(format!("glocal disconnect {session} --tenant {tenant}{}", common.flags()))
 }

@@ -29,7 +29,7 @@ const SCALE: i64 = 1_000_000;
 /// Largest balance in tokens, far above any burst and far from overflow.
 const TOKENS_MAX: u64 = 1 << 42;
 
-/// Divisor of a burst: messages that can wait leave at most that part for those that cannot.
+/// The *floor* is a reserve of tokens for publishers that cannot wait. It is at most the burst divided by this number.
 const FLOOR_BURST_PARTS: u64 = 8;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
@@ -248,48 +248,48 @@ mod tests {
     }
 
     #[test]
-    fn dual_takes_from_both_or_neither() {
-        let take = |dual: &mut BucketPair, request| {
-            let wait = dual.wait_micros(request, false, Time(0));
+    fn a_pair_takes_from_both_or_neither() {
+        let take = |pair: &mut BucketPair, request| {
+            let wait = pair.wait_micros(request, false, Time(0));
             if wait == 0 {
-                dual.charge(request, Time(0));
+                pair.charge(request, Time(0));
             }
             wait
         };
-        let mut dual = BucketPair::default();
-        assert_eq!(take(&mut dual, [u64::MAX; 2]), 0);
-        dual.set_limits([Some((10, 2)), Some((100, 100))], Time(0));
-        let waits = [90, 20, 10, 0].map(|bytes| take(&mut dual, [1, bytes]));
+        let mut pair = BucketPair::default();
+        assert_eq!(take(&mut pair, [u64::MAX; 2]), 0);
+        pair.set_limits([Some((10, 2)), Some((100, 100))], Time(0));
+        let waits = [90, 20, 10, 0].map(|bytes| take(&mut pair, [1, bytes]));
         assert_eq!(waits, [0, 100_000, 0, 100_000]);
     }
 
     proptest! {
-            /// For any steps in time, the bucket grants exactly the tokens that were earned.
-            #[test]
-            fn never_drifts(rate in 1u64..2_000_000_000, steps in prop::collection::vec(1u64..50_000, 1..300)) {
-                let mut bucket = TokenBucket::new(rate, rate, Time(0));
-                bucket.charge(rate, Time(0));
-    let mut now = 0u64;
-    let mut granted = 0u64;
-                for step in steps {
-                    now += step;
-                    while bucket.take(rate / 1000 + 1, Time(now)).is_ok() {
-                        granted += rate / 1000 + 1;
-                    }
+        /// For any steps in time, the bucket grants exactly the tokens that were earned.
+        #[test]
+        fn never_drifts(rate in 1u64..2_000_000_000, steps in prop::collection::vec(1u64..50_000, 1..300)) {
+            let mut bucket = TokenBucket::new(rate, rate, Time(0));
+            bucket.charge(rate, Time(0));
+            let mut now = 0u64;
+            let mut granted = 0u64;
+            for step in steps {
+                now += step;
+                while bucket.take(rate / 1000 + 1, Time(now)).is_ok() {
+                    granted += rate / 1000 + 1;
                 }
-                let earned = u64::try_from(u128::from(rate) * u128::from(now) / 1_000_000).unwrap();
-                prop_assert!(granted <= earned);
-                prop_assert!(earned - granted <= rate / 1000 + 1);
             }
-
-            /// A caller that waits for the returned time is granted its request, and not earlier.
-            #[test]
-            fn the_wait_is_enough_and_not_too_long(rate in 1u64..1_000_000, burst in 1u64..10_000, n in 1u64..20_000) {
-                let mut bucket = TokenBucket::new(rate, burst, Time(0));
-                bucket.charge(burst + n, Time(0));
-                let wait = bucket.take(n, Time(0)).unwrap_err();
-                prop_assert!(bucket.clone().take(n, Time(wait - 1)).is_err());
-                prop_assert!(bucket.take(n, Time(wait)).is_ok());
-            }
+            let earned = u64::try_from(u128::from(rate) * u128::from(now) / 1_000_000).unwrap();
+            prop_assert!(granted <= earned);
+            prop_assert!(earned - granted <= rate / 1000 + 1);
         }
+
+        /// A caller that waits for the returned time is granted its request, and not earlier.
+        #[test]
+        fn the_wait_is_enough_and_not_too_long(rate in 1u64..1_000_000, burst in 1u64..10_000, n in 1u64..20_000) {
+            let mut bucket = TokenBucket::new(rate, burst, Time(0));
+            bucket.charge(burst + n, Time(0));
+            let wait = bucket.take(n, Time(0)).unwrap_err();
+            prop_assert!(bucket.clone().take(n, Time(wait - 1)).is_err());
+            prop_assert!(bucket.take(n, Time(wait)).is_ok());
+        }
+    }
 }

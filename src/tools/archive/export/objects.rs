@@ -1,4 +1,4 @@
-//! Exports a bucket of objects. Each object becomes one file. A second file holds its metadata (*facts*), such as its
+//! Exports a bucket of objects. Each object becomes one file. A second file holds its metadata, such as its
 //! name and digest.
 //!
 //! The bucket's messages are exported too, so that an import can restore their sequences and times. The line of a chunk
@@ -13,10 +13,10 @@ use serde_json::Value;
 
 use super::messages;
 use crate::error::{ArchiveError, Result};
-use crate::layout::{FactsDirectory, Files, List, Values};
+use crate::layout::{Files, List, MetadataDirectory, Values};
 use crate::line::Chunk;
 use crate::names::Kind;
-use crate::records::{Chunks, Description, Facts, Tally};
+use crate::records::{Chunks, Description, ObjectMetadata, Tally};
 use crate::store::Store;
 
 /// Name of an object, and the offset of its next chunk in bytes.
@@ -31,17 +31,17 @@ pub(super) async fn export(
 ) -> Result<u64> {
     // The lines of an earlier attempt may refer to files that this one replaces.
     files.remove(List::Messages)?;
-    let (values, all_facts) = (files.make_values()?, files.make_facts()?);
+    let (values, metadata_directory) = (files.make_values()?, files.make_metadata()?);
     if has_objects(&description.config) {
-        download_all(store, stream, &values, &all_facts).await?;
+        download_all(store, stream, &values, &metadata_directory).await?;
     }
 
     let (mut tally, mut cursors) = (Tally::default(), BTreeMap::new());
-    for facts in all_facts.all()? {
-        let facts = facts?;
-        tally.add(&facts);
-        if facts.link.is_none() {
-            cursors.insert(facts.id, (facts.name, 0));
+    for metadata in metadata_directory.all()? {
+        let metadata = metadata?;
+        tally.add(&metadata);
+        if metadata.link.is_none() {
+            cursors.insert(metadata.id, (metadata.name, 0));
         }
     }
     let find = |message: &StoredMessage| find_chunk(&values, &mut cursors, message);
@@ -56,14 +56,19 @@ fn has_objects(config: &Value) -> bool {
     config.get("mirror").is_some() || subjects.any(|subject| subject.starts_with("$O."))
 }
 
-async fn download_all(store: &Store<'_>, stream: &str, values: &Values, all_facts: &FactsDirectory) -> Result<()> {
+async fn download_all(
+    store: &Store<'_>,
+    stream: &str,
+    values: &Values,
+    metadata_directory: &MetadataDirectory,
+) -> Result<()> {
     let bucket = store.streams.object_store(Kind::of(stream).1).await?;
     let total_bytes = store.with_retries(stream, || store.streams.stream_info(stream)).await?.state.bytes;
     let mut done_bytes = 0;
     let mut names = bucket.names();
     while let Some(name) = names.next().await? {
         let progress = move |bytes| store.host.progress(stream, done_bytes + bytes, total_bytes);
-        match download(&bucket, &name, values, all_facts, progress).await {
+        match download(&bucket, &name, values, metadata_directory, progress).await {
             Ok(bytes) => done_bytes += bytes,
             Err(ArchiveError::Bucket(error)) if affects_one_object(&error) => {
                 store.warn(&format!("{stream}: {error}; so it has no file, and only its messages are exported"));
@@ -85,12 +90,12 @@ async fn download(
     bucket: &ObjectStore,
     name: &str,
     values: &Values,
-    all_facts: &FactsDirectory,
+    metadata_directory: &MetadataDirectory,
     progress: impl Fn(u64),
 ) -> Result<u64> {
     let info = bucket.info(name).await?;
-    let mut facts = Facts::from(&info);
-    if all_facts.of(name)?.as_ref() == Some(&facts) {
+    let mut metadata = ObjectMetadata::from(&info);
+    if metadata_directory.of(name)?.as_ref() == Some(&metadata) {
         return Ok(info.size);
     }
     if info.link.is_none() {
@@ -104,9 +109,9 @@ async fn download(
             progress(written_bytes);
         }
         values.finish(&draft, name)?;
-        facts = Facts::from(download.info());
+        metadata = ObjectMetadata::from(download.info());
     }
-    all_facts.write(&facts)?;
+    metadata_directory.write(&metadata)?;
     Ok(info.size)
 }
 

@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 use super::{Job, messages};
 use crate::error::{ArchiveError, Result};
 use crate::folder::OpenFile;
-use crate::layout::{FactsDirectory, missing};
+use crate::layout::{MetadataDirectory, missing};
 use crate::names::Kind;
-use crate::records::{Facts, Tally};
+use crate::records::{ObjectMetadata, Tally};
 
 /// Size of the buffer for reading an object's file, in bytes.
 const READ_BYTES: usize = 128 * 1024;
@@ -32,8 +32,8 @@ const OBJECT_EDITED: &str = "it differs from the exported object; to keep the ch
 
 /// Verifies the files of a bucket, and imports it.
 pub(super) async fn import(job: &Job<'_>) -> Result<()> {
-    let all_facts = job.files.facts()?;
-    let tally = check(job, all_facts.as_ref()).await?;
+    let metadata_directory = job.files.metadata()?;
+    let tally = check(job, metadata_directory.as_ref()).await?;
     if let Some(chunks) = job.description.chunks.as_ref().filter(|chunks| chunks.facts_digest == tally.digest()) {
         match messages::import(job, chunks.messages).await {
             Ok(true) => return Ok(()),
@@ -47,18 +47,18 @@ pub(super) async fn import(job: &Job<'_>) -> Result<()> {
             Err(error) => return Err(error),
         }
     }
-    upload_all(job, all_facts.as_ref()).await
+    upload_all(job, metadata_directory.as_ref()).await
 }
 
 /// Checks the number of the objects, and their contents.
-async fn check(job: &Job<'_>, all_facts: Option<&FactsDirectory>) -> Result<Tally> {
+async fn check(job: &Job<'_>, metadata_directory: Option<&MetadataDirectory>) -> Result<Tally> {
     let mut tally = Tally::default();
-    for facts in all_facts.map(FactsDirectory::all).transpose()?.into_iter().flatten() {
-        let facts = facts?;
-        if facts.link.is_none() && facts.sha256.is_some() {
-            copy(open(job, &facts)?, &facts, None).await?;
+    for metadata in metadata_directory.map(MetadataDirectory::all).transpose()?.into_iter().flatten() {
+        let metadata = metadata?;
+        if metadata.link.is_none() && metadata.sha256.is_some() {
+            copy(open(job, &metadata)?, &metadata, None).await?;
         }
-        tally.add(&facts);
+        tally.add(&metadata);
     }
     let count = job.description.count.unwrap_or(0);
     if tally.count != count {
@@ -69,18 +69,18 @@ async fn check(job: &Job<'_>, all_facts: Option<&FactsDirectory>) -> Result<Tall
 }
 
 /// Opens the file of an object. Fails early if the file's size shows that it has changed.
-fn open(job: &Job<'_>, facts: &Facts) -> Result<OpenFile> {
-    let file = job.files.values()?.ok_or_else(|| missing(&job.files.path("")))?.read(&facts.name)?;
+fn open(job: &Job<'_>, metadata: &ObjectMetadata) -> Result<OpenFile> {
+    let file = job.files.values()?.ok_or_else(|| missing(&job.files.path("")))?.read(&metadata.name)?;
     // An export of 0.8.0 has only the size of the bucket.
-    let bytes_max = facts.size.or_else(|| job.description.state.get("bytes")?.as_u64()).unwrap_or(u64::MAX);
-    if facts.sha256.is_some() && file.bytes > bytes_max {
+    let bytes_max = metadata.size.or_else(|| job.description.state.get("bytes")?.as_u64()).unwrap_or(u64::MAX);
+    if metadata.sha256.is_some() && file.bytes > bytes_max {
         return Err(ArchiveError::damaged(&file.path, OBJECT_EDITED));
     }
     Ok(file)
 }
 
 /// Reads the file of an object, writes it to `upload` if there is one, and verifies its digest.
-async fn copy(mut object: OpenFile, facts: &Facts, mut upload: Option<&mut Upload>) -> Result<()> {
+async fn copy(mut object: OpenFile, metadata: &ObjectMetadata, mut upload: Option<&mut Upload>) -> Result<()> {
     let (mut digest, mut buffer) = (Digest::new(&SHA256), vec![0; READ_BYTES]);
     while let bytes @ 1.. = object.file.read(&mut buffer).map_err(ArchiveError::reading(&object.path))? {
         let part = buffer.get(..bytes).unwrap_or_default();
@@ -89,7 +89,7 @@ async fn copy(mut object: OpenFile, facts: &Facts, mut upload: Option<&mut Uploa
             upload.write(part).await?;
         }
     }
-    let is_same = facts.sha256.as_ref().is_none_or(|sha256| *sha256 == hex(digest.finish().as_ref()));
+    let is_same = metadata.sha256.as_ref().is_none_or(|sha256| *sha256 == hex(digest.finish().as_ref()));
     if is_same { Ok(()) } else { Err(ArchiveError::damaged(&object.path, OBJECT_EDITED)) }
 }
 
@@ -101,7 +101,7 @@ fn allows_uploads(error: &MigrateError) -> bool {
 }
 
 /// Creates the bucket if it is missing, and uploads the objects that it lacks. A sealed bucket is sealed last.
-async fn upload_all(job: &Job<'_>, all_facts: Option<&FactsDirectory>) -> Result<()> {
+async fn upload_all(job: &Job<'_>, metadata_directory: Option<&MetadataDirectory>) -> Result<()> {
     let Job { store, name: stream, description, .. } = job;
     let name = Kind::of(stream).1;
     let mut config = job.config_to_import();
@@ -119,8 +119,9 @@ async fn upload_all(job: &Job<'_>, all_facts: Option<&FactsDirectory>) -> Result
 
     let bucket = store.streams.object_store(name).await?;
     store.host.progress(stream, 0, description.count.unwrap_or(0));
-    for (done, facts) in (1..).zip(all_facts.map(FactsDirectory::all).transpose()?.into_iter().flatten()) {
-        add(job, &bucket, facts?).await?;
+    for (done, metadata) in (1..).zip(metadata_directory.map(MetadataDirectory::all).transpose()?.into_iter().flatten())
+    {
+        add(job, &bucket, metadata?).await?;
         store.host.progress(stream, done, description.count.unwrap_or(0));
     }
     if is_sealed {
@@ -131,29 +132,29 @@ async fn upload_all(job: &Job<'_>, all_facts: Option<&FactsDirectory>) -> Result
 }
 
 /// Stores an object or a link, unless the bucket has it.
-async fn add(job: &Job<'_>, bucket: &ObjectStore, facts: Facts) -> Result<()> {
-    let known = match bucket.info(&facts.name).await {
-        Ok(known) => Facts::from(&known),
-        Err(BucketError::NoObject { .. }) if facts.link.is_some() => return link(job, facts).await,
-        Err(BucketError::NoObject { .. }) => return upload(bucket, open(job, &facts)?, &facts).await,
+async fn add(job: &Job<'_>, bucket: &ObjectStore, metadata: ObjectMetadata) -> Result<()> {
+    let known = match bucket.info(&metadata.name).await {
+        Ok(known) => ObjectMetadata::from(&known),
+        Err(BucketError::NoObject { .. }) if metadata.link.is_some() => return link(job, metadata).await,
+        Err(BucketError::NoObject { .. }) => return upload(bucket, open(job, &metadata)?, &metadata).await,
         Err(error) => return Err(error.into()),
     };
-    if (known.sha256, known.link) == (facts.sha256, facts.link) {
+    if (known.sha256, known.link) == (metadata.sha256, metadata.link) {
         return Ok(());
     }
     Err(ArchiveError::Conflict(format!(
         "the bucket has another object '{}'; delete it to get the exported one",
-        facts.name
+        metadata.name
     )))
 }
 
-async fn upload(bucket: &ObjectStore, object: OpenFile, facts: &Facts) -> Result<()> {
-    let mut meta = ObjectMeta::new(&facts.name);
-    meta.description.clone_from(&facts.description);
-    meta.headers.clone_from(&facts.headers);
-    meta.metadata.clone_from(&facts.metadata);
+async fn upload(bucket: &ObjectStore, object: OpenFile, metadata: &ObjectMetadata) -> Result<()> {
+    let mut meta = ObjectMeta::new(&metadata.name);
+    meta.description.clone_from(&metadata.description);
+    meta.headers.clone_from(&metadata.headers);
+    meta.metadata.clone_from(&metadata.metadata);
     let mut upload = bucket.upload(meta)?;
-    if let Err(error) = copy(object, facts, Some(&mut upload)).await {
+    if let Err(error) = copy(object, metadata, Some(&mut upload)).await {
         upload.abort().await;
         return Err(error);
     }
@@ -161,8 +162,8 @@ async fn upload(bucket: &ObjectStore, object: OpenFile, facts: &Facts) -> Result
 }
 
 /// Stores a link in the format that NATS clients use.
-async fn link(job: &Job<'_>, facts: Facts) -> Result<()> {
-    let Facts { name, description, headers, metadata, time, link, .. } = facts;
+async fn link(job: &Job<'_>, object: ObjectMetadata) -> Result<()> {
+    let ObjectMetadata { name, description, headers, metadata, time, link, .. } = object;
     let bucket = Kind::of(job.name).1;
     let link = link.map(|(bucket, name)| json!({ "bucket": bucket, "name": name.unwrap_or_default() }));
     let subject = format!("$O.{bucket}.M.{}", BASE64_URL_SAFE.encode(&name));

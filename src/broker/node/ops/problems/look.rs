@@ -217,7 +217,7 @@ impl View<'_> {
         };
         let mut awaited = awaited(self.context);
         awaited.retain(|section| self.only.is_none_or(|only| only.id().as_str() == section.tenant));
-        let undone = reloader.undone_tenants().into_iter().filter(|tenant| self.shows(tenant));
+        let undone = reloader.tenants_with_lost_changes().into_iter().filter(|tenant| self.shows(tenant));
         let mut refused = reloader.refusals.unresolved();
         // The details can name other tenants.
         if !self.covers_all_tenants() {

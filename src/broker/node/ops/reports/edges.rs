@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use glocal_config::EdgeConfig;
 use glocal_core::delivery::reliable::outgoing::Snapshot;
 use glocal_core::keys::TenantKey;
 use glocal_core::name::{Class, TenantId};
@@ -58,7 +59,7 @@ fn edge_report(
         rate_bits_per_s: configured.and_then(|entry| entry.rate_bits_per_second),
         tenant_rate_bits_per_s: configured.and_then(|entry| entry.tenant_rate_bits_per_second),
         shares: shares(context, edge, only.map(|tenant| tenant.key())),
-        tenants: allowed_tenants(context, status, tenants, only),
+        tenants: allowed_tenants(context, status, configured, tenants, only),
         queued_bytes: lanes.iter().map(|lane| lane.bytes).sum(),
         lanes,
         drops: link.map_or_else(Vec::new, |link| losses(&link, tenants)),
@@ -71,14 +72,13 @@ fn edge_report(
 fn allowed_tenants(
     context: &Context,
     status: &EdgeStatus,
+    configured: Option<&EdgeConfig>,
     tenants: &[Arc<Tenant>],
     only: Option<&Arc<Tenant>>,
 ) -> Allowed {
     let edge = status.edge();
     let effective = edge.effective();
-    let config = context.config();
     let trust = context.trust();
-    let configured = config.edges.iter().find(|entry| entry.name == *edge.name());
     let is_in_bundle = |tenant: &Tenant| trust.bundle().edge_allows(edge.name(), tenant.id().as_str());
     let globs = configured.into_iter().flat_map(|entry| entry.tenants.globs());
     let visible_globs = globs.filter(|glob| only.is_none_or(|tenant| glob.matches(tenant.id())));

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use glocal_core::mesh::routes::Brokers;
 use glocal_core::name::NodeId;
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
@@ -14,13 +15,14 @@ use crate::context::Context;
 /// Returns the report, limited to the tenants that `permit` covers.
 pub(in crate::ops) async fn routes(context: &Context, permit: &Permit<Administer<'_>>) -> Routes {
     let edges = context.control.inspect().await.edges;
-    let tenants = permitted_tenants(context, permit).iter().map(|tenant| tenant_routes(context, tenant)).collect();
+    let brokers = context.shared.brokers();
+    let tenants =
+        permitted_tenants(context, permit).iter().map(|tenant| tenant_routes(context, &brokers, tenant)).collect();
     Routes { node: context.shared.node.to_string(), edges, tenants }
 }
 
 /// Returns the tenant's route to each other broker.
-fn tenant_routes(context: &Context, tenant: &Arc<Tenant>) -> TenantRoutes {
-    let brokers = context.shared.brokers();
+fn tenant_routes(context: &Context, brokers: &Brokers, tenant: &Arc<Tenant>) -> TenantRoutes {
     let table = tenant.table();
     let route = |(name, index): (&NodeId, _)| {
         let hop = table.routes().hop(index);

@@ -11,7 +11,7 @@ use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::stored::{Ended, Selection};
 use serde::Serialize;
 
-use crate::shared::connection::inquire::{Common, Inquirer, InquiryRoute, Prefer, Silent, Socket};
+use crate::shared::connection::inquire::{Inquirer, InquiryArgs, InquiryRoute, Prefer, Socket, UnresponsiveBroker};
 use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::output::{self, counted};
 use crate::shared::terminal::runtime::block_on;
@@ -46,7 +46,7 @@ struct Outcome {
     /// Stores that have confirmed the deletion.
     stores: Vec<Confirmed>,
     /// Brokers of the stores that have not confirmed it.
-    silent: Vec<Silent>,
+    silent: Vec<UnresponsiveBroker>,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,7 +77,7 @@ fn broker(text: &str) -> Result<String, String> {
 }
 
 /// Runs the command.
-pub(super) fn run(Flags { stored, client_id, all, at }: Flags, common: &Common) -> anyhow::Result<ExitCode> {
+pub(super) fn run(Flags { stored, client_id, all, at }: Flags, common: &InquiryArgs) -> anyhow::Result<ExitCode> {
     let has_selection = all || client_id.is_some();
     let (Some(Client { tenant, agent }), true) = (stored, has_selection) else {
         return Err(usage("--stored does not say which sessions of the client end", "pass --client-id ID, or --all"));
@@ -171,7 +171,7 @@ impl Outcome {
             for node in brokers {
                 match answers.remove(&node).unwrap_or_else(|| Err(out_of_reach(reach, &node))) {
                     Ok(ended) => outcome.stores.push(Confirmed { node, ended }),
-                    Err(reason) => silent.push(Silent { node, reason }),
+                    Err(reason) => silent.push(UnresponsiveBroker { node, reason }),
                 }
             }
             let is_confirmed = outcome.stores.len() > confirmed_before;
@@ -214,9 +214,11 @@ fn no_session(name: &str, selection: &Selection, outcome: &Outcome, is_local: bo
     with_hint(anyhow!("{name} has no stored session{id} at {place}"), hint)
 }
 
-fn unconfirmed(silent: &[Silent]) -> anyhow::Error {
-    let lines: Vec<_> =
-        silent.iter().map(|Silent { node, reason }| format!("{node} may still have such sessions: {reason}")).collect();
+fn unconfirmed(silent: &[UnresponsiveBroker]) -> anyhow::Error {
+    let lines: Vec<_> = silent
+        .iter()
+        .map(|UnresponsiveBroker { node, reason }| format!("{node} may still have such sessions: {reason}"))
+        .collect();
     let hint = "repeat the command later or on that broker's machine; upgrade an older broker first; --at selects a \
                 single store";
     with_hint(anyhow!(lines.join("\n")), hint)

@@ -8,7 +8,7 @@ use ratatui::style::{Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{self, Paragraph, Table, TableState};
 
-use crate::shared::connection::inquire::Common;
+use crate::shared::connection::inquire::InquiryArgs;
 use crate::shared::ranking::remedy::objection;
 use crate::shared::ranking::survey::Survey;
 use crate::shared::ranking::view::{self, List, fitting_columns};
@@ -86,7 +86,7 @@ impl Screen {
         }
     }
 
-    pub(super) fn draw(&self, frame: &mut Frame<'_>, common: &Common) {
+    pub(super) fn draw(&self, frame: &mut Frame<'_>, common: &InquiryArgs) {
         let width = frame.area().width;
         let warnings = self.warnings();
         let mut below: Vec<_> = warnings.iter().flat_map(|text| wrapped(text, width)).map(Line::yellow).collect();
@@ -172,7 +172,7 @@ impl Screen {
 }
 
 /// Returns the lines with details about the selected row.
-fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
+fn details(row: &Row, survey: &Survey, common: &InquiryArgs) -> Vec<String> {
     let total = row.figures.total;
     let mut texts = vec![format!(
         "in all: {} published, {} refused, {} received, {} dropped; at {}",
@@ -248,8 +248,9 @@ mod tests {
     }
 
     fn text(screen: &Screen, width: u16) -> String {
-        let common =
-            Common::from_arg_matches(&Common::augment_args(clap::Command::new("top")).get_matches_from(["top"]));
+        let common = InquiryArgs::from_arg_matches(
+            &InquiryArgs::augment_args(clap::Command::new("top")).get_matches_from(["top"]),
+        );
         let mut terminal = Terminal::new(TestBackend::new(width, 12)).unwrap();
         terminal.draw(|frame| screen.draw(frame, common.as_ref().unwrap())).unwrap();
         terminal.backend().buffer().content().iter().map(|cell| cell.symbol()).collect()

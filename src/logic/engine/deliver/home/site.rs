@@ -2,8 +2,10 @@
 //! on another broker.
 //!
 //! One store takes each publish: the site at which it enters, if a stream there has the subject, and otherwise the
-//! home. Plain subjects of buckets mean the home here: a NATS session has given those of a site's own bucket the site's
-//! form. A [name that addresses a store](glocal_core::site) goes to that store from every broker.
+//! home. A [name that addresses a store](glocal_core::site) goes to that store from every broker.
+//!
+//! A bucket subject that names no store, such as `$KV.b.k`, goes to the home. If the bucket belongs to a site, the NATS
+//! session has already rewritten the subject to address that site, as in `$JS.plant.API.$KV.b.k`.
 
 use std::sync::Arc;
 
@@ -26,11 +28,15 @@ use crate::shared::Shared;
 const DIRECT_PREFIX: &str = "$JS.API.DIRECT.";
 
 impl HomeCopy {
-    /// Returns the copy for this broker, if it is a site that wants a name which is published here.
+    /// Returns the copy for this broker's store, for a message that was published at this broker. Returns `None` unless
+    /// that store is a site with an interest in `name`.
     pub(super) fn for_own_site(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let group = found.homes.iter().filter(|(at, _)| at.is_none()).map(|(_, group)| *group).min()?;
         // Only a site keeps the messages that enter at it.
-        tenant.section().store_at(&shared.node)?.site?;
+        let is_site = tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some());
+        if !is_site {
+            return None;
+        }
 
         // Advisories have no publisher that could wait.
         let cannot_wait = found.is_unopened && name.tokens().next() == Some(ADVISORY_TOKEN);
@@ -76,8 +82,10 @@ fn store_for_refusal<'s>(shared: &Shared, section: &'s Section, name: Addressed<
     own_site.or_else(|| section.store_named(SiteName::HOME))
 }
 
-/// Queues a message for the store on this broker. A name that addresses this store gets the home's form. One that
-/// addresses any other stays as it is, and the store refuses it.
+/// Queues a message for the store on this broker.
+///
+/// If the subject addresses this store, the store's name is removed: `$JS.plant.API.INFO` becomes `$JS.API.INFO`. A
+/// subject that addresses another store is queued unchanged, and this store refuses it.
 ///
 /// # Errors
 /// [`Full`]. Then `waiter` is woken when there may be capacity.

@@ -85,7 +85,7 @@ impl Ttl {
         if !(keeps_history && is_shorter) {
             return self;
         }
-        // If a longer line did not fit, `rewrite` would drop the publisher's headers.
+        // If a longer line did not fit, `rewrite_headers` would drop the publisher's headers.
         if headers.len() + LINE_BYTES <= HEADERS_BYTES_MAX {
             *headers = rewrite_headers(headers, &[(Header::Ttl.name(), &marker_seconds.to_string())], &[]);
         }
@@ -93,7 +93,7 @@ impl Ttl {
     }
 
     /// Returns the expiry time of a message that is stored at the time `ns`.
-    fn end_ns(self, ns: u64) -> u64 {
+    fn expiry_ns(self, ns: u64) -> u64 {
         match self {
             Self::Seconds(seconds) => ns.saturating_add(seconds.saturating_mul(SECOND_NS)).min(NEVER_NS - 1),
             Self::Never => NEVER_NS,
@@ -103,16 +103,18 @@ impl Ttl {
 
 impl Keeper {
     /// Stores a message like [`Self::append`], and schedules its expiry if it has a time to live.
+    ///
+    /// `template` supplies the fields of the index entry that the message lacks, such as [`Entry::is_rollup`].
     pub(in crate::keeper) fn append_expiring(
         &mut self,
         admission: &Admission,
-        marks: Entry,
+        template: Entry,
         ttl: Option<Ttl>,
     ) -> Result<u64, StepError> {
-        let Some(ttl) = ttl else { return self.append(admission, marks) };
-        let due_ns = ttl.end_ns(admission.message().ns);
-        let seq = self.append(admission, Entry { due_ns, ..marks })?;
-        self.mark_expiring(admission.stream().key(Kind::Schedule, due_ns, seq));
+        let Some(ttl) = ttl else { return self.append(admission, template) };
+        let expiry_ns = ttl.expiry_ns(admission.message().ns);
+        let seq = self.append(admission, Entry { due_ns: expiry_ns, ..template })?;
+        self.mark_expiring(admission.stream().key(Kind::Schedule, expiry_ns, seq));
         Ok(seq)
     }
 
@@ -140,7 +142,7 @@ impl Keeper {
     }
 
     /// Returns the time at which the next message of a stream reaches the maximum age.
-    pub(in crate::keeper) fn expires_ns(&self, stream_id: StreamId) -> Result<Option<u64>, StepError> {
+    pub(in crate::keeper) fn next_expiry_ns(&self, stream_id: StreamId) -> Result<Option<u64>, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let max_age = stream.row.config.max_age;
         if max_age == 0 || stream.limited_messages() == 0 || stream.row.is_closed() {
@@ -162,13 +164,15 @@ impl Keeper {
         Ok(self.entries(stream, from)?.first())
     }
 
-    /// Deletes the message that has reached the maximum age. Skips a schedule, and a message that never expires.
+    /// Deletes the message that has reached the maximum age. A schedule, or a message that never expires, stays in the
+    /// stream, and expiry by `max_age` continues after it.
     pub(in crate::keeper) fn expire_oldest(&mut self, stream: StreamId) -> Result<(), StepError> {
         let entry = self.oldest_aging(stream)?.ok_or_else(ApiError::damaged)?.clone();
         let is_schedule = self.is_schedule(stream, &entry)?;
         if !is_schedule && entry.due_ns != NEVER_NS {
             return self.expire(stream, &entry);
         }
+        // `trim` does not delete a schedule. It skips it, and exempts it from the stream's other limits as well.
         if is_schedule && self.oldest_limited(stream)?.seq == entry.seq {
             return self.trim(stream);
         }
@@ -229,11 +233,11 @@ impl Keeper {
     ) -> Result<(), StepError> {
         let stream = StreamId::of(key);
         let Some(ttl) = directives.text(Header::Ttl).and_then(Ttl::parse) else { return Ok(()) };
-        let due_ns = ttl.end_ns(self.clock.ns);
-        if due_ns < entry.due_ns {
+        let expiry_ns = ttl.expiry_ns(self.clock.ns);
+        if expiry_ns < entry.due_ns {
             self.cache.put(key, None);
-            self.index(stream, Entry { due_ns, ..entry })?;
-            self.mark_expiring(Key { a: due_ns, ..key });
+            self.index(stream, Entry { due_ns: expiry_ns, ..entry })?;
+            self.mark_expiring(Key { a: expiry_ns, ..key });
         }
         Ok(())
     }

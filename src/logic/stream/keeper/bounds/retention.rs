@@ -68,7 +68,7 @@ impl Keeper {
         let is_deleted = stream.row.is_deleted;
         let is_frozen = config.sealed || stream.row.is_closed();
         // Times at which the oldest message, the oldest message ids and the first schedule are due.
-        let expiry_ns = self.expires_ns(stream_id)?;
+        let expiry_ns = self.next_expiry_ns(stream_id)?;
         let window_ns = if is_deleted { 0 } else { config.duplicate_window };
         let oldest_ids = self.ids.oldest(stream_id);
         let ids_ns = oldest_ids.map(|block| self.clock.age_start_ns(block.newest_ns).saturating_add(window_ns));

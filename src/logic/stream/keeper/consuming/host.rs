@@ -108,7 +108,7 @@ impl Consumers<'_> {
         // Storing dead letters, and returning them.
         fn check_capacity_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
             -> Result<(), StepError>;
-        fn append(&mut self, admission: &Admission, marks: Entry) -> Result<u64, StepError>;
+        fn append(&mut self, admission: &Admission, template: Entry) -> Result<u64, StepError>;
         fn note_moved(&mut self, stream: StreamId);
         fn settle(&mut self, stream_id: StreamId) -> Result<Progress, StepError>;
 

@@ -160,7 +160,8 @@ impl Copies<'_> {
             -> Result<Option<ApiError>, StepError>;
         fn add_copied_counter(&mut self, stream: StreamId, message: &mut Stored, origin: &str, subject_at_origin: &str)
             -> Result<Progress<bool>, StepError>;
-        fn append_expiring(&mut self, admission: &Admission, marks: Entry, ttl: Option<Ttl>) -> Result<u64, StepError>;
+        fn append_expiring(&mut self, admission: &Admission, template: Entry, ttl: Option<Ttl>)
+            -> Result<u64, StepError>;
         fn state_mut(&mut self, stream: StreamId) -> Result<&mut StateRow, ApiError>;
         fn record_resumption(&mut self, id: StreamId) -> Result<(), ApiError>;
 

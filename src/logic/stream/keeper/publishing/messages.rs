@@ -56,8 +56,8 @@ impl Keeper {
         self.cache.entries(stream, from.max(state.first), state.last)
     }
 
-    /// Stores a message, and returns its sequence. `marks` has the fields of the index entry that the message lacks.
-    pub(in crate::keeper) fn append(&mut self, admission: &Admission, marks: Entry) -> Result<u64, StepError> {
+    /// Stores a message, and returns its sequence. `template` has the index entry's fields that the message lacks.
+    pub(in crate::keeper) fn append(&mut self, admission: &Admission, template: Entry) -> Result<u64, StepError> {
         let stream = admission.stream();
         let message = admission.message();
         let seq = self.state(stream)?.last + 1;
@@ -85,7 +85,7 @@ impl Keeper {
         tenant.bytes += bytes;
 
         self.cache.put(stream.key(Kind::Message, seq, 0), Some(message.encode()));
-        self.index(stream, Entry { seq, ns, bytes, subject: Arc::clone(&message.subject), ..marks })?;
+        self.index(stream, Entry { seq, ns, bytes, subject: Arc::clone(&message.subject), ..template })?;
         self.consumers().announce(stream, seq, &message.subject);
 
         let stored = self.catalog.stream_mut(stream)?;

@@ -252,8 +252,8 @@ impl Keeper {
     ) -> Result<Receipt, StepError> {
         let Prepared { admission, rollup, due_ns, .. } = prepared;
         let stream = admission.stream();
-        let marks = Entry { is_rollup: *rollup == Some(Rollup::Subject), due_ns: *due_ns, ..Entry::default() };
-        let seq = self.append_expiring(admission, marks, prepared.ttl)?;
+        let template = Entry { is_rollup: *rollup == Some(Rollup::Subject), due_ns: *due_ns, ..Entry::default() };
+        let seq = self.append_expiring(admission, template, prepared.ttl)?;
         if *due_ns != 0 {
             self.set_schedule_author(stream.key(Kind::Schedule, *due_ns, seq), name_of(permissions));
         }

@@ -113,7 +113,7 @@ impl Keeper {
         if has_ttls && (1..=ns.saturating_sub(stream.lead_ns(&self.clock))).contains(&stream.state.schedule_ns) {
             return Ok(true);
         }
-        Ok(self.expires_ns(stream_id)?.is_some_and(|end_ns| end_ns <= ns))
+        Ok(self.next_expiry_ns(stream_id)?.is_some_and(|expiry_ns| expiry_ns <= ns))
     }
 
     fn is_expired(&self, stream: StreamId, seq: u64) -> Result<bool, StepError> {

@@ -23,12 +23,12 @@ const TIMES_MAX: usize = 1 << 16;
 pub(super) enum Verb {
     /// Creates a stream with `count` more subjects. Kinds: log, work queue, interest, bucket, with small limits.
     Stream,
-    /// Creates a stream with one source and `count` more, or with kind 1 a mirror.
+    /// Creates a stream that replicates other streams. Kinds: a stream with `count` + 1 sources, a mirror.
     Copy,
     /// Creates a stream that stores advisories.
     Archive,
-    /// Creates a consumer with `count` filters. Kinds: of all, of one subject, of last values, short-lived, with one
-    /// delivery.
+    /// Creates a consumer with `count` filters. Kinds: reads all messages, reads one subject, reads the last message
+    /// of each subject, expires soon, delivers each message only once.
     Consumer,
     /// Subscribes. Kinds: to republished messages, to advisories, to wildcards that nearly match the inbox.
     Sub,
@@ -52,7 +52,7 @@ pub(super) enum Verb {
     List,
     /// Purges a stream. Kinds: all, by subject, all but `count`.
     Purge,
-    /// Gives a stream the settings of `Stream`.
+    /// Updates a stream's configuration. The options are the same as for [`Self::Stream`].
     Update,
     /// Deletes a stream, or with kind 1 a consumer.
     Delete,
@@ -104,7 +104,7 @@ pub(super) struct Step {
     options: [usize; OPTIONS.len()],
 }
 
-/// Input of a home, as described in the module.
+/// Sequence of steps that a measurement runs against a stream store. The module comment describes its text form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Input {
     pub(super) steps: Vec<Step>,
@@ -113,7 +113,12 @@ pub struct Input {
 impl Step {
     /// Returns the value of an option, or 0.
     pub(super) fn option(&self, name: &str) -> usize {
-        OPTIONS.iter().zip(self.options).find(|((known, _), _)| *known == name).map_or(0, |(_, value)| value)
+        for ((known, _), value) in OPTIONS.iter().zip(self.options) {
+            if *known == name {
+                return value;
+            }
+        }
+        0
     }
 
     fn name(&self) -> &'static str {
@@ -122,13 +127,20 @@ impl Step {
 
     /// Returns a step with one of `verbs`, or with any verb if there are none.
     fn random(random: &mut Random, verbs: &[Verb]) -> Self {
-        let verb = random.pick(verbs).copied().or_else(|| random.pick(&VERBS).map(|(_, verb)| *verb));
+        let verb = Self::random_verb(random, verbs);
         let times = if random.chance(40) { 1 } else { 1 << random.below(13) };
-        let mut step = Self { times, verb: verb.unwrap_or(Verb::Pub), options: Default::default() };
+        let mut step = Self { times, verb, options: Default::default() };
         for _ in 0..random.below(6) {
             step.change_option(random);
         }
         step
+    }
+
+    fn random_verb(random: &mut Random, verbs: &[Verb]) -> Verb {
+        if let Some(verb) = random.pick(verbs) {
+            return *verb;
+        }
+        random.pick(&VERBS).map_or(Verb::Pub, |(_, verb)| *verb)
     }
 
     fn change_option(&mut self, random: &mut Random) {
@@ -193,10 +205,18 @@ impl FromStr for Input {
     type Err = Violation;
 
     fn from_str(text: &str) -> Result<Self, Violation> {
-        let bad = |what: &str| Violation(format!("an input has '{what}', see src/sim/load/turns/store/input.rs"));
-        let steps = text.strip_prefix(PREFIX).ok_or_else(|| bad(text))?.split(';');
-        Ok(Self { steps: steps.map(|text| parse_step(text).ok_or_else(|| bad(text))).collect::<Result<_, _>>()? })
+        let Some(list) = text.strip_prefix(PREFIX) else { return Err(malformed(text)) };
+        let mut steps = Vec::new();
+        for step_text in list.split(';') {
+            let Some(step) = parse_step(step_text) else { return Err(malformed(step_text)) };
+            steps.push(step);
+        }
+        Ok(Self { steps })
     }
+}
+
+fn malformed(text: &str) -> Violation {
+    Violation(format!("an input has '{text}', see src/sim/load/turns/store/input.rs"))
 }
 
 fn parse_step(text: &str) -> Option<Step> {
