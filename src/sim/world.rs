@@ -360,7 +360,7 @@ impl World {
             match todo {
                 QueuedCommand::Client(number, command) => match broker.driver.apply(command) {
                     outcome @ (Outcome::Awaits(_) | Outcome::AwaitsInboxes(..)) => {
-                        broker.waiting_clients.push((number, outcome))
+                        broker.waiting_clients.push((number, outcome));
                     }
                     Outcome::Closing(session) => {
                         broker.commands.push_front(QueuedCommand::Client(number, Command::CloseSession { session }));

@@ -14,6 +14,7 @@ import urllib.request
 import nats
 from dev.instance import Machine, port_of
 from support.checks import check
+from support.commands import REPO
 from support.directory import GLOCAL
 from support.polling import until
 from support.verdicts import require, same
@@ -165,7 +166,7 @@ async def old_directory():
     async with machine.spawn(GLOCAL, "dev", "--port", "0", "--json", "--dir", "data") as process:
         same(await stored_count(json.loads(await process.stdout.readline()), "main"), 1, "messages")
     # The faketime command forks, and would keep signals from the fabric.
-    library = (await machine.run("faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD")).strip()
+    library = (await machine.run(REPO / "run/faketime.sh", "-m", "-f", "+0", "printenv", "LD_PRELOAD")).strip()
     later = ("env", f"LD_PRELOAD={library}", "FAKETIME=+900d", "FAKETIME_DONT_FAKE_MONOTONIC=1")
     async with machine.dev("--dir", "data", prefix=later) as fabric:
         same(await stored_count(fabric, "main"), 2, "messages")

@@ -136,7 +136,7 @@ impl Walker<'_> {
             match ignored_because {
                 Some(reason) => self.note(entry.problem(format!("is ignored: {reason}"))),
                 None => {
-                    entry.report(misplaced_message(name, is_at_top).unwrap_or_else(|| reader.describe_unknown(name)))
+                    entry.report(misplaced_message(name, is_at_top).unwrap_or_else(|| reader.describe_unknown(name)));
                 }
             }
         }

@@ -225,7 +225,7 @@ impl<'a> ExtFields<'a> {
             }
             (SHOWN, _) => self.shown = Some(parse_shown(kind, value)?),
             (REQUESTER, DataKind::Relay) => {
-                self.requester = Some(parse_sender_text(value).ok_or(FrameError::BadExt(ext))?)
+                self.requester = Some(parse_sender_text(value).ok_or(FrameError::BadExt(ext))?);
             }
             _ => {}
         }

@@ -204,7 +204,7 @@ impl Clients {
         match self.0.get_mut(&name).filter(|seen| now < seen.remembered_until) {
             // A leftover copy of a replaced certificate is still in use, so the entry must stay to suppress the alarm.
             Some(seen) if seen.is_replaced && seen.ends() >= ends => {
-                seen.remembered_until = RememberedClient::until(now)
+                seen.remembered_until = RememberedClient::until(now);
             }
             // The client has already presented a newer certificate.
             Some(seen) if seen.ends() > ends => {}

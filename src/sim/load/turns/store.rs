@@ -270,7 +270,7 @@ impl<'r, 'm> Run<'r, 'm> {
             }
             Action::Subscribe(_, filters, _) => {
                 run_uncounted(self.meter, Kind::Subjects, || {
-                    drop(self.port.subscribe(&self.site.shared, Some(&filters)))
+                    drop(self.port.subscribe(&self.site.shared, Some(&filters)));
                 });
             }
             Action::Send(_, answers) => self.send(answers),
@@ -355,7 +355,7 @@ impl<'r, 'm> Run<'r, 'm> {
             }
             Target::Requester { to, .. } => {
                 run_uncounted(self.meter, Kind::Copied, || {
-                    self.home.on_replication_response(tenant, None, &to.inbox, &headers, payload)
+                    self.home.on_replication_response(tenant, None, &to.inbox, &headers, payload);
                 });
             }
             Target::Subject(_)

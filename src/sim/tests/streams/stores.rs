@@ -224,7 +224,7 @@ impl Stores {
                 );
             }
             Target::Requester { to, .. } => {
-                home.on_replication_response(TENANT, site(from).as_ref(), &to.inbox, &headers, payload)
+                home.on_replication_response(TENANT, site(from).as_ref(), &to.inbox, &headers, payload);
             }
             Target::Subject(_)
             | Target::Republished(_)

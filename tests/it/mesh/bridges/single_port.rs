@@ -107,7 +107,7 @@ async fn a_broker_holds_few_tunnels_and_their_memory_is_counted() {
     let open =
         async |node| tunnel::open(at, tls_of(&fabric, Some(&fabric.node_credential(node)), TUNNEL)).await.unwrap().1;
     let has = async |count| {
-        eventually("the tunnels", async || (context.bridges.tunnels.open_count() == count).then_some(())).await
+        eventually("the tunnels", async || (context.bridges.tunnels.open_count() == count).then_some(())).await;
     };
     let mut held = Vec::new();
     for _ in 0..TUNNELS_PER_CONNECTION_MAX {

@@ -129,7 +129,7 @@ fn it_is_so_at_every_broker_on_the_way() {
 
 #[test]
 fn a_full_window_and_a_full_lane_lose_no_prepared_copy() {
-    const COUNT: usize = 4_000;
+    const COUNT: usize = 5_000;
     let (mut line, mut alice, mut far) = Line::subscribed();
     let payloads: Vec<_> = (0..COUNT).map(|number| format!("{number:04000}")).collect();
     let mut frames = BytesMut::new();
