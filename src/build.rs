@@ -1,8 +1,8 @@
-//! Gives the binary its commit, and orders the functions of a release build. Emits `--cfg glocal_guards` for the one
-//! build in which tests may switch single guards off, as glocal-core's does.
+//! Gives the binary its commit. Emits `--cfg glocal_guards` for the one build in which tests may switch single guards
+//! off, as glocal-core's does.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 fn main() {
     println!("cargo:rerun-if-env-changed=GLOCAL_GUARDS_BUILD");
@@ -17,36 +17,9 @@ fn main() {
             println!("cargo:rustc-link-arg=-no-pie");
         }
     }
-    if variable("PROFILE") == "release" {
-        gather_hot_code();
-    }
     println!("cargo:rerun-if-env-changed=BUILD_COMMIT");
     let commit = std::env::var("BUILD_COMMIT").ok().or_else(checked_out_commit);
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown commit"));
-}
-
-/// Puts the functions of a single message on few pages. Not every linker reads such a script, and the program works
-/// without it.
-fn gather_hot_code() {
-    println!("cargo:rerun-if-changed=src/hot_code.ld");
-    let argument = format!("-T{}/src/hot_code.ld", variable("CARGO_MANIFEST_DIR"));
-    if links_with(&argument) {
-        println!("cargo:rustc-link-arg-bins={argument}");
-    } else {
-        println!(
-            "cargo:warning=the linker refuses src/hot_code.ld, so single messages will take a little more CPU time"
-        );
-    }
-}
-
-/// Returns true if the linker of this build makes an empty test program with this argument.
-fn links_with(argument: &str) -> bool {
-    let mut rustc = Command::new(variable("RUSTC"));
-    rustc.args(["-", "--test", "--target", &variable("TARGET"), "--out-dir", &variable("OUT_DIR")]);
-    rustc.args(std::env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
-    rustc.args(variable("CARGO_ENCODED_RUSTFLAGS").split_terminator('\x1f'));
-    rustc.arg(format!("-Clink-arg={argument}"));
-    rustc.stdin(Stdio::null()).output().is_ok_and(|output| output.status.success())
 }
 
 /// Returns a variable that cargo sets for each build script.

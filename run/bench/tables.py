@@ -48,18 +48,31 @@ def bad_links(output: str) -> list[Row]:
     return [[loss, name, *figures(output, f"{link} {broker}", 5)] for link, loss in losses.items() for broker, name in brokers.items()]
 
 
+BRIDGE_SIZES = {
+    "256 B, thousand messages/s": ("across one link, 256 B", 1),
+    "1 KiB, thousand messages/s": ("across one link, 1 KiB", 1),
+    "64 KiB, thousand messages/s": ("across one link, 64 KiB", 1),
+}
+
+
 def bridge(output: str) -> list[Row]:
-    """Takes one column from each of the script's tables."""
     columns = {
-        "256 B, thousand messages/s": ("across one link, 256 B", 1),
-        "1 KiB, thousand messages/s": ("across one link, 1 KiB", 1),
-        "64 KiB, thousand messages/s": ("across one link, 64 KiB", 1),
+        **BRIDGE_SIZES,
         "256 B with trace headers, thousand messages/s": ("across one link, 256 B with trace headers", 1),
         "256 B in `bulk`, thousand messages/s": ("across one link, 256 B in bulk", 1),
         "1 KiB in `bulk`, thousand messages/s": ("across one link, 1 KiB in bulk", 1),
         "median round trip of a request, µs": ("request/reply across one link", 3),
         "CPU time of both brokers for a request, µs": ("request/reply across one link", 2),
     }
+    return bridge_columns(output, columns)
+
+
+def bridge_without_offload(output: str) -> list[Row]:
+    return bridge_columns(output, BRIDGE_SIZES)
+
+
+def bridge_columns(output: str, columns: dict[str, tuple[str, int]]) -> list[Row]:
+    """Takes one column from each of the script's tables."""
 
     def cell(title: str, column: int, broker: str) -> str:
         row = re.search(rf"(?m)^\| {title} \|.*\n(?:\|.*\n)*?\| ([^|]*{broker} \|.*)", output)
@@ -219,7 +232,7 @@ def mqtt_sessions(output: str) -> list[Row]:
 TABLES: dict[str, Callable[[str], list[Row]]] = {
     table.__name__: table
     for table in (
-        *(chart, bridge, bad_links, satellite, tiers, link_bytes, failover, attacks),
+        *(chart, bridge, bridge_without_offload, bad_links, satellite, tiers, link_bytes, failover, attacks),
         *(rates, limits, speed, flood, large_flood),
         *(ladder, takeover, hour, site_writes),
         *(mqtt_bursts, mqtt_devices, mqtt_singles, mqtt_sessions),

@@ -46,7 +46,7 @@ impl PurposeScope<'_> {
             match self.rules_of(purpose) {
                 Ok(rules) => expanded.extend(rules),
                 Err(text) => {
-                    mistakes.push(Problem::new(purpose.location.location.clone(), purpose.location.path.clone(), text));
+                    mistakes.push(Problem::new(purpose.position.location.clone(), purpose.position.path.clone(), text));
                 }
             }
         }

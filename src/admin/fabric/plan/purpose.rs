@@ -21,8 +21,8 @@ pub struct Purpose {
     pub target: Target,
     /// Subjects of the stream, or keys of the bucket, to which the rule is narrowed. Empty if it covers all.
     pub filters: Vec<RawFilter>,
-    /// Location of the table in the file, for later errors.
-    pub location: Problem,
+    /// Problem without a text that has the position of the table in the file, for later errors.
+    pub position: Problem,
 }
 
 /// The stream or bucket that a rule by purpose names.
@@ -80,7 +80,7 @@ pub(super) fn read_purpose(table: &Reader<'_>, region: Option<&Label>) -> Option
     let write = keyword(table, "access", &[("read", false), ("write", true)]);
     let part = read_optional_filters(table);
     let target = read_target(table, write)?;
-    Some(Purpose { clients, write: write?, target, filters: part?, location: table.at.problem("") })
+    Some(Purpose { clients, write: write?, target, filters: part?, position: table.at.problem("") })
 }
 
 /// Reads the optional setting `filter` or `topic`.
