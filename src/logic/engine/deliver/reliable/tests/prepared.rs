@@ -1,5 +1,6 @@
 //! Prepared copies give the same result at every broker as messages that are processed one by one.
 
+use glocal_core::limits::SESSION_LANE_BYTES_MAX;
 use proptest::prelude::*;
 
 use super::*;
@@ -145,7 +146,9 @@ fn a_full_window_and_a_full_lane_lose_no_prepared_copy() {
         alice.feed_at(&mut line.nodes[A], &[], line.now).unwrap();
     }
     let mut got = messages(&far.read());
-    assert!(got.len() < COUNT / 2, "the lane must have been full: {}", got.len());
+    let queued_bytes: usize = got.iter().map(String::len).sum();
+    let full = SESSION_LANE_BYTES_MAX / 10 * 9..=SESSION_LANE_BYTES_MAX;
+    assert!(full.contains(&queued_bytes), "the lane must be full, and within its limit: {queued_bytes}");
     for _ in 0..200 {
         line.pass(RELIABLE_TICK_MS);
         alice.feed_at(&mut line.nodes[A], &[], line.now).unwrap();
