@@ -130,6 +130,22 @@ mod tests {
         (server, client)
     }
 
+    /// Waits until a connection neither sends nor receives. The server would respond to a packet in flight with a
+    /// stateless reset, which replaces the reason of the close if both arrive together.
+    async fn await_silence(connection: &quinn::Connection) {
+        const SILENT_POLLS: usize = 200;
+        let datagrams = || connection.stats().udp_tx.datagrams + connection.stats().udp_rx.datagrams;
+        loop {
+            let before = datagrams();
+            for _ in 0..SILENT_POLLS {
+                tokio::task::yield_now().await;
+            }
+            if datagrams() == before {
+                return;
+            }
+        }
+    }
+
     #[tokio::test]
     async fn a_closed_connection_sends_its_reason_and_is_freed_while_no_time_passes() {
         let (server, client) = endpoints();
@@ -140,6 +156,7 @@ mod tests {
 
         // The paused clock stands still, because this task never waits.
         tokio::time::pause();
+        await_silence(&far).await;
         near.unwrap().close(7_u32.into(), b"enough");
         drop(driver);
         let began = Instant::now();
