@@ -31,9 +31,6 @@ const OPEN_FIXED_BYTES: usize = 2;
 /// Maximum length of an open header.
 pub const OPEN_HEADER_BYTES_MAX: usize = OPEN_FIXED_BYTES + LABEL_BYTES_MAX;
 
-/// Maximum memory that an incomplete frame reserves for each of its bytes that has arrived.
-const RESERVED_PER_ARRIVED_BYTE: usize = 4;
-
 const FLAG_OPEN: u8 = 1;
 const FLAG_RESET: u8 = 2;
 const FLAG_PROBE: u8 = 4;
@@ -427,24 +424,9 @@ impl LaneBuffer {
             match needed_bytes(&self.partial, &self.limits)?.saturating_sub(self.partial.len()) {
                 0 => return Ok(Some(std::mem::take(&mut self.partial).freeze())),
                 _ if chunk.is_empty() => return Ok(None),
-                missing => self.append(chunk, missing),
+                missing => self.partial.extend_from_slice(&chunk.split_to(missing.min(chunk.len()))),
             }
         }
-    }
-
-    /// Moves up to `missing` bytes from `chunk` to the incomplete frame.
-    fn append(&mut self, chunk: &mut Bytes, missing: usize) {
-        let piece = chunk.split_to(missing.min(chunk.len()));
-        if self.partial.capacity() - self.partial.len() < piece.len() {
-            // Each growth copies the bytes so far, so a large frame should grow only a few times. But the peer can
-            // announce any length, and must not get much more memory than it has sent.
-            let arrived = self.partial.len() + piece.len();
-            let capacity = (self.partial.len() + missing).min(arrived * RESERVED_PER_ARRIVED_BYTE);
-            let mut larger = BytesMut::with_capacity(capacity);
-            larger.extend_from_slice(&self.partial);
-            self.partial = larger;
-        }
-        self.partial.extend_from_slice(&piece);
     }
 
     /// Returns the number of bytes of the incomplete frame.
