@@ -10,7 +10,9 @@ use crate::limits::CLOCK_AHEAD_NS_MAX;
 /// Earliest wall-clock time to which a tenant's clock may be set back, in nanoseconds: the start of 2026. Earlier times
 /// are not trusted, because machines without a real-time clock start in 1970.
 const CLOCK_TRUSTED_NS_MIN: u64 = 1_767_225_600_000_000_000;
-const NANOS_PER_MICRO: u64 = 1000;
+pub(crate) const NANOS_PER_MICRO: u64 = 1000;
+pub(crate) const NANOS_PER_MILLI: u64 = 1_000_000;
+pub(crate) const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Current time, from both clocks of the machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -30,6 +30,6 @@ fn opens_only_for_its_recipients(release: &str) {
         assert!(opened.subject().ends_with("reports.may"), "{}", opened.subject());
         assert_eq!((opened.sender().tenant(), opened.sender().name()), ("acme", Some("east/alice")));
     }
-    let unverified_client = sealer(&sample, "local/lena@east").open_stored(None, &envelope);
-    assert_eq!(unverified_client.err(), Some(OpenError::NotARecipient));
+    let stranger = sealer(&sample, "local/lena@east").open_stored(None, &envelope);
+    assert_eq!(stranger.err(), Some(OpenError::NotARecipient));
 }

@@ -23,12 +23,11 @@ use super::publishing::messages::READ_AHEAD;
 use super::reading::walk::Walk;
 use super::writers::WRITER_HEADER;
 use super::{Answer, Keeper, Operation, Owner, Permissions, Progress, StepError, StreamId, done};
+use crate::clock::NANOS_PER_SECOND;
 use crate::config::{StreamConfig, parse_literal_subject};
 use crate::limits::{COMMIT_QUANTUM_BYTES, MQTT_PAGE_BYTES};
 use crate::rows::{Stored, StreamRow};
 
-/// Number of nanoseconds in one second.
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Page that a request has collected so far.
 #[derive(Debug)]
 pub(super) struct PartialPage {

@@ -10,6 +10,7 @@ use glocal_core::time::Time;
 
 use super::accounts::name_in_key;
 use super::{Number, Sessions};
+use crate::clock::NANOS_PER_SECOND;
 use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress, StepError, done};
 use crate::limits::MQTT_STEP_ITEMS_MAX;
@@ -28,8 +29,6 @@ pub(super) const UNCHECKED_PACKET_IDS_MAX: usize = 8;
 /// still resume its sessions.
 const SMALL_WILL_BYTES: u64 = 512;
 
-/// Number of nanoseconds in one second.
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Use of a packet id that a session has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PacketId {

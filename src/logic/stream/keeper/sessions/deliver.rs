@@ -12,6 +12,7 @@ use super::clients::{PACKET_ID_BYTES, PacketId, UNCHECKED_PACKET_IDS_MAX};
 use super::entry::{Audience, ForClient};
 use super::queues::Slot;
 use super::{Number, Sessions};
+use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::{Keeper, MissingRows, Progress};
@@ -29,8 +30,6 @@ const MQTT_SKIPPED_IDS_MIN: u64 = 8192;
 const RETAIN_HANDLING_NEVER: u8 = 2;
 /// Work of sending one delivery, in visits (see `Cache::visit`).
 const DELIVERY_VISITS: usize = 8;
-/// Number of nanoseconds in one millisecond.
-const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Message for one client.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Offer<'m> {

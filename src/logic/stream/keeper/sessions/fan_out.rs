@@ -12,6 +12,7 @@ use glocal_core::time::Time;
 use super::deliver::Offer;
 use super::entry::{Audience, DemandLevel};
 use super::{Number, Sessions};
+use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::Keeper;
 use crate::limits::MQTT_FAN_OUT_COST_MAX;
 
@@ -22,8 +23,6 @@ const LINK_DELAY_MS: u64 = 500;
 const RECEIVER_VISITS: usize = 8;
 /// Work of one look-up in the index of filters, in visits.
 const LOOKUP_VISITS: usize = 4;
-/// Number of nanoseconds in one millisecond.
-const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Progress of appending one message to the queues of its receivers.
 #[derive(Debug)]
 pub(super) struct FanOut {

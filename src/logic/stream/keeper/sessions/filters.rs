@@ -11,6 +11,7 @@ use siphasher::sip::SipHasher13;
 use super::Number;
 use super::entry::{DemandLevel, WantChange};
 use super::unused::{Unused, UnusedFilter};
+use crate::clock::NANOS_PER_SECOND;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::limits::MQTT_STORED_FILTER_BYTES;
 
@@ -26,8 +27,6 @@ pub(super) const WANT_BYTES: u64 = 64;
 /// Encoded form of a leading `$` in a topic. A filter with a leading wildcard does not match these topics.
 const ENCODED_DOLLAR: &str = "%24";
 
-/// Number of nanoseconds in one second.
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Demand of this store's own clients, as last announced to its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OwnDemand {

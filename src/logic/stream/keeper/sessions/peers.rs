@@ -31,6 +31,7 @@ use super::entry::{ForPeer, Item};
 use super::filters::Demand;
 use super::queues::Slot;
 use super::{Number, Sessions};
+use crate::clock::NANOS_PER_MICRO;
 use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::limits::{COPY_BATCH_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
@@ -59,8 +60,6 @@ pub(in crate::keeper) use wire::is_peer_request;
 /// Last token of the reply subject of a peer session's requests.
 pub(super) const PEER_KEY: &str = "mqtt";
 
-/// Number of nanoseconds in one microsecond.
-const NANOS_PER_MICRO: u64 = 1000;
 /// Session with another store of the tenant.
 #[derive(Debug, Default)]
 pub(super) struct Peer {

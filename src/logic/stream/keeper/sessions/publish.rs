@@ -17,12 +17,12 @@ use super::fan_out::FanOut;
 use super::stale::{ArrivalPath, with_arrival_path};
 use super::table::{self, Outcome, Value, Write};
 use super::{Number, Sessions};
+use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
 use crate::rows::Stored;
 
 /// Source of a fan-out that no session of this store has sent.
 const NO_SOURCE: Number = 0;
-const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Publish that the store has accepted, and whose acknowledgement waits until the fan-out is complete.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct AcceptedPublish {

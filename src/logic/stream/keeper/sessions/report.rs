@@ -10,12 +10,12 @@ use glocal_core::name::SiteName;
 use super::accounts::name_in_key;
 use super::peers::Peer;
 use super::{Number, Sessions};
+use crate::clock::NANOS_PER_SECOND;
 use crate::keeper::bounds::ledger::{Account, AccountId, Resource};
 use crate::keeper::{Keeper, Now};
 
 /// Share of a limit that stands for all of it. Shares are this fine so that even small holders are ranked correctly.
 const WHOLE_SHARE: u128 = 1_000_000_000;
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Statistics of all sessions of one tenant at a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionsReport {

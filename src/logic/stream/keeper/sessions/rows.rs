@@ -26,6 +26,7 @@ use super::peers::{LastValue, Peer};
 use super::queues::QUEUE_TABLE;
 use super::scan::OwedValues;
 use super::{Number, Sessions};
+use crate::clock::NANOS_PER_SECOND;
 use crate::codec::{Read, Write as _};
 use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::AccountId;
@@ -49,7 +50,6 @@ const MESSAGE_PART: u64 = 0;
 const PROGRESS_PART: u64 = 1;
 /// Work of starting one session or filter, in visits (see `Cache::visit`).
 const START_VISITS: usize = 8;
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 impl Keeper {
     /// Writes a row of the session store with the encoder `write`, or deletes the row if `write` is `None`.
     fn put_session_row(&mut self, table: u32, (a, b): (u64, u64), write: Option<impl FnOnce(&mut Vec<u8>)>) {

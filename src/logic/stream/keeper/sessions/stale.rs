@@ -22,6 +22,7 @@ use super::entry::Audience;
 use super::fan_out::FanOut;
 use super::table::{Value, Write, writer_of};
 use super::{Number, Sessions};
+use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::Keeper;
 use crate::limits::MQTT_STALE_REPEAT_MS;
 use crate::rows::Stored;
@@ -37,7 +38,6 @@ const CONNECTION_BITS: u32 = 16;
 const KIND_BITS: u32 = 2;
 const PEER_KIND: u32 = 1;
 const BROKER_KIND: u32 = 2;
-const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Path by which a message has reached this store.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ArrivalPath {

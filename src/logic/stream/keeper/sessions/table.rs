@@ -15,6 +15,7 @@ use glocal_core::name::RawFilter;
 use super::filters::is_hidden;
 use super::ignore_refusal;
 use super::stale::is_stale;
+use crate::clock::{NANOS_PER_MILLI, NANOS_PER_SECOND};
 use crate::config::parse_literal_subject;
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
@@ -35,8 +36,6 @@ const ADDED_HEADER_BYTES: usize = 256;
 const DEFAULT_QOS: u8 = 1;
 /// Highest QoS of MQTT.
 const QOS_MAX: u8 = 2;
-const NANOS_PER_MILLI: u64 = 1_000_000;
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// Request to write a retained message to the table.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Write<'m> {

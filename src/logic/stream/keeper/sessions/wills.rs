@@ -27,6 +27,7 @@ use super::fan_out::FanOut;
 use super::publish::queued_answer;
 use super::table::{Outcome, Value};
 use super::{Number, Sessions, ignore_refusal};
+use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, Target, done};
 
@@ -34,7 +35,6 @@ use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, Target, do
 const NO_SOURCE: Number = 0;
 /// Work of one step of a debt, in visits (see `Cache::visit`).
 const DEBT_VISITS: usize = 8;
-const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Result of paying a debt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::catalog::Stream;
 use super::resumption::Revisions;
 use crate::Now;
 use crate::check::TENANT_KEY;
-use crate::clock::Clock;
+use crate::clock::{Clock, NANOS_PER_MICRO};
 use crate::keeper::Address;
 use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::consuming::pull::Pulls;
@@ -27,7 +27,6 @@ use crate::store::{KeyRange, ReadError, Row, Rows};
 /// Range of the catalog's rows of pending counts, which is not adjacent to its other rows.
 const PENDING_ROWS: KeyRange = KeyRange::new(Key::new(Kind::Pending, 0, 0, 0), Key::new(Kind::Summary, 0, 0, 0));
 
-const NANOS_PER_MICRO: u64 = 1000;
 /// Progress of a keeper that reads its catalog and its message ids.
 #[derive(Debug)]
 pub(in crate::keeper) struct Opening {

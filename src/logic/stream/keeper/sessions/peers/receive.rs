@@ -15,12 +15,12 @@ use super::super::transit::Transit;
 use super::super::{Number, Sessions};
 use super::PEER_KEY;
 use super::wire::{Entry, Part, PeerBatch, Request};
+use crate::clock::NANOS_PER_MICRO;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
 use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, MQTT_PEER_IDLE_MS_MAX};
 use crate::protocol::Packed;
 
-const NANOS_PER_MICRO: u64 = 1000;
 const MICROS_PER_MILLI: u64 = 1000;
 
 /// Batch whose parts have all arrived.

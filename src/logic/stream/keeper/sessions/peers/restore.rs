@@ -17,6 +17,7 @@ use super::super::entry::{DemandLevel, Item};
 use super::super::table::Value;
 use super::super::{Number, Sessions};
 use super::wire::Request;
+use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::Keeper;
 use crate::limits::MQTT_PEER_IDLE_MS_MAX;
 
@@ -28,7 +29,6 @@ const RETURN_MARGIN_MS: u64 = 2_000;
 const FILTER_VISITS: usize = 4;
 /// Id of the scan with which a site returns its values. Other scans of a peer have the hash of their filter.
 const RETURN_SCAN_ID: u64 = 0;
-const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// Positions of the [`Item::Restored`] entries that this store has queued since its start.
 #[derive(Clone, Copy, Debug)]

@@ -14,6 +14,7 @@ use super::super::queues::ReadEntry;
 use super::super::{Number, Sessions};
 use super::is_peer;
 use super::wire::{Entry, PeerBatch, Request};
+use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Address, Answer, Keeper, MissingRows, Operation, Progress, StepError, done};
 use crate::limits::{
@@ -36,7 +37,6 @@ const UNMEASURED_MS: u64 = u32::MAX as u64;
 /// Work of adding one entry to a batch, in visits (see `Cache::visit`).
 const ENTRY_VISITS: usize = 4;
 const MICROS_PER_MILLI: u64 = 1000;
-const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Batch that the peer has not confirmed.
 #[derive(Clone, Copy, Debug)]
 struct Unconfirmed {

@@ -16,6 +16,7 @@ use super::super::filters::Holders;
 use super::super::table::{self, Outcome, Search, Value};
 use super::super::{Number, Sessions, ignore_refusal};
 use super::wire::Entry;
+use crate::clock::NANOS_PER_MILLI;
 use crate::config::parse_literal_subject;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
@@ -25,7 +26,6 @@ use crate::limits::{MQTT_PEER_LOSSY_MS_MAX, MQTT_STEP_ITEMS_MAX};
 const LIVE_COPY_DOUBT_MS: u64 = MQTT_PEER_LOSSY_MS_MAX / 2;
 /// Source of a fan-out that no session has sent.
 const NO_SOURCE: Number = 0;
-const NANOS_PER_MILLI: u64 = 1_000_000;
 /// Progress of a site in receiving the home's values for one filter.
 #[derive(Debug)]
 pub(super) struct Snapshot {

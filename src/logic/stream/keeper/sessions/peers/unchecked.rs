@@ -19,6 +19,7 @@ use super::super::fan_out::FanOut;
 use super::super::filters::Holders;
 use super::super::{Number, Sessions};
 use super::wire::Entry;
+use crate::clock::NANOS_PER_SECOND;
 use crate::keeper::Keeper;
 
 /// Maximum number of filter withdrawals that a restored home withholds from one site, per start of the home. Without a
@@ -27,7 +28,6 @@ const MQTT_WITHHELD_FILTERS_MAX: u32 = 1024;
 
 /// A site's clock may run fast by the elapsed time divided by this number.
 const CLOCK_DRIFT_DIVISOR: u64 = 64;
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 impl Sessions {
     /// Adds the unchecked sites to the receivers of a message from another site.
     pub(in crate::keeper::sessions) fn add_unchecked(
