@@ -83,6 +83,18 @@ impl Node {
     /// # Errors
     /// The port or file that is not available.
     pub async fn start(prepared: Prepared) -> Result<Self, StartError> {
+        Self::start_with(prepared, |_| Ok(())).await
+    }
+
+    /// Works as [`Self::start`], and calls `start_services` to start what runs on top of the node, such as the
+    /// controller. The node reports that it is ready only after that call, so the report covers those services, too.
+    ///
+    /// # Errors
+    /// The port or file that is not available, or the error of `start_services`.
+    pub async fn start_with<E: From<StartError>>(
+        prepared: Prepared,
+        start_services: impl FnOnce(&Context) -> Result<(), E>,
+    ) -> Result<Self, E> {
         let Prepared { config, trust, shared, driver, clock, reloader, lock } = prepared;
         let bridge_certificates = ServerCertificates::new(&trust);
         let bridge_runtime = BridgeRuntime::start(config.bridge_threads).map_err(StartError::Threads)?;
@@ -134,15 +146,18 @@ impl Node {
         };
         let listening = ports.listening(&context, socket_path);
         let broken = start_essential_tasks(&context, driver, queue, requests).await;
+        let stop_on_error = context.stop.clone().drop_guard();
         // The home has told the store by now whether a tenant names this broker.
-        context.streams.store().start().map_err(StartError::Store).inspect_err(|_| context.stop.cancel())?;
-        // This is the last step that can fail. Until the tasks below run, connections wait in the queues of the ports.
-        announce(&context, &listening).inspect_err(|_| context.stop.cancel())?;
-        traces.ready_file.clone_from(&context.config().ready_file);
-
+        context.streams.store().start().map_err(StartError::Store)?;
         ports.serve(&context)?;
         let meter = Meter::start(&context);
         start_maintenance(&context);
+        start_services(&context)?;
+        announce(&context, &listening)?;
+        traces.ready_file.clone_from(&context.config().ready_file);
+        stop_on_error.disarm();
+
+        // Scripts also wait for a response on the operators' socket. Until now, their requests have waited in its queue.
         context.tasks.spawn(admin::serve(context.clone(), socket));
         context.tasks.spawn(inquiry::responder::serve(context.clone()));
         Ok(Self {

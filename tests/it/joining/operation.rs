@@ -1,6 +1,6 @@
 //! Ordinary steps of an operator either work, or name their cause and the next step.
 
-use std::net::UdpSocket;
+use std::net::{TcpListener, UdpSocket};
 use std::process::Command;
 
 use super::machine::{Hub, Machine, SITE_PORTS, text};
@@ -42,6 +42,20 @@ fn a_broker_that_waits_for_its_controller_says_why_and_stops() {
     std::fs::remove_file(site.path("state/glocal.sock")).unwrap();
     assert!(site.remarks(1, &["stop"]).contains("has no socket"));
     assert!(!broker.has_ended());
+}
+
+#[test]
+fn a_controller_is_not_ready_without_its_enrolment_port() {
+    needs!("faketime");
+    let Hub { mut broker, machine, enroll, .. } = Hub::start(&[]);
+    broker.kill();
+    let _occupant = TcpListener::bind(enroll).unwrap();
+
+    let mut broker = machine.spawn(&[], &[]);
+    eventually_blocking("the broker to end", || broker.has_ended().then_some(()));
+    let log = std::fs::read_to_string(machine.path("log")).unwrap();
+    assert!(log.contains("enroll_port: cannot listen"), "{log}");
+    assert!(!log.contains("ready: "), "{log}");
 }
 
 #[test]

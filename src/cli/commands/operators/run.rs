@@ -96,8 +96,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     let runtime = glocal_node::session_runtime(threads)?;
 
     runtime.block_on(async {
-        let node = Node::start(prepared).await?;
-        glocal_controller::start(node.context())?;
+        let node = Node::start_with(prepared, |context| anyhow::Ok(glocal_controller::start(context)?)).await?;
         if report_ready {
             detach::report_ready();
         }
@@ -132,17 +131,17 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
 async fn serve_until_stopped(node: &Node, signals: &mut Signals) -> anyhow::Result<()> {
     loop {
         tokio::select! {
-                    request = signals.next() => match request {
-                        Request::Leave => return Ok(()),
-        // Log rotation also sends SIGHUP, so a reload must not close any bridge.
-                        Request::Reload => {
-                            let context = node.context();
-        // The reload logs all refusals itself.
-                            let _ = context.reloader.reload(context).await;
-                        }
-                    },
-                    () = node.broken() => anyhow::bail!("the broker has failed; see its log"),
+            request = signals.next() => match request {
+                Request::Leave => return Ok(()),
+                // Log rotation also sends SIGHUP, so a reload must not close any bridge.
+                Request::Reload => {
+                    let context = node.context();
+                    // The reload logs all refusals itself.
+                    let _ = context.reloader.reload(context).await;
                 }
+            },
+            () = node.broken() => anyhow::bail!("the broker has failed; see its log"),
+        }
     }
 }
 
