@@ -257,28 +257,41 @@ fn every_crate_has_the_lints_of_the_workspace() {
     assert_eq!(unsafe_code.as_deref(), Some("forbid"));
 }
 
-/// The lock file lists ring, because quinn needs it for WebAssembly. Only the crates that are built here count.
-#[test]
-fn one_crypto_provider_and_one_bincode() {
+/// Returns the names and versions of the crates that Cargo builds for this selection. The lock file lists more.
+fn built_crates(selection: &[&str]) -> BTreeSet<(String, String)> {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--offline", "--workspace", "--prefix", "none", "--format", "{p}"])
+        .args(["tree", "--offline", "--prefix", "none", "--format", "{p}"])
+        .args(selection)
         .current_dir(root())
         .output()
         .unwrap();
     assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
     let tree = String::from_utf8(output.stdout).unwrap();
-    let packages: BTreeSet<(&str, &str)> = tree
-        .lines()
+    tree.lines()
         .filter_map(|line| line.split_once(' '))
-        .map(|(name, rest)| (name, rest.split(' ').next().unwrap_or_default()))
-        .collect();
-    let versions = |name: &str| packages.iter().filter(|(n, _)| *n == name).map(|(_, v)| *v).collect::<Vec<_>>();
-    for foreign in ["ring", "openssl", "openssl-sys", "native-tls", "boring", "rustls-native-certs"] {
-        assert!(versions(foreign).is_empty(), "{foreign} is in the build; aws-lc-rs is the one crypto provider");
+        .map(|(name, rest)| (name.to_owned(), rest.split(' ').next().unwrap_or_default().to_owned()))
+        .collect()
+}
+
+#[test]
+fn one_tls_library_and_one_bincode() {
+    let crates = built_crates(&["--workspace"]);
+    let versions = |name: &str| crates.iter().filter(|(n, _)| n == name).map(|(_, v)| v.as_str()).collect::<Vec<_>>();
+    for foreign in ["openssl", "openssl-sys", "native-tls", "boring", "rustls-native-certs"] {
+        assert!(versions(foreign).is_empty(), "{foreign} is in the build; rustls is the one TLS library");
     }
     assert_eq!(versions("aws-lc-rs").len(), 1);
     assert_eq!(versions("rustls").len(), 1);
     assert_eq!(versions("bincode"), ["v2.0.1"]);
+}
+
+/// With a second provider, rustls would panic in each application that relies on its default provider.
+#[test]
+fn the_libraries_for_applications_have_one_crypto_provider() {
+    let crates = built_crates(&["--package", "glocal-client", "--package", "glocal-enroll", "--edges", "normal"]);
+    let has = |name: &str| crates.iter().any(|(n, _)| n == name);
+    assert!(has("aws-lc-rs"));
+    assert!(!has("ring"), "only the broker may link ring");
 }
 
 /// Brokers, clients and tools agree on a certificate only if the same code verifies it. rustls has verifiers of its

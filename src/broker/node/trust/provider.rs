@@ -1,11 +1,17 @@
 //! Crypto provider of all TLS configurations and verifiers.
+//!
+//! The provider is aws-lc. On some processors, its cipher suites of TLS 1.3 are replaced by those of ring. Both
+//! libraries implement the same suites, so a peer sees no difference.
 
 use std::sync::{Arc, LazyLock};
 
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 
+#[cfg(target_arch = "x86_64")]
+mod ring_suites;
+
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    let mut provider = fastest_provider();
     provider.cipher_suites.retain(|suite| suite.tls13().is_some());
     Arc::new(provider)
 });
@@ -19,9 +25,18 @@ pub fn provider() -> Arc<CryptoProvider> {
 
 /// Returns a provider that also has the cipher suites of TLS 1.2.
 pub(super) fn provider_with_tls12() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+    Arc::new(fastest_provider())
 }
 
 pub(super) fn signature_algorithms() -> WebPkiSupportedAlgorithms {
     PROVIDER.signature_verification_algorithms
+}
+
+fn fastest_provider() -> CryptoProvider {
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    #[cfg(target_arch = "x86_64")]
+    if ring_suites::are_faster() {
+        return ring_suites::replace_in(provider);
+    }
+    provider
 }
