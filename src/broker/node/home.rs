@@ -276,8 +276,7 @@ impl Task {
     }
 
     /// Returns the time of the next turn. A stopping task must also wake up at the time when it may exit, even if the
-    /// home
-    /// has nothing to do.
+    /// home has nothing to do.
     fn next_turn(&self, wakes_at: Option<Time>, is_stopping: bool, now: Time) -> Option<Time> {
         let exits_at = if is_stopping && now < self.settles_at { Some(self.settles_at) } else { None };
         [wakes_at, exits_at].into_iter().flatten().min()

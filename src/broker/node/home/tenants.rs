@@ -119,8 +119,7 @@ impl Task {
     }
 
     /// Starts the jobs that compare the store with the bundle. One finds orphaned streams. The other lists the
-    /// tenants with
-    /// rows, if this broker is a store of any tenant.
+    /// tenants with rows, if this broker is a store of any tenant.
     fn begin_store_review(&mut self) {
         let context = Arc::clone(&self.context);
         self.jobs.spawn(async move {

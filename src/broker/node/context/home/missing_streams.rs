@@ -135,8 +135,7 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
 }
 
 /// Returns true if the broker has a database, or any file of an embedded store. An incomplete store counts, because
-/// it
-/// refuses all tenants itself, and reports the reason.
+/// it refuses all tenants itself, and reports the reason.
 fn has_any_store(config: &Config) -> bool {
     let has = |name| config.state_dir.join(name).exists();
     // The segments of values have numbers as names.
