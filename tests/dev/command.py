@@ -206,6 +206,19 @@ async def operators():
         require("dev/broker" in await machine.run(GLOCAL, "status", "--dir", fabric["dir"]), "another broker")
 
 
+async def client_commands():
+    """client commands find each tenant through the fabric's directory, and the first one by default"""
+    machine = Machine()
+    async with machine.dev("--tenant", "beta", "--tenant", "acme") as fabric:
+        command = ("env", f"GLOCAL_CONFIG_DIR={fabric['dir']}", GLOCAL)
+        await machine.run(*command, "stream", "create", "first")
+        await machine.run(*command, "stream", "create", "second", "--context", "acme")
+        for tenant, stream in {"beta": "first", "acme": "second"}.items():
+            async with await nats.connect(fabric["tenants"][tenant]["nats"], connect_timeout=60) as client:
+                same([info.config.name for info in await client.jetstream(timeout=60).streams_info()], [stream], tenant)
+    same(machine.files(), [], "files")
+
+
 async def main():
     for function in (
         start_time,
@@ -220,6 +233,7 @@ async def main():
         old_directory,
         loopback,
         operators,
+        client_commands,
     ):
         await check(function)
 

@@ -114,7 +114,9 @@ fn tutorials_work_one_after_another_on_one_machine() {
         "develop/nats",
     ];
     let pages = names.map(|name| text(&format!("docs/{name}.md")).unwrap());
-    let steps = page::steps(&pages.concat()).unwrap();
+    // The README's fabric stays on the machine, and keeps the name of its administrator's context.
+    let earlier = "```console\n$ glocal init --tenant acme --detach\n$ glocal stop\n```\n".to_owned();
+    let steps = page::steps(&(earlier + &pages.concat())).unwrap();
     shell::run(&steps, &built_binary()).unwrap_or_else(|failure| panic!("{failure}"));
 }
 

@@ -98,6 +98,22 @@ fn a_user_who_may_not_read_the_service_is_told_to_use_sudo() {
 }
 
 #[test]
+fn init_names_a_running_broker_of_the_user_if_a_port_is_taken() {
+    needs!("faketime", "user_namespaces");
+    let hub = Hub::start(&[]);
+    let init = format!("init --dir ~/tutorial --port {}", hub.port);
+    let link =
+        format!("mkdir -p ~/.local/share && ln -s '{}' ~/.local/share/glocal", hub.machine.path("state").display());
+    let beside_own = error_of_user(&link, &init);
+    assert!(beside_own.contains("'glocal stop --dir ") && beside_own.contains(".local/share/glocal"), "{beside_own}");
+    let beside_other = error_of_user("true", &init);
+    assert!(
+        beside_other.contains("another program uses port") && !beside_other.contains("glocal stop"),
+        "{beside_other}"
+    );
+}
+
+#[test]
 fn a_proxy_at_a_new_site_keeps_a_record_that_its_group_can_read() {
     needs!("faketime");
     let hub = Hub::start(&[]);

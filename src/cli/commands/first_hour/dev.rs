@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use glocal_core::name::TenantId;
-use glocal_dev::{DevError, Directory, Fabric, MQTT_PORT_DEFAULT, NATS_PORT_DEFAULT, Settings, Urls};
+use glocal_dev::{Credentials, DevError, Directory, Fabric, MQTT_PORT_DEFAULT, NATS_PORT_DEFAULT, Settings, Urls};
 use glocal_fabric::plan::tenant_name;
+use glocal_fabric::words::quoted_path;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::shared::connection::context_store::{Saved, Store};
 use crate::shared::terminal::failure::{new_path, usage, with_hint};
 use crate::shared::terminal::first_process::leave_signals_to_command;
 use crate::shared::terminal::output::{Out, complain, print};
@@ -25,7 +27,7 @@ Examples:
 
 A client of a tenant's NATS or MQTT port needs no certificate and no password. Every user of this
 machine can use these ports, so never use this command in production; 'glocal init' creates a real
-fabric. No saved context is read or changed.
+fabric. None of your saved contexts is read or changed.
 
 The dashboard and the ports for mutual TLS get free ports. If --listen is not loopback and --port is
 not 0, they get 32080 (dashboard), 32010 (native), 4443 (NATS), 8883 (MQTT) and 8443 (HTTP).";
@@ -94,6 +96,7 @@ async fn serve(args: &Args, directory: &Directory, signals: &mut StopSignals) ->
     }
     let wait = async {
         let urls = fabric.urls();
+        save_contexts(urls)?;
         print(args.json, &serde_json::to_value(urls)?, |out| show(out, urls, args.dir.is_some()))?;
         tokio::select! {
             () = signals.next() => Ok(ExitCode::SUCCESS),
@@ -105,12 +108,25 @@ async fn serve(args: &Args, directory: &Directory, signals: &mut StopSignals) ->
     result
 }
 
+/// Saves a context for each tenant in the fabric's own directory, where the user's other commands never look. The first
+/// tenant's context is the current one.
+fn save_contexts(urls: &Urls) -> anyhow::Result<()> {
+    let store = Store { dir: urls.dir.clone() };
+    for tenant in &urls.tenants {
+        let Credentials { root, cert, key } = tenant.credentials.clone();
+        let server = vec![urls.tls.native.clone()];
+        store.save(&tenant.tenant, &Saved { server, root, cert: Some(cert), key: Some(key), ..Saved::default() })?;
+    }
+    urls.tenants.first().map_or(Ok(()), |first| store.set_current(&first.tenant))
+}
+
 fn show(out: &mut Out, urls: &Urls, keeps_data: bool) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     for tenant in &urls.tenants {
         rows.push((format!("tenant {}", tenant.tenant), format!("{}  {}", tenant.nats, tenant.mqtt)));
     }
     rows.push(("dashboard".to_owned(), urls.dashboard.clone()));
+    rows.push(("commands".to_owned(), format!("GLOCAL_CONFIG_DIR={} glocal sub '>'", quoted_path(&urls.dir))));
     let files = format!("{} (--json lists the certificates and ports for mutual TLS)", urls.dir.display());
     rows.push(("files".to_owned(), files));
     let width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or(0);

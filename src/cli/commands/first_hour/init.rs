@@ -27,6 +27,7 @@ use crate::shared::connection::keys::{BrokerAccess, Keys, Stored};
 use crate::shared::control::controller::{ChangeArgs, Control, advised};
 use crate::shared::control::ports::{PortArgs, address, flag_of, host};
 use crate::shared::machine::installation::{DirArgs, Installation, Paths, quoted, taken_port};
+use crate::shared::machine::state_dir::standard_directory;
 use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::output::{self, complain};
 use crate::shared::terminal::units;
@@ -213,7 +214,13 @@ fn warn_of_foreign_addresses(hosts: &[String]) {
 fn check_ports(node: &NodePlan) -> anyhow::Result<()> {
     let Some((listener, port)) = taken_port(node.listen, node.ports) else { return Ok(()) };
     let error = anyhow::anyhow!("another program uses port {port}, which would be this broker's {}", listener.key());
-    Err(with_hint(error, format!("nothing was written; stop that program, or pass another {}", flag_of(listener))))
+    let mut hint = format!("nothing was written; stop that program, or pass another {}", flag_of(listener));
+    // With GLOCAL_DIR set for the new fabric, a plain 'glocal stop' would miss an earlier broker.
+    let earlier = DirArgs { dir: standard_directory() }.installation().ok().filter(Installation::is_running);
+    if let Some(Installation { dir, .. }) = earlier {
+        hint += &format!(". If it is your earlier broker, run 'glocal stop --dir {}'", quoted(&dir));
+    }
+    Err(with_hint(error, hint))
 }
 
 /// Refuses a single port that this user may not open. Most systems reserve the ports below 1024 for root.

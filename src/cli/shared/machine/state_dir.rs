@@ -9,17 +9,22 @@ use rustix::process::geteuid;
 
 /// Returns the directory of the broker if no flag names one.
 pub(crate) fn default_directory() -> Option<PathBuf> {
-    let var = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    if let Some(directory) = var("GLOCAL_DIR") {
-        return Some(directory);
-    }
+    path_in("GLOCAL_DIR").or_else(standard_directory)
+}
+
+/// Returns the directory of the broker if neither a flag nor `GLOCAL_DIR` names one.
+pub(crate) fn standard_directory() -> Option<PathBuf> {
     if geteuid().is_root() {
         return Some(SERVICE_DIRECTORY.into());
     }
-    if let Some(data_home) = var("XDG_DATA_HOME") {
+    if let Some(data_home) = path_in("XDG_DATA_HOME") {
         return Some(data_home.join("glocal"));
     }
-    Some(var("HOME")?.join(".local/share/glocal"))
+    Some(path_in("HOME")?.join(".local/share/glocal"))
+}
+
+fn path_in(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// Returns true if the service's directory exists, but this user may not read it. The command then cannot check whether
