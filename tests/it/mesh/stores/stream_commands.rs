@@ -311,6 +311,29 @@ async fn a_pipe_that_closes_loses_no_job_and_leaves_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_next_batch_is_fetched_while_the_output_waits_and_is_given_back_if_the_pipe_closes() {
+    // The first batch of such jobs is larger than a pipe.
+    const JOB_BYTES: usize = 16 * 1024;
+    const JOBS: u64 = 40;
+    let shell = Shell::start().await;
+    shell.ok("create jobs --queue --lease 1h").await;
+    let lines: String = (0..JOBS).map(|_| "x".repeat(JOB_BYTES) + "\n").collect();
+    shell.run("put jobs --lines", lines.as_bytes(), 0).await;
+
+    let mut worker = shell.spawn("pull jobs --ack --raw --count 1000");
+    let are_all_leased = async || (shell.json("usage").await[0]["delivered"] == JOBS).then_some(());
+    eventually("the second batch", are_all_leased).await;
+    drop(worker.stdout.take());
+    soon("the end of the worker", worker.wait()).await.unwrap();
+
+    let acknowledged = shell.json("usage").await[0]["acknowledged"].as_u64().unwrap();
+    assert!(acknowledged < 8, "{acknowledged} jobs do not fit into a pipe");
+    let rest = shell.json("pull jobs --ack --count 1000").await;
+    let sequences: Vec<_> = rest.iter().map(|job| job["seq"].as_u64().unwrap()).collect();
+    assert_eq!(sequences, Vec::from_iter(acknowledged + 1..=JOBS));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_update_lowers_the_window_and_a_lease_of_zero_is_refused() {
     let shell = Shell::start().await;
     shell.ok("create jobs --queue").await;
