@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
 use glocal_load::cpu::{named_process, resident_bytes};
 use glocal_load::latency::{Latency, micros};
-use glocal_load::report::Measured;
+use glocal_load::report::Measurement;
 use glocal_load::victim::Trickle;
 use serde_json::json;
 use zenoh::bytes::ZBytes;
@@ -161,7 +161,7 @@ let near = open(options, &options.server)?;
     }
     received.store(0, Ordering::Release);
     let window = (WINDOW_BYTES / (options.size as u64 + 32)).clamp(BURST, WINDOW_MESSAGES);
-    let measured = Measured::begin("zenoh", &options.brokers);
+    let measured = Measurement::begin("zenoh", &options.brokers);
 let mut sent = 0;
 let mut seen = 0;
 let mut moved = Instant::now();
@@ -211,7 +211,7 @@ let near = open(options, &options.server)?;
         ask()?;
     }
     let mut times = Latency::default();
-    let measured = Measured::begin("zenoh", &options.brokers);
+    let measured = Measurement::begin("zenoh", &options.brokers);
     for _ in 0..options.count {
         let asked = Instant::now();
         ask()?;
@@ -228,7 +228,7 @@ fn connect(options: &Options) -> Result<()> {
     };
     once()?;
     let left = AtomicU64::new(options.count);
-    let measured = Measured::begin("zenoh", &options.brokers);
+    let measured = Measurement::begin("zenoh", &options.brokers);
     // The CPU time of ended threads is not counted. Nearly all work is done by the threads of zenoh's runtime.
     std::thread::scope(|scope| {
         let opening: Vec<_> = (0..options.threads)
@@ -254,7 +254,7 @@ fn idle(options: &Options) -> Result<()> {
     }
     std::thread::sleep(SETTLE);
     let before = resident_bytes(*pid)?;
-    let measured = Measured::begin("zenoh", &options.brokers);
+    let measured = Measurement::begin("zenoh", &options.brokers);
     for _ in 0..options.count {
         sessions.push(open(options, &options.server)?);
     }
