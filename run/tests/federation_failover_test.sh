@@ -95,9 +95,9 @@ awk '
     }
     { print }' "$REPO/mesh-configs/ring/fabric.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
-# The long way costs more, so that every fault hits the way that is in use, however busy the machine is.
+# Every fault must hit the way that is in use. So the long way costs more than the short one with its penalties for flapping.
 for letter in c d; do
-    sed -i 's/^name = "c-d"$/&\nmetric = 20/' "$MESH_DIR/nodes/region-$letter-broker-$letter/node.toml"
+    sed -i 's/^name = "c-d"$/&\nmetric = 10000/' "$MESH_DIR/nodes/region-$letter-broker-$letter/node.toml"
 done
 
 node_of() { printf 'region-%s-broker-%s' "$1" "$1"; }
