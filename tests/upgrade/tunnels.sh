@@ -37,8 +37,8 @@ NODE_BIN=$EARLIER start_node $A
 start_node $B
 await_bridges $GLOBAL $A $B
 check_both_directions 'an earlier broker at a, and a tunnel at b'
-check 'the hub shows the tunnel' shows "$MESH_BIN" $GLOBAL '^global-region-b .* up .* tcp$'
-check "today's command shows UDP for the earlier broker" shows "$MESH_BIN" $A '^global-region-a .* up .* udp$'
+check 'the hub shows the tunnel' shows "$MESH_BIN" $GLOBAL '^global-region-b .* up .* tcp '
+check "today's command shows UDP for the earlier broker" shows "$MESH_BIN" $A '^global-region-a .* up .* udp '
 check 'the earlier command shows the edge of the tunnel' shows "$EARLIER" $B '^global-region-b .* up '
 
 # The earlier hub answers TCP only at the port of its clients.
@@ -50,5 +50,5 @@ start_node $A
 start_node $B
 await_bridges $GLOBAL $A $B
 check_both_directions 'an earlier hub'
-check 'a broker with both addresses uses UDP' shows "$MESH_BIN" $B '^global-region-b .* up .* udp$'
+check 'a broker with both addresses uses UDP' shows "$MESH_BIN" $B '^global-region-b .* up .* udp '
 summary
