@@ -32,49 +32,50 @@ class Column:
 
 
 def fairness_rows() -> list[list[str]]:
-    shares = []
-    for rate in ("64 kbit/s", "1 Mbit/s"):
-        _, ours, theirs = Column("load", rate).cell("replication;").split(" / ")
-        shares.append([f"replication beside a flood, across four brokers with an edge of {rate}: % of its fair share", ours, theirs, ""])
+    """nats-server gets the figure of its best configuration."""
+    share = Column("direction", "weight 3, % of all payload")
     p99 = Column("link", "p99 beside the flood, ms")
-    shared = p99.cell("100 Mbit/s;nats-server .*a route,")
-    separate = p99.cell("100 Mbit/s;nats-server .*three connections")
-    name = "p99 latency beside a flood on a link of 100 Mbit/s, ms"
-    return [*shares, [name, p99.cell("100 Mbit/s;glocal;"), f"{shared} on a shared connection, {separate} on separate ones", ""]]
+    return [
+        [
+            "Two tenants flood one line that serves five sites. Share of the tenant that is entitled to 75 %",
+            f"{share.cell('out;Glocal;')} %",
+            f"{share.cell('out;nats-server;')} %, as it has no weights",
+        ],
+        [
+            "Latency of a quiet tenant (p99), while another floods their link of 100 Mbit/s",
+            f"{p99.cell('100 Mbit/s;glocal;')} ms",
+            f"{p99.cell('100 Mbit/s;nats-server .*three connections')} ms",
+        ],
+    ]
 
 
 def bridge_rows() -> list[list[str]]:
     """nats-server gets the better figure of its route and its leaf."""
-    rows = []
-    for name, best in (("256 B, thousand messages/s", max), ("1 KiB, thousand messages/s", max), ("median round trip of a request, µs", min)):
-        ours, *theirs = (Column("across one bridge", broker).cell(name) for broker in ("Glocal", "route", "leaf"))
-        rows.append([f"across a bridge: {name}", ours, best(theirs, key=float), ""])
-    return rows
+
+    def cells(row: str) -> list[float]:
+        return [float(Column("across one bridge", broker).cell(row)) for broker in ("Glocal", "route", "leaf")]
+
+    rate, *their_rates = cells("1 KiB, thousand messages/s")
+    round_trip, *their_round_trips = cells("median round trip of a request, µs")
+    return [
+        ["Messages of 1 KiB per second, from one broker to another", f"{rate:.0f},000", f"{max(their_rates):.0f},000"],
+        ["Round trip of a request across two brokers (median)", f"{round_trip:.0f} µs", f"{min(their_round_trips):.0f} µs"],
+    ]
 
 
 def broker_rows() -> list[list[str]]:
-    columns = {
-        "at one broker: 1 KiB, thousand messages/s": Column("1→1, 1 KiB", "thousand messages/s"),
-        "memory of an idle connection, KiB": Column("idle mTLS connections", "KiB each"),
-    }
-    return [[name, column.cell("glocal, NATS"), column.cell("nats-server 2.15"), ""] for name, column in columns.items()]
-
-
-def stream_rows() -> list[list[str]]:
+    memory = Column("idle mTLS connections", "KiB each")
     servers = ("Glocal", "nats-server", "nats-server, syncing")
-    queue = [Column("load", "messages/s").cell(f"maximum;{server};") for server in servers]
-    pipelined = [Column("load", server).cell("pipelined, 4 KiB;") for server in servers]
-    awaited = [Column("load", server).cell("each fetch and acknowledgement awaited;") for server in servers]
+    ours, default, syncing = (Column("load", "messages/s").cell(f"maximum;{server};") for server in servers)
     return [
-        ["work queue, 256 B: messages/s", *queue],
-        ["log, pipelined publishes of 4 KiB: messages/s", *pipelined],
-        ["a client awaits each fetch and acknowledgement: messages/s", *awaited],
+        ["Memory of an idle connection", f"{memory.cell('glocal, NATS')} KiB", f"{memory.cell('nats-server 2.15')} KiB"],
+        ["Jobs per second in a work queue on disk", ours, f"{default}, or {syncing} if it syncs each job as Glocal does"],
     ]
 
 
 def current_readme() -> str:
     """Returns the text of the README with the manual's figures."""
-    rows = "".join(f"| {' | '.join(row).rstrip()} |\n" for row in fairness_rows() + bridge_rows() + broker_rows() + stream_rows())
+    rows = "".join(f"| {' | '.join(row)} |\n" for row in fairness_rows() + bridge_rows() + broker_rows())
     text, count = BLOCK.subn(lambda block: block[1] + rows, README.read_text(encoding="utf-8"))
     if count != 1:
         sys.exit("error: README.md has no table behind the comment that names this script")

@@ -53,6 +53,12 @@ BRIDGE_SIZES = {
     "1 KiB, thousand messages/s": ("across one link, 1 KiB", 1),
     "64 KiB, thousand messages/s": ("across one link, 64 KiB", 1),
 }
+BRIDGE_REQUESTS = {
+    "median round trip of a request, µs": ("request/reply across one link", 3),
+    "CPU time of both brokers for a request, µs": ("request/reply across one link", 2),
+}
+# The ends of the names that the script gives to Glocal and to the links of nats-server.
+BESIDE_NATS = ("NATS port", "route", "leaf")
 
 
 def bridge(output: str) -> list[Row]:
@@ -61,17 +67,20 @@ def bridge(output: str) -> list[Row]:
         "256 B with trace headers, thousand messages/s": ("across one link, 256 B with trace headers", 1),
         "256 B in `bulk`, thousand messages/s": ("across one link, 256 B in bulk", 1),
         "1 KiB in `bulk`, thousand messages/s": ("across one link, 1 KiB in bulk", 1),
-        "median round trip of a request, µs": ("request/reply across one link", 3),
-        "CPU time of both brokers for a request, µs": ("request/reply across one link", 2),
+        **BRIDGE_REQUESTS,
     }
-    return bridge_columns(output, columns)
+    return bridge_columns(output, columns, BESIDE_NATS)
+
+
+def bridge_beside_zenoh(output: str) -> list[Row]:
+    return bridge_columns(output, {**BRIDGE_SIZES, **BRIDGE_REQUESTS}, ("native", "QUIC", "TLS"))
 
 
 def bridge_without_offload(output: str) -> list[Row]:
-    return bridge_columns(output, BRIDGE_SIZES)
+    return bridge_columns(output, BRIDGE_SIZES, BESIDE_NATS)
 
 
-def bridge_columns(output: str, columns: dict[str, tuple[str, int]]) -> list[Row]:
+def bridge_columns(output: str, columns: dict[str, tuple[str, int]], brokers: tuple[str, ...]) -> list[Row]:
     """Takes one column from each of the script's tables."""
 
     def cell(title: str, column: int, broker: str) -> str:
@@ -82,7 +91,7 @@ def bridge_columns(output: str, columns: dict[str, tuple[str, int]]) -> list[Row
 
     if failed := re.search(r"(?m)^warning: .*", output):
         raise BrokenRun(failed[0])
-    return [[name, *(cell(*place, broker) for broker in ("NATS port", "route", "leaf"))] for name, place in columns.items()]
+    return [[name, *(cell(*place, broker) for broker in brokers)] for name, place in columns.items()]
 
 
 def satellite(output: str) -> list[Row]:
@@ -96,6 +105,25 @@ def tiers(output: str) -> list[Row]:
     if not rows:
         raise BrokenRun("it has printed no table")
     return rows[2:]
+
+
+def star(output: str) -> list[Row]:
+    rows = []
+    for direction in ("out", "in"):
+        for method, name in {"stated": "Glocal", "nats": "nats-server"}.items():
+            _, heavy, of_all, _, _, light, *_ = figures(output, f"shares.5x1M.{method}.{direction}", 10)
+            rows.append([direction, name, heavy, light, of_all])
+    return rows
+
+
+def large_stars(output: str) -> list[Row]:
+    stars = {"12x256k": ("12", "256 kbit/s"), "50x2M": ("50", "2 Mbit/s"), "50x20M": ("50", "20 Mbit/s")}
+    rows = []
+    for key, names in stars.items():
+        for direction in ("out", "in"):
+            _, _, _, heavy, _, _, _, light, used, _ = figures(output, f"shares.{key}.stated.{direction}", 10)
+            rows.append([*names, direction, heavy, light, used])
+    return rows
 
 
 def link_bytes(output: str) -> list[Row]:
@@ -232,7 +260,8 @@ def mqtt_sessions(output: str) -> list[Row]:
 TABLES: dict[str, Callable[[str], list[Row]]] = {
     table.__name__: table
     for table in (
-        *(chart, bridge, bridge_without_offload, bad_links, satellite, tiers, link_bytes, failover, attacks),
+        *(chart, tiers, star, large_stars, attacks),
+        *(bridge, bridge_beside_zenoh, bridge_without_offload, bad_links, satellite, link_bytes, failover),
         *(rates, limits, speed, flood, large_flood),
         *(ladder, takeover, hour, site_writes),
         *(mqtt_bursts, mqtt_devices, mqtt_singles, mqtt_sessions),
