@@ -14,6 +14,8 @@ from support.polling import until
 
 MANUAL = pathlib.Path(__file__).parents[2] / "docs/concepts/mesh.md"
 PORT_SETTINGS = ("broker_port", "quic_port", "bridge_port", "nats_port", "mqtt_port")
+# Cost of an edge whose round trip is not measured yet.
+HOP_COST = 1
 
 
 def documented(row):
@@ -113,6 +115,16 @@ class Mesh(contextlib.AsyncExitStack):
         for place in self.brokers:
             await self.spawn(place)
         await self.settle()
+        await until("the brokers have measured their edges", self.has_distances)
+
+    async def has_distances(self):
+        """The first measurement moves routes, and the manual lists a subscription during such a move as a difference."""
+        for number, edge in enumerate(self.layout.edges):
+            is_delayed = edge[0].region != edge[1].region and self.layout.round_trip_seconds[edge] > 0
+            costs = [await self.brokers[end].count("edge_cost", f'edge="e{number}"') for end in edge]
+            if is_delayed and min(costs) <= HOP_COST:
+                return False
+        return True
 
     def lead_over_link(self, name, edge):
         dial, accept = (self.brokers[end] for end in edge)
