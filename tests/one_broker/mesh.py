@@ -59,6 +59,10 @@ class Layout:
         edges = ", ".join(f"{dial} > {accept}" for dial, accept in self.edges)
         return f"{edges}; confined: {self.confines}; stored sessions: {self.stores_sessions}"
 
+    def edges_between_regions(self):
+        """Returns these edges by their names in the plan."""
+        return {f"e{number}": edge for number, edge in enumerate(self.edges) if edge[0].region != edge[1].region}
+
     def mate(self, place):
         return next((other for other in self.places if other != place and other.region == place.region), place)
 
@@ -109,20 +113,23 @@ class Mesh(contextlib.AsyncExitStack):
         await run(GLOCAL, "fabric", "apply", plan, "--out", DIRECTORY)
         (DIRECTORY / "run").mkdir()
         self.brokers = {place: Broker(place.name, region=place.region) for place in [*self.layout.places, SOLO]}
-        for number, edge in enumerate(self.layout.edges):
-            if edge[0].region != edge[1].region:
-                self.lead_over_link(f"e{number}", edge)
+        for name, edge in self.layout.edges_between_regions().items():
+            self.lead_over_link(name, edge)
         for place in self.brokers:
             await self.spawn(place)
         await self.settle()
         await until("the brokers have measured their edges", self.has_distances)
 
     async def has_distances(self):
-        """The first measurement moves routes, and the manual lists a subscription during such a move as a difference."""
-        for number, edge in enumerate(self.layout.edges):
-            is_delayed = edge[0].region != edge[1].region and self.layout.round_trip_seconds[edge] > 0
-            costs = [await self.brokers[end].count("edge_cost", f'edge="e{number}"') for end in edge]
-            if is_delayed and min(costs) <= HOP_COST:
+        """Returns true if the cost of each delayed edge includes its round trip, at both ends.
+
+        Routes can move until then. A message can overtake a subscription during such a move, as the manual says.
+        """
+        for name, edge in self.layout.edges_between_regions().items():
+            if self.layout.round_trip_seconds[edge] == 0:
+                continue
+            costs = [await self.brokers[end].count("edge_cost", f'edge="{name}"') for end in edge]
+            if min(costs) <= HOP_COST:
                 return False
         return True
 
