@@ -157,6 +157,8 @@ impl Node {
         traces.ready_file.clone_from(&context.config().ready_file);
         stop_on_error.disarm();
 
+        // The start can no longer fail, so peers get no bridge from a broker that ends at once.
+        bridge::start_diallers(&context);
         // Scripts also wait for a response on the operators' socket. Until now, their requests have waited in its queue.
         context.tasks.spawn(admin::serve(context.clone(), socket));
         context.tasks.spawn(inquiry::responder::serve(context.clone()));
@@ -237,10 +239,9 @@ async fn start_essential_tasks(
     broken
 }
 
-/// Starts the tasks that maintain edges, acknowledged messages, advisories, files and the incarnation.
+/// Starts the tasks that maintain lines, acknowledged messages, advisories, files and the incarnation.
 fn start_maintenance(context: &Context) {
     bridge::start_lines(context);
-    bridge::start_diallers(context);
     context.tasks.spawn(reliable_task::run(context.clone()));
     context.tasks.spawn(advisories::run(context.clone()));
     context.tasks.spawn(reload::watch(context.clone()));

@@ -91,6 +91,7 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     log_remarks(&config);
     check_tenant_leaves(&config, now)?;
     check_shared(&config, &bundle)?;
+    check::check_ready_file(&config)?;
 
     // Nothing is written before the lock is held, because another broker may use the directory.
     let lock = state_dir::prepare(&config.state_dir)?;

@@ -56,6 +56,7 @@ fn a_controller_is_not_ready_without_its_enrolment_port() {
     let log = std::fs::read_to_string(machine.path("log")).unwrap();
     assert!(log.contains("enroll_port: cannot listen"), "{log}");
     assert!(!log.contains("ready: "), "{log}");
+    assert!(!machine.path("state/glocal.sock").exists(), "the socket goes with the broker");
 }
 
 #[test]

@@ -133,7 +133,8 @@ fn check_state_dir(dir: &Path) -> Result<(), StartError> {
     Ok(state_dir::check(dir)?)
 }
 
-fn check_ready_file(config: &Config) -> Result<(), StartError> {
+/// Checks that the broker will be able to write its ready file.
+pub(super) fn check_ready_file(config: &Config) -> Result<(), StartError> {
     let Some(file) = &config.ready_file else { return Ok(()) };
     let checked = if file.is_dir() { Err(ErrorKind::IsADirectory.into()) } else { check_creatable(config, file) };
     checked.map_err(|source| StartError::ReadyFile { file: file.clone(), source })

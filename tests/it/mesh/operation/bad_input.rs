@@ -4,7 +4,7 @@
 //! tier: complete
 
 use std::net::{TcpListener, UdpSocket};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -253,7 +253,8 @@ fn state_and_ready_file_that_cannot_be_used_are_named() {
     let missing = "cannot be written: No such file or directory (os error 2)";
     assert_eq!(line, format!("error: ready_file: {}: {missing}", ready.display()));
     let state = dir.join("state");
-    assert!(!state.join("glocal.sock").exists(), "the socket goes with the broker");
+    assert!(!state.exists(), "the broker has not begun to start");
+    std::fs::DirBuilder::new().mode(0o700).create(&state).unwrap();
     std::fs::write(state.join("incarnation"), "yesterday\n").unwrap();
     let line = refused(&fabric, REGION_A, &[]).line;
     let reason = "cannot be read: not a number; remove the file to reset it";
