@@ -353,19 +353,21 @@ async fn a_tenant_that_floods_a_slow_edge_in_every_class_is_held_to_its_memory_a
 }
 
 /// Sends a message of 1 MiB without its last byte, and waits for the broker to accept it. Returns the connection, and
-/// the code if the broker refuses.
-async fn begin(fabric: Arc<Fabric>, at: std::net::SocketAddr) -> (Peer, Option<String>) {
+/// the code if the broker refuses. A busy broker is silent, too, so silence counts only once `is_settled` is set.
+async fn begin(fabric: Arc<Fabric>, at: std::net::SocketAddr, is_settled: Arc<AtomicBool>) -> (Peer, Option<String>) {
     let tls = tls_of(&fabric, Some(&fabric.agent("alice")), NATIVE);
     let mut peer = Peer::tcp(at, tls).await.unwrap();
     peer.hello().await.unwrap();
     let whole = peer::publish(Class::Tele, b"large", b"", &vec![7; LARGE]);
     let sent = peer.send_bytes(&whole[..whole.len() - 1]).await;
-    let refused = match tokio::time::timeout(Duration::from_secs(8), peer.next()).await {
-        Err(_) if sent.is_ok() => None,
-        Ok(Ok(Some(Heard::Control(Control::Goodbye(goodbye))))) => Some(goodbye.code),
-        other => panic!("{other:?} after {sent:?}"),
-    };
-    (peer, refused)
+    loop {
+        match tokio::time::timeout(Duration::from_secs(8), peer.next()).await {
+            Err(_) if !is_settled.load(Ordering::Relaxed) => {}
+            Err(_) if sent.is_ok() => return (peer, None),
+            Ok(Ok(Some(Heard::Control(Control::Goodbye(goodbye))))) => return (peer, Some(goodbye.code)),
+            other => panic!("{other:?} after {sent:?}"),
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -389,13 +391,22 @@ async fn two_hundred_that_stop_within_a_message_hold_only_the_share_of_their_nam
         tokio::spawn(steady(bob.clone(), of_bob, "steady", Arc::clone(&stop))),
     ];
     let before = resident(node.child.id());
-    let writers: Vec<_> = (0..count).map(|_| tokio::spawn(begin(Arc::clone(&fabric), node.at.native_tcp))).collect();
+    let is_settled = Arc::new(AtomicBool::new(false));
+    let writers: Vec<_> = (0..count)
+        .map(|_| tokio::spawn(begin(Arc::clone(&fabric), node.at.native_tcp, Arc::clone(&is_settled))))
+        .collect();
     let mut most = 0;
     let mut grown = 0;
     eventually("the writers to have sent", async || {
-        most = most.max(read("glocal_tenant_memory_used_bytes", &["tenantA"]));
+        let waiting = writers.iter().filter(|writer| !writer.is_finished()).count();
+        let used = read("glocal_tenant_memory_used_bytes", &["tenantA"]);
+        // The broker has accepted all waiting writers if it has reserved memory for their messages.
+        if used >= (waiting * LARGE) as u64 {
+            is_settled.store(true, Ordering::Relaxed);
+        }
+        most = most.max(used);
         grown = grown.max(resident(node.child.id()).saturating_sub(before));
-        writers.iter().all(tokio::task::JoinHandle::is_finished).then_some(())
+        (waiting == 0).then_some(())
     })
     .await;
     println!("{} KiB charged, {} MiB resident", most / 1024, grown / MIB);
