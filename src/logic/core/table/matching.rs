@@ -62,6 +62,8 @@ pub struct Match {
     pub edges: Vec<EdgeTargets>,
     /// Unreachable brokers with plain subscribers. Messages of acknowledged classes are kept for them.
     pub missed: Vec<BrokerIndex>,
+    /// Those of `missed` that are only presumed to want the name, because their filters are not known here.
+    presumed_missed: Box<[BrokerIndex]>,
     /// Subscribers at unreachable brokers, for which messages are lost. Few names have any.
     pub unreached: Option<Box<Unreached>>,
     /// Target brokers that have only observers.
@@ -123,6 +125,8 @@ impl Match {
 
     /// Removes the unreachable brokers that are only presumed to want the name.
     pub fn forget_presumed(&mut self) {
+        let presumed = std::mem::take(&mut self.presumed_missed);
+        self.missed.retain(|broker| !presumed.contains(broker));
         if let Some(unreached) = &mut self.unreached {
             unreached.copies -= std::mem::take(&mut unreached.presumed).len();
         }
@@ -446,20 +450,26 @@ impl<'t> Search<'t> {
         }
     }
 
-    /// Returns the subscribers that lose each message, if there are any.
-    fn take_unreached(&mut self) -> Option<Box<Unreached>> {
-        let mut known = std::mem::take(&mut self.found.unreached);
+    /// Returns true if an unsynced broker is unreachable, and may want the name although no known filter matches it.
+    fn is_presumed(&self, broker: BrokerIndex) -> bool {
         let routes = &self.table.routes;
-        let is_presumed = |broker: &BrokerIndex| {
-            let is_lost =
-                routes.is_remembered(*broker) && !known.contains(broker) && !self.found.brokers.contains(broker);
-            // Few subscribers want replies or advisories, and each connection would count as a loss.
-            is_lost
-                && may_be_stored(self.raw)
-                && !self.raw.is_advisory(self.class)
-                && routes.may_read(*broker, self.raw)
-        };
-        let presumed: Vec<BrokerIndex> = self.table.unsynced().iter().copied().filter(is_presumed).collect();
+        let is_known = self.found.unreached.contains(&broker) || self.found.brokers.contains(&broker);
+        if is_known || !routes.is_remembered(broker) {
+            return false;
+        }
+        // Few subscribers want replies or advisories, and each connection would count as a loss.
+        may_be_stored(self.raw) && !self.raw.is_advisory(self.class) && routes.may_read(broker, self.raw)
+    }
+
+    /// Returns true if messages are kept for a presumed subscriber, as they are for a known one. An outdated list lacks
+    /// only new subscriptions, which have no such guarantee.
+    fn is_kept_for(&self, broker: BrokerIndex) -> bool {
+        self.receives_class(broker) && !self.table.outdated().contains_key(&broker)
+    }
+
+    /// Returns the subscribers that lose each message, if there are any. They include the `presumed` ones.
+    fn take_unreached(&mut self, presumed: Vec<BrokerIndex>) -> Option<Box<Unreached>> {
+        let mut known = std::mem::take(&mut self.found.unreached);
         let mut copies = known.len() + presumed.len();
 
         if self.found.has_unreached_members {
@@ -476,7 +486,9 @@ impl<'t> Search<'t> {
 
     /// Completes the result after the last matching filter.
     fn finish(mut self) -> Match {
-        let unreached = self.take_unreached();
+        let presumed = self.table.unsynced().iter().copied().filter(|broker| self.is_presumed(*broker));
+        let (presumed_missed, presumed_lost): (Vec<_>, Vec<_>) = presumed.partition(|broker| self.is_kept_for(*broker));
+        let unreached = self.take_unreached(presumed_lost);
         let mut unsynced = self.unsynced_targets();
         self.add_presumed_homes(&unsynced);
         // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all
@@ -494,6 +506,7 @@ impl<'t> Search<'t> {
             unsynced.retain(|broker| table.outdated().get(broker) != Some(&Resync::Overdue));
         }
         // Unsynced brokers receive every message, and may have responders.
+        unsynced.extend(&presumed_missed);
         brokers.extend(&unsynced);
         responding.extend(unsynced);
 
@@ -511,6 +524,7 @@ impl<'t> Search<'t> {
         Match {
             generation: table.generation,
             missed: brokers.iter().copied().filter(|broker| routes.hop(*broker).is_none()).collect(),
+            presumed_missed: presumed_missed.into(),
             unreached,
             edges: routes.by_edge(&brokers),
             observers,
@@ -556,6 +570,7 @@ impl Match {
             group_index: ListIndex(Vec::new()),
             edges: Vec::new(),
             missed: Vec::new(),
+            presumed_missed: Box::default(),
             unreached: None,
             observers: Vec::new(),
             lossy: Vec::new(),

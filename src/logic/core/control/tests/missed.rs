@@ -104,3 +104,25 @@ fn a_broker_whose_filters_were_never_asked_for_may_want_everything_but_replies()
     assert!(world.find(1, "tenantA", "_INBOX.x").unreached.is_none());
     assert!(world.find_in(Class::Ctrl, 1, "tenantA", "advisory.connect").unreached.is_none());
 }
+
+#[test]
+fn acknowledged_messages_are_kept_for_a_broker_whose_filters_were_never_asked_for() {
+    let mut world = World::joined();
+    world.subscriber(2, "tenantA", "x");
+    assert!(world.nodes[1].close_session(7));
+    world.pass(crate::limits::PUBLISHER_IDLE_MS);
+    world.down(1);
+    assert_eq!(
+        Class::ALL.map(|class| wanted(&world, class).1),
+        Class::ALL.map(|class| usize::from(class.is_reliable()))
+    );
+    assert_eq!([Class::Live, Class::Ctrl, Class::Bulk].map(|class| unreached(&world, class)), [1, 0, 0]);
+    let mut found = world.find_in(Class::Ctrl, 1, "tenantA", "x");
+    assert!(found.far_responders, "a kept request may still be answered");
+    found.forget_presumed();
+    assert!(found.missed.is_empty());
+
+    world.pass(6_000);
+    assert_eq!(wanted(&world, Class::Ctrl), (0, 0, false));
+    assert_eq!(unreached(&world, Class::Ctrl), 1, "nothing is kept any more");
+}

@@ -1,6 +1,6 @@
 //! A slow edge behind the relay: late messages are not sent again, and other traffic passes them.
 
-use glocal_core::limits::MISSED_MS_MAX;
+use glocal_core::limits::{MISSED_MS_MAX, PUBLISHER_IDLE_MS};
 
 use super::*;
 use crate::deliver::drain::{Drain, Unacknowledged};
@@ -179,6 +179,25 @@ fn a_publish_that_waits_while_its_target_is_cut_off_is_kept_for_it() {
     line.reconnect(0, [line.nodes[G].shared.incarnation(), line.nodes[A].shared.incarnation()]);
     assert_eq!(line.drain_numbers(&mut far).last(), Some(&1_000));
     assert_eq!(acks(&late.read()), [(1_000, 1)]);
+}
+
+#[test]
+fn a_first_publish_just_after_a_cut_is_kept_although_no_filter_is_known() {
+    let mut line = Line::new();
+    let mut far = line.client(B, "far");
+    line.say(B, &mut far, subscribe(1, "x.>"));
+    line.follow_for(PUBLISHER_IDLE_MS);
+    line.cut = true;
+    line.cut_region_a();
+    let mut alice = line.client(A, "alice");
+    line.publish_numbered(&mut alice, Class::Bulk, 1);
+    line.follow_for(1_000);
+    alice.feed_at(&mut line.nodes[A], b"", line.now).unwrap();
+
+    line.cut = false;
+    line.reconnect(0, [line.nodes[G].shared.incarnation(), line.nodes[A].shared.incarnation()]);
+    assert_eq!(line.drain_numbers(&mut far), [1]);
+    assert_eq!(line.drops(A, Class::Bulk, DropReason::NoRoute), 0);
 }
 
 #[test]
