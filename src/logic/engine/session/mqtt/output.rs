@@ -314,7 +314,8 @@ impl State {
     fn note_value(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
         let Some(recent) = &mut self.recent else { return true };
         match arrival.entry.map_or(EntryKind::Message, |entry| entry.kind) {
-            EntryKind::InitialValue => return !recent.is_superseded(record.name),
+            EntryKind::InitialValue if recent.is_superseded(record.name) => return false,
+            EntryKind::InitialValue => recent.note_initial(record.name, published_at(arrival)),
             EntryKind::Value => recent.note_stored(record.name, published_at(arrival), arrival.at),
             EntryKind::Message if Facts::read(record.headers).retain => recent.note_live(record.name, arrival.at),
             EntryKind::Message => {}

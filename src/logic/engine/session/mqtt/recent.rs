@@ -65,6 +65,14 @@ impl RecentRetained {
         self.note(name, LastValue { at, published_at: Some(published_at) });
     }
 
+    /// Records that the client has received the value that a subscription has read. If the client has subscribed again
+    /// since a live copy arrived, that value may be older than the copy. The copy must then not hide the store's offer.
+    pub(super) fn note_initial(&mut self, name: &[u8], published_at: Time) {
+        if let Some(seen) = self.topics.get_mut(&key(name)) {
+            seen.published_at = Some(published_at);
+        }
+    }
+
     fn note(&mut self, name: &[u8], seen: LastValue) {
         if !self.is_full() {
             self.topics.insert(key(name), seen);

@@ -48,6 +48,28 @@ fn at_a_store_a_subscriber_gets_the_values_whose_live_copies_it_has_missed_and_n
 }
 
 #[test]
+fn a_subscriber_ends_with_the_new_value_if_a_further_subscription_precedes_the_old_one() {
+    let (mut line, _home, _site) = with_sessions(Interest::NONE);
+    let mut writer = line.device(G, V5, &[]);
+    let (mut reader, attempt) = line.attached(V5, Some("t/#"));
+    line.pass(1);
+    line.got(&mut reader);
+    writer.publish(&mut line.nodes[G], "!t/a=new", 0, 0);
+    assert_eq!(line.got(&mut reader), ["t/a=new"]);
+
+    reader.subscribe(&mut line.nodes[A], "u/#", 0, b"");
+    line.requests_at(A);
+    tell(&reader, attempt, Event::Subscribed(Vec::new()));
+    line.got(&mut reader);
+    tell(&reader, attempt, Event::Delivery(value(&line, "t.a", "old")));
+    tell(&reader, attempt, Event::Value(value(&line, "t.a", "new")));
+    let mut got = line.got(&mut reader);
+    line.pass(500);
+    got.extend(line.got(&mut reader));
+    assert_eq!(got.last().map(String::as_str), Some("!t/a=new"), "{got:?}");
+}
+
+#[test]
 fn a_value_from_the_homes_table_hides_only_older_offers() {
     let (mut line, _home, _site) = with_sessions(Interest::NONE);
     line.pass(1_000);
