@@ -32,7 +32,10 @@ async def report(clients, layout, chance, name):
     reports = []
     for number in range(1 if exception else ROUNDS):
         subject = client.new_inbox() if is_inbox else f"{name}.{number}"
-        inbox = await listen(client, subject)
+        inbox = Inbox()
+        await client.subscribe(subject, cb=inbox.take)
+        # Applications flush once, although that PING overtakes the subscription.
+        await client.flush(PATIENCE_SECONDS)
         await client.publish(name, subject.encode(), headers=headers)
         await inbox.wait(1, exception)
         reports += inbox.texts()

@@ -73,8 +73,7 @@ pub enum Command {
         /// Total number of deliveries after which the subscription is removed.
         max: Option<u64>,
     },
-    /// The client of a session waits until its subscriptions are in force, so its reply inboxes are announced without
-    /// delay.
+    /// The client of a session may pass a reply inbox on in a payload, so its inboxes are announced without delay.
     AnnounceInboxes {
         /// Session.
         session: u64,

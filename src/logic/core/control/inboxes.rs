@@ -50,7 +50,7 @@ impl Control {
         }
     }
 
-    /// Announces the inboxes of a session without further delay, because its client waits until they are in force.
+    /// Announces the inboxes of a session without further delay, because its client may pass one on in a payload.
     pub fn announce_inboxes_of(&mut self, session: u64) {
         let waiting = self.unannounced.range((session, 0)..=(session, u32::MAX)).map(|(key, _)| *key).collect();
         self.announce_inboxes(waiting);

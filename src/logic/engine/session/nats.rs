@@ -23,6 +23,7 @@ use glocal_wire::nats::{
     CLASS_HEADER, ConnectOptions, NatsEncodeError, NatsError, NatsLimits, Next, OK, Op, PING, PONG, PlainPub, Refusal,
     ServerInfo, encode_msg_into, encode_no_responders_into, header_value, next_op,
 };
+use memchr::memmem;
 
 use crate::driver::Command;
 use crate::limits::{WORK_OPERATION, WORK_PING, WORK_SUBSCRIPTION};
@@ -96,8 +97,10 @@ pub struct NatsSession {
     /// milliseconds.
     subscriptions: BTreeMap<Box<[u8]>, u32>,
     next_sid: u32,
-    /// True if the client has subscribed to a reply inbox since its last PING.
+    /// True if the client has subscribed to a reply inbox since its inboxes were last announced on its behalf.
     has_new_inbox: bool,
+    /// True if the client has not published since that subscription. It implies `has_new_inbox`.
+    is_inbox_unused: bool,
 }
 
 impl NatsSession {
@@ -123,6 +126,7 @@ impl NatsSession {
             subscriptions: BTreeMap::new(),
             next_sid: 1,
             has_new_inbox: false,
+            is_inbox_unused: false,
         }
     }
 
@@ -192,6 +196,7 @@ impl NatsSession {
                 self.subscriptions.insert(Box::from(sid), self.next_sid);
                 self.next_sid = self.next_sid.wrapping_add(1);
                 self.has_new_inbox |= is_inbox;
+                self.is_inbox_unused |= is_inbox;
                 self.write_ok(effects);
             }
             Err(reason) => {
@@ -510,10 +515,8 @@ impl NatsSession {
     /// if the operation must be repeated later.
     #[inline]
     fn prepare_op(&mut self, op: &Op<'_>, now: Time, effects: &mut Effects) -> bool {
-        // A client that flushes may pass its inbox on next, in the payload of a message.
-        if matches!(op, Op::Ping) && self.has_new_inbox {
-            self.has_new_inbox = false;
-            effects.commands.push(Command::AnnounceInboxes { session: self.identity.id });
+        if self.has_new_inbox {
+            self.announce_inboxes_before(op, effects);
         }
 
         // Earlier subscriptions must take effect before a publish is routed or a ping is answered.
@@ -529,13 +532,33 @@ impl NatsSession {
         }
     }
 
+    /// Announces new inboxes at once if the client may pass one on in a payload, where a reply has no route to follow.
+    fn announce_inboxes_before(&mut self, op: &Op<'_>, effects: &mut Effects) {
+        let may_pass_on = match op {
+            // After a flush, the client relies on its subscriptions.
+            Op::Ping => true,
+            // In nats-py, the PING of a flush overtakes the SUB. So the first publish must count, too, unless it is an
+            // ordinary request.
+            Op::Pub { reply, payload, .. } | Op::Hpub { reply, payload, .. } if self.is_inbox_unused => {
+                self.is_inbox_unused = false;
+                reply.is_empty() || memmem::find(payload, REPLY_TOKEN.as_bytes()).is_some()
+            }
+            _ => false,
+        };
+        if may_pass_on {
+            self.has_new_inbox = false;
+            self.is_inbox_unused = false;
+            effects.commands.push(Command::AnnounceInboxes { session: self.identity.id });
+        }
+    }
+
     /// Processes a publish at the front of `rest` if it needs no response and its copies are prepared. Returns its
     /// length in bytes.
     #[inline]
     fn try_fast_path(&mut self, rest: &[u8], limits: &NatsLimits, now: Time, effects: &mut Effects) -> Option<usize> {
         let client = self.client.as_mut()?;
         // A pedantic client needs no check here: only subjects that have passed the general path have prepared copies.
-        if self.options.verbose {
+        if self.options.verbose || self.is_inbox_unused {
             return None;
         }
         let PlainPub { subject, headers, payload, tail, bytes } = PlainPub::split(rest, limits)?;

@@ -39,7 +39,7 @@ struct Scene {
 
 #[derive(Debug)]
 enum Kind {
-    /// The client subscribes, flushes, and names the subject in a job. The service reports to it at once.
+    /// The client subscribes, and names the subject in a job. The service reports to it at once.
     Report {
         is_inbox: bool,
     },
@@ -197,8 +197,8 @@ impl Run<'_> {
         // A first publish waits for the interest of other brokers, which would hide the race.
         self.apps.publish(client.app, "hello", "", "live", "hello");
         self.apps.flush(client.app)?;
+        // A flush is not needed, and that of nats-py overtakes the subscription.
         self.apps.subscribe(client.app, &subject, "");
-        self.apps.flush(client.app)?;
         self.tell(client, scene.service, scene.class, &subject)?;
         for number in 0..3 {
             self.apps.publish(service.app, &subject, "", scene.class, &format!("report {number}"));
