@@ -21,6 +21,8 @@ use crate::plan::{RevocationPlan, Revoked};
 
 const RESIGNER_WARNING: &str = "hits the re-signer. Its key bundle-signing.key stays valid, and can sign any rule; if the thief has \
                         it, too, replace it with 'glocal fabric rekey', which needs a controller";
+const JOINED_WARNING: &str = "may still hit brokers and clients that have joined with a token, because the apply does \
+    not know their certificates; 'glocal revoke' revokes one of them by name";
 const ONE_CERTIFICATE_WARNING: &str = "covers one certificate only. A renewal keeps the key, so another certificate may have it, too; \
                                for a stolen key, use agent and before instead of serial";
 
@@ -46,6 +48,9 @@ impl Work<'_> {
             let hits: Vec<_> = hits.map(hit).collect();
             let what = describe(planned);
             let mut doubts = doubts(planned, &self.leaves.all, hits.is_empty(), self.now);
+            if hits.is_empty() && self.options.running.is_some() {
+                doubts.push(JOINED_WARNING.to_owned());
+            }
             if hits_resigner {
                 doubts.push(RESIGNER_WARNING.to_owned());
             }

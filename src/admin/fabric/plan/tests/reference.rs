@@ -271,7 +271,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
     ]),
     ("revocation",
      "A revocation makes brokers refuse certificates. Set either `serial` or `before`. An apply lists the\n\
-      certificates that a new revocation affects.", &[
+      certificates in the fabric's directory that a new revocation affects. It does not list those of\n\
+      brokers and clients that have joined with a token, although the revocation applies to them, too.", &[
         ["tenant", "tenant", REQUIRED,
          "Tenant of the revoked clients. To revoke brokers, give the name in `operator`."],
         ["region", "region", REQUIRED, "Region of the issuing CA."],
@@ -279,7 +280,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "Serial number of one certificate, as `glocal pki show` prints it. The revocation also applies to this serial \
           number under each of the tenant's own CAs."],
         ["before", "time, such as `\"2026-05-01T00:00:00Z\"`", "none",
-         "Revokes the certificates that were issued before this time."],
+         "Revokes the certificates whose validity began before this time. It begins five minutes before a \
+          certificate is issued."],
         ["agent", "name", "all", "Restricts `before` to one client."],
     ]),
 ];
