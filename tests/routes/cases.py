@@ -136,6 +136,24 @@ async def drain(diamond):
     return f"{sum(flow.sent for flow in flows)} messages"
 
 
+async def blocked_drain(diamond):
+    """A drained relay may not stop while the detour leaves a tenant out, and two drained paths get a warning"""
+    diamond.settings["b"].append("drain = true")
+    await diamond.start()
+    detour = diamond.brokers["c"]
+    detour.config_file.write_text(detour.config_file.read_text().replace('["*"]', '["acme"]'))
+    await detour.command("reload")
+
+    async def is_needed():
+        await asyncio.sleep(0.3)
+        return (await diamond.report("b", "status"))["drain"] == {"may_stop": False, "in_transit": ["beta"]}
+
+    await until("beta still needs b", is_needed)
+    diamond.settings["c"].append("drain = true")
+    printed = await diamond.apply()
+    require("site/b is drained, but so is every other path" in printed, printed)
+
+
 async def new_address(diamond):
     """A bridge moves to a new address, and keeps the old one until the new one works"""
     await diamond.start()
@@ -174,5 +192,5 @@ async def mistyped_tenant(diamond):
 
 CASES = {
     case.__name__: case
-    for case in (flood, slight_loss, flapping, drain, heavy_loss, slow_and_metered, new_address, mistyped_tenant)
+    for case in (flood, slight_loss, flapping, drain, heavy_loss, slow_and_metered, new_address, mistyped_tenant, blocked_drain)
 }

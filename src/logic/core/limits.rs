@@ -433,6 +433,8 @@ pub const MISSED_MS_MAX: u64 = 5_000;
 pub const LINK_COST_MAX: u32 = 1_000_000;
 /// Addition to the cost of each edge of a drained broker. It outweighs all penalties, and the metric of a backup path.
 pub const DRAIN_METRIC: u32 = 100_000;
+/// Metric with which routes take an edge only in an outage or a drain. It outweighs the penalties of the usual path.
+pub const BACKUP_METRIC: u32 = 10_000;
 /// Round-trip time that costs as much as one more hop, in microseconds. The processing time of brokers and the jitter
 /// of a loaded machine must not move routes between links of one site.
 pub const LINK_COST_MICROS: u64 = 5_000;

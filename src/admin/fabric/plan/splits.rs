@@ -16,8 +16,13 @@ impl Plan {
     /// Returns each broker whose loss would leave two other brokers of a tenant without a path, with the affected
     /// tenants.
     pub fn single_points_of_failure(&self) -> BTreeMap<&NodeId, Vec<&TenantId>> {
+        self.points_of_failure_without(&BTreeSet::new())
+    }
+
+    /// Returns the single points of failure while the `stopped` brokers are away.
+    pub(crate) fn points_of_failure_without(&self, stopped: &BTreeSet<&NodeId>) -> BTreeMap<&NodeId, Vec<&TenantId>> {
         let mut graphs: BTreeMap<&TenantId, Vec<[&NodeId; 2]>> = BTreeMap::new();
-        for edge in &self.edges {
+        for edge in self.edges.iter().filter(|edge| !stopped.contains(&edge.dial) && !stopped.contains(&edge.accept)) {
             for tenant in &edge.tenants {
                 graphs.entry(tenant).or_default().push([&edge.dial, &edge.accept]);
             }

@@ -197,6 +197,7 @@ fn routes_over(mesh: &Mesh, usable: &UsableEdges, group: &Group, incarnations: &
         .with_brokers(Arc::clone(mesh.topology.brokers()))
         .with_terms(mesh.topology.terms())
         .with_confined(group.confined.clone())
+        .with_excluded(excluded.clone())
         .with_outages(mesh.topology.own(), planned_edges(mesh, usable, &group.allowed))
 }
 

@@ -167,6 +167,8 @@ pub struct Routes {
     /// Brokers that became unreachable a short time ago, each with the time of the loss.
     missed: BTreeMap<BrokerIndex, Time>,
     outages: Outages,
+    /// Edges of other brokers whose configuration excludes the tenants of these routes.
+    excluded: BTreeSet<Label>,
     confined: Option<Arc<Confined>>,
     brokers: Option<Arc<Brokers>>,
 }
@@ -291,6 +293,18 @@ impl Routes {
         self
     }
 
+    /// Adds the edges from which other brokers exclude the tenants.
+    #[must_use]
+    pub(crate) fn with_excluded(self, excluded: BTreeSet<Label>) -> Self {
+        Self { excluded, ..self }
+    }
+
+    /// Returns true if an edge between two other brokers does not carry the tenants, although the bundle allows it.
+    #[must_use]
+    pub fn is_excluded(&self, edge: &Label) -> bool {
+        self.excluded.contains(edge)
+    }
+
     /// Returns true if `broker` became unreachable a short time ago. Acknowledged messages are kept for it, since it
     /// may return.
     #[must_use]
@@ -338,6 +352,7 @@ impl Routes {
             && self.behind == other.behind
             && self.missed.keys().eq(other.missed.keys())
             && self.outages.is_same(&other.outages)
+            && self.excluded == other.excluded
             && self.incarnations == other.incarnations
             && self.terms == other.terms
             && self.confined == other.confined

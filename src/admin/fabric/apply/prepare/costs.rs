@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Bundle, EdgeEntry};
+use glocal_core::limits::BACKUP_METRIC;
 use glocal_core::mesh::cost::{StatedCost, planned_cost};
 use glocal_core::mesh::paths::cheapest_from;
 use glocal_core::mesh::reachability::edges_of;
@@ -74,8 +75,12 @@ impl Work<'_> {
                 join(after.iter())
             );
             if becomes_metered {
-                self.warnings
-                    .push(format!("{line}, which is metered; metric = 10000 keeps a metered edge for outages"));
+                let is_backup = |edge: &&Label| costs.get(edge).is_some_and(|cost| cost.metric >= BACKUP_METRIC);
+                let mut warning = format!("{line}, which is metered");
+                if !after.iter().any(is_backup) {
+                    warning += &format!("; metric = {BACKUP_METRIC} keeps a metered edge for outages");
+                }
+                self.warnings.push(warning);
                 continue;
             }
             named += 1;
@@ -95,11 +100,21 @@ impl Work<'_> {
 
     /// Warns about each drained broker without which a tenant's brokers would be partitioned.
     fn warn_of_drains(&mut self) {
-        for (broker, tenants) in self.plan.single_points_of_failure() {
-            if self.plan.node(broker).is_some_and(|node| node.is_drained) {
+        let drained: BTreeSet<_> = self.plan.nodes.iter().filter(|node| node.is_drained).map(|node| &node.id).collect();
+        let mut single_points = self.plan.single_points_of_failure();
+        for &broker in &drained {
+            if let Some(tenants) = single_points.remove(broker) {
                 let tenants = join_first_few(tenants.iter());
                 self.warnings
                     .push(format!("{broker} is drained, but stays the only path of {tenants}; its stop splits them"));
+                continue;
+            }
+            let others = drained.iter().copied().filter(|other| *other != broker).collect();
+            if let Some(tenants) = self.plan.points_of_failure_without(&others).remove(broker) {
+                let tenants = join_first_few(tenants.iter());
+                self.warnings.push(format!(
+                    "{broker} is drained, but so is every other path of {tenants}; drain one broker at a time"
+                ));
             }
         }
     }

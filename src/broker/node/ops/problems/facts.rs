@@ -155,6 +155,8 @@ pub(crate) struct MeteredRoute {
     pub(crate) unmetered: Vec<String>,
     /// True if a stated rate, a penalty or a drain makes that path the costlier one.
     pub(crate) is_displaced: bool,
+    /// True if the edge's metric already keeps it for outages and drains.
+    pub(crate) is_for_outages: bool,
 }
 
 /// Path to a reachable broker whose acknowledgements are late.

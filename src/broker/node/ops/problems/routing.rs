@@ -1,6 +1,7 @@
 //! Finds problems in the routes. Each problem is reported by a broker on the edge that causes it, so the controller
 //! shows it only once.
 
+use glocal_core::limits::BACKUP_METRIC;
 use glocal_core::outcome::ClientNames;
 use glocal_core::time::UnixTime;
 use glocal_protocol::health::Reason;
@@ -68,18 +69,17 @@ fn missing_path(facts: &Facts, path: &MissingPath) -> Problem {
 }
 
 fn metered_route(facts: &Facts, route: &MeteredRoute) -> Problem {
-    let MeteredRoute { tenant, edge, unmetered, is_displaced } = route;
+    let MeteredRoute { tenant, edge, unmetered, is_displaced, is_for_outages } = route;
     let (level, reason) = if *is_displaced {
         (Level::Warning, "has a low stated rate, a penalty or a drained broker")
     } else {
         (Level::Note, "costs more")
     };
     let title = format!("Routes take the metered edge {edge}");
-    let cause = format!(
-        "The unmetered path over {} is up, but {reason}. To use the metered edge only in an outage, give it \
-         metric = 10000.",
-        unmetered.join(", ")
-    );
+    let mut cause = format!("The unmetered path over {} is up, but {reason}.", unmetered.join(", "));
+    if !is_for_outages {
+        cause += &format!(" To use the metered edge only in an outage, give it metric = {BACKUP_METRIC}.");
+    }
     Problem::new(level, Reason::RouteMetered, title, cause, facts.glocal_command("routes")).tenant(tenant)
 }
 
@@ -91,7 +91,7 @@ fn unfinished_drain(facts: &Facts, drain: &Drain) -> Option<Problem> {
         "Other brokers learn of its higher costs within 10 s.".to_owned()
     } else {
         let tenants: ClientNames = drain.in_transit.iter().cloned().collect();
-        format!("It still relays for {tenants}, because every other path is missing, down or drained.")
+        format!("It is still needed by {tenants}, because every other path is missing, down or drained.")
     };
     let title = "This broker is drained, but may not stop yet";
     Some(Problem::new(Level::Warning, Reason::DrainUnfinished, title.to_owned(), cause, facts.glocal_command("routes")))

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::limits::DRAIN_METRIC;
+use glocal_core::limits::{BACKUP_METRIC, DRAIN_METRIC};
 use glocal_core::mesh::cost::{StatedCost, planned_cost};
 use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::paths::cheapest_from;
@@ -126,6 +126,8 @@ fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &Edge
     let present = cheapest_from(&shared.node, unmetered.iter().map(|&(name, ends, cost, _)| (name, ends, cost)));
     let usual = cheapest_from(&shared.node, unmetered.iter().map(|&(name, ends, _, cost)| (name, ends, cost)));
 
+    let parts = edges.get(edge.name().as_str()).and_then(|known| known.cost_parts);
+    let is_for_outages = parts.is_some_and(|parts| parts.metric >= BACKUP_METRIC);
     let table = tenant.table();
     let mut found = Vec::new();
     // Both searches cover the same edges, so their results have the same targets in the same order.
@@ -140,6 +142,7 @@ fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &Edge
             edge: edge.name().to_string(),
             unmetered: usual.edges.iter().map(ToString::to_string).collect(),
             is_displaced: usual.cost < present.cost && usual.cost <= u64::from(hop.cost),
+            is_for_outages,
         });
     }
     found
@@ -181,13 +184,14 @@ fn drain(view: &View<'_>, edges: &EdgesByName<'_>) -> Option<Drain> {
 fn needs_this_broker(view: &View<'_>, tenant: &Tenant, edges: &EdgesByName<'_>) -> bool {
     let own = &view.context.shared.node;
     let section = tenant.section();
+    let table = tenant.table();
     let mut neighbours = BTreeSet::new();
     let mut others = Vec::new();
     for edge in edges_of(view.trust.bundle().head(), &section) {
         let Some(cost) = edges.get(edge.name.as_str()).and_then(|known| known.cost) else { continue };
         if edge.a == *own || edge.b == *own {
             neighbours.extend([&edge.a, &edge.b].into_iter().filter(|end| *end != own));
-        } else if cost < DRAIN_METRIC {
+        } else if cost < DRAIN_METRIC && !table.routes().is_excluded(&edge.name) {
             others.push([&edge.a, &edge.b]);
         }
     }
