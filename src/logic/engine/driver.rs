@@ -15,6 +15,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::cost::PathReport;
 use glocal_core::mesh::edge::{EdgeKey, TenantSet};
+use glocal_core::mesh::inboxes::InboxWait;
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mesh::topology::{LinkError, LinkMessage};
@@ -163,8 +164,8 @@ pub enum Command {
     ReplyFrom {
         /// Tenant.
         tenant: TenantKey,
-        /// Longest wait in milliseconds.
-        wait_ms: u64,
+        /// Limits of the wait.
+        wait: InboxWait,
     },
     /// The local home waits until [`Control::is_home_known`] returns true.
     AwaitInterest {
@@ -236,7 +237,7 @@ pub enum Outcome {
     /// After [`Command::PublishFrom`]: the session must wait until [`Control::is_ready`] returns true.
     Awaits(TenantKey),
     /// After [`Command::ReplyFrom`]: the arguments for [`Control::are_inboxes_ready`].
-    AwaitsInboxes(TenantKey, u64),
+    AwaitsInboxes(TenantKey, InboxWait),
     /// After [`Command::AwaitInterest`]: the arguments for [`Control::is_home_known`].
     AwaitsInterest(TenantKey, Time),
     /// A record was refused. The peer is out of date or faulty.
@@ -355,9 +356,9 @@ impl Driver {
                 self.control.publish_from(session, tenant);
                 return Outcome::Awaits(tenant);
             }
-            Command::ReplyFrom { tenant, wait_ms } => {
+            Command::ReplyFrom { tenant, wait } => {
                 self.control.reply_from(tenant);
-                return Outcome::AwaitsInboxes(tenant, wait_ms);
+                return Outcome::AwaitsInboxes(tenant, wait);
             }
             Command::AwaitInterest { tenant, until } => return Outcome::AwaitsInterest(tenant, until),
             Command::SetUnopened { tenant, is_unopened } => self.control.set_unopened(tenant, is_unopened),
@@ -397,7 +398,7 @@ impl Driver {
     pub fn is_ready(&self, outcome: Outcome) -> bool {
         match outcome {
             Outcome::Awaits(tenant) => self.control.is_ready(tenant),
-            Outcome::AwaitsInboxes(tenant, wait_ms) => self.control.are_inboxes_ready(tenant, wait_ms),
+            Outcome::AwaitsInboxes(tenant, wait) => self.control.are_inboxes_ready(tenant, wait),
             Outcome::AwaitsInterest(tenant, until) => self.control.is_home_known(tenant, until),
             _ => true,
         }

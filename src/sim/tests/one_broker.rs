@@ -51,6 +51,12 @@ fn applications_observe_the_same_on_a_mesh_as_at_one_broker() {
 }
 
 #[test]
+fn a_first_reply_waits_for_the_inboxes_of_the_broker_to_which_its_caller_has_moved() {
+    // In this seed, the caller moves at once, and its new broker is four hops away.
+    compare(1_825).unwrap();
+}
+
+#[test]
 fn the_manual_lists_exactly_the_exceptions_of_the_scripts() {
     let (_, section) = MANUAL.split_once("## Differences from one broker").unwrap();
     let table = section.lines().skip_while(|line| !line.starts_with("| ---")).skip(1);

@@ -7,7 +7,7 @@ use super::Control;
 use super::subscriptions::SubRecord;
 use crate::keys::TenantKey;
 use crate::limits::{INBOX_DELAY_MS, INBOX_THIN_DELAY_MS};
-use crate::mesh::inboxes::is_inbox;
+use crate::mesh::inboxes::{InboxWait, is_inbox};
 use crate::name::ClassSet;
 use crate::policy::{Permit, Read, Rule};
 use crate::time::Time;
@@ -78,9 +78,9 @@ impl Control {
         self.interest.reply_from(&mut self.mesh, &self.presence, tenant);
     }
 
-    /// Returns true if the inboxes of all reachable brokers are known, or were requested at least `wait_ms` ago.
+    /// Returns true if the inboxes of each reachable broker are known, or were awaited for long enough.
     #[must_use]
-    pub fn are_inboxes_ready(&self, tenant: TenantKey, wait_ms: u64) -> bool {
-        self.interest.are_inboxes_ready(&self.mesh, tenant, wait_ms)
+    pub fn are_inboxes_ready(&self, tenant: TenantKey, wait: InboxWait) -> bool {
+        self.interest.are_inboxes_ready(&self.mesh, tenant, wait)
     }
 }

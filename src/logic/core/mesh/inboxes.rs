@@ -10,9 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::routes::{BrokerIndex, Brokers};
+use super::routes::{BrokerIndex, Brokers, Routes};
 use crate::access::bundle::Section;
 use crate::call::is_reply_subject;
+use crate::limits::{INBOX_WAIT_MS, INBOX_WAIT_MS_MIN};
 use crate::name::{Label, NodeId, REPLY_TOKEN};
 
 /// Returns true for the name or filter of a reply inbox: `_INBOX` and a literal second token. The replies to
@@ -98,6 +99,31 @@ fn metered_leaves(section: &Section, edges: &[(&Label, [BrokerIndex; 2])]) -> BT
         }
     }
     leaves
+}
+
+/// Request to which a broker's first reply belongs. It decides how long that reply waits for other brokers' inboxes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InboxWait {
+    /// Broker from which the request came, if its route is known.
+    pub requester: Option<BrokerIndex>,
+    /// Age of that route, in milliseconds.
+    pub age_ms: Option<u64>,
+}
+
+impl InboxWait {
+    /// Returns the longest wait for the inboxes of `origin`, in milliseconds. It is short where possible, because
+    /// client libraries give up on a request after as little as 500 ms.
+    pub(crate) fn limit_ms(self, origin: BrokerIndex, routes: &Routes) -> u64 {
+        // A caller reconnects within its region, so it may already be at another broker there.
+        if let Some(requester) = self.requester
+            && requester != origin
+            && routes.region(requester) == routes.region(origin)
+        {
+            return INBOX_WAIT_MS;
+        }
+        // The older a request is, the more likely its caller has moved, and the less a wait matters.
+        self.age_ms.unwrap_or(INBOX_WAIT_MS).clamp(INBOX_WAIT_MS_MIN, INBOX_WAIT_MS)
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use super::{Following, Interests, Purpose};
 use crate::control::mesh::Mesh;
 use crate::control::presence::Presences;
 use crate::keys::TenantKey;
+use crate::mesh::inboxes::InboxWait;
 use crate::mesh::routes::BrokerIndex;
 
 impl Following {
@@ -38,13 +39,16 @@ impl Interests {
         self.following(tenant).is_some_and(|following| following.replies_since.is_some())
     }
 
-    /// Returns true if the inboxes of all reachable brokers are known, or were requested at least `wait_ms` ago.
-    pub(in crate::control) fn are_inboxes_ready(&self, mesh: &Mesh, tenant: TenantKey, wait_ms: u64) -> bool {
+    /// Returns true if the inboxes of each reachable broker are known, or were awaited for long enough.
+    pub(in crate::control) fn are_inboxes_ready(&self, mesh: &Mesh, tenant: TenantKey, wait: InboxWait) -> bool {
         let Some(following) = self.following(tenant) else { return true };
-        if following.replies_since.is_none_or(|since| mesh.now >= since.plus_millis(wait_ms)) {
-            return true;
-        }
-        let reachable = following.origins.values().filter(|followed| followed.is_reachable);
-        reachable.filter(|followed| followed.purpose == Purpose::Inboxes).all(|followed| followed.pulled.is_complete())
+        let Some(since) = following.replies_since else { return true };
+        let routes = mesh.tables.routes(tenant);
+        following.origins.iter().all(|(origin, followed)| {
+            let is_awaited = followed.is_reachable && followed.purpose == Purpose::Inboxes;
+            !is_awaited
+                || followed.pulled.is_complete()
+                || mesh.now >= since.plus_millis(wait.limit_ms(*origin, &routes))
+        })
     }
 }

@@ -9,7 +9,8 @@ use glocal_core::access::identity::Role;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::{INBOX_WAIT_MS, INBOX_WAIT_MS_MIN, RELIABLE_WAIT_MS_MAX, WORK_TABLE_NODE};
+use glocal_core::limits::{RELIABLE_WAIT_MS_MAX, WORK_TABLE_NODE};
+use glocal_core::mesh::inboxes::InboxWait;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::policy::Rule;
@@ -186,10 +187,10 @@ impl Publishes {
         }
         if !self.has_replied && resolution.is_remote_reply() {
             self.has_replied = true;
-            // The older a request is, the more likely its caller has moved, and the less a wait matters.
-            let age_ms = resolution.tenant.replies().idle_ms(resolution.name.name().as_str(), now);
-            let wait_ms = age_ms.unwrap_or(INBOX_WAIT_MS).clamp(INBOX_WAIT_MS_MIN, INBOX_WAIT_MS);
-            effects.commands.push(Command::ReplyFrom { tenant, wait_ms });
+            let replies = resolution.tenant.replies();
+            let subject = resolution.name.name().as_str();
+            let wait = InboxWait { requester: replies.requester_of(subject), age_ms: replies.idle_ms(subject, now) };
+            effects.commands.push(Command::ReplyFrom { tenant, wait });
         }
         if effects.commands.len() > commands_before { Err(Unpublished::Later) } else { Ok(()) }
     }
