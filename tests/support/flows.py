@@ -1,6 +1,6 @@
 """Publishes steady flows of messages between the brokers in MESH_DIR, and receives them, until the process is ended.
 
-It speaks NATS with TLS first, so it also loads nats-server. `start_flows` in run/lib/flows.sh starts it.
+It speaks NATS, so it also loads nats-server. `start_flows` in run/lib/flows.sh starts it.
 
 A flow is one argument, with these words:
 
@@ -24,7 +24,6 @@ import itertools
 import json
 import os
 import random
-import socket
 import sys
 import time
 from collections.abc import Callable
@@ -113,10 +112,10 @@ class Connection:
         if netns:
             enter_netns(netns)
         # A socket stays in the namespace in which it was made.
-        plain = socket.create_connection(("127.0.0.1", settings(node)["nats_port"]))
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        reader, writer = await asyncio.open_connection(sock=plain, ssl=credentials(who), server_hostname="127.0.0.1")
+        reader, writer = await asyncio.open_connection("127.0.0.1", settings(node)["nats_port"])
+        # TLS starts after INFO. On a busy machine, a client misses the short time in which it may begin with TLS.
         await reader.readline()
+        await writer.start_tls(credentials(who), server_hostname="127.0.0.1")
         writer.write(f"CONNECT {json.dumps({'verbose': False, 'protocol': 1})}\r\n".encode())
         return cls(node, reader, writer)
 

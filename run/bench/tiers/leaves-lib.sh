@@ -29,7 +29,7 @@ leaf_config() {
     say "server_name: $1"
     say "listen: \"127.0.0.1:$(node_key "$1" nats_port)\""
     say "http: \"$(node_key "$1" ops_listen)\""
-    say "tls: { $files, verify_and_map: true, handshake_first: true }"
+    say "tls: { $files, verify_and_map: true }"
     say 'accounts: {'
     for account in "${LEAF_ACCOUNTS[@]}"; do
         say "  $account: { users: [{ user: \"CN=app,OU=hub,O=$account\" }, { user: $account, password: $account }] }"

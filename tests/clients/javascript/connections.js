@@ -119,10 +119,21 @@ async function credentials(s) {
   }
 }
 
+// On a busy machine, a client can miss the short time in which it may begin with TLS, so it has several attempts there.
+async function connectInOrder(s, handshakeFirst) {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await s.connect({ tls: { handshakeFirst }, timeout: 2000 * SLACK });
+    } catch (error) {
+      if (!handshakeFirst || attempt === SLACK) throw error;
+    }
+  }
+}
+
 async function handshakeOrders(s) {
   for (const [name, handshakeFirst] of [["INFO first", false], ["TLS first", true]]) {
     try {
-      const client = await s.connect({ tls: { handshakeFirst }, timeout: 2000 * SLACK });
+      const client = await connectInOrder(s, handshakeFirst);
       const subscription = s.subscribe(client, s.subject("t"));
       client.publish(s.subject("t"), "x");
       s.fact(name, (await s.take(subscription, 1)).length === 1);

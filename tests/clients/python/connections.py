@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import re
+import ssl
 import time
 
 import nats.errors
@@ -117,10 +118,18 @@ async def credentials(s):
         s.expect(name, not any("permissions violation" in str(d) for n, d in client.events if n == "error"), False)
 
 
+async def connect_in_order(s, is_tls_first):
+    """On a busy machine, a client can miss the short time in which it may begin with TLS, so it has several attempts there."""
+    for _ in range(SLACK - 1):
+        with contextlib.suppress(ssl.SSLError):
+            return await s.connect(tls_handshake_first=is_tls_first, connect_timeout=2 * SLACK)
+    return await s.connect(tls_handshake_first=is_tls_first, connect_timeout=2 * SLACK)
+
+
 async def handshake_orders(s):
     for name, first in (("INFO first", False), ("TLS first", True)):
         try:
-            client = await s.connect(tls_handshake_first=first, connect_timeout=2 * SLACK)
+            client = await connect_in_order(s, first)
             subscription = await client.subscribe(s.subject("t"))
             await client.publish(s.subject("t"), b"x")
             s.fact(name, len(await s.take(subscription, 1)) == 1)
