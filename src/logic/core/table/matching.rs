@@ -62,8 +62,6 @@ pub struct Match {
     pub edges: Vec<EdgeTargets>,
     /// Unreachable brokers with plain subscribers. Messages of acknowledged classes are kept for them.
     pub missed: Vec<BrokerIndex>,
-    /// Those of `missed` that are only presumed to want the name, because their filters are not known here.
-    presumed_missed: Box<[BrokerIndex]>,
     /// Subscribers at unreachable brokers, for which messages are lost. Few names have any.
     pub unreached: Option<Box<Unreached>>,
     /// Target brokers that have only observers.
@@ -125,10 +123,10 @@ impl Match {
 
     /// Removes the unreachable brokers that are only presumed to want the name.
     pub fn forget_presumed(&mut self) {
-        let presumed = std::mem::take(&mut self.presumed_missed);
-        self.missed.retain(|broker| !presumed.contains(broker));
         if let Some(unreached) = &mut self.unreached {
-            unreached.copies -= std::mem::take(&mut unreached.presumed).len();
+            let presumed = std::mem::take(&mut unreached.presumed);
+            unreached.copies -= presumed.len();
+            self.missed.retain(|broker| !presumed.contains(broker));
         }
         self.unreached.take_if(|unreached| unreached.copies == 0);
     }
@@ -486,9 +484,10 @@ impl<'t> Search<'t> {
 
     /// Completes the result after the last matching filter.
     fn finish(mut self) -> Match {
-        let presumed = self.table.unsynced().iter().copied().filter(|broker| self.is_presumed(*broker));
-        let (presumed_missed, presumed_lost): (Vec<_>, Vec<_>) = presumed.partition(|broker| self.is_kept_for(*broker));
-        let unreached = self.take_unreached(presumed_lost);
+        let presumed: Vec<_> = self.table.unsynced().iter().copied().filter(|at| self.is_presumed(*at)).collect();
+        // A kept copy names no queue group, so it reaches only plain subscribers. Its broker still counts as unreached.
+        let presumed_missed: Vec<_> = presumed.iter().copied().filter(|broker| self.is_kept_for(*broker)).collect();
+        let unreached = self.take_unreached(presumed);
         let mut unsynced = self.unsynced_targets();
         self.add_presumed_homes(&unsynced);
         // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all
@@ -524,7 +523,6 @@ impl<'t> Search<'t> {
         Match {
             generation: table.generation,
             missed: brokers.iter().copied().filter(|broker| routes.hop(*broker).is_none()).collect(),
-            presumed_missed: presumed_missed.into(),
             unreached,
             edges: routes.by_edge(&brokers),
             observers,
@@ -570,7 +568,6 @@ impl Match {
             group_index: ListIndex(Vec::new()),
             edges: Vec::new(),
             missed: Vec::new(),
-            presumed_missed: Box::default(),
             unreached: None,
             observers: Vec::new(),
             lossy: Vec::new(),

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use crate::mesh::routes::BrokerIndex;
 
-/// Unreachable subscribers of one subject. Observers do not count, nor do brokers for which the message is buffered.
+/// Unreachable subscribers of one subject. Observers do not count, nor do known subscribers for which the message is
+/// buffered.
 #[derive(Debug, Default)]
 pub struct Unreached {
     /// Number of copies that each message loses: one for the plain subscribers of each broker, and one for each queue

@@ -116,13 +116,13 @@ fn acknowledged_messages_are_kept_for_a_broker_whose_filters_were_never_asked_fo
         Class::ALL.map(|class| wanted(&world, class).1),
         Class::ALL.map(|class| usize::from(class.is_reliable()))
     );
-    assert_eq!([Class::Live, Class::Ctrl, Class::Bulk].map(|class| unreached(&world, class)), [1, 0, 0]);
+    assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [1; 4], "a queue group there would miss it");
     let mut found = world.find_in(Class::Ctrl, 1, "tenantA", "x");
     assert!(found.far_responders, "a kept request may still be answered");
     found.forget_presumed();
     assert!(found.missed.is_empty());
 
     world.pass(6_000);
-    assert_eq!(wanted(&world, Class::Ctrl), (0, 0, false));
-    assert_eq!(unreached(&world, Class::Ctrl), 1, "nothing is kept any more");
+    assert_eq!(wanted(&world, Class::Ctrl), (0, 0, false), "nothing is kept any more");
+    assert_eq!(unreached(&world, Class::Ctrl), 1);
 }

@@ -197,7 +197,7 @@ fn a_first_publish_just_after_a_cut_is_kept_although_no_filter_is_known() {
     line.cut = false;
     line.reconnect(0, [line.nodes[G].shared.incarnation(), line.nodes[A].shared.incarnation()]);
     assert_eq!(line.drain_numbers(&mut far), [1]);
-    assert_eq!(line.drops(A, Class::Bulk, DropReason::NoRoute), 0);
+    assert_eq!(line.drops(A, Class::Bulk, DropReason::NoRoute), 1, "a queue group there would have missed it");
 }
 
 #[test]
