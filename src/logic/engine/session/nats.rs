@@ -97,10 +97,18 @@ pub struct NatsSession {
     /// milliseconds.
     subscriptions: BTreeMap<Box<[u8]>, u32>,
     next_sid: u32,
-    /// True if the client has subscribed to a reply inbox since its inboxes were last announced on its behalf.
-    has_new_inbox: bool,
-    /// True if the client has not published since that subscription. It implies `has_new_inbox`.
-    is_inbox_unused: bool,
+    new_inbox: NewInbox,
+}
+
+/// State of the reply inboxes to which a client has subscribed since its inboxes were last announced on its behalf.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NewInbox {
+    /// There is no such inbox.
+    Absent,
+    /// The client has not published since it subscribed.
+    Unused,
+    /// The client's next publish was an ordinary request, whose reply follows its route.
+    Used,
 }
 
 impl NatsSession {
@@ -125,8 +133,7 @@ impl NatsSession {
             refuses_added_keys: false,
             subscriptions: BTreeMap::new(),
             next_sid: 1,
-            has_new_inbox: false,
-            is_inbox_unused: false,
+            new_inbox: NewInbox::Absent,
         }
     }
 
@@ -195,8 +202,9 @@ impl NatsSession {
             Ok(()) => {
                 self.subscriptions.insert(Box::from(sid), self.next_sid);
                 self.next_sid = self.next_sid.wrapping_add(1);
-                self.has_new_inbox |= is_inbox;
-                self.is_inbox_unused |= is_inbox;
+                if is_inbox {
+                    self.new_inbox = NewInbox::Unused;
+                }
                 self.write_ok(effects);
             }
             Err(reason) => {
@@ -515,7 +523,7 @@ impl NatsSession {
     /// if the operation must be repeated later.
     #[inline]
     fn prepare_op(&mut self, op: &Op<'_>, now: Time, effects: &mut Effects) -> bool {
-        if self.has_new_inbox {
+        if self.new_inbox != NewInbox::Absent {
             self.announce_inboxes_before(op, effects);
         }
 
@@ -539,15 +547,14 @@ impl NatsSession {
             Op::Ping => true,
             // In nats-py, the PING of a flush overtakes the SUB. So the first publish must count, too, unless it is an
             // ordinary request.
-            Op::Pub { reply, payload, .. } | Op::Hpub { reply, payload, .. } if self.is_inbox_unused => {
-                self.is_inbox_unused = false;
+            Op::Pub { reply, payload, .. } | Op::Hpub { reply, payload, .. } if self.new_inbox == NewInbox::Unused => {
+                self.new_inbox = NewInbox::Used;
                 reply.is_empty() || memmem::find(payload, REPLY_TOKEN.as_bytes()).is_some()
             }
             _ => false,
         };
         if may_pass_on {
-            self.has_new_inbox = false;
-            self.is_inbox_unused = false;
+            self.new_inbox = NewInbox::Absent;
             effects.commands.push(Command::AnnounceInboxes { session: self.identity.id });
         }
     }
@@ -558,7 +565,7 @@ impl NatsSession {
     fn try_fast_path(&mut self, rest: &[u8], limits: &NatsLimits, now: Time, effects: &mut Effects) -> Option<usize> {
         let client = self.client.as_mut()?;
         // A pedantic client needs no check here: only subjects that have passed the general path have prepared copies.
-        if self.options.verbose || self.is_inbox_unused {
+        if self.options.verbose || self.new_inbox == NewInbox::Unused {
             return None;
         }
         let PlainPub { subject, headers, payload, tail, bytes } = PlainPub::split(rest, limits)?;
