@@ -280,8 +280,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
          "Serial number of one certificate, as `glocal pki show` prints it. The revocation also applies to this serial \
           number under each of the tenant's own CAs."],
         ["before", "time, such as `\"2026-05-01T00:00:00Z\"`", "none",
-         "Revokes the certificates whose validity began before this time. It begins five minutes before a \
-          certificate is issued."],
+         "Revokes the certificates whose validity began before this time. A certificate's validity begins \
+          five minutes before it is issued."],
         ["agent", "name", "all", "Restricts `before` to one client."],
     ]),
 ];
