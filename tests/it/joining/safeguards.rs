@@ -111,6 +111,19 @@ fn a_new_administrator_of_a_closed_tenant_is_told_how_it_gives_itself_rules() {
 }
 
 #[test]
+fn a_revocation_in_the_plan_warns_of_clients_that_have_joined_with_a_token() {
+    needs!("faketime");
+    let hub = Hub::start(&[]);
+    let hq = &hub.machine;
+    let plan = hq.path("state/fabric/plan.toml");
+    let before = glocal_fabric::apply::now();
+    let revocation =
+        format!("\n[[revocation]]\ntenant = 'acme'\nregion = 'hq'\nagent = 'press'\nbefore = '{before}'\n");
+    std::fs::write(&plan, std::fs::read_to_string(&plan).unwrap() + &revocation).unwrap();
+    says(hq, "fabric apply --yes", 0, "may still hit brokers and clients that have joined with a token");
+}
+
+#[test]
 fn an_administrator_revokes_a_client_whose_token_has_ended_beside_a_similar_name() {
     needs!("faketime");
     let hub = Hub::start(&[]);

@@ -168,6 +168,21 @@ mod tests {
     }
 
     #[test]
+    fn a_first_reply_waits_longest_for_the_other_brokers_of_its_callers_region() {
+        let brokers = Brokers::new(NAMES.map(node), &node("hq/a"));
+        let [north, caller, neighbour] = ["north/b", "plant/c", "plant/d"].map(|name| brokers.index(&node(name)));
+        let routes = Routes::default().with_brokers(brokers.into());
+        let limits = |requester, age_ms| {
+            let wait = InboxWait { requester, age_ms };
+            [north, caller, neighbour].map(|origin| wait.limit_ms(origin.unwrap(), &routes))
+        };
+        assert_eq!(limits(caller, Some(0)), [INBOX_WAIT_MS_MIN, INBOX_WAIT_MS_MIN, INBOX_WAIT_MS]);
+        assert_eq!(limits(caller, Some(600)), [600, 600, INBOX_WAIT_MS]);
+        assert_eq!(limits(caller, Some(60_000)), [INBOX_WAIT_MS; 3]);
+        assert_eq!(limits(None, None), [INBOX_WAIT_MS; 3]);
+    }
+
+    #[test]
     fn an_inbox_has_a_literal_second_token() {
         for text in ["_INBOX.a", "_INBOX.a.*", "_INBOX.a.>", "_INBOX.*a"] {
             assert!(is_inbox(text), "{text}");

@@ -15,7 +15,7 @@ use glocal_protocol::health::{HEALTH_PROBLEMS_MAX, Reason};
 use glocal_stream::home::Survey;
 use glocal_stream::keeper::{Backlog, CopyReport, CopyState, Queue, QueueState, RefusalReport};
 
-use super::facts::{ControllerRelation, Incident, Outage, OwnEdge, Remark, SlowPath, TenantStore};
+use super::facts::{ControllerRelation, Incident, MeteredRoute, Outage, OwnEdge, Remark, SlowPath, TenantStore};
 use super::*;
 use crate::context::edges::status::Failure;
 use crate::context::problems::incidents::IncidentKind;
@@ -340,6 +340,22 @@ fn congestion_is_a_warning_that_names_its_edge() {
 
     facts.mesh.has_metered_edge = true;
     assert_eq!(levels(&facts), []);
+}
+
+#[test]
+fn a_metered_route_gets_advice_on_its_metric_only_if_that_is_low() {
+    for is_for_outages in [false, true] {
+        let mut facts = running(ControllerRelation::Controller);
+        facts.mesh.routing.metered_routes.push(MeteredRoute {
+            tenant: "acme".into(),
+            edge: "mobile".into(),
+            unmetered: vec!["fibre".into()],
+            is_displaced: true,
+            is_for_outages,
+        });
+        assert_eq!(levels(&facts), [(Level::Warning, Reason::RouteMetered)]);
+        assert_eq!(find(&facts).problems[0].text.contains("metric = 10000"), !is_for_outages);
+    }
 }
 
 #[test]
