@@ -150,7 +150,10 @@ await check("an edge that is down shows the tenants that it should carry", async
 
 await check("markup in names of agents, connections, subjects and streams stays text", async () => {
   const [ca, cert, key] = [`${dirname(agent)}/root.pem`, `${agent}.pem`, `${agent}.key`].map((file) => readFileSync(file));
-  const client = connectTls({ host: "127.0.0.1", port: Number(nats), ca, cert, key });
+  const socket = connect(Number(nats), "127.0.0.1");
+  // TLS starts after INFO. On a busy machine, a client misses the short time in which it may begin with TLS.
+  await once(socket, "data");
+  const client = connectTls({ socket: socket.unref(), host: "127.0.0.1", ca, cert, key });
   await once(client.unref(), "secureConnect");
   client.write(`CONNECT {"name":"<img src=x onerror=injected=1>"}\r\nSUB nats.${markup} 1\r\n`);
   await visit(page, "sessions");

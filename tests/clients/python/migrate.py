@@ -93,7 +93,11 @@ class Account:
         inbox = await self.client.subscribe(self.client.new_inbox())
         request = json.dumps({"batch": count, **options}).encode()
         await self.client.publish(f"$JS.API.CONSUMER.MSG.NEXT.{worker}", request, reply=inbox.subject)
-        messages = [await inbox.next_msg(TIMEOUT_S) for _ in range(count)]
+        messages = []
+        while len(messages) < count:
+            message = await inbox.next_msg(TIMEOUT_S)
+            assert message.reply, f"{worker} sends {message.headers} after {len(messages)} of {count} messages"
+            messages.append(message)
         await inbox.unsubscribe()
         return messages
 
@@ -298,7 +302,9 @@ async def read(account: Account, *streams: str) -> None:
 
 
 async def read_log(account: Account, stream: str, count: int) -> None:
-    name = (await account.api(f"CONSUMER.CREATE.{stream}", stream_name=stream, config={"ack_policy": "none"}))["name"]
+    # By default, the consumer would end after 5 s without a pull. A batch can take longer on a busy machine.
+    config = {"ack_policy": "none", "inactive_threshold": HOUR_NS}
+    name = (await account.api(f"CONSUMER.CREATE.{stream}", stream_name=stream, config=config))["name"]
     for done in range(0, count, 500):
         for message in await account.pull(f"{stream}.{name}", min(500, count - done)):
             tokens = message.reply.split(".")
