@@ -68,6 +68,8 @@ pub struct SessionHandle {
     receiver_group: AtomicU8,
     /// Value of [`Self::set_live_until`].
     live_until: AtomicU64,
+    /// Value of [`Self::set_store_takeover`].
+    store_takeover: AtomicU64,
     is_http: AtomicBool,
     client_id: OnceLock<Box<str>>,
     wants_outage_notices: AtomicBool,
@@ -99,6 +101,7 @@ impl SessionHandle {
             is_parked: AtomicBool::new(false),
             receiver_group: AtomicU8::new(StoredReceivers::None as u8),
             live_until: AtomicU64::new(0),
+            store_takeover: AtomicU64::new(0),
             is_http: AtomicBool::new(false),
             client_id: OnceLock::new(),
             wants_outage_notices: AtomicBool::new(false),
@@ -294,6 +297,17 @@ impl SessionHandle {
     /// Returns true if the session takes a copy that has arrived at this time, see [`Self::set_live_until`].
     pub fn accepts_live_copy(&self, arrived_at: Time) -> bool {
         arrived_at.0 < self.live_until.load(Ordering::Acquire)
+    }
+
+    /// Records that a session store has taken an MQTT session over. `number` counts these takeovers at this broker.
+    /// This must precede [`Self::set_receiver_group`].
+    pub fn set_store_takeover(&self, number: u64) {
+        self.store_takeover.store(number, Ordering::Release);
+    }
+
+    /// Returns the number from [`Self::set_store_takeover`], or 0.
+    pub fn store_takeover(&self) -> u64 {
+        self.store_takeover.load(Ordering::Acquire)
     }
 
     /// Returns true after [`Self::disconnect`].

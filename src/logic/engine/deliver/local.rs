@@ -22,7 +22,7 @@ use glocal_core::table::{Match, SessionTarget, choose_local};
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::queued::{marked_receivers, takes_from_store};
+use crate::deliver::queued::{is_taken_over_later, marked_receivers, takes_from_store};
 use crate::message::matches::Pause;
 use crate::message::{Full, Message, encoder};
 use crate::shared::flows::LocalDelivery;
@@ -125,7 +125,8 @@ impl LocalDelivery {
 
             // An MQTT session that gets the message from the session store needs no live copy, but counts as reached.
             let is_served_by_store = plain.is_some_and(|plain| takes_from_store(takers, session, plain))
-                && !arrived_at.is_some_and(|at| session.accepts_live_copy(at));
+                && !arrived_at.is_some_and(|at| session.accepts_live_copy(at))
+                && !is_taken_over_later(self.takeovers, session);
             let is_delivered = is_served_by_store || batch.deliver(session, form, subs.iter(), message);
 
             // A session with several pieces counts once.

@@ -143,6 +143,7 @@ impl Progress {
         self.reached.wanted = earlier.subscribers;
         if earlier.session_store {
             self.local.stored_receivers = earlier.served_by_store.here;
+            self.local.takeovers = Some(earlier.served_by_store.takeovers);
         } else {
             self.unqueued = queued;
         }
@@ -267,7 +268,7 @@ fn publish_part(
     let reply_route = reachable_reply_route(shared, found, message, progress, now);
     let as_reply = reply_route.map(|route| Message { reply_token: Some(route.token), ..*message });
     let message = as_reply.as_ref().unwrap_or(message);
-    let sessions = choose::sessions(publisher, found, message, &progress.members, progress.local.stored_receivers);
+    let sessions = choose::sessions(publisher, found, message, &progress.members, &progress.local);
     let mut brokers = TargetBrokers::new();
     choose::brokers(found, message, progress, reply_route, &mut brokers);
 
@@ -437,7 +438,11 @@ fn publish_to_session_store(
     // The wait must not end early if it includes the home's acknowledgement of its own copy.
     let may_end_early = queued.is_for_other_stores() && !progress.reached.pending;
     let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
-    if let Err(Full) = ingress.queue(message, queued, ticket, now) {
+    let takeovers = publisher.shared.devices.store_takeovers.read();
+    let queued = Queued { takeovers: *takeovers, ..queued };
+    let outcome = ingress.queue(message, queued, ticket, now);
+    drop(takeovers);
+    if let Err(Full) = outcome {
         if let Some(ticket) = ticket {
             commits.withdraw(ticket);
         }
@@ -448,6 +453,7 @@ fn publish_to_session_store(
     progress.unqueued = None;
     progress.queued = Some(queued);
     progress.local.stored_receivers = queued.here;
+    progress.local.takeovers = Some(queued.takeovers);
     if queued.is_wanted() {
         // A stored session may get the message long after all live copies have failed.
         progress.reached.wanted = true;

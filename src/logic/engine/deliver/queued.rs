@@ -103,7 +103,7 @@ impl Ingress<'_> {
                 queued = Queued {
                     here: StoredReceivers::Persistent,
                     elsewhere: receivers_if(is_retained_at_other_stores(mqtt, message), StoredReceivers::All),
-                    id: 0,
+                    ..Queued::NOBODY
                 };
             }
             (StoreState::Opening, _) => return Plan::Undecided,
@@ -258,6 +258,13 @@ pub(crate) fn takes_from_store(takers: StoredReceivers, session: &SessionHandle,
     takers != StoredReceivers::None
         && session.is_among(takers)
         && (takers == StoredReceivers::All || subs.iter().any(|sub| !sub.is_lossy()))
+}
+
+/// Returns true if the store has taken a session over only after it was given a publisher's copy, and so queues nothing
+/// for that session. `takeovers` is [`Queued::takeovers`] of the copy, if there is one.
+#[inline]
+pub(crate) fn is_taken_over_later(takeovers: Option<u64>, session: &SessionHandle) -> bool {
+    takeovers.is_some_and(|takeovers| session.store_takeover() > takeovers)
 }
 
 /// Returns true if the message is retained, and the tenant has further stores whose tables must get it.

@@ -78,6 +78,8 @@ pub(crate) struct LocalDelivery {
     pub(crate) stored_receivers: StoredReceivers,
     /// Time at which `stored_receivers` was determined, for a message of another broker in a reliable class.
     pub(crate) arrived_at: Option<Time>,
+    /// Number of sessions that stores had taken over by then, for a message that is published here.
+    pub(crate) takeovers: Option<u64>,
     /// Number of delivered pieces in the current list.
     pub(crate) pieces: usize,
     /// True if the session of the last piece is counted.

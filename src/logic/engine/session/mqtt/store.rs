@@ -160,6 +160,25 @@ impl State {
         if self.options.is_persistent() {
             self.outbox.leave_ids_to_store(self.store.connection);
         }
+        if is_takeover {
+            self.move_subscriptions(has_missed_values, now);
+        } else {
+            self.register_with_store(has_missed_values, now);
+        }
+    }
+
+    /// Gives the store subscriptions that are already in force. To each publisher here, this is one atomic step, so its
+    /// message arrives either live or from the store.
+    fn move_subscriptions(&mut self, has_missed_values: bool, now: Time) {
+        let shared = Arc::clone(&self.identity.shared);
+        let mut takeovers = shared.devices.store_takeovers.write();
+        *takeovers += 1;
+        self.handle().set_store_takeover(*takeovers);
+        self.register_with_store(has_missed_values, now);
+    }
+
+    /// Sends the subscriptions to the store, and from then on ignores the live copies of messages that it delivers.
+    fn register_with_store(&mut self, has_missed_values: bool, now: Time) {
         // A session that was stored until now counts as persistent until the store responds.
         let is_persistent = self.options.is_persistent() || self.store.is_persistent;
         self.register_subscriptions(has_missed_values, now);
