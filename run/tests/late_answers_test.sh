@@ -78,7 +78,8 @@ DAYS=(--from "$(date -u -d '+65 days' +%F)" --to "$(date -u -d '+66 days' +%F)")
 # shellcheck disable=SC2016 # a subject
 for subject in a '$JS.data.x' '$JS.EVENT.x'; do must "the client publishes on $subject" eventually 30 on app pub "$subject" 1; done
 # The site's first upload may or may not have arrived by now. The removal must wait for the site even if it has not.
-rm -rf "$(state_of hq)/usage/brokers/plant"
+# An upload that arrives just now makes rm fail.
+must 'hq forgets the uploads' eventually 30 rm -rf "$(state_of hq)/usage/brokers/plant"
 must 'the region is removed' eventually 90 on hq fabric remove region plant --yes
 for host in b1 hq; do stop_broker $host; done
 shift_clock "+$((LATER + 3 * DAY_MINUTES))m"
