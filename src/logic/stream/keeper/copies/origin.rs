@@ -73,7 +73,7 @@ impl Copies<'_> {
         }
         // Peer sessions and definitions share this subject with replication requests.
         if is_peer_request(&operation.payload) {
-            return self.serve_peer(operation).unwrap_or_else(|| Err(unreadable_request().into()));
+            return self.serve_peer(operation).unwrap_or_else(|| Err(no_stored_sessions().into()));
         }
         if Definition::is_definition(&operation.payload) {
             return self.serve_definition_request(origin, operation);
@@ -455,6 +455,12 @@ impl AuthorisedRequest<'_> {
         });
         serde_json::from_value(settings).map_err(|error| ApiError::invalid_json(&error))
     }
+}
+
+/// Returns the refusal of a peer that has got the plan with stored sessions before this store. It must differ from
+/// [`unreadable_request`], which tells the peer that this store's release has no stored sessions.
+fn no_stored_sessions() -> ApiError {
+    ApiError::new(ErrorKind::Unavailable, "this store's bundle has no stored MQTT sessions yet")
 }
 
 fn unreadable_request() -> ApiError {

@@ -6,7 +6,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::mqtt::message::{Message, Provenance, Writer};
-use glocal_core::mqtt::stored::{Enqueued, Publish, StoreState};
+use glocal_core::mqtt::stored::{Enqueued, Publish};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use serde_json::json;
 
@@ -36,7 +36,8 @@ pub(super) fn queued_answer(to: Address, unretained: Option<ApiError>) -> Answer
 }
 
 impl Sessions {
-    /// Runs one step of a publish at this broker.
+    /// Runs one step of a publish at this broker. A store that has just turned itself off accepts it, too, because its
+    /// sessions have ignored the live copy.
     pub(super) fn publish(
         &mut self,
         keeper: &mut Keeper,
@@ -48,10 +49,6 @@ impl Sessions {
             // An earlier step has accepted the publish.
             accepted.unretained.clone()
         } else {
-            if self.state == StoreState::Off {
-                keeper.answer(operation, Bytes::new());
-                return Ok(Progress::Done(()));
-            }
             if !self.admit_packet_id(keeper, publish) {
                 // This refusal concerns one client, so it must not count as a gap of the whole store.
                 let refusal = keeper.refusal(operation, &no_memory());

@@ -17,7 +17,7 @@ use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::class_of;
 use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
-use glocal_core::mqtt::stored::{Publish, StoreState, StoredReceivers};
+use glocal_core::mqtt::stored::{Publish, StoredReceivers};
 use glocal_core::time::Time;
 
 use super::authors::identity_in;
@@ -58,9 +58,8 @@ impl Sessions {
         operation: &Operation,
     ) -> Progress {
         let is_accepted = keeper.job.as_deref().is_some_and(|job| job.find_state::<AcceptedWill>().is_some());
-        let is_new = !is_accepted && self.state != StoreState::Off;
         let (key, will) = match (&publish.key, Message::decode(&publish.message)) {
-            (Some(key), Some(will)) if is_new => (key, will),
+            (Some(key), Some(will)) if !is_accepted => (key, will),
             _ => {
                 if let Some(to) = operation.reply.clone() {
                     keeper.output.answers.push(queued_answer(to, None));

@@ -178,17 +178,25 @@ impl Device {
 
 impl Devices {
     pub(super) fn new(is_cold: bool, terms: MqttTerms) -> Self {
-        let mut stores = Stores::new(is_cold);
-        let checks = Arc::<Checks>::default();
-        for home in &mut stores.homes {
-            home.mqtt = Some(terms);
-            home.keeper.set_mqtt(home.mqtt);
-            home.keeper.set_permissions(Arc::clone(&checks) as Arc<dyn Permissions>);
-            home.run(None);
-        }
-        let mut devices = Self { stores, all: Vec::new(), checks, dropped: Vec::new(), ended: None, answer: None };
+        let mut devices = Self::without_sessions(is_cold);
+        (0..devices.stores.homes.len()).for_each(|store| devices.store_sessions(store, terms));
         devices.pass(2000);
         devices
+    }
+
+    /// Returns stores whose plan has no stored sessions.
+    pub(super) fn without_sessions(is_cold: bool) -> Self {
+        let stores = Stores::new(is_cold);
+        Self { stores, all: Vec::new(), checks: Arc::default(), dropped: Vec::new(), ended: None, answer: None }
+    }
+
+    /// Turns stored sessions on at a store that has not run yet, or that restarts next.
+    pub(super) fn store_sessions(&mut self, store: usize, terms: MqttTerms) {
+        let home = &mut self.stores.homes[store];
+        home.mqtt = Some(terms);
+        home.keeper.set_mqtt(home.mqtt);
+        home.keeper.set_permissions(Arc::clone(&self.checks) as Arc<dyn Permissions>);
+        home.run(None);
     }
 
     /// Connects a device with a persistent session, and returns its number.

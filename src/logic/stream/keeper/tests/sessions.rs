@@ -1,6 +1,7 @@
 //! Stored MQTT sessions and peer sessions, one accident at a time.
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::MQTT_OVERLAP_MS;
 
 use super::devices::{Devices, Packet};
 use super::stores::{HOME, MILL, PLANT};
@@ -8,6 +9,58 @@ use super::*;
 
 fn devices() -> Devices {
     Devices::new(true, MqttTerms::default())
+}
+
+/// Gives a site the response of a home whose release has no stored sessions.
+fn refuse_as_old_home(devices: &mut Devices, site: usize) {
+    let refusal = br#"{"error":{"code":400,"err_code":10003,"description":"upgrade the origin's broker"}}"#;
+    devices.stores.homes[site].keeper.copied(None, "mqtt", &Bytes::new(), Bytes::from_static(refusal));
+    devices.pass(100);
+}
+
+#[test]
+fn a_site_keeps_its_sessions_while_its_home_still_has_the_plan_without_them() {
+    let mut devices = Devices::without_sessions(true);
+    devices.store_sessions(PLANT, MqttTerms::default());
+    devices.pass(70_000);
+    let reader = devices.add_subscriber("reader", PLANT, "orders.>", 1);
+    assert!(devices.all[reader].was_accepted);
+    let near = devices.add("near", PLANT);
+    devices.disconnect(reader);
+    devices.publish(near, "orders.a", "1");
+
+    devices.store_sessions(HOME, MqttTerms::default());
+    devices.kill(HOME);
+    devices.pass(1000);
+    let far = devices.add("far", HOME);
+    devices.publish(far, "orders.a", "2");
+    devices.pass(1000);
+    devices.connect(reader);
+    assert_eq!(devices.words(reader), "1 2");
+}
+
+#[test]
+fn a_site_asks_again_soon_while_its_home_has_no_stored_sessions() {
+    let mut devices = Devices::without_sessions(true);
+    devices.store_sessions(PLANT, MqttTerms::default());
+    devices.pass(200_000);
+    let before = devices.stores.carried;
+    devices.pass(MQTT_OVERLAP_MS);
+    // Each request has its refusal.
+    assert!((6..=14).contains(&(devices.stores.carried - before)), "{}", devices.stores.carried - before);
+}
+
+#[test]
+fn a_publish_that_meets_the_refusal_of_an_old_home_is_still_delivered() {
+    let mut devices = Devices::without_sessions(true);
+    devices.store_sessions(PLANT, MqttTerms::default());
+    let reader = devices.add_subscriber("reader", PLANT, "orders.>", 1);
+    let writer = devices.add("writer", PLANT);
+    refuse_as_old_home(&mut devices, PLANT);
+    let late = devices.add("late", PLANT);
+    assert!(!devices.all[late].was_accepted, "the store is off");
+    devices.publish(writer, "orders.a", "1");
+    assert_eq!(devices.words(reader), "1");
 }
 
 #[test]
@@ -355,7 +408,7 @@ fn a_damaged_row_of_a_session_does_not_close_the_tenant() {
 }
 
 #[test]
-fn a_new_site_stores_before_its_first_contact_and_stops_if_the_home_has_no_sessions() {
+fn a_new_site_stores_before_its_first_contact_and_stops_if_the_home_is_too_old_for_sessions() {
     let mut devices = devices();
     devices.cut(Some(PLANT));
     devices.stores.restart(PLANT, Some(&BTreeMap::new()));
@@ -369,6 +422,9 @@ fn a_new_site_stores_before_its_first_contact_and_stops_if_the_home_has_no_sessi
     devices.kill(HOME);
     devices.stores.restart(MILL, Some(&BTreeMap::new()));
     devices.pass(6000);
+    for site in [PLANT, MILL] {
+        refuse_as_old_home(&mut devices, site);
+    }
     let [known, new] = [PLANT, MILL].map(|store| devices.add("sensor", store));
     assert!(devices.all[known].is_connected() && !devices.all[new].is_connected());
 }

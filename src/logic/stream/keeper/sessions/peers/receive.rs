@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
+use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::{METERED_REFRESH_MS, REPLICATION_WINDOW_BYTES_MAX};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::SiteName;
@@ -19,7 +20,7 @@ use crate::clock::NANOS_PER_MICRO;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
 use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, MQTT_PEER_IDLE_MS_MAX};
-use crate::protocol::Packed;
+use crate::protocol::{Packed, parse_refusal};
 
 const MICROS_PER_MILLI: u64 = 1000;
 
@@ -177,6 +178,19 @@ impl Sessions {
         self.timers.set_if_earlier(number, asks_at);
     }
 
+    /// Handles a response that is no part of a batch.
+    fn note_refusal(&mut self, number: Number, payload: &[u8]) {
+        let Some(peer) = self.peers.get_mut(&number) else { return };
+        if !parse_refusal(payload).is_some_and(|error| error.is(ErrorKind::Unavailable)) {
+            // A status of the mesh has no payload.
+            peer.has_refused |= !payload.is_empty();
+        } else if !peer.has_answered {
+            // The peer learns of this store only from a request. That must arrive while the sessions that the peer
+            // takes over still accept live copies.
+            peer.receiving.retransmit_ms = peer.receiving.retransmit_ms.min(COPY_IDLE_MS);
+        }
+    }
+
     /// Handles a peer's response. Anything other than a part of the current run is a refusal or is outdated. It is
     /// ignored, and the request is retransmitted later.
     pub(in crate::keeper::sessions) fn receive_part(
@@ -186,11 +200,7 @@ impl Sessions {
         payload: &Bytes,
     ) {
         let Some(number) = self.peer_number(from) else { return };
-        let Some(part) = Part::decode(payload) else {
-            // A status of the mesh has no payload.
-            self.peers.entry(number).and_modify(|peer| peer.has_refused |= !payload.is_empty());
-            return;
-        };
+        let Some(part) = Part::decode(payload) else { return self.note_refusal(number, payload) };
         self.note_answer(keeper, number);
         let Some(receiving) = self.peers.get_mut(&number).map(|peer| &mut peer.receiving) else { return };
         if part.run != receiving.run || receiving.asks_at.is_none() || receiving.has_gap {
