@@ -11,7 +11,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{self, Mark, Writer, mark_of};
 use glocal_core::mqtt::stored::{Interest, OpenId, Publish, Request, StoreState, StoredReceivers};
-use glocal_core::queue::session::{SessionHandle, Subscription};
+use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
 use glocal_core::table::Match;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::headers::Facts;
@@ -54,7 +54,7 @@ pub(crate) struct MqttFacts<'m> {
 pub(crate) enum Plan {
     /// The store gets no copy.
     Live,
-    /// The store has not read its sessions yet. The publisher must wait.
+    /// The store has not read its sessions yet, or its state has just changed. The publisher must try again.
     Undecided,
     /// The store gets a copy for these sessions.
     Queue(Queued),
@@ -82,11 +82,21 @@ impl Ingress<'_> {
     #[inline]
     pub(crate) fn plan(&self, message: &Message<'_>, found: &Match) -> Plan {
         let is_ordered = message.destination.class().is_reliable() || self.mqtt.is_some_and(|mqtt| mqtt.is_ordered);
+        if !is_ordered {
+            return Plan::Live;
+        }
         match message.tenant.session_store() {
+            state if self.is_prepared_for_other(state) => Plan::Undecided,
             StoreState::Off => Plan::Live,
-            _ if !is_ordered || !is_for_sessions(message) => Plan::Live,
+            _ if !is_for_sessions(message) => Plan::Live,
             state => self.plan_at_store(state, message, found.queued),
         }
+    }
+
+    /// Returns true if the store has been turned on or off since an MQTT session prepared this publish. The session
+    /// must prepare it again, because it would wait for the wrong responses.
+    fn is_prepared_for_other(&self, state: StoreState) -> bool {
+        self.session.dialect() == Dialect::Mqtt && self.mqtt.is_some() == (state == StoreState::Off)
     }
 
     fn plan_at_store(&self, state: StoreState, message: &Message<'_>, interest: Interest) -> Plan {
