@@ -1,4 +1,4 @@
-# Builds the packages for a tag such as v0.11.0, and attaches them to the run. It publishes nothing.
+# Builds the packages for a tag such as v0.12.0, and attaches them to the run. It publishes nothing.
 name: packages
 
 on:

@@ -2,7 +2,7 @@
 name: glocal
 
 x-broker: &broker
-  image: localhost/glocal:0.11.0
+  image: localhost/glocal:0.12.0
   pull_policy: never
   restart: unless-stopped
   # A stop waits for clients, and then passes on accepted messages: lame_duck_ms and drain_ms.

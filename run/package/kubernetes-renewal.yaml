@@ -41,7 +41,7 @@ spec:
                 capabilities:
                   drop: [ALL]
             - name: renew
-              image: localhost/glocal:0.11.0
+              image: localhost/glocal:0.12.0
               imagePullPolicy: IfNotPresent
               args: [renew, --folder, .]
               workingDir: /data

@@ -29,7 +29,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: broker
-          image: localhost/glocal:0.11.0
+          image: localhost/glocal:0.12.0
           imagePullPolicy: IfNotPresent
           # The token is used once. With the same token, later starts only run the broker, also while the hub is down.
           args: [join, $(TOKEN)]
