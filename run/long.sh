@@ -16,8 +16,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              needs root and a quiet machine)
   clients    all NATS clients get the same results as from nats-server: also those in Rust, Go, C and Chromium, and programs
              of FastStream, taskiq, Moleculer and NestJS (run/tests/nats_*.sh)
-  upgrade    builds each released commit, upgrades its brokers under traffic, and compares flags, keys, fields, metrics and
-             the client's API (tests/upgrade/run.sh)
+  upgrade    builds the last release, upgrades its brokers under traffic, and compares flags, keys, fields and metrics. Brokers
+             of the release before it are refused (tests/upgrade/run.sh)
   failover   dead, frozen and cut brokers are detected within 2 s while 50, 500 and 5,000 messages/s cross the edge
              (run/tests/federation_failover_test.sh; 20 faults of each kind and load; 20 min, needs root)
   links      on each lossy, long, changing or stalling link, a bridge stays up for five minutes and loses no 'ctrl' message, over UDP

@@ -20,7 +20,7 @@ usage: run/bench/hundred.sh [--short] [--unconfined] [--sites 'N…'] [--idle SE
 
 Grows a fabric to each number of sites, by default '10 100', and prints a table for each. Needs root. MESH_BIN names another binary.
 
-  --unconfined   leaves confine_sites out of the tenant's file, as a release before 0.9.0 needs it
+  --unconfined   leaves confine_sites out of the tenant's file
   --idle         length of the idle time from which a day is estimated; 120 by default. Some exchanges of a metered edge come only every
                  10 or 20 minutes, so its day needs 1200
   --short        has three sites and short pauses, and so only shows that the script works

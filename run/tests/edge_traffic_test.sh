@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # The plan sets the rates of an edge under traffic. 'glocal edges', the dashboard and a trace show each tenant's share, and
 # the rates agree with the subscribers' counts. Messages flow from b2 through hq to b1, and the second edge is slow.
-# With EARLIER_BIN, b2 runs that release, which must be older than 0.10.0.
 #
 # tier: complete
 # needs: node node_20 chromium jq
@@ -47,8 +46,7 @@ only_queues() {
 
 must 'the controller starts' start_controller acme beta gamma delta
 must 'b1 joins' join_broker plant/b1 acme,beta,delta
-token=$(broker_token lab/b2 acme,beta,gamma,delta)
-MESH_BIN=${EARLIER_BIN:-$MESH_BIN} must 'b2 joins' start_broker b2 join "$token"
+must 'b2 joins' join_broker lab/b2 acme,beta,gamma,delta
 must 'both edges are up' eventually 20 has_edges_up hq 2
 EDGE=$(on b1 edges --json | jq -r '.edges[0].name')
 OTHER=$(on b2 edges --json | jq -r '.edges[0].name')
@@ -61,11 +59,6 @@ must 'a plan with a rate applies' on hq fabric apply --yes --wait
 for host in hq b1; do check "$host has the rate" eventually 20 says "$EDGE: sends at most 256 kbit/s" on $host edges; done
 for rate in 1kbit/s 2MB/s fast; do check "--rate $rate is refused" is_misuse change_edge --rate $rate; done
 check 'a new edge needs tenants' is_misuse on hq fabric add edge plant/b1 lab/b2 --rate 1Mbit/s
-if [ -n "${EARLIER_BIN:-}" ]; then
-    check 'a rate for the earlier release is refused' fails_with 'not reported: lab/b2' \
-        on hq fabric add edge lab/b2 hq/broker --rate 8Mbit/s
-    check 'a rate towards it is accepted' on hq fabric add edge lab/b2 hq/broker --accept-rate 8Mbit/s --wait
-fi
 
 say '# under traffic'
 for load in acme:tele:110 beta:bulk:40; do
@@ -84,12 +77,9 @@ check 'the other one keeps its rate' edge_has b1 .rate_bits_per_s 256000
 check 'the traffic follows' eventually 60 edge_has hq '[.shares[].bytes_per_s] | add * 8 | . > 512000 and . < 1100000' true
 check 'without a reconnect' metric_is hq "$ups" glocal_edge_ups_total "edge=$EDGE"
 check "a tenant's report has only its own share" edge_has hq '[.shares[].tenant]' '["beta"]' --tenant beta
-# An origin of an earlier release calls a late message a stop, and retransmits it.
-if [ -z "${EARLIER_BIN:-}" ]; then
-    check 'a trace shows the queue at the relay, no stop and no other tenant' eventually 30 only_queues
-    checks node "$BROWSER/page-shares.js" --binary "$MESH_BIN" --state "$(state_of hq)" --executable "$CHROMIUM" \
-        --directory "$MESH_DIR" --edge "$EDGE"
-fi
+check 'a trace shows the queue at the relay, no stop and no other tenant' eventually 30 only_queues
+checks node "$BROWSER/page-shares.js" --binary "$MESH_BIN" --state "$(state_of hq)" --executable "$CHROMIUM" \
+    --directory "$MESH_DIR" --edge "$EDGE"
 on hq edges
 on beta-source trace load --class bulk
 stop_subscribers

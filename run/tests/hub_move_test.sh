@@ -13,13 +13,7 @@ source "$REPO/run/lib/join.sh"
 # shellcheck source=run/lib/own_network.sh
 source "$REPO/run/lib/own_network.sh"
 
-usage() {
-    cat <<'END'
-usage: run/tests/hub_move_test.sh
-
-  EARLIER_BIN   absolute path of the binary of 0.9.0. One site then runs it, and is upgraded during the move
-END
-}
+usage() { say 'usage: run/tests/hub_move_test.sh'; }
 
 case $* in
     '') ;;
@@ -66,10 +60,6 @@ must 'a site joins behind it' join_site mine/b2 33200 --via north/relay
 must 'a metered site joins' join_site ship/ship 33300 --metered
 must 'a site joins that will miss the move' join_site yard/late 33400
 for name in writer other sleeper; do must "the client $name joins" join_agent "acme/plant/$name" "$name"; done
-if [ -n "${EARLIER_BIN:-}" ]; then
-    TOKEN=$(new_token hq --broker south/earlier --host site.example --port 33500 --nats-port 33502)
-    MESH_BIN=$EARLIER_BIN must 'a site of 0.9.0 joins' start_broker earlier join "$TOKEN"
-fi
 stop_broker late
 must 'the hub has a stream' on hq stream create events --subject 'events.>'
 start_writer writer
@@ -108,14 +98,6 @@ check 'all connected sites follow by themselves' eventually 60 sites_name new.ex
 check "a client follows with 'renew'" renews_at other new.example
 must "so do the hub's own client" on hq renew
 must '… and the writer' on writer renew
-if [ -n "${EARLIER_BIN:-}" ]; then
-    check 'the site of 0.9.0 is left behind' eventually 30 status_has hq '2 brokers \(.*south/earlier'
-    check '… and has its edge' eventually 20 has_edges_up earlier 1
-    stop_broker earlier
-    must 'it is upgraded' start_broker earlier
-    CONNECTED+=(earlier)
-    check '… and then follows' eventually 60 sites_name new.example
-fi
 LEFT='1 broker \(yard/late\) and 1 client \(acme/plant/sleeper\)'
 check 'the hub names only those that were off' eventually 30 status_has hq "$LEFT"
 

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# A site on a metered edge rests between its calls to the controller, and misses nothing. With EARLIER_BIN, a broker of that
-# release joins over a metered edge, too.
+# A site on a metered edge rests between its calls to the controller, and misses nothing.
 #
 # tier: complete
 # needs: jq
@@ -45,13 +44,4 @@ check 'the edge has its usual timing' eventually 20 is_metered b1 false
 check 'a command begins it again' on hq fabric add edge ship/b1 hq/broker --tenants acme --metered --wait
 check 'the edge is metered' eventually 20 is_metered b1 true
 
-if [ -n "${EARLIER_BIN:-}" ]; then
-    token=$(broker_token barge/old acme --metered)
-    MESH_BIN=$EARLIER_BIN must 'a broker of the earlier release joins' start_broker old join "$token"
-    check 'its edge has the usual timing' eventually 20 is_metered old false
-    token=$(broker_token barge/new acme --metered --via barge/old)
-    must 'a new broker dials it' start_broker new join "$token"
-    check 'that edge has the usual timing' eventually 20 is_metered new false
-    check 'and does not fall silent' fails_with '' poll_for 12 log_has new 'silent|bridge down'
-fi
 summary

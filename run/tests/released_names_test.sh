@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# No command, flag, key, --json field, metric or route of a released commit is missing. tests/samples has their lists.
+# No command, flag, key, --json field, metric or route of the last release is missing without an upgrade step.
 #
 # tier: default
 # needs: python openssl

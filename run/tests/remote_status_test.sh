@@ -10,13 +10,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 # shellcheck source=run/lib/join.sh
 source "$REPO/run/lib/join.sh"
 
-usage() {
-    cat <<'END'
-usage: run/tests/remote_status_test.sh
-
-  EARLIER_BIN   absolute path of the binary of 0.9.0, for one more site
-END
-}
+usage() { say 'usage: run/tests/remote_status_test.sh'; }
 
 case $* in
     '') ;;
@@ -104,11 +98,6 @@ check 'a resting neighbour is woken' on hq status --broker ship/ship --log 1
 check '… and is not taken for a duplicate' log_lacks ship 'another broker with this name'
 must 'the site disables its edge' set_setting b1 'edges = []'
 check '… and still answers' on hq edges --broker plant/b1
-if [ -n "${EARLIER_BIN:-}" ]; then
-    TOKEN=$(broker_token south/earlier acme)
-    MESH_BIN=$EARLIER_BIN must 'a site of 0.9.0 joins' start_broker earlier join "$TOKEN"
-    check '… and is too old' eventually 30 fails_with 'too old for remote status: it runs 0.9.0' on hq status --broker south/earlier
-fi
 
 # ── A hostile site
 on b1 status --json | jq -c '.role = "\u001b[2J\nforged" | .version = "\u001b]0;x\u0007"' >"$RUN/status.json"

@@ -15,7 +15,7 @@ usage: run/tests/routine_test.sh [--short]
 
   --short   leaves out the closing of a site
 
-Needs root, for network namespaces. EARLIER_BIN names the program of 0.7.0, and adds a site and a home of that release.
+Needs root, for network namespaces.
 END
 }
 
@@ -184,27 +184,6 @@ if ! $IS_SHORT; then
     done
     start_readings south
     check 'the new ones do' traffic_goes_on south
-fi
-
-if [ -n "${EARLIER_BIN:-}" ]; then
-    say '── release 0.7.0'
-    earlier() { MESH_BIN=$EARLIER_BIN "$@"; }
-    add_host north
-    TOKEN=$(new_token hq --broker north/b1 --host "${ADDRESS_OF[north]}" --site --mqtt-port 8883)
-    must 'an old site joins' earlier start_broker north join "$TOKEN"
-    must 'its devices get certificates' enrol north
-    check 'the home shows it' eventually 30 state_at north too-old
-    check 'its readings are acknowledged' eventually 20 publish north/press-1 north readings/north/press-1 old
-    check 'by the home' home_has old
-    check 'it enforces the closed tenant' is_refused publish north/press-1 north other x
-    stop_broker north
-    must 'it is upgraded' start_broker north
-    check 'and gets the stream' eventually 30 state_at north current
-    add_host old
-    must 'an old home starts' earlier start_broker old init --host "${ADDRESS_OF[old]}" --tenant acme
-    check 'the flag fails there' fails_with 'upgrade' on old stream create readings --at-sites
-    check 'so does the file' fails_with 'upgrade' on old tenant apply "$FILE"
-    check 'and nothing is made' same "$(on old stream list --json)" ''
 fi
 
 for site in east west south; do stop_readings "$site"; done

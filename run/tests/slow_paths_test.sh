@@ -11,19 +11,17 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/slow_paths_test.sh [--short] [--origin BINARY] [--others BINARY] [CASE…]
+usage: run/tests/slow_paths_test.sh [--short] [CASE…]
 
 Brokers form the chain a – relay – b, and the last edge is slow. Each case has brokers of its own, and all run in parallel,
 for about two minutes.
 
   CASE       share large mqtt pull local get origins stall reverse backlog publishers overtake frozen status
   --short    small transfers, without bounds on speed; by default only the first six cases
-  --origin   another binary for the origin, such as an earlier release. It may be slow, and may retransmit
-  --others   another binary for the relay and the target
 
 CHECK_BOUNDS=0 also leaves out the bounds on speed. KEEP=1 keeps the logs and metrics.
 
-Example: run/tests/slow_paths_test.sh --others target/upgrade/glocal-2f4f4789 share
+Example: run/tests/slow_paths_test.sh --short share
 END
 }
 

@@ -17,8 +17,6 @@ usage: run/tests/status_test.sh [--short]
 Runs 100 sites, of which seven are cut off, and one with a metered edge is full (10 min).
 
   --short   runs three sites, of which one is cut off, and does not wait until it is silent
-
-With EARLIER_BIN, a broker of that release reports to this controller, and one of this release to a controller of that release.
 END
 }
 
@@ -103,18 +101,4 @@ signal_lost CONT
 must 'the second stream is purged' eventually 20 on hq stream purge files --site full --yes
 check 'the check passes again' eventually 180 on hq status --check
 
-if [ -n "${EARLIER_BIN:-}" ]; then
-    # reports HOST PATTERN: the controller's JSON has this problem of that host's broker.
-    reports() { on hq status --json | jq -e --arg name "/$1" --arg text "$2" '.brokers[] | select(.broker | endswith($name)) | any(.problems[]; .text | test($text))'; }
-    token=$(broker_token barge/old acme)
-    MESH_BIN=$EARLIER_BIN must 'a broker of the earlier release joins' start_broker old join "$token"
-    say 'no_such_key = 1' >>"$(state_of old)/node.toml"
-    check 'its problem reaches this controller' eventually 60 reports old no_such_key
-    check 'and this command line finds it in its status' grep '^warning: refused, and tried again' <<<"$(on old status)"
-    must 'the site is filled again' fill
-    stop_broker hq
-    MESH_BIN=$EARLIER_BIN must 'the controller goes back to the earlier release' start_broker hq
-    check 'it takes the report of a site of this release' eventually 120 reports full 'refuses messages of readings'
-    check 'and this command line fails its check' fails_with "$FULL reports: site full" on hq status --check
-fi
 summary

@@ -4,6 +4,7 @@ mod applies;
 mod bundles;
 mod cell;
 mod database;
+mod dev;
 mod device;
 mod devices;
 mod directories;
@@ -12,6 +13,7 @@ mod features;
 mod frames;
 mod joined;
 mod rekey;
+mod relay;
 mod remote;
 mod running;
 mod sealed;
@@ -49,6 +51,8 @@ const V0_8: &str = "80bb7c47";
 const V0_9: &str = "2f4f4789";
 /// The first release with quarantines, edge rates, grace periods and moves of the hub.
 const V0_10: &str = "a70f778f";
+/// The first release with stated lines, drained relays and `glocal dev`.
+const V0_11: &str = "de8feb65";
 
 /// Fields of answers that depend on the time of the question.
 const VOLATILE: [&str; 2] = ["ts", "pause_remaining"];
@@ -70,7 +74,7 @@ impl Sample {
         Self::copied(release, "fabric", "keys.txt")
     }
 
-    /// Returns the sample `cell`, `devices`, `factory`, `joined`, `rekey`, `remote`, `restored` or `sites`.
+    /// Returns the sample in a further folder, such as `cell` or `sites`.
     fn further(release: &str, name: &str) -> Self {
         Self::copied(release, name, &format!("{name}-keys.txt"))
     }

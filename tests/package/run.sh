@@ -35,7 +35,7 @@ shift
 [ $# -gt 0 ] || set -- debian systemd containers arm64 documents
 VENV=$TOOLS_DIR/package-tests
 HERE=$REPO/tests/package
-EARLIER_COMMIT=a70f778f
+EARLIER_COMMIT=$(tail -n 1 "$REPO/tests/samples/releases.txt")
 cd "$REPO"
 
 needs() { set_up_machine "$@" && require "$@"; }

@@ -34,8 +34,6 @@ def read_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="run/tests/slow_paths_test.sh")
     parser.add_argument("cases", nargs="*")
     parser.add_argument("--short", action="store_true")
-    parser.add_argument("--origin", type=os.path.abspath)
-    parser.add_argument("--others", type=os.path.abspath)
     parser.add_argument("--here", help=argparse.SUPPRESS)
     return parser.parse_args()
 
@@ -48,8 +46,8 @@ def sized(full: int, short: int) -> int:
 
 
 def bound(holds: bool, figure: str) -> str:
-    """Checks a figure that depends on the machine's speed, and returns it. An earlier origin only has to deliver."""
-    is_checked = os.environ.get("CHECK_BOUNDS") != "0" and not OPTIONS.short and not OPTIONS.origin
+    """Checks a figure that depends on the machine's speed, and returns it."""
+    is_checked = os.environ.get("CHECK_BOUNDS") != "0" and not OPTIONS.short
     require(holds or not is_checked, figure)
     return figure
 
@@ -62,15 +60,12 @@ def bound_share(goodput: float, fair_goodput: float, share_min: float = SHARE_MI
 async def chain_of(bits_per_second: int, *, has_fault: bool = False, **layout: Any) -> AsyncIterator[Chain]:
     """Starts the brokers. Without a fault, they must have refused and retransmitted nothing at the end."""
     async with Chain(Layout(bits_per_second, **layout)) as chain:
-        for name in chain.layout.names:
-            if binary := OPTIONS.origin if name.startswith("a") else OPTIONS.others:
-                chain.layout.binaries[name] = binary
         await chain.start()
         try:
             yield chain
         finally:
             await chain.save_metrics()
-        if has_fault or OPTIONS.origin:
+        if has_fault:
             return
         same(chain.errors[:3], [], "first errors of clients")
         # A busy machine can make an edge fall silent. That is a fault, after which an origin must retransmit.

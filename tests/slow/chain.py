@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import re
 from collections.abc import Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import nats
@@ -43,8 +43,6 @@ class Layout:
     home: str | None = None
     # Each site is named as its broker.
     sites: tuple[str, ...] = ()
-    # Brokers that run another binary than MESH_BIN.
-    binaries: dict[str, str] = field(default_factory=dict)
     # True if the process has a network namespace of its own. The link then carries IP packets, and not only UDP.
     has_namespace: bool = False
 
@@ -129,9 +127,8 @@ class Chain(contextlib.AsyncExitStack):
             self.configure(dial, edge, "addresses", f'["{address}"]')
         # Brokers that accept start first, so that no dialler backs off.
         for name in reversed(self.brokers):
-            binary = self.layout.binaries.get(name, GLOCAL)
             ready = DIRECTORY / "run" / f"{name}.ready.json"
-            await self.spawn(name, binary, "run", "-c", self.brokers[name].config_file, "-D", f"ready_file={ready}")
+            await self.spawn(name, GLOCAL, "run", "-c", self.brokers[name].config_file, "-D", f"ready_file={ready}")
             await until(f"{name} has started", ready.exists)
         for broker in self.brokers.values():
             await until(f"{broker.name} has its bridges", broker.is_ready)
@@ -196,7 +193,6 @@ class Chain(contextlib.AsyncExitStack):
         return sum([await broker.count(metric, *labels) for broker in self.brokers.values()])
 
     async def retransmitted_bytes(self) -> float:
-        """Origins of 0.9.0 lack the counter, and count as 0."""
         return await self.total("retransmitted_bytes_total", 'tenant="acme"')
 
     async def stop_origin(self) -> int:

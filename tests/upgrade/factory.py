@@ -142,11 +142,6 @@ def finish_records(fabric: WithSampleKeys, binary: str) -> None:
     wait_for("the controller has a record of b1", lambda: any(file.suffix != ".open" for file in copies.glob("*")))
 
 
-def pack_store(fabric: WithSampleKeys, broker: str, archive: Path) -> None:
-    files = sorted(file.name for file in (fabric.directory / broker).glob("streams.*") if file.suffix != ".reserve")
-    fabric.run("tar", "-czf", archive, "--owner=0", "--group=0", "--numeric-owner", "-C", broker, *files)
-
-
 def restore_controller(fabric: WithSampleKeys, binary: str, sample: Path) -> None:
     """The restored controller revokes `press-8`, and starts and stops before it has heard the site."""
     shutil.rmtree(fabric.directory / HQ)
@@ -189,7 +184,7 @@ def make_factory_samples(binary: str, directory: Path, sample: Path) -> None:
         recorded["tenant"] = fabric.json(binary, "tenant", "show", *BOSS)
         for broker in [B1, HQ]:
             fabric.stop(broker)
-            pack_store(fabric, broker, sample / f"factory-{broker}.tar.gz")
+            fabric.pack_store(broker, sample / f"factory-{broker}.tar.gz")
         recorded["usage"] = fabric.json(binary, "usage", "--by", "broker")
         (sample / "factory.json").write_text(json.dumps(recorded, indent=1) + "\n")
         save(directory, fabric.kinds, sample / "factory", sample / "factory-keys.txt", UNSAVED)

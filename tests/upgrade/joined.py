@@ -7,7 +7,6 @@ from pathlib import Path
 from mesh import Mesh
 from sample_keys import key_text, kinds_of_keys, save, write_keys, write_secret
 from support.commands import shell
-from support.polling import wait_for
 
 HQ = "hq"
 B1 = "b1"
@@ -73,15 +72,6 @@ class Joined(Mesh):
         self.join_agent(binary, self.token(binary, "--agent", "acme/plant/press"), "press")
         self.run(binary, "fabric", "add", "tenant", "beta", "--regions", "hq", "--administrators", "hq/boss")
         self.join_agent(binary, self.token(binary, "--agent", "beta/hq/boss"), "boss")
-
-    def succeeds(self, binary, *arguments):
-        """Repeats a command until it succeeds, and returns its output."""
-
-        def attempt():
-            done = self.run(binary, *arguments, check=False)
-            return done if done.returncode == 0 else None
-
-        return wait_for(f"{arguments} succeeds", attempt).stdout
 
 
 class WithSampleKeys(Joined):

@@ -2,7 +2,7 @@
 
 usage: make_samples.py COMMIT BINARY
 
-Write fabric.toml in its folders fabric, cell, sites and devices first. The program needs `faketime`, `openssl`, `strace`,
+Write fabric.toml in its folders fabric, cell, sites, devices and relay first. The program needs `faketime`, `openssl`, `strace`,
 `mosquitto_pub`, PostgreSQL, and the ports from 31400 to 31750.
 """
 
@@ -25,13 +25,15 @@ from contents import (
     fill_streams,
 )
 from database import dumped_database
+from dev import make_dev_sample
 from factory import make_factory_samples
 from features import SITE, fill_features, fill_site, record_features, steady
 from joined import make_joined_sample
 from mesh import BROKERS, EAST, HUB, SAMPLES, WEST, Mesh
 from rekeyed import make_rekey_sample
+from relay import make_relay_sample
 from remote import make_remote_sample
-from sample_keys import kinds_of_keys, save, write_keys
+from sample_keys import keys_of_plan, save, write_keys
 from sessions import Sessions, publish_in_cut, subscribe_for_cut
 from support.commands import REPO, shell
 from support.polling import wait_for
@@ -49,13 +51,6 @@ def empty_directory():
     DIRECTORY.mkdir()
     yield DIRECTORY
     shutil.rmtree(DIRECTORY)
-
-
-def keys_of_plan(mesh, binary):
-    """Returns the kind of each key that the plan needs, by its path."""
-    with tempfile.TemporaryDirectory() as trial:
-        mesh.run(binary, "fabric", "apply", "fabric.toml", "--out", trial)
-        return kinds_of_keys(Path(trial))
 
 
 def await_version(mesh, binary, above):
@@ -109,12 +104,6 @@ def record_answers(mesh, binary, lease, file):
     file.write_text(json.dumps({"lease": lease, "answers": answers}, indent=1) + "\n")
 
 
-def pack_store(mesh, archive, broker=HUB):
-    """Packs the files of the store, because most of the log is zeros."""
-    options = ["--owner=0", "--group=0", "--numeric-owner", "-C", mesh.state_dir(broker)]
-    mesh.run("tar", "-czf", archive, *options, *STORE)
-
-
 def hold_checkpoints(mesh):
     """Makes the hub's next checkpoint wait before its first write. Returns a function that tells if it waits, and the tracer."""
     threads = Path(f"/proc/{mesh.brokers[HUB].pid}/task").iterdir()
@@ -151,12 +140,12 @@ def save_stores(mesh, binary, sample, readings):
     mesh.stop(HUB)
     restart(mesh, binary, HUB)
     kill_in_checkpoint(mesh, binary, sample)
-    pack_store(mesh, sample / "killed.tar.gz")
+    mesh.pack_store(HUB, sample / "killed.tar.gz")
     restart(mesh, binary, HUB)
     mesh.run(binary, "stream", "export", "acme", sample / "acme.streams", *EXPORT_KEY, *HUB_STATE)
     for broker in BROKERS:
         mesh.stop(broker)
-    pack_store(mesh, sample / "stopped.tar.gz")
+    mesh.pack_store(HUB, sample / "stopped.tar.gz")
 
 
 def save_envelope(mesh, binary, sample):
@@ -210,8 +199,8 @@ def save_home_and_site(mesh, binary, sample):
     wait_for("the site has stored the subjects of the home", lambda: "plans.>" in subjects.read_text())
     mesh.kill(HUB)
     mesh.stop(EAST)
-    pack_store(mesh, sample / "sites-home.tar.gz")
-    pack_store(mesh, sample / f"sites-{SITE}.tar.gz", EAST)
+    mesh.pack_store(HUB, sample / "sites-home.tar.gz")
+    mesh.pack_store(EAST, sample / f"sites-{SITE}.tar.gz")
 
 
 def lose_store(mesh, binary):
@@ -273,7 +262,7 @@ def save_devices(mesh, binary, sample):
     mesh.run(binary, "stream", "export", "acme", sample / "devices-home.streams", *EXPORT_KEY, *at_home)
     mesh.run(binary, "backup", sample / "devices-home.backups", *EXPORT_KEY, *at_home)
     mesh.kill(HUB)
-    pack_store(mesh, sample / "devices-home.tar.gz")
+    mesh.pack_store(HUB, sample / "devices-home.tar.gz")
 
     mesh.start(binary, EAST)
     publish_in_cut(site, home)
@@ -281,7 +270,7 @@ def save_devices(mesh, binary, sample):
     mesh.run(binary, "stream", "export", "acme", sample / f"devices-{SITE}.streams", *EXPORT_KEY, *at_site)
     mesh.save_output(binary, "backup", "-", *EXPORT_KEY, *at_site, file=sample / f"devices-{SITE}.backup")
     mesh.stop(EAST)
-    pack_store(mesh, sample / f"devices-{SITE}.tar.gz", EAST)
+    mesh.pack_store(EAST, sample / f"devices-{SITE}.tar.gz")
     (sample / "devices.json").write_text(json.dumps(open_ids, indent=1) + "\n")
 
 
@@ -358,7 +347,7 @@ def main(commit, binary):
         make_cell_sample(binary, sample, readings)
     make_sites_sample(binary, sample)
     make_devices_sample(binary, sample)
-    for make in [make_joined_sample, make_rekey_sample, make_factory_samples]:
+    for make in [make_joined_sample, make_rekey_sample, make_relay_sample, make_dev_sample, make_factory_samples]:
         with empty_directory():
             make(binary, DIRECTORY, sample)
     save_frames(commit, sample)

@@ -86,6 +86,15 @@ class Mesh:
             raise AssertionError(f"{done.args} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
         return done
 
+    def succeeds(self, binary, *arguments):
+        """Repeats a command until it succeeds, and returns its output."""
+
+        def attempt():
+            done = self.run(binary, *arguments, check=False)
+            return done if done.returncode == 0 else None
+
+        return wait_for(f"{arguments} succeeds", attempt).stdout
+
     def save_output(self, binary, *arguments, file, stdin=b""):
         """Runs a command whose output is not text, and writes that output to a file."""
         with open(file, "wb") as output:
@@ -159,6 +168,12 @@ class Mesh:
         child.kill()
         child.wait()
 
+    def pack_store(self, broker, archive):
+        """Packs the files of a store, because most of its log is zeros."""
+        state = self.directory / self.state_dir(broker)
+        files = sorted(file.name for file in state.glob("streams.*") if file.suffix != ".reserve")
+        self.run("tar", "-czf", archive, "--owner=0", "--group=0", "--numeric-owner", "-C", state, *files)
+
     def status(self, binary, broker):
         return json.loads(self.run(binary, "status", "--state-dir", self.state_dir(broker), "--json").stdout)
 
@@ -177,19 +192,6 @@ class Mesh:
         address = self.configuration(broker)["ops_listen"]
         with without_proxy.open(f"http://{address}{route}", timeout=DEADLINE_S) as answer:
             return answer.read().decode()
-
-    def has_command(self, binary, command):
-        return self.run(binary, command, "--help", check=False).returncode == 0
-
-    def has_streams(self, binary):
-        return self.has_command(binary, "stream")
-
-    def has_sites(self, binary):
-        return "--site" in self.run(binary, "stream", "list", "--help", check=False).stdout
-
-    def has_quarantines(self, binary):
-        """Returns true from release 0.10.0 on."""
-        return "--quarantine" in self.run(binary, "stream", "create", "--help", check=False).stdout
 
     def jetstream(self, binary, request, body="", agent="alice", site=None):
         """Sends a request of the JetStream API, and returns its answer."""

@@ -1,9 +1,10 @@
 """Names that programs rely on: commands, flags, keys, `--json` fields, metrics and routes.
 
 usage: names.py list BINARY SOURCE RELEASE [--all]    prints the names of a binary, whose documents are in SOURCE
-       names.py check BINARY [--all]                  fails if a name of a release is missing from today's binary
+       names.py check BINARY [--all]                  fails if today's binary lacks a name of the last release
 
 Fields and metrics come from a running fabric with the sample plan of RELEASE. `--all` adds those of `bench` and `demo`.
+A name may only be missing if removed.txt lists it, and the upgrade steps mention it.
 """
 
 import json
@@ -11,7 +12,6 @@ import re
 import subprocess
 import sys
 import tempfile
-import tomllib
 from pathlib import Path
 
 from documents import fields_of_output, metrics
@@ -63,7 +63,7 @@ SLOW_COMMANDS = [
     "demo",
 ]
 
-COMMANDS_SINCE_STREAMS = [
+COMMANDS_OF_STREAMS = [
     f"stream create jobs --queue {ALICE}",
     f"stream put jobs.new one --id 1 {ALICE}",
     f"stream put jobs.new two {ALICE}",
@@ -88,7 +88,7 @@ COMMANDS_SINCE_STREAMS = [
     "tenant show --context lena",
 ]
 
-COMMANDS_SINCE_BUCKETS = [
+COMMANDS_OF_BUCKETS = [
     f"kv create config --history 5 --ttl 1h --marker-ttl 1h --max-bytes 1MiB {ALICE}",
     f"kv put config level info {ALICE}",
     f"kv get config level {ALICE}",
@@ -118,7 +118,7 @@ COMMANDS_THAT_MAKE_COPIES = [
     f"stream create mirrored --site plant --mirror collected@home=meters.> {ALICE}",
 ]
 
-COMMANDS_SINCE_SITES = [
+COMMANDS_OF_SITES = [
     f"stream info collected {ALICE}",
     f"stream info mirrored --site plant {ALICE}",
     f"stream list --site plant {ALICE}",
@@ -130,7 +130,7 @@ COMMANDS_SINCE_SITES = [
     f"status --state-dir nodes/{WEST}/state",
 ]
 
-COMMANDS_SINCE_BACKUPS = [
+COMMANDS_OF_BACKUPS = [
     "forward --from alice --to anna --stream outgoing --prefix outgoing=incoming --until-empty",
     f"sessions {HUB_STATE}",
     f"backup backups --key-file backup.key {HUB_STATE}",
@@ -139,12 +139,12 @@ COMMANDS_SINCE_BACKUPS = [
     f"status {HUB_STATE}",
 ]
 
-COMMANDS_SINCE_LOGINS = [
+COMMANDS_OF_LOGINS = [
     "proxy add-login press-7 --logins logins",
     "proxy remove-login press-7 --logins logins",
 ]
 
-COMMANDS_SINCE_QUARANTINES = [
+COMMANDS_OF_QUARANTINES = [
     f"stream dead tiny --quarantine {ALICE}",
     f"stream redrive tiny --quarantine {ALICE}",
     f"stream purge tiny --quarantine --yes {ALICE}",
@@ -178,33 +178,17 @@ def commands_and_flags(mesh, binary, command=()):
             yield from (f"flag {title} {flag}" for flag in found.groups() if flag)
 
 
-def reference_page(source, name, former_name):
-    """Returns the path of a reference page. Up to 0.9.0, all pages were in one folder."""
-    page = source / f"docs/reference/{name}.md"
-    return page if page.exists() else source / f"docs/{former_name}.md"
-
-
 def documented_keys(source):
     """Yields the keys of the reference pages, which the tests of each release compare with its parsers."""
-    configuration = reference_page(source, "configuration", "CONFIG").read_text()
+    configuration = (source / "docs/reference/configuration.md").read_text()
     yield from (f"key configuration {key}" for key in re.findall(r"^#{3,4} ([a-z_.]+)$", configuration, re.MULTILINE))
     yield from (f"variable {name}" for name in re.findall(r"^- `(GLOCAL_\w+)`", configuration, re.MULTILINE))
-    plan = reference_page(source, "plan", "PLAN")
     table = ""
-    for line in plan.read_text().splitlines() if plan.exists() else []:
+    for line in (source / "docs/reference/plan.md").read_text().splitlines():
         if found := re.match(r"## `\[\[([\w.]+)\]\]`", line):
             table = f"{found[1]}."
         elif found := re.match(r"\| `([a-z_]+)` \|", line):
             yield f"key plan {table}{found[1]}"
-
-
-def keys_of_plan(plan):
-    """Yields the keys of a plan. The first release has no reference page for them."""
-    for key, value in tomllib.loads(plan).items():
-        if isinstance(value, list) and isinstance(value[0], dict):
-            yield from (f"key plan {key}.{inner}" for table in value for inner in table)
-        else:
-            yield f"key plan {key}"
 
 
 def fields_of_command(mesh, binary, command):
@@ -236,23 +220,17 @@ def names_of_fabric(mesh, binary):
     mesh.run(binary, "pub", "T.beta.ctrl.denied", "x", "--ack", "--context", "alice", check=False)
     for command in COMMANDS:
         yield from fields_of_command(mesh, binary, command)
-    if mesh.has_streams(binary):
-        wait_for("the re-signer answers", lambda: re_signer_answers(mesh, binary))
-        for command in COMMANDS_SINCE_STREAMS:
-            yield from fields_of_command(mesh, binary, command)
-    if mesh.has_command(binary, "kv"):
-        for command in COMMANDS_SINCE_BUCKETS:
-            yield from fields_of_command(mesh, binary, command)
-        yield from names_of_http(mesh)
-    if mesh.has_sites(binary):
-        yield from names_of_site(mesh, binary)
-    if mesh.has_command(binary, "backup"):
-        yield from names_since_backups(mesh, binary)
-    if mesh.has_command(binary, "usage"):
-        for command in COMMANDS_SINCE_LOGINS:
-            yield from fields_of_command(mesh, binary, command)
-    if mesh.has_quarantines(binary):
-        yield from names_of_quarantine(mesh, binary)
+    wait_for("the re-signer answers", lambda: re_signer_answers(mesh, binary))
+    for command in COMMANDS_OF_STREAMS:
+        yield from fields_of_command(mesh, binary, command)
+    for command in COMMANDS_OF_BUCKETS:
+        yield from fields_of_command(mesh, binary, command)
+    yield from names_of_http(mesh)
+    yield from names_of_site(mesh, binary)
+    yield from names_of_backups(mesh, binary)
+    for command in COMMANDS_OF_LOGINS:
+        yield from fields_of_command(mesh, binary, command)
+    yield from names_of_quarantine(mesh, binary)
     for broker in [HUB, EAST]:
         yield from metrics(mesh.http_get(broker, "/metrics"))
     for route in ["/metrics", "/healthz", "/readyz"]:
@@ -266,18 +244,18 @@ def names_of_site(mesh, binary):
         mesh.run(binary, *command.split())
     for site in ["home", "plant"]:
         mesh.await_copies(binary, site)
-    for command in COMMANDS_SINCE_SITES:
+    for command in COMMANDS_OF_SITES:
         yield from fields_of_command(mesh, binary, command)
     yield from metrics(mesh.http_get(WEST, "/metrics"))
 
 
-def names_since_backups(mesh, binary):
+def names_of_backups(mesh, binary):
     """Yields the fields of a forward, of a stored session with a queue, and of backups."""
     for command in ["stream create outgoing", "stream create incoming", "stream put outgoing.new one"]:
         mesh.run(binary, *command.split(), "--context", "alice")
     Device(mesh, HUB, "sleeper").subscribe("wake").leave()
     Device(mesh, HUB).publish("wake", "up")
-    for command in COMMANDS_SINCE_BACKUPS:
+    for command in COMMANDS_OF_BACKUPS:
         yield from fields_of_command(mesh, binary, command)
 
 
@@ -288,11 +266,19 @@ def names_of_quarantine(mesh, binary):
     config = {"name": "tiny", "max_msg_size": 1000, "sources": [source], "metadata": {"glocal.quarantine": "1000000"}}
     created = mesh.jetstream(binary, "STREAM.CREATE.tiny", json.dumps(config))
     assert "error" not in created, created
-    listing = COMMANDS_SINCE_QUARANTINES[0].split()
+    listing = COMMANDS_OF_QUARANTINES[0].split()
     wait_for("the message is quarantined", lambda: mesh.run(binary, *listing, "--json").stdout)
     yield from (name for name in fields_of_command(mesh, binary, f"stream info tiny {ALICE}") if "$.quarantine" in name)
-    for command in COMMANDS_SINCE_QUARANTINES:
+    for command in COMMANDS_OF_QUARANTINES:
         yield from fields_of_command(mesh, binary, command)
+
+
+def names_of_dev(mesh, binary):
+    printed = mesh.directory / "dev.log"
+    dev = mesh.spawn(binary, "dev", "--dir", "dev", "--port", 0, "--json", log=printed.name)
+    line = wait_for("dev is ready", lambda: re.search(r"^\{.*\}$", printed.read_text(), re.MULTILINE))
+    dev.terminate()
+    return fields_of_output("dev", line[0])
 
 
 def re_signer_answers(mesh, binary):
@@ -303,10 +289,9 @@ def collect(binary, source, release, with_slow):
     plan = plan_with_free_ports(release)
     with tempfile.TemporaryDirectory(prefix="glocal-names.") as directory, Mesh(directory) as mesh:
         (mesh.directory / "fabric.toml").write_text(plan)
-        names = {*commands_and_flags(mesh, binary), *documented_keys(source), *keys_of_plan(plan)}
+        names = {*commands_and_flags(mesh, binary), *documented_keys(source)}
         names.update(names_of_fabric(mesh, binary))
-        if mesh.has_command(binary, "join"):
-            names.update(names_of_joined(binary))
+        names.update(names_of_joined(binary), names_of_dev(mesh, binary))
         for command in SLOW_COMMANDS if with_slow else []:
             names.update(fields_of_command(mesh, binary, command))
         return names
@@ -329,19 +314,26 @@ def is_accepted(binary, name):
     return any(subprocess.run([binary, *one], capture_output=True, check=False).returncode == 0 for one in attempts)
 
 
+def removals():
+    """Returns the beginnings of the names that were removed on purpose."""
+    lines = Path(__file__).with_name("removed.txt").read_text().splitlines()
+    removed = [line for line in lines if not line.startswith("#")]
+    steps = (REPO / "docs/reference/upgrade-steps.md").read_text()
+    for name in removed:
+        assert re.findall(r"[\w-]+", name)[-1] in steps, f"'{name}' has no upgrade step"
+    return tuple(removed)
+
+
 def check(binary, with_slow):
-    today = collect(binary, REPO, releases()[-1], with_slow)
-    missing = []
-    for release in releases():
-        saved = (SAMPLES / release / "names.txt").read_text().splitlines()
-        expected = [name for name in saved if with_slow or not name.startswith(("json bench", "json demo"))]
-        # Only a demo that fails has this field, and the demo of this check must pass.
-        expected = [name for name in expected if name != "json demo $.failed[]: text"]
-        lost = [name for name in expected if not is_kept(name, today) and not is_accepted(binary, name)]
-        print(f"{release}: {len(expected) - len(lost)} of {len(expected)} names are kept")
-        missing += [f"missing from {release}: {name}" for name in lost]
-    if missing:
-        sys.exit("\n".join(missing))
+    release = releases()[-1]
+    today = collect(binary, REPO, release, with_slow)
+    skipped = removals() if with_slow else (*removals(), "json bench", "json demo")
+    saved = (SAMPLES / release / "names.txt").read_text().splitlines()
+    expected = [name for name in saved if not name.startswith(skipped)]
+    lost = [name for name in expected if not is_kept(name, today) and not is_accepted(binary, name)]
+    print(f"{release}: {len(expected) - len(lost)} of {len(expected)} names are kept")
+    if lost:
+        sys.exit("\n".join(f"missing: {name}" for name in lost))
 
 
 def main(arguments):

@@ -7,7 +7,7 @@ away in its grace period.
 import json
 from pathlib import Path
 
-from factory import BOSS, ENROL, EXPORT_KEY, UNSAVED, enrol_from_request, pack_store, start_with_sample_key
+from factory import BOSS, ENROL, EXPORT_KEY, UNSAVED, enrol_from_request, start_with_sample_key
 from joined import B1, HQ, WithSampleKeys, keys_of_controller
 from sample_keys import save, write_keys
 from support.polling import wait_for
@@ -113,5 +113,5 @@ def make_remote_sample(binary: str, directory: Path, sample: Path) -> None:
         fabric.run(binary, "stream", "export", "acme", sample / "remote-hq.streams", *EXPORT_KEY)
         for broker in [HQ, B1]:
             fabric.stop(broker)
-            pack_store(fabric, broker, sample / f"remote-{broker}.tar.gz")
+            fabric.pack_store(broker, sample / f"remote-{broker}.tar.gz")
         save(directory, fabric.kinds, sample / "remote", sample / "remote-keys.txt", UNSAVED)

@@ -1,6 +1,6 @@
-"""Upgrades a fabric of a released commit, one broker after the other, under traffic from old and new clients.
+"""Upgrades a fabric of the last release, one broker after the other, under traffic from old and new clients.
 
-usage: rolling.py RELEASE OLD_BINARY NEW_BINARY
+usage: rolling.py OLD_BINARY NEW_BINARY
 """
 
 import json
@@ -12,7 +12,7 @@ from pathlib import Path
 
 from contents import LARGE, QUESTIONS, QUESTIONS_OF_BUCKETS, fill_buckets, fill_streams
 from joined import B1, HQ
-from mesh import BROKERS, EAST, HUB, WEST, Mesh, plan_with_free_ports
+from mesh import BROKERS, EAST, HUB, WEST, Mesh, plan_with_free_ports, releases
 from rolling_cell import upgrade_cell
 from rolling_joined import upgrade_joined
 from support.polling import wait_for
@@ -20,8 +20,6 @@ from traffic import Copies, Jobs, Messages
 
 # The first step makes a new broker dial an old one, and the second step an old broker dial a new one.
 ORDER = [EAST, HUB, WEST]
-# Edge between a new and an old broker after each step, seen from the new one.
-MIXED_EDGE = {EAST: "hub-east", HUB: "hub-west"}
 # Fields of answers that depend on the time of the question.
 VOLATILE = {"ts", "pause_remaining"}
 # Long enough for the schedule to outlive the restart of the home, and short enough to wait for.
@@ -42,11 +40,9 @@ class Stored:
 
     def __init__(self, mesh, old):
         self.mesh = mesh
-        self.has_buckets = mesh.has_command(old, "kv")
-        if self.has_buckets:
-            fill_buckets(mesh, old)
+        fill_buckets(mesh, old)
         self.lease = fill_streams(mesh, old)
-        questions = QUESTIONS + QUESTIONS_OF_BUCKETS if self.has_buckets else QUESTIONS
+        questions = QUESTIONS + QUESTIONS_OF_BUCKETS
         self.answers = [(request, body, mesh.jetstream(old, request, body)) for request, body in questions]
         mesh.run(old, "stream", "create", "alarms", "--queue", "--context", "alice")
 
@@ -62,7 +58,7 @@ class Stored:
         assert run("object", "get", "files", "numbers", "--output", "-") == LARGE
 
     def verify(self, old, new):
-        for binary in [old, new] if self.has_buckets else []:
+        for binary in [old, new]:
             self.verify_buckets(binary)
         # The traffic adds streams to the list.
         for request, body, answer in [exchange for exchange in self.answers if exchange[0] != "STREAM.LIST"]:
@@ -73,16 +69,6 @@ class Stored:
         pulled = self.mesh.run(new, "stream", "pull", "alarms", "--wait", f"{SCHEDULE_S + 10}s", "--context", "anna")
         assert pulled.stdout.endswith("alarms.wake ring\n"), pulled.stdout
         return f"{len(self.answers) - 1} answers about stored streams are equal, the lease holds, the schedule fires"
-
-
-def await_state_version(mesh, new, broker):
-    """The edge to the first release shows `version`, and its bridge does not come and go."""
-    edge = MIXED_EDGE[broker]
-    wait_for(f"{edge} shows 'version'", lambda: mesh.edge_states(new, broker)[edge] == "version")
-    until = time.monotonic() + 5
-    while time.monotonic() < until:
-        (shown,) = [found for found in mesh.status(new, broker)["edges"] if found["name"] == edge]
-        assert shown["state"] == "version" and "upgrade" in shown["detail"], shown
 
 
 def revoke(mesh, new, agent):
@@ -110,17 +96,11 @@ def upgrade(mesh, old, new):
     mesh.apply(old)
     mesh.add_contexts(old)
     mesh.start_all(old)
-    # The first release has neither streams nor a bridge protocol in common with later ones.
-    is_first_release = not mesh.has_streams(old)
-    stored = None if is_first_release else Stored(mesh, old)
+    stored = Stored(mesh, old)
     binaries = {"old": old, "new": new}
-    messages = [Messages(mesh, binaries)]
-    # The tenant of these two is sealed, so each release opens the seals of the other.
-    if mesh.has_command(old, "seal"):
-        messages.append(Messages(mesh, binaries, "vera", "victor"))
-    traffic = messages if is_first_release else [*messages, Jobs(mesh, binaries)]
-    if mesh.has_sites(old):
-        traffic.append(Copies(mesh, binaries))
+    # The tenant of vera and victor is sealed, so each release opens the seals of the other.
+    messages = [Messages(mesh, binaries), Messages(mesh, binaries, "vera", "victor")]
+    traffic = [*messages, Jobs(mesh, binaries), Copies(mesh, binaries)]
     loops = [loop for kind in traffic for loop in kind.loops]
 
     def await_traffic():
@@ -130,17 +110,13 @@ def upgrade(mesh, old, new):
 
     await_traffic()
     for broker in ORDER:
-        if broker == HUB and stored:
+        if broker == HUB:
             stored.schedule(old)
         for kind in messages if broker == WEST else []:
             kind.before_restart_of_subscribers()
         began = time.monotonic()
         mesh.stop(broker)
         mesh.start(new, broker)
-        if is_first_release and broker != WEST:
-            await_state_version(mesh, new, broker)
-            print(f"{broker} is upgraded; its edge to the old release shows 'version'")
-            continue
         mesh.await_bridges(old)
         print(f"{broker} is upgraded; all bridges are up {time.monotonic() - began:.1f} s after its stop")
         for kind in messages if broker == WEST else []:
@@ -155,26 +131,25 @@ def upgrade(mesh, old, new):
         loop.stop()
     for kind in traffic:
         print(kind.verify())
-    if stored:
-        print(stored.verify(old, new))
+    print(stored.verify(old, new))
     for broker in BROKERS:
         log = (mesh.directory / f"{broker}.log").read_text()
         faults = [line for line in log.splitlines() if "bridge down" in line and "fault" in line]
         assert not faults, faults
 
 
-def main(release, old, new):
+def main(old, new):
+    release = releases()[-1]
     directory = tempfile.mkdtemp(prefix="glocal-upgrade.")
     print(f"upgrading from {release}; after a failure, the logs stay in {directory}")
     with Mesh(directory) as mesh:
         (mesh.directory / "fabric.toml").write_text(plan_with_free_ports(release))
         upgrade(mesh, old, new)
-    if mesh.has_command(old, "join"):
-        for order in [[HQ, B1], [B1, HQ]]:
-            upgrade_joined(Path(directory) / f"{order[0]}-first", old, new, order)
-        upgrade_cell(Path(directory) / "cell", old, new)
+    for order in [[HQ, B1], [B1, HQ]]:
+        upgrade_joined(Path(directory) / f"{order[0]}-first", old, new, order)
+    upgrade_cell(Path(directory) / "cell", old, new)
     shutil.rmtree(directory)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], *(str(Path(binary).resolve()) for binary in sys.argv[2:]))
+    main(*(str(Path(binary).resolve()) for binary in sys.argv[1:]))

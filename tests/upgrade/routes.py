@@ -71,11 +71,6 @@ def names_of_http(mesh):
         yield from fields(ask(method, path, body), f"json http {request} $")
 
 
-def has_confined_sites(joined: Joined, binary: str) -> bool:
-    """Returns true from release 0.9.0 on."""
-    return "confine_sites" in joined.run(binary, "tenant", "example", check=False).stdout
-
-
 def routes_of_controller(joined, binary):
     """Yields each route that answers, with the fields of its answer."""
     keys = joined.directory / "contexts" / "keys"
@@ -113,21 +108,17 @@ def routes_of_controller(joined, binary):
     yield from names(f"GET {tokens}", boss, "GET", tokens)
     made = next(found for found in json.loads(ask(boss, "GET", tokens)[1]) if found["by"])
     yield from names(f"DELETE {tokens}/ID", boss, "DELETE", f"{tokens}/{made['id']}")
-    if joined.has_command(binary, "clients"):
-        for path, query in [("/glocal/v1/clients", ""), ("/glocal/v1/reach", "?version=1")]:
-            yield from names(f"GET {path}", boss, "GET", path + query)
-        # A refusal of the empty report shows that the route exists.
-        if ask(broker, "POST", "/glocal/v1/health", "{}")[0] not in (404, 405):
-            yield "route controller POST /glocal/v1/health"
-    if joined.has_command(binary, "usage"):
-        # A refusal of these bare requests shows that the routes exist.
-        for agent, method, path in [(boss, "GET", "usage"), (broker, "GET", "node/usage"), (broker, "POST", "returns")]:
-            if ask(agent, method, f"/glocal/v1/{path}")[0] not in (404, 405):
-                yield f"route controller {method} /glocal/v1/{path}"
-    if has_confined_sites(joined, binary):
-        yield from names("GET /glocal/v1/enrolled", boss, "GET", "/glocal/v1/enrolled?region=hq&name=boss")
-    if joined.has_quarantines(binary):
-        yield from names("GET /glocal/v1/confinement", boss, "GET", "/glocal/v1/confinement")
+    for path, query in [("/glocal/v1/clients", ""), ("/glocal/v1/reach", "?version=1")]:
+        yield from names(f"GET {path}", boss, "GET", path + query)
+    # A refusal of the empty report shows that the route exists.
+    if ask(broker, "POST", "/glocal/v1/health", "{}")[0] not in (404, 405):
+        yield "route controller POST /glocal/v1/health"
+    # A refusal of these bare requests shows that the routes exist.
+    for agent, method, path in [(boss, "GET", "usage"), (broker, "GET", "node/usage"), (broker, "POST", "returns")]:
+        if ask(agent, method, f"/glocal/v1/{path}")[0] not in (404, 405):
+            yield f"route controller {method} /glocal/v1/{path}"
+    yield from names("GET /glocal/v1/enrolled", boss, "GET", "/glocal/v1/enrolled?region=hq&name=boss")
+    yield from names("GET /glocal/v1/confinement", boss, "GET", "/glocal/v1/confinement")
     # Its body must be signed, so the refusal shows that the route exists.
     if ask(boss, "POST", "/glocal/v1/tenant", "unsigned")[0] not in (404, 405):
         yield "route controller POST /glocal/v1/tenant"
@@ -182,28 +173,23 @@ def names_of_joined(binary):
         yield from shown("fabric tenants")
         yield from shown("fabric seal", "gamma", "--at", "hq/broker,plant/b1")
         yield from shown("fabric remove tenant", "gamma", "--yes")
-        if joined.has_sites(binary):
-            yield from shown("fabric add site", "acme", "plant/b1", "--upgraded")
-            joined.succeeds(binary, "kv", "create", "config", "--context", "press")
-            joined.succeeds(binary, "kv", "create", "config", "--site", "plant", "--mirror", "config@home", "--context", "press")
-            joined.await_copies(binary, "plant", "press")
-            yield from shown("kv info", "config", "--site", "plant", "--context", "press")
-            if joined.has_command(binary, "usage"):
-                joined.run(binary, "stream", "create", "everywhere", "--at-sites", "--wait", "--context", "press")
-                info = shown("stream info", "everywhere", "--context", "press")
-                yield from (name for name in info if "$.sites" in name)
-            yield from shown("fabric away", "20")
-            yield from shown("fabric remove site", "acme", "plant", "--yes")
+        yield from shown("fabric add site", "acme", "plant/b1")
+        joined.succeeds(binary, "kv", "create", "config", "--context", "press")
+        joined.succeeds(binary, "kv", "create", "config", "--site", "plant", "--mirror", "config@home", "--context", "press")
+        joined.await_copies(binary, "plant", "press")
+        yield from shown("kv info", "config", "--site", "plant", "--context", "press")
+        joined.run(binary, "stream", "create", "everywhere", "--at-sites", "--wait", "--context", "press")
+        info = shown("stream info", "everywhere", "--context", "press")
+        yield from (name for name in info if "$.sites" in name)
+        yield from shown("fabric away", "20")
+        yield from shown("fabric remove site", "acme", "plant", "--yes")
         for broker in [HQ, B1]:
             yield from fields(joined.status(binary, broker), "json status $")
         yield from (name for name in metrics(joined.http_get(HQ, "/metrics")) if "enrolment" in name)
-        if joined.has_command(binary, "usage"):
-            yield from names_of_files_and_usage(joined, binary)
-        if joined.has_quarantines(binary):
-            yield from names_of_remote_site(joined, binary)
-        if joined.has_command(binary, "enrol"):
-            (joined.directory / "meters.csv").write_text("meter-1\n")
-            yield from shown("enrol", "acme/plant", "meters.csv", "--out", "meters")
-            yield from shown("clients")
-            for step in [["--root"], ["--status"], ["--finish", "--force"]]:
-                yield from shown("fabric rekey", *step)
+        yield from names_of_files_and_usage(joined, binary)
+        yield from names_of_remote_site(joined, binary)
+        (joined.directory / "meters.csv").write_text("meter-1\n")
+        yield from shown("enrol", "acme/plant", "meters.csv", "--out", "meters")
+        yield from shown("clients")
+        for step in [["--root"], ["--status"], ["--finish", "--force"]]:
+            yield from shown("fabric rekey", *step)

@@ -3,6 +3,8 @@
 import base64
 import hashlib
 import shutil
+import tempfile
+from pathlib import Path
 
 # PKCS #8 up to the 32 secret bytes.
 KEY_PREFIXES = {
@@ -40,6 +42,13 @@ def kinds_of_keys(directory):
         der = base64.b64decode("".join(file.read_text().splitlines()[1:-1]))
         kinds[str(file.relative_to(directory))] = "ed25519" if ED25519_OID in der[:16] else "p256"
     return kinds
+
+
+def keys_of_plan(mesh, binary):
+    """Returns the kind of each key that the plan needs, by its path."""
+    with tempfile.TemporaryDirectory() as trial:
+        mesh.run(binary, "fabric", "apply", "fabric.toml", "--out", trial)
+        return kinds_of_keys(Path(trial))
 
 
 def save(directory, kinds, target, list_of_keys, unsaved=()):

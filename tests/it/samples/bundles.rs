@@ -1,8 +1,8 @@
 //! Bundles of both layouts have the contents of their plans.
 
 use glocal_core::access::bundle::{
-    AgentRule, EdgeEntry, EdgeTerms, EdgeTraffic, GracePeriods, Grant, HeldBundle, Home, IssuerEntry, MqttTerms,
-    Revocation, Section, Site, StreamTerms, TrafficByEnd,
+    AgentRule, EdgeEntry, EdgeTerms, EdgeTraffic, GracePeriods, Grant, HeldBundle, Home, IssuerEntry, LineRate,
+    MqttTerms, Revocation, Section, Site, StatedLines, StreamTerms, TrafficByEnd,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::SiteName;
@@ -12,7 +12,7 @@ use glocal_fabric::pki;
 use glocal_node::trust::{BundleFile, load_roots, read_bundle_file};
 use glocal_wire::bundle::encode_head;
 
-use super::{Sample, V0_1, V0_1_EARLY, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, saved, since};
+use super::{Sample, V0_1, V0_1_EARLY, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, saved, since};
 use crate::fixtures::{filter, grant, label, node, tenant};
 
 const MIB: u64 = 1024 * 1024;
@@ -184,6 +184,9 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
         acme.set_edge_traffic(&planned_traffic());
         acme.set_grace_periods(&planned_grace_periods());
     }
+    if sample.is_since(V0_11) {
+        acme.set_lines(&planned_lines());
+    }
     assert_eq!(sample.section("acme"), acme);
     assert_eq!(sample.section("local").administrators.agents, [node("east/lena")]);
 }
@@ -205,6 +208,21 @@ fn planned_traffic() -> TrafficByEnd {
 
 fn planned_grace_periods() -> GracePeriods {
     GracePeriods { fabric_s: 60, brokers_s: [("west/broker".to_owned(), 2 * 86_400)].into() }
+}
+
+fn planned_lines() -> StatedLines {
+    let hub = LineRate { uplink_bits_per_s: Some(950 * MBIT), downlink_bits_per_s: Some(850 * MBIT) };
+    StatedLines { rates: [(node("global/hub"), hub)].into(), own_edges: [label("hub-west")].into() }
+}
+
+#[test]
+fn lines_and_drains_have_the_contents_of_the_plan() {
+    for release in since(V0_11) {
+        assert_eq!(Sample::of(release).section("acme").lines(), planned_lines());
+        let traffic = Sample::further(release, "relay").section("acme").edge_traffic();
+        let drained: Vec<_> = traffic.into_iter().filter(|(_, end)| end.is_drained).map(|(end, _)| end).collect();
+        assert_eq!(drained, ["hub-east", "hub-west"].map(|edge| (label(edge), node("global/hub"))));
+    }
 }
 
 #[test]

@@ -7,7 +7,9 @@ use serde_json::Value;
 use super::database::Database;
 use super::device::Port;
 use super::running::Running;
-use super::{Sample, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, assert_keeps, features, large_value, saved_json, sessions};
+use super::{
+    Sample, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, assert_keeps, features, large_value, saved_json, sessions,
+};
 
 const TURN_PORT: u16 = 31459;
 const DATABASE_PORT: u16 = 31456;
@@ -21,7 +23,9 @@ fn request(cell: &Running, subject: &str, body: &str) -> String {
 #[test]
 fn on_postgres_a_dump_has_its_contents_and_continues_at_the_time_of_the_sample() {
     needs!("faketime", "openssl", "postgres");
-    for (release, schema) in [(V0_5, "1"), (V0_6, "2"), (V0_7, "3"), (V0_8, "3"), (V0_9, "3"), (V0_10, "3")] {
+    for (release, schema) in
+        [(V0_5, "1"), (V0_6, "2"), (V0_7, "3"), (V0_8, "3"), (V0_9, "3"), (V0_10, "3"), (V0_11, "3")]
+    {
         let mut cell = Running::new(Sample::further(release, "cell"), TURN_PORT);
         let database = Database::restore(&cell, "cell.sql.gz", DATABASE_PORT);
         let store = format!("stream_store={}", database.url);

@@ -20,7 +20,9 @@ use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
 use serde_json::Value;
 
-use super::{Sample, V0_1, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, assert_keeps, large_value, saved, saved_json, since};
+use super::{
+    Sample, V0_1, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, assert_keeps, large_value, saved, saved_json, since,
+};
 use crate::fixtures::tenant;
 
 const TENANT: TenantKey = TenantKey(0);
@@ -277,7 +279,7 @@ async fn replays_both_generations(release: &str) {
 
 #[tokio::test]
 async fn exports_of_the_versions_2_and_4_have_their_contents_and_continue() {
-    for (release, version) in [(V0_5, 2), (V0_6, 2), (V0_7, 4), (V0_8, 4), (V0_9, 4), (V0_10, 4)] {
+    for (release, version) in [(V0_5, 2), (V0_6, 2), (V0_7, 4), (V0_8, 4), (V0_9, 4), (V0_10, 4), (V0_11, 4)] {
         let start = format!("glocal-streams-{version}");
         assert!(std::fs::read(saved(release, "acme.streams")).unwrap().starts_with(start.as_bytes()));
         has_the_recorded_contents_and_continues(Site::imported(release).await).await;

@@ -1,16 +1,16 @@
-//! A program for the `glocal-client` of commit b3699769. It must compile, unchanged, with every later version.
+//! A program that follows the manual of the last release. It may change only together with an upgrade step.
 //!
-//! It uses the parts of the API that the program of 5abe148 lacks. It needs the crates `glocal-client`, `serde_json` and `tokio`,
-//! and an agent with streams.
+//! It needs the crates `glocal-client`, `serde_json` and `tokio`, and a client with streams.
 
 use std::collections::BTreeMap;
 use std::io::{Write, stdout};
 use std::time::Duration;
 
 use glocal_client::{
-    Agent, BucketConfig, BucketError, BucketInfo, BucketKind, Change, Client, Condition, ConnectOptions, Download,
-    Entry, Event, KeyValue, Names, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, OpenError, Opened, PemSource,
-    Publish, Recipient, SealError, Sealed, Sealer, StoredMessage, Streams, Upload, Watch, WatchFrom, Watched,
+    Agent, BucketConfig, BucketError, BucketInfo, BucketKind, Change, Class, Client, Condition, ConnectOptions,
+    Download, Entry, Event, Headers, KeyValue, Names, ObjectInfo, ObjectLink, ObjectMeta, ObjectStore, OpenError,
+    Opened, PemSource, Publish, PublishError, Published, Recipient, SealError, Sealed, Sealer, StoredMessage, Streams,
+    Upload, Watch, WatchFrom, Watched,
 };
 use serde_json::json;
 
@@ -19,6 +19,35 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const USAGE: &str = "usage: program SERVER ROOT CERTIFICATE KEY";
 const WAIT: Duration = Duration::from_secs(10);
 const HOUR: Duration = Duration::from_secs(3600);
+
+async fn publish_and_receive(client: &Client) -> Result<()> {
+    let mut news = client.subscribe("saved.news", None).await?;
+    client.publish("saved.news", "plain").await?;
+    let mut headers = Headers::new();
+    headers.add("Trace", "1")?;
+    let publish = Publish { headers, class: Some(Class::Ctrl), ack: true, ..Publish::new("saved.news", "confirmed") };
+    if let Published::Acknowledged { targets } = client.publish_with(publish).await? {
+        writeln!(stdout(), "{targets} targets")?;
+    }
+    for _ in 0..2 {
+        let message = news.next().await.ok_or("a message is missing")?;
+        writeln!(stdout(), "{} {:?} {:?}", message.subject(), message.sender(), message.headers().value("Trace"))?;
+    }
+    Ok(news.drain().await?)
+}
+
+async fn request_and_reply(client: &Client) -> Result<()> {
+    let mut requests = client.subscribe("saved.echo", Some("servers")).await?;
+    let server = tokio::spawn(async move {
+        while let Some(request) = requests.next().await {
+            request.respond(request.payload().to_vec()).await?;
+        }
+        Ok::<_, PublishError>(())
+    });
+    stdout().write_all(client.request("saved.echo", "one", WAIT).await?.payload())?;
+    server.abort();
+    Ok(())
+}
 
 fn bucket_text(error: &BucketError) -> String {
     match error {
@@ -163,6 +192,10 @@ async fn main() -> Result<()> {
 
     let client = Client::connect(options).await?;
     let mut events = client.events();
+    let session = client.whoami();
+    writeln!(stdout(), "{} {} {}", session.address, session.tenant, session.node)?;
+    publish_and_receive(&client).await?;
+    request_and_reply(&client).await?;
     let streams = client.streams(WAIT);
     create_buckets(&streams).await?;
     use_keys(&streams.key_value("saved").await?).await?;
