@@ -62,11 +62,8 @@ pub(super) fn put_in_force(context: &Context, trust: Trust) {
     if new.len() == old.len() && new.iter().all(|certificate| old.contains(certificate)) {
         return;
     }
-    // Brokers of release 0.6.0 ignore a second certificate for a link key, and lose their routes for some seconds when
-    // the first one expires. A second certificate is therefore used only in a fabric that has had a rekey.
-    let peers_accept_second_certificate = trust.bundle().head().epoch > 1;
     let is_old_still_admitted = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
-    if peers_accept_second_certificate && is_old_still_admitted && certificate_rank(new) > certificate_rank(old) {
+    if is_old_still_admitted && certificate_rank(new) > certificate_rank(old) {
         context.bridges.later_incarnation.request_certification();
     } else {
         context.bridges.later_incarnation.request_replacement(context.shared.incarnation());

@@ -69,9 +69,9 @@ async fn a_renewed_certificate_takes_the_old_ones_place_without_a_restart() {
 
     // The broker detects the new files without a request.
     let new = renewed(&fabric, 3_600);
+    let (incarnation, ups) = (a.0.context().shared.incarnation(), a.edge(EDGE_A).ups.value());
     new.install(&fabric, REGION_A);
-    let first = a.0.context().shared.incarnation();
-    eventually("another incarnation", async || (a.0.context().shared.incarnation() > first).then_some(())).await;
+    eventually("a new bridge", async || (a.edge(EDGE_A).ups.value() > ups).then_some(())).await;
     assert_eq!(presented(&fabric, &a).await, [(); 3].map(|()| new.chain[0].clone()));
     let until = a.metric("glocal_certificate_expires_seconds", &[]).await;
     assert!(until > u64::try_from(expires.0).unwrap() + 3_000, "{until}");
@@ -92,6 +92,7 @@ async fn a_renewed_certificate_takes_the_old_ones_place_without_a_restart() {
     alice.publish("own", "still here").await.unwrap();
     assert_eq!(payload(&mut own).await, "still here");
     assert_eq!((alice.statistics().reconnects, andy.statistics().reconnects), (0, 0), "no session has noticed");
+    assert_eq!(a.0.context().shared.incarnation(), incarnation, "the broker keeps its link key");
     assert_eq!(a.metric("glocal_lives_exceeded_total", &[]).await, 0, "nobody knew of a later one");
     assert_eq!(global.metric("glocal_duplicate_nodes_total", &[]).await, 0);
 }
@@ -145,8 +146,8 @@ async fn a_broker_with_an_expired_certificate_is_not_ready_and_says_why() {
     eventually("readiness", async || (readiness().0 == 200).then_some(())).await;
 }
 
-/// A renewal ends all bridges, and waits for one edge after the other. A peer that reconnects meanwhile must not hold
-/// up the other edges.
+/// A certificate that starts before its predecessor needs a new incarnation. That ends all bridges, and waits for one
+/// edge after the other. A peer that reconnects meanwhile must not hold up the other edges.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewal_at_a_relay_completes_although_one_peer_reconnects_early() {
     let fabric = Fabric::new();
