@@ -21,7 +21,6 @@ mod path;
 mod race;
 mod reader;
 pub mod runtime;
-mod version;
 mod writer;
 
 use std::net::SocketAddr;
@@ -38,16 +37,13 @@ use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
 use glocal_os::handoff::Handoff;
-use glocal_wire::control::{
-    BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_LINES, FEATURE_METERED, FEATURE_WAKE,
-    FEATURE_WIDE_STREAMS, Ready,
-};
+use glocal_wire::control::{BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_METERED, Ready};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::allowed::exchange_allowed;
 use self::carrier::Carrier;
-use self::control_stream::ControlStream;
+use self::control_stream::{ControlStream, LAST_FRAME_TIMEOUT};
 use self::conversation::Conversation;
 use self::dedicated::TenantConnections;
 use self::ended::{Ended, close, closed, refined};
@@ -119,17 +115,11 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
 
 /// Runs the bridge of a known edge, unless another bridge keeps the edge. This broker's hello carried
 /// `own_incarnation`, or a newer one.
-async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: Hellos, own_incarnation: u64) -> Ended {
+async fn hold_edge(context: &Context, candidate: &Candidate, introduction: Hellos, own_incarnation: u64) -> Ended {
     let Some(status) = context.edges.get(introduction.edge) else {
         return Ended::new(Failure::Handshake, "no such edge");
     };
     let status = &status;
-    let incarnation = introduction.peer.incarnation;
-    // The peer is known to be too old. Its bridge would flap until an upgrade gives it a new incarnation.
-    if *status.outdated_peer.lock() == Some(incarnation) {
-        introduction.control.writer.send_last(&version::notice().into()).await;
-        return version::outdated_peer();
-    }
     let (cancel, number) = match take_edge(context, status, candidate, &introduction) {
         Ok(taken) => taken,
         Err(ended) => return ended,
@@ -149,9 +139,6 @@ async fn hold_edge(context: &Context, candidate: &Candidate, mut introduction: H
         Some(_turn) => Box::pin(serve_bridge(context, status, candidate, introduction, cancel)).await,
         None => replaced(),
     };
-    if ended.failure == Failure::Version {
-        *status.outdated_peer.lock() = Some(incarnation);
-    }
     // A newer bridge may hold the edge by now, and must keep it.
     status.holder.lock().take_if(|holder| holder.number == number);
     ended
@@ -168,7 +155,7 @@ struct Hellos {
     peer: BridgeHello,
     /// True if both ends have agreed that each tenant has a connection of its own.
     is_dedicated: bool,
-    /// Pace that the dialler has requested, or `Pace::Fast` if the accepting broker does not support it.
+    /// Pace that the dialler has requested.
     pace: Pace,
 }
 
@@ -184,9 +171,13 @@ async fn exchange_hello(
     let (mut control, edge, peer) = if let Some(Dialled { edge, number, requested_timers }) = candidate.dialled {
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
         let mut control = ControlStream::open(connection).await?;
-        control.writer.send(&with_features(hello(shared, link.edge(), number), requested_timers.pace).into()).await?;
+        control.writer.send(&with_pace(hello(shared, link.edge(), number), requested_timers.pace).into()).await?;
         let peer = control.hello().await?;
-        if check_hello(shared, &peer, peer_node)? != edge {
+        let checked = check_hello(shared, &peer, peer_node);
+        if let Err(error @ HandshakeError::TooOld(_)) = &checked {
+            refuse_old_accepter(connection, &control, error).await;
+        }
+        if checked? != edge {
             return Err(HandshakeError::Edge.into());
         }
         (control, edge, peer)
@@ -202,20 +193,30 @@ async fn exchange_hello(
             }
         };
         let link = shared.link(edge).ok_or(HandshakeError::Edge)?;
-        let own = with_features(hello(shared, link.edge(), peer.dial), pace_of(&peer));
+        let own = with_pace(hello(shared, link.edge(), peer.dial), pace_of(&peer));
         control.writer.send(&own.into()).await?;
         (control, edge, peer)
     };
     control.hello_done();
     let is_dedicated = peer.features & FEATURE_DEDICATED != 0;
-    let is_agreed = candidate.dialled.is_none_or(|dialled| dialled.requested_timers.pace == pace_of(&peer));
-    let pace = if is_agreed { pace_of(&peer) } else { Pace::Fast };
+    let pace = candidate.dialled.map_or(pace_of(&peer), |dialled| dialled.requested_timers.pace);
     Ok(Hellos { edge, control, peer, is_dedicated, pace })
 }
 
-/// Adds the features that the node implements to a hello, which has only those of the engine.
-const fn with_features(mut hello: BridgeHello, pace: Pace) -> BridgeHello {
-    hello.features |= FEATURE_WAKE | FEATURE_WIDE_STREAMS;
+/// Tells the accepting broker that its release is too old.
+///
+/// The code is not `version`. After that code, the old broker would regard this one as outdated, and tell its operator
+/// to upgrade the wrong broker.
+async fn refuse_old_accepter(connection: &quinn::Connection, control: &ControlStream, error: &HandshakeError) {
+    let body = BridgeError { code: "too-old".to_owned(), text: error.to_string() };
+    if control.writer.send(&body.into()).await.is_ok() {
+        // The peer writes its allowed set before it reads. If this end closed first, the peer would log only that.
+        let _ = tokio::time::timeout(LAST_FRAME_TIMEOUT, connection.closed()).await;
+    }
+}
+
+/// Adds the bit of a pace to a hello.
+const fn with_pace(mut hello: BridgeHello, pace: Pace) -> BridgeHello {
     hello.features |= match pace {
         Pace::Fast => 0,
         Pace::Calm => FEATURE_CALM,
@@ -295,12 +296,6 @@ async fn serve_bridge(
         return Ended::new(Failure::Handshake, "no such edge");
     };
     link.edge().set_pace(introduction.pace);
-    link.inbox().with(|lanes| lanes.set_peer_supports_credit(introduction.peer.features & FEATURE_LINES != 0));
-    if introduction.pace != Pace::Metered
-        && candidate.dialled.is_some_and(|dialled| dialled.requested_timers.pace == Pace::Metered)
-    {
-        tracing::warn!(edge = %link.edge().name(), "the edge is not metered, because its peer has an earlier release");
-    }
     let exchanged = exchange_allowed(context, &link, &candidate.connection, &mut introduction.control);
     let exchanged = tokio::select! {
         biased;
@@ -327,8 +322,7 @@ async fn serve_bridge(
     let ended = match introduction.control.writer.send(&Ready { tenants: lists }.into()).await {
         Ok(()) => {
             report_up(context, status, &link, candidate, allowed);
-            let agreed =
-                Agreed { control: introduction.control, allowance, tenants, features: introduction.peer.features };
+            let agreed = Agreed { control: introduction.control, allowance, tenants };
             carry(context, status, &link, candidate, agreed, cancel).await
         }
         Err(ended) => {
@@ -396,8 +390,6 @@ struct Agreed {
     allowance: Allowance,
     /// `Some` on a dedicated edge.
     tenants: Option<TenantConnections>,
-    /// Features in the peer's hello.
-    features: u64,
 }
 
 /// Carries traffic until something ends the bridge. Then ends its streams and the tenants' connections.
@@ -409,7 +401,7 @@ async fn carry(
     agreed: Agreed,
     cancel: CancellationToken,
 ) -> Ended {
-    let Agreed { control, allowance, tenants, features } = agreed;
+    let Agreed { control, allowance, tenants } = agreed;
     let connection = &candidate.connection;
     let edge = Arc::clone(link.edge());
     // On a dedicated edge, the bridge itself carries no tenant.
@@ -419,11 +411,11 @@ async fn carry(
     let usage = if candidate.dialled.is_some() { Usage::Server } else { Usage::Client };
     let queues = tenants.as_ref().map(|tenants| Arc::clone(tenants.queues()));
     let asked = candidate.dialled.map(|dialled| dialled.requested_timers);
-    let mut follower = Follower::new(context, link, connection, allowance, tenants, asked, features);
+    let mut follower = Follower::new(context, link, connection, allowance, tenants, asked);
     let grace_ms = context.config().bridge_grace_ms;
-    let (path, to_answer) = Path::new(connection, features, link.edge().accepted().len(), grace_ms, link.edge().pace());
+    let (path, to_answer) = Path::new(connection, link.edge().accepted().len(), grace_ms, link.edge().pace());
     let path = Arc::new(path);
-    let lane_writer = LaneWriter::new(link.edge().pace(), features);
+    let lane_writer = LaneWriter::new(link.edge().pace());
     // On a dedicated edge, the frames go to the tenants' connections. Otherwise they go on this connection.
     let write = async {
         match &queues {
@@ -435,7 +427,7 @@ async fn carry(
             }
         }
     };
-    let conversation = Conversation { context, status, chain: &candidate.chain, usage, path: &path, features };
+    let conversation = Conversation { context, status, chain: &candidate.chain, usage, path: &path };
     let mut readers = JoinSet::new();
 
     let ended = tokio::select! {

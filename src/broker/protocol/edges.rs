@@ -48,7 +48,8 @@ pub struct Line {
     pub used_bits_per_s: Option<u64>,
     /// Names of the edges on the line, sorted.
     pub edges: Vec<String>,
-    /// Peers that send without grants, because their release is older than 0.11.0.
+    /// Always empty. The commands of release 0.11.0 cannot read a line without this field.
+    #[serde(default)]
     pub ignored_by: Vec<String>,
     /// Shares of the tenants, sorted by tenant. A line with many tenants omits the idle ones.
     pub shares: Vec<LineShare>,
@@ -110,7 +111,7 @@ pub struct Edge {
     pub connections: Vec<Connection>,
     /// Cost of the edge, as both ends have announced it; `null` if they have not.
     pub cost: Option<u32>,
-    /// Explanation of the cost, with the packet loss; absent before release 0.11.0.
+    /// Explanation of the cost, with the packet loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cost_parts: Option<CostParts>,
     /// Value that the plan or this side's configuration adds to the cost.

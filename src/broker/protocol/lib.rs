@@ -41,7 +41,7 @@ pub use self::request::parse_question;
 pub struct Refusal {
     /// Human-readable text.
     pub error: String,
-    /// Reason, if a command acts on it. Brokers before 0.6.0 send none.
+    /// Reason, if a command acts on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<RefusalCode>,
 }

@@ -4,10 +4,10 @@
 //! Its value is `<time in ns> <sequence> <stream>@<site> <subject>`. The first source that replicates a message builds
 //! the header from the fields of the batch, so the header does not cross the link from a site.
 //!
-//! **The header's position decides whether it is trusted.** Stores up to 0.8.0 keep this header in a client's publish.
-//! But they remove `Glocal-Path` there, and put their own headers in front. So only a line before `Glocal-Path` was
-//! written by a store. A dead letter has additional headers in front of that line. The line then describes the original
-//! message, and applies again after a redrive.
+//! **The header's position decides whether it is trusted.** An older stored message may have this header from its
+//! publisher. But stores have always removed a publisher's `Glocal-Path`, and put their own headers in front. So only a
+//! line before `Glocal-Path` was written by a store. A dead letter has additional headers in front of that line. The
+//! line then describes the original message, and applies again after a redrive.
 
 use std::fmt;
 

@@ -62,29 +62,17 @@ pub const PONG_SENDING: u64 = u64::MAX - 1;
 /// Bit of [`BridgeHello::features`]: on the sender's edge, each tenant has its own connection. Both sides must agree.
 pub const FEATURE_DEDICATED: u64 = 1;
 
-/// Bit of [`BridgeHello::features`]: the sender responds to probes in data streams.
-pub const FEATURE_PATH_PROBE: u64 = 2;
-
 /// Bit of [`BridgeHello::features`]: the dialler requests the timing of a metered edge, or the accepter agrees.
 pub const FEATURE_METERED: u64 = 4;
 
-/// Bit of [`BridgeHello::features`]: the sender reads [delta slices](crate::slice::DeltaWriter).
-pub const FEATURE_DELTAS: u64 = 8;
-/// Bit in [`BridgeHello::features`]: the sender reads [`LinkInventory`].
-pub const FEATURE_INVENTORY: u64 = 16;
-/// Bit in [`BridgeHello::features`]: the sender accepts a head or a section as a patch against its current version.
-pub const FEATURE_PATCHES: u64 = 32;
 /// Bit in [`BridgeHello::features`]: the dialler requests the timing of a calm edge, or the accepter agrees.
 pub const FEATURE_CALM: u64 = 64;
-/// Bit in [`BridgeHello::features`]: a [`Ping`] from the sender's controller makes the sender call that controller.
-pub const FEATURE_WAKE: u64 = 128;
-/// Bit in [`BridgeHello::features`]: each of the sender's data streams has a receive window of 16 MiB.
-pub const FEATURE_WIDE_STREAMS: u64 = 256;
-/// Bit in [`BridgeHello::features`]: the sender reads [`LineRequest`] and [`LineGrant`], and observes the rates of
-/// lines.
-pub const FEATURE_LINES: u64 = 512;
-/// Bit in [`BridgeHello::features`]: the sender reads a [`Pong`] on the control stream as a report of the peer's load.
-pub const FEATURE_LOAD: u64 = 1024;
+
+/// Bits of [`BridgeHello::features`] that every hello must have: 1, 3 to 5, and 7 to 10. A hello has no release number,
+/// but brokers before [`OLDEST_PEER_RELEASE`] lack some of these bits.
+pub const FEATURES_REQUIRED: u64 = 0b111_1011_1010;
+/// Oldest release with which a broker keeps a bridge.
+pub const OLDEST_PEER_RELEASE: &str = "0.11.0";
 
 /// Defines [`Control`] from a table of bodies and their kinds.
 macro_rules! control {
@@ -197,9 +185,7 @@ control! {
     LinkSilence = 0x3f;
 }
 
-/// Kind of the keep-alive frame of the earliest releases. No later release sends it, and the number is never used
-/// again.
-pub const RETIRED_PROBE_KIND: u8 = 0x13;
+// The kinds 0x13, 0x14 and 0x1a to 0x1c are reserved, and are never used again.
 
 /// First kind that receivers skip when they do not know it.
 const SKIPPABLE_KINDS_START: u8 = 0x20;

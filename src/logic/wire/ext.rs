@@ -51,8 +51,8 @@ pub const INCARNATIONS: u8 = 65;
 /// Subject of a stored message, which the client sees instead of the reply subject of its pull. RELAY and DELIVER. In
 /// RELAY it marks every response of a home, and is empty if the response has no subject of its own.
 pub const SHOWN: u8 = 66;
-/// Name of the broker of the first requester, in a request that a client has forwarded. It is outside the seal, so that
-/// earlier releases can open the message. Read only in RELAY.
+/// Name of the broker of the first requester, in a request that a client has forwarded. It is outside the seal, and is
+/// read only in RELAY.
 pub const REQUESTER: u8 = 67;
 
 /// Length of the type and length fields that precede each value.

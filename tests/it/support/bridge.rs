@@ -12,8 +12,8 @@ use glocal_core::name::Class;
 use glocal_node::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config, tenant_client_config};
 use glocal_node::trust::{NamedPem, NodeIdentity};
 use glocal_wire::control::{
-    AllowedSet, AnnounceBroker, AnnounceSender, BridgeHello, Control, PROTOCOL_VERSION, PathProbeAck, Presence,
-    PresenceEnd, Ready, Routed,
+    AllowedSet, AnnounceBroker, AnnounceSender, BridgeHello, Control, FEATURES_REQUIRED, PROTOCOL_VERSION,
+    PathProbeAck, Presence, PresenceEnd, Ready, Routed,
 };
 use glocal_wire::data::{DataHead, DataKind};
 use glocal_wire::ext::ExtBuilder;
@@ -22,7 +22,7 @@ use glocal_wire::slice::{OpenHeader, SliceEvent, SliceHeader, SliceKind, SliceRe
 use tokio::io::AsyncReadExt;
 
 use super::fabric::{Credential, Fabric};
-use super::peer::frame;
+use super::peer::{BRIDGE, frame};
 use super::{TIMEOUT, soon, tunnel};
 use crate::fixtures;
 
@@ -60,7 +60,7 @@ pub(crate) struct Opening<'a> {
 pub(crate) struct Manner {
     /// Number of the dial within the broker's incarnation.
     pub(crate) dial: u64,
-    pub(crate) incarnation: u64,
+    /// Features beside the required ones.
     pub(crate) features: u64,
     /// True while it reads data streams.
     pub(crate) reads: Arc<AtomicBool>,
@@ -70,7 +70,7 @@ pub(crate) struct Manner {
 
 impl Default for Manner {
     fn default() -> Self {
-        Self { dial: 1, incarnation: INCARNATION, features: 0, reads: Arc::new(AtomicBool::new(true)), macs: None }
+        Self { dial: 1, features: 0, reads: Arc::new(AtomicBool::new(true)), macs: None }
     }
 }
 
@@ -102,11 +102,12 @@ impl Hostile {
         peer: &str,
         at: SocketAddr,
         opening: &Opening<'_>,
-        Manner { dial, incarnation, features, reads, macs: replayed }: Manner,
+        Manner { dial, features, reads, macs: replayed }: Manner,
     ) -> Option<Self> {
         let connection = connect(fabric, opening.node, peer, at).await;
         let (mut send, mut receive) = connection.open_bi().await.ok()?;
-        send.write_all(&frame(BridgeHello { dial, incarnation, features, ..bridge_hello(opening) })).await.ok()?;
+        let features = features | FEATURES_REQUIRED;
+        send.write_all(&frame(BridgeHello { dial, features, ..bridge_hello(opening) })).await.ok()?;
         let mut buffer = BytesMut::new();
         let Control::BridgeHello(_) = next(&mut receive, &mut buffer).await? else { return None };
         let macs = replayed.unwrap_or_else(|| macs(&connection, opening));
@@ -187,6 +188,21 @@ impl Hostile {
     }
 }
 
+/// Opens a QUIC server for the bridge protocol with a given certificate.
+pub(crate) fn server(credential: &Credential) -> quinn::Endpoint {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let mut tls = rustls::ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(credential.chain.clone(), credential.key.clone_key())
+        .unwrap();
+    tls.alpn_protocols = vec![BRIDGE.to_vec()];
+    let crypto = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
+    let config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
+    quinn::Endpoint::server(config, "127.0.0.1:0".parse().unwrap()).unwrap()
+}
+
 /// Connects to a bridge port with a broker's own certificate.
 pub(crate) async fn connect(fabric: &Fabric, node: &str, peer: &str, at: SocketAddr) -> quinn::Connection {
     let state = ("state_dir".to_owned(), "hostile".to_owned());
@@ -234,7 +250,7 @@ async fn dial(config: quinn::ClientConfig, at: SocketAddr) -> quinn::Connection 
 pub(crate) fn bridge_hello(opening: &Opening<'_>) -> BridgeHello {
     BridgeHello {
         versions: vec![PROTOCOL_VERSION],
-        features: 0,
+        features: FEATURES_REQUIRED,
         fabric: "trial".to_owned(),
         node: opening.node.to_owned(),
         incarnation: INCARNATION,

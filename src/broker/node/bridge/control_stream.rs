@@ -13,7 +13,6 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Interval;
 
 use super::ended::{Ended, closed, refusal, reported_by_peer};
-use super::version;
 use crate::context::edges::status::Failure;
 use crate::trust::deny_of_quic;
 
@@ -23,7 +22,7 @@ const CONTROL_PRIORITY: i32 = 1;
 pub(super) const RECHECK_MS: u64 = 1_000;
 
 /// Maximum time that the peer has to receive the last frame.
-const LAST_FRAME_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const LAST_FRAME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Both halves of one control stream.
 pub(super) struct ControlStream {
@@ -119,7 +118,7 @@ impl ControlReader {
     /// arrived.
     pub(super) async fn receive_with_progress(&mut self, on_part: impl Fn()) -> Result<Control, Ended> {
         loop {
-            match next_frame(&self.buffer, &self.limits).map_err(|error| version::of_bad_frame(&error))? {
+            match next_frame(&self.buffer, &self.limits).map_err(|error| Ended::new(Failure::Fault, error))? {
                 Next::Control { kind, body, frame_bytes } => {
                     let control = Control::decode(kind, body, CONTROL_BYTES_MAX);
                     let control = control.map_err(|error| Ended::new(Failure::Fault, error))?;

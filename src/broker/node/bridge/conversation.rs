@@ -20,7 +20,7 @@ use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::{CreditFrames, Link};
 use glocal_engine::shared::link_state;
 use glocal_os::clock::unix_now;
-use glocal_wire::control::{BridgeError, Control, FEATURE_WAKE, PathProbeAck, Ping};
+use glocal_wire::control::{BridgeError, Control, PathProbeAck, Ping};
 use tokio::sync::mpsc;
 
 use super::control_stream::{ControlReader, ControlStream, ControlWriter, RECHECK_MS, recheck_due};
@@ -49,8 +49,6 @@ pub(super) struct Conversation<'b> {
     pub(super) chain: &'b PeerChain,
     pub(super) usage: Usage,
     pub(super) path: &'b Path,
-    /// Features in the peer's hello.
-    pub(super) features: u64,
 }
 
 impl Conversation<'_> {
@@ -92,7 +90,7 @@ impl Conversation<'_> {
         writer: &ControlWriter,
         mut arrived: mpsc::Receiver<Control>,
     ) -> Result<Infallible, Ended> {
-        let Self { context, status, chain, usage, path, features } = *self;
+        let Self { context, status, chain, usage, path } = *self;
         let mut changes = context.changes.subscribe();
         // Bundle and configuration may have changed since the handshake, and the peer needs the version of this end's
         // bundle.
@@ -103,7 +101,7 @@ impl Conversation<'_> {
         loop {
             path.wrote_control(writer.take_written());
             tokio::select! {
-                mut frames = link_state.next(features) => writer.write(&mut frames).await?,
+                mut frames = link_state.next() => writer.write(&mut frames).await?,
                 Some(frame) = arrived.recv() => match frame {
                     Control::Ready(ready) => {
                         let ready = Command::EdgeReady { edge: status.edge().key(), lists: ready.tenants };
@@ -122,7 +120,7 @@ impl Conversation<'_> {
                         writer.send(&next).await?;
                     }
                 }
-                () = status.wake_peer.notified(), if features & FEATURE_WAKE != 0 => {
+                () = status.wake_peer.notified() => {
                     writer.send(&Ping { token: 0 }.into()).await?;
                 }
                 () = follower.woken() => follower.follow_tenants().await,
@@ -196,8 +194,8 @@ impl<'l> LinkStateStream<'l> {
     }
 
     /// Waits for frames to send. Cancel-safe: frames are returned as soon as they are taken.
-    async fn next(&self, features: u64) -> Vec<Bytes> {
-        poll_fn(|cx| match self.link.outbox().poll_drain(cx, |outbox| Some(outbox.take_for(features))) {
+    async fn next(&self) -> Vec<Bytes> {
+        poll_fn(|cx| match self.link.outbox().poll_drain(cx, |outbox| Some(outbox.take())) {
             Poll::Ready(Some(frames)) => Poll::Ready(frames),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         })

@@ -14,7 +14,8 @@ use crate::context::edges::status::Failure;
 use crate::trust::{Side, deny_of_quic, deny_of_tls};
 
 const OTHER_PROTOCOL: &str = "this port takes no bridges; dial the peer's bridge_port, not its quic_port";
-pub(super) const NO_TUNNELS: &str = "this port takes no tunnels; dial the peer's single_port, or the enroll_port of a controller of release 0.6 or later";
+pub(super) const NO_TUNNELS: &str =
+    "this port takes no tunnels; dial the peer's single_port, or the enroll_port of a controller";
 
 /// Reason why a bridge ended or never came up.
 #[derive(Clone, Debug)]
@@ -58,7 +59,7 @@ impl From<HandshakeError> for Ended {
     fn from(error: HandshakeError) -> Self {
         let failure = match error {
             HandshakeError::Mode { .. } => Failure::EdgeMode,
-            HandshakeError::Version => Failure::Version,
+            HandshakeError::Version | HandshakeError::TooOld(_) => Failure::Version,
             _ => Failure::Handshake,
         };
         Self::new(failure, format!("{}: {error}", error.code()))

@@ -19,7 +19,7 @@ use glocal_engine::driver::{Change, Command};
 use glocal_engine::shared::link::Link;
 use glocal_os::clock::unix_now;
 use glocal_wire::bundle::Envelope;
-use glocal_wire::control::{AllowedApplied, Control, FEATURE_PATCHES};
+use glocal_wire::control::{AllowedApplied, Control};
 
 use super::allowed::own_macs;
 use super::control_stream::ControlWriter;
@@ -59,7 +59,6 @@ pub(super) struct Follower<'b> {
     requested_timers: Option<Timers>,
     /// Start of the wait for a pause, with the bytes that the connection had carried by then.
     pause_window: Option<(Time, u64)>,
-    peer_takes_patches: bool,
 }
 
 impl<'b> Follower<'b> {
@@ -70,7 +69,6 @@ impl<'b> Follower<'b> {
         allowance: Allowance,
         tenants: Option<TenantConnections>,
         requested_timers: Option<Timers>,
-        features: u64,
     ) -> Self {
         Self {
             context,
@@ -85,7 +83,6 @@ impl<'b> Follower<'b> {
             claim_accepted_at: None,
             requested_timers,
             pause_window: None,
-            peer_takes_patches: features & FEATURE_PATCHES != 0,
         }
     }
 
@@ -181,9 +178,7 @@ impl<'b> Follower<'b> {
     /// Queues the announcements of the current bundle for the peer.
     fn announce_bundle(&mut self, holding: &Arc<HeldBundle>, now: Time) {
         self.gossip.sync_with_bundle(holding, allowed_by_config(self.context, self.link), now);
-        if self.peer_takes_patches {
-            self.gossip.note_base(holding);
-        }
+        self.gossip.note_base(holding);
     }
 
     /// Ends the bridge if the edge has become metered since the dial, or is no longer metered. A connection cannot

@@ -5,7 +5,7 @@
 //! own task, so neither a blocked write nor a busy control task delays the detection, at either end.
 //!
 //! Probes in the data streams detect half-dead peers. The writer puts them into the streams that it uses. The peer's
-//! readers acknowledge them on the control stream. A peer that does not support probes receives none.
+//! readers acknowledge them on the control stream.
 //!
 //! An overdue probe first marks the peer as silent, so that routes avoid the edge. The bridge is closed much later.
 //!
@@ -31,7 +31,6 @@ use glocal_engine::bridge::liveness::{Liveness, PathProbes, PeerState};
 use glocal_engine::driver::Command;
 use glocal_engine::shared::link::WireReport;
 use glocal_net::congestion::Window;
-use glocal_wire::control::{FEATURE_PATH_PROBE, FEATURE_WIDE_STREAMS};
 use glocal_wire::slice::probe_slice;
 use parking_lot::Mutex;
 use quinn::{ConnectionStats, FrameStats, UdpStats};
@@ -74,8 +73,7 @@ impl Measured {
 /// Probes of one bridge, in both directions.
 pub(super) struct Path {
     connection: quinn::Connection,
-    /// `None` if the peer does not support probes.
-    probes: Option<Mutex<PathProbes>>,
+    probes: Mutex<PathProbes>,
     answers: mpsc::Sender<u64>,
     is_silent: watch::Sender<bool>,
     /// True if the control stream has delivered anything except probe acknowledgements since the last check.
@@ -86,17 +84,12 @@ pub(super) struct Path {
     grace_ms: u64,
     pace: Pace,
     window: Option<Window>,
-    /// False if the window must keep its base limit. A write that waited for the peer's receive window would stop all
-    /// tenants.
-    may_window_grow: bool,
 }
 
 impl Path {
-    /// Creates the probes for a peer with these features. Also returns the queue of the peer's probes that must be
-    /// acknowledged.
+    /// Creates the probes of a connection. Also returns the queue of the peer's probes that must be acknowledged.
     pub(super) fn new(
         connection: &quinn::Connection,
-        features: u64,
         tenants: usize,
         grace_ms: u64,
         pace: Pace,
@@ -104,11 +97,10 @@ impl Path {
         let (answers, to_answer) = mpsc::channel(PATH_RESPONSES_MAX);
         let transmitted = connection.stats().udp_tx.bytes;
         let probes = PathProbes::new(transmitted, tenants).with_grace(grace_ms).with_pace(pace);
-        let probes = if features & FEATURE_PATH_PROBE != 0 { Some(Mutex::new(probes)) } else { None };
         let is_silent = watch::Sender::new(false);
         let path = Self {
             connection: connection.clone(),
-            probes,
+            probes: Mutex::new(probes),
             answers,
             is_silent,
             has_advanced: AtomicBool::new(false),
@@ -116,7 +108,6 @@ impl Path {
             grace_ms,
             pace,
             window: Window::of(connection),
-            may_window_grow: features & FEATURE_WIDE_STREAMS != 0,
         };
         (path, to_answer)
     }
@@ -166,11 +157,9 @@ impl Path {
         }
     }
 
-    /// Adapts the limit of the send window to the path and to the free memory, if the peer allows the window to grow.
+    /// Adapts the limit of the send window to the path and to the free memory.
     fn adapt_window(&self, context: &Context, limit: &mut WindowLimit, stats: &ConnectionStats, now: Time) {
-        if self.may_window_grow
-            && let Some(window) = &self.window
-        {
+        if let Some(window) = &self.window {
             let sample = PathSample {
                 in_flight_bytes: window.used_bytes(),
                 lost_packets: stats.path.lost_packets,
@@ -189,9 +178,7 @@ impl Path {
         }
         *known = Arc::downgrade(&config);
         let path = config.path_of(edge.edge().name());
-        if let Some(probes) = &self.probes {
-            probes.lock().set_sparing(path.has_rare_probes());
-        }
+        self.probes.lock().set_sparing(path.has_rare_probes());
         if let Some(window) = &self.window {
             window.set_return_micros(path.return_micros(ETHERNET_PACKET_BYTES));
         }
@@ -200,10 +187,9 @@ impl Path {
     /// Returns the state of the peer according to its probe acknowledgements. Call it before `liveness` is updated for
     /// this check.
     fn check_probes(&self, liveness: &Liveness, [before, stats]: [&ConnectionStats; 2], now: Time) -> PeerState {
-        let Some(probes) = &self.probes else { return PeerState::Heard };
         let is_queued =
             self.has_advanced.swap(false, Ordering::Relaxed) || self.is_reading_paused.load(Ordering::Relaxed);
-        let mut probes = probes.lock();
+        let mut probes = self.probes.lock();
         probes.note_lost(stats.path.lost_packets);
         probes.extend_deadlines(if is_queued { liveness.elapsed_micros(now) } else { liveness.pause_micros(now) });
         if stats.frame_rx.stream > before.frame_rx.stream {
@@ -250,9 +236,8 @@ impl Path {
 
     /// Returns the probes that must be written now.
     pub(super) fn due_probes(&self, now: Time) -> Vec<StreamWrite> {
-        let Some(probes) = &self.probes else { return Vec::new() };
         let transmitted = self.connection.stats().udp_tx.bytes;
-        let asked = probes.lock().start_due_probes(transmitted, now);
+        let asked = self.probes.lock().start_due_probes(transmitted, now);
         let write = |(stream, id)| {
             let mut out = BytesMut::new();
             probe_slice(id, &mut out);
@@ -264,16 +249,12 @@ impl Path {
 
     /// Notes that bytes were written to a stream.
     pub(super) fn wrote(&self, stream: usize, bytes: usize) {
-        if let Some(probes) = &self.probes {
-            probes.lock().wrote(stream, bytes);
-        }
+        self.probes.lock().wrote(stream, bytes);
     }
 
     /// Notes that bytes were written to the control stream.
     pub(super) fn wrote_control(&self, bytes: usize) {
-        if let Some(probes) = &self.probes {
-            probes.lock().note_control_write(bytes);
-        }
+        self.probes.lock().note_control_write(bytes);
     }
 
     /// Records progress of a control frame other than a probe acknowledgement.
@@ -292,9 +273,7 @@ impl Path {
 
     /// Handles the peer's acknowledgement of a probe.
     pub(super) fn on_answer(&self, id: u64, now: Time) {
-        if let Some(probes) = &self.probes {
-            probes.lock().on_answer(id, now);
-        }
+        self.probes.lock().on_answer(id, now);
     }
 
     /// Queues the acknowledgement of a peer's probe. A well-behaved peer has at most one outstanding probe per stream,

@@ -12,7 +12,7 @@ macro_rules! catalogue {
         #[serde(rename_all = "kebab-case")]
         pub enum Reason {
             $($(#[$doc])+ $variant,)*
-            /// A reason of a later release, or a report of a release before 0.9.0.
+            /// A reason that this release does not know.
             #[default]
             #[serde(other)]
             Unknown,
@@ -42,6 +42,8 @@ catalogue! {
     BrokerUnsteady in Broker;
     /// A broker has not reported since the controller's start.
     BrokerAwaited in Broker;
+    /// A broker's release is too old for a bridge to this release.
+    BrokerTooOld in Broker;
     /// A broker has more problems than its report lists.
     ReportCut in Broker;
     /// Two running brokers have one name.
@@ -54,8 +56,6 @@ catalogue! {
     EdgeFull in Edge;
     /// Edges seem to share a full line whose rate is not stated.
     LineUnstated in Edge;
-    /// A neighbour's release ignores the stated rate of a line.
-    LineIgnored in Edge;
     /// Messages wait long for the acknowledgement of a reachable broker.
     PathSlow in Edge;
     /// Routes avoid an edge that loses packets or fails repeatedly.

@@ -125,7 +125,7 @@ fn traffic_line(edge: &Edge) -> Option<String> {
     if is_limited { Some(format!("{}: {traffic}", edge.bridge.name)) } else { None }
 }
 
-fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, ignored_by, .. }: &Line) -> String {
+fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, .. }: &Line) -> String {
     let edges = if edges.is_empty() {
         "no edge, because all have own_line".to_owned()
     } else {
@@ -133,9 +133,6 @@ fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, ignor
     };
     let mut parts = vec![format!("{direction}: {} for {edges}", BitRate(*rate_bits_per_s))];
     parts.extend(used_bits_per_s.map(|bits| format!("{} used", measured_rate(bits))));
-    if !ignored_by.is_empty() {
-        parts.push(format!("ignored by {}", names(ignored_by, NAMES_PER_CELL_MAX)));
-    }
     parts.join("; ")
 }
 

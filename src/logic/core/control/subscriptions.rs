@@ -33,7 +33,7 @@ impl SubRecord {
     }
 
     /// Returns the entries for a tenant's interest list. Two kinds of subscription are encoded as a pair of entries
-    /// that split the classes between them. Brokers of earlier releases treat such a pair as one ordinary subscription.
+    /// that split the classes between them.
     ///
     /// - A lossy subscription has a separate entry for [`ClassSet::RELIABLE`].
     /// - A subscription that only looks like a reply inbox must reach all brokers. Splitting it achieves this, because

@@ -1,7 +1,7 @@
 //! Encodes the *note* with which `glocal forward` reports to the store of its stream why it is blocked.
 //!
-//! A note is a header of a pull request without a reply subject. So it needs only the permission to pull, and stores
-//! before 0.10.0 ignore it. It has no free text, because a database's error message can quote a row.
+//! A note is a header of a pull request without a reply subject. So it needs only the permission to pull. It has no
+//! free text, because a database's error message can quote a row.
 
 use std::fmt;
 

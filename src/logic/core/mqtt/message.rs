@@ -46,7 +46,7 @@ impl Writer {
     }
 }
 
-/// Metadata that a broker appends to a [request to retain a message](super::RETAIN_REQUEST). Homes of 0.7.0 ignore it.
+/// Metadata that a broker appends to a [request to retain a message](super::RETAIN_REQUEST).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Provenance {
     /// Connection that has published the message.
@@ -56,7 +56,7 @@ pub struct Provenance {
     /// Monotonic time of that broker, in milliseconds. The home compares it only with the times in the same broker's
     /// other requests.
     pub sent_ms: u64,
-    /// True if the message is the connection's will. Brokers of 0.8.0 neither send nor read this.
+    /// True if the message is the connection's will.
     pub is_will: bool,
 }
 

@@ -12,8 +12,7 @@ use glocal_core::limits::{ALLOWED_SET_MACS_MAX, TENANTS_MAX};
 use glocal_core::mesh::edge::Edge;
 use glocal_core::name::NodeId;
 use glocal_wire::control::{
-    AllowedSet, BridgeHello, FEATURE_DEDICATED, FEATURE_DELTAS, FEATURE_INVENTORY, FEATURE_LINES, FEATURE_LOAD,
-    FEATURE_PATCHES, FEATURE_PATH_PROBE, PROTOCOL_VERSION,
+    AllowedSet, BridgeHello, FEATURE_DEDICATED, FEATURES_REQUIRED, OLDEST_PEER_RELEASE, PROTOCOL_VERSION,
 };
 
 use crate::shared::Shared;
@@ -30,6 +29,9 @@ pub enum HandshakeError {
     /// The ends have no protocol version in common.
     #[error("no protocol version in common, this broker speaks {PROTOCOL_VERSION}: upgrade glocal on the older broker")]
     Version,
+    /// The peer's release is too old. The text also appears in the peer's log, so it names the broker.
+    #[error("{0} is too old for this bridge, and needs release {OLDEST_PEER_RELEASE} first")]
+    TooOld(NodeId),
     /// The peer belongs to another fabric.
     #[error("the peer belongs to another fabric")]
     Fabric,
@@ -66,7 +68,7 @@ impl HandshakeError {
     /// Returns the stable code of the error.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::Version => "version",
+            Self::Version | Self::TooOld(_) => "version",
             Self::Fabric => "fabric",
             Self::Node => "node-name",
             Self::Edge => "unknown-edge",
@@ -83,13 +85,7 @@ impl HandshakeError {
 pub fn hello(shared: &Shared, edge: &Edge, dial: u64) -> BridgeHello {
     BridgeHello {
         versions: vec![PROTOCOL_VERSION],
-        features: FEATURE_PATH_PROBE
-            | FEATURE_DELTAS
-            | FEATURE_INVENTORY
-            | FEATURE_PATCHES
-            | FEATURE_LINES
-            | FEATURE_LOAD
-            | if edge.is_dedicated() { FEATURE_DEDICATED } else { 0 },
+        features: FEATURES_REQUIRED | if edge.is_dedicated() { FEATURE_DEDICATED } else { 0 },
         fabric: shared.fabric.to_string(),
         node: shared.node.to_string(),
         incarnation: shared.incarnation(),
@@ -127,6 +123,9 @@ pub fn check_hello(
     }
     if NodeId::parse(&hello.node).as_ref() != Ok(peer) {
         return Err(HandshakeError::Node);
+    }
+    if hello.features & FEATURES_REQUIRED != FEATURES_REQUIRED {
+        return Err(HandshakeError::TooOld(peer.clone()));
     }
     if hello.tenant_id_form != form_code(shared.tenant_id_form) {
         return Err(HandshakeError::TenantIdForm);

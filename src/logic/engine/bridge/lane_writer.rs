@@ -18,7 +18,6 @@ use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::queue::sched::Slice;
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
-use glocal_wire::control::FEATURE_DELTAS;
 use glocal_wire::slice::{DeltaWriter, OpenHeader, SLICE_HEADER_BYTES, SliceHeader, SliceKind};
 use hashbrown::HashMap;
 
@@ -79,10 +78,10 @@ pub struct LaneWriter {
 const JOINED_BYTES: usize = 64 * 1024;
 
 impl LaneWriter {
-    /// Creates the writer of a bridge. `features` are those in the peer's hello.
+    /// Creates the writer of a bridge.
     #[must_use]
-    pub fn new(pace: Pace, features: u64) -> Self {
-        let writes_deltas = pace != Pace::Fast && features & FEATURE_DELTAS != 0;
+    pub fn new(pace: Pace) -> Self {
+        let writes_deltas = pace != Pace::Fast;
         Self { linger: (pace == Pace::Metered).then(Linger::default), writes_deltas, ..Self::default() }
     }
 

@@ -199,8 +199,7 @@ pub(crate) fn may_control(region: Region<'_>, control: &Control) -> bool {
     is_allowed || off(Guard::Outwards)
 }
 
-/// Returns true if a message may go to a broker. Its origin has chosen no other targets, unless it has older rules or
-/// an earlier release.
+/// Returns true if a message may go to a broker. Its origin has chosen no other targets, unless it has older rules.
 pub(crate) fn may_enter(shared: &Shared, confined: &Confined, target: BrokerIndex, message: &Message<'_>) -> bool {
     let Some(region) = confined.region_of(target) else { return true };
     let name = message.destination.raw();

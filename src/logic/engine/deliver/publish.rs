@@ -77,7 +77,7 @@ impl Publisher<'_> {
 
     /// Returns true if the acknowledgement of `message` waits for the copy that the home gets in `class`.
     fn awaits_home(&self, message: &Message<'_>, class: Class) -> bool {
-        // Clients of earlier releases expect no acknowledgement that waits for another class.
+        // Clients that have not opted in to notices expect no acknowledgement that waits for another class.
         let own = message.destination.class();
         own == class || (self.session.wants_outage_notices() && (own.is_reliable() || message.reply.is_empty()))
     }

@@ -23,7 +23,7 @@ const DELAYED_MS: u64 = 1_000;
 /// [`DELAYED_MS`] for a metered edge, where a long round trip alone must cause no notice.
 const METERED_DELAYED_MS: u64 = 3_000;
 
-/// Returns the transit notice. It is a loss report for no incarnation, which release 0.9.0 relays and ignores.
+/// Returns the transit notice. It is a loss report for no incarnation.
 pub(crate) fn notice() -> Control {
     LossReport { class: Class::Live.code(), incarnation: 0, copies: 0, received: 0 }.into()
 }

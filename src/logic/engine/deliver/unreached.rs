@@ -2,7 +2,7 @@
 //! that tells its publisher.
 //!
 //! A partition never makes a publish fail: reachable subscribers get the message, and every other copy is counted as a
-//! drop. Only clients that opt in get a notice, because clients of earlier releases would treat the frame as an error.
+//! drop. Only clients that opt in get a notice, because other clients would treat the frame as an error.
 
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::table::{FarStreams, Match};

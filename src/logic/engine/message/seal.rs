@@ -90,7 +90,7 @@ fn append_associated_data(out: &mut SealBuffer, message: &Message<'_>) {
         tenant: _,
         hops: _,
         seal: _,
-        // Earlier releases do not know it. A forged one only adds a member of the tenant to the targets of a reply.
+        // It is outside the seal. A forged one only adds a member of the tenant to the targets of a reply.
         inherited: _,
         destination,
         reply,

@@ -9,7 +9,7 @@
 //!   message is retransmitted instead, see [`SinglePull`].
 //! - **Push consumers.** The puller reports subscriptions to deliver subjects to the home, see [`listeners`].
 //!
-//! Credit and cancellations travel to the home in order with the pulls. A home of an older release ignores them.
+//! Credit and cancellations travel to the home in order with the pulls.
 //!
 //! The puller keeps this state separately for each of a tenant's [`stores`].
 

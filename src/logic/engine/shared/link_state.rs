@@ -1,8 +1,6 @@
 //! Encodes, decodes and queues the link-state messages with which a broker advertises to its neighbours which edges are
 //! up.
 
-use std::collections::VecDeque;
-
 use bytes::{Bytes, BytesMut};
 use glocal_core::mesh::topology::{
     Consent, Digest, HomeRecord, LinkKey, LinkMessage, LinkRecord, LinkState, Load, NeighbourMessage, ObserverRecord,
@@ -19,14 +17,7 @@ use crate::message::encoder::append;
 /// Queue of frames for the control stream of a bridge. It is short: further messages wait in the topology, where newer
 /// states replace older ones.
 #[derive(Debug, Default)]
-pub struct Outbox(VecDeque<Queued>);
-
-#[derive(Debug)]
-struct Queued {
-    frame: Bytes,
-    /// Features that the peer needs to read the frame.
-    features: u64,
-}
+pub struct Outbox(Vec<Bytes>);
 
 impl Lanes for Outbox {
     fn is_empty(&self) -> bool {
@@ -42,24 +33,14 @@ impl Outbox {
 
     /// Appends one message.
     pub fn push(&mut self, message: LinkMessage) {
-        let features = match message {
-            LinkMessage::Neighbour(NeighbourMessage::Inventory { .. }) => wire::FEATURE_INVENTORY,
-            LinkMessage::Neighbour(NeighbourMessage::Load(_)) => wire::FEATURE_LOAD,
-            _ => 0,
-        };
         let mut frame = BytesMut::new();
         append(&mut frame, &to_wire(message));
-        self.0.push_back(Queued { frame: frame.freeze(), features });
+        self.0.push(frame.freeze());
     }
 
     /// Takes all frames.
     pub fn take(&mut self) -> Vec<Bytes> {
-        self.take_for(u64::MAX)
-    }
-
-    /// Takes all frames for a peer with these features, and drops the frames that the peer does not support.
-    pub fn take_for(&mut self, features: u64) -> Vec<Bytes> {
-        self.0.drain(..).filter(|queued| queued.features & !features == 0).map(|queued| queued.frame).collect()
+        std::mem::take(&mut self.0)
     }
 
     /// Drops all frames after the loss of the bridge.

@@ -191,7 +191,7 @@ pub struct Error {
 pub struct BridgeHello {
     /// Protocol versions of the broker; at least one.
     pub versions: Vec<u16>,
-    /// Optional features, one bit each. Unknown bits are ignored.
+    /// Features, one bit each. Unknown bits are ignored.
     pub features: u64,
     /// Name of the fabric.
     pub fabric: String,
@@ -288,7 +288,7 @@ pub struct AnnounceSender {
     pub region: Option<String>,
     /// Agent name of the sender.
     pub agent: Option<String>,
-    /// First digits of the certificate's fingerprint, and since 0.8.0 its issuer, start and serial number.
+    /// First digits of the certificate's fingerprint, and its issuer, start and serial number.
     pub uid: String,
 }
 

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use glocal_core::limits::BRIDGE_REFUSALS_MAX;
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
-use glocal_wire::control::{BridgeHello, Control, FEATURE_DEDICATED, TenantAttach, TenantAttached};
+use glocal_wire::control::{BridgeHello, Control, FEATURE_DEDICATED, FEATURES_REQUIRED, TenantAttach, TenantAttached};
 
 use crate::support::bridge::{
     Hostile, Manner, Opening, announce, bridge_hello, connect, connect_for, mac, next, proof, relay,
@@ -319,9 +319,13 @@ async fn another_key_attaches_nothing_but_its_own_tenants_connection() {
     // A tenant's certificate cannot open a bridge.
     let connection = connect_for(&fabric, REGION_A, GLOBAL, at, ("tenantA", &of_a)).await;
     let (mut send, _receive) = connection.open_bi().await.unwrap();
-    send.write_all(&frame(BridgeHello { dial: 9, features: FEATURE_DEDICATED, ..bridge_hello(&EVERYBODY) }))
-        .await
-        .unwrap();
+    send.write_all(&frame(BridgeHello {
+        dial: 9,
+        features: FEATURES_REQUIRED | FEATURE_DEDICATED,
+        ..bridge_hello(&EVERYBODY)
+    }))
+    .await
+    .unwrap();
     assert!(soon("the end", connection.closed()).await.to_string().contains("refused"));
     assert!(bridge.connection.close_reason().is_none());
     // TLS already refuses a certificate from another region's CA.

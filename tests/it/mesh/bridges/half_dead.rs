@@ -14,7 +14,6 @@ use glocal_core::limits::{DEAD_MS_MIN, SILENT_MS_MIN};
 use glocal_core::name::Class;
 use glocal_engine::limits::PATH_DEAD_MS_MIN;
 use glocal_node::context::edges::status::Failure;
-use glocal_wire::control::FEATURE_PATH_PROBE;
 
 use crate::support::bridge::{Hostile, Manner, Opening, everything};
 use crate::support::fabric::Fabric;
@@ -25,9 +24,9 @@ use crate::support::{bounds, eventually};
 const EDGE: &str = "global-region-a";
 const REGION: Opening<'static> = Opening { node: REGION_A, edge: EDGE, tenants: &["tenantA"] };
 
-async fn open(fabric: &Fabric, global: &Local, dial: u64, features: u64, reads: &Arc<AtomicBool>) -> Hostile {
+async fn open(fabric: &Fabric, global: &Local, dial: u64, reads: &Arc<AtomicBool>) -> Hostile {
     let at = global.at().bridge;
-    let manner = Manner { dial, features, reads: Arc::clone(reads), ..Manner::default() };
+    let manner = Manner { dial, reads: Arc::clone(reads), ..Manner::default() };
     let opened = Hostile::try_open_with(fabric, GLOBAL, at, &REGION, manner).await;
     opened.expect("the bridge to come up")
 }
@@ -80,8 +79,7 @@ async fn a_bridge_outlasts_a_stall_and_delivers_what_was_published_in_it() {
     let fabric = Fabric::new();
     let global = Local::start(&fabric, GLOBAL).await;
     let link = UdpProxy::start(global.at().bridge).await;
-    let manner = Manner { features: FEATURE_PATH_PROBE, ..Manner::default() };
-    let mut peer = Hostile::try_open_with(&fabric, GLOBAL, link.at, &REGION, manner).await.unwrap();
+    let mut peer = Hostile::open(&fabric, GLOBAL, link.at, &REGION).await;
     global.up(EDGE).await;
     peer.lane("tenantA", Class::Ctrl, &everything("tenantA")).await;
     let alice = fabric.client(global.at(), "alice").await;
@@ -109,7 +107,7 @@ async fn a_peer_that_answers_and_reads_no_data_is_shown_down_and_healed() {
     let global = Local::start(&fabric, GLOBAL).await;
     let traffic = traffic(&fabric, &global).await;
     let reads = Arc::new(AtomicBool::new(true));
-    let hostile = open(&fabric, &global, 1, FEATURE_PATH_PROBE, &reads).await;
+    let hostile = open(&fabric, &global, 1, &reads).await;
     global.up(EDGE).await;
     eventually("data", async || (!hostile.heard.lock().unwrap().is_empty()).then_some(())).await;
     let ups = global.edge(EDGE).ups.value();
@@ -133,28 +131,10 @@ async fn a_peer_that_answers_and_reads_no_data_is_shown_down_and_healed() {
     assert_eq!(global.metric("glocal_edge_failures_total", &["state=\"half-dead\""]).await, 1);
     // Dials again, with working readers.
     reads.store(true, Ordering::Relaxed);
-    let healed = open(&fabric, &global, 2, FEATURE_PATH_PROBE, &reads).await;
+    let healed = open(&fabric, &global, 2, &reads).await;
     global.up(EDGE).await;
     eventually("data", async || (!healed.heard.lock().unwrap().is_empty()).then_some(())).await;
     assert_eq!(global.metric("glocal_edge_up", &["edge=\"global-region-a\""]).await, 1);
-    traffic.abort();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_does_not_know_the_probe_is_sent_none() {
-    let fabric = Fabric::new();
-    let global = Local::start(&fabric, GLOBAL).await;
-    let traffic = traffic(&fabric, &global).await;
-    let reads = Arc::new(AtomicBool::new(true));
-    let old = open(&fabric, &global, 1, 0, &reads).await;
-    global.up(EDGE).await;
-    eventually("data", async || (!old.heard.lock().unwrap().is_empty()).then_some(())).await;
-    // The peer does not support the probe, so the broker sends none and cannot detect that it stopped reading.
-    reads.store(false, Ordering::Relaxed);
-    let since = Instant::now();
-    let patience = Duration::from_millis(PATH_DEAD_MS_MIN * 2);
-    eventually("a while", async || (since.elapsed() > patience).then_some(())).await;
-    assert!(global.edge(EDGE).edge().is_up());
     traffic.abort();
 }
 

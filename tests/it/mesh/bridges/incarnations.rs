@@ -15,7 +15,7 @@ use glocal_wire::control::Control;
 use crate::fixtures::{label, tenant};
 use crate::support::fabric::{Credential, Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, Mesh, Process, REGION_A, REGION_B, ask, http};
-use crate::support::peer::{BRIDGE, NATIVE, Peer, tls_of};
+use crate::support::peer::{NATIVE, Peer, tls_of};
 use crate::support::{bounds, eventually, eventually_blocking, reserved_address, soon};
 
 fn node_kind() -> LeafKind {
@@ -83,19 +83,9 @@ async fn a_killed_global_comes_back_and_interest_with_it() {
     assert_eq!(a.edge("global-region-a").ups.value(), 4);
 }
 
-/// Starts a QUIC server for the bridge protocol with a given certificate.
+/// Starts a QUIC server for the bridge protocol that never responds.
 fn impostor(credential: &Credential) -> (quinn::Endpoint, SocketAddr) {
-    let provider = std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut tls = rustls::ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(credential.chain.clone(), credential.key.clone_key())
-        .unwrap();
-    tls.alpn_protocols = vec![BRIDGE.to_vec()];
-    let crypto = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
-    let config = quinn::ServerConfig::with_crypto(std::sync::Arc::new(crypto));
-    let endpoint = quinn::Endpoint::server(config, "127.0.0.1:0".parse().unwrap()).unwrap();
+    let endpoint = crate::support::bridge::server(credential);
     let at = endpoint.local_addr().unwrap();
     let accepting = endpoint.clone();
     tokio::spawn(async move {

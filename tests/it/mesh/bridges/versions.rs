@@ -5,38 +5,63 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
+use bytes::BytesMut;
 use glocal_node::context::edges::status::Failure;
-use glocal_wire::control::RETIRED_PROBE_KIND;
+use glocal_wire::control::{BridgeHello, Control, FEATURES_REQUIRED};
 
-use crate::support::bridge::{Hostile, Manner, Opening};
-use crate::support::eventually;
+use crate::support::bridge::{Hostile, Opening, bridge_hello, connect, next, server};
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, Process, REGION_A, run_command};
+use crate::support::peer::frame;
+use crate::support::{eventually, soon};
 
 const EDGE: &str = "global-region-a";
+const FEATURES_OF_0_10: u64 = 0b1_1011_1010;
 const REGION: Opening<'static> = Opening { node: REGION_A, edge: EDGE, tenants: &["tenantA"] };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_edge_to_the_first_release_shows_version_until_the_peer_is_upgraded() {
+async fn a_peer_that_lacks_a_required_feature_is_refused_by_name_until_its_upgrade() {
     let fabric = Fabric::new();
     let global = Local::start(&fabric, GLOBAL).await;
-    let open = async |dial, incarnation| {
-        let manner = Manner { dial, incarnation, ..Manner::default() };
-        Hostile::try_open_with(&fabric, GLOBAL, global.at().bridge, &REGION, manner).await
-    };
     let edge = global.edge(EDGE);
+    let text = format!("{REGION_A} is too old for this bridge, and needs release 0.11.0 first");
 
-    let old = open(1, 100).await.unwrap();
-    old.control.send(Bytes::from_static(&[5, 0, 0, 0, RETIRED_PROBE_KIND, 0, 0, 0, 1])).await.unwrap();
+    let one_missing = [1, 3, 4, 5, 7, 8, 9, 10].map(|bit| FEATURES_REQUIRED & !(1 << bit));
+    for features in [FEATURES_OF_0_10].into_iter().chain(one_missing) {
+        let connection = connect(&fabric, REGION_A, GLOBAL, global.at().bridge).await;
+        let (mut send, mut receive) = connection.open_bi().await.unwrap();
+        send.write_all(&frame(BridgeHello { features, ..bridge_hello(&REGION) })).await.unwrap();
+        let answer = next(&mut receive, &mut BytesMut::new()).await;
+        let Some(Control::BridgeError(error)) = answer else { panic!("{features:b}: {answer:?}") };
+        assert_eq!((error.code.as_str(), &error.text), ("version", &text));
+    }
     eventually("the state", async || (edge.state().code() == "version").then_some(())).await;
-    assert!(edge.state().detail.contains("upgrade glocal on the peer"));
+    assert!(edge.state().detail.contains(&text));
+    assert_eq!(edge.ups.value(), 0);
 
-    assert!(open(2, 100).await.is_none(), "the same run of the peer is refused before the bridge is up");
-    assert_eq!((edge.ups.value(), edge.failures(Failure::Fault)), (1, 0));
-
-    let _upgraded = open(1, 101).await.unwrap();
+    let _upgraded = Hostile::open(&fabric, GLOBAL, global.at().bridge, &REGION).await;
     global.up(EDGE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dialler_tells_an_old_accepter_which_release_it_needs() {
+    let fabric = Fabric::new();
+    let old = server(&fabric.node_credential(GLOBAL));
+    fabric.point_to(REGION_A, &[old.local_addr().unwrap().to_string()]);
+    let region = Local::start(&fabric, REGION_A).await;
+
+    let connection = soon("a dial", old.accept()).await.unwrap().await.unwrap();
+    let (mut send, mut receive) = connection.accept_bi().await.unwrap();
+    let mut buffer = BytesMut::new();
+    let Some(Control::BridgeHello(hello)) = next(&mut receive, &mut buffer).await else { panic!("no hello") };
+    send.write_all(&frame(BridgeHello { features: FEATURES_OF_0_10, node: GLOBAL.to_owned(), ..hello })).await.unwrap();
+    let Some(Control::BridgeError(error)) = next(&mut receive, &mut buffer).await else { panic!("no error") };
+    assert_ne!(error.code, "version", "release 0.10.0 would blame the dialler from the next dial on");
+    assert_eq!(error.text, format!("{GLOBAL} is too old for this bridge, and needs release 0.11.0 first"));
+
+    let edge = region.edge(EDGE);
+    eventually("the refusal", async || (edge.failures(Failure::Version) > 0).then_some(())).await;
+    assert_eq!(edge.ups.value(), 0);
 }
 
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {

@@ -10,7 +10,7 @@ use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::shared::link::Link;
 use glocal_net::congestion::Window;
 use glocal_os::clock::unix_now;
-use glocal_wire::control::{Control, FEATURE_WIDE_STREAMS, TenantAttached};
+use glocal_wire::control::{Control, TenantAttached};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -90,10 +90,8 @@ pub(super) async fn serve(
     let peer = Arc::clone(&point.peer);
     let incoming = Arc::new(Incoming::new(shared, edge, peer, Carries::One(tenant)));
     let (opened, opening) = oneshot::channel();
-    // The single stream of this connection carries no probes. The write timeout detects a peer that does not read. The
-    // stream's window may grow with any peer, because a write that waits for the peer delays no other tenant.
-    let (path, _) =
-        Path::new(connection, FEATURE_WIDE_STREAMS, 1, context.config().bridge_grace_ms, link.edge().pace());
+    // The single stream of this connection carries no probes. The write timeout detects a peer that does not read.
+    let (path, _) = Path::new(connection, 1, context.config().bridge_grace_ms, link.edge().pace());
     let path = Arc::new(path);
     let mut readers = JoinSet::new();
     let ended = match control.writer.send(&TenantAttached { number }.into()).await {

@@ -11,6 +11,7 @@ use glocal_core::name::NodeId;
 use glocal_core::time::Time;
 use glocal_protocol::brokers::{BrokerState, BrokerStatus};
 use glocal_protocol::health::{Health, Problem, Reason};
+use glocal_wire::control::OLDEST_PEER_RELEASE;
 use parking_lot::Mutex;
 
 use super::clock::Skew;
@@ -33,6 +34,8 @@ struct TrackedBroker {
     sends_reports: bool,
     /// True if the plan has paths to the broker, but none works.
     is_lost: bool,
+    /// True if the broker's release is too old for a bridge to this one.
+    is_too_old: bool,
     /// Remaining grace period for the broker's current or last outage, in seconds.
     grace_left_s: Option<u64>,
     /// Grace period for the broker's first report, in seconds.
@@ -100,6 +103,13 @@ impl Brokers {
         }
     }
 
+    /// Notes the brokers whose release is too old for a bridge to this one.
+    pub fn note_too_old(&self, is_too_old: impl Fn(&NodeId) -> bool) {
+        for (node, known) in self.0.lock().iter_mut() {
+            known.is_too_old = known.planned != BrokerState::Revoked && is_too_old(node);
+        }
+    }
+
     /// Records the remaining grace period of each broker's outage. `fabric_s` is the fabric's grace period, which also
     /// covers the wait for a first report.
     pub(crate) fn note_grace(&self, left_s: impl Fn(&str) -> Option<u64>, fabric_s: u32) {
@@ -153,6 +163,7 @@ impl TrackedBroker {
         reached: None,
         sends_reports: false,
         is_lost: false,
+        is_too_old: false,
         grace_left_s: None,
         report_grace_s: 0,
         first_called: None,
@@ -206,18 +217,24 @@ impl TrackedBroker {
         }
     }
 
-    /// Returns the problems in the broker's last report, corrected by the grace period and the latest clock skew.
+    /// Returns the problems in the broker's last report, corrected by the grace period. Adds those that only the
+    /// controller knows.
     fn problems(&self, is_silent: bool) -> Vec<Problem> {
         let mut problems = self.health.as_ref().map(|(_, health)| health.problems.clone()).unwrap_or_default();
         if self.grace_left_s.is_some() {
             for problem in &mut problems {
-                // A broker before release 0.10.0 has no grace period for its own outage.
+                // The broker times its outage by itself, and its last report may be about an earlier outage.
                 let is_outage = matches!(problem.reason, Reason::EdgeDown | Reason::HomeCutOff);
                 // These events are critical for a minute, and an absent broker cannot report their end.
                 let is_event = matches!(problem.reason, Reason::Dropped | Reason::Refused | Reason::ConnectionsRefused);
                 problem.critical &= !(is_outage || (is_event && is_silent));
             }
             problems.sort_by_key(|problem| !problem.critical);
+        }
+        if self.is_too_old {
+            let reason = Reason::BrokerTooOld;
+            let text = format!("this broker is too old, and needs release {OLDEST_PEER_RELEASE} first");
+            problems.push(Problem { kind: reason.kind(), critical: false, text, reason, tenant: None });
         }
         let reason = Reason::ClockSkew;
         if let Some(skew) = self.skew

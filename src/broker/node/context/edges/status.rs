@@ -52,7 +52,7 @@ reasons! {
         HalfDead = "half-dead",
         /// The clocks of the two ends differ by hours.
         Clock = "clock",
-        /// The releases of the two ends have no protocol in common.
+        /// The release of one end is too old for the other.
         Version = "version",
         /// The proxy cannot be reached, refuses the tunnel, or cannot reach the peer.
         Proxy = "proxy",
@@ -161,8 +161,6 @@ pub struct EdgeStatus {
     pub holder: Mutex<Option<Holder>>,
     /// Lock that a bridge of this edge holds until it has ended. The next bridge waits for it.
     pub turn: tokio::sync::Mutex<()>,
-    /// Incarnation of the peer that was found to run an outdated release.
-    pub(crate) outdated_peer: Mutex<Option<u64>>,
     /// Explanation to show if the peer is known to run, although none of its packets arrive.
     blocked: Mutex<Option<String>>,
     /// Time at which a dial of the peer last ended for a reason that shows that its packets arrive.
@@ -327,7 +325,6 @@ impl EdgeStatuses {
             state: Mutex::default(),
             holder: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
-            outdated_peer: Mutex::default(),
             blocked: Mutex::default(),
             peer_failed_at: Mutex::default(),
             dialler: AtomicU64::default(),

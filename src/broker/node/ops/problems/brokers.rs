@@ -10,6 +10,7 @@ use glocal_protocol::brokers::{BrokerState, BrokerStatus};
 use glocal_protocol::health::{self, Reason};
 use glocal_protocol::problems::builder::{Step, counted};
 use glocal_protocol::problems::{Level, Problem, Summary};
+use glocal_wire::control::OLDEST_PEER_RELEASE;
 
 use super::facts::{ControllerRelation, Facts};
 use super::mesh::explain;
@@ -36,6 +37,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     found.extend(cut_off(facts, &select(&|status| status.state == BrokerState::CutOff && !status.is_away())));
     found.extend(awaited(facts, &select(&|status| status.state == BrokerState::Awaited)));
     found.extend(away(facts, &select(&|status| status.state != BrokerState::Awaited && status.is_away())));
+    found.extend(too_old(&select(&|status| status.problems.iter().any(|found| found.reason == Reason::BrokerTooOld))));
     found.extend(reported(&facts.brokers));
     found.extend(truncated_reports(&select(&|status| status.omitted > 0)));
     found
@@ -103,6 +105,17 @@ fn awaited(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
     Some(Problem { command: facts.glocal_command("status").command, place: None, ..problem })
 }
 
+fn too_old(brokers: &[&BrokerStatus]) -> Option<Problem> {
+    if brokers.is_empty() {
+        return None;
+    }
+    let cause = format!(
+        "It needs release {OLDEST_PEER_RELEASE} first, because later releases refuse a bridge to it. It still gets its \
+         bundles."
+    );
+    Some(entry(brokers, Level::Warning, Reason::BrokerTooOld, ["is too old", "are too old"], &cause))
+}
+
 /// Returns the problem of brokers whose reports were truncated.
 fn truncated_reports(brokers: &[&BrokerStatus]) -> Option<Problem> {
     if brokers.is_empty() {
@@ -118,7 +131,7 @@ fn truncated_reports(brokers: &[&BrokerStatus]) -> Option<Problem> {
 fn reported(brokers: &[BrokerStatus]) -> impl Iterator<Item = Problem> {
     let mut entries = BTreeMap::<GroupKey<'_>, (&health::Problem, Vec<&BrokerStatus>)>::new();
     for status in brokers {
-        for problem in &status.problems {
+        for problem in status.problems.iter().filter(|problem| problem.reason != Reason::BrokerTooOld) {
             let mut key = GroupKey {
                 is_critical: problem.critical,
                 is_from_silent_broker: status.state == BrokerState::Silent,

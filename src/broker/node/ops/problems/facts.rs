@@ -193,8 +193,6 @@ pub(crate) struct OwnEdge {
     pub(crate) lines: Vec<String>,
     /// True if the edge sends about as much as its own rate allows.
     pub(crate) is_at_own_rate: bool,
-    /// True if the peer would have to observe the rate of a line, but its release is too old.
-    pub(crate) peer_ignores_line: bool,
 }
 
 #[derive(Debug, Default)]

@@ -1,21 +1,17 @@
 //! Finds the cases in which tenants' weights have no effect, because edges share a link (*line*) whose rate the plan
-//! does not state, or a peer ignores the stated rate.
+//! does not state.
 
 use glocal_core::outcome::ClientNames;
 use glocal_core::text::BitRate;
 use glocal_protocol::health::Reason;
-use glocal_protocol::problems::{Level, Problem};
+use glocal_protocol::problems::Problem;
 
 use super::facts::{Facts, OwnEdge};
 use super::mesh::level_of_congestion;
 
-pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
-    unstated(facts).into_iter().chain(ignored(facts))
-}
-
 /// Returns a problem if edges seem to share a line that the plan does not state. The signs are several edges that are
 /// full at the same time, or heavy packet loss on a full edge, as when many bridges compete for one buffer.
-fn unstated(facts: &Facts) -> Option<Problem> {
+pub(super) fn find(facts: &Facts) -> Option<Problem> {
     // The total rate would reveal the traffic of other tenants.
     if facts.is_for_one_tenant {
         return None;
@@ -36,17 +32,4 @@ fn unstated(facts: &Facts) -> Option<Problem> {
     let names: ClientNames = full.iter().map(|edge| edge.name.clone()).collect();
     problem.cause.push_str(&format!(" This broker sends {total} in total on {names}."));
     Some(problem.since(Some(full_ms / 1000)))
-}
-
-/// Returns a problem if peers run a release that ignores the stated rate of a line.
-fn ignored(facts: &Facts) -> Option<Problem> {
-    let old = facts.mesh.own_edges.iter().filter(|edge| edge.peer_ignores_line);
-    let peers: ClientNames = old.map(|edge| edge.peer.clone()).collect();
-    if peers.is_empty() {
-        return None;
-    }
-    let title = format!("The stated line is ignored by {peers}");
-    let cause = "Releases before 0.11.0 send without regard to their own uplink_rate, and to the downlink_rate of a \
-                 neighbour. They can crowd out other tenants. Upgrade these brokers.";
-    Some(Problem::new(Level::Warning, Reason::LineIgnored, title, cause, facts.glocal_command("edges")))
 }

@@ -196,7 +196,7 @@ pub(super) fn explain(facts: &Facts, outage: &Outage) -> String {
         Failure::EdgeMode => "The two ends have different modes for this edge.",
         Failure::HalfDead => "The peer responds, but reads no data. If this recurs, check its load.",
         Failure::Clock => "The clocks of the two ends differ by hours.",
-        Failure::Version => "The two releases have no protocol in common. Upgrade the older broker.",
+        Failure::Version => "The two releases cannot work together. Upgrade the older broker.",
         Failure::Proxy => "The proxy does not open the tunnel.",
         Failure::Inspected => {
             "Something other than a broker responds to the tunnel. Check whether a device on the path inspects TLS."

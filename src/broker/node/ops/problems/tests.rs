@@ -369,7 +369,7 @@ fn full_edges_without_a_stated_line_name_its_settings() {
     let cause_with = |edges: Vec<OwnEdge>| {
         let mut facts = running(ControllerRelation::Alone);
         facts.mesh.own_edges = edges;
-        lines::find(&facts).next().map(|problem| problem.cause)
+        lines::find(&facts).map(|problem| problem.cause)
     };
     let cause = cause_with(vec![full("a"), full("b")]).unwrap();
     assert!(
@@ -383,9 +383,12 @@ fn full_edges_without_a_stated_line_name_its_settings() {
 }
 
 #[test]
-fn a_peer_that_ignores_the_line_is_named() {
-    let mut facts = running(ControllerRelation::Alone);
-    facts.mesh.own_edges.push(OwnEdge { peer: "plant/b".into(), peer_ignores_line: true, ..OwnEdge::default() });
-    assert_eq!(levels(&facts), [(Level::Warning, Reason::LineIgnored)]);
-    assert!(find(&facts).problems[0].text.contains("ignored by plant/b"));
+fn brokers_that_are_too_old_share_one_entry() {
+    let reason = Reason::BrokerTooOld;
+    let too_old = health::Problem { kind: reason.kind(), critical: false, text: String::new(), reason, tenant: None };
+    let mut facts = running(ControllerRelation::Controller);
+    facts.brokers = ["a/1", "a/2"].map(|name| broker(name, BrokerState::Problems, vec![too_old.clone()])).to_vec();
+    facts.brokers.push(broker("a/3", BrokerState::Ok, Vec::new()));
+    assert_eq!(levels(&facts), [(Level::Warning, reason)]);
+    assert_eq!(find(&facts).problems[0].title, "2 brokers are too old: a/1, a/2");
 }

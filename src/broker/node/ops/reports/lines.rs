@@ -23,28 +23,23 @@ pub(in crate::ops) fn lines(context: &Context, only: Option<TenantKey>) -> Vec<L
 
 fn line(context: &Context, direction: Direction, load: &LineLoad, only: Option<TenantKey>) -> Line {
     let mut edges = Vec::new();
-    let mut ignored_by = Vec::new();
     let mut carried = BTreeSet::new();
     for link in context.shared.links().iter().filter(|link| !link.edge().is_retired()) {
-        let (rates, peer_grants) = link.inbox().with(|lanes| (lanes.line_rates(), lanes.peer_supports_credit()));
+        let rates = link.inbox().with(|lanes| lanes.line_rates());
         if direction.of(&[rates.uplink, rates.downlink]).is_none() {
             continue;
         }
         let edge = link.edge();
         edges.push(edge.name().to_string());
         carried.extend(edge.effective().iter());
-        if direction == Direction::Downlink && edge.is_up() && !peer_grants {
-            ignored_by.push(edge.peer().to_string());
-        }
     }
     edges.sort_unstable();
-    ignored_by.sort_unstable();
     Line {
         direction: direction.as_str().to_owned(),
         rate_bits_per_s: 8 * load.rate,
         used_bits_per_s: if only.is_none() { Some(8 * load.wire_bytes_per_s) } else { None },
         edges,
-        ignored_by,
+        ignored_by: Vec::new(),
         shares: shares(context, load, &carried, only),
     }
 }

@@ -6,7 +6,7 @@
 //! names is ignored.
 //!
 //! The plan turns confinement on with an extension. A tenant file uses a marker rule that grants no permission, because
-//! the part that administrators change has no space for another field. Earlier releases pass both on, and ignore them.
+//! the part that administrators change has no space for another field.
 
 use std::collections::{BTreeMap, BTreeSet};
 

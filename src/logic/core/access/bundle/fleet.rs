@@ -7,8 +7,8 @@
 //! A client's name never gives it access to the broker's reserved subjects. `{agent}.>` matches nothing for a client
 //! that is called `inbox`, and `*.{agent}.>` does not give `$JS.API.>` to a client that is called `API`.
 //!
-//! A broker of an earlier release would ignore the prefix, and leave these clients unconfined. A section with such
-//! rules therefore has the critical extension [`FLEETS`].
+//! A broker that ignored the prefix would leave these clients unconfined. A section with such rules therefore has
+//! the critical extension [`FLEETS`].
 
 use std::fmt;
 
@@ -26,8 +26,7 @@ const PREFIX_MARK: &str = "$JS.FC.FLEET.prefix.";
 /// Prefix of the encoded filter of any other rule for a fleet.
 const NAME_MARK: &str = "$JS.FC.FLEET.name.";
 
-/// Features for fleets that a rule uses. Without them, a placeholder is an ordinary token, as in rules of earlier
-/// releases.
+/// Features for fleets that a rule uses. Without them, a placeholder is an ordinary token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fleet {
     is_prefix: bool,

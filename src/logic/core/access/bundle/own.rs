@@ -6,8 +6,6 @@
 //!
 //! - may subscribe to a generated inbox, where it receives only the stores' responses to its own session;
 //! - sees only the consumers that it has created in a bucket, and only the names of streams that it may query.
-//!
-//! Earlier releases preserve the mark, but ignore it.
 
 use super::{AgentRule, Section};
 use crate::access::identity::Principal;

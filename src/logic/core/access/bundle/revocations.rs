@@ -10,8 +10,7 @@ use crate::name::{Label, TenantId};
 use crate::text::hex;
 use crate::time::UnixTime;
 
-/// Serial number in the revocation of a whole CA. No certificate of the fabric has it, so brokers of 0.7.0 keep the
-/// entry and ignore it.
+/// Serial number in the revocation of a whole CA. No certificate of the fabric has it.
 const WHOLE_CA_SERIAL: &[u8] = b"stolen";
 
 impl Revocation {

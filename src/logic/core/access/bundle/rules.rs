@@ -69,7 +69,6 @@ impl GrantAccess {
 impl Grant {
     /// Returns the grant as it is encoded: a grant for requests becomes a read grant for unreadable subjects.
     ///
-    /// Brokers of earlier releases therefore derive no permission from it, and their commands preserve it unchanged.
     /// Returns `None` if the filter is too long for the prefix.
     #[must_use]
     pub fn encoded(&self) -> Option<Self> {

@@ -2,8 +2,7 @@
 //!
 //! The encoding of the bundle's head cannot be extended, so each tenant's section has the settings of the tenant's
 //! edges. The extension has one line of text for each end of an edge: `EDGE BROKER RATE TENANT_RATE METRIC`. The line
-//! of a drained broker ends with `drained`, and its metric includes [`DRAIN_METRIC`], so that release 0.10.0 drains the
-//! broker too.
+//! of a drained broker ends with `drained`, and its metric includes [`DRAIN_METRIC`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -48,8 +48,7 @@ impl Principal {
         uid
     }
 
-    /// Adds the certificate fields from an announced `uid`. Returns the principal unchanged if the `uid` has none, as
-    /// with a broker of release 0.7.0.
+    /// Adds the certificate fields from an announced `uid`. Returns the principal unchanged if the `uid` has none.
     pub(super) fn with_announced(self, uid: &str) -> Self {
         let Some(CertificateFields { issuer, start, serial }) = decode_fields(uid) else { return self };
         Self { issuer: Some(issuer), not_before: Some(start), serial: Some(serial), ..self }

@@ -35,7 +35,6 @@ impl Credential {
     pub fn encode(principal: &Principal) -> Vec<u8> {
         let Principal { tenant, region, agent, serial, issuer, not_before, .. } = principal;
         let [region, agent] = [region, agent].map(|label| label.as_ref().map_or("", Label::as_str).as_bytes());
-        // Earlier releases treat an invalid label as a missing name.
         let agent = principal.unusable_name().map_or(agent, str::as_bytes);
         let mut out = Vec::with_capacity(ENCODED_BYTES_TYPICAL);
         for text in [tenant.as_str().as_bytes(), region, agent, serial.as_deref().unwrap_or_default()] {

@@ -1,9 +1,8 @@
 //! Announces which broker is active in a *cell*, a group of brokers that store streams in one database. A *home record*
 //! has the broker's *term*, the number of its takeover, and names no tenant.
 //!
-//! Each broker signs its own record. A broker of an older release skips the frame, so the records are in no digest: two
-//! digests would never agree. Instead, every broker sends the known records to a new neighbour, and repeats them with
-//! each digest.
+//! Each broker signs its own record. The records are in no digest. Instead, every broker sends the known records to a
+//! new neighbour, and repeats them with each digest.
 
 use super::record::{begin_signed_bytes, put_field};
 use super::{Consent, Item, LinkError, Topology};

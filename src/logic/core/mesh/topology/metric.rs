@@ -1,7 +1,7 @@
 //! Turns the measurements of this broker's own edges into their [metrics and costs](crate::mesh::cost).
 //!
 //! A broker sees only its own queues, but a flood in either direction delays the round trip. So neighbours tell each
-//! other their [`Load`] when it changes. A broker of an earlier release neither gets nor sends that message.
+//! other their [`Load`] when it changes.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! Announces that a neighbouring broker has stopped responding on a connection (*edge*) that has no detour. Such a
 //! notice changes no route, but a stream store leases no job to a broker behind that edge.
 //!
-//! A notice is only a hint. It is in no digest, and a broker of an older release skips it. Its end may be lost, so it
-//! holds for at most [`NOTICE_MS`]. An end announces at most one silence in [`LINK_RETURN_HOLD_MS`], because each
-//! notice floods the fabric.
+//! A notice is only a hint, and is in no digest. Its end may be lost, so it holds for at most [`NOTICE_MS`]. An end
+//! announces at most one silence in [`LINK_RETURN_HOLD_MS`], because each notice floods the fabric.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Limits an edge or a line to a stated rate, including the traffic that the scheduler does not see.
 //!
 //! The scheduler charges its own bytes before they leave. QUIC adds acknowledgements, keep-alives and retransmissions,
-//! and an older peer sends without grants. So each connection also reports its bytes on the wire. The excess over the
+//! and a peer may send without grants. So each connection also reports its bytes on the wire. The excess over the
 //! charged bytes lowers the rate for the next interval. A single charge would instead make all tenants pause.
 
 use crate::quota::rate::TokenBucket;

@@ -28,8 +28,7 @@ pub(super) struct Patches {
 }
 
 impl Gossip {
-    /// Remembers the bundle as a base if the peer has its head. Must follow each [`Self::look`] if the peer takes
-    /// patches.
+    /// Remembers the bundle as a base if the peer has its head. Must follow each [`Self::sync_with_bundle`].
     pub fn note_base(&mut self, holding: &Arc<HeldBundle>) {
         if !self.has_same_head(holding) {
             return;

@@ -35,8 +35,6 @@ pub struct LineRates {
 #[derive(Debug, Default)]
 pub(super) struct EdgeLines {
     rates: LineRates,
-    /// True if the peer of the current or last bridge supports credit requests.
-    peer_supports_credit: bool,
     rtt_micros: u64,
 }
 
@@ -95,22 +93,10 @@ impl EdgeLanes {
         self.lines.rates
     }
 
-    /// Records whether the peer of a new bridge supports credit requests.
-    pub fn set_peer_supports_credit(&mut self, peer_grants: bool) {
-        self.lines.peer_supports_credit = peer_grants;
-        self.fit_credit_windows();
-    }
-
-    /// Returns true if the peer of the current or last bridge enforces the rates of lines.
-    pub const fn peer_supports_credit(&self) -> bool {
-        self.lines.peer_supports_credit
-    }
-
     fn fit_credit_windows(&mut self) {
-        let EdgeLines { rates, peer_supports_credit, rtt_micros } = self.lines;
+        let EdgeLines { rates, rtt_micros } = self.lines;
         self.sched.set_credit_window(Direction::Uplink, rates.uplink.map(CreditWindow::of_uplink));
-        let downlink = if peer_supports_credit { rates.peer_downlink } else { None };
-        let window = downlink.map(|rate| CreditWindow::of_downlink(rate, rtt_micros));
+        let window = rates.peer_downlink.map(|rate| CreditWindow::of_downlink(rate, rtt_micros));
         self.sched.set_credit_window(Direction::Downlink, window);
     }
 }

@@ -10,7 +10,6 @@ use glocal_core::mesh::edge::Pace;
 use glocal_core::name::{Destination, RawName};
 use glocal_core::queue::sched::ClassConfig;
 use glocal_core::quota::rate::TokenBucket;
-use glocal_wire::control::FEATURE_DELTAS;
 use glocal_wire::slice::{SliceEvent, SliceReader};
 use proptest::prelude::*;
 
@@ -78,8 +77,7 @@ impl Bridge {
     }
 
     fn connect(&mut self) {
-        self.writer =
-            if self.is_metered { LaneWriter::new(Pace::Metered, FEATURE_DELTAS) } else { LaneWriter::default() };
+        self.writer = if self.is_metered { LaneWriter::new(Pace::Metered) } else { LaneWriter::default() };
         let incoming = self.to.incoming(0);
         self.readers =
             (0..glocal_core::limits::BRIDGE_STREAMS).map(|_| LaneReader::new(Arc::clone(&incoming))).collect();

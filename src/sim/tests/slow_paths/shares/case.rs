@@ -119,7 +119,6 @@ impl Case {
                     downlink: stated(node, Direction::Downlink),
                     peer_downlink: stated(first + second - node, Direction::Downlink),
                 };
-                link.inbox().with(|lanes| lanes.set_peer_supports_credit(true));
                 link.inbox().with(|lanes| lanes.set_line_rates(rates));
                 let report = WireReport { sent_bytes: 0, received_bytes: 0, rtt_micros: round_trip_micros };
                 link.report(report, &broker.shared, world.now);

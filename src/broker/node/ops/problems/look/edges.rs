@@ -50,7 +50,6 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
     let StatedPath { own, peer } = configured.map(|edge| edge.path).unwrap_or_default();
     let filled_by = filled_by(view, status);
     let link = if status.edge().is_up() { view.context.shared.link(status.edge().key()) } else { None };
-    let is_peer_old = link.as_ref().is_some_and(|link| !link.inbox().with(|lanes| lanes.peer_supports_credit()));
     let mut sent_bytes_per_s = 0;
     if filled_by.is_some()
         && let Some(link) = link
@@ -75,7 +74,6 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
         ignores_weights: configured.is_some_and(EdgeConfig::ignores_weights),
         has_known_line: own.line.uplink_bits_per_s.or(peer.line.downlink_bits_per_s).is_some()
             || configured.is_some_and(|edge| edge.has_own_line),
-        peer_ignores_line: is_peer_old && own.line.downlink_bits_per_s.or(peer.line.min_bits_per_s()).is_some(),
     }
 }
 

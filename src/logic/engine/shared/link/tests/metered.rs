@@ -54,13 +54,10 @@ fn neither_a_backlog_on_a_slow_link_nor_a_usual_edge_waits() {
 }
 
 #[test]
-fn heads_are_short_unless_the_peer_or_the_tenant_refuses_that() {
+fn heads_are_short_unless_the_tenant_refuses_that() {
     let plain_bytes = Bridge::new().steady_bytes();
     let short_bytes = Bridge::metered().steady_bytes();
     assert!(short_bytes < plain_bytes / 2, "{short_bytes} of {plain_bytes}");
-
-    let mut to_old_peer = Bridge { writer: LaneWriter::new(Pace::Metered, 0), ..Bridge::new() };
-    assert_eq!(to_old_peer.steady_bytes(), plain_bytes);
 
     let mut uncompressed = Bridge::metered();
     let mut section = (**uncompressed.from.tenant(TENANTS[0]).section()).clone();
