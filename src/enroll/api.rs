@@ -61,14 +61,11 @@ pub struct Reach {
     /// Revoked brokers of the tenant. They receive no new bundles, but may still be running.
     #[serde(default)]
     pub revoked: Vec<String>,
-    /// Administrators of the tenant that are not revoked, as `<region>/<name>`. Releases before 0.9.0 do not list them.
-    #[serde(default)]
+    /// Administrators of the tenant that are not revoked, as `<region>/<name>`.
     pub administrators: Vec<String>,
-    /// Regions that have a site of the tenant, but not its home. Releases before 0.9.0 do not list them.
-    #[serde(default)]
+    /// Regions that have a site of the tenant, but not its home.
     pub site_regions: Vec<String>,
-    /// Region of each of the tenant's sites. Releases before 0.9.0 do not list them.
-    #[serde(default)]
+    /// Region of each of the tenant's sites.
     pub sites: BTreeMap<String, String>,
 }
 
@@ -112,8 +109,7 @@ pub struct NodeFiles {
     pub is_confirmed: bool,
     /// Addresses of the edges that the broker dials, by the edge's name.
     pub addresses: BTreeMap<String, String>,
-    /// TCP addresses at which the peers of these edges accept tunnels. They are separate from `addresses`, because
-    /// release 0.5.0 would dial them over UDP.
+    /// TCP addresses at which the peers of these edges accept tunnels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tunnels: BTreeMap<String, String>,
     /// Hosts that the broker's certificate should contain.

@@ -67,8 +67,8 @@ impl Chain {
         glocal_pki::key_of(self.authorities.first()?)
     }
 
-    /// Returns true if a client's chain has two certificates of one CA. Release 0.7.0 issued such chains, which Java
-    /// refuses.
+    /// Returns true if a client's chain has two certificates of one CA. An older file may hold such a chain, which
+    /// Java refuses.
     pub(crate) fn has_duplicate_ca(&self) -> bool {
         let second = self.authorities.get(1).and_then(glocal_pki::key_of);
         self.name.node.is_none() && second.is_some() && second == self.issuer()

@@ -137,8 +137,6 @@ impl Applicant {
     /// [`EnrollError`].
     #[doc(hidden)]
     pub async fn enrol_request(&self, name: &Label, request: &Request) -> Result<Chain, EnrollError> {
-        // The name is in the path, which an older controller refuses. That controller would ignore a query parameter,
-        // and issue a random name.
         let path = format!("{}/{name}?{}", est::path(&self.token.region, est::ENROL), roots_parameter(&self.roots));
         post_request(&self.controller, &path, request, "").await
     }

@@ -22,7 +22,6 @@ mod revoke;
 pub(crate) mod served;
 pub(crate) mod starts;
 pub mod tokens;
-mod traffic;
 mod unheard;
 
 use std::fs::{File, OpenOptions};
@@ -91,26 +90,6 @@ pub enum ChangeError {
         "the fabric has changes that this directory lacks, as after a restore: {0}. 'glocal fabric recover' writes them into plan.toml"
     )]
     Outdated(String),
-    /// A broker would refuse a tenant's new section.
-    #[error(
-        "{0} would get {1}, but has not reported that its release knows these. Upgrade it; \
-         if it has copied files and is upgraded, pass --upgraded"
-    )]
-    OldBroker(NodeId, &'static str),
-    /// These brokers would ignore the traffic settings of their edges.
-    #[error(
-        "the rates and metric of an edge need release 0.10.0, which these brokers have not reported: {}. Upgrade them; \
-         if they have copied files and are upgraded, pass --upgraded",
-        glocal_fabric::words::join(.0.iter())
-    )]
-    OldEnds(Vec<NodeId>),
-    /// These brokers would ignore the rates of their lines.
-    #[error(
-        "uplink_rate and downlink_rate need release 0.11.0, which these brokers have not reported: {}. Upgrade them; \
-         if they have copied files and are upgraded, pass --upgraded",
-        glocal_fabric::words::join(.0.iter())
-    )]
-    OldLines(Vec<NodeId>),
     /// The new plan has another controller, or none.
     #[error("the controller must stay {0}; give this broker an enroll_port in the plan")]
     OtherController(NodeId),
@@ -144,9 +123,6 @@ pub struct Change {
     pub root_key: Option<Vec<u8>>,
     /// A bundle that is newer than the controller's.
     pub above: Option<Above>,
-    /// True if the operator asserts that all brokers support the extensions of the new sections, regardless of their
-    /// reports.
-    pub is_upgraded: bool,
     /// True if the operator has seen the changes that the directory has [missed](Directory::missed).
     pub is_repair: bool,
     /// True for a step of a rekey. A rekey may sign from a restored directory, because an attacker may have signed the
@@ -229,6 +205,14 @@ impl Directory {
     /// [`FileError`].
     pub fn edited_text(&self) -> Result<String, FileError> {
         self.text(PLAN)
+    }
+
+    /// Returns the text of the plan of the last apply.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn applied_text(&self) -> Result<String, FileError> {
+        self.text(APPLIED_PLAN)
     }
 
     /// Returns the plan of the last apply.
@@ -389,7 +373,6 @@ impl DirectoryLock<'_> {
             let has_own_file = |node: &NodePlan| node.is_controller() || reports::may_have_joined(directory, node);
             applied.warnings.extend(configured::warnings(old, &plan, has_own_file));
         }
-        applied.warnings.extend(traffic::warning(directory, &plan));
         self.finish_change(old.as_ref(), &plan)?;
         record.finish()?;
         Ok(Changed { plan, applied, events, revokes })
@@ -427,7 +410,7 @@ impl DirectoryLock<'_> {
     fn check(&self, change: Change) -> Result<CheckedChange, ChangeError> {
         let directory = self.directory;
         let Change { plan: new_text, mut revocations, rotate, root_key, above, mut consent, pause, .. } = change;
-        let Change { is_upgraded, is_repair, is_rekey, .. } = change;
+        let Change { is_repair, is_rekey, .. } = change;
         // An interrupted change was checked at its start, and must not stop the renewal that completes it.
         consent.is_already_checked |= new_text.is_none() && directory.is_unfinished();
         consent.is_urgent |= new_text.is_none() || is_repair;
@@ -450,10 +433,6 @@ impl DirectoryLock<'_> {
         let mut gone = missed.map(|missed| missed.removed).unwrap_or_default();
         if let Some(old) = &old {
             gone.extend(removed::removed_names(old, &plan));
-            if !is_upgraded {
-                reports::check_extensions(directory, old, &plan)?;
-                traffic::check(directory, old, &plan)?;
-            }
         }
         let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
         consent.is_urgent |= revokes;

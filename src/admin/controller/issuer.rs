@@ -51,8 +51,7 @@ pub struct Issuer<'a> {
 }
 
 impl Issuer<'_> {
-    /// Returns the roots, the CA of a region and the link certificates between all roots, in this order. A machine that
-    /// joins with release 0.6.0 uses the first certificate as its root.
+    /// Returns the roots, the CA of a region and the link certificates between all roots, in this order.
     ///
     /// # Errors
     /// [`Refusal`].

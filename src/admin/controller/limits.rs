@@ -22,6 +22,6 @@ pub const HEALTH_CHECK_MS_MAX: u64 = 60_000;
 pub const USAGE_RECORD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of records in one upload. Each costs the controller a sync.
 pub const USAGE_UPLOAD_RECORDS_MAX: usize = 64;
-/// Maximum backoff between two failed uploads, in seconds. It is long, because a controller of release 0.7.0 refuses
-/// every upload.
+/// Maximum backoff between two failed uploads, in seconds. It is long, because a controller that has refused an
+/// upload would refuse it again.
 pub const USAGE_RETRY_SECONDS_MAX: u64 = 12 * 3_600;

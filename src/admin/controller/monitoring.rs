@@ -78,8 +78,10 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
     let context = &controller.context;
     let mut silent = BTreeSet::new();
     while !context.stop.is_cancelled() {
-        if let Ok(planned) = controller.decide(|issuer| Ok(planned_brokers(issuer))).await {
+        let found = controller.decide(|issuer| Ok((too_old_brokers(&issuer), planned_brokers(issuer)))).await;
+        if let Ok((too_old, planned)) = found {
             context.controller.brokers.follow_plan(planned);
+            context.controller.brokers.note_too_old(|node| too_old.contains(node));
         }
         context.controller.questions.drop_abandoned(context.clock.now());
         let reached = context.control.reached().await;
@@ -98,6 +100,13 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
         }
         context.stop.run_until_cancelled(tokio::time::sleep(BROKERS_POLL_INTERVAL)).await;
     }
+}
+
+/// Returns the brokers whose last report shows a release that is too old. The reports are files, so a restarted
+/// controller also knows such a broker while that broker is away.
+fn too_old_brokers(issuer: &Issuer<'_>) -> BTreeSet<NodeId> {
+    let is_too_old = |node: &&NodeId| reports::read(issuer.directory, node).is_some_and(|report| report.is_too_old());
+    issuer.plan.nodes.iter().map(|node| &node.id).filter(is_too_old).cloned().collect()
 }
 
 /// Returns all brokers except the controller, with the states that the directory records for them.

@@ -142,7 +142,7 @@ impl Contents {
         for planned in sections.iter_mut().filter(|section| !section.administrators.agents.is_empty()) {
             let Some(held) = changed.newest(planned, false) else {
                 if let Some(former) = changed.newest(planned, true) {
-                    // With a lower revision, a re-signer of 0.6.0 would put the removed tenant's part back.
+                    // The revision continues, so that the removed tenant's part never ranks above this one.
                     planned.administrators.revision = former.administrators.revision.saturating_add(1);
                 }
                 continue;
@@ -379,17 +379,9 @@ pub(crate) fn missing_changes_warning<'t>(tenants: impl Iterator<Item = &'t Tena
     }
     Some(format!(
         "this bundle lacks the rules, grants and revocations that administrators of {tenants} may have changed \
-             since. Give it to the re-signer first, which adds them again; one of release 0.1.0 drops them. To include \
-             them now, run 'glocal fabric apply --above FILE', where FILE is 'state/bundle.glocal' of the re-signer"
+             since. Give it to the re-signer first, which adds them again. To include them now, \
+             run 'glocal fabric apply --above FILE', where FILE is 'state/bundle.glocal' of the re-signer"
     ))
-}
-
-/// Returns the warning for the successor of a bundle in the first layout, in which sections have no ids.
-pub(crate) fn upgrade_warning(last: &Bundle) -> Option<String> {
-    let text = "the last bundle is from the first release (ccba7be), whose brokers cannot read the new files; upgrade the \
-                brokers before you copy them";
-    let has_first_layout = last.head().sections.iter().any(|entry| entry.id.is_none());
-    if has_first_layout { Some(text.to_owned()) } else { None }
 }
 
 /// Returns the version of the operator's next bundle. The error is for the file of the `last` bundle.

@@ -16,7 +16,6 @@ pub mod diff;
 mod error;
 pub mod explain;
 pub mod files;
-mod former_defaults;
 mod homes;
 pub mod inspect;
 pub mod issue;

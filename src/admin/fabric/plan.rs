@@ -46,13 +46,12 @@ pub use ca::CaPlan;
 pub use glocal_settings::units::exact_size;
 pub use grace::{GRACE_PERIOD, period_text};
 pub(crate) use homes::home_as_toml;
-pub use lines::brokers_with_new_lines;
 pub use names::{BadName, label_name, node_name, site_name, tenant_name};
 pub use omitted::Omitted;
 pub use part::{PartFile, parse_part, parse_tenant_file, render_part};
 pub use public::PublicAddresses;
 pub use purpose::{Purpose, Target};
-pub use traffic::{TrafficPlan, brokers_with_new_traffic};
+pub use traffic::TrafficPlan;
 pub use values::{loopback, without_final_dot};
 
 /// Default validity of leaves, in days.
@@ -312,12 +311,6 @@ impl Plan {
     /// As [`Self::parse`].
     pub fn parse_applied(text: &str, file: &str) -> Result<Self, ConfigErrors> {
         parse::parse(text, Path::new(file), rules::PlanOrigin::Applied)
-    }
-
-    /// Returns true if the plan has a rule for a fleet of this tenant.
-    #[must_use]
-    pub fn has_fleet_rules(&self, tenant: &TenantId) -> bool {
-        self.rules.iter().any(|(owner, rule)| owner == tenant && rule.is_for_fleet())
     }
 
     /// Returns a broker by its id.

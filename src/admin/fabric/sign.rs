@@ -79,7 +79,7 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
 
     let head = decode_head(&fresh.head).map_err(BundleFileError::Codec)?;
     let warnings = bundle::missing_changes_warning(bundle::administered(&checked));
-    let warnings = warnings.into_iter().chain(bundle::upgrade_warning(&checked)).collect();
+    let warnings = warnings.into_iter().collect();
     Ok(Signed { files, epoch: head.epoch, version: head.version, expires: head.expires, warnings })
 }
 

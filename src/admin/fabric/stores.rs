@@ -143,7 +143,7 @@ impl History {
         Some((*generation, home))
     }
 
-    /// Returns the last generation of the home whose broker is unknown, or 0. Release 0.5.0 did not record the previous
+    /// Returns the last generation of the home whose broker is unknown, or 0. An older directory lacks the previous
     /// broker after a move.
     fn last_unrecorded_generation(&self) -> u32 {
         self.0.keys().find(|(_, site)| site.is_none()).map_or(0, |(generation, _)| generation.saturating_sub(1))

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
     use crate::api::NodeSettings;
 
-    /// Settings as 0.5.0 writes them. The tag of an answer is a hash of its text.
+    /// Settings as a controller writes them. The tag of an answer is a hash of its text.
     const RELEASED: &str = r#"{"role":"region","operator":"o","listen":"::","broker_port":1,"quic_port":2,"bridge_port":3,"nats_port":null,"nats_ws_port":null,"ops_listen":"off"}"#;
 
     fn rewritten(text: &str) -> serde_json::Result<String> {

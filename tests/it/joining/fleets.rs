@@ -12,7 +12,7 @@ topic = 'spBv1.0/{region}/{agent}/#'
 ";
 
 #[test]
-fn an_administrators_rule_waits_for_old_brokers_and_then_confines_each_device() {
+fn an_administrators_rule_confines_each_device() {
     needs!("faketime");
     let hub = Hub::start(&[]);
     let operator = &hub.machine;
@@ -25,11 +25,8 @@ fn an_administrators_rule_waits_for_old_brokers_and_then_confines_each_device() 
         || operator.command(&["tenant", "show", "--context", "admin"]).output().unwrap().status.success();
     eventually_blocking("the re-signer", || is_answering().then_some(()));
 
-    let report = operator.path("state/fabric/brokers/plant/b1.json");
-    std::fs::write(&report, r#"{"version":1,"extensions":[1,2,3,4,5]}"#).unwrap();
-    assert!(operator.remarks(1, &apply).contains("plant/b1 has not reported that its release knows rules for fleets"));
     let _broker = site.run_site();
-    eventually_blocking("the new report", || std::fs::read_to_string(&report).unwrap().contains('8').then_some(()));
+    hub.broker.shows("status", "/brokers/0/state", "ok");
     let _enrolled = ["oven-1", "press-6"].map(|name| hub.joined_agent(name));
     let warned = operator.remarks(0, &[&apply[..], &["--wait"]].concat());
     assert!(warned.contains("no rule for a fleet confines acme/hq/oven-1 (read and write); if"), "{warned}");

@@ -95,7 +95,7 @@ fn a_restarted_controller_misses_only_the_brokers_that_have_called() {
     let plan = hub.machine.path("state/fabric/plan.toml");
     let copied = "\n[[node]]\nname = 'plant/copied'\nrole = 'region'\nhosts = ['copied.example']\n";
     std::fs::write(&plan, std::fs::read_to_string(&plan).unwrap() + copied).unwrap();
-    said(&hub.machine, "fabric apply --yes --upgraded", 0);
+    said(&hub.machine, "fabric apply --yes", 0);
     let broker = site.run_site();
     hub.broker.shows("status", "/brokers/0/state", "ok");
     drop(broker);
@@ -142,6 +142,23 @@ fn curl_as(site: &Machine, words: &[&str]) -> String {
     let mut curl = Command::new("curl");
     curl.args(["-sSk", "--noproxy", "*", "--cert"]).arg(site.path("state/node.pem"));
     text(&curl.arg("--key").arg(site.path("state/node.key")).args(words).output().unwrap())
+}
+
+#[test]
+fn a_broker_that_is_too_old_gets_its_bundle_and_is_named_until_its_upgrade() {
+    needs!("curl", "faketime");
+    let mut hub = Hub::start(&[]);
+    let site = joined_site(&hub);
+    let call = format!("https://{}/glocal/v1/node?version=1&extensions=1,2,3,4,5,15,20", hub.enroll);
+    let files: Value = serde_json::from_str(&curl_as(&site, &[&call])).unwrap();
+    assert!(files["bundle"].as_str().is_some_and(|bundle| !bundle.is_empty()), "{files}");
+
+    hub.broker.kill();
+    hub.broker = hub.machine.run(&[]);
+    soon_says(&hub.machine, "status", "plant/b1 is too old");
+    says(&hub.machine, "status", 0, "needs release 0.11.0 first");
+    let _broker = site.run_site();
+    hub.broker.shows("status", "/brokers/0/state", "ok");
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //!
 //! The first line, `<joined or renewed> <time> <start> <end> <serial number>`, describes the first leaf, which is the
 //! most recently issued one. Listing all agents therefore needs no certificate decoding. PEM parsers skip the line, and
-//! files from release 0.6.0 lack it.
+//! older files lack it.
 
 use std::collections::BTreeSet;
 use std::fs::{DirEntry, File};
@@ -73,7 +73,7 @@ pub(crate) fn latest(directory: &Directory, tenant: &TenantId, agent: &NodeId) -
     if let Some(latest) = Latest::read(&path) {
         return Ok(Some(latest));
     }
-    // A file of release 0.6.0 lacks the first line, so the summary is derived from its leaf.
+    // An older file lacks the first line, so the summary is derived from its leaf.
     let Some(leaf) = read(&path)?.into_iter().next() else { return Ok(None) };
     let name = leaf.name();
     let first = leaf.key().and_then(|key| tokens::first_leaf(directory, key));

@@ -1,28 +1,27 @@
 //! Stores the report that each broker sent when it last fetched its bundle from the controller, in
 //! `brokers/<region>/<name>.json`.
 //!
-//! Commands read these files to learn which brokers have received a change, and which section extensions they support.
+//! Commands read these files to learn which brokers have received a change, and which ones are too old.
 //! `<name>.pem` beside a report is the broker's certificate, for which an apply encrypts the keys of sealed tenants.
 //! The empty file `<name>.unknown` marks a broker that had no report when the directory was restored: it may have
 //! joined after the backup.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::{Bundle, CELL, CONFINED_SITES, FLEETS, Member, OWN_CAS, Revocation, SEALED, SITES};
+use glocal_core::access::bundle::{Bundle, LINES, Member, Revocation};
 use glocal_core::access::identity::{certificate_facts, leaf_name};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::shown_certificate;
 use glocal_fabric::key_files::read_certificates;
-use glocal_fabric::plan::{NodePlan, TenantPlan, tenants_of};
+use glocal_fabric::plan::NodePlan;
 use glocal_fabric::{FileError, Plan, pki};
 use glocal_node::context::controller::enrolment::Records;
 use glocal_pki::wrap::WrappingKey;
 use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeError, Directory};
+use super::Directory;
 
 /// State that a broker reported in its last request to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +30,14 @@ pub struct Report {
     pub version: u64,
     /// Extension types that the broker supports.
     pub extensions: Vec<u16>,
+}
+
+impl Report {
+    /// Returns true if the broker's release is too old for a bridge to this one. The oldest supported release has added
+    /// the extension [`LINES`].
+    pub(crate) fn is_too_old(&self) -> bool {
+        !self.extensions.contains(&LINES)
+    }
 }
 
 fn path(directory: &Directory, node: &NodeId) -> PathBuf {
@@ -176,110 +183,6 @@ pub(crate) fn lacks_tenant_key(directory: &Directory, plan: &Plan, bundle: &Bund
     bundle.sections().filter_map(|section| section.sealing()).flat_map(|sealing| sealing.members).any(lacks)
 }
 
-/// Refuses a plan that gives a broker a section with an extension that the broker may not support. That broker would
-/// refuse its whole bundle file.
-pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
-    // Administrators add rules for fleets without the plan. A first apply that was interrupted has left no bundle.
-    let bundle = directory.bundle().ok();
-    let section = |tenant: &TenantPlan| bundle.as_ref()?.section(tenant.id.as_str());
-    let had_fleets = |tenant: &TenantPlan| section(tenant).is_some_and(|section| section.has_fleets_extension());
-    let has_fleets = |tenant: &TenantPlan| {
-        let keeps_part = section(tenant).is_some_and(|section| section.administrators.revision > 0);
-        new.has_fleet_rules(&tenant.id) || (had_fleets(tenant) && keeps_part && !tenant.administrators.is_empty())
-    };
-    // Each entry has an extension type, its test for the old plan and for the new plan, and its description.
-    let kinds: [(u16, HasExtension<'_>, HasExtension<'_>, _); 5] = [
-        (OWN_CAS, &TenantPlan::has_own_ca, &TenantPlan::has_own_ca, "a tenant with its own CA"),
-        (SEALED, &TenantPlan::is_sealed, &TenantPlan::is_sealed, "a sealed tenant"),
-        (CELL, &TenantPlan::has_cell, &TenantPlan::has_cell, "a tenant with streams in a cell"),
-        (SITES, &TenantPlan::has_sites, &TenantPlan::has_sites, "a tenant with sites"),
-        (FLEETS, &had_fleets, &has_fleets, "a tenant with rules for fleets"),
-    ];
-    for node in new.nodes.iter().filter(|node| !node.is_controller()) {
-        let report = read(directory, &node.id);
-        for (kind, had_extension, has_extension, description) in kinds {
-            let is_new = || {
-                !tenants_with_extension(new, &node.id, has_extension).is_subset(&tenants_with_extension(
-                    old,
-                    &node.id,
-                    had_extension,
-                ))
-            };
-            if !supports(node, report.as_ref(), kind) && is_new() {
-                return Err(ChangeError::OldBroker(node.id.clone(), description));
-            }
-        }
-    }
-    check_confinement(directory, old, new, bundle.as_ref())
-}
-
-/// Refuses a plan in which a further broker must check confined sites, but may not support them.
-fn check_confinement(
-    directory: &Directory,
-    old: &Plan,
-    new: &Plan,
-    bundle: Option<&Bundle>,
-) -> Result<(), ChangeError> {
-    let is_confined = |tenant: &TenantPlan| {
-        let section = bundle.and_then(|bundle| bundle.section(tenant.id.as_str()));
-        tenant.confines_sites
-            || section.is_some_and(|section| {
-                section.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confinement_marker)
-            })
-    };
-    for tenant in new.tenants.iter().filter(|tenant| is_confined(tenant)) {
-        let before = old.tenant(tenant.id.as_str()).filter(|tenant| is_confined(tenant));
-        let known = before.map(|tenant| guards(old, tenant)).unwrap_or_default();
-        if let Some(node) = unsupporting_guard(directory, new, guards(new, tenant).difference(&known).copied()) {
-            return Err(ChangeError::OldBroker(node, "a tenant with confined sites"));
-        }
-    }
-    Ok(())
-}
-
-/// Returns the brokers that check a tenant's sites if these are confined: its home, and the neighbours of their
-/// regions.
-fn guards<'p>(plan: &'p Plan, tenant: &'p TenantPlan) -> BTreeSet<&'p NodeId> {
-    let homes = tenant.home_brokers();
-    let sites = plan.nodes.iter().map(|node| &node.id).filter(|node| tenant.site_at(node).is_some());
-    let confined: BTreeSet<_> =
-        sites.map(NodeId::region).filter(|region| homes.iter().all(|home| home.region() != *region)).collect();
-    let edges = plan.edges.iter().filter(|edge| edge.tenants.contains(&tenant.id));
-    let ends = edges.flat_map(|edge| [(&edge.dial, &edge.accept), (&edge.accept, &edge.dial)]);
-    let leaving = ends.filter(|(inner, outer)| confined.contains(inner.region()) && inner.region() != outer.region());
-    let mut guards: BTreeSet<_> = leaving.map(|(_, outer)| outer).collect();
-    if !confined.is_empty() {
-        guards.extend(homes.iter());
-    }
-    guards
-}
-
-/// Returns the first of the `guards` that may not support confined sites.
-fn unsupporting_guard<'p>(
-    directory: &Directory,
-    plan: &Plan,
-    guards: impl IntoIterator<Item = &'p NodeId>,
-) -> Option<NodeId> {
-    let mut others = guards.into_iter().filter_map(|id| plan.node(id)).filter(|node| !node.is_controller());
-    others.find(|node| !supports(node, read(directory, &node.id).as_ref(), CONFINED_SITES)).map(|node| node.id.clone())
-}
-
-/// Returns true if a broker supports an extension type. A broker that has not joined yet counts as supporting it: it
-/// holds no section, and could not start with an old release.
-pub(super) fn supports(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool {
-    report.map_or(node.join, |report| report.extensions.contains(&kind))
-}
-
-/// Function that returns true if a tenant's section has a certain extension.
-type HasExtension<'f> = &'f dyn Fn(&TenantPlan) -> bool;
-
-/// Returns a broker's tenants that have an extension.
-fn tenants_with_extension(plan: &Plan, node: &NodeId, has_it: HasExtension<'_>) -> BTreeSet<TenantId> {
-    let held: BTreeSet<_> = tenants_of(plan, node).into_iter().collect();
-    let all = plan.tenants.iter().filter(|tenant| has_it(tenant)).map(|tenant| tenant.id.clone());
-    all.filter(|tenant| held.contains(tenant)).collect()
-}
-
 impl Records for Directory {
     fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation> {
         Self::missed_by(self, tenant, revocations, now)
@@ -287,19 +190,6 @@ impl Records for Directory {
 
     fn removals(&self) -> std::collections::BTreeMap<String, UnixTime> {
         self.removed().map(|removed| removed.times().clone()).unwrap_or_default()
-    }
-
-    fn without_confinement(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {
-        let plan = self.applied().map_err(|_| "the controller cannot read its plan; ask the operator")?;
-        Ok(plan.tenant(tenant.as_str()).and_then(|tenant| unsupporting_guard(self, &plan, guards(&plan, tenant))))
-    }
-
-    fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {
-        // The original error is dropped, because it could name other tenants.
-        let plan = self.applied().map_err(|_| "the controller cannot read its plan; ask the operator")?;
-        let others = plan.nodes.iter().filter(|node| !node.is_controller());
-        let mut old = others.filter(|node| !supports(node, read(self, &node.id).as_ref(), FLEETS));
-        Ok(old.find(|node| tenants_of(&plan, &node.id).contains(tenant)).map(|node| node.id.clone()))
     }
 }
 

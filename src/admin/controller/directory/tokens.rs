@@ -8,8 +8,8 @@
 //! has been stored on the controller's machine.
 //!
 //! The first line of `issued/<key id>.pem` is `enrolled by <region>/<name>`, or `enrolled by the operator`. The
-//! enroller therefore stays on record after the token is deleted. PEM parsers skip the line, and files from release
-//! 0.8.0 lack it.
+//! enroller therefore stays on record after the token is deleted. PEM parsers skip the line, and older files lack
+//! it.
 //!
 //! Two empty files mark a token as invalid. `used` avoids counting the uses, and may be missing. `ended` means that a
 //! rekey has invalidated the token, or that its administrator has lost its permissions. The token stays invalid even if

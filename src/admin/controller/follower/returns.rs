@@ -64,8 +64,8 @@ fn is_ahead(in_force: &Bundle, offered: &Bundle, is_complete: bool) -> bool {
     (is_as_new && (own != other || !is_complete)) || in_force.revokes_more_than(offered)
 }
 
-/// Uploads a bundle, and returns true if the controller has gained data from it. Returns `None` if the controller does
-/// not accept uploads, as in release 0.7.0.
+/// Uploads a bundle, and returns true if the controller has gained data from it. Returns `None` if the controller
+/// refuses the upload.
 async fn send(controller: &Controller, file: &Envelope) -> Result<Option<bool>, EnrollError> {
     match controller.post_bytes(api::RETURNS, file.encode().unwrap_or_default()).await {
         Ok(answer) => Ok(serde_json::from_slice(&answer).ok()),

@@ -66,8 +66,8 @@ impl Issuer<'_> {
         Ok(enrolled)
     }
 
-    /// Writes a token's creator into the records of its keys, before the token is deleted. Records from release 0.8.0
-    /// lack the creator.
+    /// Writes a token's creator into the records of its keys, before the token is deleted. Older records lack the
+    /// creator.
     pub(super) fn preserve_enroller(&self, record: &Record) -> Result<(), Refusal> {
         let enroller = record.settings.enroller();
         for chain in record.chains()? {

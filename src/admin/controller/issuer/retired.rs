@@ -151,7 +151,8 @@ impl Issuer<'_> {
         Ok(cas.iter().filter_map(glocal_pki::key_of).collect())
     }
 
-    /// Returns true for the administrator that `glocal init` has enrolled. Release 0.6.0 has not marked its key.
+    /// Returns true for the administrator that `glocal init` has enrolled. In an older directory, its key
+    /// has no mark.
     fn is_initial_administrator(&self, first: &LeafName) -> bool {
         let is_first_tenant = self.plan.tenants.first().is_some_and(|tenant| tenant.id == first.tenant);
         if !is_first_tenant || first.agent.as_ref().is_none_or(|agent| agent.as_str() != "admin") {

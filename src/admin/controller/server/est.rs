@@ -53,8 +53,8 @@ fn unknown_route() -> Refusal {
     Refusal::NotFound(format!("no such route; EST is at {}", est::PREFIX))
 }
 
-/// Handles an operation whose path names a region. Responds with whole chains, because `glocal join` of earlier
-/// releases saves the response unchanged.
+/// Handles an operation whose path names a region. Responds with whole chains, because a client may save the
+/// response unchanged.
 async fn operation_in_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
     // An operation can be followed by `/<name>`, with which the holder of a token names the client.
     let chosen = operation.strip_prefix(est::ENROL).and_then(|rest| rest.strip_prefix('/'));

@@ -124,17 +124,12 @@ fn a_controller_from_a_backup_does_not_sign_over_sections_that_it_lacks() {
 }
 
 #[test]
-fn an_own_ca_waits_for_brokers_that_know_it() {
+fn a_tenant_with_its_own_ca_gets_no_tokens() {
     let fabric = Fabric::new();
     add_plant(&fabric);
     std::fs::write(fabric.directory.path("own.pem"), pki::to_pem(Ca::make(&label("own"), None, now()).unwrap().der()))
         .unwrap();
     let own = NewTenant { ca: Some("own.pem".to_owned()), ..tenant("beta", &["plant"]) };
-    let report =
-        |extensions| reports::store(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions }).unwrap();
-    report(Vec::new());
-    assert_refused(fabric.edit(|draft| draft.add_tenant(&own).unwrap()), "--upgraded");
-    report(vec![1]);
     fabric.edit(|draft| draft.add_tenant(&own).unwrap()).unwrap();
     assert_refused(fabric.token_by(0, "beta/plant/a", 1, None), "has its own CA");
 }
@@ -285,14 +280,6 @@ fn a_member_of_a_sealed_tenant_gets_the_key_after_it_has_joined() {
     fabric.edit(|draft| draft.seal(&id("acme"), &[]).unwrap()).unwrap();
     let lost = removals(&sealed, &fabric.directory.applied().unwrap());
     assert!(matches!(lost.as_slice(), [only] if only.starts_with("the sealing of tenant acme")), "{lost:?}");
-}
-
-#[test]
-fn a_tenant_is_not_sealed_while_one_of_its_brokers_is_too_old() {
-    let fabric = Fabric::new();
-    add_plant(&fabric);
-    reports::store(&fabric.directory, &node("plant/b1"), &Report { version: 1, extensions: vec![1] }).unwrap();
-    assert_refused(fabric.edit(|draft| draft.seal(&id("acme"), &[node("hq/broker")]).unwrap()), "a sealed tenant");
 }
 
 fn standing(fabric: &Fabric, name: &str) -> Membership {

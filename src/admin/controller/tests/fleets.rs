@@ -1,10 +1,8 @@
 //! Rules for fleets in a running fabric.
 
-use glocal_core::access::bundle::{FLEETS, KNOWN_EXTENSIONS};
-use glocal_node::context::controller::enrolment::Records as _;
+use glocal_core::access::bundle::FLEETS;
 
 use super::*;
-use crate::directory::reports::{self, Report};
 
 impl Fabric {
     fn with_plant() -> Self {
@@ -29,20 +27,8 @@ impl Fabric {
 }
 
 #[test]
-fn the_first_rule_waits_for_all_brokers_of_its_tenant() {
+fn the_first_rule_adds_a_critical_extension() {
     let fabric = Fabric::with_plant();
-    fabric.edit(|draft| draft.add_tenant(&tenant("beta", &["hq"])).unwrap()).unwrap();
-    let report = |extensions: &[u16]| {
-        let report = Report { version: 1, extensions: extensions.to_vec() };
-        reports::store(&fabric.directory, &node("plant/b1"), &report).unwrap();
-    };
-    report(&[1, 2, 3, 4, 5]);
-    assert_refused(fabric.confine("write", "readings/{agent}"), "plant/b1 would get a tenant with rules for fleets");
-    let old = ["acme", "beta"].map(|tenant| fabric.directory.without_fleets(&id(tenant)));
-    assert_eq!(old, [Ok(Some(node("plant/b1"))), Ok(None)]);
-
-    report(KNOWN_EXTENSIONS);
-    assert_eq!(fabric.directory.without_fleets(&id("acme")), Ok(None));
     fabric.confine("write", "readings/{agent}").unwrap();
     let bundle = fabric.directory.bundle().unwrap();
     let acme = bundle.section("acme").unwrap();

@@ -1,12 +1,10 @@
 //! Sites and long cuts in a running fabric.
 
-use glocal_core::access::bundle::KNOWN_EXTENSIONS;
 use glocal_core::name::SiteName;
 use glocal_fabric::plan::Away;
 
 use super::*;
 use crate::directory::agents::short_lived;
-use crate::directory::reports::{self, Report};
 use crate::edit::{NewSite, removals};
 
 fn site(name: &str, broker: &str) -> NewSite {
@@ -15,7 +13,7 @@ fn site(name: &str, broker: &str) -> NewSite {
 }
 
 #[test]
-fn a_site_waits_for_all_brokers_of_its_tenant_and_no_command_moves_or_drops_it() {
+fn no_command_moves_or_drops_a_site_by_accident() {
     let fabric = Fabric::new();
     let acme = id("acme");
     for name in ["plant/b1", "lab/b2"] {
@@ -24,13 +22,6 @@ fn a_site_waits_for_all_brokers_of_its_tenant_and_no_command_moves_or_drops_it()
     }
     fabric.edit(|draft| draft.add_tenant(&tenant("later", &["hq"])).unwrap()).unwrap();
     let add = |site: NewSite| fabric.edit(|draft| draft.add_site(&acme, &site).unwrap());
-    let report = |extensions: &[u16]| {
-        reports::store(&fabric.directory, &node("lab/b2"), &Report { version: 1, extensions: extensions.to_vec() })
-            .unwrap();
-    };
-    report(&[1, 2, 3]);
-    assert_refused(add(site("plant", "plant/b1")), "lab/b2 would get a tenant with sites");
-    report(KNOWN_EXTENSIONS);
     add(NewSite { stream_bytes: Some(20 << 30), ..site("plant", "plant/b1") }).unwrap();
     add(NewSite { streams_max: Some(7), ..site("plant", "plant/b1") }).unwrap();
     let text = fabric.directory.edited_text().unwrap();

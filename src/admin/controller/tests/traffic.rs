@@ -1,10 +1,9 @@
 //! Rates and metrics of edges in a running fabric.
 
-use glocal_core::access::bundle::{EDGE_TRAFFIC, KNOWN_EXTENSIONS, LINES, LineRate, StatedLines};
+use glocal_core::access::bundle::{EDGE_TRAFFIC, LineRate, StatedLines};
 use glocal_fabric::plan::TrafficPlan;
 
 use super::*;
-use crate::directory::reports::{self, Report};
 
 const PLANT: &str = "plant/b1";
 const LAB: &str = "lab/b2";
@@ -29,10 +28,6 @@ fn set(fabric: &Fabric, first: &str, second: &str, traffic: TrafficPlan) -> Resu
     fabric.edit(|draft| draft.change_traffic(&node(first), &node(second), |_| traffic))
 }
 
-fn report(fabric: &Fabric, broker: &str, extensions: Vec<u16>) {
-    reports::store(&fabric.directory, &node(broker), &Report { version: 1, extensions }).unwrap();
-}
-
 #[test]
 fn each_broker_gets_its_own_rate_whichever_is_named_first() {
     let fabric = triangle();
@@ -45,22 +40,6 @@ fn each_broker_gets_its_own_rate_whichever_is_named_first() {
     }
     set(&fabric, PLANT, LAB, TrafficPlan::default()).unwrap();
     assert_eq!(fabric.directory.bundle().unwrap().section("acme").unwrap().extension(EDGE_TRAFFIC), None);
-}
-
-#[test]
-fn an_apply_names_all_brokers_that_would_ignore_their_settings() {
-    let fabric = triangle();
-    for broker in [PLANT, LAB] {
-        report(&fabric, broker, (1..EDGE_TRAFFIC).collect());
-    }
-    assert_refused(set(&fabric, PLANT, LAB, UNEVEN), "have not reported: lab/b2, plant/b1.");
-    report(&fabric, PLANT, KNOWN_EXTENSIONS.to_vec());
-    assert_refused(set(&fabric, PLANT, LAB, UNEVEN), "have not reported: lab/b2.");
-    set(&fabric, PLANT, LAB, TrafficPlan { dial_rate_bits_per_s: Some(64_000), ..TrafficPlan::default() }).unwrap();
-
-    report(&fabric, PLANT, (1..EDGE_TRAFFIC).collect());
-    let changed = fabric.directory.lock_for_change().unwrap().apply(Change::default()).unwrap();
-    assert!(changed.applied.warnings.concat().contains("upgrade plant/b1"), "a downgrade only warns");
 }
 
 #[test]
@@ -83,20 +62,15 @@ fn state_line(draft: &mut Draft) {
 }
 
 #[test]
-fn only_the_broker_behind_a_line_must_know_it_and_a_restored_plan_gets_it() {
+fn a_restored_plan_gets_the_lines_of_the_newest_bundle() {
     let fabric = triangle();
     let signed = fabric.directory.bundle().unwrap();
     let mut restored = fabric.directory.lock_for_change().unwrap().draft().unwrap();
-    for broker in [PLANT, LAB] {
-        report(&fabric, broker, (1..LINES).collect());
-    }
-    assert_refused(fabric.edit(state_line), "need release 0.11.0, which these brokers have not reported: lab/b2.");
-    report(&fabric, LAB, KNOWN_EXTENSIONS.to_vec());
     fabric.edit(state_line).unwrap();
 
     let newest = fabric.directory.bundle().unwrap();
     assert_eq!(newest.lines().rates[&node(LAB)].to_string(), "uplink 950 kbit/s, downlink any rate");
     assert_eq!(glocal_fabric::diff::diff_of_plans(&signed, &newest, |_| false).len(), 2);
     restored.recover(&signed, &newest, &[]);
-    assert_eq!(fabric.directory.parse(&restored.text()).unwrap().lines(), newest.lines());
+    assert_eq!(restored.text(), fabric.directory.applied_text().unwrap());
 }

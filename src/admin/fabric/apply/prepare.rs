@@ -26,7 +26,7 @@ use crate::own_ca::OwnCas;
 use crate::pki::{self, Ca, LeafKind, LeafRequest, PkiError};
 use crate::plan::{NodePlan, Plan};
 use crate::rekey::{History, ROOT_KEY};
-use crate::{former_defaults, key_files, node_config};
+use crate::{key_files, node_config};
 
 mod away;
 mod costs;
@@ -216,7 +216,7 @@ impl Work<'_> {
         self.check_hazards(known, &current.bundle, !revocations.is_empty())?;
         self.report_lifted(known, &current.bundle, &keys);
         self.warn_of_leaves();
-        self.warn_of_extensions(known, &current.bundle)?;
+        self.warn_of_extensions(known, &current.bundle);
         self.warn_of_own_cas_in_outage(&current.bundle);
         let count = |action| self.items.iter().filter(|item| item.action() == action).count();
         let homes = plan.tenants.iter().filter_map(|tenant| Some((tenant.id.clone(), tenant.streams.clone()?.home)));
@@ -394,7 +394,6 @@ impl Work<'_> {
         if old == text {
             self.keep(path, what);
         } else if node_config::is_as_written(&old) {
-            self.warnings.extend(former_defaults::changes(self.plan, node, &old));
             self.put(path, what, existing, text.into_bytes(), PUBLIC);
         } else {
             if let Some(note) = node_config::missing_settings_note(&old, &text) {

@@ -35,11 +35,6 @@ impl TenantPlan {
     pub fn home_brokers(&self) -> &[NodeId] {
         self.streams.as_ref().map_or(&[], |terms| terms.home.brokers())
     }
-
-    /// Returns true if its streams are in a cell.
-    pub fn has_cell(&self) -> bool {
-        self.streams.as_ref().is_some_and(|terms| terms.home.is_cell())
-    }
 }
 
 impl Plan {

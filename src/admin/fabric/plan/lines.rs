@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use glocal_core::access::bundle::{LineRate, StatedLines};
 use glocal_core::limits::{EDGE_RATE_BITS_MAX, EDGE_RATE_BITS_MIN};
-use glocal_core::name::NodeId;
 use glocal_settings::Reader;
 
 use super::{EdgePlan, Plan};
@@ -15,12 +14,6 @@ pub(super) fn read_line(table: &Reader<'_>) -> LineRate {
 }
 
 impl Plan {
-    /// Returns the lines of the brokers at both ends of all edges that carry a tenant.
-    #[must_use]
-    pub fn lines(&self) -> StatedLines {
-        self.lines_of(|edge| !edge.tenants.is_empty())
-    }
-
     /// Returns the lines of the brokers at both ends of the edges for which `is_wanted` returns true.
     pub(crate) fn lines_of(&self, is_wanted: impl Fn(&EdgePlan) -> bool) -> StatedLines {
         let mut lines = StatedLines::default();
@@ -35,11 +28,4 @@ impl Plan {
         lines.rates = stated.map(|node| (node.id.clone(), node.line)).collect();
         lines
     }
-}
-
-/// Returns the brokers whose line gets a new or changed rate.
-#[must_use]
-pub fn brokers_with_new_lines<'l>(before: &StatedLines, after: &'l StatedLines) -> BTreeSet<&'l NodeId> {
-    let changed = after.rates.iter().filter(|(broker, rate)| before.rates.get(*broker) != Some(*rate));
-    changed.map(|(broker, _)| broker).collect()
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Home, StreamTerms};
-use glocal_core::name::{Label, NodeId, TenantId};
+use glocal_core::name::{Label, TenantId};
 use glocal_settings::{At, Problem, Reader};
 
 use super::Plan;
@@ -16,10 +16,6 @@ pub(super) const QUOTA_WITHOUT_HOME: &str =
 /// Settings that a plan omits.
 #[derive(Clone, Debug, Default)]
 pub struct Omitted {
-    /// Brokers without `listen`.
-    pub(crate) listen: BTreeSet<NodeId>,
-    /// Brokers without `ops_listen`.
-    pub(crate) ops_listen: BTreeSet<NodeId>,
     /// Edges without `address`.
     pub(crate) address: BTreeSet<Label>,
     /// Tenants without `home`.
@@ -76,14 +72,6 @@ impl Omitted {
     /// Finds the omitted settings. In a valid plan, the TOML tables and the parsed items have the same order.
     pub(super) fn of(root: &Reader<'_>, plan: &Plan) -> Self {
         let mut omitted = Self::default();
-        for (table, node) in root.tables("node").iter().zip(&plan.nodes) {
-            if table.value("listen").is_none() {
-                omitted.listen.insert(node.id.clone());
-            }
-            if table.value("ops_listen").is_none() {
-                omitted.ops_listen.insert(node.id.clone());
-            }
-        }
         for (table, edge) in root.tables("edge").iter().zip(&plan.edges) {
             if table.value("address").is_none() {
                 omitted.address.insert(edge.name.clone());

@@ -385,7 +385,7 @@ pub(super) fn read_grant(
     if grant.encoded().is_none() {
         name.report("the filter of this grant is too long for requests");
     }
-    // Commands of earlier releases write a grant for requests in its encoded form.
+    // An older file may have a grant for requests in its encoded form.
     Some(grant.decoded())
 }
 

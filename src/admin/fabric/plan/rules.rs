@@ -17,7 +17,7 @@ const FOREIGN_PLACEHOLDERS: [&str; 4] = ["%u", "%c", "%25u", "%25c"];
 pub(super) enum PlanOrigin {
     /// The plan is about to be applied.
     New,
-    /// The plan is in force. Release 0.6.0 accepted placeholders without effect, and they must not stop a controller.
+    /// The plan is in force. An older plan may have placeholders without effect, which must not stop a controller.
     Applied,
 }
 

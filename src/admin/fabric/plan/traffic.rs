@@ -72,10 +72,3 @@ impl Plan {
         all
     }
 }
-
-/// Returns the brokers that get new or changed traffic settings.
-#[must_use]
-pub fn brokers_with_new_traffic<'t>(before: &TrafficByEnd, after: &'t TrafficByEnd) -> BTreeSet<&'t NodeId> {
-    let changed = after.iter().filter(|(end, traffic)| before.get(*end) != Some(*traffic));
-    changed.map(|((_, broker), _)| broker).collect()
-}

@@ -118,7 +118,7 @@ With --above and its file ('state/bundle.glocal' in its directory), apply adds t
         /// File of the plan; the controller's own by default.
         file: Option<PathBuf>,
         /// Output directory; created if missing.
-        #[arg(long, value_name = "DIR", value_parser = new_path, requires = "file", conflicts_with_all = ["yes", "force", "root_key", "upgraded", "wait"])]
+        #[arg(long, value_name = "DIR", value_parser = new_path, requires = "file", conflicts_with_all = ["yes", "force", "root_key", "wait"])]
         out: Option<PathBuf>,
         #[command(flatten)]
         options: ApplyArgs,

@@ -52,9 +52,6 @@ pub(crate) struct ChangeArgs {
     /// need it.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
-    /// Seals a tenant, or gives it its own CA or a site, even if a broker has not reported that it supports this.
-    #[arg(long)]
-    upgraded: bool,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
 }
@@ -92,7 +89,6 @@ pub(crate) struct Control {
     pub(crate) installation: Installation,
     pub(crate) directory: Directory,
     root_key: Option<Vec<u8>>,
-    is_upgraded: bool,
     wait: WaitArgs,
     consent: Consent,
 }
@@ -134,7 +130,6 @@ impl ChangeArgs {
             directory: installation.directory(),
             installation,
             root_key,
-            is_upgraded: self.upgraded,
             wait: self.wait,
             consent: Consent::default(),
         })
@@ -155,7 +150,7 @@ impl Control {
     /// Returns a change that alters nothing yet.
     pub(crate) fn change(&self) -> Change {
         let (root_key, consent) = (self.root_key.clone(), self.consent.clone());
-        Change { root_key, consent, is_upgraded: self.is_upgraded, ..Change::default() }
+        Change { root_key, consent, ..Change::default() }
     }
 
     fn check_root_key(&self, file: Option<&Path>) -> anyhow::Result<()> {

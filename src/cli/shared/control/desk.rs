@@ -4,21 +4,17 @@
 use std::time::Duration;
 
 use glocal_client::{Client, ConnectOptions, Identity, Publish, RequestError};
-use glocal_core::access::bundle::{
-    FLEETS, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRefusal, TenantRequest,
-};
+use glocal_core::access::bundle::{TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRequest};
 use glocal_core::name::{Class, TenantId};
-use glocal_engine::inquiry::Question;
-use glocal_engine::inquiry::reach::{ConfinementEffects, Reach};
+use glocal_engine::inquiry::reach::ConfinementEffects;
 use glocal_enroll::{Chain, Controller, EnrollError, api};
 use glocal_fabric::apply::now;
 use glocal_wire::bundle::{SignedRequest, decode_answer};
 
 use crate::shared::connection::connect::connect;
-use crate::shared::connection::inquire::Inquirer;
 use crate::shared::connection::renewal;
 use crate::shared::terminal::failure::{may_have_arrived, outcome_unknown, usage, with_hint};
-use crate::shared::terminal::output::{complain, escape};
+use crate::shared::terminal::output::escape;
 
 /// Connection to the *re-signer*, the broker that signs administrators' changes into the fabric's rules.
 enum ResignerRoute {
@@ -86,65 +82,13 @@ impl AdminSession {
         tokio::time::timeout(self.timeout, controller.get(api::CONFINEMENT)).await.ok()?.ok()
     }
 
-    /// Fails if the re-signer has a release that would sign `confine_sites` without checking that any broker enforces
-    /// it.
-    pub(crate) async fn check_confinement(&self, part: TenantPart) -> anyhow::Result<()> {
-        let response = self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await?;
-        if response.is_err_and(|refusal| refusal == TenantRefusal::Outdated.to_string()) {
-            let error = anyhow::anyhow!(
-                "the broker that signs the rules has a release before 0.9.0, which ignores confine_sites"
-            );
-            return Err(with_hint(error, "nothing was changed; ask the operator to upgrade it, or remove the setting"));
-        }
-        Ok(())
-    }
-
-    /// Fails unless all brokers of the tenant confirm that they support rules for fleets. For requests on its own port,
-    /// the controller performs this check itself.
-    pub(crate) async fn check_fleet_rule_support(&self) -> anyhow::Result<()> {
-        let ResignerRoute::Session(client) = &self.route else { return Ok(()) };
-        let mut inquiries = Inquirer::new(client.clone(), self.timeout).open_inbox(None).await?;
-        let Reach { brokers, cuts, .. } = inquiries.ask(None, Question::Brokers).await?;
-        let questions = brokers.iter().map(|node| (node.clone(), Question::Brokers)).collect();
-        let responses = inquiries.ask_all::<Reach>(questions).await;
-
-        let supports_fleets =
-            |response: &Result<Reach, String>| response.as_ref().is_ok_and(|reach| reach.extensions.contains(&FLEETS));
-        let outdated =
-            brokers.iter().zip(&responses).filter(|(_, response)| !supports_fleets(response)).map(|(node, _)| node);
-        let unreachable = cuts.iter().filter(|cut| cut.is_down).flat_map(|cut| &cut.behind);
-        let Some(broker) = outdated.chain(unreachable).next() else { return Ok(()) };
-        let error = anyhow::anyhow!("{} has not confirmed that it knows rules for fleets", escape(broker.as_bytes()));
-        Err(with_hint(
-            error,
-            "all brokers of the tenant must be upgraded, and must be reachable when you add its first such rule",
-        ))
-    }
-
-    /// Sends a signed request to the re-signer.
-    pub(crate) async fn ask(&self, change: Option<TenantChange>) -> anyhow::Result<TenantAnswer> {
-        self.exchange(change).await?.map_err(|refusal| refused(&refusal))
-    }
-
     /// Fails if the re-signer would refuse these rules now. Changes nothing.
     pub(crate) async fn check(&self, part: TenantPart) -> anyhow::Result<()> {
-        match self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await? {
-            Ok(_) => {}
-            // A refusal is transmitted as text. Releases before 0.9.0 respond with `Outdated`, because they compare
-            // `CHECK_ONLY` with the section's digest.
-            Err(refusal) if refusal == TenantRefusal::Outdated.to_string() => {
-                complain(
-                    "note",
-                    "the broker that signs the rules has a release before 0.9.0, and checks them only in the apply",
-                );
-            }
-            Err(refusal) => return Err(refused(&refusal)),
-        }
-        Ok(())
+        self.ask(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await.map(drop)
     }
 
-    /// Signs and sends a request. Returns the re-signer's response, or the text of its refusal.
-    async fn exchange(&self, change: Option<TenantChange>) -> anyhow::Result<Result<TenantAnswer, String>> {
+    /// Signs a request, and sends it to the re-signer.
+    pub(crate) async fn ask(&self, change: Option<TenantChange>) -> anyhow::Result<TenantAnswer> {
         let is_change = change.as_ref().is_some_and(|change| !change.is_dry_run());
         let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
         signed.signature = self.identity.sign(&signed.signed_bytes())?;
@@ -165,12 +109,8 @@ impl AdminSession {
                 }
             }
         };
-        Ok(response)
+        response.map_err(|refusal| anyhow::anyhow!("refused: {}", escape(refusal.as_bytes())))
     }
-}
-
-fn refused(refusal: &str) -> anyhow::Error {
-    anyhow::anyhow!("refused: {}", escape(refusal.as_bytes()))
 }
 
 fn advised(error: RequestError, is_change: bool) -> anyhow::Error {

@@ -94,8 +94,8 @@ impl Work<'_> {
 
 /// Returns the time at which an earlier tenant of this name was removed.
 ///
-/// A tenant that release 0.6.0 added again does not count as a successor, because the grants for its name may have been
-/// given to the new tenant itself.
+/// A tenant that an older bundle already has again, without a record of its succession, does not count as a successor.
+/// The grants for its name may have been given to the new tenant itself.
 fn predecessor_removed(tenant: &TenantPlan, known: &EarlierBundles, removed: &Removed) -> Option<UnixTime> {
     let id = &tenant.id;
     let mut bundles: Vec<_> = known.bundles().collect();

@@ -230,9 +230,6 @@ impl Work<'_> {
             if let Some(warning) = missing_changes_warning(at_risk.into_iter()) {
                 self.warnings.push(warning);
             }
-            if let Some(warning) = bundle::upgrade_warning(bundle) {
-                self.warnings.push(warning);
-            }
         }
 
         let version = match bundle::next_version(known.last(), known.highest(), self.now) {

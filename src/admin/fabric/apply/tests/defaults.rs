@@ -102,25 +102,6 @@ fn a_fabric_without_a_re_signer_gets_none_by_default() {
 }
 
 #[test]
-fn an_apply_names_the_former_defaults_that_it_replaces() {
-    let edge = "[[edge]]\nname = 'e'\ndial = 'r/n1'\naccept = 'r/n0'\ntenants = []";
-    let plan = |keys: &str| {
-        let second = format!("hosts = ['b.example']\nbroker_port = 1\nbridge_port = 2\n{keys}\n{edge}");
-        brokers(&[&format!("hosts = ['a.example']\n{keys}"), &second]).unwrap()
-    };
-    let fabric = Fabric { directory: tempfile::tempdir().unwrap(), plan: plan("") };
-    fabric.apply(&plan("listen = '127.0.0.1'\nops_listen = '127.0.0.1:0'")).unwrap();
-    let warnings = fabric.apply(&fabric.plan).unwrap().0.warnings;
-    assert_eq!(warnings.len(), 5, "{warnings:#?}");
-    assert!(warnings[0].starts_with("broker 'r/n0': the default of listen changes from 127.0.0.1 to ::, which opens"));
-    assert!(warnings[1].ends_with("set ops_listen = \"127.0.0.1:0\" in the plan"));
-    assert!(
-        warnings[4].starts_with("edge 'e': the default of address changes from 127.0.0.1:32010 to a.example:32010")
-    );
-    assert_eq!(fabric.apply(&fabric.plan).unwrap().0.warnings, [""; 0]);
-}
-
-#[test]
 fn a_configuration_that_was_saved_on_windows_still_follows_the_plan() {
     let fabric = Fabric::new();
     let path = "nodes/region-a-broker-a/node.toml";

@@ -65,12 +65,11 @@ fn a_section_gets_another_id_and_a_warning_only_with_other_critical_types() {
     fabric.write_ca("one.pem", 0);
     fabric.write_ca("two.pem", 0);
     let (plain, _) = fabric.apply_with("");
-    std::fs::remove_file(fabric.out().join("bundle/first-release")).unwrap();
     let before = fabric.bundle(BUNDLE);
     let (first, warnings) = fabric.apply_with("ca = ['one.pem']");
     assert_ne!(first.id(), plain.id());
     assert_eq!(first.id().lineage(), plain.id().lineage());
-    assert!(warnings.contains("upgrade the brokers") && warnings.contains("old rules of acme"), "{warnings}");
+    assert!(warnings.contains("old rules of acme"), "{warnings}");
     let lines = crate::diff::diff(&before, &fabric.bundle(BUNDLE));
     let is_the_ca =
         |line: &String| line.starts_with("+ tenant acme: own CA ") && line.contains("CN=acme root, expires");
@@ -80,7 +79,7 @@ fn a_section_gets_another_id_and_a_warning_only_with_other_critical_types() {
     assert_eq!((second.id(), warnings.as_str()), (first.id(), ""));
     let (again, warnings) = fabric.apply_with("");
     assert_eq!(again, plain);
-    assert!(!warnings.contains("upgrade the brokers") && warnings.contains("old rules of acme"), "{warnings}");
+    assert!(warnings.contains("old rules of acme"), "{warnings}");
 }
 
 #[test]

@@ -79,10 +79,9 @@ fn sites_are_signed_as_a_critical_extension_that_administrators_keep() {
     let fabric = fabric("home = 'r/a'");
     let before = fabric.bundle("bundle/bundle.glocal");
     assert!(!fabric.out().join("bundle/stores").exists());
-    std::fs::write(fabric.out().join("bundle/first-release"), "0.5.0\n").unwrap();
     let quotas = "home = 'r/a'\nstreams_max = 5\n[[tenant.site]]\nname = 'z'\nbroker = 'r/b'\nstream_bytes = '2 KiB'";
     let warnings = fabric.apply(&with(quotas, &[("plant", "r/c")]).unwrap()).unwrap().0.warnings;
-    assert!(warnings[0].starts_with("brokers of older releases refuse the new rules of t"), "{warnings:?}");
+    assert!(warnings[0].starts_with("a broker keeps the old rules of t"), "{warnings:?}");
     let after = fabric.bundle("nodes/r-c/bundle.glocal");
     let added = [
         "+ tenant t: site plant: on r/c (generation 1), at most 1073741824 bytes, 1000 streams, 10000 consumers",

@@ -79,16 +79,3 @@ fn files_of_a_later_release_are_refused_by_name_and_change_nothing() {
     fabric.apply(&changed).unwrap();
     assert_eq!(fabric.read("bundle/homes"), b"tenantA region-a/broker-a 4\n");
 }
-
-#[test]
-fn only_a_fabric_of_an_earlier_release_is_warned_of_old_brokers() {
-    let warnings = |fabric: &Fabric, rate: &str| {
-        let text = PLAN.replacen("[[edge]]\n", &format!("[[edge]]\nrate = '{rate}'\n"), 1);
-        fabric.apply(&Plan::parse(&text, "fabric.toml").unwrap()).unwrap().0.warnings.join("\n")
-    };
-    let fabric = Fabric::new();
-    assert!(!warnings(&fabric, "1 Mbit/s").contains("releases"));
-    std::fs::remove_file(fabric.out().join("bundle/first-release")).unwrap();
-    assert!(warnings(&fabric, "2 Mbit/s").contains("releases before 0.10.0"));
-    assert!(!fabric.out().join("bundle/first-release").exists());
-}

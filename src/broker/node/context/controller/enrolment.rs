@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use glocal_core::access::bundle::Revocation;
 use glocal_core::count::Counter;
-use glocal_core::name::{NodeId, TenantId};
+use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -24,18 +24,6 @@ pub const CLOSED_PORTS: &str = "closed ports";
 
 /// Queries on the controller's files. Every method does blocking file I/O.
 pub trait Records: fmt::Debug + Send + Sync {
-    /// Returns a broker of the tenant that has not reported support for fleet rules.
-    ///
-    /// # Errors
-    /// The reason why the query has failed.
-    fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
-
-    /// Returns a broker that would have to check the tenant's confined sites, but has not reported support for that.
-    ///
-    /// # Errors
-    /// The reason why the query has failed.
-    fn without_confinement(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
-
     /// Returns a revocation for each agent that `revocations` name, but that has a known certificate which they do not
     /// cover.
     fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation>;

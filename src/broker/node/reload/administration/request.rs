@@ -14,7 +14,6 @@ use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
 use crate::context::Context;
-use crate::context::controller::enrolment::Records;
 use crate::context::reloader::resigner::Waiting;
 use crate::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST};
 
@@ -75,14 +74,6 @@ async fn authorise_and_serve(
     let section = trust.bundle().section(tenant.as_str()).ok_or(removed)?;
     request.check(section, sender, unix_now()).map_err(|refusal| refusal.to_string())?;
     if let Some(change) = request.change.clone() {
-        if change.part.has_fleet_rules() && !section.has_fleets_extension() {
-            check_fleet_rules_supported(context, tenant).await?;
-        }
-        if change.part.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confinement_marker)
-            && !section.confines_sites()
-        {
-            check_confinement_supported(context, tenant).await?;
-        }
         let until_now = request.revocations_until_now(section);
         submit(context, sender, change, until_now, request.is_costly(section)).await?;
     }
@@ -96,37 +87,6 @@ async fn authorise_and_serve(
     Ok(answer)
 }
 
-/// Refuses a tenant's first fleet rule while any of its brokers may not support such rules. That broker would refuse
-/// every bundle file of the controller, which also affects its other tenants. Without a controller, it refuses only
-/// this section, so no check is needed.
-async fn check_fleet_rules_supported(context: &Context, tenant: &TenantId) -> Result<(), String> {
-    if context.config().controller.is_none() {
-        return Ok(());
-    }
-    let tenant = tenant.clone();
-    match search_records(context, move |records| records.without_fleets(&tenant)).await?? {
-        None => Ok(()),
-        Some(broker) => Err(format!(
-            "{broker} has not reported that its release knows rules for fleets; ask the operator to upgrade it"
-        )),
-    }
-}
-
-/// Refuses `confine_sites` while the home or a neighbour of a site would ignore it. Only a controller knows their
-/// releases.
-async fn check_confinement_supported(context: &Context, tenant: &TenantId) -> Result<(), String> {
-    if context.config().controller.is_none() {
-        return Ok(());
-    }
-    let tenant = tenant.clone();
-    match search_records(context, move |records| records.without_confinement(&tenant)).await?? {
-        None => Ok(()),
-        Some(broker) => Err(format!(
-            "{broker} has not reported that its release enforces confine_sites; ask the operator to upgrade it"
-        )),
-    }
-}
-
 /// Returns additional revocations for the known certificates that were issued too late to be covered by `revocations`.
 /// Only a controller knows the issued certificates.
 async fn missing_revocations(
@@ -137,17 +97,8 @@ async fn missing_revocations(
     if revocations.is_empty() || context.config().controller.is_none() {
         return Ok(Vec::new());
     }
-    let tenant = tenant.clone();
-    search_records(context, move |records| records.missed_by(&tenant, &revocations, unix_now())).await
-}
-
-/// Reads the controller's files on a thread that may block.
-async fn search_records<T: Send + 'static>(
-    context: &Context,
-    search: impl FnOnce(&dyn Records) -> T + Send + 'static,
-) -> Result<T, String> {
-    let context = context.clone();
-    let work = move || context.controller.enrolment.records.get().map(|records| search(&**records));
+    let (context, tenant) = (context.clone(), tenant.clone());
+    let work = move || Some(context.controller.enrolment.records.get()?.missed_by(&tenant, &revocations, unix_now()));
     let found = tokio::task::spawn_blocking(work).await.ok().flatten();
     found.ok_or_else(|| NO_CONTROLLER.to_owned())
 }

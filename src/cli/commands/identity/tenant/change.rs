@@ -137,12 +137,6 @@ impl Change<'_> {
             anyhow::ensure!(!is_outdated, "refused: {}", TenantRefusal::Outdated);
             safeguard::check_request(self.options, &desk.tenant, (&held.part, &file.part), &self.consent).await?;
             cautions::check_own_permissions(self.options, &after)?;
-            if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
-                desk.check_fleet_rule_support().await?;
-            }
-            if after.confines_sites() && !before.confines_sites() {
-                desk.check_confinement(file.part.clone()).await?;
-            }
             super::paths::check(desk, self.options, (&before, &after), &self.consent).await?;
             cautions::warn_of_closing(desk, &before, &after).await;
             super::confinement::report(desk, self.options, &before, &after).await;

@@ -270,7 +270,12 @@ fn remove_by(
     }
 
     drain.run("nothing was changed")?;
-    let changed = control.edit(edit)?;
+    // A removal revokes access, so unlike `Control::edit` it does not depend on the controller's version.
+    let turn = control.turn()?;
+    let mut fresh = turn.draft().map_err(advised)?;
+    edit(&mut fresh)?;
+    let changed = turn.apply(Change { plan: Some(fresh.text()), ..control.change() }).map_err(advised)?;
+    drop(turn);
     tell_remains(old, &args.kind, &args.name);
     region::note_remaining_clients(old, &new);
     let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();

@@ -91,6 +91,7 @@ fn change(control: &Control, args: &Args) -> anyhow::Result<(TenantId, Changed)>
     } else if !draft.before().tenant(id.as_str()).is_some_and(|tenant| tenant.is_sealed()) {
         return Err(usage(format!("'{id}' is not sealed, so it has no key"), "name its members with --at"));
     }
+    control.check_release(&draft.text())?;
     let rotate = if args.rotate { vec![id.clone()] } else { Vec::new() };
     let changed = turn.apply(Change { plan: Some(draft.text()), rotate, ..control.change() }).map_err(advised)?;
     Ok((id, changed))

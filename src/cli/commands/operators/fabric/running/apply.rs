@@ -49,7 +49,9 @@ pub(crate) fn run(
         directory.add_own_cas(&own_cas.unwrap_or_default())?;
         let text = given.map_or_else(|| directory.edited_text(), Ok)?;
         let new = directory.parse(&text).map_err(advised)?;
-        control.check_release(&text)?;
+        if !is_dry_run {
+            control.check_release(&text)?;
+        }
         // Take the lock once, to wait for a controller that has just started and may still receive changes that the
         // directory has missed.
         drop(control.turn()?);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use glocal_controller::directory::reports::{self, Membership};
 use glocal_controller::directory::{Change, Changed};
-use glocal_core::access::bundle::{PAUSED_SITES, Site};
+use glocal_core::access::bundle::Site;
 use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::{Pause, now};
@@ -76,15 +76,11 @@ impl<'d> Drain<'d> {
         Ok(Self { control, sites, is_forced })
     }
 
-    /// Fails if messages cannot reach a home, or if a broker does not support pausing. Changes nothing.
+    /// Fails if messages cannot reach a home, or if a broker could not confirm the pause. Changes nothing.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         let mut found = self.obstacles().permanent;
-        for site in self.sites.iter().filter(|site| !self.can_pause(site)) {
-            let broker = &site.broker.id;
-            found.push(format!(
-                "{broker} has not reported release 0.9.0, so it would store new messages until its removal"
-            ));
-        }
+        // A broker without any report does not contact the controller.
+        found.extend(self.unconfirmed_lines(self.sites.iter(), 0, "any bundle, so it could not confirm the pause"));
         self.ensure_no_obstacles(&found, "nothing was changed")
     }
 
@@ -150,11 +146,6 @@ impl<'d> Drain<'d> {
         let hint =
             format!("{state}; remove the cause and run the command again, or abandon these messages with --force");
         Err(with_hint(anyhow!("messages may be left at a site"), hint))
-    }
-
-    fn can_pause(&self, site: &LeavingSite<'_>) -> bool {
-        let report = reports::read(&self.control.directory, &site.broker.id);
-        site.broker.is_controller() || report.is_some_and(|report| report.extensions.contains(&PAUSED_SITES))
     }
 
     fn pause(&self) -> Pause {
