@@ -22,6 +22,7 @@ Runs the named parts, or all of them. --short leaves out 'restore' and 'growth',
   tokens           glocal join with tokens that are used, expired, deleted or unknown, and with a broker that poses as the controller
   administrators   a tenant's administrators make tokens and revoke, only for their own tenant
   revocation       a revoked agent learns the reason, cannot renew, and joins again at once
+  schedules        the schedules of revoked and replaced clients stop, and those of their successors run
   restore          a controller from a backup undoes no revocation and no other change
   own_ca           a tenant's own CA issues agents of this tenant, and nothing else
   reach            a broker serves only its tenants; commands name a broker that lacks a change, and tokens that end with a CA
@@ -34,7 +35,7 @@ MESH_BIN names another binary than target/release/glocal; KEEP=1 keeps the logs.
 END
 }
 
-PARTS=(est tokens administrators revocation restore own_ca reach crashes growth opaque adoption)
+PARTS=(est tokens administrators revocation schedules restore own_ca reach crashes growth opaque adoption)
 # Times at which a joiner is killed, in sixths of a join's duration.
 KILL_SIXTHS=(2 3 4 5 6)
 # Numbers of used tokens at which the controller is killed.
@@ -365,7 +366,7 @@ part_revocation() {
     open=$(agent_token acme/plant/press)
     must 'the agent subscribes' listen press press sub orders
 
-    check 'an agent is revoked, and its schedules are said to stay' has 'stream schedules' on hq revoke --agent acme/plant/press
+    check 'an agent is revoked' has 'revoked acme/plant/press' on hq revoke --agent acme/plant/press
     check "the revocation deletes the name's open tokens" join_is_refused token "$open"
     check 'the name joins again at once, with a new key' join_agent acme/plant/press successor
     check 'the new certificate is valid at once' connects_as acme/plant/press successor
@@ -386,6 +387,39 @@ part_revocation() {
 status() { on hq status --state-dir "$(state_of hq)"; }
 
 # The whole machine is lost, so only the neighbour knows the changes after the backup.
+# schedule HOST NAME [OPTION…]: publishes to ticks.NAME each second.
+schedule() { on "$1" stream put "ticks.$2" tick --every 1s --schedule "ticks-scheduled.$2" "${@:3}"; }
+ticks_of() { on hq stream get ticks --subject "ticks.$1" --json | jq -s length; }
+has_ticks() { [ "$(ticks_of "$1")" -ge "$2" ]; }
+
+# only_ticks RUNNING STOPPED…: two runs of one schedule show that the others have had their turn.
+only_ticks() {
+    local name before
+    before=$(for name in "${@:2}"; do ticks_of "$name"; done)
+    eventually 30 has_ticks "$1" $(($(ticks_of "$1") + 2)) || return 1
+    same "$(for name in "${@:2}"; do ticks_of "$name"; done)" "$before"
+}
+
+part_schedules() {
+    local device=(--root devices/lathe/root.pem --cert devices/lathe/agent.pem --key devices/lathe/agent.key)
+    must 'the controller starts' start_controller acme
+    device+=(--server "127.0.0.1:$(node_key hq broker_port)")
+    must 'a stream is created' on hq stream create ticks
+    must 'an agent joins' join_agent acme/hq/press press
+    printf 'name\nlathe\n' >"$(home_of hq)/list.csv"
+    must 'a device is enrolled' on hq enrol acme/hq list.csv --out devices
+    must 'the agent creates a schedule' schedule press revoked
+    must 'and so does the device' schedule hq replaced "${device[@]}"
+    check 'they run' eventually 30 has_ticks replaced 2
+
+    must 'the agent is revoked' on hq revoke --agent acme/hq/press
+    must 'the device is replaced' on hq enrol acme/hq list.csv --out devices --replace lathe
+    must 'the name of the agent joins again' join_agent acme/hq/press successor
+    must 'the successor creates a schedule' schedule successor new
+    check 'only this schedule runs' only_ticks new revoked replaced
+    check 'the others are listed as revoked' same "$(on hq stream schedules --json | jq -sc 'map(.revoked)')" '[true,true,false]'
+}
+
 part_restore() {
     local backup=$MESH_DIR/run/backup
     must 'the controller starts' start_controller acme
@@ -727,7 +761,7 @@ WANTED=()
 for argument in "$@"; do
     case $argument in
         --short)
-            PARTS=(est tokens administrators revocation own_ca reach crashes opaque adoption)
+            PARTS=(est tokens administrators revocation schedules own_ca reach crashes opaque adoption)
             KILL_SIXTHS=()
             KILL_USES=(1)
             ;;

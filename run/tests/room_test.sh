@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The example's limits fit the quota, a site on a small disk refuses nothing, and a revocation names the schedules that remain.
+# The example's limits fit the quota, and a site on a small disk refuses nothing.
 #
 # tier: complete
 # needs: jq own_namespaces
@@ -83,17 +83,6 @@ say '── the example of 0.8.0, and then the present one'
 on hq tenant example | sed -e 's/"500 MiB"/"800 MiB"/' -e '/^schedules/d' -e '/^unlisted/d' -e '/^sender/d' -e '/^# Each device/,$d' >"$FILE"
 check 'the apply warns of limits that exceed the quota' eventually 20 says 'limits exceed the quota.*queues of MQTT' hq tenant apply "$FILE" --wait
 check "'stream usage' shows the limit of the queues" says '^queued_bytes.0 B of 256 MiB' hq stream usage
-
-printf 'name\npress\n' >"$(home_of hq)/list.csv"
-must 'a device is enrolled' on hq enrol acme/plant list.csv --out devices
-as_press() { on hq "$@" --server "127.0.0.1:$(node_key b1 broker_port)" --root devices/press/root.pem --cert devices/press/agent.pem --key devices/press/agent.key; }
-must 'it leaves a schedule at the site' as_press stream put readings.plant.press tick --in 1d --site plant
-LEFT="plant/press has left the schedule .* at plant; 'glocal stream delete readings --message 1 --site plant --context admin'"
-check "'enrol --replace' names it" says "$LEFT" hq enrol acme/plant list.csv --out devices --replace press
-check "'revoke' names it" says "$LEFT" hq revoke --agent acme/plant/press
-check 'also in its JSON' same "$(on hq revoke --agent acme/plant/press --json 2>/dev/null | jq -c '[.schedules_left[] | .store, .seq]')" '["plant",1]'
-check 'the command of the warning cancels it' on hq stream delete readings --message 1 --site plant --context admin --yes
-check 'and then nothing is named' is_silent_about 'has left|not checked' hq revoke --agent acme/plant/press
 
 on hq tenant example >"$FILE"
 check 'the present example applies without that warning' is_silent_about 'exceed' hq tenant apply "$FILE" --yes --wait

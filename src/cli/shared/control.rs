@@ -5,7 +5,6 @@ pub(crate) mod client_list;
 pub(crate) mod consent;
 pub(crate) mod controller;
 pub(crate) mod desk;
-pub(crate) mod left_schedules;
 pub(crate) mod new_broker;
 pub(crate) mod ports;
 pub(crate) mod reach;

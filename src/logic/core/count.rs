@@ -95,7 +95,8 @@ drops! {
     Parked = "parked";
     /// The subscriber is a parked or stored MQTT session, or another store, whose queue is full.
     ParkedFull = "parked-full";
-    /// The publisher was revoked or lost its permission while the message was queued for an MQTT session.
+    /// The publisher was revoked or lost its permission while the message was queued for an MQTT session, or the
+    /// author of a schedule is revoked.
     Revoked = "revoked";
     /// The store could not queue the message for stored MQTT sessions, and the publisher was not refused.
     NotQueued = "not-queued";

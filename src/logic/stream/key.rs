@@ -35,7 +35,8 @@ pub enum Kind {
     Subject = 9,
     /// Subject, headers and payload of a message: `a` is its sequence.
     Message = 10,
-    /// Message to be published or deleted later: `a` is the time, `b` its sequence.
+    /// Message to be published or deleted later: `a` is the time, `b` its sequence. At the time 0, the row has the
+    /// credential of a schedule's publisher.
     Schedule = 11,
     /// Counts of pending messages for a block of consecutively numbered consumers: `a` is the block.
     Pending = 12,

@@ -16,7 +16,6 @@ fn commands_name_each_broker_that_may_run_with_old_rules() {
     let output = revoke().unwrap();
     let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((output.status.code(), &answer["still_connects_at"]), (Some(1), &json!(["plant/b1"])));
-    assert_eq!(answer["schedules_stay_in"], "acme");
 
     let create =
         ["token", "create", "--broker", "plant/b2", "--port", "5000", "--nats-port", "5002", "--wait", "100ms"];

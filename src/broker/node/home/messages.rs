@@ -350,6 +350,14 @@ impl Permissions for SenderPermissions {
         Credential::decode(credential, UnixTime(i64::MAX)).is_none_or(|credential| self.revokes(&credential))
     }
 
+    fn has_revocation(&self, credential: &[u8], used_at: UnixTime) -> bool {
+        Credential::decode(credential, used_at).is_none_or(|credential| self.revokes(&credential))
+    }
+
+    fn credential(&self) -> &[u8] {
+        self.caller.credential()
+    }
+
     fn subjects_of_home(&self) -> Arc<[RawFilter]> {
         self.caller.subjects_of_home()
     }

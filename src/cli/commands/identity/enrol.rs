@@ -30,7 +30,7 @@ use crate::shared::connection::forms::FormArgs;
 use crate::shared::connection::http_proxy::disables_proxy;
 use crate::shared::control::actor::{Actor, ActorArgs};
 use crate::shared::control::controller::{WaitArgs, tenant_id};
-use crate::shared::control::{client_list, left_schedules, reach, revocation, rules, tokens};
+use crate::shared::control::{client_list, reach, revocation, tokens};
 use crate::shared::terminal::failure::{self, WithHint as _, usage};
 use crate::shared::terminal::input::read_names;
 use crate::shared::terminal::output::complain;
@@ -268,11 +268,6 @@ fn revoke_replaced(args: &Args, tenant: &TenantId, region: &Label, folders: &mut
         prepare_directory(&args.out)?;
         let actor = args.actor.actor()?;
         let revoked = revocation::revoke(&actor, tenant, &places, &Consent::default(), WaitArgs::default())?;
-        let left = left_schedules::LeftSchedules::of(&actor, tenant, &places);
-        left.warn();
-        if left.is_unknown() {
-            complain("note", rules::SCHEDULES_STAY);
-        }
         if let Some(open) = revoked.unconfirmed_brokers.filter(|open| !open.is_empty()) {
             complain(
                 "warning",

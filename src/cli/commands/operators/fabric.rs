@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use self::show::{show, texts};
 use crate::shared::control::consent::{self, ConsentArgs, CutOffArgs};
-use crate::shared::control::{controller, rules, sites};
+use crate::shared::control::{controller, sites};
 use crate::shared::terminal::failure::{self, new_path, with_hint};
 use crate::shared::terminal::output::{self, Out};
 use crate::shared::terminal::{input, units};
@@ -432,9 +432,6 @@ fn run_apply(file: &Path, directory: &Path, options: Options, json: bool) -> any
     printed?;
     if !json {
         out.lines(applied.revocations.iter().flat_map(|revocation| hit_lines("revoked", revocation)))?;
-        if !applied.revocations.is_empty() && plan.tenants.iter().any(|tenant| tenant.streams.is_some()) {
-            out.line(rules::SCHEDULES_STAY)?;
-        }
         out.flush()?;
     }
     print_remarks(&applied);

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use glocal_controller::directory::reports;
 use glocal_controller::directory::tokens::issued_names;
-use glocal_controller::directory::{Changed, reports};
 use glocal_controller::names::Holder;
 use glocal_core::access::bundle::{Bundle, Revocation, Section};
 use glocal_core::access::identity::LeafName;
@@ -20,12 +20,11 @@ use glocal_fabric::plan::node_name;
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::{join, join_first_few};
 use glocal_protocol::revision::Revision;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::shared::control::actor::{Actor, Common};
 use crate::shared::control::consent::AdministratorArgs;
-use crate::shared::control::controller::{Control, Rollout, advised, tenant_id, with_tenant_id};
-use crate::shared::control::left_schedules::LeftSchedules;
+use crate::shared::control::controller::{Control, advised, tenant_id, with_tenant_id};
 use crate::shared::control::reach::{self, Reporter};
 use crate::shared::control::revocation::{self, revocation_of_all, revocations_of};
 use crate::shared::control::{client_list, tokens};
@@ -97,8 +96,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return match common.actor()? {
             Actor::Operator(control) => {
                 let control = control.with(consent);
-                let revoked = control.installation.as_owner(|| of_agent(&control, &agent, force))?;
-                revoked.print(&common.actor()?, json)
+                control.installation.as_owner(|| of_agent(&control, &agent, force, json))
             }
             Actor::Administrator(options) => as_administrator(&options, &agent, force, &consent, &common),
         };
@@ -128,28 +126,7 @@ fn parse_agent(text: &str) -> anyhow::Result<(TenantId, NodeId)> {
     }
 }
 
-/// Result of the operator's revocation of one client.
-struct RevokedAgent {
-    tenant: TenantId,
-    place: NodeId,
-    changed: Changed,
-    spread: Rollout,
-    done: Vec<String>,
-    details: Value,
-}
-
-impl RevokedAgent {
-    /// Looks up the client's remaining schedules, and prints the result. The lookup needs the invoking user's contexts,
-    /// which the broker's system user cannot read, so this must run outside `as_owner`.
-    fn print(mut self, actor: &Actor, json: bool) -> anyhow::Result<ExitCode> {
-        let left = LeftSchedules::of(actor, &self.tenant, &[self.place]);
-        left.add_to(&mut self.details);
-        left.warn();
-        self.spread.print(&self.changed, &self.done, self.details, json)
-    }
-}
-
-fn of_agent(control: &Control, agent: &str, force: bool) -> anyhow::Result<RevokedAgent> {
+fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::Result<ExitCode> {
     let turn = control.turn()?;
     let plan = control.directory.applied()?;
     // After a restore, the rules in force can have tenants and regions that the plan lacks.
@@ -183,7 +160,7 @@ fn of_agent(control: &Control, agent: &str, force: bool) -> anyhow::Result<Revok
     let enrolled = enrolled.with_context(|| format!("{name} is revoked, but its clients were not looked up"))?.names;
     let open = spread.lacking(&changed.plan, Some(&tenant));
     let revoked_brokers = spread.revoked(&changed.plan, &tenant);
-    let mut done = lines(&name, &tenant, &enrolled);
+    let mut done = lines(&name, &enrolled);
     done.extend(still_connects(&name, &open));
     done.extend(may_connect(&name, &revoked_brokers));
     let details = json!({
@@ -191,9 +168,8 @@ fn of_agent(control: &Control, agent: &str, force: bool) -> anyhow::Result<Revok
         "enrolled_by_it": enrolled,
         "still_connects_at": open,
         "revoked_brokers": revoked_brokers,
-        "schedules_stay_in": tenant.as_str(),
     });
-    Ok(RevokedAgent { tenant, place, changed, spread, done, details })
+    spread.print(&changed, &done, details, json)
 }
 
 fn as_administrator(
@@ -235,19 +211,15 @@ fn as_administrator(
         None => None,
     };
     let revoked_brokers = reporter.map(|reporter| reporter.revoked);
-    let mut document = json!({
+    let document = json!({
         "version": version,
         "revoked": agent,
         "enrolled_by_it": enrolled,
         "still_connects_at": open,
         "revoked_brokers": revoked_brokers,
-        "schedules_stay_in": tenant.as_str(),
     });
-    let left = LeftSchedules::of(&actor, &tenant, &[place]);
-    left.add_to(&mut document);
-    left.warn();
     let code = output::print(json, &document, |out| {
-        out.lines(lines(agent, &tenant, &enrolled))?;
+        out.lines(lines(agent, &enrolled))?;
         out.lines(may_connect(agent, revoked_brokers.as_deref().unwrap_or_default()))?;
         out.line(&format!("bundle {} is in force at the controller, which passes it on", Revision(version)))?;
         match &open {
@@ -274,14 +246,6 @@ fn may_connect(holder: &str, brokers: &[String]) -> Option<String> {
     }
     let names = brokers.join(", ");
     Some(format!("{holder} may connect at revoked brokers, unless they are stopped: {names}"))
-}
-
-/// Returns the notice of [`crate::shared::control::rules::SCHEDULES_STAY`], with the tenant's name added.
-fn schedules_stay(tenant: &TenantId) -> String {
-    format!(
-        "schedules of revoked clients stay, and keep publishing; 'glocal stream schedules --context NAME' lists them, \
-         with a context of tenant '{tenant}'"
-    )
 }
 
 /// Refuses a client of another tenant. On a terminal, asks for confirmation before an administrator revokes itself.
@@ -337,7 +301,7 @@ fn warn_of_open_tokens(tokens: &[TokenInfo], name: &str) {
     }
 }
 
-fn lines(name: &str, tenant: &TenantId, enrolled: &[String]) -> Vec<String> {
+fn lines(name: &str, enrolled: &[String]) -> Vec<String> {
     let mut lines = vec![format!("revoked {name}")];
     if !enrolled.is_empty() {
         lines.push(format!(
@@ -346,7 +310,6 @@ fn lines(name: &str, tenant: &TenantId, enrolled: &[String]) -> Vec<String> {
         ));
         lines.push(format!("'glocal revoke --enrolled-by {name}' revokes them"));
     }
-    lines.push(schedules_stay(tenant));
     lines
 }
 
@@ -427,7 +390,6 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
         let open = spread.lacking(&changed.plan, Some(&tenant));
         let mut done = vec![format!("the CRL lists {}, {new} of them new", counted(count, "certificate"))];
         done.extend(holds_are_permanent(holds, dropped));
-        done.push(schedules_stay(&tenant));
         done.extend(still_connects("each client in the CRL", &open));
         let revoked_brokers = spread.revoked(&changed.plan, &tenant);
         done.extend(may_connect("each client in the CRL", &revoked_brokers));
@@ -437,7 +399,6 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
             "on_hold": holds.imposed,
             "still_connects_at": open,
             "revoked_brokers": revoked_brokers,
-            "schedules_stay_in": tenant.as_str(),
         });
         spread.print(&changed, &done, details, json)
     })

@@ -1,13 +1,9 @@
-//! Formats a tenant's permissions as JSON: *rules* for its own clients, and *grants* for other tenants. It also has a
-//! reminder that commands print after a revocation.
+//! Formats a tenant's permissions as JSON: *rules* for its own clients, and *grants* for other tenants.
 
 use glocal_core::access::bundle::{AgentRule, Grant};
 use glocal_core::name::Label;
 use glocal_fabric::inspect::date;
 use serde_json::{Value, json};
-
-/// Reminder that a client's schedules keep running after the client is revoked.
-pub(crate) const SCHEDULES_STAY: &str = "schedules of revoked clients stay, and keep publishing; 'glocal stream schedules' lists them, with a context of their tenant";
 
 /// Returns the grants as JSON.
 pub(crate) fn grants_document(grants: &[Grant]) -> Vec<Value> {

@@ -93,11 +93,6 @@ async fn patch(home: &Home, stream: &str, changes: Value) -> anyhow::Result<()> 
     home.with_retry(stream, || home.streams.merge(&request, changes.clone())).await.map(drop)
 }
 
-/// Returns the sites that should have a marked stream.
-pub(crate) fn sites_of(info: &StreamInfo) -> impl Iterator<Item = String> {
-    states(info).into_iter().map(|state| state.site)
-}
-
 fn states(info: &StreamInfo) -> Vec<SiteState> {
     let states = info.json().get("sites").and_then(|sites| Vec::<SiteState>::deserialize(sites).ok());
     states.into_iter().flatten().map(|state| SiteState { stream: info.config.name.clone(), ..state }).collect()

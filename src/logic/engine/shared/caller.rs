@@ -105,6 +105,12 @@ impl Caller {
         self.sender.text(self.tenant.id().as_str())
     }
 
+    /// Returns the sender's encoded credential. It is empty for the sessions of a broker itself.
+    #[must_use]
+    pub fn credential(&self) -> &[u8] {
+        self.sender.credential()
+    }
+
     /// Returns the value of the header `Glocal-Sender`, or `None` if the sender's broker has announced malformed names.
     #[must_use]
     pub fn full_name(&self) -> Option<String> {

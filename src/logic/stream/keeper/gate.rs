@@ -16,7 +16,7 @@
 //! | migration | the administrator | write the subject and a schedule's target | at its broker |
 //! | dead letter | the creator of the consumer | read the message, and write the letter | afterwards; the consumer pauses |
 //! | redrive | the sender of the request | read the letter, and write the message | in turns |
-//! | schedule | its publisher | write the target | afterwards; periods are skipped |
+//! | schedule | its publisher, until it is revoked | write the target | afterwards; periods are skipped |
 //! | source, mirror | its creator | read the message, and write the copy | in turns, where it is stored |
 //! | quarantine | the store | | in turns |
 //! | release from it | the sender of the request | read and write the message | in turns |

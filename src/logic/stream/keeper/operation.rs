@@ -111,6 +111,17 @@ pub trait Permissions: Send + Sync {
         false
     }
 
+    /// Returns true if any revocation covers a credential that was in use at the time `used_at`. If the credential has
+    /// only a name, that time stands in for the start of its certificate.
+    fn has_revocation(&self, _credential: &[u8], _used_at: UnixTime) -> bool {
+        false
+    }
+
+    /// Returns the encoded credential of the sender. It is empty for the broker's own messages.
+    fn credential(&self) -> &[u8] {
+        &[]
+    }
+
     /// Returns the subjects of the home's streams, as last known to the broker of this store.
     fn subjects_of_home(&self) -> Arc<[RawFilter]> {
         Arc::default()

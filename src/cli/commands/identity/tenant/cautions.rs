@@ -12,7 +12,6 @@ use glocal_enroll::api::ClientInfo;
 use glocal_fabric::words::join_first_few;
 
 use crate::shared::control::desk::AdminSession;
-use crate::shared::control::rules::SCHEDULES_STAY;
 use crate::shared::terminal::failure::{rehint, with_hint};
 use crate::shared::terminal::output::{complain, note};
 
@@ -24,7 +23,6 @@ pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
             "brokers cannot tell if a revocation hits a certificate; compare region and client with the output of \
              'glocal pki show', including their letter case. A revocation cannot be taken back",
         );
-        complain("note", SCHEDULES_STAY);
     }
 }
 

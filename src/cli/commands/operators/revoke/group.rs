@@ -15,10 +15,9 @@ use glocal_fabric::safeguard::Consent;
 use serde_json::json;
 
 use super::enrolled::{self, EnrolledClients};
-use super::{parse_agent, schedules_stay, still_connects};
+use super::{parse_agent, still_connects};
 use crate::shared::control::actor::{Actor, Common};
 use crate::shared::control::controller::{advised, with_tenant_id};
-use crate::shared::control::left_schedules::LeftSchedules;
 use crate::shared::control::revocation::{revocations, revoke};
 use crate::shared::control::{client_list, reach, tokens};
 use crate::shared::terminal::failure::with_hint;
@@ -145,7 +144,7 @@ pub(super) fn run(
     let open = revoked.as_ref().and_then(|revoked| revoked.unconfirmed_brokers.as_deref());
     let ids: Vec<_> = ended.iter().map(|token| &token.id).collect();
     let version = revoked.as_ref().map(|revoked| revoked.version);
-    let mut document = json!({
+    let document = json!({
         "version": version,
         "revoked_clients": names,
         "deleted_tokens": ids,
@@ -153,14 +152,9 @@ pub(super) fn run(
         "unknown_enroller": found.unknown,
         "unchecked": found.gaps,
     });
-    let left =
-        if places.is_empty() { LeftSchedules::default() } else { LeftSchedules::of(&actor, &group.tenant, &places) };
-    left.add_to(&mut document);
-    left.warn();
     output::print(common.json, &document, |out| {
         out.lines(ids.iter().map(|id| format!("token {id} has ended")))?;
         out.lines(names.iter().map(|name| format!("revoked {name}")))?;
-        out.lines(revoked.iter().map(|_| schedules_stay(&group.tenant)))?;
         out.lines(still_connects("each of them", open.unwrap_or_default()))
     })?;
     ensure_complete(&found)?;

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::sender::{self, SENDER_HEADER};
+use glocal_core::time::UnixTime;
 
 use super::joins::is_joined;
 use super::{Admission, Locked, Payment, Stop, check_move, check_write, headers, may_request, may_write_all, name_of};
+use crate::clock::NANOS_PER_MILLI;
 use crate::config::{Transform, parse_literal_subject};
 use crate::keeper::bounds::budget::Work;
 use crate::keeper::bounds::ledger::AccountId;
@@ -175,6 +177,24 @@ impl Keeper {
             return None;
         }
         self.stream_for(subject).filter(|stream| self.accepts_moved_messages(*stream))
+    }
+
+    /// Returns true if the author of a schedule is revoked. For a schedule without a stored credential, this is the case
+    /// if the author's name was revoked after the time `created_ns`.
+    pub(in crate::keeper) fn is_author_revoked(
+        &mut self,
+        author: Option<&str>,
+        credential: Option<&[u8]>,
+        created_ns: u64,
+    ) -> bool {
+        let named = match author {
+            Some(name) if credential.is_none() => self.gate.agent(name).ok(),
+            _ => None,
+        };
+        let credential = credential.or_else(|| named.as_deref().map(Permissions::credential)).unwrap_or_default();
+        let created = UnixTime::of_millis(created_ns / NANOS_PER_MILLI);
+        !credential.is_empty()
+            && self.gate.store.as_ref().is_some_and(|store| store.has_revocation(credential, created))
     }
 
     /// Admits the message of a schedule that is due. Schedules of releases up to 0.6.0 have no `author`, and were

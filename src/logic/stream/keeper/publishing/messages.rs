@@ -200,6 +200,9 @@ impl Keeper {
         self.cache.put(stream.key(Kind::Message, entry.seq, 0), None);
         if entry.due_ns != 0 {
             self.cache.put(stream.key(Kind::Schedule, entry.due_ns, entry.seq), None);
+            if self.catalog.stream(stream)?.row.config.allow_msg_schedules {
+                self.cache.put(super::schedule::credential_key(stream, entry.seq), None);
+            }
         }
         self.uncount(stream, entry)
     }

@@ -16,7 +16,7 @@ use crate::config::{Discard, StreamConfig, parse_literal_subject};
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::copies::path::check_expected_site;
-use crate::keeper::gate::{Admission, Publish, name_of};
+use crate::keeper::gate::{Admission, Publish};
 use crate::keeper::{Answer, Keeper, Operation, Permissions, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::rows::Entry;
@@ -255,7 +255,7 @@ impl Keeper {
         let template = Entry { is_rollup: *rollup == Some(Rollup::Subject), due_ns: *due_ns, ..Entry::default() };
         let seq = self.append_expiring(admission, template, prepared.ttl)?;
         if *due_ns != 0 {
-            self.set_schedule_author(stream.key(Kind::Schedule, *due_ns, seq), name_of(permissions));
+            self.sign_schedule(stream.key(Kind::Schedule, *due_ns, seq), permissions);
         }
         // The replaced messages are deleted by the steps of `settle`. The state only notes that work.
         match rollup {

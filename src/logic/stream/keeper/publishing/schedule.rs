@@ -3,8 +3,12 @@
 //! A message with the header `Nats-Schedule` is stored like any other, and replaces the earlier messages of its
 //! subject. When it is due, a copy is stored under the subject in `Nats-Schedule-Target`. Deleting the message cancels
 //! the schedule. The row of a schedule has the name of its publisher, on whose behalf the copies are stored.
+//!
+//! A second row has the publisher's credential, see [`credential_key`]. A schedule whose publisher is revoked stays in
+//! its stream, and publishes nothing. A new certificate for the same name does not resume it.
 
 use bytes::Bytes;
+use glocal_core::count::Drop as DropReason;
 use glocal_core::jetstream::duration_ns;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawName;
@@ -18,15 +22,19 @@ use crate::config::parse_literal_subject;
 use crate::cron::{Cron, zone_named};
 use crate::keeper::bounds::budget::{Amount, Work};
 use crate::keeper::bounds::expiry::Ttl;
-use crate::keeper::gate::{Admission, Locked, Publish};
+use crate::keeper::gate::{Admission, Locked, Publish, name_of};
 use crate::keeper::requests::answers::rewrite_headers;
-use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
+use crate::keeper::{Keeper, Permissions, Progress, StepError, StreamId, done};
 use crate::key::{Key, Kind};
 use crate::limits::STREAM_RETRY_MS;
 use crate::rows::{Entry, Stored};
 
 /// Shortest period of a repeating schedule, in nanoseconds: one publish must not cause a flood.
 const SCHEDULE_PERIOD_NS_MIN: u64 = 1_000_000_000;
+
+/// Shortest time between two checks of a revoked author's schedule, in nanoseconds. Revocations are permanent, and such
+/// schedules must not use up the rate of the tenant's other schedules.
+const REVOKED_CHECK_NS: u64 = 3_600 * clock::NANOS_PER_SECOND;
 
 /// Prefixes of the headers that are removed from the published copy.
 const DROPPED_PREFIXES: [&str; 6] =
@@ -185,6 +193,12 @@ impl Keeper {
         {
             return self.move_schedule(key, Entry { due_ns, ..entry });
         }
+        if self.is_schedule_revoked(key, &entry)? {
+            self.count_dropped(DropReason::Revoked, 1);
+            let from_ns = ns.max(key.a).saturating_add(REVOKED_CHECK_NS);
+            let next_ns = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, key.a, from_ns));
+            return self.move_schedule(key, Entry { due_ns: next_ns.unwrap_or(from_ns), ..entry });
+        }
         // Periods are skipped in which the home was down, or in which the tenant's schedules are above its rates.
         let paid_at = self.budget.paid_at(Work::Schedule, None, Amount::message(entry.bytes), self.now);
         let from_ns = self.clock.ns_at(paid_at).max(ns);
@@ -232,8 +246,28 @@ impl Keeper {
         Ok(copy)
     }
 
-    /// Notes the publisher of a new schedule in its row.
-    pub(in crate::keeper) fn set_schedule_author(&mut self, key: Key, author: &str) {
+    /// Records the name and the credential of a new schedule's publisher. `key` is the row of the schedule.
+    pub(in crate::keeper) fn sign_schedule(&mut self, key: Key, publisher: &dyn Permissions) {
+        self.set_schedule_author(key, name_of(publisher));
+        if !publisher.credential().is_empty() {
+            self.cache.put(credential_key(StreamId::of(key), key.b), Some(publisher.credential().to_vec()));
+        }
+    }
+
+    /// Returns true if the publisher of the schedule in the row `key` is revoked.
+    pub(super) fn is_schedule_revoked(&mut self, key: Key, entry: &Entry) -> Result<bool, StepError> {
+        let author = self.author_of(key)?;
+        let row = credential_key(StreamId::of(key), entry.seq);
+        let credential = match self.cache.value(row, row.next()) {
+            Ok(credential) => credential.cloned(),
+            // A damaged row must not block later schedules. The author's name is still checked.
+            Err(StepError::Refused(_)) => None,
+            Err(missing) => return Err(missing),
+        };
+        Ok(self.is_author_revoked(author.as_deref(), credential.as_deref(), entry.ns))
+    }
+
+    fn set_schedule_author(&mut self, key: Key, author: &str) {
         self.cache.put(key, Some([&[SCHEDULE_TAG], author.as_bytes()].concat()));
     }
 
@@ -256,8 +290,15 @@ impl Keeper {
     /// Turns a damaged schedule into an ordinary message, so that it does not block later schedules.
     fn drop_schedule(&mut self, key: Key, entry: Entry) -> Result<(), StepError> {
         self.cache.put(key, None);
+        self.cache.put(credential_key(StreamId::of(key), entry.seq), None);
         Ok(self.index(StreamId::of(key), Entry { due_ns: 0, ..entry })?)
     }
+}
+
+/// Returns the key of the row with the credential of a schedule's publisher. No schedule is due at the time 0, so the
+/// search for due schedules never finds this row, and the row need not move with its schedule.
+pub(in crate::keeper) fn credential_key(stream: StreamId, seq: u64) -> Key {
+    stream.key(Kind::Schedule, 0, seq)
 }
 
 /// Returns the headers of the message that the schedule under `subject` publishes.

@@ -95,7 +95,9 @@ impl Keeper {
         if !self.is_schedule(stream, &entry)? {
             return Ok(None);
         }
-        let author = self.author_of(stream.key(Kind::Schedule, entry.due_ns, seq))?;
+        let key = stream.key(Kind::Schedule, entry.due_ns, seq);
+        let author = self.author_of(key)?;
+        let is_revoked = self.is_schedule_revoked(key, &entry)?;
         let message = self.message(stream, seq, 1)?;
         let message = self.release_to_request(message, permissions)?;
         let directives = Directives::parse(&message.headers);
@@ -107,6 +109,7 @@ impl Keeper {
             "created": format_rfc3339(message.ns),
             "next": format_rfc3339(entry.due_ns),
             "author": author,
+            "revoked": is_revoked,
         })))
     }
 }

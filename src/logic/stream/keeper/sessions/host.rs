@@ -231,7 +231,7 @@ impl Keeper {
     }
 
     /// Counts drops in `ctrl`. A message that may have QoS 0 needs [`Self::count_dropped_in`].
-    pub(super) fn count_dropped(&mut self, reason: DropReason, messages: u64) {
+    pub(in crate::keeper) fn count_dropped(&mut self, reason: DropReason, messages: u64) {
         self.count_dropped_in(Class::Ctrl, reason, messages);
     }
 

@@ -1,5 +1,7 @@
 //! Scheduled messages, and jumps of the wall clock.
 
+use glocal_core::time::UnixTime;
+
 use super::*;
 
 fn scheduler() -> Home {
@@ -36,6 +38,76 @@ fn a_schedule_is_published_once_unless_it_is_replaced_or_deleted() {
     assert_eq!(payloads(&messages), ["first", "second"]);
     assert_eq!(messages[0].headers, "NATS/1.0\r\nNats-Scheduler: later.b\r\nNats-Schedule-Next: purge\r\n\r\n");
     assert_eq!(home.ask("USAGE", &json!({}))["messages"], 2);
+}
+
+/// Rights of the agent `press`, or of its store. A credential is the serial number of a certificate, or only the name.
+#[derive(Clone, Copy, Default)]
+struct Certified {
+    credential: &'static [u8],
+    revoked_serial: &'static [u8],
+    /// Time before which all certificates of the name are revoked, in seconds after the start of the test.
+    name_revoked_s: u64,
+}
+
+impl Permissions for Certified {
+    fn is_own(&self) -> bool {
+        true
+    }
+
+    fn may_read(&self, _: &RawFilter) -> bool {
+        true
+    }
+
+    fn may_write(&self, _: RawName<'_>) -> bool {
+        true
+    }
+
+    fn author(&self) -> Author<'_> {
+        Author::Agent("press")
+    }
+
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Permissions>> {
+        Some(Arc::new(Self { credential: b"press", ..*self }))
+    }
+
+    fn credential(&self) -> &[u8] {
+        self.credential
+    }
+
+    fn has_revocation(&self, credential: &[u8], used_at: UnixTime) -> bool {
+        let revoked_at = UnixTime::of_millis(START_NS / 1_000_000 + self.name_revoked_s * 1000);
+        credential == self.revoked_serial || (credential == b"press" && used_at < revoked_at)
+    }
+}
+
+#[test]
+fn the_schedules_of_a_revoked_author_stop_and_those_of_its_successor_run() {
+    let by_serial = Certified { revoked_serial: b"1", ..Certified::default() };
+    let by_name = Certified { name_revoked_s: 1, ..Certified::default() };
+    // Without a credential, a schedule has only the rows that earlier releases wrote.
+    let cases: [(&[u8], &[u8], _); 2] = [(b"1", b"2", by_serial), (b"", b"", by_name)];
+    for (revoked, successor, store) in cases {
+        let every = "Nats-Schedule: @every 1s\r\nNats-Schedule-Target: now";
+        let mut home = scheduler();
+        home.permissions = Arc::new(Certified { credential: revoked, ..store });
+        home.publish_with("later.a", every, "old");
+        home.publish_with("later.b", &after(3), "once");
+        home.pass(1500);
+        assert_eq!(payloads(&home.pull("S", "w", 9)), ["old"]);
+
+        home.permissions = Arc::new(Certified { credential: successor, ..store });
+        home.publish_with("later.c", every, "new");
+        home.restart();
+        home.keeper.set_permissions(Arc::new(store));
+        home.pass(3200);
+        assert_eq!(payloads(&home.pull("S", "w", 9)), ["new"; 3]);
+        let listed = home.ask("STREAM.SCHEDULES.S", &json!({}));
+        assert_eq!([0, 1, 2].map(|index| listed["schedules"][index]["revoked"].clone()), [true, true, false]);
+
+        home.ask("STREAM.PURGE.S", &json!({}));
+        home.pass(1000);
+        assert!(home.rows.keys().all(|key| key.kind != Kind::Schedule));
+    }
 }
 
 #[test]

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
-use crate::keeper::gate::name_of;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::{Keeper, Operation, Permissions, Progress, StepError, StreamId, done};
 use crate::key::Kind;
@@ -133,7 +132,7 @@ impl Keeper {
         self.copies().leave_hole(stream, message.seq)?;
         self.append_expiring(&admission, Entry { due_ns, ..Entry::default() }, ttl)?;
         if is_schedule {
-            self.set_schedule_author(stream.key(Kind::Schedule, due_ns, message.seq), name_of(permissions));
+            self.sign_schedule(stream.key(Kind::Schedule, due_ns, message.seq), permissions);
         }
         if let Some(id) = id {
             self.remember_id(stream, id, message.seq, ns, AccountId::NOBODY);

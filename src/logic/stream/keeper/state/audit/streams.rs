@@ -136,7 +136,9 @@ impl Stream<'_> {
         let Self { id, state, .. } = self;
         let is_timed = |entry: &&Entry| entry.due_ns != 0;
         let timed: BTreeSet<_> = self.entries.iter().filter(is_timed).map(|entry| (entry.due_ns, entry.seq)).collect();
-        let stored = self.rows_of(Kind::Schedule).map(|(key, _)| (key.a, key.b)).collect();
+        // The rows at the time 0 hold credentials.
+        let stored =
+            self.rows_of(Kind::Schedule).filter(|(key, _)| key.a != 0).map(|(key, _)| (key.a, key.b)).collect();
         findings.compare(format_args!("schedules of {id:?}"), stored, timed);
 
         let next_ns = self.live().iter().filter(is_timed).map(|entry| entry.due_ns).min();
