@@ -142,6 +142,12 @@ fn mqtt_table(section: &Section, inherits_limits: bool) -> InlineTable {
             ("backlog_bytes", number(terms.backlog_bytes)),
             ("queues_percent", number(terms.queues_percent)),
         ]);
+        if !inherits_limits && terms.backlog_messages == MqttTerms::default().backlog_messages {
+            table.remove("backlog_messages");
+        }
+        if !inherits_limits && terms.backlog_bytes == MqttTerms::default().backlog_bytes {
+            table.remove("backlog_bytes");
+        }
     }
     let retained = section.retained();
     if terms.is_some() || inherits_limits || retained != RetainedTerms::default() {

@@ -8,7 +8,8 @@ use bytes::{Buf as _, BufMut as _};
 use super::extensions::{RETAINED_LIMITS, STORED_MQTT};
 use super::{Extension, Section};
 use crate::limits::{
-    MQTT_BACKLOG_BYTES_DEFAULT, MQTT_BACKLOG_MESSAGES_DEFAULT, MQTT_QUOTA_PERCENT_DEFAULT, MQTT_SESSION_SECONDS_DEFAULT,
+    MQTT_BACKLOG_BYTES_UNLIMITED, MQTT_BACKLOG_MESSAGES_UNLIMITED, MQTT_QUOTA_PERCENT_DEFAULT,
+    MQTT_RETAINED_AGENT_PERCENT_DEFAULT, MQTT_SESSION_SECONDS_DEFAULT,
 };
 
 /// Limits of the stored sessions and retained messages at each store of a tenant.
@@ -55,11 +56,11 @@ impl Default for MqttTerms {
     fn default() -> Self {
         Self {
             session_seconds: MQTT_SESSION_SECONDS_DEFAULT,
-            backlog_messages: MQTT_BACKLOG_MESSAGES_DEFAULT,
-            backlog_bytes: MQTT_BACKLOG_BYTES_DEFAULT,
+            backlog_messages: MQTT_BACKLOG_MESSAGES_UNLIMITED,
+            backlog_bytes: MQTT_BACKLOG_BYTES_UNLIMITED,
             queues_percent: MQTT_QUOTA_PERCENT_DEFAULT,
             retained_percent: MQTT_QUOTA_PERCENT_DEFAULT,
-            retained_agent_percent: MQTT_QUOTA_PERCENT_DEFAULT,
+            retained_agent_percent: MQTT_RETAINED_AGENT_PERCENT_DEFAULT,
         }
     }
 }
@@ -118,11 +119,14 @@ impl Section {
 impl fmt::Display for MqttTerms {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { session_seconds, backlog_messages, backlog_bytes, queues_percent, retained_percent, .. } = self;
-        write!(
-            f,
-            "stored for {session_seconds} s, each with at most {backlog_messages} messages and {backlog_bytes} bytes; "
-        )?;
-        write!(f, "{queues_percent} % of the quota for queues, and {retained_percent} % for retained messages, ")?;
+        write!(f, "stored for {session_seconds} s")?;
+        match (*backlog_messages, *backlog_bytes) {
+            (MQTT_BACKLOG_MESSAGES_UNLIMITED, MQTT_BACKLOG_BYTES_UNLIMITED) => {}
+            (messages, MQTT_BACKLOG_BYTES_UNLIMITED) => write!(f, ", each with at most {messages} messages")?,
+            (MQTT_BACKLOG_MESSAGES_UNLIMITED, bytes) => write!(f, ", each with at most {bytes} bytes")?,
+            (messages, bytes) => write!(f, ", each with at most {messages} messages and {bytes} bytes")?,
+        }
+        write!(f, "; {queues_percent} % of the quota for queues, and {retained_percent} % for retained messages, ")?;
         write!(f, "of which {} % for one client", self.retained_agent_percent)
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::limits::MQTT_BACKLOG_BYTES_UNLIMITED;
 use glocal_core::mqtt::message::Message;
 use glocal_core::name::Class;
 use glocal_core::time::Time;
@@ -19,6 +20,10 @@ use crate::keeper::{Answer, Keeper};
 
 /// Longest time for which a long queue between stores delays the acknowledgement to a publisher, in milliseconds.
 const MQTT_PEER_HOLD_MS_MAX: u64 = 20_000;
+
+/// Nominal size of a peer's queue if the plan sets no `backlog_bytes`, in bytes. It does not grow with the quota,
+/// because the queue's length is the delay of every message on a slow link.
+const MQTT_PEER_QUEUE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A publish is acknowledged once the peer has confirmed this multiple of its size. Publishers thus get half of the
 /// link, and the backlog the other half.
@@ -127,11 +132,21 @@ impl Sessions {
         }
     }
 
+    /// Returns the nominal size of a peer's queue, from which the thresholds of backpressure are derived. The queue
+    /// drops nothing at this size.
+    pub(super) fn peer_queue_bytes(&self, keeper: &Keeper) -> u64 {
+        let bytes = match self.terms.backlog_bytes {
+            MQTT_BACKLOG_BYTES_UNLIMITED => MQTT_PEER_QUEUE_BYTES,
+            bytes => bytes,
+        };
+        bytes.min(self.queues_bytes_max(keeper))
+    }
+
     /// Returns true if a peer's queue is long, and a message's author holds a large share of it. Until the queue's
     /// authors are counted, every author counts as large, and this function schedules the counting.
     fn is_crowded_by(&mut self, keeper: &Keeper, number: Number, message: &Message<'_>) -> bool {
-        // A queue is long at half of its limit. Its authors are counted from half of that size on, to be ready by then.
-        let long_bytes = self.queues_bytes_max(keeper).min(self.terms.backlog_bytes) / 2;
+        // A queue is long at half of its nominal size. Its authors are counted from a quarter on, to be ready by then.
+        let long_bytes = self.peer_queue_bytes(keeper) / 2;
         let Some(queue) = self.queues.get(number).filter(|queue| queue.size.bytes > long_bytes / 2) else {
             return false;
         };

@@ -50,7 +50,7 @@ impl Sessions {
         // Speculative copies may fill a quarter of one queue, and half of the space of all queues.
         let has_capacity = |number: Number| {
             let bytes = self.queues.get(number).map_or(0, |queue| queue.size.bytes);
-            bytes < all_bytes_max.min(self.terms.backlog_bytes) / 4 && keeper.queued_bytes() < all_bytes_max / 2
+            bytes < self.peer_queue_bytes(keeper) / 4 && keeper.queued_bytes() < all_bytes_max / 2
         };
 
         let sites = self.unchecked.iter().filter(|number| **number != fan_out.source);
