@@ -72,7 +72,9 @@ print_plan() {
     printf '[[tenant]]\nid = "held"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "1 MiB"\nmqtt = { stored = true }\n'
     printf 'administrators = ["site/admin"]\n[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "held"\n' admin app press
-    printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight busy
+    printf '[[tenant]]\nid = "roomy"\nregions = ["site"]\nhome = "site/hub"\nmqtt = { stored = true }\n'
+    printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "16 MiB"\nmqtt = { stored = %s }\n' kept true plain false
+    printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight busy roomy kept plain
     printf '[[rule]]\ntenant = "acme"\nagent = "guest"\neffect = "deny"\naccess = "%s"\nfilter = "rules.closed"\n' read write
     printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\n[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n' fleet wide
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "%s"\n' app wide app fleet press-1 fleet press-2 fleet

@@ -11,6 +11,7 @@ import differential
 import ending
 import fleets
 import guards
+import limits
 import neighbours
 import outage
 import programs
@@ -39,7 +40,7 @@ async def main():
         fleets.whole_fleet: [int(os.environ["DEVICES"])],
         **{function: [] for function in wills.ALL},
         guards.revocation: [],
-        **{function: [] for function in [*stored.ALL, *ending.ALL]},
+        **{function: [] for function in [*stored.ALL, *ending.ALL, *limits.ALL]},
         outage.cut_and_kill: [random.Random(seed), arguments.rounds],
     }
     known = [function.__name__ for function in [*TOGETHER, *alone]]

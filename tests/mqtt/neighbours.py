@@ -76,15 +76,16 @@ async def full_streams(fabric):
 
 
 async def refused_retaining(fabric):
-    """a message that cannot be retained is delivered once; MQTT 5 learns it, and 3.1.1 keeps its connection"""
+    """a message that cannot be retained is delivered once; MQTT 5 gets a reason code, and 3.1.1 no acknowledgement"""
     # The plan gives this tenant's streams less room than the message needs.
     message = Message("state", bytes(500_000), 1, retain=True)
-    for level, code in ((4, 0), (5, 0x97)):
-        device = await fabric.plant.device(level, agent="tight/app")
-        await device.subscribe("state", 1)
-        same(await device.publish(message), code, f"the answer at level {level}")
+    device = await fabric.plant.device(5, agent="tight/app")
+    await device.subscribe("state", 1)
+    await require_unanswered(await fabric.plant.device(4, agent="tight/app"), message)
+    same(await device.publish(message), 0x97, "the answer in MQTT 5")
+    for _ in range(2):
         same((await device.next()).payload, message.payload, "the subscriber gets")
-        await device.leave()
+    await device.leave()
     same(await fabric.plant.count("dropped_total", 'tenant="tight"', 'reason="not-retained"'), 2, "the drops")
 
 

@@ -76,7 +76,9 @@ async def retained_by_other_protocols(fabric):
         async with store.api() as api:
             streams = (await api.request("STREAM.LIST"))["streams"] or []
         size = sum(stream["state"]["bytes"] for stream in streams)
-        require(size <= MIB, f"the device has {size} bytes at {store.name}, and its limit is {MIB}")
+        # The home cannot refuse the values that a site has acknowledged, so they may exceed the share of 2 MiB.
+        limit = (3 if store is fabric.hub else 2) * MIB
+        require(size <= limit, f"the device has {size} bytes at {store.name}, and its limit is {limit}")
         device = await store.device(5, agent=NEIGHBOUR)
         same(await device.publish(Message("dev/press-1/state", padded(500_000), 1, retain=True)), 0, "a neighbour gets")
 
@@ -155,7 +157,7 @@ async def flood_of_a_server(fabric):
     same((await hub.drops()).get("parked-full"), 300 - flood, "the counted drops")
 
 
-@case(Plan(stream_bytes=16 * MIB))
+@case(Plan(stream_bytes=16 * MIB, mqtt="retained_agent_percent = 25"))
 async def replaced_values(fabric):
     """a retained value that another client replaces or deletes is credited to its old writer"""
     device, server = [await fabric.hub.device(5, agent=agent) for agent in (NEIGHBOUR, SERVER)]
@@ -183,7 +185,7 @@ async def rollup_behind_a_mapping(fabric):
         require("error" in json.loads(answer.data), f"the answer is {answer.data}")
 
 
-@case(Plan(stream_bytes=16 * MIB))
+@case(Plan(stream_bytes=16 * MIB, mqtt="retained_agent_percent = 25"))
 async def forged_writer(fabric):
     """a device cannot charge its retained values to a neighbour with the neighbour's header"""
     hub = fabric.hub

@@ -184,7 +184,7 @@ pub struct OpenId {
 pub struct Publish {
     /// An encoded [`Message`].
     pub message: Bytes,
-    /// Receivers at this store.
+    /// Receivers at this store. A retained message without any is only written to the tables of the stores.
     pub here: StoredReceivers,
     /// Receivers at other stores.
     pub elsewhere: StoredReceivers,

@@ -41,6 +41,8 @@ pub(crate) struct MqttFacts<'m> {
     pub(crate) is_ordered: bool,
     /// True if clean sessions here get the message from the store, too.
     pub(crate) is_for_all: bool,
+    /// True if the store has queued the message in an earlier attempt, and must only retain it.
+    pub(crate) is_value_only: bool,
     /// Packet id by which the store recognises a duplicate.
     pub(crate) packet_id: Option<OpenId>,
     /// Present if an earlier attempt has sent the live copy: the sessions that have ignored it.
@@ -185,10 +187,11 @@ impl Ingress<'_> {
                 self.number.map(PendingRequest::Queued)
             };
         }
+        let receivers = if self.mqtt.is_some_and(|mqtt| mqtt.is_value_only) { Queued::NOBODY } else { queued };
         let publish = Publish {
             message: copy.encode().into(),
-            here: queued.here,
-            elsewhere: queued.elsewhere,
+            here: receivers.here,
+            elsewhere: receivers.elsewhere,
             key: self.mqtt.map(|mqtt| Arc::clone(mqtt.key)),
             packet_id: self.mqtt.and_then(|mqtt| mqtt.packet_id),
             is_arrival: false,

@@ -41,6 +41,9 @@ pub(crate) struct ServedReceivers {
     /// Sessions that ignore the live copy, and get the message from a session store. The retransmission must use the
     /// same set. Otherwise a session would get the message on both paths, or on neither.
     pub(crate) served_by_store: Queued,
+    /// True if the retransmission of a message with the retain flag must retain it again, whoever else has it. A store
+    /// has then refused to retain this message, or an earlier one whose retransmission could replace this value.
+    pub(crate) must_retain_again: bool,
 }
 
 impl ServedReceivers {
@@ -50,15 +53,17 @@ impl ServedReceivers {
         retained_store: true,
         session_store: true,
         served_by_store: Queued::NOBODY,
+        must_retain_again: false,
     };
 
     pub(crate) const fn is_all(self) -> bool {
-        self.subscribers && self.store && self.retained_store && self.session_store
+        self.subscribers && self.store && self.retained_store && self.session_store && !self.must_retain_again
     }
 
     /// Returns true if a message with the retain flag has reached the home, or a session store that retains it.
     pub(crate) fn is_retained(self) -> bool {
-        self.retained_store || (self.session_store && self.served_by_store.here == StoredReceivers::All)
+        let is_at_session_store = self.session_store && self.served_by_store.here == StoredReceivers::All;
+        (self.retained_store || is_at_session_store) && !self.must_retain_again
     }
 
     pub(crate) const fn is_any(self) -> bool {

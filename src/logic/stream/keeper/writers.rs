@@ -33,6 +33,11 @@ const PENDING_BASE_BYTES: u64 = 160;
 /// Factor by which the pending values of a site may exceed the limits of retained messages. A writer at its limit can
 /// thus still change each of its values during a partition.
 const PENDING_LIMIT_FACTOR: u64 = 2;
+
+/// Values that exceed their writer's share leave the limit of all retained messages, divided by this number, to the
+/// other writers. Otherwise one client could fill the table with QoS 0, and have the values of all others refused.
+const RESERVE_DIVISOR: u64 = 4;
+
 /// State of the accounting of retained messages.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
@@ -140,10 +145,24 @@ impl Keeper {
     ///
     /// Values without a writer may exceed the limits, and their devices must still be able to update them. A value that
     /// is no larger may therefore always replace an unowned value. It is then stored without a writer, too.
-    pub(super) fn fit_value(&mut self, stream: StreamId, message: Stored) -> Result<Stored, StepError> {
+    ///
+    /// If `may_exceed_share` is true, the value may use all capacity except the reserve of the other writers.
+    pub(super) fn fit_value(
+        &mut self,
+        stream: StreamId,
+        message: Stored,
+        may_exceed_share: bool,
+    ) -> Result<Stored, StepError> {
         let replaced = self.replaced_by(stream, &message)?;
         let Some(excess) = self.excess_of(stream, &message, replaced)? else { return Ok(message) };
         let writer = writer_in(&message.headers);
+        if may_exceed_share {
+            let all = self.retained_limits().all;
+            let growth = message.size().saturating_sub(replaced.map_or(0, |old| old.bytes));
+            if growth == 0 || self.state(stream)?.bytes + growth <= all - all / RESERVE_DIVISOR {
+                return Ok(message);
+            }
+        }
         if let Some(old) = replaced
             && old.writer == AccountId::NOBODY
         {

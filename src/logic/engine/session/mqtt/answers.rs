@@ -8,6 +8,7 @@
 //! | went to a store | after the commit; never if the store refuses it or does not respond |
 //! | went to the session store | likewise. It also waits for other brokers, unless it is queued for another store |
 //! | has missed a stream that may store it | never |
+//! | has the retain flag | never if a store refuses to retain it |
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
 //! Two waits expire after `MQTT_TIMEOUT_MS_MAX`, because a network partition would lead to an acknowledgement, too. One
@@ -145,15 +146,17 @@ impl Answers {
             }
             // The earlier attempt is an orphan, and this retransmission takes it over.
             first.successor = number;
-            first.passes_result_on = first.refusal.is_none();
+            let needs_attempt = first.done.must_retain_again && !first.awaits_store();
+            first.passes_result_on = first.refusal.is_none() && !needs_attempt;
             return Some(if first.passes_result_on { ServedReceivers::ALL } else { first.result() });
         }
 
         // Otherwise only its result is left, from this session or an earlier one.
-        if is_unreleased {
-            return Some(ServedReceivers::ALL);
-        }
         let served = recorded.filter(|(known, _)| *known == fingerprint).map(|(_, served)| served);
+        if is_unreleased {
+            let must_retain_again = served.is_some_and(|served| served.must_retain_again);
+            return Some(ServedReceivers { must_retain_again, ..ServedReceivers::ALL });
+        }
         Some(served.or(done).unwrap_or_default())
     }
 
@@ -257,10 +260,11 @@ impl Answers {
         pending.refusal = Some(Box::new(refusal));
     }
 
-    /// Records that a publish must not be acknowledged.
-    pub(super) fn refuse(&mut self, number: u64, refusal: Refusal) {
+    /// Records that a publish must not be acknowledged, because its message is not retained.
+    pub(super) fn refuse_retaining(&mut self, number: u64, refusal: Refusal) {
         if let Some(pending) = self.find(number) {
             pending.refuse(refusal);
+            pending.done.must_retain_again = true;
         }
     }
 
@@ -418,6 +422,12 @@ impl Answers {
     fn pop(&mut self, is_answered: bool) -> Option<Pending> {
         let mut first = self.pending.pop_front()?;
         self.answered += 1;
+        if !is_answered && first.done.must_retain_again {
+            // The retransmission may replace the value of a later publish, which must then be retained again, too.
+            for later in self.pending.iter_mut().take_while(|later| !later.done.must_retain_again) {
+                later.done.must_retain_again = true;
+            }
+        }
         if let Some(heir) = self.find(first.successor) {
             if first.passes_result_on {
                 heir.inherit(&mut first);

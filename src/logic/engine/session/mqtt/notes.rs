@@ -7,7 +7,7 @@ use glocal_core::jetstream::ErrorKind;
 use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::queue::notes::Note;
 use glocal_core::time::Time;
-use glocal_wire::mqtt::{Code, Version};
+use glocal_wire::mqtt::Code;
 
 use super::end::{MqttEnd, Refusal};
 use super::state::{Phase, State};
@@ -156,14 +156,11 @@ impl State {
         self.count_not_retained(usize::from(must_count));
     }
 
-    /// Informs an MQTT 5 client that its message is published, but not retained. An MQTT 3.1.1 client could only be
-    /// disconnected. It would then retransmit the message for ever, and subscribers and streams would get every
-    /// duplicate.
+    /// Refuses a publish whose message is published, but not retained. In MQTT 3.1.1, this closes the connection. The
+    /// retransmission then only retains the message, so subscribers and streams do not get it again.
     pub(super) fn refuse_retaining(&mut self, number: u64, Refusal { code, text }: Refusal) {
-        if self.options.version == Version::V5 {
-            self.answers
-                .refuse(number, Refusal { code, text: format!("the message is published, but not retained: {text}") });
-        }
+        let text = format!("the message is published, but not retained: {text}");
+        self.answers.refuse_retaining(number, Refusal { code, text });
     }
 
     fn on_page(&mut self, number: u64, payload: &Bytes, now: Time) {

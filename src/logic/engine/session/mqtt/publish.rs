@@ -187,13 +187,16 @@ impl State {
         now: Time,
         effects: &mut Effects,
     ) -> Attempt {
-        let done = self.answers.done(number);
+        let mut done = self.answers.done(number);
         let state = self.client.tenant().session_store();
         let key = if state == StoreState::Off { None } else { Some(self.key()) };
         let mqtt = key.as_ref().map(|key| self.facts(key, state, message, number, now));
         let is_stored_retained = mqtt.is_some_and(|mqtt| mqtt.writer.is_some());
         if self.store.via_store.is_full() && !is_stored_retained {
             return Attempt::Waits(self.store.via_store.ends_at());
+        }
+        if mqtt.is_some_and(|mqtt| mqtt.is_value_only) {
+            done.session_store = false;
         }
         let outgoing = Outgoing { done, mqtt: mqtt.as_ref(), ..message.outgoing(number) };
         // The message goes to the home first, so a subscription that misses the live message finds the retained one.
@@ -285,6 +288,7 @@ impl State {
             writer,
             is_ordered: self.store.is_ordered || is_for_all,
             is_for_all,
+            is_value_only: writer.is_some() && done.session_store && done.must_retain_again,
             packet_id: if has_id { self.answers.open_id(number) } else { None },
             earlier_receivers: if done.subscribers { Some(done.served_by_store) } else { None },
             follows_since: if number.is_some() { self.answers.unqueued_since() } else { None },

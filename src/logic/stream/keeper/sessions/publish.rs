@@ -6,7 +6,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::mqtt::message::{Message, Provenance, Writer};
-use glocal_core::mqtt::stored::{Enqueued, Publish};
+use glocal_core::mqtt::stored::{Enqueued, Publish, StoredReceivers};
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use serde_json::json;
 
@@ -15,7 +15,7 @@ use super::clients::{PACKET_ID_BYTES, PacketIdUse, UNCHECKED_PACKET_IDS_MAX, no_
 use super::entry::Audience;
 use super::fan_out::FanOut;
 use super::stale::{ArrivalPath, with_arrival_path};
-use super::table::{self, Outcome, Value, Write};
+use super::table::{self, Outcome, Source, Value, Write};
 use super::{Number, Sessions};
 use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
@@ -28,6 +28,15 @@ const NO_SOURCE: Number = 0;
 pub(in crate::keeper) struct AcceptedPublish {
     /// See [`Enqueued::unretained`].
     unretained: Option<ApiError>,
+}
+
+/// Work that earlier attempts of a publish have done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EarlierWork {
+    Nothing,
+    /// The receivers have the message, but it must still be retained.
+    Queued,
+    Complete,
 }
 
 /// Returns the acknowledgement of a publish that was appended to all its queues.
@@ -98,7 +107,8 @@ impl Sessions {
         done!(self.catch_up(keeper)?);
         self.maintenance.slowing_peer = None;
         let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(NO_SOURCE);
-        if self.is_duplicate(source, publish) {
+        let earlier = self.earlier_work(source, publish);
+        if earlier == EarlierWork::Complete {
             return Ok(Progress::Done(None));
         }
         if !self.debts.is_empty()
@@ -115,28 +125,49 @@ impl Sessions {
                 ApiError::new(ErrorKind::Unavailable, "an earlier message was not queued: publish both again").into()
             );
         }
-        let [here, elsewhere] = [publish.here, publish.elsewhere].map(Audience::of);
+        let [here, elsewhere] = match earlier {
+            EarlierWork::Queued => [Audience::Nobody, Audience::Silent],
+            _ => [publish.here, publish.elsewhere].map(Audience::of),
+        };
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
         let arrived_at = if publish.is_arrival { Some(publish.sent_at) } else { None };
         let fan_out = FanOut { arrived_at, ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
         if let Some(open) = publish.packet_id {
-            let taken = PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
+            let is_refused = matches!(outcome, Outcome::Refused(_));
+            let fingerprint = if is_refused { unretained_fingerprint(open.fingerprint) } else { open.fingerprint };
+            let taken = PacketIdUse { fingerprint, sent_at: publish.sent_at };
             self.set_unreleased(keeper, source, open.id, Some(taken));
         }
         self.fan_out_by_outcome(keeper, fan_out, &outcome);
         Ok(Progress::Done(if let Outcome::Refused(error) = outcome { Some(error) } else { None }))
     }
 
-    /// Returns true if a publish is a duplicate. A known packet id alone proves nothing, because rows from a backup
-    /// lack the later releases of ids.
-    fn is_duplicate(&self, source: Number, publish: &Publish) -> bool {
-        let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else { return false };
-        let Some(known) = client.unreleased(open.id) else { return false };
+    /// Returns the work that a publish must skip because it is a duplicate. A known packet id alone proves nothing,
+    /// because rows from a backup lack the later releases of ids.
+    fn earlier_work(&self, source: Number, publish: &Publish) -> EarlierWork {
+        if publish.here == StoredReceivers::None
+            && Message::decode(&publish.message).is_some_and(|message| message.writer.is_some())
+        {
+            return EarlierWork::Queued;
+        }
+        let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else {
+            return EarlierWork::Nothing;
+        };
+        let Some(known) = client.unreleased(open.id) else { return EarlierWork::Nothing };
+        if known.fingerprint == unretained_fingerprint(open.fingerprint)
+            && (open.is_duplicate || known.sent_at == publish.sent_at)
+        {
+            return EarlierWork::Queued;
+        }
         let is_same_request = known == PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
         // Rows of release 0.7.0 have the fingerprint 0, which matches any message.
         let is_same_message = known.fingerprint == open.fingerprint || known.fingerprint == 0;
-        is_same_request || (open.is_duplicate && is_same_message)
+        if is_same_request || (open.is_duplicate && is_same_message) {
+            EarlierWork::Complete
+        } else {
+            EarlierWork::Nothing
+        }
     }
 
     /// Returns true if a publish would overtake the retransmission of an earlier publish that was refused.
@@ -152,13 +183,13 @@ impl Sessions {
         // A value from another store's table has no connection, and keeps its writer.
         let has_connection = message.writer != Some(Writer::default());
         let agent = if has_connection { Some(identity_in(message.author, keeper.tenant_name())) } else { None };
-        let path = if self.peers.contains_key(&fan_out.source) {
-            ArrivalPath::Peer(fan_out.source)
+        let (path, source) = if self.peers.contains_key(&fan_out.source) {
+            (ArrivalPath::Peer(fan_out.source), Source::Peer)
         } else {
-            ArrivalPath::Here
+            (ArrivalPath::Here, Source::of_client(&message))
         };
         let message = with_arrival_path(message, path);
-        table::write(keeper, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref() })
+        table::write(keeper, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref(), source })
     }
 
     /// Begins the fan-out of a message, unless the outcome of [`Self::retain`] shows that it is stale or redundant.
@@ -171,6 +202,8 @@ impl Sessions {
             Outcome::Same => return,
             Outcome::Stale if fan_out.here.is_value() => return,
             Outcome::Stale => return keeper.count_dropped_in(class(), DropReason::Late, 1),
+            // The other stores still get the message as a value, because their previous value is outdated, too.
+            Outcome::Cleared(_) => keeper.count_dropped_in(class(), DropReason::NotRetained, 1),
             Outcome::Refused(_) => {
                 keeper.count_dropped_in(class(), DropReason::NotRetained, 1);
                 // The message still reaches its subscribers, but no other store must retain it.
@@ -189,6 +222,12 @@ impl Sessions {
             self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Nobody, Audience::Silent, NO_SOURCE));
         }
     }
+}
+
+/// Returns the fingerprint that is stored with the packet id of a message that was queued, but not retained. It differs
+/// from the message's own, so that even after a restart a retransmission is not acknowledged without being retained.
+const fn unretained_fingerprint(fingerprint: u64) -> u64 {
+    !fingerprint
 }
 
 /// Retains a message for a client at a broker without a session store. Subscribers get the message's live copy directly
@@ -223,17 +262,24 @@ pub(super) fn retain_for_broker(
         sessions.supersede_will(keeper, &written, agent, ns);
     }
     let written = with_arrival_path(written, origin.map_or(ArrivalPath::Here, ArrivalPath::Broker));
-    let outcome = done!(table::write(keeper, Write { message: &written, ns, agent: Some(agent) })?);
-    match (outcome, sessions) {
-        (Outcome::Refused(error), _) => return Err(error.into()),
+    let source = Source::of_client(&written);
+    let outcome = done!(table::write(keeper, Write { message: &written, ns, agent: Some(agent), source })?);
+    match (&outcome, sessions) {
+        (Outcome::Refused(error), _) => return Err(error.clone().into()),
         (Outcome::Stale, Some(sessions)) => sessions.plan_correction(keeper, message.name, agent),
-        (Outcome::Changed | Outcome::Same, Some(sessions)) => {
+        (Outcome::Changed | Outcome::Same | Outcome::Cleared(_), Some(sessions)) => {
             let signed = table::with_writer_header(&message, agent);
             sessions.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Silent, Audience::Silent, NO_SOURCE));
         }
         // Without a fan-out, the publish is counted here. An empty payload is a deletion.
         (Outcome::Changed, None) => keeper.catalog.tenant.published += u64::from(!message.payload.is_empty()),
-        (Outcome::Stale | Outcome::Same, None) => {}
+        (Outcome::Stale | Outcome::Same | Outcome::Cleared(_), None) => {}
+    }
+    if let Outcome::Cleared(error) = outcome {
+        // The client's broker counts the drop.
+        let refusal = keeper.refusal(operation, &error);
+        keeper.output.answers.extend(refusal);
+        return Ok(Progress::Done(()));
     }
     keeper.answer(operation, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
     Ok(Progress::Done(()))

@@ -2,11 +2,15 @@
 //!
 //! The header [`WRITER_HEADER`] of each message names its client (*agent*) and its connection. The module `writers`
 //! limits the retained messages of each agent.
+//!
+//! A value that does not fit is refused, if its publisher can still learn of that. Any other value may exceed its
+//! agent's share. If it still does not fit, it deletes the previous value of its topic: new subscribers must not take an
+//! outdated value for the current one.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::jetstream::ApiError;
+use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::{EXPIRY_HEADER, QOS_HEADER, RESPONSE_HEADER, RETAINED_PREFIX, RETAINED_STREAM, name_for_rules};
@@ -44,6 +48,25 @@ pub(super) struct Write<'m> {
     pub(super) ns: u64,
     /// Name of the publishing agent. It is `None` for a value from another store's table, which keeps its writer.
     pub(super) agent: Option<&'m str>,
+    pub(super) source: Source,
+}
+
+/// Source of a [`Write`], which decides whether the write can be refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A client that waits for the result.
+    Acknowledged,
+    /// A will, or a message with QoS 0.
+    Unacknowledged,
+    /// Another store, which has already accepted the message.
+    Peer,
+}
+
+impl Source {
+    /// Returns the source of a message that no other store has accepted.
+    pub(super) const fn of_client(message: &Message<'_>) -> Self {
+        if message.is_will || message.qos == 0 { Self::Unacknowledged } else { Self::Acknowledged }
+    }
 }
 
 /// Result of a [`Write`].
@@ -54,6 +77,8 @@ pub(super) enum Outcome {
     Same,
     /// A later connection of the message's client has retained the current value, see [`super::stale`].
     Stale,
+    /// The value does not fit and cannot be refused, so its topic has no value at this store any more.
+    Cleared(ApiError),
     Refused(ApiError),
 }
 
@@ -197,7 +222,7 @@ pub(super) fn write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Ou
 fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>, StepError> {
     let (new, ttl) = stored_form(keeper, write)?;
     let is_deletion = new.payload.is_empty() || ttl == Some(Ttl::Seconds(0));
-    if write.agent.is_some() {
+    if write.agent.is_some() && write.source != Source::Peer {
         keeper.check_pending(&new)?;
     }
     if is_deletion && table_stream(keeper).is_none() {
@@ -216,16 +241,32 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
         keeper.remove(stream, old.seq)?;
         return Ok(Progress::Done(Outcome::Changed));
     }
-    let new = keeper.fit_value(stream, new)?;
-    let credit_bytes =
-        keeper.check_reserve(stream, write.agent.map_or(AccountId::NOBODY, AccountId::of), new.size())?;
-    keeper.check_shape(stream, &Shape::of(&new), Allowance::credit(credit_bytes))?;
+    let new = match check_limits(keeper, stream, write, new) {
+        Ok(new) => new,
+        Err(StepError::Refused(error)) if write.source != Source::Acknowledged && !error.is(ErrorKind::Damaged) => {
+            if let Some(old) = old {
+                keeper.remove(stream, old.seq)?;
+            }
+            return Ok(Progress::Done(Outcome::Cleared(error)));
+        }
+        Err(error) => return Err(error),
+    };
     let admission = Keeper::admit_retained(stream, new)?;
     keeper.append_expiring(&admission, Entry::default(), ttl)?;
     if let Some(agent) = write.agent {
         keeper.ledger.record_name(agent);
     }
     Ok(Progress::Done(Outcome::Changed))
+}
+
+/// Checks a new value against the limits of retained messages and of the store. Returns it as it must be stored.
+fn check_limits(keeper: &mut Keeper, stream: StreamId, write: Write<'_>, new: Stored) -> Result<Stored, StepError> {
+    let may_exceed_share = write.source != Source::Acknowledged;
+    let new = keeper.fit_value(stream, new, may_exceed_share)?;
+    let credit_bytes =
+        keeper.check_reserve(stream, write.agent.map_or(AccountId::NOBODY, AccountId::of), new.size())?;
+    keeper.check_shape(stream, &Shape::of(&new), Allowance::credit(credit_bytes))?;
+    Ok(new)
 }
 
 /// Compares a write with the current value `old_seq` of its topic. Returns the outcome if the table must not change.
@@ -258,7 +299,7 @@ pub(super) fn import(keeper: &mut Keeper, exported: &Stored) -> Result<Progress,
         return Ok(Progress::Done(()));
     }
     let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
-    done!(try_write(keeper, Write { message: &message, ns: value.ns, agent: None })?);
+    done!(try_write(keeper, Write { message: &message, ns: value.ns, agent: None, source: Source::Acknowledged })?);
     Ok(Progress::Done(()))
 }
 
@@ -296,7 +337,10 @@ fn entry_of(keeper: &mut Keeper, stream: StreamId, subject: &str) -> Result<Prog
 
 /// Returns a message as the table stores it, and its TTL, which is 0 if the message has expired. The stored message
 /// keeps the time of its publish, which resolves conflicts between two stores after a restore.
-fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Result<(Stored, Option<Ttl>), ApiError> {
+fn stored_form(
+    keeper: &Keeper,
+    Write { message, ns, agent, .. }: Write<'_>,
+) -> Result<(Stored, Option<Ttl>), ApiError> {
     let subject = format!("{RETAINED_PREFIX}{}", message.name);
     let added_bytes = if agent.is_some() { message.reply.len() + ADDED_HEADER_BYTES } else { 0 };
     if parse_literal_subject(&subject).is_none() || message.headers.len() + added_bytes > HEADERS_BYTES_MAX {

@@ -41,7 +41,7 @@ const DEBT_VISITS: usize = 8;
 enum Payment {
     /// The debt has had its effect, or has become obsolete.
     Complete,
-    /// A limit has kept the message out of the retained table.
+    /// A limit has kept the message out of the retained table, which still has the previous value.
     NotRetained,
 }
 /// Marks a will that was accepted, and whose acknowledgement is sent once the store has caught up.

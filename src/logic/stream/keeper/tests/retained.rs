@@ -155,13 +155,13 @@ fn two_topics_with_the_same_message_id_are_both_retained() {
 #[test]
 fn the_limits_hold_without_stored_sessions_also_after_a_start() {
     let mut home = Home::new();
-    home.keeper.quota.bytes = 160_000;
+    home.keeper.quota.bytes = 80_000;
     assert_eq!(home.fill("greedy", "a"), 8);
     assert!(home.publish_with("$MQTT.retained.n", "", &"x".repeat(1000))["error"].is_object());
     home.restart();
     home.pass(100);
-    assert_eq!([home.fill("greedy", "b"), home.fill("greedy", "a"), home.fill("press", "c")], [0, 8, 8]);
-    home.keeper.set_retained(RetainedTerms { percent: 50, agent_percent: 25 });
+    assert_eq!([home.fill("greedy", "b"), home.fill("greedy", "a"), home.fill("press", "c")], [0, 8, 4]);
+    home.keeper.set_retained(RetainedTerms { percent: 100, agent_percent: 25 });
     home.keeper.reset(Vec::new());
     home.pass(100);
     assert_eq!(home.fill("greedy", "b"), 9);
@@ -185,7 +185,7 @@ fn values_of_an_earlier_release_above_the_limits_stay_and_can_change_but_not_gro
     assert_eq!([home.fill("greedy", "a"), home.fill("greedy", "a"), home.fill("greedy", "b")], [40, 40, 0]);
     assert_ne!(home.retain("a.00", "", &"x".repeat(1001)), 0);
     (0..35).for_each(|index| assert_eq!(home.retain(&format!("a.{index:02}"), "", ""), 0));
-    assert_eq!(home.fill("press", "b"), 3);
+    assert_eq!(home.fill("press", "b"), 4);
 }
 
 #[test]

@@ -375,7 +375,7 @@ fn the_queue_of_a_site_ends_when_the_site_leaves_the_plan() {
 #[test]
 fn one_agent_cannot_fill_the_table() {
     let mut devices = devices();
-    devices.stores.homes[HOME].keeper.quota.bytes = 160_000;
+    devices.stores.homes[HOME].keeper.quota.bytes = 80_000;
     let writer = devices.add("writer", HOME);
     let payload = "x".repeat(3000);
     let answers = ["a", "b", "c", "d"]

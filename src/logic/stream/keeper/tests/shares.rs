@@ -9,7 +9,7 @@ use super::stores::{HOME, MILL, PLANT};
 use super::*;
 use crate::keeper::bounds::ledger::{AccountId, Resource};
 
-/// Quota of each store. Queues and retained messages have a quarter each, and one writer a sixteenth.
+/// Quota of each store. Queues and retained messages have a quarter each, and one writer an eighth.
 const QUOTA_BYTES: u64 = 400_000;
 const QUEUES_BYTES: u64 = QUOTA_BYTES / 4;
 const MEMORY_BYTES: u64 = 200_000;
@@ -160,7 +160,7 @@ fn the_deletions_of_one_writer_do_not_fill_a_site_in_a_cut() {
     devices.cut(Some(PLANT));
     let long = "x".repeat(900);
     let accepted = (0..300).filter(|index| devices.try_retain(greedy, &format!("{long}.{index}"), "")).count();
-    assert!((20..60).contains(&accepted), "{accepted}");
+    assert!((40..120).contains(&accepted), "{accepted}");
     devices.publish(press, "readings", "1 2 3");
     devices.retain(press, "state.press", "on");
     devices.cut(None);
@@ -195,7 +195,7 @@ fn a_site_gets_its_values_again_if_deletions_have_filled_its_queue() {
 fn a_writer_has_one_limit_in_all_protocols_also_after_a_start() {
     let mut devices = small_stores(MqttTerms::default());
     let [press, greedy] = ["press", "greedy"].map(|name| devices.add(name, HOME));
-    let payload = "x".repeat(6000);
+    let payload = "x".repeat(12_000);
     devices.retain(greedy, "a", &payload);
     let forged = format!("Glocal-Mqtt-Writer: {:x} 0 0 0", AccountId::of("press").0);
     let mut stored = 0;
@@ -209,6 +209,53 @@ fn a_writer_has_one_limit_in_all_protocols_also_after_a_start() {
     assert_eq!((stored, devices.held(HOME, "press", Resource::Retained)), (3, 0));
     assert!(!devices.try_retain(greedy, "b", &payload));
     assert!(devices.try_retain(greedy, "a", &payload) && devices.try_retain(press, "c", &payload));
+}
+
+/// Retains values of 5,000 bytes until one is refused.
+fn fill_share(devices: &mut Devices, writer: usize) {
+    let payload = "x".repeat(5000);
+    assert!((0..20).any(|index| !devices.try_retain(writer, &format!("full.{index}"), &payload)));
+}
+
+#[test]
+fn a_value_that_cannot_be_refused_exceeds_its_share_or_deletes_the_outdated_one() {
+    // The home cannot refuse QoS 0, or a value that a site has acknowledged.
+    for (store, qos) in [(HOME, 0), (PLANT, 1)] {
+        let mut devices = small_stores(MqttTerms::default());
+        let viewer = devices.add_subscriber("viewer", HOME, "state", 1);
+        let [press, greedy] = ["press", "greedy"].map(|name| devices.add(name, HOME));
+        let writer = devices.add_session("greedy", store);
+        devices.retain(greedy, "state", "ok");
+        fill_share(&mut devices, greedy);
+        for (bytes, kept) in [(20_000, Some(20_000)), (40_000, None)] {
+            let payload = "x".repeat(bytes);
+            devices.send(writer, Packet { name: "state", payload: &payload, qos, is_retained: true, id: None });
+            devices.pass(1000);
+            assert_eq!(devices.table(HOME).get("state").map(String::len), kept);
+            assert_eq!(devices.all[viewer].view()["state"].len(), bytes);
+        }
+        assert!(devices.try_retain(press, "press", &"x".repeat(20_000)));
+    }
+}
+
+#[test]
+fn a_refused_value_of_qos_2_is_retained_by_its_retransmission_after_a_start() {
+    let mut devices = small_stores(MqttTerms::default());
+    let viewer = devices.add_subscriber("viewer", HOME, "state", 2);
+    let greedy = devices.add("greedy", HOME);
+    fill_share(&mut devices, greedy);
+    let payload = "x".repeat(5000);
+    let packet = Packet { name: "state", payload: &payload, qos: 2, is_retained: true, id: Some(7) };
+    assert!(devices.send(greedy, packet)["error"].is_object());
+    devices.pass(1000);
+    devices.kill(HOME);
+    [viewer, greedy].into_iter().for_each(|device| devices.connect(device));
+    devices.pass(1000);
+    devices.all[greedy].is_repeating = true;
+    assert!(devices.send(greedy, packet)["error"].is_object());
+    devices.retain(greedy, "full.0", "");
+    assert_eq!(devices.send(greedy, packet), json!({ "queued": true }));
+    assert_eq!((devices.table(HOME).contains_key("state"), devices.all[viewer].received.len()), (true, 1));
 }
 
 #[test]

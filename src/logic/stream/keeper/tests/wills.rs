@@ -251,19 +251,42 @@ fn an_owed_will_precedes_the_first_message_that_finds_room() {
 }
 
 #[test]
-fn a_will_is_retained_when_the_quota_has_room_again_unless_the_topic_has_changed() {
-    for (later, wanted) in [(None, "offline"), (Some("new"), "new"), (Some(""), "")] {
+fn a_will_that_does_not_fit_deletes_the_outdated_value() {
+    for is_at_store in [true, false] {
         let (mut devices, viewers) = Devices::watched();
-        let office = devices.add("office", HOME);
         let press = devices.begin(HOME, false);
         devices.say(press, "online");
-        let quota_bytes = std::mem::replace(&mut devices.keeper(HOME).quota.bytes, 100);
+        devices.keeper(HOME).quota.bytes = 100;
+        if is_at_store {
+            devices.lose(press);
+            assert_eq!(
+                (devices.words(viewers[HOME]).as_str(), devices.dropped(DropReason::NotRetained)),
+                ("online offline", 1)
+            );
+        } else {
+            let now_ms = devices.stores.homes[HOME].millis;
+            devices.say_at_broker((99, now_ms), now_ms, "offline");
+        }
+        assert_eq!(devices.table(HOME).len(), 0);
+    }
+}
+
+#[test]
+fn a_will_is_retained_when_its_site_has_room_again_unless_the_topic_has_changed() {
+    for (later, wanted) in [(None, "offline"), (Some("new"), "new"), (Some(""), "")] {
+        let (mut devices, viewers) = Devices::watched();
+        let office = devices.add("office", PLANT);
+        let press = devices.begin(PLANT, false);
+        devices.say(press, "online");
+        devices.pass(1000);
+        // The site then has no capacity for values that wait for the home.
+        let quota_bytes = std::mem::replace(&mut devices.keeper(PLANT).quota.bytes, 100);
         devices.lose(press);
         devices.pass(3 * MQTT_STORE_RETRY_MS);
-        assert_eq!((devices.table(HOME)[TOPIC].as_str(), devices.dropped(DropReason::NotRetained)), ("online", 1));
-        devices.keeper(HOME).quota.bytes = quota_bytes;
+        assert_eq!((devices.table(PLANT)[TOPIC].as_str(), devices.dropped(DropReason::NotRetained)), ("online", 1));
+        devices.keeper(PLANT).quota.bytes = quota_bytes;
         later.into_iter().for_each(|payload| devices.retain(office, TOPIC, payload));
-        devices.make_room(HOME);
+        devices.make_room(PLANT);
         devices.assert_state(viewers, wanted);
     }
 }

@@ -147,7 +147,7 @@ impl Pending {
     /// Returns the receivers that a retransmission can skip.
     pub(super) fn result(&self) -> ServedReceivers {
         if self.refusal.is_none() && self.store != Store::Awaited && !self.awaits_queues {
-            return ServedReceivers::ALL;
+            return ServedReceivers { must_retain_again: self.done.must_retain_again, ..ServedReceivers::ALL };
         }
         ServedReceivers { store: self.done.store || self.store == Store::Committed, ..self.done }
     }

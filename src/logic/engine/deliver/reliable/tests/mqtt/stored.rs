@@ -212,3 +212,35 @@ fn a_queued_request_outlasts_the_last_member_of_a_group() {
     assert_eq!(line.drops(B, Class::Ctrl, DropReason::NoMember), 1);
     assert_eq!((queued(&line).len(), unanswered(&client.read())), (1, vec![]));
 }
+
+#[test]
+fn the_retransmission_of_a_refused_value_only_retains_it_and_the_values_behind_it() {
+    const SENT: [&str; 3] = ["!s/a=large", "s/b=plain", "!s/a=small"];
+    for (is_clean, qos) in [(true, 1), (true, 2), (false, 1), (false, 2)] {
+        let (mut line, _home, _site) = with_sessions(Interest::HERE);
+        let mut spy = line.client(A, "spy");
+        line.say(A, &mut spy, subscribe(1, "s.>"));
+        // A device owns its parked session, so it must outlive its connection.
+        let mut closed = Vec::new();
+        for round in 0..3 {
+            let (mut device, _) = line.attached(Hello { is_clean, ..V3 }, None);
+            let send = if round == 0 { Device::publish } else { Device::repeat };
+            for (id, message) in (1..).zip(SENT) {
+                assert_eq!(send(&mut device, &mut line.nodes[A], message, qos, id), NONE);
+            }
+            let requests = queued(&line);
+            assert_eq!(requests.len(), if round == 0 { 3 } else { 2 }, "{is_clean} {qos} {round}");
+            for (index, request) in requests.iter().enumerate() {
+                let Some(stored::Request::Publish(publish)) = request.mqtt.as_deref() else { unreachable!() };
+                assert_eq!(publish.here == stored::StoredReceivers::None, round > 0);
+                let is_refused = index == 0 && round < 2;
+                let unretained = is_refused.then(|| Box::new(glocal_core::jetstream::ApiError::resource_limits()));
+                line.nodes[A].shared.notify_publisher(request.reply.as_ref().unwrap(), Enqueued { unretained });
+            }
+            let answers = line.got(&mut device).len();
+            assert_eq!((answers, device.end.is_some()), if round < 2 { (0, true) } else { (3, false) });
+            closed.push(device);
+        }
+        assert_eq!(messages(&spy.read()), ["s.a=large", "s.b=plain", "s.a=small"]);
+    }
+}
