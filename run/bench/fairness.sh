@@ -155,6 +155,9 @@ left_for() {
     }'
 }
 
+GROWN_KIB_MAX=32768
+has_shrunk_to() { [ "$(resident left)" -le "$1" ]; }
+
 # measure CASE CLASS SIZE TENANTS
 measure() {
     local name=$1-$2-$3B-x$4 reports before after floods=() n
@@ -164,7 +167,10 @@ measure() {
     for ((n = 0; n < ROUNDS; n++)); do
         in_place load "$LOAD_BIN" bench flood-and-victim --context victim-left --to victim-right "${floods[@]}" --duration "$SECONDS_EACH" \
             --grace 3 --flood-class "$2" --flood-size "$3" --json >>"$reports" 2>>"$MESH_DIR/bench.err" || die "$name: $(tail -n 3 "$MESH_DIR/bench.err")"
+        await_empty_edge
     done
+    # The lanes of 'live' hold bursts by design. Their memory must return to the system within seconds.
+    [ "$2" != live ] || poll_for 10 has_shrunk_to $((before + GROWN_KIB_MAX)) || true
     after=$(resident left)
     local alone beside lost flood
     alone=$(field "$reports" alone.p99_us) beside=$(field "$reports" beside.p99_us)
@@ -176,7 +182,7 @@ measure() {
     {
         goal "$name.p99_us" "$beside" most "$bound"
         goal "$name.lost" "$lost" most 0
-        goal "$name.grown_kib" $((after - before)) most 32768
+        goal "$name.grown_kib" $((after - before)) most $GROWN_KIB_MAX
         [ "$1" = unshaped ] || [ "$3" -lt 1024 ] || goal "$name.flood_kbit" $((flood * 8 / 1000)) least "$(left_for "$2" "$3")"
     } >>"$MESH_DIR/goals"
 }

@@ -202,6 +202,7 @@ mixed() {
     weigh
     start "$MBIT Mbit/s"
     three mixed 65536 1024 16 "${COSTS[2]}" "${COSTS[1]}" "${COSTS[0]}"
+    await_empty_edge
     three mixed-reversed 16 1024 65536 "${COSTS[@]}"
     for name in mixed mixed-reversed; do judge "$name" 2; done
 }
@@ -213,7 +214,7 @@ return_() {
     for tenant in two four; do flood "$tenant" 1024 60; done
     flood one 1024 4
     wait "${LOADS[-1]}"
-    flood one 1024 $FLOOD_SECONDS 12
+    flood one 1024 $FLOOD_SECONDS 15
     watch return --returns one "${WEIGHTED[@]}"
     judge return 2
     goal shares-return.first_second_percent "$(figure return first_second_percent)" most 2 >>"$MESH_DIR/goals"

@@ -6,8 +6,8 @@ use glocal_core::limits::STREAM_NAME_BYTES_MAX;
 /// Size of the unsent responses and cancellations at which a client closes its connection, in bytes. A client reaches
 /// this limit only if its broker floods it with pings and does not read.
 pub const CLIENT_OUTBOX_BYTES_CEILING: usize = 32 * 1024 * 1024;
-/// Default number of messages that one subscription of a client buffers.
-pub const CLIENT_SUBSCRIPTION_MESSAGES: usize = 65_536;
+/// Default number of messages that one subscription of a client buffers, as in nats.go and nats-py.
+pub const CLIENT_SUBSCRIPTION_MESSAGES: usize = 512 * 1024;
 /// Default number of bytes that one subscription of a client buffers.
 pub const CLIENT_SUBSCRIPTION_BYTES: usize = 64 * 1024 * 1024;
 /// Longest time for which a client stops reading while a subscription's buffer is full in a reliable class, in

@@ -232,7 +232,7 @@ impl Plan {
 
     /// Returns the scheduler's configuration for every edge.
     pub(crate) fn lanes(&self) -> HdwrrConfig {
-        HdwrrConfig { classes: ClassConfig::new(self.lane_bytes_max), ..HdwrrConfig::default() }
+        HdwrrConfig { classes: ClassConfig::new(self.lane_bytes_max).with_bursts(), ..HdwrrConfig::default() }
     }
 
     /// Returns the cost from one broker to every broker over edges that carry `tenant`; `None` if there is no path.

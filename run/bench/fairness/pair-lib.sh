@@ -66,3 +66,8 @@ start() {
         if ! await_node "region-$side-broker" || ! wait_for 20 bridged "region-$side-broker"; then die "region-$side/broker does not start"; fi
     done
 }
+
+# The backlog of a flood in 'live' can take minutes to leave, and would be in the way of the next measurement.
+await_empty_edge() {
+    wait_for 600 metric_is region-left-broker 0 glocal_edge_queued_bytes || die 'the backlog of a flood does not leave its edge'
+}

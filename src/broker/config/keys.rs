@@ -648,7 +648,8 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         "lane_bytes",
         Kind::Size { min: EDGE_LANE_BYTES_MIN as u64, max: EDGE_LANE_BYTES_MAX as u64 },
         Presence::Default("8388608"),
-        "Maximum size of one lane, in bytes. A lane is the queue for one class of one tenant. The class decides \
+        "Maximum size of one lane, in bytes. A lane is the queue for one class of one tenant. A `live` lane may hold \
+         eight times as much, so that bursts arrive whole. The class decides \
          [what happens when a lane is full](../concepts/mesh.md#backpressure-what-waits-and-what-is-dropped).",
     ),
     Key::new(
@@ -656,7 +657,8 @@ pub(super) const EDGE_KEYS: &[Key] = &[
         Kind::Size { min: EDGE_LANE_BYTES_MIN as u64, max: EDGE_BYTES_MAX as u64 },
         Presence::Default("16777216"),
         "Total size of the edge's lanes from which [the edge is full](scheduling.md#full-edges), in bytes. The value must \
-         be at least `lane_bytes`. A full edge accepts messages only from tenants that are below their part of this size.",
+         be at least `lane_bytes`. A full edge accepts messages only from tenants that are below their part of this \
+         size. The class `live` is exempt.",
     ),
     Key::new(
         "certificates",

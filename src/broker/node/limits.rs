@@ -3,8 +3,11 @@
 
 use glocal_core::limits::{FETCH_WAIT_SECONDS, HTTP_FREE_BYTES, HTTP_HEAD_BYTES_MAX, HTTP_PIPE_BYTES, SESSIONS_MAX};
 
-/// Number of unanswered probes after which a native session is closed.
-pub const SESSION_PINGS_MAX: u32 = 2;
+/// Number of unanswered probes after which a native or NATS session is closed. That is after 6 minutes of silence, as
+/// in nats-server, because a client whose event loop is busy answers none.
+pub const SESSION_PINGS_MAX: u32 = 17;
+/// Number of unanswered probes after which a client may be dead. That is after a minute of silence.
+pub const SESSION_PINGS_SUSPECT: u32 = 2;
 /// Maximum number of cached chains: one for each session, so that a reload checks them again without cryptography.
 pub const CHAIN_CACHE_MAX: usize = SESSIONS_MAX;
 /// Memory reserved for the windows of one native QUIC session, in bytes.

@@ -53,7 +53,7 @@ use self::pump::{Activity, Event, Pump};
 use self::read_buffer::ReadBuffer;
 use crate::context::Context;
 use crate::effects::{self, Caller};
-use crate::limits::SESSION_PINGS_MAX;
+use crate::limits::{SESSION_PINGS_MAX, SESSION_PINGS_SUSPECT};
 use crate::trust::PeerChain;
 use crate::turns;
 
@@ -61,6 +61,8 @@ use crate::turns;
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks of a session whose client does not read, in milliseconds.
 const BLOCKED_CHECK_MS: u64 = 1_000;
+/// Time for which the machine of a silent client may leave a probe unacknowledged.
+const PROBE_ACK_TIMEOUT: Duration = Duration::from_millis(SESSION_PING_MS * SESSION_PINGS_SUSPECT as u64);
 
 /// Reason why a session ended, for the log.
 #[derive(Debug, thiserror::Error)]
@@ -292,6 +294,7 @@ where
             self.serve_pulls(now);
             self.send_advisories(now);
             if handle.is_some_and(|handle| self.check_slow_consumer(&handle, now)) {
+                self.send_advisories(now);
                 return End::NotReading;
             }
         }
@@ -333,6 +336,11 @@ where
                 }
                 self.check_timers(began, now)?;
                 self.check_at = self.next_check(now);
+                // Probes that are overdue keep their interval, so that a client can answer after the broker's stall.
+                let probe_at = probe_due(self.last_input, self.pings);
+                if probe_at > now {
+                    self.check_at = self.check_at.min(probe_at);
+                }
                 Ok(())
             }
             Event::Retry | Event::Blocked => Ok(()),
@@ -343,7 +351,18 @@ where
     #[inline]
     fn reset_silence(&mut self, now: Time) {
         self.last_input = now;
+        if self.pings > 0 {
+            self.end_probing();
+        }
+    }
+
+    #[cold]
+    fn end_probing(&mut self) {
         self.pings = 0;
+        self.pump.set_ack_timeout(None);
+        if let Some(handle) = self.machine.handle() {
+            handle.set_parked(false);
+        }
     }
 
     /// Does the work for the session's *pulls*, its requests for messages from consumers of streams.
@@ -354,14 +373,15 @@ where
         }
     }
 
-    /// Counts the messages that the session's lanes have dropped. Returns true if the client has not read for too long.
+    /// Counts the messages that the session's lanes have dropped. Returns true if the session must end, because its
+    /// client has not read for too long, or has missed a `live` message.
     fn check_slow_consumer(&mut self, handle: &SessionHandle, now: Time) -> bool {
         let is_blocked = self.pump.is_blocked();
         let is_too_slow = handle.inbox().with(|lanes| {
             if is_blocked {
                 lanes.shed(now, self.pump.drops());
             }
-            lanes.has_overflowed() || lanes.is_stuck(now)
+            lanes.has_overflowed() || lanes.is_cut() || lanes.is_stuck(now)
         });
         count_drops(&self.context, handle, self.pump.drops());
         if is_blocked {
@@ -530,7 +550,14 @@ where
             if self.pings >= SESSION_PINGS_MAX {
                 return Err(End::Silent);
             }
+            // Queue groups prefer their other members to a client that is busy or dead.
+            if self.pings == SESSION_PINGS_SUSPECT
+                && let Some(handle) = self.machine.handle()
+            {
+                handle.set_parked(true);
+            }
             self.pings += 1;
+            self.pump.set_ack_timeout(Some(PROBE_ACK_TIMEOUT));
             // A silent client returns its large buffers to its tenant.
             self.pump.set_large_buffers(false, &mut self.buffer);
             let mut frame = BytesMut::new();
@@ -583,6 +610,7 @@ where
             End::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                 self.context.counters.protocol_errors.add(1);
             }
+            // A slow consumer gets no error, because nats-py never reconnects after one that it does not know.
             End::Closed | End::Io(_) | End::NotReading => {}
         }
         last.freeze()
@@ -635,7 +663,7 @@ fn count_drops(context: &Context, handle: &SessionHandle, drops: &mut Drops) {
     let own = context.shared.tenant(handle.principal().tenant().as_str());
     let tenants = context.shared.tenants();
     for record in drops.drain() {
-        if record.reason == DropReason::Memory {
+        if matches!(record.reason, DropReason::Memory | DropReason::LaneFull) {
             // Report these losses to the tenant, like messages that a full lane refuses.
             handle.lost.add(record.frames);
         } else {

@@ -12,6 +12,7 @@ use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -41,6 +42,10 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send {
     /// Sets the maximum number of written bytes that the stream holds while its client does not read.
     fn limit_output(&mut self, _bytes: usize) {}
 
+    /// Makes a TCP connection fail if written bytes stay unacknowledged for `timeout`. `None` restores the system's
+    /// default. The timeout also runs while the client's receive buffer is full, although its machine responds.
+    fn set_ack_timeout(&self, _timeout: Option<Duration>) {}
+
     /// Frees the memory that the last read has allocated in the small mode. The next read also frees it.
     fn rest(&mut self) {}
 
@@ -61,6 +66,12 @@ impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::Tcp
 
     fn limit_output(&mut self, bytes: usize) {
         self.get_mut().1.set_buffer_limit(Some(bytes));
+    }
+
+    #[cfg(target_os = "linux")]
+    fn set_ack_timeout(&self, timeout: Option<Duration>) {
+        // If this fails, the session's own probes find a dead machine later.
+        let _ = socket2::SockRef::from(&self.get_ref().0.stream).set_tcp_user_timeout(timeout);
     }
 
     fn rest(&mut self) {

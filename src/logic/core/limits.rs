@@ -164,7 +164,10 @@ pub const PACKET_BYTES_DEFAULT: usize = 1200;
 pub const SPARE_LANES_MAX: usize = 64;
 /// Number of frames for which an emptied lane keeps its memory. Memory for more frames is freed.
 pub const LANE_KEEP_FRAMES: usize = 64;
-/// Age at which a queued `live` frame is dropped instead of sent, in milliseconds: its content is outdated.
+/// Factor by which a `live` lane may exceed the limit of other lanes, to hold a burst. With the default limits, that is
+/// 64 MiB, which nats-server also holds for each connection.
+pub const LIVE_BURST_FACTOR: usize = 8;
+/// Age at which an overloaded edge or an MQTT session drops a queued `live` frame, in milliseconds.
 pub const LIVE_AGE_MS_MAX: u64 = 10_000;
 /// Longest time that publishers wait for a full `live` lane of their own tenant, in milliseconds. An active subscriber
 /// has emptied half of the lane by then, and a stalled subscriber cannot delay a publisher for longer.

@@ -11,6 +11,7 @@
 //! | copies for streams and for persistent MQTT sessions | `home`, `queued` |
 //! | acknowledgement and retransmission in `ctrl` and `bulk` | [`reliable`], [`drain`] |
 //! | detection of losses, delays and outages | [`loss_report`], `transit`, `health`, `unreached` |
+//! | memory that stalled sessions hold | `reclaim` |
 //! | the broker's own frames and messages | [`routed`], `device` |
 //! | messages that cross the border of a tenant or a region | `answer`, `confined` |
 
@@ -26,6 +27,7 @@ pub(crate) mod local;
 pub mod loss_report;
 pub(crate) mod publish;
 pub(crate) mod queued;
+pub(crate) mod reclaim;
 pub mod reliable;
 pub mod routed;
 pub(crate) mod transit;

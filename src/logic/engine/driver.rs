@@ -28,7 +28,7 @@ use glocal_wire::control as wire;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::routed::{self, RoutedControl};
-use crate::deliver::{loss_report, reliable};
+use crate::deliver::{loss_report, reclaim, reliable};
 use crate::limits::PRESENCE_PENDING_MAX;
 use crate::message::encoder;
 use crate::shared::Shared;
@@ -432,9 +432,11 @@ impl Driver {
         self.control.tick(now);
         if now >= self.shed_at {
             self.shed_at = now.plus_millis(SHED_MS);
+            reclaim::tick(&self.shared, now);
             let tenants = self.shared.tenants();
             for link in self.shared.links().iter() {
                 let is_queueing = link.inbox().with(|lanes| {
+                    lanes.watch_overloads(now);
                     lanes.shed(&tenants);
                     lanes.sample_queue(now)
                 });

@@ -90,6 +90,8 @@ pub struct Shared {
     pub inquiries: Inquiries,
     /// Tenants with forwarded messages whose arrival or loss is not confirmed yet.
     pub(crate) open_loss_reports: Mutex<BTreeSet<TenantKey>>,
+    /// Time in microseconds before which no tenant searches the others for memory to reclaim.
+    pub(crate) reclaim_paused_until: AtomicU64,
 }
 
 impl Shared {
@@ -130,6 +132,7 @@ impl Shared {
             far_topics: FarTopics::default(),
             inquiries: Inquiries::default(),
             open_loss_reports: Mutex::default(),
+            reclaim_paused_until: AtomicU64::new(0),
         }
     }
 

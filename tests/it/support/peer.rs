@@ -101,8 +101,8 @@ impl Peer {
         self.send_bytes(&frame(control)).await
     }
 
-    /// Keeps the session open without reading, until the result is dropped. The broker closes a session that is silent
-    /// for a minute, and a busy machine can stretch a test that far.
+    /// Keeps the session open without reading, until the result is dropped. The broker closes a session that stays
+    /// silent, and a busy machine can stretch a test that far.
     #[must_use]
     pub(crate) fn stop_reading(mut self) -> JoinSet<()> {
         let mut task = JoinSet::new();

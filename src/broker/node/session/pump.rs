@@ -56,6 +56,9 @@ const LINGER: Duration = Duration::from_millis(50);
 /// Number of bytes to read at once from such a client.
 const LINGER_READ_BYTES: usize = 16 * 1024;
 
+/// Number of bytes that fit into the receive buffer of any common client's socket.
+const CLIENT_BUFFER_BYTES: usize = 32 * 1024;
+
 /// Event of a session.
 #[derive(Debug)]
 pub(super) enum Event {
@@ -107,6 +110,8 @@ pub(super) struct Pump<S> {
     account: Option<Account>,
     /// Number of bytes written since the last flush. Some of them may be in the stream's buffers.
     unflushed: usize,
+    /// Number of bytes written since the last read.
+    unanswered: usize,
     /// True if the stream accepts no data, and [`Event::Blocked`] was returned.
     blocked: bool,
     /// Memory of the packets that were queued behind blocked output, in bytes.
@@ -155,6 +160,7 @@ impl<S: Transport> Pump<S> {
             drops: Drops::new(),
             account: None,
             unflushed: 0,
+            unanswered: 0,
             blocked: false,
             backlog_bytes: 0,
             pending_error: None,
@@ -199,6 +205,15 @@ impl<S: Transport> Pump<S> {
     /// Returns true if the stream accepted no more data at the last attempt.
     pub(super) const fn is_blocked(&self) -> bool {
         self.blocked
+    }
+
+    /// Makes the stream fail if the client's machine acknowledges nothing for `timeout`, or ends that for `None`.
+    ///
+    /// The system would also end the connection of a busy client whose receive buffer is full. So the timeout applies
+    /// only while that buffer cannot be full, and the caller must repeat the call more often than `timeout`.
+    pub(super) fn set_ack_timeout(&self, timeout: Option<Duration>) {
+        let may_be_full = self.blocked || self.unanswered > CLIENT_BUFFER_BYTES;
+        self.stream.set_ack_timeout(if may_be_full { None } else { timeout });
     }
 
     /// Returns the number of bytes that were taken from the lanes but not written.
@@ -351,6 +366,7 @@ impl<S: Transport> Pump<S> {
 
         // The bytes before an error are processed first.
         self.pending_error = error;
+        self.unanswered = 0;
         if full {
             self.set_large_buffers(true, buffer);
             self.stream.rest();
@@ -388,6 +404,7 @@ impl<S: Transport> Pump<S> {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.unflushed += written;
+            self.unanswered = self.unanswered.saturating_add(written);
             self.consume(written);
 
             if self.out.is_empty() {
@@ -419,7 +436,7 @@ impl<S: Transport> Pump<S> {
         let filled = handle.inbox().poll_drain(cx, |lanes| {
             // Data that cannot be written yet occupies memory, so take less if capacity is low.
             let write_bytes = full_bytes.min(lanes.capacity_bytes() / WRITE_CAPACITY_DIVISOR);
-            let unfinished = lanes.unfinished_bytes();
+            let unfinished = lanes.unfinished_charged_bytes();
             let bytes = lanes.fill_parts(write_bytes, WRITE_PARTS, clock.now(), parts, drops);
             (bytes > 0).then_some((write_bytes, unfinished, bytes))
         });

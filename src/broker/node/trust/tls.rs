@@ -39,7 +39,7 @@ use super::verifier::{Expected, PeerVerifier};
 use super::{NodeIdentity, ServerCertificates, Trust};
 use crate::limits::{
     BRIDGE_IDLE_MS_MAX, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_WINDOW_BYTES, NATIVE_SEND_WINDOW_BYTES_MIN,
-    NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SESSION_PINGS_MAX,
+    NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SESSION_PINGS_SUSPECT,
 };
 
 pub use super::provider::provider;
@@ -147,8 +147,8 @@ pub fn enrolment_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::Server
 /// Configures native sessions over QUIC. The client opens one bidirectional stream. The windows are minimal at first.
 pub(crate) fn native_quic_server_config(trust: &Live<Trust>) -> Result<quinn::ServerConfig, TlsError> {
     let tls = native_server_config(trust)?;
-    // The session gives up a silent client one interval after its last probe. QUIC waits one interval longer.
-    let idle_ms = SESSION_PING_MS * u64::from(SESSION_PINGS_MAX + 2);
+    // The transport of a living client acknowledges the probes, so QUIC needs to outlast only a few of them.
+    let idle_ms = SESSION_PING_MS * u64::from(SESSION_PINGS_SUSPECT + 2);
     let mut transport = transport(idle_ms)?;
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(1))

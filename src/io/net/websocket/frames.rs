@@ -216,6 +216,10 @@ impl<S: Transport> Transport for Frames<S> {
         self.stream.limit_output(bytes);
     }
 
+    fn set_ack_timeout(&self, timeout: Option<std::time::Duration>) {
+        self.stream.set_ack_timeout(timeout);
+    }
+
     fn rest(&mut self) {
         self.stream.rest();
     }

@@ -11,7 +11,7 @@ use crate::guard::{Guard, off};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Class {
-    /// At most once, for the newest state: a full lane drops its oldest message.
+    /// At most once, and without gaps unless a link is overloaded or a connection ends.
     Live = 0,
     /// Control: acknowledged, in order, small.
     Ctrl = 1,

@@ -26,6 +26,7 @@ mod hdwrr;
 mod lane;
 mod line;
 mod observed;
+mod overload;
 mod pace;
 mod round;
 mod session;
@@ -42,6 +43,7 @@ pub use credit::CreditWindow;
 pub use flight::Flight;
 pub use hdwrr::{Hdwrr, HdwrrConfig, Slice};
 pub use line::{Direction, LaneCredit, Line, Weights};
+pub use overload::Overload;
 pub use session::{ControlOverflow, SessionLanes};
 pub use urgent::{AckedFlow, CumulativeAck, Placement};
 pub use window::{Delivered, SendWindow};
@@ -61,6 +63,10 @@ pub struct Backlog {
     pub is_full: bool,
     /// Time at which the oldest frame was queued.
     pub since: Option<Time>,
+    /// True if the lane drops `live` frames that have waited for [`crate::limits::LIVE_AGE_MS_MAX`].
+    pub expires: bool,
+    /// True if the session is closed when this lane must drop a frame.
+    pub is_gapless: bool,
 }
 
 /// Output of a session, for reports.

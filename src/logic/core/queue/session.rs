@@ -121,6 +121,11 @@ impl SessionHandle {
         Self { account, ..self }
     }
 
+    /// Returns the account of its tenant.
+    pub fn account(&self) -> Option<&Account> {
+        self.account.as_deref()
+    }
+
     /// Sets the client's address.
     #[must_use]
     pub fn connected_from(self, remote: Option<SocketAddr>) -> Self {
@@ -260,12 +265,19 @@ impl SessionHandle {
         self.retry();
     }
 
+    /// Tells the session's task that [`SessionLanes::is_cut`] has become true, so that it ends the session. A task
+    /// whose client does not read notices that within a second.
+    pub fn on_cut(&self) {
+        self.set_parked(true);
+        self.retry();
+    }
+
     /// Returns the number of messages for the client that were dropped or have expired.
     pub fn dropped(&self) -> u64 {
         self.lost.value() + self.meter.expired.value()
     }
 
-    /// Notes whether the session of an MQTT client is without a connection, or about to lose it.
+    /// Notes whether the session is without a connection, or about to lose it.
     pub fn set_parked(&self, is_parked: bool) {
         self.is_parked.store(is_parked, Ordering::Relaxed);
     }

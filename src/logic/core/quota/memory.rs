@@ -18,7 +18,8 @@
 //! - A tenant below its share is not limited until only the last sixteenth is left. For messages that the tenant's
 //!   sessions read, the limit is half of that share.
 //! - Use beyond the pool is bounded: one step for every holder, capacity that was granted earlier, one message for each
-//!   otherwise empty lane and flow, two partly read messages for each tenant, and one share for all light tenants.
+//!   otherwise empty lane and flow, two partly read messages for each tenant, one share for all light tenants, and
+//!   the tenants' overdrafts.
 //!
 //! A payload for many targets is charged to each of them in full. Memory that stays in use beside messages is reserved
 //! by tenants ([`Reserved`]), or set aside by the node ([`SetAside`]).
@@ -40,6 +41,7 @@ use crate::limits::{
 
 mod aside;
 mod names;
+mod overdraft;
 mod reading;
 mod reserved;
 mod trim;
@@ -48,6 +50,7 @@ pub use aside::{Loan, SetAside};
 use names::BytesByOwner;
 pub(crate) use names::ClaimOutcome;
 pub use names::{IdentityClaim, Owner};
+use overdraft::Overdraft;
 pub use reading::{ReadGrant, Reading};
 pub use reserved::Reserved;
 pub use trim::Trim;
@@ -157,6 +160,11 @@ impl Pool {
         self.usage.used.load(Ordering::Relaxed)
     }
 
+    /// Returns true if so little memory is free that each tenant is limited to an equal share.
+    pub fn is_short(&self) -> bool {
+        self.used() > shortage_threshold(self.unreserved())
+    }
+
     /// Returns the number of bytes below which a tenant is light. All light tenants together hold a small part of the
     /// pool.
     fn light_bytes(&self) -> usize {
@@ -168,11 +176,16 @@ impl Pool {
     fn budget(&self, used: usize) -> usize {
         let node_bytes = self.unreserved();
         let tenant_bytes = self.limits().tenant_bytes;
-        if used <= node_bytes / SHORTAGE_PARTS * (SHORTAGE_PARTS - 1) {
+        if used <= shortage_threshold(node_bytes) {
             return tenant_bytes;
         }
         tenant_bytes.min(long_queues_max(node_bytes) / self.usage.holders.load(Ordering::Relaxed).max(1))
     }
+}
+
+/// Returns the use of the memory for messages above which it is short.
+const fn shortage_threshold(pool_bytes: usize) -> usize {
+    pool_bytes / SHORTAGE_PARTS * (SHORTAGE_PARTS - 1)
 }
 
 /// Returns the part of the memory for messages that long queues may take. Stalled sessions would otherwise use it all
@@ -194,6 +207,7 @@ pub struct Account {
     reserved_by_owner: Mutex<BytesByOwner>,
     /// Part of the charged memory for messages that sessions read.
     reading_by_owner: Mutex<BytesByOwner>,
+    overdraft: Overdraft,
 }
 
 impl Account {
@@ -207,6 +221,7 @@ impl Account {
             limits_identities: AtomicBool::new(false),
             reserved_by_owner: Mutex::default(),
             reading_by_owner: Mutex::default(),
+            overdraft: Overdraft::default(),
         }
     }
 
@@ -253,6 +268,11 @@ impl Account {
     /// Returns the number of bytes that all holders of the tenant may have now.
     pub fn messages_max(&self) -> usize {
         self.budget(self.pool.used())
+    }
+
+    /// Returns true if the tenant's holders have more than [`Self::messages_max`].
+    pub fn exceeds_limit(&self) -> bool {
+        self.used() > self.messages_max()
     }
 
     /// Returns the number of bytes that a holder may keep if it sends nothing; `usize::MAX` unless its tenant exceeds

@@ -20,7 +20,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use smallvec::SmallVec;
 
-use crate::deliver::loss_report;
+use crate::deliver::{loss_report, reclaim};
 use crate::limits::{
     BATCH_BYTES_MAX, CHUNK_BYTES_MAX, SHARED_PAYLOAD_BYTES_MIN, WORK_EDGE_COPY, WORK_NAMED, WORK_SESSION_COPY,
 };
@@ -285,13 +285,14 @@ impl Batch {
         self.losses.anywhere |= !self.sessions.is_empty();
         if !self.holds_sessions {
             self.held = 0;
-            self.push_to_sessions(now);
+            self.push_to_sessions(shared, now);
         }
         self.push_to_links(shared, now);
     }
 
-    fn push_to_sessions(&mut self, now: Time) {
+    fn push_to_sessions(&mut self, shared: &Shared, now: Time) {
         let has_demoted = std::mem::take(&mut self.has_demoted);
+        let mut under_pressure = None;
         for mut target in self.sessions.drain() {
             let (mut chunk, items) = target.take();
             for item in &items {
@@ -300,6 +301,7 @@ impl Batch {
 
             // A closed inbox does not call the function, and the items stay here.
             let mut items = Some(items);
+            let (mut is_cut, mut is_under_pressure) = (false, false);
             let pushed = target.to.inbox().push_batch(|lanes| {
                 lanes.refresh_limits();
                 for item in items.take().into_iter().flatten() {
@@ -309,15 +311,27 @@ impl Batch {
                     target.to.lost.add(count(&tenant, class, pushed, lanes.last_drop_reason(), frames));
                 }
                 lanes.charge_memory();
+                (is_cut, is_under_pressure) = (lanes.is_cut(), lanes.is_under_pressure());
                 lanes.slows_publishers(now)
             });
 
+            if is_cut {
+                target.to.on_cut();
+            }
+            if is_under_pressure {
+                under_pressure = Some(Arc::clone(&target.to));
+            }
             if pushed == Some(true) && !(has_demoted && target.to.dialect() == Dialect::Mqtt) {
                 self.slow.push(Slow::Session(target.to));
             }
             for item in items.iter().flatten() {
                 item.count_dropped();
             }
+        }
+
+        // This may search all sessions of a tenant, so it happens only once for a batch.
+        if let Some(session) = under_pressure {
+            reclaim::for_session(shared, &session, now);
         }
     }
 
@@ -335,6 +349,7 @@ impl Batch {
             let mut given = 0;
             let mut dropped = 0;
             let mut last_tenant = None;
+            let mut has_backlog = false;
             let pushed = link.inbox().push_batch(|lanes| {
                 for mut item in items.take().into_iter().flatten() {
                     let handles = std::mem::take(&mut item.handles);
@@ -362,9 +377,13 @@ impl Batch {
                     }
                 }
                 lanes.count_drops(&shared.tenants());
+                has_backlog = lanes.sched().held_bytes() > BATCH_BYTES_MAX;
                 last_tenant.is_some_and(|tenant| lanes.sched().slows_publishers(tenant, now))
             });
 
+            if has_backlog && let Some(tenant) = last_tenant {
+                reclaim::for_edge(shared, tenant, now);
+            }
             self.losses.add(given, dropped);
             if pushed == Some(true) {
                 self.slow.push(Slow::Link(target.to));

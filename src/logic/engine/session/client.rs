@@ -19,6 +19,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use glocal_core::access::identity::Role;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::mqtt::session_group;
@@ -229,7 +230,10 @@ impl Client {
         let shared = &identity.shared;
         let handle = shared.numbers.next_sender();
         let account = Some(Arc::clone(tenant.memory()));
-        let inbox = Inbox::new(SessionLanes::default().charged_to(account.clone()).for_tenant(tenant.key()));
+        let lanes = SessionLanes::default().charged_to(account.clone()).for_tenant(tenant.key());
+        // MQTT allows gaps at QoS 0, and a session of the broker itself has no connection that could be closed.
+        let is_lossy = dialect == Dialect::Mqtt || identity.principal.role() == Role::Internal;
+        let inbox = Inbox::new(if is_lossy { lanes } else { lanes.gapless() });
         let session = SessionHandle::new(identity.id, Arc::clone(&identity.principal), echo, inbox);
         let accepted = Accepted::new(Arc::clone(&tenant), Arc::clone(session.meter()), identity.principal.owner_hash());
         let lists = Arc::clone(tenant.claims());

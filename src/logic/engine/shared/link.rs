@@ -371,6 +371,11 @@ impl EdgeLanes {
         self.count_drops(tenants);
     }
 
+    /// See [`Hdwrr::watch_overloads`]. The next [`Self::count_drops`] counts the expired frames.
+    pub(crate) fn watch_overloads(&mut self, now: Time) {
+        self.sched.watch_overloads(now, &mut self.drops);
+    }
+
     /// Samples the backlog and the rates. Must be called about once a second. Returns true if earlier samples also
     /// found a backlog.
     pub(crate) fn sample_queue(&mut self, now: Time) -> bool {

@@ -14,7 +14,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::{MEMORY_STEP_BYTES, SLOW_CONSUMER_MS_MAX};
 use glocal_core::name::Class;
 use glocal_core::quota::memory::MemoryLimits;
-use glocal_wire::control::{Control, Pong};
+use glocal_wire::control::Control;
 use tokio::net::TcpSocket;
 
 use crate::support::fabric::Fabric;
@@ -184,7 +184,7 @@ async fn the_largest_tenant_gives_way_on_a_node_with_little_memory() {
     let mut reader = bob.subscribe("flood", None).await.unwrap();
     let deadline = Instant::now() + Duration::from_secs(20);
     while used("tenantB") < all / 8 * 3 || used("tenantA") > all / 8 * 5 {
-        publish(&bob, Class::Live, "flood", vec![2; 2048]).await;
+        publish(&bob, Class::Tele, "flood", vec![2; 2048]).await;
         assert_eq!(message(&mut reader).await.payload().len(), 2048, "whoever reads gets everything");
         assert!(pool.used() <= most, "{}", pool.used());
         assert!(Instant::now() < deadline, "{} and {}", used("tenantA"), used("tenantB"));
@@ -229,16 +229,11 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     let mut most = 0;
     let mut grown = 0;
     for number in 0..2_048u32 {
-        let class = if number % 2 == 0 { Class::Live } else { Class::Tele };
-        publish(&alice, class, "flood", [&number.to_le_bytes()[..], &[1; 2044]].concat()).await;
+        publish(&alice, Class::Tele, "flood", [&number.to_le_bytes()[..], &[1; 2044]].concat()).await;
         assert_eq!(message(&mut reader).await.payload()[..4], number.to_le_bytes(), "whoever reads gets everything");
         if number % 64 == 63 {
             most = most.max(read("glocal_tenant_memory_used_bytes", &["tenantA"]));
             grown = grown.max(resident(node.child.id()).saturating_sub(before));
-            // On a busy machine, the flood lasts longer than a session may be silent.
-            for peer in &mut peers {
-                peer.send(Pong { token: 0 }).await.unwrap();
-            }
         }
     }
     println!("{} KiB charged, {} MiB resident", most / 1024, grown / MIB);
@@ -246,15 +241,12 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     // Each session may exceed its share by one step.
     assert!(most <= TENANT + (readers * MEMORY_STEP_BYTES) as u64, "{most} bytes");
     bounds::check!(grown < 96 * MIB, "{} MiB more", grown / MIB);
-    for labels in [&["tenantA", "class=\"live\"", "memory"], &["tenantA", "class=\"tele\"", "memory"]] {
-        let dropped = read("glocal_dropped_total", labels);
-        assert!(dropped > 0, "{labels:?}");
-        bounds::check!(dropped > 10_000, "{labels:?}");
-    }
+    let dropped = read("glocal_dropped_total", &["tenantA", "class=\"tele\"", "memory"]);
+    assert!(dropped > 0);
+    bounds::check!(dropped > 10_000, "{dropped}");
     assert_eq!(read("glocal_dropped_total", &["tenantA", "lane-full"]), 0);
     assert_eq!(read("glocal_dropped_total", &["tenantB"]), 0);
-    // Readers that lose only droppable classes are not disconnected. Acknowledged classes wait for them for at most
-    // five seconds.
+    // Readers that lose only `tele` are not disconnected. Acknowledged classes wait for them for at most five seconds.
     assert_eq!(read("glocal_sessions", &[]), readers as u64 + 3);
     let began = Instant::now();
     // More than a reader's share of the memory, which is larger if there are fewer readers.
@@ -279,6 +271,46 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     println!("{count} beside it, the slowest took {longest:?}");
     check_undisturbed(count, longest);
     assert_eq!(andy.statistics().reconnects + alice.statistics().reconnects + bob.statistics().reconnects, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_that_stall_in_live_are_closed_within_128_mib_and_another_tenant_notices_nothing() {
+    let fabric = Fabric::new();
+    let node = Process::start_with(&fabric, REGION_A, &[("memory_bytes", "134217728")], &[]);
+    let ops = node.at.ops.unwrap();
+    let read =
+        |name: &'static str, labels: &'static [&'static str]| tokio::task::block_in_place(|| metric(ops, name, labels));
+    let alice = fabric.client(&node.at, "alice").await;
+    let bob = fabric.client(&node.at, "bob").await;
+    let mut told = alice.subscribe("T.tenantA.ctrl.advisory.slow-consumer.>", None).await.unwrap();
+    let mut reader = alice.subscribe("flood.*", None).await.unwrap();
+    let mut peers = Vec::new();
+    for number in 0..20 {
+        peers.push(stopped(&fabric, node.at.native_tcp, "andy", &format!("flood.{number}")).await);
+    }
+    let stop = Arc::new(AtomicBool::new(false));
+    let of_bob = bob.subscribe("steady", None).await.unwrap();
+    let beside = tokio::spawn(steady(bob.clone(), of_bob, "steady", Arc::clone(&stop)));
+    let before = resident(node.child.id());
+
+    // Each stalled reader gets 10 MiB that it shares with no other one.
+    let mut grown = 0;
+    for number in 0..800u32 {
+        let payload = [&number.to_le_bytes()[..], &vec![1; 256 * 1024]].concat();
+        publish(&alice, Class::Live, &format!("flood.{}", number % 20), payload).await;
+        assert_eq!(message(&mut reader).await.payload()[..4], number.to_le_bytes(), "whoever reads gets everything");
+        grown = grown.max(resident(node.child.id()).saturating_sub(before));
+    }
+    assert!(grown < 128 * MIB, "{} MiB more", grown / MIB);
+    soon("an advisory", told.next()).await.unwrap();
+    eventually("most to be closed", async || (read("glocal_sessions", &[]) <= 2 + 8).then_some(())).await;
+    assert!(read("glocal_dropped_total", &["tenantA", "class=\"live\"", "memory"]) > 0);
+
+    stop.store(true, Ordering::Relaxed);
+    let (count, longest) = beside.await.unwrap();
+    check_undisturbed(count, longest);
+    assert_eq!(read("glocal_dropped_total", &["tenantB"]), 0);
+    assert_eq!(alice.statistics().reconnects + bob.statistics().reconnects, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

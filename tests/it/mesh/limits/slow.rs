@@ -1,4 +1,4 @@
-//! Clients that do not read. They lose their own messages, use a limited amount of memory, and slow no other client.
+//! Clients that do not read. They are disconnected, use a limited amount of memory, and slow no other client.
 //!
 //! tier: complete
 
@@ -13,7 +13,7 @@ use crate::support::node::{Process, REGION_A, metric};
 use crate::support::peer::{NATIVE, Peer, tls_of};
 use crate::support::{bounds, eventually_blocking, message, resident, soon};
 
-/// Memory budget: twice the lanes of one session that does not read, plus the buffers of the system and the allocator.
+/// Memory budget for one session that does not read. Two of them share the payloads in their `live` lanes.
 const BUDGET: u64 = 2 * 8 * 1024 * 1024 + 48 * 1024 * 1024;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,7 +37,7 @@ async fn a_reader_that_never_reads_slows_no_publisher_and_holds_little() {
     let before = resident(node.child.id());
     let began = Instant::now();
     let mut most = 0;
-    // 120 MiB in droppable classes. Every message reaches the client that reads.
+    // 120 MiB without acknowledgements. Its half in `live` just fits. Every message reaches the client that reads.
     for number in 0..1920u32 {
         let class = if number % 2 == 0 { Class::Live } else { Class::Tele };
         let payload = [&number.to_le_bytes()[..], &[1; 64 * 1024]].concat();
@@ -53,6 +53,7 @@ async fn a_reader_that_never_reads_slows_no_publisher_and_holds_little() {
     bounds::check!(most < 2 * BUDGET, "{} MiB more", most / 1024 / 1024);
     let dropped = tokio::task::block_in_place(|| metric(ops, "glocal_dropped_total", &["tenantA", "lane-full"]));
     assert!(dropped > 500, "{dropped}");
+    assert_eq!(tokio::task::block_in_place(|| metric(ops, "glocal_dropped_total", &["class=\"live\""])), 0);
     // Acknowledged classes are not dropped. Clients that do not read them are disconnected, and other clients continue
     // meanwhile.
     for number in 0..600u32 {

@@ -264,7 +264,7 @@ fn tenant_limit_warnings(
     };
     let mut found = Vec::new();
     if memory.is_nearly_full() {
-        let cause = "Its slow subscribers lose messages. Disconnect them, or raise its memory_bytes.";
+        let cause = "Its slow subscribers lose messages or their sessions. Disconnect them, or raise its memory_bytes.";
         found.push(warning(format!("The memory of {tenant} is nearly full"), cause));
     }
     if sessions.percent() >= 100 {

@@ -3,8 +3,9 @@
 //!
 //! A burst must not lose messages for a subscriber that reads as fast as it can, and a subscriber that has stopped must
 //! not hold up its publishers. So publishers wait from the moment at which a lane is nearly full until it is half
-//! empty, but no longer than [`PUBLISHER_WAIT_MS_MAX`] after the lane was last read. After that the lane drops messages
-//! by the rule of its class. Publishers do not wait for it again until it has been half empty.
+//! empty, but no longer than [`PUBLISHER_WAIT_MS_MAX`] after the lane was last read. After that the lane grows into its
+//! capacity for bursts. Publishers do not wait for it again until it has been half empty. "Full" and "half" refer to
+//! the limit without that capacity, because steady traffic would otherwise wait in a much longer queue.
 
 use crate::limits::PUBLISHER_WAIT_MS_MAX;
 use crate::time::Time;
@@ -26,7 +27,7 @@ impl Backpressure {
         if before_bytes == 0 {
             *self = Self { read_at: now, ..Self::default() };
         }
-        self.frame_bytes_max = self.frame_bytes_max.max(frame_bytes);
+        self.note_frame(frame_bytes);
         let held_bytes = before_bytes + frame_bytes;
         // The threshold is only five eighths, because several publishers may each add their input before they notice
         // that the lane is nearly full.
@@ -43,6 +44,21 @@ impl Backpressure {
         if held_bytes == 0 || is_half_empty {
             self.until = None;
         }
+    }
+
+    /// Notes only the size of a frame that enters the lane.
+    pub(super) fn note_frame(&mut self, frame_bytes: usize) {
+        self.frame_bytes_max = self.frame_bytes_max.max(frame_bytes);
+    }
+
+    /// Returns the size of the largest frame since the lane was last empty, in bytes.
+    pub(super) const fn frame_bytes_max(&self) -> usize {
+        self.frame_bytes_max
+    }
+
+    /// Returns the time at which the lane was last empty or read.
+    pub(super) const fn read_at(&self) -> Time {
+        self.read_at
     }
 
     pub(super) fn is_active(&self, now: Time) -> bool {

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 
 use super::class_round::ClassRound;
-use super::lane::{DroppedFrames, Lane, SliceLimits};
+use super::lane::{DroppedFrames, Expiry, Lane, SliceLimits};
 use super::{Backlog, DropReason, Drops, Pushed, QueuedFrame};
 use crate::access::bundle::EdgeTerms;
 use crate::keys::TenantKey;
-use crate::limits::{PACKET_BYTES_DEFAULT, QUEUED_FRAME_OVERHEAD_BYTES};
+use crate::limits::{LIVE_BURST_FACTOR, PACKET_BYTES_DEFAULT, QUEUED_FRAME_OVERHEAD_BYTES};
 use crate::name::Class;
 use crate::time::Time;
 
@@ -45,6 +45,19 @@ impl ClassConfig {
             packet_bytes: PACKET_BYTES_DEFAULT,
             split_frames: true,
         }
+    }
+
+    /// Returns the configuration with a `live` lane that is [`LIVE_BURST_FACTOR`] times as large as the others.
+    #[must_use]
+    pub fn with_bursts(&self) -> Self {
+        let mut config = self.clone();
+        *Class::Live.of_mut(&mut config.lane_bytes_max) = self.steady_bytes_max().saturating_mul(LIVE_BURST_FACTOR);
+        config
+    }
+
+    /// Returns the limit of a lane without the capacity for bursts. Backpressure keeps steady traffic below it.
+    pub(super) fn steady_bytes_max(&self) -> usize {
+        self.lane_max(Class::Tele)
     }
 
     pub(super) fn lane_max(&self, class: Class) -> usize {
@@ -147,7 +160,7 @@ impl ClassQueue {
     pub(super) fn backlog(&self, config: &ClassConfig, class: Class, capacity_bytes: usize) -> Backlog {
         let lane = self.lane(class);
         let is_full = lane.held() > config.lane_max(class) / 4 * 3 || self.held() > capacity_bytes / 4 * 3;
-        Backlog { bytes: lane.bytes(), is_full, since: lane.oldest_queued_at() }
+        Backlog { bytes: lane.bytes(), is_full, since: lane.oldest_queued_at(), ..Backlog::default() }
     }
 
     /// Returns true if a frame is partly sent.
@@ -159,7 +172,7 @@ impl ClassQueue {
     /// other classes refuse the new frame.
     ///
     /// A frame that is part of a larger buffer keeps all of it in memory. So the frame gets its own copy if memory is
-    /// short, or if a lane that refuses new frames is more than half full.
+    /// short, if a `live` lane holds a burst, or if another lane is more than half full.
     pub(super) fn push(
         &mut self,
         config: &ClassConfig,
@@ -186,13 +199,23 @@ impl ClassQueue {
             lost = self.drop_until(config, class, frame.len(), lane.held().saturating_sub(excess));
         }
 
-        if is_memory_short || (class != Class::Live && self.lane(class).held() > config.lane_max(class) / 2) {
+        let shared_bytes_max =
+            if class == Class::Live { config.steady_bytes_max() } else { config.lane_max(class) / 2 };
+        if is_memory_short || self.lane(class).held() > shared_bytes_max {
             frame = frame.detached();
         }
-        frame.queued_at = now;
-        self.lane_mut(class).push(frame);
-        self.round.add(class);
+        self.append(class, frame, now);
         lost.pushed()
+    }
+
+    /// Queues a frame regardless of limits, unless it is empty.
+    #[inline]
+    pub(super) fn append(&mut self, class: Class, mut frame: QueuedFrame, now: Time) {
+        if !frame.is_empty() {
+            frame.queued_at = now;
+            self.lane_mut(class).push(frame);
+            self.round.add(class);
+        }
     }
 
     /// Queues a frame when no more memory is available. A `live` lane drops twice as many bytes of its oldest frames,
@@ -217,11 +240,34 @@ impl ClassQueue {
     /// left.
     pub(super) fn shed(&mut self, held_max: usize, tenant: Option<TenantKey>, drops: &mut Drops) {
         for class in [Class::Live, Class::Tele] {
-            while self.held() > held_max {
-                let Some(lost) = self.drop_oldest(class) else { break };
-                drops.add(tenant, class, DropReason::Memory, lost);
-            }
+            self.shed_class(class, held_max, tenant, drops);
         }
+    }
+
+    /// Same as [`Self::shed`], for one class.
+    pub(super) fn shed_class(&mut self, class: Class, held_max: usize, tenant: Option<TenantKey>, drops: &mut Drops) {
+        while self.held() > held_max {
+            let Some(lost) = self.drop_oldest(class) else { break };
+            drops.add(tenant, class, DropReason::Memory, lost);
+        }
+    }
+
+    /// Drops the oldest `live` frames while they have expired. Returns true if there were any.
+    pub(super) fn expire(&mut self, expiry: Expiry, tenant: Option<TenantKey>, now: Time, drops: &mut Drops) -> bool {
+        let aged = self.lane_mut(Class::Live).expire(expiry, now);
+        if aged.frames == 0 {
+            return false;
+        }
+        drops.add(tenant, Class::Live, DropReason::Aged, aged);
+        self.end_round_if_empty();
+        true
+    }
+
+    /// Drops all frames of a lane of a session's own tenant, except a partly sent one.
+    pub(super) fn drop_waiting(&mut self, class: Class, reason: DropReason, drops: &mut Drops) {
+        let lost = self.lane_mut(class).drop_waiting();
+        drops.add(None, class, reason, lost);
+        self.end_round_if_empty();
     }
 
     /// Returns true if a frame of `len` bytes would be queued without a drop.

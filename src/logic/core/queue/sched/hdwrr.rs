@@ -33,7 +33,7 @@ use super::line::LaneCredit;
 use super::pace::TenantShaper;
 use super::round::{Credit, Round, round_weight_of};
 use super::shaper::Shaper;
-use super::{CumulativeAck, Drops};
+use super::{CumulativeAck, Drops, Overload};
 use crate::keys::TenantKey;
 use crate::limits::{
     EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX, LABEL_BYTES_MAX, PACKET_OVERHEAD_BYTES, SLICE_BYTES_MAX, SPARE_LANES_MAX,
@@ -46,6 +46,7 @@ use crate::quota::rate::TokenBucket;
 use crate::time::Time;
 
 mod admission;
+mod bursts;
 mod lines;
 mod memory;
 mod reports;
@@ -75,7 +76,7 @@ pub struct HdwrrConfig {
 impl Default for HdwrrConfig {
     fn default() -> Self {
         Self {
-            classes: ClassConfig::new(EDGE_LANE_BYTES_MAX),
+            classes: ClassConfig::new(EDGE_LANE_BYTES_MAX).with_bursts(),
             slice_bytes_max: SLICE_BYTES_DEFAULT,
             held_bytes_max: EDGE_BYTES_DEFAULT,
         }
@@ -141,6 +142,8 @@ struct Flow {
     bytes: usize,
     /// Queued bytes at the last update, including the overhead of each frame. Limits apply to this number.
     held_bytes: usize,
+    /// Part of `held_bytes` that counts towards a full edge; see [`admission`].
+    counted_bytes: usize,
     /// Sent bytes of unfinished frames at the last update.
     begun_bytes: usize,
     /// True if no lane with frames has the credit of a line.
@@ -156,6 +159,8 @@ struct Flow {
     /// True if the tenant has left the round. It then has queued bytes, but takes no turns.
     is_out_of_round: bool,
     backpressure: Backpressure,
+    /// Present while the `live` lane is overloaded, or has a long backlog.
+    overload: Option<Box<Overload>>,
 }
 
 impl Flow {
@@ -241,13 +246,16 @@ impl Hdwrr {
             return None;
         }
 
+        if flow.is_overloaded(now) {
+            flow.expire_live(tenant, now, drops);
+        }
         let Some(slice) = flow.lanes.pop_slice(&self.config.classes, budget, Some(tenant), now, out, drops) else {
             self.update(tenant);
             return None;
         };
         let ClassSlice { class, bytes, contents, begins_frame, .. } = slice;
         if class == Class::Live {
-            flow.backpressure.on_read(flow.lanes.lane(class).held(), self.config.classes.lane_max(class), now);
+            flow.backpressure.on_read(flow.lanes.lane(class).held(), self.config.classes.steady_bytes_max(), now);
         }
 
         // The slice is charged at every level: the tenant's caps, the lines, the round and the edge's rate.
@@ -320,8 +328,8 @@ impl Hdwrr {
     }
 
     /// Changes the limits for each lane and for all lanes. Queued frames stay; the limits apply to new ones.
-    pub const fn set_limits(&mut self, lane_bytes_max: usize, held_bytes_max: usize) {
-        self.config.classes.lane_bytes_max = [lane_bytes_max; 4];
+    pub fn set_limits(&mut self, lane_bytes_max: usize, held_bytes_max: usize) {
+        self.config.classes.lane_bytes_max = ClassConfig::new(lane_bytes_max).with_bursts().lane_bytes_max;
         self.config.held_bytes_max = held_bytes_max;
     }
 
@@ -476,6 +484,7 @@ impl Hdwrr {
                 self.throttled.remove(&(until, tenant));
             }
             flow.share = None;
+            flow.overload = None;
             flow.waive_credit();
             self.weight_sum -= u64::from(flow.weight);
             if self.spare.len() < SPARE_LANES_MAX {
@@ -504,6 +513,7 @@ impl Hdwrr {
         );
         assert_eq!(self.sums.bytes, lanes().map(ClassQueue::bytes).sum::<usize>());
         assert_eq!(self.sums.held, lanes().map(ClassQueue::held).sum::<usize>());
+        assert_eq!(self.sums.counted, self.flows.values().map(|flow| flow.counted_bytes).sum::<usize>());
         let off = self.flows.values().filter(|flow| flow.is_out_of_round).count();
         assert_eq!(self.flows.len(), self.round.len() + off);
         assert_eq!(self.weight_sum, self.flows.values().map(|flow| u64::from(flow.weight)).sum::<u64>());

@@ -48,6 +48,15 @@ impl AddAssign for DroppedFrames {
     }
 }
 
+/// Reason for which frames expire.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Expiry {
+    /// They have waited longer than their own `ttl_ms`.
+    TimeToLive,
+    /// They have waited longer than [`LIVE_AGE_MS_MAX`].
+    Age,
+}
+
 /// Limits of a lane for one slice.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SliceLimits {
@@ -196,6 +205,39 @@ impl Lane {
         None
     }
 
+    /// Drops the oldest frames while they have expired. Pinned and partly sent frames stay.
+    pub(super) fn expire(&mut self, expiry: Expiry, now: Time) -> DroppedFrames {
+        let mut lost = DroppedFrames::default();
+        while let Some(frame) = self.frames.front() {
+            let is_expired = match expiry {
+                Expiry::TimeToLive => frame.is_expired(now),
+                Expiry::Age => frame.is_older_than(LIVE_AGE_MS_MAX, now),
+            };
+            if !is_expired && !frame.pinned {
+                break;
+            }
+            let Some(frame) = self.frames.pop_front() else { break };
+            if frame.pinned {
+                self.ahead.push_back(frame);
+            } else {
+                self.bytes -= frame.len();
+                lost.add(&frame);
+            }
+        }
+        lost
+    }
+
+    /// Drops all frames except a partly sent one. Pinned frames do not count as lost.
+    pub(super) fn drop_waiting(&mut self) -> DroppedFrames {
+        let mut lost = DroppedFrames::default();
+        for frame in self.frames.iter().filter(|frame| !frame.pinned) {
+            lost.add(frame);
+        }
+        let bytes = self.unfinished_bytes();
+        *self = Self { partial: self.partial.take(), partial_sent: self.partial_sent, bytes, ..Self::default() };
+        lost
+    }
+
     /// Drops all frames, including a partly sent one.
     pub(super) fn clear(&mut self) -> DroppedFrames {
         let mut lost = DroppedFrames::default();
@@ -326,8 +368,11 @@ impl QueuedFrame {
     }
 
     fn is_expired(&self, now: Time) -> bool {
-        let age_ms_max = self.ttl_ms.map_or(LIVE_AGE_MS_MAX, |ttl| LIVE_AGE_MS_MAX.min(u64::from(ttl)));
-        now.micros_since(self.queued_at) > age_ms_max.saturating_mul(1000)
+        self.ttl_ms.is_some_and(|ttl_ms| self.is_older_than(u64::from(ttl_ms), now))
+    }
+
+    fn is_older_than(&self, millis: u64, now: Time) -> bool {
+        now.micros_since(self.queued_at) > millis * 1000
     }
 
     /// Moves up to `max` bytes from the front to `out`. Returns their number.

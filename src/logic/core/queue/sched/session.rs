@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::backpressure::Backpressure;
 use super::classes::{ClassQueue, ClassSlice, Pressure};
 use super::lane::Contents;
-use super::lane::DroppedFrames;
+use super::lane::{DroppedFrames, Expiry};
 use super::observed::{ObservedLanes, turn_bytes};
 use super::{Backlog, ClassConfig, Dequeued, DropReason, Drops, Output, Pushed, QueuedFrame};
 use crate::keys::TenantKey;
@@ -22,6 +22,10 @@ use crate::queue::inbox::Lanes;
 use crate::quota::memory::{Account, Charge, Trim as _};
 use crate::time::Time;
 use crate::usage::Volume;
+
+mod gapless;
+
+use gapless::LiveMode;
 
 /// Error for a session with too many queued control frames: its client does not read, and it must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,6 +54,9 @@ pub struct SessionLanes {
     /// Lanes of other tenants, which the session observes.
     observed: ObservedLanes,
     backpressure: Backpressure,
+    live_mode: LiveMode,
+    /// Bytes at the tail of the `live` lane that the tenant's overdraft pays for. They are not part of `charge`.
+    borrowed_bytes: u32,
     /// Charge to the session's tenant. Lanes without a tenant charge nothing.
     charge: Option<Charge>,
     /// Bytes that the session may hold before its lanes count as full, as of the last check. Each lane has its own
@@ -59,7 +66,7 @@ pub struct SessionLanes {
     is_tight: bool,
     /// True if the last push dropped or refused a frame for lack of memory.
     is_short: bool,
-    /// Messages that were dropped for responses and not reported yet.
+    /// Messages that were dropped outside of a write, and are not reported yet.
     displaced: Drops,
     /// Messages that have left the lanes, and their bytes.
     sent_messages: u64,
@@ -90,6 +97,8 @@ impl SessionLanes {
             config: ClassConfig { split_frames: false, ..config },
             observed: ObservedLanes::default(),
             backpressure: Backpressure::default(),
+            live_mode: LiveMode::Lossy,
+            borrowed_bytes: 0,
             charge: None,
             room: usize::MAX,
             is_tight: false,
@@ -126,6 +135,12 @@ impl SessionLanes {
         self.room
     }
 
+    /// Returns true if the tenant has queued messages and the broker's memory is filling up, or if the session's share
+    /// is limited, as of the last [`Self::refresh_limits`].
+    pub const fn is_under_pressure(&self) -> bool {
+        self.is_tight || self.room != usize::MAX
+    }
+
     /// Returns the totals of sent and queued output.
     pub fn output(&self) -> Output {
         Output { messages: self.sent_messages, bytes: self.sent_bytes, held_bytes: self.held() }
@@ -134,7 +149,9 @@ impl SessionLanes {
     /// Returns the state of a lane of the session's own tenant.
     #[must_use]
     pub fn backlog(&self, class: Class) -> Backlog {
-        self.classes.backlog(&self.config, class, self.room)
+        let expires = self.live_mode == LiveMode::Lossy;
+        let is_gapless = class == Class::Live && !expires;
+        Backlog { expires, is_gapless, ..self.classes.backlog(&self.config, class, self.room) }
     }
 
     /// Returns the bytes that the `bulk` lane holds.
@@ -150,27 +167,48 @@ impl SessionLanes {
 
     /// Charges the memory that the lanes hold now.
     pub fn charge_memory(&mut self) {
-        let held = self.held();
+        if self.borrowed_bytes > 0 {
+            // The borrowed frames are the last ones to leave the lane.
+            let live_bytes = u32::try_from(self.classes.lane(Class::Live).held()).unwrap_or(u32::MAX);
+            self.borrowed_bytes = self.borrowed_bytes.min(live_bytes);
+        }
+        let held = self.held() - self.borrowed_bytes as usize;
         if let Some(charge) = &mut self.charge {
             charge.set_held(held);
         }
     }
 
-    /// Reduces the memory of a session if it exceeds its part and its tenant exceeds its limit. `live` and `tele`
-    /// frames are dropped at once. If that is not enough, the client must read some of the rest within
-    /// [`SLOW_CONSUMER_MS_MAX`].
+    /// Reduces the memory of a session if it exceeds its part and its tenant exceeds its limit. Frames of lossy
+    /// lanes are dropped at once. If that is not enough, the client must read some of its reliable messages and
+    /// responses within [`SLOW_CONSUMER_MS_MAX`].
     pub fn shed(&mut self, now: Time, drops: &mut Drops) {
-        let Some(charge) = &self.charge else { return };
-        let held_max = charge.account().stalled_holder_max();
-        if self.held() <= held_max {
-            return;
+        let held_max = self.charge.as_ref().map_or(usize::MAX, |charge| charge.account().stalled_holder_max());
+        if self.held() > held_max {
+            self.shed_lossy(held_max);
+            // A gapless lane yields its memory through `cut`, in the order of the stalls.
+            let held = self.held() - self.gapless_held();
+            if self.reliable_held() + self.control_held > 0 && held > held_max {
+                self.full_since.get_or_insert(now);
+            }
+            self.charge_memory();
         }
+        drops.append(&mut self.displaced);
+    }
+
+    /// Drops the oldest frames of the lossy lanes, until the session holds at most `held_max` or they are empty.
+    fn shed_lossy(&mut self, held_max: usize) {
+        let drops = &mut self.displaced;
         self.observed.shed(held_max.saturating_sub(self.control_held + self.classes.held()), drops);
-        self.classes.shed(held_max.saturating_sub(self.control_held + self.observed.held()), None, drops);
-        if self.reliable_held() + self.control_held > 0 && self.held() > held_max {
-            self.full_since.get_or_insert(now);
+        let own_max = held_max.saturating_sub(self.control_held + self.observed.held());
+        if self.live_mode == LiveMode::Lossy {
+            self.classes.shed_class(Class::Live, own_max, None, drops);
         }
-        self.charge_memory();
+        self.classes.shed_class(Class::Tele, own_max, None, drops);
+    }
+
+    /// Returns the part of [`Self::held`] in a gapless lane.
+    fn gapless_held(&self) -> usize {
+        if self.live_mode == LiveMode::Lossy { 0 } else { self.classes.lane(Class::Live).held() }
     }
 
     /// Returns the reason for drops in the last push.
@@ -229,8 +267,12 @@ impl SessionLanes {
     /// # Errors
     /// Same as [`Self::push_control`].
     pub fn push_response(&mut self, class: Class, response: Bytes, now: Time) -> Result<(), ControlOverflow> {
+        // A response must not confirm messages that were dropped before it.
+        if self.is_cut() {
+            return Ok(());
+        }
         let frame = QueuedFrame::new(response.clone()).pinned();
-        if self.classes.lane(class).pinned_held() + frame.held() > self.config.lane_max(class) {
+        if self.classes.lane(class).pinned_held() + frame.held() > self.config.steady_bytes_max() {
             return self.push_control(response);
         }
         self.refresh_limits();
@@ -255,9 +297,10 @@ impl SessionLanes {
         self.overflowed
     }
 
-    /// Queues a frame in the lane of its class. A full `live` lane drops its oldest frames, and other full lanes refuse
-    /// the new one. A refused frame is dropped. The caller must check the capacity for a reliable message first, see
-    /// [`Self::free_capacity`]. Copies for observers need no check.
+    /// Queues a frame in the lane of its class. A full `live` lane is cut if it is [gapless](Self::gapless), and
+    /// otherwise drops its oldest frames. Other full lanes refuse the new frame, which is then dropped. The caller must
+    /// check the capacity for a reliable message first, see [`Self::free_capacity`]. Copies for observers need no
+    /// check.
     pub fn push(&mut self, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
         // A stuck session is about to be closed, so it gets no capacity beyond its limits.
         let mut frame = if frame.admitted && self.is_stuck(now) { frame.with_admitted(false) } else { frame };
@@ -266,6 +309,9 @@ impl SessionLanes {
         if class == Class::Live {
             let max = self.live_max();
             self.backpressure.on_push(self.classes.lane(class).held(), frame.held(), max, now);
+            if self.live_mode != LiveMode::Lossy {
+                return self.push_gapless(frame, now);
+            }
         }
 
         // The tenant's memory limit applies in addition to the limit of the lane.
@@ -295,12 +341,12 @@ impl SessionLanes {
     /// Returns true while publishers of the session's own tenant must wait for its `live` lane.
     #[must_use]
     pub fn slows_publishers(&self, now: Time) -> bool {
-        self.backpressure.is_active(now)
+        (self.backpressure.is_active(now) && !self.is_cut()) || (self.borrowed_bytes > 0 && self.waits_for_memory(now))
     }
 
-    /// Returns the bytes that the `live` lane may hold.
+    /// Returns the size of the `live` lane to which backpressure refers.
     fn live_max(&self) -> usize {
-        self.config.lane_max(Class::Live).min(self.room)
+        self.config.steady_bytes_max().min(self.room)
     }
 
     /// Returns the free capacity of a reliable lane, after `reserved` bytes that are still to come. Sizes include the
@@ -318,7 +364,7 @@ impl SessionLanes {
         self.refresh_limits();
         let free = match self.room {
             usize::MAX => free_in_lane,
-            // Lossy frames do not count, because they are dropped for a reliable one, at the latest in `shed`.
+            // `live` and `tele` do not count, because they yield their memory if the client does not read.
             capacity_bytes => free_in_lane.min(capacity_bytes.saturating_sub(self.reliable_held() + reserved)),
         };
         if free < bytes && reserved == 0 && self.has_reliable_backlog(class) {
@@ -356,6 +402,7 @@ impl SessionLanes {
         drops: &mut Drops,
     ) -> usize {
         drops.append(&mut self.displaced);
+        self.expire_lossy(now, drops);
         let mut filled = 0;
         while filled < max_bytes && out.len() < max_parts {
             let left = max_bytes - filled;
@@ -387,6 +434,14 @@ impl SessionLanes {
         }
         self.charge_memory();
         filled
+    }
+
+    /// Drops the frames of a lossy `live` lane that have waited too long.
+    #[inline]
+    fn expire_lossy(&mut self, now: Time, drops: &mut Drops) {
+        if self.live_mode == LiveMode::Lossy {
+            self.classes.expire(Expiry::Age, None, now, drops);
+        }
     }
 
     /// Moves the next slice to the end of `out`. Returns it with its tenant, if that is not the session's own.
@@ -430,6 +485,9 @@ impl SessionLanes {
     /// Removes the first frame of a lane of the session's own tenant. This is for a state machine that translates
     /// frames, and so chooses among the lanes itself. The caller must then call [`Self::charge_memory`].
     pub fn pop_frame(&mut self, class: Class, now: Time, drops: &mut Drops) -> Option<QueuedFrame> {
+        if class == Class::Live {
+            self.expire_lossy(now, drops);
+        }
         let frame = self.classes.pop_frame(class, now, drops)?;
         self.sent_messages += u64::from(frame.frames);
         self.sent_bytes += frame.len() as u64;

@@ -60,7 +60,7 @@ impl Lane {
         // The rest is cut into frames now, because reading the stream must not wait for this lane.
         let mut dropped = 0;
         while let Some(frame) = self.buffer.next_frame(&mut bytes)? {
-            dropped += self.backlog.enqueue(frame, self.class, incoming.is_memory_scarce());
+            dropped += self.backlog.enqueue(frame, self.class, incoming.is_memory_scarce(), tenant.memory(), turn.now);
         }
         if dropped > 0 {
             tenant.counters().class(self.class).relayed_in.add(dropped);

@@ -73,8 +73,9 @@ impl Tracer<'_> {
     /// Reports the tenant's lane of an edge if it is full or slow.
     fn list_lane(&self, link: &Link, class: Class, step: &mut Step) {
         let key = self.tenant.key();
-        let backlog = link.inbox().with(|lanes| lanes.sched().backlog(key, class));
-        let is_full = backlog.is_full || link.inbox().with(|lanes| lanes.sched().is_near_its_share(key));
+        let backlog = link.inbox().with(|lanes| lanes.sched().backlog(key, class, self.now));
+        let is_near_share = class != Class::Live && link.inbox().with(|lanes| lanes.sched().is_near_its_share(key));
+        let is_full = backlog.is_full || is_near_share;
         let delay_ms = self.waited_ms(backlog);
         if !is_full && delay_ms < EDGE_DELAY_MS_MIN {
             return;
@@ -129,13 +130,14 @@ impl Tracer<'_> {
 
     /// Returns true if a `live` lane is dropping expired messages.
     fn is_expiring(&self, class: Class, backlog: Backlog) -> bool {
-        class == Class::Live && self.waited_ms(backlog) >= EXPIRING_MS
+        class == Class::Live && backlog.expires && self.waited_ms(backlog) >= EXPIRING_MS
     }
 
     fn describe(&self, class: Class, backlog: Backlog) -> String {
         let consequence = match class {
             _ if self.is_expiring(class, backlog) => ", and the lane drops messages of about that age",
             _ if !backlog.is_full => "",
+            Class::Live if backlog.is_gapless => ", and a full lane closes the session",
             Class::Live => ", and a full lane drops its oldest messages",
             Class::Tele => ", and a full lane drops new messages",
             Class::Ctrl | Class::Bulk => ", and a full lane makes publishers wait",

@@ -7,8 +7,10 @@
 //! - The tenant is below its share.
 //! - The lane is nearly empty.
 //!
-//! So the size of a frame does not matter, and no frame is dropped for another tenant. Otherwise a `live` frame
-//! displaces as many bytes of its own lane, and the other classes refuse the frame.
+//! So the size of a frame does not matter, and no frame is dropped for another tenant. Otherwise the frame is refused.
+//!
+//! A `live` lane must hold a burst whatever else the edge holds, so it has no share. It must not fill the edge for
+//! other tenants either. So it counts only with its largest frame, which is the most that the peer holds of it.
 //!
 //! The tenant's memory account limits the frames beyond the threshold. The peer's memory for unfinished frames limits
 //! the large ones too, because the peer would close the bridge.
@@ -42,6 +44,12 @@ impl Hdwrr {
             self.add_flow(tenant);
         }
         let pushed = self.push_to_flow(tenant, class, frame, now, drops);
+        if pushed != Pushed::Queued
+            && class == Class::Live
+            && let Some(flow) = self.flows.get_mut(&tenant)
+        {
+            flow.on_live_drop(now);
+        }
         self.update(tenant);
         if !self.throttled.is_empty() {
             self.unthrottle_if_earlier(tenant, now);
@@ -62,10 +70,14 @@ impl Hdwrr {
         now: Time,
         drops: &mut Drops,
     ) -> Pushed {
-        let is_full = self.sums.held >= self.config.held_bytes_max;
+        let is_full = self.sums.counted >= self.config.held_bytes_max;
         let may_enter = !is_full || self.may_exceed(tenant, class, &frame);
         let Some(flow) = self.flows.get_mut(&tenant) else { return Pushed::DroppedNewest };
         let config = &self.config.classes;
+        if !may_enter && class == Class::Live {
+            self.is_memory_short = false;
+            return Pushed::DroppedNewest;
+        }
 
         // Below the threshold, an empty queue takes any one frame, so that a tenant without memory never stalls.
         let needs_memory = is_full || flow.held_bytes > 0;
@@ -73,22 +85,28 @@ impl Hdwrr {
         if self.is_memory_short {
             let has_freed_memory = may_enter && flow.displace_lossy(tenant, class, &frame, is_full, drops);
             if !has_freed_memory {
-                return flow.lanes.push_in_place(config, class, frame, now);
+                let frame_bytes = frame.held();
+                let pushed = flow.lanes.push_in_place(config, class, frame, now);
+                if class == Class::Live && pushed != Pushed::DroppedNewest {
+                    flow.backpressure.note_frame(frame_bytes);
+                }
+                return pushed;
             }
         }
 
         let lane_held = flow.lanes.lane(class).held();
         if class == Class::Live {
-            flow.backpressure.on_push(lane_held, frame.held(), config.lane_max(class), now);
+            flow.backpressure.on_push(lane_held, frame.held(), config.steady_bytes_max(), now);
         }
         // The limit of a reliable lane is a threshold too. Small frames would otherwise keep a large one out.
         if class.is_reliable() && may_enter && frame.len() > SMALL_BYTES && lane_held < config.lane_max(class) {
             frame.admitted = true;
         }
 
-        // A frame that may not enter must displace its own size from its lane. Only a `live` lane allows that.
-        let excess = if may_enter { 0 } else { frame.held() };
-        let pressure = Pressure { excess, is_memory_short: self.sums.held > self.config.held_bytes_max / 2 };
+        if !may_enter {
+            return Pushed::DroppedNewest;
+        }
+        let pressure = Pressure { excess: 0, is_memory_short: self.sums.held > self.config.held_bytes_max / 2 };
         flow.lanes.push(config, class, frame, pressure, now)
     }
 
@@ -96,11 +114,13 @@ impl Hdwrr {
     fn may_exceed(&self, tenant: TenantKey, class: Class, frame: &QueuedFrame) -> bool {
         // Lossy floods leave half of the peer's memory to reliable frames.
         let unfinished_max = EDGE_UNFINISHED_BYTES_MAX / if class.is_reliable() { 1 } else { 2 };
-        if frame.len() > SMALL_BYTES && self.sums.held + self.sums.begun + frame.len() > unfinished_max {
+        if frame.len() > SMALL_BYTES && self.sums.counted + self.sums.begun + frame.len() > unfinished_max {
             return false;
         }
         let Some(flow) = self.flows.get(&tenant) else { return false };
-        flow.lanes.lane(class).held() < SMALL_BYTES || !self.reaches_share(flow, flow.held_bytes)
+        class == Class::Live
+            || flow.lanes.lane(class).held() < SMALL_BYTES
+            || !self.reaches_share(flow, flow.counted_bytes)
     }
 }
 

@@ -13,6 +13,7 @@ use crate::limits::{MEMORY_STEP_BYTES, SESSION_CONTROL_QUEUE_BYTES_MIN};
 use crate::name::Class;
 use crate::queue::sched::Backlog;
 use crate::quota::memory::{Charge, Pool};
+use crate::time::Time;
 
 /// Charge of one tenant's queue.
 #[derive(Debug)]
@@ -88,10 +89,10 @@ impl Hdwrr {
 
     /// Returns the state of one lane.
     #[must_use]
-    pub fn backlog(&self, tenant: TenantKey, class: Class) -> Backlog {
+    pub fn backlog(&self, tenant: TenantKey, class: Class, now: Time) -> Backlog {
         let Some(flow) = self.flows.get(&tenant) else { return Backlog::default() };
         let capacity_bytes = flow.share.as_ref().map_or(usize::MAX, |share| share.charge.account().holder_capacity());
-        flow.lanes.backlog(&self.config.classes, class, capacity_bytes)
+        Backlog { expires: flow.is_overloaded(now), ..flow.lanes.backlog(&self.config.classes, class, capacity_bytes) }
     }
 
     /// Returns the reason for drops in the last push.

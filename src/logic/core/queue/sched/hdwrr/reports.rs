@@ -15,15 +15,15 @@ impl Hdwrr {
     }
 
     /// Returns true if the edge has used three quarters of its limit for all lanes, and the tenant three quarters of
-    /// its share of that limit. The tenant can then lose frames although none of its lanes is full.
+    /// its share of that limit. The tenant can then lose frames outside `live`, although none of its lanes is full.
     #[must_use]
     pub fn is_near_its_share(&self, tenant: TenantKey) -> bool {
-        let is_edge_full = self.sums.held > self.config.held_bytes_max / 4 * 3;
+        let is_edge_full = self.sums.counted > self.config.held_bytes_max / 4 * 3;
         // Four thirds of the held bytes reach the share exactly if the held bytes reach three quarters of it.
         is_edge_full
             && self
                 .flows
                 .get(&tenant)
-                .is_some_and(|flow| self.reaches_share(flow, flow.held_bytes + flow.held_bytes / 3))
+                .is_some_and(|flow| self.reaches_share(flow, flow.counted_bytes + flow.counted_bytes / 3))
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Flow;
 use crate::keys::TenantKey;
+use crate::name::Class;
 use crate::quota::memory::Pool;
 
 /// Totals over all tenants, updated after each change of a queue.
@@ -13,8 +14,10 @@ pub(super) struct Sums {
     pub(super) active: usize,
     /// Queued bytes.
     pub(super) bytes: usize,
-    /// Bytes that count against the edge's memory limit.
+    /// Queued bytes, with the bookkeeping of every frame.
     pub(super) held: usize,
+    /// Part of `held` that counts towards a full edge.
+    pub(super) counted: usize,
     /// Sent bytes of unfinished frames.
     pub(super) begun: usize,
 }
@@ -26,6 +29,9 @@ impl Sums {
         let bytes = flow.lanes.bytes();
         let held = flow.lanes.held();
         let begun = flow.lanes.begun_bytes();
+        let counted = held - flow.lanes.lane(Class::Live).held().saturating_sub(flow.backpressure.frame_bytes_max());
+        self.counted = self.counted - flow.counted_bytes + counted;
+        flow.counted_bytes = counted;
         self.bytes = self.bytes - flow.bytes + bytes;
         self.held = self.held - flow.held_bytes + held;
         self.begun = self.begun - flow.begun_bytes + begun;

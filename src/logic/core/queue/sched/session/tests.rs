@@ -4,6 +4,8 @@ use super::*;
 use crate::limits::MEMORY_STEP_BYTES;
 use crate::quota::memory::{MemoryLimits, Pool};
 
+mod gapless;
+
 #[test]
 fn a_reliable_lane_that_stays_full_is_stuck() {
     let mut lanes = SessionLanes::new(ClassConfig::new(1024));

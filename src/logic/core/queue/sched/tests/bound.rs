@@ -51,16 +51,6 @@ fn a_lane_that_is_nearly_empty_admits_a_frame_of_a_tenant_above_its_part() {
 }
 
 #[test]
-fn above_its_part_live_displaces_only_its_own_size() {
-    let mut hdwrr = hundred();
-    fill(&mut hdwrr, A, Class::Live, 100);
-    fill(&mut hdwrr, B, Class::Live, 50);
-    let dropped = Pushed::DroppedOldest { frames: 1, bytes: FRAME as u64 };
-    assert_eq!(try_push(&mut hdwrr, A, Class::Live), (dropped, vec![]));
-    assert_eq!([A, B].map(|tenant| hdwrr.tenant_backlog(tenant)), [100 * FRAME, 50 * FRAME]);
-}
-
-#[test]
 fn a_frame_above_every_limit_enters_a_full_edge_with_any_weights() {
     for flood_weight in [1, 1_000_000] {
         let mut hdwrr = hundred();

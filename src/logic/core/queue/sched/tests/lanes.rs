@@ -1,5 +1,6 @@
 //! Tests of the lanes of one tenant, and of the stream of a session.
 
+use super::super::lane::Expiry;
 use super::*;
 use crate::limits::{LIVE_AGE_MS_MAX, QUEUED_FRAME_OVERHEAD_BYTES, SESSION_CONTROL_QUEUE_BYTES_MAX};
 use crate::queue::inbox::Lanes;
@@ -23,6 +24,14 @@ fn drain(lanes: &mut ClassLanes, now: Time) -> (Vec<u8>, Drops) {
     let mut drops = Drops::new();
     while lanes.pop_slice(1_000_000, now, &mut out, &mut drops).is_some() {}
     (text(&out), drops)
+}
+
+/// Same as [`drain`], after frames have expired by their age.
+fn drain_aged(lanes: &mut ClassLanes) -> (Vec<u8>, Drops) {
+    let now = Time::from_millis(LIVE_AGE_MS_MAX + 1);
+    let mut drops = Drops::new();
+    lanes.queue.expire(Expiry::Age, None, now, &mut drops);
+    (drain(lanes, now).0, drops)
 }
 
 #[test]
@@ -79,7 +88,7 @@ fn live_ages_by_its_limit_or_its_own_ttl_and_nothing_else_does() {
     assert_eq!(drops.drain().collect::<Vec<_>>(), [record]);
 
     assert_eq!(lanes.push(Class::Live, named(9, 7), ZERO), Pushed::Queued);
-    let (bytes, drops) = drain(&mut lanes, Time::from_millis(LIVE_AGE_MS_MAX + 1));
+    let (bytes, drops) = drain_aged(&mut lanes);
     assert_eq!(bytes.len(), 60);
     assert_eq!((drops.frames(), drops.bytes()), (1, 7));
     assert!(lanes.queue.is_empty());
@@ -91,8 +100,7 @@ fn a_frame_that_is_partly_sent_does_not_age() {
     assert_eq!(lanes.push(Class::Live, named(1, 10), ZERO), Pushed::Queued);
     let mut out = Vec::new();
     let first = lanes.pop_slice(4, ZERO, &mut out, &mut Drops::new()).unwrap();
-    let rest = lanes.pop_slice(40, Time::from_millis(LIVE_AGE_MS_MAX * 2), &mut out, &mut Drops::new()).unwrap();
-    assert_eq!((first.bytes, rest.bytes, rest.ends_frame), (4, 6, true));
+    assert_eq!((first.bytes, drain_aged(&mut lanes).0.len()), (4, 6));
 }
 
 #[test]
@@ -106,7 +114,7 @@ fn pinned_frames_survive_fullness_and_age_in_their_order() {
     assert_eq!(lanes.push(Class::Live, named(4, 100), ZERO), Pushed::DroppedOldest { frames: 1, bytes: 100 });
     // Besides pinned frames there is room for one more frame of any size.
     assert_eq!(lanes.push(Class::Live, named(5, 900), ZERO), Pushed::DroppedOldest { frames: 1, bytes: 100 });
-    let (bytes, drops) = drain(&mut lanes, Time::from_millis(LIVE_AGE_MS_MAX + 1));
+    let (bytes, drops) = drain_aged(&mut lanes);
     assert_eq!(bytes, [vec![0; 100], vec![2; 100]].concat());
     assert_eq!((drops.frames(), drops.bytes()), (1, 900));
     for class in Class::ALL {

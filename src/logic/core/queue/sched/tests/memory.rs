@@ -36,19 +36,19 @@ impl World {
 
     /// Pushes until a frame is lost. Returns the number of queued frames.
     fn fill(&mut self, tenant: TenantKey, class: Class) -> usize {
-        (0..10_000).take_while(|_| self.push(tenant, class).0 == Pushed::Queued).count()
+        (0..100_000).take_while(|_| self.push(tenant, class).0 == Pushed::Queued).count()
     }
 }
 
 #[test]
 fn queued_bytes_are_charged_in_steps_and_refunded() {
-    let mut world = world(2_000, 1_000);
+    let mut world = world(20_000, 10_000);
     for frames in 1..=100 {
         assert_eq!(world.push(A, Class::Bulk).0, Pushed::Queued);
         let held = frames * 1024;
         assert_eq!((world.a.used(), world.pool.used()), (held - held % STEP, held - held % STEP));
     }
-    assert_eq!(world.fill(B, Class::Live), 8 * 1024, "its lane is what bounds it");
+    assert_eq!(world.fill(B, Class::Live), 64 * 1024, "its lane is what bounds it");
     assert_eq!(world.push(B, Class::Live).1, DropReason::LaneFull);
     while slice_of(&mut world.hdwrr).is_some() {}
     assert_eq!((world.a.used(), world.b.used(), world.pool.used()), (0, 0, 0));

@@ -28,6 +28,7 @@ fn step() -> impl Strategy<Value = Step> {
         ),
         6 => (1usize..8).prop_map(Step::Slices),
         2 => (0u64..40).prop_map(|millis| Step::Wait { millis }),
+        1 => (0u64..12_000).prop_map(|millis| Step::Wait { millis }),
         1 => (0u32..6, 0u32..9).prop_map(|(tenant, weight)| Step::Weight { tenant, weight }),
         1 => (0u32..6).prop_map(|tenant| Step::Purge { tenant }),
         1 => (0usize..2, cap()).prop_map(|(direction, rate)| Step::Line { direction, rate }),
@@ -83,7 +84,10 @@ impl World {
             Step::Slices(slices) => (0..slices).for_each(|_| {
                 self.slice();
             }),
-            Step::Wait { millis } => self.now = self.now.plus_millis(millis),
+            Step::Wait { millis } => {
+                self.now = self.now.plus_millis(millis);
+                self.hdwrr.watch_overloads(self.now, &mut self.drops);
+            }
             Step::Weight { tenant, weight } => self.hdwrr.set_weight(TenantKey(tenant), weight),
             Step::Terms { tenant, weights, cap, class, class_cap } => {
                 let mut terms = EdgeTerms { class_weights: weights, bytes_per_s: cap, ..EdgeTerms::DEFAULT };

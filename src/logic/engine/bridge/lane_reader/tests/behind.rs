@@ -1,6 +1,7 @@
 //! Lanes that need more than one turn.
 
 use glocal_core::limits::{SLICE_BYTES_MAX, UNCHARGED_LISTS_MAX};
+use glocal_core::quota::memory::MemoryLimits;
 
 use super::*;
 use crate::limits::{LANE_BEHIND_BYTES_MAX, SENDER_HANDLE_BYTES};
@@ -49,8 +50,26 @@ fn a_lane_that_needs_more_than_its_turn_waits_in_order_and_delays_no_other() {
 }
 
 #[test]
+fn a_live_burst_waits_in_the_memory_of_its_tenant_and_arrives_whole() {
+    let (mut node, mut alice, mut reader) = region_a();
+    let tenant = node.tenant("tenantA");
+    let mut arrivals = Arrivals::default();
+    round(&mut reader, 1, &frames(&[b'p'; 1_000]), &mut arrivals);
+    assert!(reader.incoming.held_bytes.load(Ordering::Relaxed) <= LANE_BEHIND_BYTES_MAX + SLICE_BYTES_MAX);
+    assert!(tenant.memory().used() > LANE_BEHIND_BYTES_MAX);
+    while reader.is_behind() {
+        reader.catch_up(NOW, &mut arrivals).unwrap();
+        node.carry_out(&mut arrivals);
+    }
+    assert_eq!((messages(&alice.read()).len() as u64, tenant.memory().used()), (MESSAGES, 0));
+}
+
+#[test]
 fn if_too_much_waits_data_is_dropped_and_announcements_are_not() {
     let (mut node, mut alice, mut reader) = region_a();
+    let pool = Arc::clone(node.shared.tenants().memory());
+    let limits = pool.limits();
+    pool.set(MemoryLimits { tenant_bytes: LANE_BEHIND_BYTES_MAX, ..limits });
     let held_before = reader.incoming.held_bytes.load(Ordering::Relaxed);
     let mut arrivals = Arrivals::default();
     round(&mut reader, 1, &frames(&[b'p'; 1_000]), &mut arrivals);
@@ -60,6 +79,7 @@ fn if_too_much_waits_data_is_dropped_and_announcements_are_not() {
     round(&mut reader, 1, &more, &mut arrivals);
     let held = reader.incoming.held_bytes.load(Ordering::Relaxed);
     assert!(held <= LANE_BEHIND_BYTES_MAX + SLICE_BYTES_MAX, "{held} bytes wait");
+    pool.set(limits);
     while reader.is_behind() {
         reader.catch_up(NOW, &mut arrivals).unwrap();
         node.carry_out(&mut arrivals);

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use glocal_core::access::bundle::AgentRule;
 use glocal_core::access::identity::Role;
-use glocal_core::limits::LIVE_AGE_MS_MAX;
+use glocal_core::limits::{LIVE_AGE_MS_MAX, LIVE_BURST_FACTOR};
 
 use super::*;
 use crate::fixtures::{filter, label, node};
@@ -221,7 +221,7 @@ fn a_trace_names_the_lane_in_which_messages_wait() {
     assert_eq!(queues(&line.trace(A, "alice", "x.y")), [""; 0]);
     assert_eq!(queues(&line.trace(B, "alice", "x.y")), ["subscriber"]);
     line.now = line.now.plus_millis(LIVE_AGE_MS_MAX);
-    assert_eq!(causes(&line.trace(B, "alice", "x.y")), ["lane-full"]);
+    assert_eq!(queues(&line.trace(B, "alice", "x.y")), ["subscriber"], "nothing expires at a session");
 }
 
 #[test]
@@ -229,9 +229,10 @@ fn a_trace_stops_only_at_an_edge_that_drops_the_class() {
     const LARGE: usize = 1 << 20;
     const SMALL: usize = 1_000;
     for (lane_bytes, edge_bytes, dropping) in [
-        (LARGE, LARGE, &[Class::Live][..]),
-        (SMALL, LARGE, &[Class::Live, Class::Tele]),
-        (LARGE, SMALL, &[Class::Live, Class::Tele]),
+        (LARGE, LARGE, &[][..]),
+        (SMALL / LIVE_BURST_FACTOR, LARGE, &[Class::Live, Class::Tele]),
+        (SMALL, LARGE, &[Class::Tele]),
+        (LARGE, SMALL, &[Class::Tele]),
     ] {
         for class in Class::ALL {
             let (mut line, mut alice, _far) = Line::subscribed();

@@ -134,6 +134,7 @@ fn messages_displaced_by_a_query_are_counted_for_the_tenant_and_the_edge() {
         });
         (line.drops(A, Class::Live, lane_full), of_edge)
     };
+    line.nodes[A].link(0).inbox().with(|lanes| lanes.sched_mut().set_limits(1 << 20, 16 << 20));
     let mut number = 0;
     let mut waits = 0;
     while lost(&line).0 == 0 {

@@ -1,7 +1,8 @@
 //! Publishers that are faster than their subscribers, in class `live`.
 
-use glocal_core::limits::PUBLISHER_WAIT_MS_MAX;
+use glocal_core::limits::{PUBLISHER_WAIT_MS_MAX, SLOW_CONSUMER_MS_MAX};
 use glocal_core::queue::sched::Drops;
+use glocal_core::quota::memory::MemoryLimits;
 
 use super::*;
 
@@ -10,6 +11,10 @@ const AT_ONCE: usize = 64;
 
 fn drops(node: &Node, tenant: &str) -> u64 {
     node.tenant(tenant).counters().class(Class::Live).drops(DropReason::LaneFull)
+}
+
+fn is_cut(client: &Client) -> bool {
+    client.session.handle().unwrap().inbox().with(|lanes| lanes.is_cut())
 }
 
 /// Publishes `reads` times [`AT_ONCE`] messages as fast as the broker accepts them. While the publisher waits, each of
@@ -46,14 +51,12 @@ fn a_subscriber_that_has_stopped_costs_a_publisher_100_ms_and_other_subscribers_
     let mut reader = node.client("tenantA", "carol");
     stopped.say(&mut node, subscribe(1, "x"));
     assert_eq!(burst(&mut node, &mut alice, "x", 400, &[]), PUBLISHER_WAIT_MS_MAX);
-    let lost = drops(&node, "tenantA");
-    assert!(lost > 0, "then its lane drops");
+    assert_eq!((drops(&node, "tenantA"), is_cut(&stopped)), (0, false), "its lane holds the burst");
     reader.say(&mut node, subscribe(1, "x"));
     let late = NOW.plus_millis(PUBLISHER_WAIT_MS_MAX);
     alice.feed_at(&mut node, b"", late).unwrap();
-    burst(&mut node, &mut alice, "x", 100, &[&reader]);
-    let per_subscriber = 100 * AT_ONCE as u64;
-    assert_eq!(drops(&node, "tenantA") - lost, per_subscriber, "all of them were for the one that has stopped");
+    burst(&mut node, &mut alice, "x", 700, &[&reader]);
+    assert_eq!([&stopped, &reader].map(is_cut), [true, false]);
 }
 
 #[test]
@@ -63,5 +66,77 @@ fn publishers_do_not_wait_for_subscribers_of_another_tenant() {
     let mut stopped = node.client("private", "paula");
     stopped.say(&mut node, subscribe(1, "intake.>"));
     assert_eq!(burst(&mut node, &mut bob, "T.private.live.intake.x", 400, &[]), 0);
-    assert!(drops(&node, "private") > 0);
+    assert!(stopped.session.handle().unwrap().inbox().with(|lanes| lanes.slows_publishers(NOW)));
+}
+
+/// Returns a subscriber that reads nothing, and which the broker can find as it does in production.
+fn stalled(node: &mut Node, tenant: &str, filter: &str) -> Client {
+    let mut client = node.client(tenant, "stalled");
+    client.say(node, subscribe(1, filter));
+    node.shared.session_registry.register(node.tenant(tenant).key(), client.session.handle().unwrap(), NOW);
+    client
+}
+
+/// Publishes messages of 64 KiB. The publisher waits as long as the broker demands, and so advances `now`.
+fn send_mib(node: &mut Node, publisher: &mut Client, name: &str, mib: usize, now: &mut Time) {
+    let message = publish(None, None, name, "", &vec![0; 64 * 1024]);
+    for _ in 0..16 * mib {
+        publisher.feed_at(node, &message, *now).unwrap();
+        while publisher.effects.waits {
+            *now = publisher.effects.until.unwrap();
+            publisher.feed_at(node, b"", *now).unwrap();
+        }
+    }
+}
+
+fn node_with_128_mib() -> Node {
+    let node = Node::new(1);
+    node.shared.tenants().memory().set(MemoryLimits::of_node(128 << 20));
+    node
+}
+
+#[test]
+fn a_tenant_at_its_memory_limit_loses_the_session_that_has_been_stalled_longest() {
+    let mut node = node_with_128_mib();
+    let mut alice = node.client("tenantA", "alice");
+    let [newer, older] = ["newer", "older"].map(|name| stalled(&mut node, "tenantA", name));
+    let mut now = NOW;
+    send_mib(&mut node, &mut alice, "older", 33, &mut now);
+    now = now.plus_millis(10);
+    send_mib(&mut node, &mut alice, "newer", 50, &mut now);
+    assert_eq!([&newer, &older].map(is_cut), [false, true]);
+}
+
+#[test]
+fn a_tenant_above_its_limit_gives_stalled_sessions_five_seconds() {
+    let mut node = node_with_128_mib();
+    let mut alice = node.client("tenantA", "alice");
+    let subscriber = stalled(&mut node, "tenantA", "x");
+    let mut now = NOW;
+    send_mib(&mut node, &mut alice, "x", 4, &mut now);
+    node.shared.tenants().memory().set(MemoryLimits::of_node(4 << 20));
+    for (stalled_ms, expected) in [(SLOW_CONSUMER_MS_MAX - 1_000, false), (SLOW_CONSUMER_MS_MAX, true)] {
+        node.driver.fast_tick(NOW.plus_millis(stalled_ms));
+        assert_eq!(is_cut(&subscriber), expected);
+    }
+}
+
+#[test]
+fn a_tenant_whose_subscribers_all_stall_neither_closes_nor_delays_the_sessions_of_another() {
+    let mut node = node_with_128_mib();
+    let pool = Arc::clone(node.shared.tenants().memory());
+    let [mut alice, mut bob] = ["tenantA", "tenantB"].map(|tenant| node.client(tenant, "publisher"));
+    let hogs: Vec<_> = (0..9).map(|_| stalled(&mut node, "tenantA", "x")).collect();
+    let paused = stalled(&mut node, "tenantB", "x");
+    let mut now = NOW;
+    send_mib(&mut node, &mut alice, "x", 7, &mut now);
+    assert!(!hogs.iter().any(is_cut));
+
+    let began = now;
+    for _ in 0..46 {
+        send_mib(&mut node, &mut bob, "x", 1, &mut now);
+        assert!(pool.taken() <= 128 << 20);
+    }
+    assert!(now <= began.plus_millis(PUBLISHER_WAIT_MS_MAX));
+    assert!(!is_cut(&paused) && hogs.iter().any(is_cut) && !hogs.iter().all(is_cut));
 }
