@@ -1,8 +1,9 @@
 //! The list of commands in `glocal --help`, grouped by task. clap itself prints only one list.
 
 use std::fmt::Write as _;
+use std::path::PathBuf;
 
-use clap::Command;
+use clap::{Arg, Command};
 
 /// Headings with their commands. The first group is enough for a new user's first hour.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
@@ -21,36 +22,43 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for your shell", &["completions", "man"]),
 ];
 
-/// Shared flags that have no effect, by command. The help hides them, but the commands still accept them, because
-/// scripts may pass them.
-const IDLE_FLAGS: [(&str, &[&str]); 13] = [
-    ("revoke", &["root_key", "upgraded"]),
-    ("token list", &["root_key", "upgraded", "wait"]),
-    ("token delete", &["root_key", "upgraded", "wait"]),
-    ("fabric tenants", &["root_key", "upgraded", "wait"]),
-    ("fabric recover", &["root_key", "upgraded", "wait"]),
-    ("fabric remove", &["root_key", "upgraded"]),
-    ("fabric away", &["root_key", "upgraded"]),
-    ("fabric seal", &["root_key"]),
-    ("fabric add tenant", &["root_key"]),
-    ("fabric add edge", &["root_key"]),
-    ("fabric add site", &["root_key"]),
-    ("fabric renew-ca", &["upgraded"]),
-    ("fabric rekey", &["upgraded"]),
+/// Commands that share the flags of a change of the fabric, but never need the root's key.
+const WITHOUT_ROOT_KEY: [&str; 10] = [
+    "revoke",
+    "token list",
+    "token delete",
+    "fabric tenants",
+    "fabric remove",
+    "fabric away",
+    "fabric seal",
+    "fabric add tenant",
+    "fabric add edge",
+    "fabric add site",
 ];
+/// Commands that share those flags, but send nothing to the brokers. Each refuses `--wait` when it runs.
+const WITHOUT_WAIT: [&str; 3] = ["token list", "token delete", "fabric tenants"];
 
-/// Hides `flags` in the help of the subcommand at `path`, a space-separated list of names such as "token list".
-fn hide(command: Command, path: &str, flags: &[&str]) -> Command {
+/// Changes the flag `id` of the subcommand at `path`, a space-separated list of names such as "token list".
+fn change_flag(command: Command, path: &str, id: &str, change: fn(Arg) -> Arg) -> Command {
     if path.is_empty() {
-        return command.mut_args(|arg| if flags.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg });
+        return command.mut_args(|arg| if arg.get_id() == id { change(arg) } else { arg });
     }
     let (name, rest) = path.split_once(' ').unwrap_or((path, ""));
-    command.mut_subcommands(|below| if below.get_name() == name { hide(below, rest, flags) } else { below })
+    command.mut_subcommands(|below| if below.get_name() == name { change_flag(below, rest, id, change) } else { below })
 }
 
-/// Returns the command with grouped subcommands in its help, and with the flags in `IDLE_FLAGS` hidden.
-pub(super) fn grouped(command: Command) -> Command {
-    let command = IDLE_FLAGS.iter().fold(command, |command, (path, flags)| hide(command, path, flags));
+fn refuse_root_key(flag: Arg) -> Arg {
+    flag.hide(true).value_parser(|_: &str| Err::<PathBuf, _>("this command does not need the root's key; leave it out"))
+}
+
+/// Returns the command with grouped subcommands in its help, and without the shared flags that a subcommand refuses.
+pub(super) fn grouped(mut command: Command) -> Command {
+    for path in WITHOUT_ROOT_KEY {
+        command = change_flag(command, path, "root_key", refuse_root_key);
+    }
+    for path in WITHOUT_WAIT {
+        command = change_flag(command, path, "wait", |flag| flag.hide(true));
+    }
     let header = *command.get_styles().get_header();
     let literal = *command.get_styles().get_literal();
     let width = command.get_subcommands().map(|each| each.get_name().len()).max().unwrap_or(0);
@@ -91,6 +99,14 @@ mod tests {
         let is_known = |name: &&str| *name == "bench" || names.iter().any(|known| known == name);
         assert!(GROUPS.iter().all(|(_, group)| group.iter().all(is_known)));
         assert!(help.lines().all(|line| line.len() <= 100), "{help}");
+    }
+
+    #[test]
+    fn a_command_refuses_a_root_key_that_it_does_not_need() {
+        let parse = |line: &str| crate::command(env!("CARGO_PKG_VERSION")).try_get_matches_from(line.split(' '));
+        assert!(parse("glocal fabric renew-ca --root-key k").is_ok());
+        let refusal = parse("glocal token list --root-key k").unwrap_err().to_string();
+        assert!(refusal.contains("does not need the root's key"), "{refusal}");
     }
 
     /// The help is 100 columns wide, and would wrap a longer example in the middle of its comment.

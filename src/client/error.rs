@@ -196,21 +196,6 @@ pub enum ServerError {
     Host(String),
 }
 
-/// Names for the common cases of [`ServerError::Certificate`], for expressions and patterns.
-#[expect(non_upper_case_globals, reason = "programs use these names as variants")]
-impl ServerError {
-    /// The chain does not lead to the fabric's root.
-    pub const Untrusted: Self = Self::Certificate(Deny::CertUntrusted);
-    /// The certificate, or a CA above it, has expired.
-    pub const Expired: Self = Self::Certificate(Deny::CertExpired);
-    /// The certificate, or a CA above it, is not valid yet.
-    pub const NotYetValid: Self = Self::Certificate(Deny::CertNotYetValid);
-    /// The certificate may not be used by a server.
-    pub const Usage: Self = Self::Certificate(Deny::CertUsage);
-    /// The chain has too many or too large certificates.
-    pub const TooLarge: Self = Self::Certificate(Deny::Limit);
-}
-
 /// An operation that the broker's policy has refused. The session stays open.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Denied {

@@ -108,9 +108,9 @@ pub use stored::StoredMessage;
 #[doc(hidden)]
 pub use streams::BatchSize;
 pub use streams::{
-    AckPolicy, Acknowledgement, Confirmed, ConsumerConfig, ConsumerInfo, CopyInfo, DeliverPolicy, Discard, Paused,
-    Pull, Pulled, Purge, Purged, Retention, SequencePair, Source, SourceError, Stored, Storing, StreamConfig,
-    StreamInfo, StreamState, Streams,
+    AckPolicy, Acknowledgement, ConsumerConfig, ConsumerInfo, CopyInfo, DeliverPolicy, Discard, Paused, Pull, Pulled,
+    Purge, Purged, Retention, SequencePair, Source, SourceError, Stored, Storing, StreamConfig, StreamInfo,
+    StreamState, Streams,
 };
 pub use subscription::{Subscribe, Subscription};
 pub use unreached::{Unreached, UnreachedTotals};

@@ -40,7 +40,7 @@ impl ConnectOptions {
     /// Opens a NATS session at one of the addresses with TLS. This is for the other crates of Glocal.
     ///
     /// # Errors
-    /// [`ConnectError`]. A broker before 0.6.0 gives [`ConnectError::RefusedProtocol`].
+    /// [`ConnectError`].
     #[doc(hidden)]
     pub async fn dial_nats(&self) -> Result<NatsSession, ConnectError> {
         let addresses: Vec<_> = self.addresses.iter().filter(|address| address.scheme() == Scheme::Tls).collect();

@@ -9,7 +9,7 @@ use glocal_wire::control;
 
 impl Client {
     /// Returns the counts of publishes that missed an unreachable broker. The counts are complete after
-    /// [`Client::flush`] and [`Client::acknowledged`]. Brokers before 0.6.0 do not report such publishes.
+    /// [`Client::flush`] and [`Client::acknowledged`].
     #[must_use]
     pub fn unreached(&self) -> UnreachedTotals {
         lock(&self.inner().state).unreached.clone()

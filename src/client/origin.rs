@@ -52,7 +52,7 @@ impl Origin {
         I: Iterator<Item = (&'a str, &'a str)>,
     {
         let stamp = Stamp::from_headers(headers()).unwrap_or_else(|| {
-            // A message that release 0.8.0 has replicated has no stamp. Its path header names the first store.
+            // A store may hold replicated messages without a stamp. Their path header names the first store.
             let path = headers().find(|(name, _)| *name == PATH_HEADER);
             let first = path.and_then(|(_, path)| split_stream_at_store(path.split(", ").next()?));
             Stamp { store: first.map_or(own.store, |(_, store)| store), ..own }

@@ -29,39 +29,20 @@ use crate::window::Window;
 /// Number of events that a client keeps for a slow listener. Older ones are lost.
 const CLIENT_EVENTS_MAX: usize = 256;
 
-/// A session with a broker. It dereferences to the broker's [`Welcome`], which also has the protocol's version and
-/// features.
+/// A session with a broker. It dereferences to the broker's [`Welcome`], which has the client's identity, the
+/// broker's name and the limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     /// Address of the broker.
     pub address: Address,
-    /// Name of the broker in its certificate, `<region>/<agent>`.
-    pub node: String,
-    /// Number of the session at that broker.
-    pub session: u64,
-    /// Tenant, from the client's certificate.
-    pub tenant: String,
-    /// Role of the client.
-    pub role: String,
-    /// Region, from the client's certificate.
-    pub region: Option<String>,
-    /// Agent name, from the client's certificate.
-    pub agent: Option<String>,
-    /// First digits of the certificate's fingerprint.
-    pub uid: String,
-    /// Maximum payload size, in bytes.
-    pub max_payload: u32,
-    /// Prefix of the session's reply subjects; ends with a dot.
-    pub inbox: String,
     welcome: Welcome,
 }
 
 impl Session {
     /// Returns the session that the broker at `address` has opened with `welcome`.
     #[must_use]
-    pub fn new(address: Address, welcome: Welcome) -> Self {
-        let Welcome { node, session, tenant, role, region, agent, uid, max_payload, inbox, .. } = welcome.clone();
-        Self { address, node, session, tenant, role, region, agent, uid, max_payload, inbox, welcome }
+    pub const fn new(address: Address, welcome: Welcome) -> Self {
+        Self { address, welcome }
     }
 }
 

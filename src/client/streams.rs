@@ -92,6 +92,7 @@ pub struct Streams {
 
 /// Confirmation that a message is on stable storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Stored {
     /// Name of the stream.
     pub stream: String,
@@ -100,25 +101,12 @@ pub struct Stored {
     /// True if the stream already had a message with this `Nats-Msg-Id`. `seq` is the sequence of that message.
     #[serde(default)]
     pub duplicate: bool,
-}
-
-/// Like [`Stored`], but also names the store that holds the message.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
-pub struct Confirmed {
-    /// Name of the stream.
-    pub stream: String,
-    /// Sequence of the message in the stream.
-    pub seq: u64,
-    /// As [`Stored::duplicate`].
-    #[serde(default)]
-    pub duplicate: bool,
     /// Site that has stored the message; `None` for the home.
-    #[serde(default, rename = "domain", deserialize_with = "json::site")]
+    #[serde(default, rename = "domain", deserialize_with = "json::site", skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
     /// New value of the counter, in a stream with `allow_msg_counter`. It is `None` if the client may not read the
     /// subject.
-    #[serde(default, rename = "val")]
+    #[serde(default, rename = "val", skip_serializing_if = "Option::is_none")]
     pub total: Option<String>,
 }
 
@@ -415,14 +403,6 @@ impl Storing {
     /// unknown: publish the message again with the same `Nats-Msg-Id`.
     pub async fn stored(mut self) -> Result<Stored, StreamError> {
         self.answer().await
-    }
-
-    /// Waits as [`Self::stored`] does, and also returns which store holds the message.
-    ///
-    /// # Errors
-    /// As [`Self::stored`].
-    pub async fn confirmed(mut self) -> Result<Confirmed, StreamError> {
-        Confirmed::deserialize(parse(&self.0.next().await?)?).map_err(|_| StreamError::Malformed)
     }
 
     /// Waits as [`Self::stored`] does, but is cancel-safe: the response is not lost if the future is dropped.

@@ -202,7 +202,7 @@ impl BrokerVerifier {
     /// alert.
     fn record_refusal(&self, refusal: ServerError, leaf: &CertificateDer<'_>) -> CertificateError {
         // A middlebox may present its own CA certificate, which fails the usage check before its issuer is checked.
-        let may_be_foreign = [ServerError::Untrusted, ServerError::Usage].contains(&refusal);
+        let may_be_foreign = matches!(refusal, ServerError::Certificate(Deny::CertUntrusted | Deny::CertUsage));
         let foreign = if may_be_foreign { Foreign::of(leaf) } else { None };
         let alert = match (&foreign, &refusal) {
             (Some(foreign), _) => CertificateError::from(foreign.clone()),

@@ -138,7 +138,7 @@ async fn collect(streams: &Streams, name: &str, origin: &str) -> Result<Value, S
 /// Publishes as a program that knows no sites. Returns the site that has stored the message.
 async fn put(client: &Client, subject: &str, payload: &str) -> Result<Option<String>, StreamError> {
     let storing = client.streams(TIMEOUT).send(Publish::new(subject, payload.to_owned())).await?;
-    Ok(storing.confirmed().await?.site)
+    Ok(storing.stored().await?.site)
 }
 
 async fn info(streams: &Streams, name: &str) -> Value {

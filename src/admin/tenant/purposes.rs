@@ -93,9 +93,6 @@ impl PurposeScope<'_> {
 
     /// Finds the kind of the bucket `name`. `has_objects` is the kind that the rule states, if it states one.
     fn bucket_kind(&self, name: &str, has_objects: Option<bool>) -> Result<BucketKind, String> {
-        if !self.home.supports_change_sets() {
-            return Err("a home before 0.9.0 would let these clients use each other's consumers; upgrade it".to_owned());
-        }
         let is_meant = |kind: &BucketKind| has_objects.is_none_or(|wanted| wanted == (*kind == BucketKind::Objects));
         let kinds = [BucketKind::KeyValue, BucketKind::Objects].into_iter().filter(is_meant);
         match *kinds.filter(|kind| self.steps.streams.contains_key(&kind.stream(name))).collect::<Vec<_>>() {

@@ -68,13 +68,6 @@ pub struct Steps {
     pub consumers: BTreeMap<(String, String), ConsumerConfig>,
 }
 
-impl HomeState {
-    /// Returns true if the home supports sets of changes.
-    pub fn supports_change_sets(&self) -> bool {
-        self.usage.get("changes") == Some(&Value::Bool(true))
-    }
-}
-
 impl Steps {
     /// Computes the steps from the state of the home to that of the file.
     pub fn between(held: &HomeState, declared: &Declared) -> Self {
@@ -196,9 +189,7 @@ impl Steps {
             defaults = defaults.dead_letter(dead);
         }
         let config = match old {
-            Some(old) if reader.filter.is_empty() => {
-                reader.apply(with_stream_subjects(old, &stream_config, held.supports_change_sets()))
-            }
+            Some(old) if reader.filter.is_empty() => reader.apply(with_stream_subjects(old, &stream_config)),
             Some(old) => reader.apply(old.clone()),
             None => reader.apply(defaults),
         };
@@ -278,24 +269,20 @@ fn new_filter_mistake(stream: &StreamConfig, given: &ConsumerSettings, old: Opti
     given.filter.iter().filter(is_new).find_map(|filter| explain_outside(stream, filter))
 }
 
-/// Returns `old` with filters for all subjects of its stream, like a new consumer without filters. With `keeps_former`,
-/// the consumer also keeps the subjects that the stream has lost, because their messages may still be pending.
-fn with_stream_subjects(old: &ConsumerConfig, stream: &StreamConfig, keeps_former: bool) -> ConsumerConfig {
+/// Returns `old` with filters for all subjects of its stream, like a new consumer without filters. The consumer
+/// also keeps the subjects that the stream has lost, because their messages may still be pending.
+fn with_stream_subjects(old: &ConsumerConfig, stream: &StreamConfig) -> ConsumerConfig {
     // The source that remains from a former `at_sites` setting delivers no other subjects.
     let is_namesake = |source: &glocal_client::Source| source.name == stream.name && source.site_name() == Some("*");
     if stream.subjects.is_empty() || !stream.sources.iter().all(is_namesake) {
         return old.clone().filter_subjects(Vec::<String>::new());
     }
     let wanted = || own_subjects(stream).map(String::as_str);
-    let former: Vec<_> = old
-        .filters()
-        .filter(|filter| !stream.subjects.iter().any(|subject| filters_overlap(subject, filter)))
-        .collect();
-    if reads_all(old, wanted()) && (keeps_former || former.is_empty()) {
+    if reads_all(old, wanted()) {
         return old.clone();
     }
-    let kept = if keeps_former { former } else { Vec::new() };
-    old.clone().filter_subjects(wanted().chain(kept))
+    let former = old.filters().filter(|filter| !stream.subjects.iter().any(|subject| filters_overlap(subject, filter)));
+    old.clone().filter_subjects(wanted().chain(former))
 }
 
 /// Returns true if a consumer gets all messages of these subjects.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use glocal_client::{Acknowledgement, BucketConfig, BucketInfo, Confirmed, ObjectInfo, Publish, Source};
+use glocal_client::{Acknowledgement, BucketConfig, BucketInfo, ObjectInfo, Publish, Source};
 use glocal_core::name::SiteName;
 use glocal_core::text::hex;
 use serde::de::Error as _;
@@ -312,8 +312,8 @@ impl BucketSettings {
     }
 }
 
-impl From<Confirmed> for Stored {
-    fn from(stored: Confirmed) -> Self {
+impl From<glocal_client::Stored> for Stored {
+    fn from(stored: glocal_client::Stored) -> Self {
         Self {
             stream: stored.stream,
             seq: stored.seq,

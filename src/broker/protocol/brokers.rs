@@ -16,8 +16,6 @@ pub enum BrokerState {
     Silent,
     /// The mesh does not reach the broker, but it does not count as silent yet.
     CutOff,
-    /// The broker calls the controller, but sends no reports, like release 0.6.0.
-    NoReport,
     /// The broker has not sent a report since the controller started.
     Awaited,
     /// The broker has not run yet, or was set up with copied files and does not call the controller.
@@ -62,7 +60,6 @@ impl BrokerState {
             Self::Problems => "problems",
             Self::Silent => "silent",
             Self::CutOff => "cut-off",
-            Self::NoReport => "no-report",
             Self::Awaited => "awaited",
             Self::NeverCalled => "never-called",
             Self::NotJoined => "not-joined",
@@ -85,7 +82,7 @@ impl BrokerStatus {
         if self.is_away() { "away" } else { self.state.code() }
     }
 
-    /// Returns the broker's release, such as `0.7.0`.
+    /// Returns the broker's release, such as `0.11.0`.
     #[must_use]
     pub fn release_text(&self) -> Option<String> {
         self.release.map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"))

@@ -4,8 +4,8 @@
 //! A connection carries one [`Request`] as a line of text. The broker responds with one line of JSON: the report that
 //! the request names, or a [`Refusal`].
 //!
-//! Commands print the broker's JSON for `--json`, so a field is never removed or renamed. A new field needs
-//! `#[serde(default)]`, because commands also read the reports of older brokers. States and reasons are strings,
+//! Commands print the broker's JSON for `--json`, so the manual's fields keep their names. A new field needs
+//! `#[serde(default)]`, because commands also read the last release's reports. States and reasons are strings,
 //! because a later broker may have more.
 
 pub mod backup;
@@ -58,8 +58,6 @@ pub enum RefusalCode {
     Waiting,
     /// The broker's configuration does not let the controller's operator read its reports.
     NoConsent,
-    /// The broker runs a release that does not support remote queries from the controller.
-    TooOld,
     /// The broker does not call the controller, or has not responded in time.
     Unreachable,
     /// A reason of a later release.

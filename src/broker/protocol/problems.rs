@@ -77,7 +77,7 @@ pub struct Summary {
     pub warning: usize,
     /// Brokers that have not sent a report since the controller started.
     pub awaited: usize,
-    /// Brokers that send no reports: they have not joined, are revoked, have copied files, or run release 0.6.0.
+    /// Brokers that send no reports: they have not joined, are revoked, or have copied files.
     pub unwatched: usize,
 }
 

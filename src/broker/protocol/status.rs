@@ -26,12 +26,10 @@ pub struct Status {
     pub uptime_s: u64,
     /// True while the broker shuts down gracefully.
     pub lame_duck: bool,
-    /// The broker's problems, the most severe first. Absent if the broker is older than release 0.9.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<Problem>>,
-    /// Number of problems that `problems` omits. Absent if `problems` is absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problems_omitted: Option<usize>,
+    /// The broker's problems, the most severe first.
+    pub problems: Vec<Problem>,
+    /// Number of problems that `problems` omits.
+    pub problems_omitted: usize,
     /// At a controller, the numbers of brokers by their states. Absent in a report for one tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<Summary>,
@@ -75,9 +73,6 @@ pub struct Status {
     /// storage.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub session_shortages: Vec<String>,
-    /// A line for each stream about which a home and a site disagree.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub site_gaps: Vec<String>,
     /// Streams that this site lacks although the home still expects them, as `<tenant>/<stream>`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expected_streams: Vec<String>,
@@ -87,9 +82,6 @@ pub struct Status {
     /// State of the drain, if the plan drains this broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
-    /// A line for each change that takes effect at the broker's next start.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub awaits_restart: Vec<String>,
     /// The last backup. Absent in a report for one tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<LastBackup>,
@@ -114,9 +106,6 @@ pub struct Status {
     /// A line for each tenant whose devices at this site publish for a stream of the home, with the next step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub device_advice: Vec<String>,
-    /// A line for each device whose connections repeatedly close with an error.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub failing_devices: Vec<String>,
     /// Tenants whose client certificates expire soon, the most urgent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ending_certificates: Vec<EndingCertificates>,
@@ -159,8 +148,8 @@ pub struct BundleStatus {
     /// Tenants with changes by their administrators that this bundle lacks.
     #[serde(default)]
     pub undone: Vec<String>,
-    /// Revocations in force. `None` if the broker is too old to report them.
-    pub revocations: Option<Vec<Revoked>>,
+    /// Revocations in force.
+    pub revocations: Vec<Revoked>,
 }
 
 /// One revocation.

@@ -1,4 +1,4 @@
-//! The bytes of requests and answers. The samples have the form of release 0.5.0.
+//! The bytes of requests and answers.
 
 use glocal_engine::inquiry::Question;
 use serde::de::DeserializeOwned;
@@ -54,7 +54,7 @@ fn each_request_has_one_line() {
         assert_eq!(request.to_string(), line);
         assert_eq!(format!("{line}\n").parse(), Ok(request));
     }
-    assert_eq!("status \n".parse(), Ok(Request::Status(None)), "the command line of 0.5.0 sends this space");
+    assert_eq!("status \n".parse(), Ok(Request::Status(None)));
 }
 
 #[test]
@@ -105,7 +105,8 @@ fn the_status_of_the_last_release_is_read_and_only_gains_fields() {
         "weight": 5, "edge_terms": "t", "memory_used_bytes": 6, "memory_bytes_max": 7, "classes": [class],
     });
     let mut status = json!({
-        "node": "a/a", "role": "region", "fabric": "f", "version": "0.5.0", "incarnation": 1, "uptime_s": 2,
+        "node": "a/a", "role": "region", "fabric": "f", "version": "0.11.0", "incarnation": 1, "uptime_s": 2,
+        "problems": [], "problems_omitted": 0,
         "lame_duck": false, "bundle": bundle, "pending": ["p"], "certificate": null, "enrolment": ["e"], "settling": true,
         "refused_streams": ["r"], "disk_full": true, "cell": cell, "sessions": 3, "memory_used_bytes": 4,
         "memory_bytes_max": 5, "tenant_memory_bytes_max": 6, "subscriptions": 7, "tenants": [tenant],
@@ -117,6 +118,10 @@ fn the_status_of_the_last_release_is_read_and_only_gains_fields() {
     status["store_failed"] = json!(false);
     status["edges"][0]["cut_off"] = json!([]);
     assert_eq!(sent, status.to_string());
+
+    // Otherwise `status --check` would pass for a broker that lists no problems.
+    status.as_object_mut().unwrap().remove("problems");
+    assert!(Status::deserialize(&status).is_err());
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub(super) struct BucketState {
     /// Number of times that a mirror has emptied itself.
     restarts: u64,
     latest: Point,
-    /// Resume points. Empty for a mirror, or if the home has an older release.
+    /// Resume points. Empty for a mirror.
     resumed: Vec<Point>,
 }
 

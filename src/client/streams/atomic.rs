@@ -4,7 +4,7 @@ use glocal_core::home::{BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEA
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::ATOMIC_BATCH_MESSAGES_MAX;
 
-use super::{Confirmed, Storing, Streams, bad_request, parse};
+use super::{Stored, Storing, Streams, bad_request, parse};
 use crate::error::StreamError;
 use crate::{Publish, establish};
 
@@ -18,7 +18,7 @@ impl Streams {
     /// After [`StreamError::Refused`], nothing is stored. After a timeout or a lost connection, the outcome is unknown:
     /// send the batch again with the same `Nats-Msg-Id`. [`crate::ErrorKind::DuplicateInBatch`] then says that the
     /// first attempt was stored.
-    pub async fn publish_atomically(&self, publishes: Vec<Publish>) -> Result<Confirmed, StreamError> {
+    pub async fn publish_atomically(&self, publishes: Vec<Publish>) -> Result<Stored, StreamError> {
         if publishes.len() > ATOMIC_BATCH_MESSAGES_MAX {
             return Err(StreamError::refused(ApiError::batch_too_long()));
         }
@@ -32,7 +32,7 @@ impl Streams {
         for storing in waiting {
             storing.wait_until_buffered().await?;
         }
-        self.send(last).await?.confirmed().await
+        self.send(last).await?.stored().await
     }
 }
 

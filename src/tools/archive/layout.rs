@@ -14,7 +14,7 @@ use crate::names::{Kind, Names};
 use crate::records::{Contents, Description, ObjectMetadata};
 
 const CONTENTS_FILE: &str = "export.json";
-/// Version of the layout. Version 2 added `origin` to the messages, which release 0.8.0 refuses.
+/// Version of the layout. Version 2 added `origin` to the messages.
 const VERSION: u64 = 2;
 /// A stream that version 1 mistook for a bucket with an empty name. Its keys were written among the files of the other
 /// buckets.

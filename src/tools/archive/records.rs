@@ -102,7 +102,7 @@ pub(crate) fn is_at_sites(config: &Value) -> bool {
 }
 
 /// Returns true for the configuration of a consumer through which a source or a mirror replicates. In another fabric,
-/// this consumer would retain messages that nothing reads. Release 0.8.0 exported these consumers.
+/// this consumer would retain messages that nothing reads. Exports of version 1 have these consumers.
 pub(crate) fn is_replication_consumer(config: &Value) -> bool {
     config.pointer("/metadata/glocal.copy").is_some()
 }

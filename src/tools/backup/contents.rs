@@ -70,7 +70,7 @@ pub struct Contents {
     pub database: Option<String>,
     pub(crate) tenants: Vec<StoredTenant>,
     pub(crate) files: Vec<SavedFile>,
-    /// The systemd units beside the broker. `None` without the Debian package, and in backups of 0.7.0.
+    /// The systemd units beside the broker. `None` without the Debian package, and in early backups.
     #[serde(default)]
     pub(crate) service: Option<Service>,
 }

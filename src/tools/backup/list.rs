@@ -38,7 +38,7 @@ pub struct List {
     /// Start time of the backup, in seconds since 1970.
     pub created: i64,
     /// Position among the broker's backups, which is immune to clock errors. It is the start time, or the previous
-    /// backup's order plus one if that is higher. Backups of 0.7.0 have none.
+    /// backup's order plus one if that is higher. Early backups have none.
     #[serde(default)]
     pub(crate) order: Option<i64>,
     pub(crate) parts: Vec<Part>,

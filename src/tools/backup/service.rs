@@ -56,7 +56,7 @@ pub(crate) struct Service {
     forwards: Instances,
     /// The files of the forwards.
     contexts: Texts,
-    /// Backups of 0.8.0 lack this field and `proxy_files`.
+    /// Early backups lack this field and `proxy_files`.
     #[serde(default)]
     proxies: Instances,
     #[serde(default)]
@@ -84,8 +84,8 @@ impl Service {
         })
     }
 
-    /// Returns the state to assume for a backup of 0.7.0. It enables the timer, because an operator who restores a
-    /// backup will want further backups.
+    /// Returns the state to assume for a backup that lacks it. It enables the timer, because an operator who
+    /// restores a backup will want further backups.
     fn unknown() -> Self {
         Self { has_timer: true, ..Self::default() }
     }

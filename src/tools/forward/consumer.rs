@@ -61,7 +61,7 @@ pub(crate) struct ConsumerSpec {
 pub(crate) struct History {
     /// True if a forward may have written a table for this consumer.
     pub(crate) is_used: bool,
-    /// Schema of that table. It is unknown for a declared consumer, and for one of 0.9.0.
+    /// Schema of that table. It is unknown for a declared consumer, and for one whose metadata lack it.
     pub(crate) schema: Option<String>,
 }
 
@@ -111,7 +111,7 @@ impl Consumer {
         let (state, delivered) = (&self.stream.state, self.info.delivered);
         // After a restore, the recorded sequence can be ahead of the stream.
         let Some((counted, delivery)) = self.recorded_count().filter(|(seq, _)| *seq <= state.last_seq) else {
-            // A forward of 0.7.0 did not record where its consumer began.
+            // Without a record, a consumer that has delivered nothing begins at the first stored message.
             let before_first = if delivered.consumer_seq == 0 { state.first_seq.saturating_sub(1) } else { 0 };
             return delivered.stream_seq.max(before_first);
         };
@@ -417,7 +417,7 @@ pub(crate) fn streams_at(client: &Client, site: Option<&str>) -> Result<Streams,
     Ok(site.map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams))
 }
 
-/// Returns true if the store tracks the consumer as that of a forward. Stores before 0.10.0 track none.
+/// Returns true if the store tracks the consumer as that of a forward.
 pub(crate) fn is_tracked(info: &ConsumerInfo) -> bool {
     info.json().get("glocal_forward").is_some()
 }

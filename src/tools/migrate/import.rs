@@ -20,7 +20,6 @@ pub struct Import {
     target: Target,
     stream: Stream,
     last_seq: u64,
-    is_exact: bool,
 }
 
 /// Response to `BEGIN`.
@@ -35,7 +34,6 @@ struct BeginResponse {
 #[derive(Default, Deserialize)]
 struct Marks {
     opened_at: Option<u64>,
-    import: Option<Value>,
 }
 
 impl Import {
@@ -64,19 +62,13 @@ impl Import {
         if migration.opened_at.is_some() {
             return Ok(None);
         }
-        Ok(Some(Self { target, stream, last_seq, is_exact: migration.import.is_some() }))
+        Ok(Some(Self { target, stream, last_seq }))
     }
 
     /// Returns the sequence of the last message that is stored.
     #[must_use]
     pub const fn last_seq(&self) -> u64 {
         self.last_seq
-    }
-
-    /// Returns true if the store preserves senders and the exact positions of consumers. Stores before 0.9.0 do not.
-    #[must_use]
-    pub const fn is_exact(&self) -> bool {
-        self.is_exact
     }
 
     /// Stores messages. Their sequences must be increasing, and above [`Self::last_seq`].

@@ -36,7 +36,7 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     call.peer.authenticated.cancel();
     if call.parameter("version").is_some() {
         let context = &call.controller.context;
-        context.controller.brokers.note_call(&node, call.parameter("health").is_some(), context.clock.now());
+        context.controller.brokers.note_call(&node, context.clock.now());
         let skew = call.parameter("skew").and_then(|seconds| Skew::new(seconds.parse().ok()?));
         context.controller.brokers.note_skew(&node, skew);
         if call.parameter("rests").is_some() {
@@ -116,7 +116,7 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
                 let base_file = base.bundle_file(node)?;
                 return Ok(Some(NodeFiles { is_confirmed, ..offer.into_files(Some(base_file.as_slice())) }));
             }
-            record_contact(call, node).await;
+            record_contact(call, node);
             if call.parameter("rests").is_some() {
                 return Ok(None);
             }
@@ -176,15 +176,11 @@ async fn store_report(call: &Call, node: NodeId, confirmed: Option<u64>) -> Resu
 /// Clears the *unheard* mark of a broker that has seen the controller's current bundle.
 ///
 /// A controller that was restored from a backup may lack revocations that a marked broker has. A broker that sends the
-/// parameter `returns` has already uploaded the data that the bundle lacked. A broker of release 0.7.0 uploads that
-/// data only over a bridge, so its mark stays until the controller reaches it over bridges.
-async fn record_contact(call: &Call, node: &NodeId) {
-    let controller = &call.controller;
-    if !controller.directory.unheard_path(node).exists() {
-        return;
-    }
-    if call.parameter("returns").is_some() || controller.context.control.reached().await.contains_key(node) {
-        controller.directory.clear_unheard(node);
+/// parameter `returns` has already uploaded the data that the bundle lacked.
+fn record_contact(call: &Call, node: &NodeId) {
+    let directory = &call.controller.directory;
+    if call.parameter("returns").is_some() && directory.unheard_path(node).exists() {
+        directory.clear_unheard(node);
     }
 }
 

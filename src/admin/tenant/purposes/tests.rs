@@ -8,10 +8,6 @@ fn rule(access: &str, keys: &str) -> String {
     format!("[[rule]]\nregion = 'hq'\nagent = 'a'\neffect = 'allow'\naccess = '{access}'\n{keys}\n")
 }
 
-fn new_home() -> HomeState {
-    HomeState { usage: json!({ "changes": true }), ..HomeState::default() }
-}
-
 /// Result of a file.
 #[derive(Debug)]
 struct Applied {
@@ -31,7 +27,7 @@ fn apply(home: &HomeState, text: &str) -> Result<Applied, String> {
     let steps = Steps::between(home, &declared);
     let known = PurposeScope { home, declared: &declared, steps: &steps };
     let warnings = known.expand(&mut file).map_err(|errors| errors.to_string())?;
-    let home = HomeState { streams: steps.streams, consumers: steps.consumers, ..new_home() };
+    let home = HomeState { streams: steps.streams, consumers: steps.consumers, ..HomeState::default() };
     Ok(Applied { rules: file.part.rules, warnings, held: home })
 }
 
@@ -39,7 +35,8 @@ fn apply(home: &HomeState, text: &str) -> Result<Applied, String> {
 fn a_consumer_of_the_file_gives_its_subjects_and_cannot_be_changed() {
     let consumer = "[[consumer]]\nstream = 's'\nname = 'c'\nsubjects = ['r.x.>']\n";
     let applied =
-        apply(&new_home(), &[STREAM, consumer, &rule("read", "stream = 's'\nconsumer = 'c'")].concat()).unwrap();
+        apply(&HomeState::default(), &[STREAM, consumer, &rule("read", "stream = 's'\nconsumer = 'c'")].concat())
+            .unwrap();
     assert_eq!(applied.filters(false), ["$JS.FC.OWN", "_INBOX.hq.a.>", "r.x.>"]);
     let requests = [
         "$JS.ACK.s.c.*.*.*.*.*",
@@ -57,7 +54,7 @@ fn a_consumer_of_the_file_gives_its_subjects_and_cannot_be_changed() {
 #[test]
 fn the_rules_follow_the_stream_and_a_second_apply_gives_the_same() {
     let reader = rule("read", "stream = 's'\nconsumer = 'c'");
-    let first = apply(&new_home(), &[STREAM, &reader].concat()).unwrap();
+    let first = apply(&HomeState::default(), &[STREAM, &reader].concat()).unwrap();
     assert!(first.filters(true).contains(&"$JS.API.CONSUMER.CREATE.s.c"));
     assert_eq!(apply(&first.held, &reader).unwrap().rules, first.rules, "also without the stream in the file");
 
@@ -66,7 +63,7 @@ fn the_rules_follow_the_stream_and_a_second_apply_gives_the_same() {
     assert!(moved.warnings[0].contains("lose the right to read r, r.>"), "{:?}", moved.warnings);
 
     let example = crate::EXAMPLE;
-    let first = apply(&new_home(), example).unwrap();
+    let first = apply(&HomeState::default(), example).unwrap();
     assert_eq!(apply(&first.held, example).unwrap().rules, first.rules);
     assert_eq!(first.warnings, [""; 0]);
     assert!(first.held.consumers.values().all(|consumer| consumer.max_deliver.is_none()));
@@ -75,7 +72,7 @@ fn the_rules_follow_the_stream_and_a_second_apply_gives_the_same() {
 #[test]
 fn writing_gives_no_right_to_read() {
     let text = [STREAM, "[[bucket]]\nname = 'b'\n", &rule("write", "stream = 's'"), &rule("write", "bucket = 'b'")];
-    let applied = apply(&new_home(), &text.concat()).unwrap();
+    let applied = apply(&HomeState::default(), &text.concat()).unwrap();
     assert_eq!(applied.filters(false), ["$JS.FC.OWN", "_INBOX.hq.a.>"]);
     assert_eq!(applied.filters(true), ["$JS.API.STREAM.INFO.KV_b", "$KV.b.>", "r", "r.>"]);
 }
@@ -108,17 +105,16 @@ fn mistakes_name_their_line_and_the_next_step() {
         (rule("read", "bucket = 'b'\nstream = 's'"), "names no stream"),
         (rule("read", "bucket = 'b'").replace("allow", "deny"), "can only allow"),
     ] {
-        let found = apply(&new_home(), &[STREAM, more, &rule].concat()).unwrap_err();
+        let found = apply(&HomeState::default(), &[STREAM, more, &rule].concat()).unwrap_err();
         assert!(found.contains(error) && found.contains("f:"), "{rule}: {found}");
     }
     let of_objects = [more, &rule("read", "bucket = 'b'\nkind = 'object'")].concat();
-    assert!(apply(&new_home(), &of_objects).unwrap().filters(false).contains(&"$O.b.>"));
-    assert!(apply(&HomeState::default(), &of_objects).unwrap_err().contains("before 0.9.0"));
+    assert!(apply(&HomeState::default(), &of_objects).unwrap().filters(false).contains(&"$O.b.>"));
 }
 
 #[test]
 fn a_filter_that_misses_a_subject_by_its_wildcard_is_explained() {
-    let warnings = |parts: &[&str]| apply(&new_home(), &parts.concat()).unwrap().warnings.concat();
+    let warnings = |parts: &[&str]| apply(&HomeState::default(), &parts.concat()).unwrap().warnings.concat();
     let below = rule("read", "filter = 'r.>'");
     let pulls = rule("write", "filter = '$JS.API.CONSUMER.>'");
     assert!(warnings(&["[[stream]]\nname = 's'\nsubjects = ['r']\n", &below]).contains("matches nothing"));

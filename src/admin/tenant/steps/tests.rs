@@ -10,7 +10,7 @@ fn steps(held: &HomeState, text: &str) -> Steps {
 /// Returns what a home has after these files.
 fn after(texts: &[&str]) -> HomeState {
     let limits = json!({ "bytes": 1 << 30, "streams": 4, "consumers": 3 });
-    let mut held = HomeState { usage: json!({ "limits": limits, "changes": true }), ..HomeState::default() };
+    let mut held = HomeState { usage: json!({ "limits": limits }), ..HomeState::default() };
     for text in texts {
         let Steps { streams, consumers, .. } = steps(&held, text);
         held = HomeState { streams, consumers, ..held };
@@ -63,7 +63,7 @@ fn a_consumer_without_subjects_follows_its_stream_and_keeps_the_jobs_that_wait()
     assert_eq!(lines(&after(&[QUEUE]), &moved)[1], line);
     assert!(lines(&after(&[QUEUE, &moved]), &moved).is_empty());
 
-    // Release 0.8.0 has changed only the stream, as a file without the consumer does.
+    // A file without the consumer changes only the stream.
     let without = "[[stream]]\nname = 'a'\ntopics = ['scan/+']";
     assert_eq!(steps(&after(&[QUEUE]), without).warnings, ["no consumer of the queue a takes the jobs of scan.*"]);
     assert_eq!(lines(&after(&[QUEUE, without]), &moved), [line]);

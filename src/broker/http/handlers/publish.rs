@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use glocal_client::Confirmed;
 use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
 use glocal_core::home::BATCH_ID_HEADER;
 use glocal_core::name::SiteName;
@@ -31,7 +30,7 @@ pub(crate) async fn publish(call: Call) -> Outcome {
     let subject = names::subject(call.path_parameter("subject"))?;
     let publish = Publish { headers: headers::of_request(&call.headers)?, ..Publish::new(subject, call.body.clone()) };
     refuse_batch_member(&publish)?;
-    match async { call.streams.send(publish).await?.confirmed().await }.await {
+    match async { call.streams.send(publish).await?.stored().await }.await {
         Ok(stored) => call.json(&Stored::from(stored)),
         Err(error) => Err(explain(&call, error).await),
     }
@@ -54,13 +53,12 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
 async fn await_confirmations(
     call: &Call,
     sent: Vec<Result<Storing, StreamError>>,
-) -> Vec<Result<Confirmed, StreamError>> {
+) -> Vec<Result<glocal_client::Stored, StreamError>> {
     // A *patient* publish, one without an explicit timeout, has its own deadline, which earlier responses extend.
     let mut wait_max = if call.streams.is_patient() { NO_DEADLINE } else { call.timeout };
     let mut responses = Vec::with_capacity(sent.len());
     for storing in sent {
-        let response =
-            async { timeout(wait_max, storing?.confirmed()).await.map_err(|_| RequestError::Timeout)? }.await;
+        let response = async { timeout(wait_max, storing?.stored()).await.map_err(|_| RequestError::Timeout)? }.await;
         if response == Err(RequestError::Timeout.into()) {
             // The later messages have already waited equally long.
             wait_max = Duration::ZERO;
@@ -72,7 +70,7 @@ async fn await_confirmations(
 
 /// Responds with one result for each message. If the rate limit has refused all messages, the whole request fails
 /// instead, so that the client gets `Retry-After`.
-async fn respond_to_list(call: &Call, responses: Vec<Result<Confirmed, StreamError>>) -> Outcome {
+async fn respond_to_list(call: &Call, responses: Vec<Result<glocal_client::Stored, StreamError>>) -> Outcome {
     let mut results = Vec::with_capacity(responses.len());
     // An explanation may need a request to the store, so consecutive equal errors share one.
     let mut explained: Option<(StreamError, Failure)> = None;

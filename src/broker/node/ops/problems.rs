@@ -14,7 +14,6 @@ mod lines;
 pub(crate) mod look;
 mod machine;
 mod mesh;
-mod older;
 mod order;
 mod publishers;
 mod quarantine;
@@ -31,7 +30,6 @@ use std::collections::BTreeSet;
 
 use glocal_protocol::health::{self, Health};
 use glocal_protocol::problems::{Level, Problem, Summary};
-use glocal_protocol::status::Status;
 
 use self::facts::Facts;
 use self::look::{StoreWait, look};
@@ -39,13 +37,13 @@ use crate::context::Context;
 
 /// Result of [`find`].
 #[derive(Debug, Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// The problems, the most severe first. Tenants are interleaved, so the list can be truncated fairly at any point.
-    pub problems: Vec<Problem>,
+    pub(crate) problems: Vec<Problem>,
     /// Events that need no action, such as the refusal of an unknown client. Only the dashboard shows them.
-    pub notes: Vec<Problem>,
+    pub(crate) notes: Vec<Problem>,
     /// At a controller, the numbers of brokers by their states.
-    pub summary: Option<Summary>,
+    pub(crate) summary: Option<Summary>,
 }
 
 /// A broker's health report for its controller, with the values that show whether it has changed.
@@ -80,12 +78,6 @@ pub(crate) fn find(facts: &Facts) -> Findings {
     let (notes, problems): (_, Vec<_>) =
         order::fair(found).into_iter().partition(|problem| problem.level == Level::Note);
     Findings { summary: brokers::summarise(facts, &problems), problems, notes }
-}
-
-/// Returns the problems in the status of a broker before release 0.9.0, which has no list of its own.
-#[must_use]
-pub fn of_old_release(status: &Status) -> Findings {
-    find(&older::facts(status))
 }
 
 /// Returns this broker's report for its controller, or `None` while the broker is stopping.

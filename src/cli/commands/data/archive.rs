@@ -13,7 +13,7 @@ use glocal_tenant::names;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use crate::shared::streams::home::Home;
+use crate::shared::streams::home::{Home, refuse_old_store};
 use crate::shared::streams::listing;
 use crate::shared::terminal::failure::{new_path, with_hint};
 use crate::shared::terminal::output::{complain, counted, escape, note, print, stderr_is_terminal};
@@ -124,6 +124,7 @@ pub(crate) async fn import(home: &Home, args: Args) -> anyhow::Result<ExitCode> 
         }
     }
     names.iter().try_for_each(|name| importer.check_complete(name)).map_err(|error| terminal.explain(error))?;
+    refuse_old_store(home).await?;
     let mut failures = 0;
     for name in &names {
         let result = Box::pin(importer.import(name)).await.map(|count| Exported { count, left_behind: Vec::new() });

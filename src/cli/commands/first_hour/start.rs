@@ -21,9 +21,6 @@ the broker runs in the background until 'glocal stop', and logs to 'broker.log' 
 pub(crate) struct Args {
     #[command(flatten)]
     installation: DirArgs,
-    /// Changes nothing: the broker always runs in the background. 'init' and 'join' have this flag.
-    #[arg(long = "detach", hide = true)]
-    _detach: bool,
 }
 
 /// Runs the command.

@@ -265,7 +265,7 @@ fn print_notes(report: &Report) {
         } else if gap.marked {
             ("marked", "was killed or restored, so its figures may be too low")
         } else {
-            ("missing", "has not sent all its records; it is off, cut off, or runs a release before 0.8.0")
+            ("missing", "has not sent all its records; it is off or cut off")
         };
         complain("warning", &format!("{days} {kind}: {} {cause}", gap.broker));
     }

@@ -194,9 +194,7 @@ fn refused(home: &Home, about: &str, error: StreamError) -> anyhow::Error {
         Some(ErrorKind::NotPermitted) => {
             "use the context of a client among the tenant's 'administrators', who may read and write all subjects of the streams"
         }
-        Some(ErrorKind::BadRequest) => {
-            "delete the message that the error names, or --skip the stream. If it names none, the store's broker needs release 0.6.0"
-        }
+        Some(ErrorKind::BadRequest) => "delete the message that the error names, or --skip the stream",
         Some(ErrorKind::ResourceLimits) => {
             "ask the operator to raise the tenant's stream_bytes, and run this again; the streams stay closed until then"
         }

@@ -112,14 +112,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Returns the NATS `INFO` line of a broker. Success also shows that the brokers support a proxy.
+/// Returns the NATS `INFO` line of a broker.
 async fn first_info(options: &ConnectOptions) -> anyhow::Result<Vec<u8>> {
     match options.dial_nats().await {
         Ok(session) => Ok(session.info),
         Err(error @ ConnectError::NoAddress) => {
             Err(error).hint("a proxy needs an address with tls://, not only quic://")
         }
-        Err(error) => Err(error).hint("a proxy needs brokers of release 0.6.0 or later"),
+        Err(error) => Err(error.into()),
     }
 }
 

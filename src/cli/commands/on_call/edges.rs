@@ -120,7 +120,6 @@ fn cost_line(edge: &Edge) -> Option<String> {
 fn traffic_line(edge: &Edge) -> Option<String> {
     let Edge { rate_bits_per_s, tenant_rate_bits_per_s, metric, .. } = *edge;
     let traffic = EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric, is_drained: false };
-    // A broker of 0.9.0 reports its metric, but not its rates.
     let is_limited = rate_bits_per_s.is_some() || tenant_rate_bits_per_s.is_some();
     if is_limited { Some(format!("{}: {traffic}", edge.bridge.name)) } else { None }
 }

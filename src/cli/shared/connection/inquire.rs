@@ -10,23 +10,20 @@ use std::time::Duration;
 use glocal_core::name::TenantId;
 use glocal_core::text::shell_word;
 use glocal_engine::inquiry::Question;
+use glocal_protocol::Request;
 use glocal_protocol::status::Status;
-use glocal_protocol::{RefusalCode, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::connect::ConnectArgs;
 use crate::shared::machine::installation::controller_flag;
-use crate::shared::machine::socket::{Broker, Refused};
+use crate::shared::machine::socket::Broker;
 use crate::shared::machine::state_dir::{default_directory, sudo_or};
-use crate::shared::terminal::failure::{usage, with_hint};
+use crate::shared::terminal::failure::usage;
 use crate::shared::terminal::output::complain;
 use crate::shared::terminal::units::seconds;
 
 pub(crate) use inquirer::{Inquirer, TenantInquiries};
-
-/// Version of the release that does not support inquiries. Its refusals have no code.
-const RELEASE_WITHOUT_INQUIRIES: &str = "0.1.0";
 
 /// Flags of the commands that send inquiries. They select the brokers, the tenant and the output format.
 #[derive(Debug, clap::Args)]
@@ -175,31 +172,12 @@ impl Socket {
     ) -> anyhow::Result<T> {
         let request = Request::Ask(tenant.map(str::to_owned), question.clone());
         let socket = self.clone();
-        tokio::task::spawn_blocking(move || match socket.report(&request) {
-            Err(error) if socket.is_too_old(&error) => {
-                Err(with_hint(anyhow::anyhow!("the broker is of an older release"), "restart it with this release"))
-            }
-            result => result,
-        })
-        .await?
+        tokio::task::spawn_blocking(move || socket.report(&request)).await?
     }
 
     /// Returns the name of the broker.
     pub(crate) fn node(&self) -> anyhow::Result<String> {
-        Ok(self.status()?.node)
-    }
-
-    /// Returns true if the broker refused an inquiry because its release does not support it.
-    fn is_too_old(&self, error: &anyhow::Error) -> bool {
-        let Some(Refused(refusal)) = error.downcast_ref::<Refused>() else { return false };
-        match refusal.code {
-            Some(code) => code == RefusalCode::UnknownRequest,
-            None => self.status().is_ok_and(|status| status.version == RELEASE_WITHOUT_INQUIRIES),
-        }
-    }
-
-    fn status(&self) -> anyhow::Result<Status> {
-        self.report(&Request::Status(None))
+        Ok(self.report::<Status>(&Request::Status(None))?.node)
     }
 
     fn report<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {

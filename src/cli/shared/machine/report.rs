@@ -79,8 +79,8 @@ pub(crate) fn print_lines(out: &mut Out, lines: impl IntoIterator<Item = String>
     out.lines(lines.into_iter().map(|line| escape(line.as_bytes())))
 }
 
-/// Returns the cell for an edge's transport. Release 0.5.0 supports only UDP, and does not report a transport.
+/// Returns the cell for an edge's transport.
 pub(crate) fn transport(bridge: &glocal_protocol::edges::Bridge) -> String {
-    let transport = bridge.transport.as_deref().unwrap_or(if bridge.state == "up" { "udp" } else { "-" });
+    let transport = bridge.transport.as_deref().unwrap_or("-");
     if bridge.metered { format!("{transport}, metered") } else { transport.to_owned() }
 }

@@ -95,7 +95,7 @@ impl Sealing {
 fn unknown_recipient(name: &str, error: EnrollError) -> anyhow::Error {
     let hint = match error {
         EnrollError::Refused(_) => {
-            "check the name. A client that joined before 0.4.0 is known after its 'glocal renew --force'. For a \
+            "check the name. A client that the controller does not list is known after its 'glocal renew --force'. For a \
              client of a tenant's own CA, or of another tenant, give --to a certificate file"
         }
         _ => "give --to the recipient's certificate file, such as ./anna.pem",

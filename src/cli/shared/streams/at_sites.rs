@@ -56,11 +56,6 @@ impl Args {
         if self.at_sites || self.no_at_sites { Some(self.at_sites) } else { None }
     }
 
-    /// Fails if `--at-sites` is given and the store would ignore it. Call this before making any change.
-    pub(crate) async fn check(self, home: &Home) -> anyhow::Result<()> {
-        if self.at_sites { check_store(home, &home.ask("usage", "USAGE", Value::Null).await?) } else { Ok(()) }
-    }
-
     /// Waits for the sites of a marked stream, and warns about those that lack its settings.
     pub(crate) async fn wait_and_report(self, home: &Home, stream: &str, may_update: bool) -> anyhow::Result<()> {
         let info = home.optional_stream_info(stream).await;
@@ -72,15 +67,6 @@ impl Args {
         let lacking = await_sites(home, &[stream.to_owned()], self.wait, may_update).await?;
         report_lacking(&lacking, self.wait.is_some())
     }
-}
-
-/// Fails unless the store that sent this `usage` supports the mark.
-pub(crate) fn check_store(home: &Home, usage: &Value) -> anyhow::Result<()> {
-    if usage.get("at_sites") == Some(&Value::Bool(true)) {
-        return Ok(());
-    }
-    let error = anyhow!("{} has a release that cannot keep streams at every site", home.store());
-    Err(with_hint(error, "nothing was changed; ask the operator to upgrade its broker to 0.8.0 or later"))
 }
 
 /// Sets or removes the mark of an existing bucket's stream.

@@ -12,7 +12,7 @@ use glocal_tenant::site_mark;
 use serde_json::{Value, json};
 
 use super::confirmation::confirm;
-use super::home::Home;
+use super::home::{Home, refuse_old_store};
 use super::listing::{print_list, warn_of_closed};
 use super::site_data::SiteData;
 use super::{at_sites, copies};
@@ -82,7 +82,6 @@ impl Buckets<'_> {
     /// the settings of [`bucket_settings::Bucket`].
     pub(crate) async fn create(self, settings: Settings, config: BucketConfig) -> anyhow::Result<ExitCode> {
         let Settings { bucket, update, mirror, sites } = settings;
-        sites.check(self.home).await?;
         self.check_mark(&bucket, sites.mark(), update, mirror.is_some()).await?;
         let streams = &self.home.streams;
         let about = self.home.with_site_name(&format!("bucket {bucket}"));
@@ -153,6 +152,7 @@ impl Buckets<'_> {
         if mark != Some(true) {
             return Ok(());
         }
+        refuse_old_store(self.home).await?;
         let old = self.home.streams.bucket_info(self.kind, bucket).await.ok();
         // At the home, the mark needs an ordinary bucket. At a site, it needs a mirror.
         let will_be_mirror = is_mirror || old.as_ref().is_some_and(|old| old.origin.is_some());

@@ -431,11 +431,15 @@ pub(crate) fn site(text: &str) -> Result<String, String> {
     SiteName::parse_store(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
-/// Fails if a store would ignore the `quarantine` setting. `usage` is the store's response to `USAGE`.
-pub(crate) fn check_quarantine_support(home: &Home, usage: &Value) -> anyhow::Result<()> {
-    if usage.get("quarantined_bytes").is_some() {
-        return Ok(());
+/// Refuses a store whose release is too old. Such a store can run behind a relay, and would ignore the settings that it
+/// does not know. The check passes if the client may not read the store's usage.
+pub(crate) async fn refuse_old_store(home: &Home) -> anyhow::Result<()> {
+    match home.streams.api("USAGE", Value::Null).await {
+        Ok(usage) if usage.get("quarantined_bytes").is_none() => {
+            let error = anyhow!("{} runs a release before 0.11.0", home.store());
+            Err(with_hint(error, "nothing was changed; ask the operator to upgrade its broker to 0.11.0 first"))
+        }
+        Err(error) if error.is_outage() => Err(home.advised("usage", error)),
+        _ => Ok(()),
     }
-    let error = anyhow!("{} has a release before 0.10.0, which has no quarantine", home.store());
-    Err(with_hint(error, "nothing was changed; ask the operator to upgrade it, or leave out 'quarantine'"))
 }

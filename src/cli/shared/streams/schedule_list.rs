@@ -34,10 +34,7 @@ async fn schedules_of(home: &Home, stream: &str, filter: &str) -> anyhow::Result
     while let Some(seq) = from {
         let page = home.streams.api(&request, json!({ "seq": seq, "filter": filter })).await;
         let page = page.map_err(|error| match error.kind() {
-            // The filter is malformed, or the home's release does not support the request.
-            Some(ErrorKind::BadRequest) => {
-                with_hint(anyhow!("{stream}: {error}"), "check --subject; the home needs release 0.6.0 for this list")
-            }
+            Some(ErrorKind::BadRequest) => with_hint(anyhow!("{stream}: {error}"), "check --subject"),
             _ => home.advised(stream, error),
         })?;
         for schedule in at(&page, "/schedules").as_array().into_iter().flatten().filter_map(Value::as_object) {

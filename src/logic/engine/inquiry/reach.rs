@@ -34,10 +34,9 @@ pub struct Reach {
     pub tenants: Vec<String>,
     /// Number of further tenants.
     pub more_tenants: usize,
-    /// Types of section extensions that this broker supports. Brokers up to 0.6.0 list none.
+    /// Types of section extensions that this broker supports.
     pub extensions: Vec<u16>,
-    /// Brokers of each store that keeps the tenant's MQTT sessions, including unreachable ones. `None` from brokers up
-    /// to 0.7.0.
+    /// Brokers of each store that keeps the tenant's MQTT sessions, including unreachable ones.
     pub session_stores: Option<Vec<Vec<String>>>,
 }
 

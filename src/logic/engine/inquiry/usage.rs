@@ -159,9 +159,9 @@ pub struct Lengths {
     pub sessions: usize,
     /// Number of MQTT sessions in the stores.
     pub stored: usize,
-    /// Number of client identities with any usage in these stores. Brokers up to 0.8.0 do not report it.
+    /// Number of client identities with any usage in these stores.
     pub holders: usize,
-    /// Number of stores. Brokers up to 0.8.0 do not report it.
+    /// Number of stores.
     pub stores: usize,
 }
 
@@ -306,9 +306,8 @@ impl Report {
             all.counts.agents = all.counts.agents.saturating_add(report.counts.agents);
             all.counts.sessions = all.counts.sessions.saturating_add(report.counts.sessions);
             all.counts.stored = all.counts.stored.saturating_add(report.counts.stored);
-            // Brokers up to 0.8.0 send these two lists without their lengths.
-            all.counts.holders = all.counts.holders.saturating_add(report.counts.holders.max(report.holders.len()));
-            all.counts.stores = all.counts.stores.saturating_add(report.counts.stores.max(report.stores.len()));
+            all.counts.holders = all.counts.holders.saturating_add(report.counts.holders);
+            all.counts.stores = all.counts.stores.saturating_add(report.counts.stores);
             all.stored.extend(report.stored);
             all.holders.extend(report.holders);
             all.stores.extend(report.stores);

@@ -62,8 +62,7 @@ pub(super) async fn export(
     }
     if !inexact.is_empty() {
         left_behind.push(format!(
-            "the acknowledgements of {} behind their first open message; they need a store of 0.9.0, and the right to \
-             ask for each consumer",
+            "the acknowledgements of {} behind their first open message; they need the right to ask for each consumer",
             summarize_names(&inexact)
         ));
     }
@@ -102,7 +101,7 @@ async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str
     Ok(Some(place))
 }
 
-/// Requests the page that begins at `seq`. Returns `None` if the store refuses the request or does not support it.
+/// Requests the page that begins at `seq`. Returns `None` if the store refuses the request.
 async fn page_from(store: &Store<'_>, stream: &str, name: &str, seq: u64) -> Result<Option<Page>> {
     let request = format!("CONSUMER.INFO.{stream}.{name}");
     match store.api_request(&format!("consumer {name}"), &request, json!({ "glocal_place_from": seq })).await {

@@ -46,13 +46,10 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
     }
 }
 
-/// Creates the consumers, and restores their unfinished messages if the store supports exact positions.
+/// Creates the consumers, and restores their unfinished messages.
 pub(super) async fn import(job: &Job<'_>, import: &Import) -> Result<()> {
     for consumer in job.description.consumers.iter().filter(|consumer| !is_replication_consumer(&consumer.config)) {
-        let position = match exact_position(consumer) {
-            Some(place) if import.is_exact() => Some(&place.position),
-            _ => None,
-        };
+        let position = exact_position(consumer).map(|place| &place.position);
         import.add_consumer(&consumer.config, resume_seq(consumer), position).await?;
     }
     let with_unfinished =
@@ -60,14 +57,6 @@ pub(super) async fn import(job: &Job<'_>, import: &Import) -> Result<()> {
     if with_unfinished.is_empty() {
         return Ok(());
     }
-    if !import.is_exact() {
-        job.store.warn(&format!(
-            "{}: a store before 0.9.0 also delivers the finished messages behind an open one",
-            job.name
-        ));
-        return Ok(());
-    }
-
     import_unfinished(job, import, &with_unfinished).await
 }
 
@@ -100,8 +89,8 @@ fn exact_position(consumer: &Consumer) -> Option<&ExactPosition> {
     consumer.place.as_ref().filter(|place| place.next_seq == consumer.next_seq)
 }
 
-/// Returns the sequence at which a consumer resumes. Release 0.8.0 exported 1 for a consumer without deliveries,
-/// regardless of its start sequence.
+/// Returns the sequence at which a consumer resumes. An export of version 1 has 1 for a consumer without
+/// deliveries, regardless of its start sequence.
 fn resume_seq(consumer: &Consumer) -> u64 {
     consumer.next_seq.max(consumer.config.get("opt_start_seq").and_then(Value::as_u64).unwrap_or(0))
 }

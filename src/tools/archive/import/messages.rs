@@ -35,7 +35,7 @@ async fn store_all(job: &Job<'_>, import: &mut Import, count: u64) -> Result<()>
     let list = job.files.read(List::Messages)?;
     let total_bytes = list.bytes;
     let mut lines = Lines::new(list);
-    let mut senders = Senders::new(job.tenant, &job.store.client.whoami().tenant, import.is_exact());
+    let mut senders = Senders::new(job.tenant, &job.store.client.whoami().tenant);
     job.store.host.progress(job.name, 0, total_bytes);
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
     while let Some((mut message, chunk)) = lines.next_message()? {

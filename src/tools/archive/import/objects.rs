@@ -2,7 +2,7 @@
 //! and times.
 //!
 //! Otherwise each object is uploaded separately. This happens if the bucket already exists, if the client is not an
-//! administrator, if the export is from 0.8.0, or if the files were edited.
+//! administrator, if the export has version 1, or if the files were edited.
 
 use std::io::Read as _;
 
@@ -71,7 +71,7 @@ async fn check(job: &Job<'_>, metadata_directory: Option<&MetadataDirectory>) ->
 /// Opens the file of an object. Fails early if the file's size shows that it has changed.
 fn open(job: &Job<'_>, metadata: &ObjectMetadata) -> Result<OpenFile> {
     let file = job.files.values()?.ok_or_else(|| missing(&job.files.path("")))?.read(&metadata.name)?;
-    // An export of 0.8.0 has only the size of the bucket.
+    // An export of version 1 has only the size of the bucket.
     let bytes_max = metadata.size.or_else(|| job.description.state.get("bytes")?.as_u64()).unwrap_or(u64::MAX);
     if metadata.sha256.is_some() && file.bytes > bytes_max {
         return Err(ArchiveError::damaged(&file.path, OBJECT_EDITED));

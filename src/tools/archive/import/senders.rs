@@ -14,8 +14,6 @@ const HEADERS: [&str; 2] = [SENDER_HEADER, "Glocal-Dead-Sender"];
 pub(super) struct Senders {
     old_tenant: String,
     new_tenant: String,
-    /// False if the store accepts no sender headers at all.
-    store_accepts_senders: bool,
     /// Number of messages whose sender was renamed.
     renamed: u64,
     /// Number of messages that lose their sender.
@@ -23,19 +21,13 @@ pub(super) struct Senders {
 }
 
 impl Senders {
-    pub(super) fn new(old_tenant: &str, new_tenant: &str, store_accepts_senders: bool) -> Self {
-        Self {
-            old_tenant: old_tenant.to_owned(),
-            new_tenant: new_tenant.to_owned(),
-            store_accepts_senders,
-            renamed: 0,
-            lost: 0,
-        }
+    pub(super) fn new(old_tenant: &str, new_tenant: &str) -> Self {
+        Self { old_tenant: old_tenant.to_owned(), new_tenant: new_tenant.to_owned(), renamed: 0, lost: 0 }
     }
 
     /// Renames the senders in a message's headers, and counts the message if the store will drop its sender.
     pub(super) fn rewrite(&mut self, headers: &mut Bytes) {
-        if self.store_accepts_senders && self.old_tenant != self.new_tenant {
+        if self.old_tenant != self.new_tenant {
             let renamed = self.rename(headers);
             if renamed != *headers && renamed.len() <= HEADERS_BYTES_MAX {
                 self.renamed += 1;
@@ -43,7 +35,7 @@ impl Senders {
             }
         }
         let is_own = |sender: &str| sender.split_once('/').is_some_and(|(tenant, _)| tenant == self.new_tenant);
-        let keeps_sender = sender::claims_only(headers, |sender| self.store_accepts_senders && is_own(sender));
+        let keeps_sender = sender::claims_only(headers, is_own);
         if !keeps_sender {
             self.lost += 1;
         }
@@ -78,11 +70,7 @@ impl Senders {
             ));
         }
         if self.lost > 0 {
-            let cause = if self.store_accepts_senders {
-                "it is no client of this tenant"
-            } else {
-                "the store is older than 0.9.0"
-            };
+            let cause = "it is no client of this tenant";
             store.warn(&format!("{name}: {} of its messages lose their {SENDER_HEADER}, because {cause}", self.lost));
         }
     }
@@ -94,7 +82,7 @@ mod tests {
 
     #[test]
     fn only_the_own_senders_follow_the_tenant() {
-        let mut senders = Senders::new("acme", "beta", true);
+        let mut senders = Senders::new("acme", "beta");
         let carried = ["acme/plant/press", "acme2/plant/press", "partner"].map(|name| {
             let mut headers = Bytes::from(format!("NATS/1.0\r\nGlocal-Sender: {name}\r\n\r\n"));
             senders.rewrite(&mut headers);

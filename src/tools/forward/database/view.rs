@@ -1,4 +1,4 @@
-//! Creates the view `glocal_json`, or warns about the flaws of a view from 0.9.0. Each call blocks its thread.
+//! Creates the view `glocal_json`, or warns about the flaws of an existing view. Each call blocks its thread.
 //!
 //! An existing view is never changed. Its readers may lack privileges on the table, and indexes may depend on its
 //! function.
@@ -14,7 +14,7 @@ use crate::log::shortened;
 const FUNCTION: &str = include_str!("function.sql");
 
 /// Query for the views of a table, and for any relation named `glocal_json` in the first schema. Each row has the
-/// schema, true if `security_invoker` is set, and true if the function is that of 0.9.0.
+/// schema, true if `security_invoker` is set, and true if the function has its first definition.
 const VIEWS: &str = "\
     SELECT relnamespace::regnamespace::text, \
       relkind <> 'v' OR EXISTS (SELECT FROM pg_catalog.pg_options_to_table(reloptions) \

@@ -95,7 +95,7 @@ impl Devices {
         device_options(&self.folder(name))
     }
 
-    /// Returns the credentials of a login, and refuses those of an administrator. Brokers since 0.9.0 check that, too.
+    /// Returns the credentials of a login, and refuses those of an administrator. Brokers check that, too.
     pub(super) async fn credentials(&self, name: &str) -> Result<ConnectOptions, Unusable> {
         let options = self.options(name);
         let folder = self.folder(name);

@@ -61,7 +61,7 @@ fn a_site_that_boots_in_1970_says_why_it_waits() {
 
     hub.broker.kill();
     let _broker = Detached(&site);
-    let mut start = site.command(&["start", "--detach"]);
+    let mut start = site.command(&["start"]);
     start.envs(["BROKER", "BRIDGE", "QUIC", "NATS"].map(|port| (format!("GLOCAL_{port}_PORT"), "0")));
     let output = start.env("GLOCAL_OPS_LISTEN", "off").output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");

@@ -30,8 +30,6 @@ struct TrackedBroker {
     /// Last time at which the mesh reached the broker. It is set only while the broker rests between calls, because it
     /// has a metered edge.
     reached: Option<Time>,
-    /// True if the broker's last call announced that it sends health reports.
-    sends_reports: bool,
     /// True if the plan has paths to the broker, but none works.
     is_lost: bool,
     /// True if the broker's release is too old for a bridge to this one.
@@ -61,18 +59,13 @@ impl Brokers {
         }
     }
 
-    /// Records a call of a running broker that the bundle admits. A broker that sends no reports may have been
-    /// downgraded, so its last report is discarded.
-    pub fn note_call(&self, node: &NodeId, sends_reports: bool, now: Time) {
+    /// Records a call of a running broker that the bundle admits.
+    pub fn note_call(&self, node: &NodeId, now: Time) {
         let mut all = self.0.lock();
         let known = all.entry(node.clone()).or_insert(TrackedBroker::NEW);
         known.called = Some(now);
         known.first_called.get_or_insert(now);
         known.reached = None;
-        known.sends_reports = sends_reports;
-        if !sends_reports {
-            known.health = None;
-        }
     }
 
     /// Notes that a broker *rests* after its present call: it suspends its long polling, because it has a metered edge.
@@ -161,7 +154,6 @@ impl TrackedBroker {
         planned: BrokerState::Awaited,
         called: None,
         reached: None,
-        sends_reports: false,
         is_lost: false,
         is_too_old: false,
         grace_left_s: None,
@@ -208,10 +200,8 @@ impl TrackedBroker {
             BrokerState::CutOff
         } else if self.health.is_some() {
             if problems.is_empty() { BrokerState::Ok } else { BrokerState::Problems }
-        } else if self.sends_reports {
-            BrokerState::Awaited
         } else if self.called.is_some() {
-            BrokerState::NoReport
+            BrokerState::Awaited
         } else {
             self.planned
         }
@@ -267,11 +257,11 @@ mod tests {
         let follow = |states: [BrokerState; 4]| brokers.follow_plan(nodes.iter().cloned().zip(states).collect());
         let states = |seconds| brokers.list(at(seconds)).iter().map(|one| one.state.code()).collect::<Vec<_>>();
         follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::NotJoined, BrokerState::Awaited]);
-        brokers.note_call(&nodes[2], false, at(50));
-        brokers.note_call(&nodes[3], true, at(50));
+        brokers.note_call(&nodes[2], at(50));
+        brokers.note_call(&nodes[3], at(50));
         brokers.note_health(nodes[3].clone(), Health { backup_age_s: Some(7), ..Health::default() }, at(50));
-        assert_eq!(states(BROKER_SILENT_SECONDS - 1), ["awaited", "never-called", "no-report", "ok"]);
-        assert_eq!(states(BROKER_SILENT_SECONDS), ["silent", "never-called", "no-report", "ok"]);
+        assert_eq!(states(BROKER_SILENT_SECONDS - 1), ["awaited", "never-called", "awaited", "ok"]);
+        assert_eq!(states(BROKER_SILENT_SECONDS), ["silent", "never-called", "awaited", "ok"]);
         assert_eq!(states(BROKER_SILENT_SECONDS + 50), ["silent", "never-called", "silent", "silent"]);
         assert_eq!(brokers.list(at(60))[3].backup_age_s, Some(17));
         brokers.note_lost(|_| true);
@@ -279,8 +269,8 @@ mod tests {
         brokers.note_lost(|_| false);
 
         follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::Revoked, BrokerState::Awaited]);
-        brokers.note_call(&nodes[3], false, at(999));
-        assert_eq!(states(999), ["silent", "never-called", "revoked", "no-report"]);
+        brokers.note_call(&nodes[3], at(999));
+        assert_eq!(states(999), ["silent", "never-called", "revoked", "ok"]);
     }
 
     #[test]
@@ -290,7 +280,7 @@ mod tests {
             |reason: Reason| Problem { kind: reason.kind(), critical: true, text: String::new(), reason, tenant: None };
         let problems = [Reason::HomeCutOff, Reason::Dropped, Reason::QueueDrops].map(critical).to_vec();
         let brokers = Brokers::default();
-        brokers.note_call(&node, true, at(0));
+        brokers.note_call(&node, at(0));
         brokers.note_health(node, Health { problems, ..Health::default() }, at(0));
         let alarms = |seconds| {
             let problems = brokers.list(at(seconds)).remove(0).problems;
@@ -307,7 +297,7 @@ mod tests {
         let node = NodeId::parse("ship/b1").unwrap();
         let silent_after = |rests: bool, lost_at: u64| {
             let brokers = Brokers::default();
-            brokers.note_call(&node, true, Time(0));
+            brokers.note_call(&node, Time(0));
             if rests {
                 brokers.note_rest(&node, Time(0));
             }

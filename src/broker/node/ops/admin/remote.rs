@@ -12,8 +12,6 @@ use glocal_protocol::{Refusal, RefusalCode};
 use crate::context::Context;
 use crate::context::controller::questions::Stage;
 
-/// First release that supports remote queries.
-const FIRST_RELEASE: [u16; 3] = [0, 10, 0];
 /// Maximum time for which one request on the socket is held open. The operator's command then polls again.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time in which a running broker calls, in milliseconds: its longest pause after a failed call, a dial and a
@@ -75,18 +73,11 @@ fn check_state(status: &BrokerStatus) -> Result<(), Refusal> {
     let broker = &status.broker;
     let unreachable =
         |why: &str| Err(Refusal::new(RefusalCode::Unreachable, format!("{broker} is unreachable: {why}")));
-    let too_old = |release: &str| {
-        Err(Refusal::new(RefusalCode::TooOld, format!("{broker} is too old for remote status: it runs {release}")))
-    };
     match status.state {
         BrokerState::Silent => unreachable("it has stopped calling the controller"),
         BrokerState::NeverCalled => unreachable("it has never called the controller"),
         BrokerState::NotJoined => unreachable("it has not joined"),
         BrokerState::Revoked => unreachable("it is revoked"),
-        BrokerState::NoReport => too_old("0.6.0 or earlier"),
-        _ if status.release.is_some_and(|release| release < FIRST_RELEASE) => {
-            too_old(&status.release_text().unwrap_or_default())
-        }
         BrokerState::Ok | BrokerState::Problems | BrokerState::CutOff | BrokerState::Awaited | BrokerState::Unknown => {
             Ok(())
         }
@@ -124,21 +115,18 @@ fn progress(broker: &NodeId, stage: Stage, rest_s: Option<u64>, now: Time) -> Re
 mod tests {
     use super::*;
     use crate::context::controller::brokers::Brokers;
-    use glocal_protocol::health::Health;
 
     #[test]
-    fn a_silent_broker_is_unreachable_and_an_earlier_release_too_old() {
+    fn a_silent_broker_is_unreachable() {
         let broker = NodeId::parse("north/b1").unwrap();
-        let code = |release, seconds: u64| {
-            let brokers = Brokers::default();
-            brokers.note_call(&broker, true, Time(0));
-            brokers.note_health(broker.clone(), Health { release, ..Health::default() }, Time(0));
+        let brokers = Brokers::default();
+        brokers.note_call(&broker, Time(0));
+        let code = |seconds: u64| {
             let (status, _) = brokers.find(&broker, Time::from_millis(seconds * 1000)).unwrap();
             check_state(&status).err().and_then(|refusal| refusal.code)
         };
-        assert_eq!(code([0, 10, 0], 1), None);
-        assert_eq!(code([0, 9, 0], 1), Some(RefusalCode::TooOld));
-        assert_eq!(code([0, 10, 0], 1_000), Some(RefusalCode::Unreachable));
+        assert_eq!(code(1), None);
+        assert_eq!(code(1_000), Some(RefusalCode::Unreachable));
     }
 
     #[test]

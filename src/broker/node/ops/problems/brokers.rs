@@ -196,11 +196,9 @@ pub(super) fn summarise(facts: &Facts, problems: &[Problem]) -> Option<Summary> 
             BrokerState::Silent => &mut summary.silent,
             BrokerState::CutOff => &mut summary.cut_off,
             BrokerState::Awaited => &mut summary.awaited,
-            BrokerState::NoReport
-            | BrokerState::NeverCalled
-            | BrokerState::NotJoined
-            | BrokerState::Revoked
-            | BrokerState::Unknown => &mut summary.unwatched,
+            BrokerState::NeverCalled | BrokerState::NotJoined | BrokerState::Revoked | BrokerState::Unknown => {
+                &mut summary.unwatched
+            }
         };
         *count += 1;
     }

@@ -103,7 +103,7 @@ fn is_refused_by_site(facts: &Facts, owner: &TenantStore, copy: &CopyReport) -> 
 }
 
 /// Returns the status line about a source or mirror that has stopped.
-pub(super) fn stopped(origin: &str, stream: &str, tenant: &str, state: &str, cause: &str) -> String {
+fn stopped(origin: &str, stream: &str, tenant: &str, state: &str, cause: &str) -> String {
     format!("not copied: {origin} into {stream} of {tenant} ({state}): {cause}")
 }
 

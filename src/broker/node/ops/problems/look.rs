@@ -233,7 +233,7 @@ impl View<'_> {
             awaited,
             refused,
             undone: undone.map(|tenant| tenant.to_string()).collect(),
-            revocations: None,
+            revocations: Vec::new(),
         }
     }
 

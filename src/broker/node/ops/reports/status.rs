@@ -39,7 +39,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         let id = tenant.id().as_str();
         tenant_status(tenant, count(&inspection.remote_filters, id), count(&inspection.present, id))
     });
-    let revocations = Some(revocations(trust.bundle(), |tenant| one.is_none_or(|one| one.id() == tenant)));
+    let revocations = revocations(trust.bundle(), |tenant| one.is_none_or(|one| one.id() == tenant));
     // Commands act on these figures, so a stale survey of the store must not be used.
     let fresh = if facts.store.silent_ms.is_none() { Some(&facts.store) } else { None };
     let problems_omitted = findings.problems.len().saturating_sub(STATUS_PROBLEMS_MAX);
@@ -52,8 +52,8 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         incarnation: context.shared.incarnation(),
         uptime_s: facts.uptime_ms / 1000,
         lame_duck: context.lame_duck.is_cancelled(),
-        problems: Some(findings.problems),
-        problems_omitted: Some(problems_omitted),
+        problems: findings.problems,
+        problems_omitted,
         summary: findings.summary,
         pending: facts.texts(&[Reason::FileRefused]),
         enrolment: facts.texts(&[Reason::Enrolment, Reason::Rekey, Reason::RootKey, Reason::PortClosed]),
@@ -63,12 +63,9 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         left_streams: facts.texts(&[Reason::StreamsLeft]),
         dropping_queues: facts.texts(&[Reason::QueueDrops]),
         session_shortages: facts.texts(&[Reason::SessionCapacity]),
-        site_gaps: facts.texts(&[Reason::SiteGap]),
         expected_streams: facts.texts(&[Reason::StreamExpected]),
-        awaits_restart: facts.texts(&[Reason::RestartAwaited]),
         system_advice: facts.texts(&[Reason::System]),
         device_advice: facts.texts(&[Reason::FarTopics]),
-        failing_devices: facts.texts(&[Reason::DeviceFailing]),
         drained_sites: fresh.map(drained_sites).unwrap_or_default(),
         drain: facts.mesh.routing.drain.clone(),
         waiting_copies: fresh.map(waiting_copies),

@@ -24,7 +24,7 @@ use crate::shared::messages::topic;
 use crate::shared::streams::at_sites;
 use crate::shared::streams::copies::{warn_of_changed_sources, warn_of_origins};
 use crate::shared::streams::flags::Flags;
-use crate::shared::streams::home::Home;
+use crate::shared::streams::home::{Home, refuse_old_store};
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::complain;
 
@@ -97,9 +97,8 @@ enum Change {
 pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     topic::warn_of(args.given.0.subjects.iter().flatten(), "--topic");
     topic::warn_of(&args.reader.0.filter, "--filter-topic");
-    args.sites.check(home).await?;
-    if args.given.0.quarantine_bytes > Some(0) {
-        super::quarantine::check_support(home).await?;
+    if args.sites.mark() == Some(true) || args.given.0.quarantine_bytes > Some(0) {
+        refuse_old_store(home).await?;
     }
     let mut parts = Vec::new();
     if let Err(error) = ensure_parts(home, &args, &mut parts).await {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
-use glocal_client::Confirmed;
+use glocal_client::Stored;
 use glocal_client::{ErrorKind, Publish, RequestError, Storing, StreamError};
 use glocal_core::limits::COMMAND_BATCH_MAX;
 use glocal_core::text::shell_word;
@@ -95,7 +95,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         let mut first_error = None;
         while let Some(Sent { line, subject, storing }) = sent.recv().await {
             let about = if args.lines { format!("line {line}") } else { subject.clone() };
-            match storing.confirmed().await {
+            match storing.stored().await {
                 Ok(stored) => print_confirmation(home, &args, line, &subject, &about, stored),
                 Err(error) if first_error.is_none() => {
                     failed.notify_one();
@@ -119,7 +119,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints that the message of an input line is stored under `subject`. `about` names the message for the user.
-fn print_confirmation(home: &Home, args: &Args, line: u64, subject: &str, about: &str, stored: Confirmed) {
+fn print_confirmation(home: &Home, args: &Args, line: u64, subject: &str, about: &str, stored: Stored) {
     let stream = stored.stream;
     let place = match &stored.site {
         Some(site) => format!("{stream} at site {site}"),

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::get::{Entry, origin_fact};
-use crate::shared::streams::home::{Home, at, check_quarantine_support, site};
+use crate::shared::streams::home::{Home, at, site};
 use crate::shared::streams::listing::print_list;
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::fields::{cells, text};
@@ -152,12 +152,7 @@ impl QuarantineSelection<'_> {
                         "check --from; 'glocal stream info' names the sites that have messages in the quarantine";
                     return Err(with_hint(anyhow!("{}: {error}", self.title()), hint));
                 }
-                Err(error) => {
-                    if error.kind() == Some(ErrorKind::BadRequest) {
-                        check_support(home).await?;
-                    }
-                    return Err(home.advised(&self.title(), error));
-                }
+                Err(error) => return Err(home.advised(&self.title(), error)),
             };
             let mut page = Page::deserialize(response)?;
             cursor = page.cursor.take();
@@ -183,14 +178,5 @@ impl QuarantineSelection<'_> {
 
     fn title(&self) -> String {
         format!("the quarantine of {}", self.stream)
-    }
-}
-
-/// Fails if the store is known to run a release without quarantines. The check passes if the usage cannot be requested,
-/// for example because the client lacks the permission.
-pub(super) async fn check_support(home: &Home) -> anyhow::Result<()> {
-    match home.streams.api("USAGE", Value::Null).await {
-        Ok(usage) => check_quarantine_support(home, &usage),
-        Err(_) => Ok(()),
     }
 }

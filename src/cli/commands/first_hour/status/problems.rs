@@ -1,13 +1,12 @@
 //! Prints a broker's list of problems, and gives the verdict of `glocal status --check`.
 
 use anyhow::anyhow;
-use glocal_node::ops::problems::{Findings, of_old_release};
 use glocal_protocol::health::Kind;
 use glocal_protocol::problems::{Level, Problem, Summary};
 use glocal_protocol::status::Status;
 
 use crate::shared::terminal::failure::with_hint;
-use crate::shared::terminal::output::{self, counted};
+use crate::shared::terminal::output::counted;
 
 /// Maximum number of problems that get a line without `--all`. With the summary, they fit on one screen.
 const LINES_MAX: usize = 20;
@@ -18,22 +17,11 @@ pub(super) struct List {
     /// Number of additional problems that the broker has omitted.
     omitted: usize,
     pub(super) summary: Option<Summary>,
-    /// Release of the broker, if it is too old to report a list of problems.
-    outdated_release: Option<String>,
 }
 
 impl List {
     pub(super) fn of(status: &Status) -> Self {
-        let Some(problems) = status.problems.clone() else {
-            let Findings { problems, summary, .. } = of_old_release(status);
-            return Self { problems, omitted: 0, summary, outdated_release: Some(status.version.clone()) };
-        };
-        Self {
-            problems,
-            omitted: status.problems_omitted.unwrap_or(0),
-            summary: status.summary,
-            outdated_release: None,
-        }
+        Self { problems: status.problems.clone(), omitted: status.problems_omitted, summary: status.summary }
     }
 
     /// Returns a line for each of the most severe problems, and one that counts the others.
@@ -58,11 +46,6 @@ impl List {
 
     /// Fails if a problem is critical, or if the state of a broker is not known yet.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        if let Some(release) = &self.outdated_release {
-            output::note(&format!(
-                "this broker runs {release}, which does not judge its refusals; restart it to upgrade it"
-            ));
-        }
         let critical = self.problems.iter().filter(|problem| problem.level == Level::Critical).count();
         if critical > 0 {
             let at_least = if critical == self.problems.len() && self.omitted > 0 { "at least " } else { "" };

@@ -50,10 +50,7 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
         .hint("append regions/<region>/ca.pem of the fabric directory, or the tenant's own CA, to the file")?;
     let status: Status = broker.ask(&Request::Status(None), RESPONSE_TIMEOUT)?.report;
     let bundle = &status.bundle;
-    let revocations = bundle.revocations.as_ref().context("this broker does not report its revocations");
-    let revocations = revocations
-        .hint("upgrade it, or run 'glocal pki verify --bundle' with bundle.glocal in its state directory")?;
-    let is_revoked = revocations.iter().any(|revocation| covers(revocation, &leaf, issuer));
+    let is_revoked = bundle.revocations.iter().any(|revocation| covers(revocation, &leaf, issuer));
     let verdict = Verdict {
         revoked: is_revoked,
         node: &status.node,

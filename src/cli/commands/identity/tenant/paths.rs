@@ -34,10 +34,7 @@ pub(super) async fn check(
         None => ask_broker(options).await.ok(),
     };
     let Some(effects) = effects else {
-        complain(
-            "note",
-            "the paths behind sites were not checked, because no broker of release 0.10.0 or later answered",
-        );
+        complain("note", "the paths behind sites were not checked, because no broker answered");
         return Ok(());
     };
     let cut_off: Vec<_> = effects.cut_off.iter().map(|paths| escape(paths.as_bytes())).collect();

@@ -1,9 +1,8 @@
 //! Checks the steps of a tenant file, and sends them to the home. The dry run and the apply use the same check, which
 //! runs the home's own code.
 //!
-//! The home checks and applies all steps as one *set of changes*. A home of release 0.8.0 does not support sets, and a
-//! set has a limited size. In those cases the steps are sent one by one, in an order that has succeeded on a local copy
-//! of the home's settings, the *rehearsal*.
+//! The home checks and applies all steps as one *set of changes*. A set has a limited size. The steps of a larger
+//! one are sent one by one, in an order that has succeeded on a local copy of the home's settings, the *rehearsal*.
 
 use std::time::Duration;
 
@@ -37,10 +36,9 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
     if steps.is_empty() {
         return Ok(SendMode::Singly(Vec::new()));
     }
-    let mut limitation = "the home has a release before 0.9.0";
-    if held.supports_change_sets() && asks_home {
+    if asks_home {
         match send_set(home, steps, false).await {
-            Err(error) if is_too_large(&error) => limitation = "the changes are too many for one request",
+            Err(error) if is_too_large(&error) => {}
             response => {
                 let response = response.map_err(|error| refusal_of_set(home, steps, error))?;
                 ensure_accepted(&Outcome::deserialize(response)?, steps)?;
@@ -55,6 +53,7 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
         ensure_accepted(outcome, steps)?;
     }
     if as_one_set.is_none() || asks_home {
+        let limitation = "the changes are too many for one request";
         let order = find_order(&mut rehearsal, steps).map_err(|errors| {
             with_hint(
                 errors.into(),
@@ -62,7 +61,7 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
             )
         })?;
         let risk = "your rights are checked only then, and a moved subject is without a stream for a moment";
-        complain("note", &format!("{limitation}, so the changes are made one by one; {risk}"));
+        complain("note", &format!("{limitation}, so they are made one by one; {risk}"));
         return Ok(SendMode::Singly(order));
     }
     Ok(SendMode::Together)

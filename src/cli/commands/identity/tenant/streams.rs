@@ -14,19 +14,14 @@ use glocal_tenant::stream_settings::{ConsumerSettings, StreamSettings, filters_o
 use glocal_tenant::table::{Keys, Settings};
 use serde_json::Value;
 
-use crate::shared::streams::at_sites;
 use crate::shared::streams::bucket::Buckets;
 use crate::shared::streams::home::{self, Home};
-use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::complain;
 
-/// Reads the home's streams, buckets and consumers. With `declared`, reads only the consumers that the file needs, and
-/// checks that the home supports the file's settings.
+/// Reads the home's streams, buckets and consumers. With `declared`, reads only the consumers that the file needs.
 pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<HomeState> {
     let usage = home.ask("usage", "USAGE", Value::Null).await?;
-    if let Some(declared) = declared {
-        check_support(home, declared, &usage)?;
-    }
+    home::refuse_old_store(home).await?;
     let mut held = HomeState { usage, ..HomeState::default() };
 
     for info in home.with_retry("streams", || home.streams.list_streams()).await? {
@@ -48,29 +43,6 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
         held.buckets.extend(buckets.into_iter().map(|info| (info.stream.clone(), info)));
     }
     Ok(held)
-}
-
-/// Fails if the file has a setting that the home does not support, according to the home's `usage` report.
-fn check_support(home: &Home, declared: &Declared, usage: &Value) -> anyhow::Result<()> {
-    let has_stream_at_sites = declared.streams.iter().any(|entry| entry.settings.at_sites == Some(true));
-    let has_bucket_at_sites = declared.buckets.iter().any(|entry| entry.settings.at_sites == Some(true));
-    if has_stream_at_sites || has_bucket_at_sites {
-        at_sites::check_store(home, usage)?;
-    }
-
-    let disables_schedules = declared.streams.iter().any(|entry| entry.settings.takes_schedules == Some(false));
-    if disables_schedules && usage.get("schedules_key") != Some(&Value::Bool(true)) {
-        let error = anyhow::anyhow!("the home has a release that would ignore 'schedules = false'");
-        return Err(with_hint(
-            error,
-            "nothing was changed; remove the setting, or ask the operator to upgrade the home to 0.9.0",
-        ));
-    }
-
-    if declared.streams.iter().any(|entry| entry.settings.quarantine_bytes > Some(0)) {
-        home::check_quarantine_support(home, usage)?;
-    }
-    Ok(())
 }
 
 /// Returns the TOML tables for everything at the home that a tenant file can declare.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use glocal_core::limits::MQTT_CLIENT_ID_BYTES_MAX;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_engine::inquiry::Question;
@@ -146,9 +146,7 @@ async fn ask_stores(
 
 /// Returns the brokers of each store that must respond. A cell is one store with several brokers.
 fn stores(reach: &Reach, tenant: &str, at: Option<String>) -> anyhow::Result<Vec<Vec<String>>> {
-    // An older broker does not list the stores, so every broker is treated as a possible store.
-    let all = reach.brokers.iter().chain(reach.cuts.iter().flat_map(|cut| &cut.behind));
-    let mut stores = reach.session_stores.clone().unwrap_or_else(|| all.map(|node| vec![node.clone()]).collect());
+    let mut stores = reach.session_stores.clone().context("the broker does not list the tenant's stores")?;
     stores.sort();
     stores.dedup();
     if stores.is_empty() {
@@ -219,8 +217,7 @@ fn unconfirmed(silent: &[UnresponsiveBroker]) -> anyhow::Error {
         .iter()
         .map(|UnresponsiveBroker { node, reason }| format!("{node} may still have such sessions: {reason}"))
         .collect();
-    let hint = "repeat the command later or on that broker's machine; upgrade an older broker first; --at selects a \
-                single store";
+    let hint = "repeat the command later or on that broker's machine; --at selects a single store";
     with_hint(anyhow!(lines.join("\n")), hint)
 }
 
@@ -234,23 +231,23 @@ mod tests {
 
     #[test]
     fn one_broker_confirms_for_its_cell_and_each_other_store_for_itself() {
-        let stores = vec![names(&["hq/a", "hq/b", "hq/c"]), names(&["plant/old"]), names(&["plant/cut"])];
+        let stores = vec![names(&["hq/a", "hq/b", "hq/c"]), names(&["plant/busy"]), names(&["plant/cut"])];
         let ended = Ended { sessions: 2, messages: 5 };
         let answers =
-            [("hq/a", Err("standby".to_owned())), ("hq/b", Ok(ended)), ("plant/old", Err("older".to_owned()))];
+            [("hq/a", Err("standby".to_owned())), ("hq/b", Ok(ended)), ("plant/busy", Err("busy".to_owned()))];
         let outcome =
             Outcome::of(stores, answers.map(|(node, answer)| (node.to_owned(), answer)).into(), &Reach::default());
         assert_eq!(outcome.lines("t/r/n"), ["ended 2 stored sessions of t/r/n at hq/b, with 5 waiting messages"]);
         let silent: Vec<_> = outcome.silent.iter().map(|one| (one.node.as_str(), one.reason.as_str())).collect();
-        assert_eq!(silent, [("plant/old", "older"), ("plant/cut", "it is out of reach")]);
+        assert_eq!(silent, [("plant/busy", "busy"), ("plant/cut", "it is out of reach")]);
     }
 
     #[test]
-    fn without_a_list_of_stores_all_brokers_are_asked() {
-        let old = Reach { brokers: names(&["hq/a", "hq/b"]), ..Reach::default() };
-        assert_eq!(stores(&old, "t", None).unwrap(), [["hq/a"], ["hq/b"]]);
-        let new = Reach { session_stores: Some(vec![names(&["hq/a"])]), ..old };
-        assert_eq!(stores(&new, "t", None).unwrap(), [["hq/a"]]);
-        assert!(stores(&new, "t", Some("hq/b".to_owned())).is_err());
+    fn only_the_listed_stores_are_asked() {
+        let unlisted = Reach { brokers: names(&["hq/a", "hq/b"]), ..Reach::default() };
+        assert!(stores(&unlisted, "t", None).is_err());
+        let reach = Reach { session_stores: Some(vec![names(&["hq/a"])]), ..unlisted };
+        assert_eq!(stores(&reach, "t", None).unwrap(), [["hq/a"]]);
+        assert!(stores(&reach, "t", Some("hq/b".to_owned())).is_err());
     }
 }

@@ -10,7 +10,6 @@ use glocal_core::name::TenantId;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::words::join_first_few;
 use glocal_node::context::home::Keys;
-use glocal_protocol::RefusalCode;
 use glocal_protocol::backup::Inventory;
 use glocal_protocol::streams::{Action, Exported};
 
@@ -22,7 +21,7 @@ use crate::shared::machine::installation::{DirArgs, quoted};
 use crate::shared::machine::socket::Broker;
 use crate::shared::streams::findings::warn_of_damage;
 use crate::shared::streams::operator::{Declined, ask, receive, send};
-use crate::shared::terminal::failure::{WithHint as _, new_path, usage, with_hint};
+use crate::shared::terminal::failure::{WithHint as _, new_path, usage};
 use crate::shared::terminal::output::{self, complain, note};
 
 const EXAMPLES: &str = "\
@@ -60,7 +59,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let is_piped = args.to == Path::new(PIPE);
     check_usage(args, is_piped)?;
     let key = args.key.find()?;
-    let inventory = inventory(&args.broker)?;
+    let inventory: Inventory = ask(args.broker.clone(), Action::Inventory, None)?.report;
     let state = path_of(&inventory, "state_dir").ok_or(BackupError::NoStateDirectory)?;
     if !is_piped {
         check_disk(&args.to, state).map_err(to_cli_error)?;
@@ -117,18 +116,6 @@ fn check_usage(args: &Args, is_piped: bool) -> anyhow::Result<()> {
         return Err(usage("the key file is among the backups, so it would protect nothing", "name another --key-file"));
     }
     Ok(())
-}
-
-fn inventory(broker: &Broker) -> anyhow::Result<Inventory> {
-    let is_unknown = |Declined(refusal): &Declined| refusal.code == Some(RefusalCode::UnknownRequest);
-    match ask(broker.clone(), Action::Inventory, None) {
-        Ok(response) => Ok(response.report),
-        Err(error) if error.downcast_ref().is_some_and(is_unknown) => Err(with_hint(
-            anyhow!("the running broker is of a release without backups"),
-            "restart it with this release, or save each tenant with 'glocal stream export'",
-        )),
-        Err(error) => Err(error),
-    }
 }
 
 /// Creates the missing key file. Fails if the directory already has backups, because the file name is then probably a

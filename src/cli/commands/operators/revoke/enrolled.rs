@@ -3,14 +3,9 @@
 use std::collections::BTreeSet;
 
 use glocal_core::name::{NodeId, TenantId};
-use glocal_enroll::EnrollError;
 use glocal_enroll::api::{self, Enrolled};
 
 use crate::shared::control::actor::{Actor, call};
-use crate::shared::control::tokens;
-
-const OLD_CONTROLLER: &str =
-    "the controller has a release before 0.9.0, which forgets enrollers 90 days after their tokens' end";
 
 /// Result of the query to the controller.
 pub(super) struct EnrolledClients {
@@ -24,23 +19,15 @@ pub(super) struct EnrolledClients {
 
 /// Returns the clients that the administrator `by` has enrolled. If `by` is `None`, the result contains only gaps.
 pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> anyhow::Result<EnrolledClients> {
-    let enrolled = match actor {
+    let Enrolled { names, unknown, unrecorded_until, has_own_ca } = match actor {
         Actor::Operator(control) => {
-            Some(control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.enrolled(tenant, by)?)))?)
+            control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.enrolled(tenant, by)?)))?
         }
         Actor::Administrator(options) => {
             let query = by.map(|by| format!("?region={}&name={}", by.region(), by.agent())).unwrap_or_default();
             let route = format!("{}{query}", api::ENROLLED);
-            call(options, async |controller| match controller.get(&route).await {
-                // An older controller lacks this route. Any other cause of a refusal also fails the fallback, which
-                // lists the tokens.
-                Err(EnrollError::Refused(_)) => Ok(None),
-                response => response.map(Some),
-            })?
+            call(options, async |controller| controller.get(&route).await)?
         }
-    };
-    let Some(Enrolled { names, unknown, unrecorded_until, has_own_ca }) = enrolled else {
-        return from_tokens(actor, by);
     };
     let mut gaps = Vec::new();
     if let Some(end) = unrecorded_until {
@@ -54,15 +41,4 @@ pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> any
         gaps.push(format!("the controller does not know the clients of the own CA of '{tenant}'"));
     }
     Ok(EnrolledClients { names: names.into_iter().collect(), unknown, gaps })
-}
-
-/// Fallback for controllers before release 0.9.0: derives the clients from the token records.
-fn from_tokens(actor: &Actor, by: Option<&NodeId>) -> anyhow::Result<EnrolledClients> {
-    let Some(by) = by.map(ToString::to_string) else {
-        let gap = "the controller has a release before 0.9.0, and does not say whether it knows all clients";
-        return Ok(EnrolledClients { names: BTreeSet::new(), unknown: Vec::new(), gaps: vec![gap.to_owned()] });
-    };
-    let own = tokens::list(actor)?.into_iter().filter(|token| token.by.as_ref() == Some(&by));
-    let names = own.flat_map(|token| token.enrolled).collect();
-    Ok(EnrolledClients { names, unknown: Vec::new(), gaps: vec![OLD_CONTROLLER.to_owned()] })
 }

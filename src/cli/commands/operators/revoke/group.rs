@@ -181,8 +181,8 @@ fn ensure_complete(found: &EnrolledClients) -> anyhow::Result<()> {
     let mut lines = found.gaps.clone();
     if !found.unknown.is_empty() {
         lines.push(format!(
-            "the controller does not know who has enrolled these clients, whose records are from before release 0.9.0 or lost \
-             in a restore: {}",
+            "the controller does not know who has enrolled these clients, because their records lack the enroller or \
+             were lost in a restore: {}",
             found.unknown.join(", ")
         ));
     }

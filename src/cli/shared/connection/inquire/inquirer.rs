@@ -11,8 +11,9 @@ use glocal_core::inquiry::inquiry_name;
 use glocal_core::name::NodeId;
 use glocal_engine::inquiry::Question;
 use glocal_protocol::{Refusal, RefusalCode};
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
 
@@ -195,7 +196,7 @@ async fn send(client: &Client, request: Result<Publish, String>) -> Result<(), S
     // The caller reports each broker that does not respond, so the details of a network partition are ignored here.
     match client.publish_reporting(&request?).await.map_err(|error| error.to_string())?.0 {
         Published::Acknowledged { targets: 0 } => {
-            Err("it does not take the question: it is of an older release, out of reach, or asked too often".to_owned())
+            Err("it does not take the question: it is out of reach, or asked too often".to_owned())
         }
         _ => Ok(()),
     }
@@ -210,27 +211,14 @@ fn inquiry_number(reply: &Message, tenant: &str) -> Option<usize> {
     reply.subject().rsplit('.').next()?.parse().ok()
 }
 
-/// An error response, as opposed to a report.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Declined {
-    Refusal(Refusal),
-    /// An older broker treats the inquiry as a request to the stream API, whose errors are JSON objects.
-    OfStreams {
-        #[serde(rename = "error")]
-        _error: IgnoredAny,
-    },
-}
-
 fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, Refusal> {
-    match serde_json::from_slice(payload) {
-        Ok(Declined::Refusal(refusal)) if refusal.code == Some(RefusalCode::UnknownRequest) => {
-            Err(Refusal { error: "it is of an older release, which does not know this request".to_owned(), ..refusal })
-        }
-        Ok(Declined::Refusal(refusal)) => Err(refusal),
-        Ok(Declined::OfStreams { .. }) => Err("it is of an older release".to_owned().into()),
-        Err(_) => serde_json::from_slice(payload).map_err(|error| format!("its answer is malformed: {error}").into()),
+    let malformed = |error: serde_json::Error| Refusal::from(format!("its answer is malformed: {error}"));
+    let response: Value = serde_json::from_slice(payload).map_err(malformed)?;
+    // The fields of most reports have defaults, so an error of any form would pass for an empty report.
+    if response.get("error").is_some() {
+        return Err(Refusal::deserialize(response).unwrap_or_else(malformed));
     }
+    T::deserialize(response).map_err(malformed)
 }
 
 fn random() -> anyhow::Result<u128> {
@@ -252,7 +240,7 @@ mod tests {
         assert_eq!(decode(r#"{"sessions":1}"#).unwrap()["sessions"], 1);
         assert_eq!(decode(r#"{"error":"no","code":"role"}"#).unwrap_err().code, Some(RefusalCode::Role));
         assert_eq!(decode(r#"{"error":"administrators"}"#).unwrap_err().code, None);
-        assert_eq!(decode(r#"{"error":{"code":400}}"#).unwrap_err().error, "it is of an older release");
+        assert!(decode(r#"{"error":1}"#).unwrap_err().error.starts_with("its answer is malformed"));
         assert!(decode("{").unwrap_err().error.starts_with("its answer is malformed"));
     }
 }

@@ -49,8 +49,6 @@ fn explain(error: anyhow::Error) -> anyhow::Error {
         Some(RefusalCode::Unreachable) => {
             "'glocal status --all' shows its last contact with the controller, and the problems that it last reported"
         }
-        Some(RefusalCode::TooOld) => "upgrade it; until then, 'glocal status --all' shows the problems that it reports",
-        Some(RefusalCode::UnknownRequest) => "the controller runs an earlier release; restart it after the upgrade",
         _ => return error,
     };
     with_hint(anyhow!("{text}"), hint)

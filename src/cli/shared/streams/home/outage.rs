@@ -63,7 +63,6 @@ impl Outage {
         if let Some(partition) = client.take_cut_of_last_request() {
             complain("note", &partition.cause());
         } else if !self.has_responded.get() {
-            // Before release 0.6.0, a broker responds alike for a tenant without a home and for one whose home is down.
             complain("hint", if home.site().is_some() { NO_SITE } else { NO_HOME });
         }
     }

@@ -117,11 +117,10 @@ fn short_sessions_count_for_their_agent_and_an_idle_tenant_has_no_entry() {
 }
 
 #[test]
-fn the_largest_holders_of_all_brokers_come_first_and_older_brokers_name_none() {
+fn the_largest_holders_of_all_brokers_come_first() {
     let holder = |percent, queued_bytes| Holder { percent, queued_bytes, ..Holder::default() };
     let with = |holders| Report { holders, ..Report::default() };
-    let older = serde_json::from_str(r#"{"counts":{"stored":1},"stored":[{"client_id":"a"}]}"#).unwrap();
-    let reports = vec![with(vec![holder(3, 900), holder(0, 1)]), older, with(vec![holder(40, 5), holder(0, 2)])];
+    let reports = vec![with(vec![holder(3, 900), holder(0, 1)]), with(vec![holder(40, 5), holder(0, 2)])];
     let joined = Report::join(reports, Query { limit: 3, ..Query::default() });
-    assert_eq!((joined.holders, joined.stored.len()), (vec![holder(40, 5), holder(3, 900), holder(0, 2)], 1));
+    assert_eq!(joined.holders, [holder(40, 5), holder(3, 900), holder(0, 2)]);
 }

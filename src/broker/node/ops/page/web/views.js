@@ -30,7 +30,7 @@ function badge(state) {
   /** @type {Record<string, string>} */
   const ofDevices = { connected: "good", absent: "neutral" };
   /** @type {Record<string, string>} */
-  const ofBrokers = { problems: "warning", "no-report": "neutral", awaited: "neutral", away: "neutral", "never-called": "neutral", "not-joined": "neutral", revoked: "neutral" };
+  const ofBrokers = { problems: "warning", awaited: "neutral", away: "neutral", "never-called": "neutral", "not-joined": "neutral", revoked: "neutral" };
   const level = levels[state] ?? ofCopies[state] ?? ofDevices[state] ?? ofBrokers[state] ?? "critical";
   return html("span", { class: `badge ${level}` }, state);
 }

@@ -22,7 +22,7 @@ Examples:
 
 A site stores the messages that are published at its broker, even while it is disconnected from the
 tenant's home.
-Run the command again to change its quotas. All brokers of the tenant need release 0.6.0 or later.";
+Run the command again to change its quotas.";
 
 /// Arguments of `glocal fabric add site`.
 #[derive(Debug, clap::Args)]
