@@ -61,7 +61,7 @@ for ((round = 0; round < ROUNDS; round++)); do
     measure clear
     must 'acme is sealed' on hq fabric seal acme --at hq/broker,plant/b1
     measure sealed
-    must 'sealing is switched off' on hq fabric seal acme --off
+    must 'sealing is switched off' on hq fabric seal acme --off --yes
 done
 CLEAR=$(median <"$MESH_DIR/run/clear")
 SEALED=$(median <"$MESH_DIR/run/sealed")

@@ -97,11 +97,11 @@ fill_with_markers() {
 }
 check 'markers fill a bucket' fill_with_markers
 bad 1 "'glocal kv compact full' removes the markers" kv put full new "$(printf '%0100d' 0)"
-check 'young markers stay on request' prints 'removed 0 markers of full' kv compact full --older-than 1h
-check 'a full bucket is compacted' kv compact full
+check 'young markers stay on request' prints 'removed 0 markers of full' kv compact full --yes --older-than 1h
+check 'a full bucket is compacted' kv compact full --yes
 check 'it has room again' kv put full new "$(printf '%0100d' 0)"
 check 'its values have stayed' prints x kv get full kept
-check 'the marker of an object is removed' prints 'removed 1 marker of theirs' object compact theirs
+check 'the marker of an object is removed' prints 'removed 1 marker of theirs' object compact theirs --yes
 
 bad 1 "there is no bucket 'nosuch'" kv get nosuch a
 bad 1 "the key 'purged' has no value" kv get ours purged

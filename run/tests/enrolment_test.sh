@@ -518,7 +518,7 @@ part_own_ca() {
     check 'the other agent still connects' with_files honest connects_as beta/hq/honest nobody
 
     check 'the tenant is removed' on hq fabric remove tenant beta --yes
-    check 'it is added with another CA' on hq fabric add tenant beta --regions hq --ca "$(file_of twin-ca.pem)"
+    check 'it is added with another CA' on hq fabric add tenant beta --regions hq --ca "$(file_of twin-ca.pem)" --yes
     check 'a chain of the old CA is refused, although the broker has verified it before' leaf_is_refused honest
 }
 
@@ -540,10 +540,10 @@ part_reach() {
 
     cp "$plan" "$(file_of narrow.toml)"
     sed '/^name = "plant\/x"/,/^tenants/ s/^tenants.*//' "$plan" >"$(file_of wide.toml)"
-    check 'a plan without the list is applied' on hq fabric apply "$(file_of wide.toml)" --wait
+    check 'a plan without the list is applied' on hq fabric apply "$(file_of wide.toml)" --yes --wait
     check 'the broker serves its whole region' on meter whoami --server "127.0.0.1:$(node_key x broker_port)"
     new_ca "$(file_of beta-ca)" 'own CA'
-    must 'acme gets a CA of its own' on hq fabric add tenant acme --ca "$(file_of beta-ca.pem)" --administrators hq/thief
+    must 'acme gets a CA of its own' on hq fabric add tenant acme --ca "$(file_of beta-ca.pem)" --administrators hq/thief --yes
     own_leaf thief /O=acme/OU=hq/CN=thief
     read_token "$(<"$MESH_DIR/run/x.token")"
     fetch thief "https://$ADDRESS/glocal/v1/tokens" --cert "$(file_of thief.pem)" --key "$(file_of thief.key)" \

@@ -443,7 +443,7 @@ case_loops() {
 set_grant() {
     on gate tenant show --context boss | sed '/^\[\[grant\]\]/,$d' >"$RUN/rules.toml"
     [ $# -eq 0 ] || printf '[[grant]]\nname = "meters"\nto = "acme"\naccess = "%s"\nfilter = "meters.>"\n' "$1" >>"$RUN/rules.toml"
-    on gate tenant apply "$RUN/rules.toml" --context boss --wait
+    on gate tenant apply "$RUN/rules.toml" --context boss --yes --wait
 }
 
 case_grant() {

@@ -83,7 +83,7 @@ check 'hq reads the message of nats-py' same "$(on hq stream get events 2 --raw)
 CA=$(home_of press)/beta-ca
 new_ca "$CA" 'beta CA'
 cp "$CA.pem" "$(home_of hq)"
-add_beta() { on hq fabric add tenant beta --regions hq,plant --ca beta-ca.pem --json >"$MESH_DIR/run/beta.json"; }
+add_beta() { on hq fabric add tenant beta --regions hq,plant --ca beta-ca.pem --yes --json >"$MESH_DIR/run/beta.json"; }
 must 'hq: fabric add tenant --ca' add_beta
 check 'the command names both brokers' same "$(jq -c '.confirmed + .pending | sort' "$MESH_DIR/run/beta.json")" '["hq/broker","plant/b1"]'
 

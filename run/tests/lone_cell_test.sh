@@ -104,8 +104,8 @@ URL=tls://127.0.0.1:$(node_key $NODE nats_port)
 "$CLIENTS/install.sh" python javascript
 IFS=$'\t' read -r _ version NATS_SERVER < <("$REPO/run/bench/peers/install.sh" nats-2.15)
 [ "$version" != - ] || die "nats-server 2.15 is missing: $NATS_SERVER"
-anna object delete files --bucket >/dev/null
-anna stream delete log >/dev/null
+anna object delete files --bucket --yes >/dev/null
+anna stream delete log --yes >/dev/null
 cat "$CLIENTS/stream-differences.toml" - >"$MESH_DIR/differences.toml" <<'END'
 
 [[difference]]

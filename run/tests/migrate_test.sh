@@ -68,7 +68,7 @@ kill_command() { kill -KILL "$(<"$RUN/$1.sub")" && wait_for 10 not_alive "$RUN/$
 # set_quota SIZE: changes the stream_bytes of the tenant 'tight'.
 set_quota() {
     sed -i -e '/^stream_bytes/d' -e "s/^id = \"tight\"/&\nstream_bytes = \"$1\"/" "$(state_of hq)/fabric/plan.toml"
-    on hq fabric apply --wait
+    on hq fabric apply --yes --wait
 }
 
 # prints_json CONDITION COMMAND…: the command succeeds, and its output meets this condition of jq.

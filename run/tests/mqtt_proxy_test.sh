@@ -60,7 +60,7 @@ new_certificate() {
 
 must 'hq starts' start_broker hq init --host 127.0.0.1 --tenant acme --port "$PORT" --nats-port $((PORT + 2)) --enroll-port $((PORT + 3)) --mqtt-port "$MQTT"
 on hq tenant example | sed 's,"\(readings\|orders\)/{region}/,"own/,' >"$RUN/acme.toml"
-must 'a rule confines each device' on hq tenant apply "$RUN/acme.toml"
+must 'a rule confines each device' on hq tenant apply "$RUN/acme.toml" --yes
 { say name && seq -f 'press-%04.0f' "$DEVICES"; } >"$RUN/list.csv"
 must 'the devices are enrolled' enrol
 login add-login --list "$RUN/list.csv" >"$RUN/passwords.csv" 2>/dev/null

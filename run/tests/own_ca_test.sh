@@ -61,7 +61,7 @@ try_vault() {
     must 'it gets a PKI engine' "${VAULT_ENV[@]}" vault secrets enable -max-lease-ttl=43800h pki
     must 'and a corporate CA' "${VAULT_ENV[@]}" vault write pki/root/generate/internal 'common_name=Acme Issuing CA' ou=Engineering ttl=43800h
     must "the manual's role is accepted" vault_block 1
-    must 'the tenant gets this CA' on hq fabric add tenant acme --ca "$RUN/acme-ca.pem"
+    must 'the tenant gets this CA' on hq fabric add tenant acme --ca "$RUN/acme-ca.pem" --yes
     must 'Vault issues a certificate' vault_block 2
     check 'the broker admits it' eventually 20 connects_as acme/hq/press-7 app "${CONNECTION[@]}"
 }
@@ -73,7 +73,7 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=I
     -CAkey "$RUN/corporate.key" -keyout "$RUN/intermediate.key" -out "$RUN/intermediate.pem" 2>/dev/null
 must 'hq starts' start_controller first
 CONNECTION=(--server "127.0.0.1:$(node_key hq broker_port)" --root "$FABRIC/root/root.pem" --cert "$RUN/agent.pem" --key "$RUN/agent.key")
-must 'acme has its own CA' on hq fabric add tenant acme --ca "$RUN/corporate.pem"
+must 'acme has its own CA' on hq fabric add tenant acme --ca "$RUN/corporate.pem" --yes
 
 issue stranger '/O=Acme Corp, Inc./CN=press'
 check 'a stranger with the name of this CA is refused' logs hq cert-untrusted fails_with refused on app whoami "${CONNECTION[@]}"
@@ -85,11 +85,11 @@ is_explained corporate '/O=first/OU=hq/CN=press' "subject 'O=acme, OU=hq, CN=pre
 is_explained corporate '/DC=acme/CN=press' "subject 'O=acme, OU=hq, "
 is_explained corporate '/O=acme/OU=hq/OU=Machines/CN=press' "more than one OU.*subject 'O=acme, OU=hq, "
 
-must 'beta gets a CA with the same name' on hq fabric add tenant beta --ca "$RUN/namesake.pem"
+must 'beta gets a CA with the same name' on hq fabric add tenant beta --ca "$RUN/namesake.pem" --yes
 is_explained namesake '/O=Beta Ltd/CN=press' "subject 'O=beta, OU=hq, "
 
 is_explained intermediate '/O=acme/OU=hq/CN=press' 'register the intermediate'
-must 'the intermediate is registered' on hq fabric add tenant acme --ca "$RUN/intermediate.pem"
+must 'the intermediate is registered' on hq fabric add tenant acme --ca "$RUN/intermediate.pem" --yes
 check 'its client is admitted' eventually 20 connects_as acme/hq/press app "${CONNECTION[@]}"
 
 issue corporate '/O=acme/OU=Research and Development/CN=press'

@@ -47,7 +47,7 @@ check "nor does the output of 'show'" on hq tenant diff "$MESH_DIR/run/shown.tom
 check 'which keeps the unlimited deliveries' grep 'deliveries = "unlimited"' "$MESH_DIR/run/shown.toml"
 must 'a site joins' join_broker plant/b1 acme --site --mqtt-port "$MQTT"
 for client in plant/press plant/panel hq/reader hq/program; do must "$client joins" join_agent "acme/$client" "${client#*/}"; done
-must 'the site has the stream' eventually 30 on hq tenant apply "$FILE" --wait
+must 'the site has the stream' eventually 30 on hq tenant apply "$FILE" --yes --wait
 must 'the press stores a reading' as_press mosquitto_pub -q 1 -t readings/plant/press -m 71
 must 'a setting is stored' on hq kv put config speed 7
 
@@ -91,7 +91,7 @@ say '── libraries'
     rule write 'bucket = "files"'
     rule write 'stream = "results"'
 } >"$MESH_DIR/run/program.toml"
-must 'the rules are applied' on hq tenant apply "$MESH_DIR/run/program.toml" --wait
+must 'the rules are applied' on hq tenant apply "$MESH_DIR/run/program.toml" --yes --wait
 check 'nats-py' as_program "$CLIENTS/python/.venv/bin/python" "$CLIENTS/python/purposes.py"
 check 'nats.js' as_program node "$CLIENTS/javascript/purposes.js"
 check "another's consumer of the bucket has not moved" says 7 hq stream pull KV_config --consumer theirs --ack
@@ -103,7 +103,7 @@ say "── the manual's recipe for each client's own part"
     sed -n '/^### Give each client its own part/,/^```$/p' "$REPO/docs/reference/tenant-file.md" | sed '1,/^```toml/d; $d'
     printf '%s\n' '[[rule]]' 'effect = "allow"' 'access = "write"' 'bucket = "config"' 'filter = "{region}.{agent}.>"'
 } >"$MESH_DIR/run/parts.toml"
-must 'the rules are applied' on hq tenant apply "$MESH_DIR/run/parts.toml" --wait
+must 'the rules are applied' on hq tenant apply "$MESH_DIR/run/parts.toml" --yes --wait
 must 'the press has a key' on hq kv put config plant.press.speed 9
 must 'another region has a reading' on hq stream put readings.hq.admin secret
 check 'the press reads its key' eventually 20 says '^9' press kv get config plant.press.speed --raw --site plant

@@ -27,7 +27,7 @@ says() { grep -E -- "$1" <<<"$("${@:2}" 2>&1)"; }
 old_readings() { on hq stream get readings --subject readings.old --json --count 100000 "$@"; }
 has_later_readings() { on hq stream info readings --json | jq -e '.state.messages > 256'; }
 identities() { jq -c '[.origin.id, (.headers[] | select(.[0] == "Glocal-Sender")), .payload]' | sort; }
-restore_home() { on hq stream import acme "$RUN/$1.streams" "${KEY[@]}" --replace; }
+restore_home() { on hq stream import acme "$RUN/$1.streams" "${KEY[@]}" --replace --yes; }
 
 # Publishes 30 readings a second until the site refuses one.
 publish_old_readings() {

@@ -81,7 +81,7 @@ must 'a site joins' join_broker plant/b1 acme --site --mqtt-port "$(free_ports 1
 
 say '── the example of 0.8.0, and then the present one'
 on hq tenant example | sed -e 's/"500 MiB"/"800 MiB"/' -e '/^schedules/d' -e '/^unlisted/d' -e '/^sender/d' -e '/^# Each device/,$d' >"$FILE"
-check 'the apply warns of limits that exceed the quota' eventually 20 says 'limits exceed the quota.*queues of MQTT' hq tenant apply "$FILE" --wait
+check 'the apply warns of limits that exceed the quota' eventually 20 says 'limits exceed the quota.*queues of MQTT' hq tenant apply "$FILE" --yes --wait
 check "'stream usage' shows the limit of the queues" says '^queued_bytes.0 B of 256 MiB' hq stream usage
 
 on hq tenant example >"$FILE"
@@ -90,13 +90,13 @@ check 'and leaves no difference' on hq tenant diff "$FILE"
 for access in read write; do
     printf '[[rule]]\nregion = "plant"\nagent = "gateway"\neffect = "allow"\naccess = "%s"\nfilter = ">"\n' "$access" >>"$FILE"
 done
-must 'a program at the site gets rights' on hq tenant apply "$FILE" --wait
+must 'a program at the site gets rights' on hq tenant apply "$FILE" --yes --wait
 must 'it joins' join_agent acme/plant/gateway gateway
 check 'the home refuses a schedule' fails_with 'schedules is disabled' on hq stream put readings.hq.admin tick --in 1d
 check 'and so does the site' fails_with 'schedules is disabled' on gateway stream put readings.plant.press tick --in 1d --site plant
 
 say '── a disk that is smaller than half of the quota'
-must "the home's limit is scaled down" on hq stream create readings --update --max-bytes 20MiB
+must "the home's limit is scaled down" on hq stream create readings --update --max-bytes 20MiB --yes
 must 'the site refuses no reading' send_rounds
 check 'its disk was never full' log_lacks b1 'disk of .* is full'
 

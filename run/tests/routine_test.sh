@@ -93,12 +93,12 @@ say '── a change in a cut'
 cut_off west
 sed -i 's|^topics = .*|topics = ["readings/#", "alarms/#"]|' "$FILE"
 printf '[[rule]]\neffect = "allow"\naccess = "write"\ntopic = "alarms/{region}"\n' >>"$FILE"
-check 'the apply names the site that lacks it' same "$(on hq tenant apply "$FILE" --json | jq -c '[.lacking_sites[] | .site]')" '["west"]'
+check 'the apply names the site that lacks it' same "$(on hq tenant apply "$FILE" --yes --json | jq -c '[.lacking_sites[] | .site]')" '["west"]'
 check '--wait fails' fails_with 'site west lacks' on hq tenant apply "$FILE" --wait 1s
 must 'the cut site still acknowledges' traffic_goes_on west
 open_site south
 reconnect
-check 'the site gets the change after the cut' on hq tenant apply "$FILE" --wait
+check 'the site gets the change after the cut' on hq tenant apply "$FILE" --yes --wait
 check 'and takes the new topic' publish west/press-2 west alarms/west fire
 check 'which reaches the home' eventually 30 home_has fire
 
@@ -128,22 +128,22 @@ must 'a second client joins' join_agent acme/hq/office office
 rule() { printf '[[rule]]\nagent = "office"\neffect = "%s"\naccess = "%s"\nfilter = "%s"\n' "$@"; }
 # shellcheck disable=SC2016 # the dollar is part of the name
 { cat "$FILE" && rule allow read '>' && rule allow write '>' && rule deny write '$JS.east.API.>'; } >"$RUN/office.toml"
-must 'it may not use the site east' on hq tenant apply "$RUN/office.toml" --wait
+must 'it may not use the site east' on hq tenant apply "$RUN/office.toml" --yes --wait
 must 'it changes the stream' on office stream create readings --duplicate-window 3m --update
 check 'east refuses that' eventually 20 state_at east refused
 check 'the others take it' eventually 20 state_at west current
-check 'the next apply repairs it' on hq tenant apply "$FILE" --wait
+check 'the next apply repairs it' on hq tenant apply "$FILE" --yes --wait
 
 say '── stolen devices'
 cp -a "$DEVICES/west/press-2" "$DEVICES/west/thief"
 check 'a device is replaced' enrol west --replace press-2
 check 'the new key works' eventually 20 publish west/press-2 west readings/west/press-2 replaced
 check 'the old one does not' is_refused publish west/thief west readings/west/press-2 stolen
-check 'a prefix revokes the known names' same "$(on hq revoke --agent 'acme/west/ga*' --json | jq -c .revoked_clients)" '["acme/west/gate-1"]'
+check 'a prefix revokes the known names' same "$(on hq revoke --agent 'acme/west/ga*' --yes --json | jq -c .revoked_clients)" '["acme/west/gate-1"]'
 check 'such a device is refused' is_refused publish west/gate-1 west readings/west/gate-1 stolen
 say $'name\nmeter-1' >"$RUN/meters.csv"
 must 'an administrator enrols one' on hq enrol acme/west "$RUN/meters.csv" --out "$RUN/meters" --context admin
-check 'its clients are revoked together' prints 'revoked acme/west/meter-1' on hq revoke --enrolled-by acme/hq/admin
+check 'its clients are revoked together' prints 'revoked acme/west/meter-1' on hq revoke --enrolled-by acme/hq/admin --yes
 check 'a folder that has left the list is named' prints 'not in the list: meter-1' on hq enrol acme/west "$RUN/list.csv" --out "$RUN/meters" --dry-run
 
 say '── a computer is replaced without a backup'
@@ -164,14 +164,14 @@ must 'readings go on' traffic_goes_on east
 
 if ! $IS_SHORT; then
     say '── a site closes, and opens again'
-    check 'the region of the home stays' fails_with controller on hq fabric remove region hq
+    check 'the region of the home stays' fails_with controller on hq fabric remove region hq --yes
     cut_off south
     must 'the home notices the cut' eventually 60 prints 'readings@south\s+unreachable' on hq stream info readings
-    check 'a site in a cut is not closed' fails_with 'nothing was changed' on hq fabric remove region south
+    check 'a site in a cut is not closed' fails_with 'nothing was changed' on hq fabric remove region south --yes
     must 'it still acknowledges' traffic_goes_on south
     reconnect
     must 'the link is back' eventually 60 prints 'readings@south\s+current' on hq stream info readings
-    check 'it closes under traffic' on hq fabric remove region south
+    check 'it closes under traffic' on hq fabric remove region south --yes
     stop_readings south
     lose south
     mv "$DEVICES/south" "$DEVICES/closed"

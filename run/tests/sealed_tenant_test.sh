@@ -93,7 +93,7 @@ check 'the files of hq lack them' files_lack "$SEALED"
 check 'hq refuses a client of the tenant' fails_with 'only relays' on eve pub across.event x
 check 'an administrator reaches the controller' on press tenant show
 
-must 'sealing is switched off' on hq fabric seal acme --off
+must 'sealing is switched off' on hq fabric seal acme --off --yes
 check 'the copy goes on in clear' copy 3 "$CLEAR-batch"
 check 'now the memory of hq has a batch' memory_has "$CLEAR-batch"
 check 'nats-py does the same in clear' exchange "$CLEAR"

@@ -30,7 +30,7 @@ must 'the owner reads its rules' eventually 20 read_rules
 for name in prices orders; do
     printf '[[grant]]\nname = "%s"\nto = "beta"\naccess = "request"\nfilter = "%s.>"\n' $name $name >>"$RULES"
 done
-must 'the owner gives the grants' on anna tenant apply "$RULES" --wait
+must 'the owner gives the grants' on anna tenant apply "$RULES" --yes --wait
 must 'the owner has a stream' eventually 20 on anna stream create orders --sender
 # shellcheck disable=SC2016 # neither is a variable of this shell
 must 'the owner has a service' listen prices anna reply '$SENDER.prices.who' --command 'printf %s "$GLOCAL_SENDER"'

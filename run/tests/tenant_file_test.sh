@@ -48,7 +48,7 @@ add_host east
 must 'east joins' start_broker east join "$(new_token hq --broker east/b1 --host "${ADDRESS_OF[east]}" --site)"
 add_client "acme/east/${CLIENT_OF[east]}"
 write_file '"a", "x"' '"y"'
-must 'the sites get two streams' eventually 30 on hq tenant apply "$FILE" --wait
+must 'the sites get two streams' eventually 30 on hq tenant apply "$FILE" --yes --wait
 
 say '── two streams swap subjects under traffic'
 touch "$RUN/sends" "$RUN/sent"

@@ -62,7 +62,7 @@ check_other_tenants() {
 check_unconfined_brokers() {
     local advice="does not confine plant/b1.*add site beta plant/b1"
     on hq tenant example >"$MESH_DIR/run/beta.toml"
-    check "the apply names acme's site as unconfined for beta" says "$advice" on boss tenant apply "$MESH_DIR/run/beta.toml"
+    check "the apply names acme's site as unconfined for beta" says "$advice" on boss tenant apply "$MESH_DIR/run/beta.toml" --yes
     check "so does a client's token" says "$advice" on hq token create --agent beta/plant/meter
     check "a broker's token names that broker" \
         says 'does not confine west/b2' on hq token create --broker west/b2 --host 127.0.0.2 --tenants beta
@@ -85,7 +85,7 @@ check_additions() {
     check 'so does the list of edges' says 'acme has no path to plant/b1.*region north' on hq edges
     check 'and each dry run' says "confine_sites cuts off $LOST" on hq fabric apply --dry-run
     on hq pub "$ORDER" lost >/dev/null 2>&1 || true
-    must 'the tenant ends the confinement' on hq tenant apply "$OPEN"
+    must 'the tenant ends the confinement' on hq tenant apply "$OPEN" --yes
     check 'orders arrive again' eventually 20 order_arrives third
     check 'the one without a path did not' finds_none lost "$MESH_DIR/run/orders.out"
 
@@ -100,7 +100,7 @@ must 'the controller starts' start_controller acme
 must 'it gets a partner' on hq fabric add tenant beta --administrators hq/admin
 must 'and a third tenant' on hq fabric add tenant root
 sed -i '1i superusers = ["root"]' "$PLAN"
-must 'whose clients are superusers' on hq fabric apply
+must 'whose clients are superusers' on hq fabric apply --yes
 {
     on hq tenant example
     grant write 'readings.>'
@@ -109,7 +109,7 @@ must 'whose clients are superusers' on hq fabric apply
     printf '[[rule]]\neffect = "allow"\naccess = "write"\nfilter = "prices.{region}"\n'
 } >"$FILE"
 sed '/^confine_sites/d' "$FILE" >"$OPEN"
-must 'the example is applied' eventually 20 on hq tenant apply "$FILE"
+must 'the example is applied' eventually 20 on hq tenant apply "$FILE" --yes
 must 'the relay joins' join_broker north/relay acme,beta,root
 must 'the plant joins behind it' join_broker plant/b1 acme,beta,root --via north/relay
 must 'it becomes a site of acme' on hq fabric add site acme plant/b1 --wait
@@ -126,7 +126,7 @@ check_other_tenants
 check_unconfined_brokers
 check_additions
 check 'the revocation of the relay only warns' says "cuts off $LOST" on hq revoke --broker north/relay
-check "so does the removal of a site's last edge" says "cuts off $LOST" on hq fabric remove edge plant/b1 north/relay
+check "so does the removal of a site's last edge" says "cuts off $LOST" on hq fabric remove edge plant/b1 north/relay --yes
 check 'the trace then names the missing edge' eventually 20 fails_with 'STOP no-edge: .*plant/b1' on hq trace "$ORDER"
 check 'and so does the list of edges' says 'acme has no path to plant/b1: the plan has no edge' on hq edges --tenant acme
 summary

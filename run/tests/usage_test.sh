@@ -81,7 +81,7 @@ if [ "$*" = --bench ]; then
 fi
 
 sed -i 's/^id = "slow2\?"/&\nmessages_per_s = 20/; s/^id = "full"/&\nstream_bytes = "24 KiB"/' "$(state_of hq)/fabric/plan.toml"
-must 'some tenants get limits' on hq fabric apply
+must 'some tenants get limits' on hq fabric apply --yes
 for index in 1 2; do
     read -ra OPTIONS < <(ports_of "${PORTS[index]}")
     must "b$index joins" start_broker "b$index" join "$(new_token hq --broker "hq/b$index" --tenants "$(IFS=, && say "${TENANTS[*]}")" "${OPTIONS[@]}")"

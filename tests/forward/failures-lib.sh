@@ -51,7 +51,7 @@ new_device() {
     on lone tenant show >"$RUN/acme.toml"
     printf '%s\n' '[[consumer]]' 'stream = "devices"' 'name = "forward-sql"' 'deliveries = "unlimited"' '[[rule]]' 'agent = "reader"' \
         'effect = "allow"' 'access = "read"' 'stream = "devices"' 'consumer = "forward-sql"' >>"$RUN/acme.toml"
-    must 'the consumer is declared' on lone tenant apply "$RUN/acme.toml" --wait
+    must 'the consumer is declared' on lone tenant apply "$RUN/acme.toml" --yes --wait
     must 'its reader joins' join_with "$(new_token lone --agent acme/hq/reader)" reader
     must 'the stream records senders' on lone stream create devices --sender --update
     own_table "; CREATE TABLE known (name text PRIMARY KEY); INSERT INTO known VALUES ('acme/hq/admin');
@@ -70,7 +70,7 @@ new_device() {
 
 lost_messages() {
     fresh lost
-    must 'the stream is short' on lone stream create lost --max-messages 23 --update
+    must 'the stream is short' on lone stream create lost --max-messages 23 --update --yes
     install -m 600 /dev/stdin "$RUN/wrong" <<<wrong
     in_background forward lone forward --stream lost --to "$(url)" --database-ca "$DB/ca.pem" --database-password-file "$RUN/wrong"
     check 'a wrong password is a problem from the first start' eventually 60 has_problem lost 'warning forward-stalled.*login \(SQLSTATE 28P01'

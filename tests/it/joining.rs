@@ -6,6 +6,7 @@ mod accidents;
 mod answers;
 mod away;
 mod clocks;
+mod consent;
 mod effects;
 mod est;
 mod first_minutes;

@@ -10,7 +10,7 @@ from support.verdicts import Violation, require, same
 
 # Reason code of MQTT 5.
 ADMINISTRATIVE_ACTION = 0x98
-PRESS = ("disconnect", "--stored", "held/site/press")
+PRESS = ("disconnect", "--stored", "held/site/press", "--yes")
 PERSISTENT = {"clean": False, "properties": {"session_expiry": 3600}}
 
 

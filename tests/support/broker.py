@@ -120,7 +120,7 @@ class Broker:
         remove(backup)
         if by_export or self.is_in_cell:
             await self.command("stream", "export", TENANT, backup)
-            return lambda store: store.command("stream", "import", TENANT, backup, "--replace")
+            return lambda store: store.command("stream", "import", TENANT, backup, "--replace", "--yes")
         backup.mkdir()
         async with self.frozen():
             copy_store(self.state, backup)

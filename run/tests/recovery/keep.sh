@@ -74,7 +74,7 @@ must 'hq starts' start_broker hq
 check 'the other tenant has its messages' has_numbers bob 5
 check 'the broker warns of the missing streams' grep 'streams of acme are missing' <(on hq status)
 check 'until then, no backup is whole' fails_with 'not whole' back_up hq --keep 1
-must "an earlier backup has the tenant's export" on hq stream import acme "$(tail -n 1 <<<"$GOOD")/acme.streams" "${KEY[@]}" --replace
+must "an earlier backup has the tenant's export" on hq stream import acme "$(tail -n 1 <<<"$GOOD")/acme.streams" "${KEY[@]}" --replace --yes
 check 'the tenant has those messages' has_numbers hq 300
 
 # ── A tenant that was closed for a move stays closed

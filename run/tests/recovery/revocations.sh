@@ -56,7 +56,7 @@ administrator_revokes() { if on boss revoke --agent "acme/hq/$VICTIM" --force >/
 administrator_changes_rules() {
     printf '[[rule]]\nagent = "press-*"\neffect = "allow"\naccess = "read"\nfilter = "a.{agent}"\n' >"$RUN/fleet.toml"
     say 'unlisted = "allow"' >"$RUN/empty.toml"
-    for file in fleet empty; do on boss tenant apply "$RUN/$file.toml" >/dev/null 2>&1 || true; done
+    for file in fleet empty; do on boss tenant apply "$RUN/$file.toml" --yes >/dev/null 2>&1 || true; done
 }
 
 repair_plan() { on hq fabric recover && on hq fabric apply --yes; }

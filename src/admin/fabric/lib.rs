@@ -26,6 +26,7 @@ pub mod pki;
 pub mod plan;
 pub mod rekey;
 pub mod removed;
+pub mod risks;
 pub mod safeguard;
 pub mod sign;
 mod stores;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_client::{BucketInfo, ConsumerConfig, Retention, StreamConfig};
+use glocal_client::{BucketConfig, BucketInfo, ConsumerConfig, Retention, StreamConfig};
 use glocal_fabric::words::join_first_few;
 use glocal_settings::Problem;
 use serde_json::{Value, json};
@@ -124,13 +124,7 @@ impl Steps {
         site_mark::set_mark(&mut config, is_marked);
 
         let after = updated(&old.cloned().unwrap_or_default(), given);
-        let losses = old.map(|old| {
-            lowered_limit_losses([
-                ("ttl", is_lowered(old.ttl, after.ttl)),
-                ("max_bytes", is_lowered(old.max_bytes, after.max_bytes)),
-                ("history", is_lowered(old.history, after.history)),
-            ])
-        });
+        let losses = old.map(|old| bucket_losses(old, given));
         let keys = |config, is_marked| {
             BucketSettings::keys(&BucketSettings { kind: *kind, config, at_sites: Some(is_marked) })
         };
@@ -196,12 +190,7 @@ impl Steps {
 
         let title = format!("consumer {stream}/{name}");
         let lines = differences(&title, old.map(ConsumerSettings::keys), &ConsumerSettings::keys(&config));
-        // A stream with interest retention deletes the messages that no consumer matches any more.
-        let has_interest = stream_config.retention == Retention::Interest;
-        let mut losses = Vec::new();
-        if has_interest && old.is_some_and(|old| !reads_all(&config, old.filters())) {
-            losses.push("other subjects can delete the messages that wait for it".to_owned());
-        }
+        let losses = Vec::from_iter(old.and_then(|old| consumer_loss(&stream_config, old, &config)));
         let action = if old.is_some() { "update" } else { "create" };
         let body = json!({ "stream_name": stream, "config": config, "action": action });
         self.consumers.insert((stream.clone(), name.clone()), config);
@@ -330,12 +319,42 @@ fn lowered_limit_losses(limits: [(&str, bool); 3]) -> Vec<String> {
         .collect()
 }
 
-fn stream_losses(old: &StreamConfig, new: &StreamConfig) -> Vec<String> {
-    let mut losses = lowered_limit_losses([
+/// Describes the messages that a bucket can lose if it gets the `given` settings.
+pub fn bucket_losses(old: &BucketConfig, given: &BucketConfig) -> Vec<String> {
+    let new = updated(old, given);
+    lowered_limit_losses([
+        ("ttl", is_lowered(old.ttl, new.ttl)),
+        ("max_bytes", is_lowered(old.max_bytes, new.max_bytes)),
+        ("history", is_lowered(old.history, new.history)),
+    ])
+}
+
+/// Describes the messages that a stream can lose by a change of its consumer. A stream with interest retention deletes
+/// the messages that no consumer matches any more.
+pub fn consumer_loss(stream: &StreamConfig, old: &ConsumerConfig, new: &ConsumerConfig) -> Option<String> {
+    // A consumer without filters reads all subjects of its stream.
+    let keeps_subjects = if old.filters().next().is_none() {
+        reads_all(new, stream.subjects.iter().map(String::as_str))
+    } else {
+        reads_all(new, old.filters())
+    };
+    if keeps_subjects || stream.retention != Retention::Interest {
+        return None;
+    }
+    Some("other subjects can delete the messages that wait for it".to_owned())
+}
+
+/// Describes the messages that a stream can lose by its new limits.
+pub fn limit_losses(old: &StreamConfig, new: &StreamConfig) -> Vec<String> {
+    lowered_limit_losses([
         ("max_age", is_lowered(old.max_age, new.max_age)),
         ("max_bytes", is_lowered(old.max_bytes, new.max_bytes)),
         ("max_messages", is_lowered(old.max_msgs, new.max_msgs)),
-    ]);
+    ])
+}
+
+fn stream_losses(old: &StreamConfig, new: &StreamConfig) -> Vec<String> {
+    let mut losses = limit_losses(old, new);
     let removed = old.subjects.iter().filter(|subject| !new.subjects.iter().any(|kept| covers(kept, subject)));
     losses.extend(removed.map(|subject| format!("'{subject}' is no longer stored in it")));
     let sources: BTreeSet<_> = new.sources.iter().map(ToString::to_string).collect();

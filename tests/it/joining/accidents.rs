@@ -180,7 +180,7 @@ fn after_ten_starts_of_a_site_an_import_at_either_end_repeats_nothing() {
 
     for (machine, subject, expected) in [(&plant.hub.machine, "log.a", [12, 0, 0]), (&plant.site, "log.b", [13, 0, 1])]
     {
-        said(machine, &format!("stream import {} --replace", file(machine)), 0);
+        said(machine, &format!("stream import {} --replace --yes", file(machine)), 0);
         put(&plant, subject);
         assert_eq!(plant.collected(subject), expected);
     }

@@ -47,6 +47,6 @@ fn a_site_outlasts_a_cut_from_the_worst_moment_and_renews_when_it_is_back() {
     broker.shows("status", "/bundle/state", "fresh");
     broker.shows("status", "/edges/0/state", "up");
     device.ok(&["renew"]);
-    let removed = hub.machine.json(&["fabric", "remove", "site", "acme", "plant", "--json"]);
+    let removed = hub.machine.json(&["fabric", "remove", "site", "acme", "plant", "--yes", "--json"]);
     assert_eq!(removed["removed"], json!(["site plant of tenant acme on plant/b1"]));
 }

@@ -47,7 +47,7 @@ fn a_renewal_a_pause_or_a_deletion_says_what_it_has_not_done() {
     says(&slow, "stream pause jobs --for 1m", 1, "is not paused");
 
     said(hq, "stream create log --at-sites", 0);
-    says(hq, "stream delete log", 0, "the sites keep");
+    says(hq, "stream delete log --yes", 0, "the sites keep");
     said(hq, "kv create config --at-sites", 0);
-    says(hq, "kv delete config --bucket", 0, "the sites keep");
+    says(hq, "kv delete config --bucket --yes", 0, "the sites keep");
 }

@@ -20,7 +20,7 @@ fn an_administrators_rule_confines_each_device() {
     site.ok(&["join", &hub.broker_token("plant/b1", 4000), "--no-start"]);
     let file = operator.path("rules.toml");
     std::fs::write(&file, RULES).unwrap();
-    let apply = ["tenant", "apply", file.to_str().unwrap(), "--context", "admin"];
+    let apply = ["tenant", "apply", file.to_str().unwrap(), "--yes", "--context", "admin"];
     let is_answering =
         || operator.command(&["tenant", "show", "--context", "admin"]).output().unwrap().status.success();
     eventually_blocking("the re-signer", || is_answering().then_some(()));

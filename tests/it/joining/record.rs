@@ -71,7 +71,7 @@ fn changes_of_an_administrator_are_logged_with_its_name() {
     let rules = hq.path("rules.toml");
     std::fs::write(&rules, "[[rule]]\nagent = 'press'\neffect = 'deny'\naccess = 'write'\nfilter = 'a.>'\n").unwrap();
     soon_says(hq, "tenant show --context admin --json", r#""rules""#);
-    said(hq, &format!("tenant apply {} --context admin", rules.display()), 0);
+    said(hq, &format!("tenant apply {} --yes --context admin", rules.display()), 0);
     said(hq, "revoke --agent acme/hq/old --force --context admin", 0);
 
     let tokens = [format!("created token {id}"), format!("revoked token {id}")];

@@ -31,7 +31,7 @@ fn a_new_tenant_has_no_grant_of_a_removed_one_and_the_removal_lists_them() {
     let (plan, rules) = (machine.path("state/fabric/plan.toml"), machine.path("rules.toml"));
     std::fs::write(&rules, GRANTS).unwrap();
     let grant = || {
-        let mut apply = machine.command(&["tenant", "apply", rules.to_str().unwrap()]);
+        let mut apply = machine.command(&["tenant", "apply", rules.to_str().unwrap(), "--yes"]);
         eventually_blocking("the administrator's change", || apply.output().unwrap().status.success().then_some(()));
     };
     let grants = || machine.json(&["tenant", "show", "--json"])["grants"].as_array().unwrap().len();
@@ -42,7 +42,7 @@ fn a_new_tenant_has_no_grant_of_a_removed_one_and_the_removal_lists_them() {
     let with = std::fs::read_to_string(&plan).unwrap();
 
     grant();
-    let removed = machine.json(&["fabric", "remove", "tenant", "c1", "--json"])["removed"].clone();
+    let removed = machine.json(&["fabric", "remove", "tenant", "c1", "--yes", "--json"])["removed"].clone();
     let listed = [
         "tenant c1",
         "grant news of tenant acme (read news.> by c1)",

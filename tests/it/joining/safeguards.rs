@@ -51,7 +51,7 @@ fn the_last_administrator_of_a_closed_tenant_is_revoked_only_with_its_flag() {
     Machine::new().ok(&["join", &token]);
 
     // One that is revoked does not count.
-    said(hq, "fabric add tenant acme --administrators hq/boss", 0);
+    said(hq, "fabric add tenant acme --administrators hq/boss --yes", 0);
     said(hq, "revoke --agent acme/hq/admin --force --context admin", 0);
     says(hq, "revoke --agent acme/hq/boss --force", 1, "without an administrator");
     said(hq, "revoke --agent acme/hq/boss --force --no-administrator acme", 0);
@@ -95,7 +95,7 @@ fn a_new_administrator_of_a_closed_tenant_is_told_how_it_gives_itself_rules() {
     needs!("faketime");
     let hub = closed_hub();
     let hq = &hub.machine;
-    says(hq, "fabric add tenant acme --administrators hq/boss", 0, "lock its administrator hq/boss out");
+    says(hq, "fabric add tenant acme --administrators hq/boss --yes", 0, "lock its administrator hq/boss out");
     assert!(!said(hq, "fabric add tenant beta", 0).contains("hq/boss"), "the warning comes once");
     let boss = hub.joined_agent("boss");
     let rules = format!("unlisted = 'deny'\n{}{}", rules_of("admin"), rules_of("boss"));
@@ -105,8 +105,12 @@ fn a_new_administrator_of_a_closed_tenant_is_told_how_it_gives_itself_rules() {
         assert!(told.contains("agent = \"boss\"") && told.contains("glocal tenant show > rules.toml"), "{told}");
     }
     let shown = boss.ok(&["tenant", "show"]);
-    said(&boss, &format!("tenant apply {}", file(&boss, "rules.toml", &format!("{shown}\n{}", rules_of("boss")))), 0);
-    said(&boss, &format!("tenant apply {whole}"), 0);
+    said(
+        &boss,
+        &format!("tenant apply {} --yes", file(&boss, "rules.toml", &format!("{shown}\n{}", rules_of("boss")))),
+        0,
+    );
+    said(&boss, &format!("tenant apply {whole} --yes"), 0);
     assert!(is_closed(hq));
 }
 
@@ -152,7 +156,7 @@ fn a_revocation_by_enroller_outlasts_the_tokens_and_fails_for_older_records() {
     let (of_operator, planted) = (hub.joined_agent("own"), enrol("planted"));
     let forget_tokens = || std::fs::remove_dir_all(hq.path("state/fabric/tokens")).unwrap();
     forget_tokens();
-    says(hq, "revoke --enrolled-by acme/hq/admin --context admin", 0, "revoked acme/hq/planted");
+    says(hq, "revoke --enrolled-by acme/hq/admin --yes --context admin", 0, "revoked acme/hq/planted");
     says(&planted, "whoami", 1, "revoked");
 
     // Release 0.8.0 has written no enroller.
@@ -162,7 +166,7 @@ fn a_revocation_by_enroller_outlasts_the_tokens_and_fails_for_older_records() {
     }
     let later = enrol("later");
     forget_tokens();
-    let told = said(hq, "revoke --enrolled-by acme/hq/admin", 1);
+    let told = said(hq, "revoke --enrolled-by acme/hq/admin --yes", 1);
     assert!(told.contains("revoked acme/hq/later") && told.contains("in a restore: acme/hq/own\n"), "{told}");
     says(&later, "whoami", 1, "revoked");
     said(&of_operator, "whoami", 0);

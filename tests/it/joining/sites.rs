@@ -62,8 +62,18 @@ fn each_change_of_a_site_says_what_becomes_of_its_messages() {
         ["home", "before", "after"].map(|name| format!("acme {} {key}", hq.path(name).display()));
     said(hq, &format!("stream export {of_home}"), 0);
     said(&site, &format!("stream export {before}"), 0);
-    says(&site, &format!("stream import {of_home} --replace"), 1, "from the home, but this broker is the site 'plant'");
-    says(hq, &format!("stream import {before} --replace"), 1, "from the site 'plant', but this broker is the home");
+    says(
+        &site,
+        &format!("stream import {of_home} --replace --yes"),
+        1,
+        "from the home, but this broker is the site 'plant'",
+    );
+    says(
+        hq,
+        &format!("stream import {before} --replace --yes"),
+        1,
+        "from the site 'plant', but this broker is the home",
+    );
     let plan = hq.path("state/fabric/plan.toml");
     let text = std::fs::read_to_string(&plan).unwrap();
     let (others, table) = text.split_once("[[tenant.site]]").unwrap();
@@ -75,9 +85,9 @@ fn each_change_of_a_site_says_what_becomes_of_its_messages() {
         assert!(text.contains("of the site hall") && !text.contains("home"), "{text}");
     }
     said(&site, &format!("stream export {after}"), 0);
-    says(hq, &format!("stream import {after} --replace"), 1, "from a former home or site");
-    says(&site, &format!("stream import {before} --replace"), 1, "add --other-store");
-    said(&site, &format!("stream import {before} --replace --other-store"), 0);
+    says(hq, &format!("stream import {after} --replace --yes"), 1, "from a former home or site");
+    says(&site, &format!("stream import {before} --replace --yes"), 1, "add --other-store");
+    said(&site, &format!("stream import {before} --replace --yes --other-store"), 0);
     says(&device, &put, 0, "at site hall as message 4");
     assert_eq!(hq.json(&["stream", "info", "log", "--json"])["sources"][0]["state"], "missing");
 }
@@ -98,7 +108,7 @@ fn a_site_that_is_removed_under_traffic_strands_nothing_and_its_other_tenants_go
     std::fs::copy(hq.path("state/fabric/plan.toml"), &plan).unwrap();
 
     let by_plan = format!("fabric apply {} --yes", plan.display());
-    for (round, removal) in ["fabric remove site acme plant", &by_plan].into_iter().enumerate() {
+    for (round, removal) in ["fabric remove site acme plant --yes", &by_plan].into_iter().enumerate() {
         said(hq, "fabric add site acme plant/b1 --wait", 0);
         soon_says(hq, "stream create log --at-sites", "log");
         soon_says(&device, &format!("stream put log.a x --server {server}"), "at site plant");

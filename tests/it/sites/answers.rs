@@ -47,7 +47,7 @@ async fn a_site_that_is_full_or_cut_off_is_never_current() {
     sites.cut(&sites.north).await;
     hq.ok("kv put config mode night").await;
     hq.ok("kv put config gone soon").await;
-    hq.ok("stream purge KV_config --subject $KV.config.gone").await;
+    hq.ok("stream purge KV_config --yes --subject $KV.config.gone").await;
     for line in ["kv info config", "object info files", "stream info readings"] {
         shows(hq, line, "/sites/0/data/state", json!("unreachable")).await;
         assert_eq!(hq.json(line).await["sites"][0]["state"], "current", "the released field means the settings");

@@ -83,8 +83,8 @@ async fn workers_use_the_queue_of_a_site_and_one_that_only_collects() {
         warning.contains("has 'workers'") && warning.contains("delete jobs --consumer NAME --site north"),
         "{warning}"
     );
-    site.ok("stream delete jobs --consumer workers --site north").await;
-    site.ok("stream create jobs --site north --queue --max-bytes 1MiB --update").await;
+    site.ok("stream delete jobs --consumer workers --yes --site north").await;
+    site.ok("stream create jobs --site north --queue --max-bytes 1MiB --update --yes").await;
     shows(hq, "stream info jobs", "/sources/0/state", json!("current")).await;
     assert_eq!(site.ok("stream create jobs --site north --queue").await, "stream jobs at site north exists");
     site.ok("stream create mails --site north --queue --no-consumer").await;
@@ -193,7 +193,7 @@ async fn an_incomplete_mirror_denies_nothing_that_its_origin_may_have() {
     }
     let table = site.ok("kv info whole --site north").await;
     assert!(table.contains("\tover ") && !table.contains("never"), "{table}");
-    let (_, warning) = site.run("kv delete whole --bucket --site north", 0).await;
+    let (_, warning) = site.run("kv delete whole --bucket --yes --site north", 0).await;
     let (_, deletion) = warning.trim_end().split_once("run: glocal ").unwrap();
     let mirror = sites.streams(&sites.north.broker, "north").await.key_value("config").await.unwrap();
     let mut watch = mirror.watch(">", WatchFrom::Latest).await.unwrap();

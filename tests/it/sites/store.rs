@@ -29,7 +29,7 @@ async fn a_site_is_restarted_checked_exported_and_imported_in_a_cut_and_its_copi
     assert!(site.operate(REGION_A, "stream check").await.contains("no damage"));
     site.operate(REGION_A, "stream export tenantA north.streams").await;
     site.ok("stream delete jobs --site north --yes").await;
-    site.operate(REGION_A, "stream import tenantA north.streams --replace").await;
+    site.operate(REGION_A, "stream import tenantA north.streams --replace --yes").await;
     assert!(site.operate(REGION_A, "stream check").await.contains("no damage"));
     assert_eq!(site.ok("kv get config mode --site north").await, "day");
     site.ok("stream put jobs.new four").await;

@@ -31,7 +31,7 @@ async fn no_written_byte_shows_a_payload_header_subject_or_name() {
         let mut node = start_with_faults(&fabric, off);
         let alice = Queue::create(&fabric, &node, "alice").await;
         alice.put_all(0..20).await;
-        for command in ["rotate tenantA", "export tenantA backup", "import tenantA backup --replace"] {
+        for command in ["rotate tenantA", "export tenantA backup", "import tenantA backup --replace --yes"] {
             operate(&fabric, REGION_A, command).await.unwrap();
         }
         assert_eq!(alice.drain().await.len(), 20);

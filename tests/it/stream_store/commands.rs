@@ -47,13 +47,13 @@ async fn keys_are_rotated_and_backups_made_under_load() {
     let backup = fs::read(fabric.path().join("backup")).unwrap();
     fs::write(fabric.path().join("cut"), &backup[..backup.len() - 1]).unwrap();
     for (arguments, reason) in [
-        ("import tenantA cut --key-file backup.key --replace", "is incomplete"),
-        ("import tenantB backup --key-file backup.key --replace", "belongs to 'tenantA'"),
+        ("import tenantA cut --key-file backup.key --replace --yes", "is incomplete"),
+        ("import tenantB backup --key-file backup.key --replace --yes", "belongs to 'tenantA'"),
         ("import tenantA backup --key-file backup.key", "add --replace"),
-        ("import tenantA backup --replace", "--key-file"),
+        ("import tenantA backup --replace --yes", "--key-file"),
         ("export tenantA backup --close", "backup exists"),
         ("export tenantX nothing --key-file nothing.key", "stores no streams of 'tenantX'"),
-        ("erase tenantA", "add --yes"),
+        ("erase tenantA", "pass --yes"),
     ] {
         refused(&fabric, REGION_A, arguments, reason).await;
     }

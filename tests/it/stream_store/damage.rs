@@ -75,7 +75,7 @@ async fn a_damaged_job_is_set_aside_and_a_damaged_head_refuses_only_its_tenant()
     operate(&fabric, REGION_A, "export tenantA a.streams").await.unwrap();
     alice.0.api(&format!("STREAM.MSG.DELETE.{STREAM}"), serde_json::json!({ "seq": 4 })).await.unwrap();
     operate(&fabric, REGION_A, "check tenantA").await.unwrap();
-    operate(&fabric, REGION_A, "import tenantB b.streams --replace").await.unwrap();
+    operate(&fabric, REGION_A, "import tenantB b.streams --replace --yes").await.unwrap();
     readiness(&node, 200, "").await;
     assert_eq!(bob.drain().await, [0, 1]);
 }

@@ -41,7 +41,7 @@ async fn after_an_import_a_paused_watch_ends_and_an_old_revision_changes_nothing
     let store = bucket(&Queue::connect(&fabric, &node, "alice").await).await;
     operate(&fabric, REGION_A, "export tenantA backup").await.unwrap();
     let mut watch = watch_two_puts(&store).await;
-    operate(&fabric, REGION_A, "import tenantA backup --replace").await.unwrap();
+    operate(&fabric, REGION_A, "import tenantA backup --replace --yes").await.unwrap();
 
     for _ in 0..2 {
         store.put("lock", "of another holder").await.unwrap();
@@ -63,7 +63,7 @@ async fn a_paused_watch_ends_if_a_home_without_its_store_imports_a_backup() {
     drop(node);
     std::fs::remove_dir_all(state_dir(&fabric)).unwrap();
     let _node = start();
-    operate(&fabric, REGION_A, "import tenantA backup --key-file backup.key --replace").await.unwrap();
+    operate(&fabric, REGION_A, "import tenantA backup --key-file backup.key --replace --yes").await.unwrap();
 
     // Each put deletes the one before, so no stored message shows that revisions were used twice.
     eventually("revision 4", async || store.put("lock", "x").await.ok().filter(|revision| *revision >= 4)).await;

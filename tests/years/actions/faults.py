@@ -67,7 +67,7 @@ async def set_quota(world, tenant, host, size):
     if host == HUB:
         await world.do(set_in_plan(tenant, "stream_bytes", size) + " && on hq fabric apply --yes")
     else:
-        await world.do(f"on hq fabric add site {tenant} {host}/b1 --as {host} --stream-bytes '{size}'")
+        await world.do(f"on hq fabric add site {tenant} {host}/b1 --as {host} --stream-bytes '{size}' --yes")
     # A full site deletes the readings that a restored hub would collect again.
     world.books.backups.pop(HUB, None)
     world.books.backups.pop(host, None)

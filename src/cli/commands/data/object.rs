@@ -10,7 +10,7 @@ use glocal_tenant::bucket_settings::BucketSettings;
 use serde_json::{Value, json};
 
 use crate::shared::streams::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts};
-use crate::shared::streams::confirmation::confirm_named;
+use crate::shared::streams::confirmation::confirm_single;
 use crate::shared::streams::flags::Flags;
 use crate::shared::streams::home::{Home, Remote};
 use crate::shared::streams::listing::print_list;
@@ -180,7 +180,7 @@ struct Delete {
     /// Deletes the whole bucket.
     #[arg(long = "bucket", conflicts_with = "name")]
     is_whole: bool,
-    /// Does not ask for confirmation on a terminal.
+    /// Does not ask for confirmation. A script needs this flag for --bucket.
     #[arg(short, long)]
     yes: bool,
 }
@@ -189,7 +189,7 @@ async fn delete(home: &Home, Delete { bucket, name, yes, .. }: Delete) -> anyhow
     let Some(name) = name else { return buckets(home).delete(&bucket, yes).await };
     let store = open_origin(home, &bucket).await?;
     let title = store.title();
-    confirm_named(home, &format!("object {} of {title}", name.escape_debug()), yes)?;
+    confirm_single(home, &format!("object {name} of {title}"), yes)?;
     store.delete(&name).await.map_err(|error| buckets(home).advised(&bucket, error))?;
     home.print_result(&json!({ "bucket": bucket, "name": name }), &format!("deleted object {name} of {title}"))
 }

@@ -99,7 +99,7 @@ the file is refused. Without 'base', the file replaces any version. Revocations 
         /// Checks the file and shows the changes, without applying them.
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
-        /// Does not ask for confirmation, even to lower limits or remove subjects, which can delete messages.
+        /// Does not ask before a change that can delete messages, or that widens who may read or write.
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]

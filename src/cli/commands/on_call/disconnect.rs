@@ -40,7 +40,7 @@ pub(crate) struct Args {
     /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER.RUN. With RUN, the name is refused after a restart
     /// of the broker. A number alone is a session of this machine's broker.
     #[arg(value_parser = parse_session, required_unless_present = "stored")]
-    #[arg(conflicts_with_all = ["stored", "client_id", "all", "at"])]
+    #[arg(conflicts_with_all = ["stored", "client_id", "all", "at", "yes"])]
     session: Option<Session>,
     #[command(flatten)]
     flags: stored::Flags,

@@ -122,8 +122,8 @@ With --above and its file ('state/bundle.glocal' in its directory), apply adds t
         out: Option<PathBuf>,
         #[command(flatten)]
         options: ApplyArgs,
-        /// Does not ask for confirmation: accepts the plan after a restore, and removes the tenants, brokers, edges and
-        /// CAs that the plan lacks.
+        /// Does not ask for confirmation: accepts the plan after a restore, its removals, and its changes that can
+        /// delete messages or widen who may read or write.
         #[arg(short, long)]
         yes: bool,
         /// Removes sites even if they may still hold messages that the home lacks.

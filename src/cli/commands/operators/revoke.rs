@@ -74,7 +74,7 @@ pub(crate) struct Args {
     /// Revokes a client even if its name looks misspelt, and does not ask before it revokes your own identity.
     #[arg(long, requires = "agent")]
     force: bool,
-    /// Does not ask on a terminal before it revokes several clients.
+    /// Does not ask for confirmation. A script needs this flag to revoke a group of clients.
     #[arg(short, long, conflicts_with_all = ["broker", "tenant"])]
     yes: bool,
     #[command(flatten)]

@@ -16,7 +16,7 @@ use glocal_core::name::TenantId;
 use glocal_fabric::apply::now;
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::{join, join_first_few};
-use glocal_fabric::{Action, ApplyError, Plan, pki};
+use glocal_fabric::{Action, ApplyError, Plan, pki, risks};
 use glocal_protocol::Request;
 use glocal_protocol::bundle::ReloadReport;
 use glocal_protocol::revision::Revision;
@@ -27,6 +27,7 @@ use super::consent;
 use crate::shared::machine::installation::{DirArgs, Installation};
 use crate::shared::machine::socket;
 use crate::shared::terminal::failure::{usage, with_hint};
+use crate::shared::terminal::input::require_consent;
 use crate::shared::terminal::output::complain;
 use crate::shared::terminal::units;
 
@@ -188,6 +189,18 @@ impl Control {
         let text = draft.text();
         self.check_release(&text)?;
         turn.apply(Change { plan: Some(text), ..self.change() }).map_err(advised)
+    }
+
+    /// Fails unless the user accepts the [risks] of an edit of the plan. Changes nothing.
+    pub(crate) fn confirm_edit(&self, edit: impl FnOnce(&mut Draft) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let turn = self.turn()?;
+        let mut draft = turn.draft().map_err(advised)?;
+        edit(&mut draft)?;
+        let preview = turn.preview(Change { plan: Some(draft.text()), ..self.change() }).map_err(advised)?;
+        let risks = risks::of_bundles(&self.directory.bundle()?, &preview.bundle);
+        // The lock is released before the prompt, because holding it would block the controller's renewals.
+        drop(turn);
+        require_consent(&risks, false)
     }
 
     /// Calls `decision` with an issuer of tokens and certificates that uses the current plan and bundle.

@@ -9,6 +9,7 @@ use glocal_client::{BucketConfig, BucketError, BucketInfo, BucketKind, ErrorKind
 use glocal_settings::human::{duration_ns, show_duration, show_size};
 use glocal_tenant::bucket_settings::differences;
 use glocal_tenant::site_mark;
+use glocal_tenant::steps::bucket_losses;
 use serde_json::{Value, json};
 
 use super::confirmation::confirm;
@@ -18,6 +19,7 @@ use super::site_data::SiteData;
 use super::{at_sites, copies};
 use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::fields::{text, without_nulls};
+use crate::shared::terminal::input::require_consent;
 use crate::shared::terminal::output::{self, counted};
 use crate::shared::terminal::units::show_time;
 
@@ -30,6 +32,9 @@ pub(crate) struct Settings {
     /// Changes the given settings if the bucket exists.
     #[arg(long)]
     update: bool,
+    /// Does not ask before --update lowers a limit, which can delete data.
+    #[arg(short, long)]
+    yes: bool,
     /// Bucket to mirror, as NAME@SITE; the site may be 'home'. The mirror serves reads, and passes writes on to this
     /// origin.
     #[arg(long, value_name = "ORIGIN", value_parser = origin)]
@@ -47,7 +52,7 @@ pub(crate) struct Compaction {
     /// Removes only markers that are older than this, such as 30m, so that slow watchers can still read the others.
     #[arg(long, value_name = "DURATION", default_value = "0", value_parser = lifetime)]
     older_than: Duration,
-    /// Does not ask for confirmation on a terminal.
+    /// Does not ask for confirmation. A script needs this flag.
     #[arg(short, long)]
     yes: bool,
 }
@@ -81,7 +86,7 @@ impl Buckets<'_> {
     /// Creates a bucket. If it exists, compares it with `config`, and updates it if `--update` is given. `config` holds
     /// the settings of [`bucket_settings::Bucket`].
     pub(crate) async fn create(self, settings: Settings, config: BucketConfig) -> anyhow::Result<ExitCode> {
-        let Settings { bucket, update, mirror, sites } = settings;
+        let Settings { bucket, update, yes, mirror, sites } = settings;
         self.check_mark(&bucket, sites.mark(), update, mirror.is_some()).await?;
         let streams = &self.home.streams;
         let about = self.home.with_site_name(&format!("bucket {bucket}"));
@@ -106,7 +111,10 @@ impl Buckets<'_> {
             }
             Ok(old) => match differences(&config, &old.config).as_slice() {
                 [] => (Ok(old), format!("{about} exists")),
-                _ if update => (streams.update_bucket(self.kind, &bucket, &config).await, format!("updated {about}")),
+                _ if update => {
+                    require_consent(&bucket_losses(&old.config, &config), yes)?;
+                    (streams.update_bucket(self.kind, &bucket, &config).await, format!("updated {about}"))
+                }
                 flags => {
                     let error = anyhow!("{about} exists with other settings: {}", flags.join(", "));
                     return Err(with_hint(error, "add --update to change them, or choose another name"));
@@ -239,7 +247,7 @@ impl Buckets<'_> {
         output::complain("warning", &text);
     }
 
-    /// Deletes a bucket. On a terminal, asks for confirmation first.
+    /// Deletes a bucket.
     pub(crate) async fn delete(self, bucket: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
         confirm(self.home, &format!("bucket {bucket} with all its contents"), is_confirmed)?;
         let info =
@@ -252,7 +260,7 @@ impl Buckets<'_> {
             .print_result(&json!({ "bucket": bucket }), &format!("deleted bucket {}", self.home.with_site_name(bucket)))
     }
 
-    /// Removes the delete markers (tombstones) of a bucket. On a terminal, asks for confirmation first.
+    /// Removes the delete markers (tombstones) of a bucket.
     pub(crate) async fn compact(self, Compaction { bucket, older_than, yes }: Compaction) -> anyhow::Result<ExitCode> {
         confirm(self.home, &format!("the markers of {bucket}, and the history behind them"), yes)?;
         let streams = &self.home.streams;

@@ -8,8 +8,8 @@ use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::name::Label;
 use tokio::io::AsyncReadExt as _;
 
-use super::failure::usage;
-use super::output::{note, stderr_is_terminal};
+use super::failure::{usage, with_hint};
+use super::output::{complain, note, stderr_is_terminal};
 
 /// Largest file with the names of devices, in bytes: 100,000 rows of a spreadsheet.
 const NAME_LIST_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -33,6 +33,26 @@ pub(crate) fn agrees(question: &str) -> anyhow::Result<bool> {
     let mut answer = String::new();
     stdin().read_line(&mut answer)?;
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+}
+
+/// Lists the risks of a change, and fails unless the user accepts them: with `--yes`, or at a terminal. A *risk* is an
+/// effect that can delete messages, or widen who may read or write.
+pub(crate) fn require_consent(risks: &[String], is_confirmed: bool) -> anyhow::Result<()> {
+    if is_confirmed || risks.is_empty() {
+        return Ok(());
+    }
+    for risk in risks {
+        complain("warning", risk);
+    }
+    ask_to_go_on()
+}
+
+/// Fails unless the user agrees at a terminal. The caller has already shown the change.
+pub(crate) fn ask_to_go_on() -> anyhow::Result<()> {
+    if is_interactive() && agrees("Go on?")? {
+        return Ok(());
+    }
+    Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to continue"))
 }
 
 /// Parses `key=value`.

@@ -199,7 +199,7 @@ fn an_apply_keeps_the_revocations_of_a_tenants_administrator() {
     eventually_blocking("the desk", || {
         site.as_agent(&resigner, "anna", &["tenant", "show"]).status.success().then_some(())
     });
-    let changed = site.as_agent(&resigner, "anna", &["tenant", "apply", text(&rules)]);
+    let changed = site.as_agent(&resigner, "anna", &["tenant", "apply", text(&rules), "--yes"]);
     assert!(changed.status.success(), "{changed:?}");
     site.refuses(GLOBAL, &global, "andy");
 

@@ -125,7 +125,7 @@ async fn no_counter_falls_when_streams_tenants_or_edges_go() {
     operate("stream export tenantA backup");
     store(3).await;
     counters.assert_none_has_fallen(&node, "the start");
-    operate("stream import tenantA backup --replace");
+    operate("stream import tenantA backup --replace --yes");
     counters.assert_none_has_fallen(&node, "an import");
     // Messages count even if they are erased before the next request for metrics.
     store(1).await;

@@ -91,7 +91,7 @@ async fn errors_name_the_next_step() {
         ("get log 7", "no message found", "stream info"),
         ("create other --subject jobs.a", "overlap", "--subject"),
         ("create jobs --max-messages 3", "other settings: max_msgs", "--update"),
-        ("create jobs --max-age 1s --duplicate-window 2s --update", "window", "--duplicate-window"),
+        ("create jobs --max-age 1s --duplicate-window 2s --update --yes", "window", "--duplicate-window"),
         ("create jobs --lease 1,2,3 --deliveries 2 --update", "backoff", "--deliveries"),
         ("put jobs x --every 10ms", "pattern", "at least 1s"),
         ("create jobs -c second", "consumer second", "--filter"),
@@ -165,7 +165,7 @@ async fn changes_and_deletions_touch_only_the_named_parts() {
     let create = "create log --max-age 1h -c one --ordered --lease 1m,2m";
     shell.ok(create).await;
     assert_eq!(shell.ok(create).await, "stream log exists\nconsumer one exists\n");
-    shell.ok("create log --max-bytes 4KiB -c one --lease 5m --update").await;
+    shell.ok("create log --max-bytes 4KiB -c one --lease 5m --update --yes").await;
     assert!(
         shell.ok("info log").await.contains("max-bytes\t4 KiB\nmax-age\t1h\nordered\tone\n\none\t0\t0\t0\t5m\t5\t")
     );
@@ -177,11 +177,11 @@ async fn changes_and_deletions_touch_only_the_named_parts() {
     assert_eq!(shell.ok("pull log -c two --raw -n 9 -w 0").await, "6\n");
     assert_eq!(shell.ok("get log --from 2 -n 2 --raw").await, "2\n3\n");
     for (line, left) in [
-        ("delete log -c two", "123456"),
+        ("delete log -c two --yes", "123456"),
         ("delete log --message 3", "12456"),
-        ("purge log --before 2", "2456"),
-        ("purge log --subject log.a --keep 1", "56"),
-        ("purge log", ""),
+        ("purge log --yes --before 2", "2456"),
+        ("purge log --yes --subject log.a --keep 1", "56"),
+        ("purge log --yes", ""),
     ] {
         shell.ok(line).await;
         assert_eq!(shell.ok("get log --raw").await.replace('\n', ""), left, "{line}");
@@ -236,11 +236,11 @@ async fn a_failed_create_leaves_nothing_and_changes_nothing() {
     shell.fails("create jobs --queue --lease 1,2,3 --deliveries 2", b"", "backoff", "--deliveries").await;
     assert!(shell.json("list").await.is_empty());
     shell.ok("create jobs --queue --lease 1s,10s,1m --deliveries 3 --max-messages 5").await;
-    shell.fails("create jobs --max-messages 9 --deliveries 2 --update", b"", "backoff", "--deliveries").await;
+    shell.fails("create jobs --max-messages 9 --deliveries 2 --update --yes", b"", "backoff", "--deliveries").await;
     assert_eq!(shell.json("list").await[0]["config"]["max_msgs"], 5);
     shell.ok("create log").await;
     shell.run("put log --lines", b"1\n2\n3\n", 0).await;
-    let update = "create log --update --max-messages 1 --lease 1,2,3 --deliveries";
+    let update = "create log --update --yes --max-messages 1 --lease 1,2,3 --deliveries";
     shell.fails(&format!("{update} 2"), b"", "backoff", "--deliveries").await;
     assert_eq!(shell.ok("get log").await.lines().count(), 3);
     assert!(shell.ok(&format!("{update} 3")).await.starts_with("updated stream log"));

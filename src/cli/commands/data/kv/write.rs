@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{KEY, buckets, open_origin};
 use crate::shared::streams::bucket::{lifetime, name, nanos};
-use crate::shared::streams::confirmation::confirm_named;
+use crate::shared::streams::confirmation::confirm_single;
 use crate::shared::streams::home::Home;
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::input::read_payload;
@@ -86,7 +86,7 @@ pub(super) struct Delete {
     /// Deletes the whole bucket.
     #[arg(long = "bucket", conflicts_with_all = [KEY, "revision"])]
     is_whole: bool,
-    /// Does not ask for confirmation on a terminal.
+    /// Does not ask for confirmation. A script needs this flag for --bucket.
     #[arg(short, long)]
     yes: bool,
 }
@@ -96,7 +96,7 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
     let Delete { bucket, key, revision, yes, .. } = args;
     let Some(key) = key else { return buckets(home).delete(&bucket, yes).await };
     let (store, title) = open_origin(home, &bucket).await?;
-    confirm_named(home, &format!("key {} of {title}", key.escape_debug()), yes)?;
+    confirm_single(home, &format!("key {key} of {title}"), yes)?;
     let condition = condition_of(revision);
     let result = store.delete(&key, condition).await;
     KeyChange { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "deleted")
@@ -132,7 +132,7 @@ pub(super) struct Purge {
 pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> {
     let Purge { bucket, key, revision, ttl, yes } = args;
     let (store, title) = open_origin(home, &bucket).await?;
-    confirm_named(home, &format!("key {} of {title} with its history", key.escape_debug()), yes)?;
+    confirm_single(home, &format!("key {key} of {title} with its history"), yes)?;
     let condition = condition_of(revision);
     let result = store.purge(&key, condition, ttl).await;
     if result.is_ok() {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use anyhow::anyhow;
-use glocal_client::ConsumerInfo;
+use glocal_client::{ConsumerInfo, Retention};
 use glocal_core::text::shell_word;
 use glocal_settings::human::{DURATION_NS_MAX, duration_ns, show_period};
 use glocal_tenant::names::name;
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::shared::streams::home::Home;
 use crate::shared::terminal::failure::{usage, with_hint};
+use crate::shared::terminal::input::require_consent;
 use crate::shared::terminal::output::counted;
 
 /// Shortest pause that must still be in effect when the store responds. A shorter one may expire during the request.
@@ -81,11 +82,20 @@ pub(super) struct Seek {
     /// Sequence number of the next message; by default the first one that is not acknowledged.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     sequence: Option<u64>,
+    /// Does not ask before it skips messages that a stream with interest retention then deletes.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// Runs `glocal stream seek`.
 pub(super) async fn seek(home: &Home, args: Seek) -> anyhow::Result<ExitCode> {
-    let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
+    let Consumer { stream, name, title, info } = args.choice.find(home).await?;
+    let skips = args.sequence.is_some_and(|sequence| sequence - 1 > info.ack_floor.stream_seq);
+    // A worker may lack the permission to read the stream's settings. It must then assume the worst.
+    if skips && home.optional_stream_info(&stream).await.is_none_or(|info| info.config.retention == Retention::Interest)
+    {
+        require_consent(&[format!("{stream} can delete the messages that {name} skips")], args.yes)?;
+    }
     let info = home.with_retry(&title, || home.streams.seek_consumer(&stream, &name, args.sequence)).await?;
     let next = info.reset_seq.unwrap_or(0);
     let pending = counted(info.num_pending, "message");

@@ -12,6 +12,7 @@ use glocal_client::{ConsumerConfig, ConsumerInfo, ErrorKind, StreamConfig, Strea
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
 use glocal_tenant::names::name;
 use glocal_tenant::site_mark;
+use glocal_tenant::steps::{consumer_loss, limit_losses};
 use glocal_tenant::stream_settings::{
     ConsumerSettings, Limits, StreamSettings, consumer_defaults, dead_letter_stream, is_unlimited_collector,
 };
@@ -26,6 +27,7 @@ use crate::shared::streams::copies::{warn_of_changed_sources, warn_of_origins};
 use crate::shared::streams::flags::Flags;
 use crate::shared::streams::home::{Home, refuse_old_store};
 use crate::shared::terminal::failure::with_hint;
+use crate::shared::terminal::input::require_consent;
 use crate::shared::terminal::output::complain;
 
 const EXAMPLES: &str = "\
@@ -63,6 +65,9 @@ pub(super) struct Args {
     /// Changes the given settings if the stream or consumer exists.
     #[arg(long)]
     update: bool,
+    /// Does not ask before --update lowers a limit, which can delete messages.
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     given: Flags<StreamSettings>,
     /// With --queue: creates no consumer. A source can collect only the jobs that no consumer takes.
@@ -100,6 +105,9 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     if args.sites.mark() == Some(true) || args.given.0.quarantine_bytes > Some(0) {
         refuse_old_store(home).await?;
     }
+    if args.update && !args.yes {
+        require_consent(&losses(home, &args).await?, false)?;
+    }
     let mut parts = Vec::new();
     if let Err(error) = ensure_parts(home, &args, &mut parts).await {
         for part in parts.iter().rev() {
@@ -118,6 +126,30 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     }
     args.sites.wait_and_report(home, &args.stream, args.update).await?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Describes the stored messages that the update can delete.
+async fn losses(home: &Home, args: &Args) -> anyhow::Result<Vec<String>> {
+    let Args { stream, given: Flags(given), reader: Flags(reader), .. } = args;
+    let old = home.streams.stream_info(stream).await;
+    let Some(old) = home.none_if_missing(&format!("stream {stream}"), old, ErrorKind::StreamNotFound)? else {
+        return Ok(Vec::new());
+    };
+    let mut new = old.config.clone();
+    given.limits.apply(&mut new);
+    let mut losses = limit_losses(&old.config, &new);
+    if !reader.filter.is_empty() {
+        let name = reader.consumer.as_deref().unwrap_or("workers");
+        let about = format!("consumer {name}");
+        let consumer = home.streams.consumer_info(stream, name).await;
+        if let Some(ConsumerInfo { config, .. }) =
+            home.none_if_missing(&about, consumer, ErrorKind::ConsumerNotFound)?
+        {
+            let loss = consumer_loss(&old.config, &config, &reader.apply(config.clone()));
+            losses.extend(loss.map(|loss| format!("{about}: {loss}")));
+        }
+    }
+    Ok(losses)
 }
 
 /// Rolls back a part: deletes a new stream, or restores the settings of an updated one.

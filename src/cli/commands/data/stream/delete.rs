@@ -1,5 +1,4 @@
-//! `glocal stream purge` and `delete`: delete messages, consumers and streams. On a terminal, both ask for
-//! confirmation.
+//! `glocal stream purge` and `delete`: delete messages, consumers and streams.
 
 use std::process::ExitCode;
 
@@ -10,7 +9,7 @@ use serde_json::{Value, json};
 use super::filters::warn_of_no_match;
 use super::quarantine::QuarantineSelection;
 use crate::shared::streams::at_sites;
-use crate::shared::streams::confirmation::confirm;
+use crate::shared::streams::confirmation::{confirm, confirm_single};
 use crate::shared::streams::copies::warn_of_consumers;
 use crate::shared::streams::home::{Home, site};
 use crate::shared::terminal::output::counted;
@@ -42,7 +41,7 @@ pub(super) struct Purge {
     /// With --quarantine: only the messages of this site.
     #[arg(long, value_name = "SITE", value_parser = site, requires = "quarantine", conflicts_with_all = ["before", "keep"])]
     from: Option<String>,
-    /// Does not ask for confirmation on a terminal.
+    /// Does not ask for confirmation. A script needs this flag.
     #[arg(short, long)]
     yes: bool,
 }
@@ -99,7 +98,7 @@ pub(super) struct Delete {
     /// Deletes only this message.
     #[arg(long, value_name = "SEQUENCE", conflicts_with = "consumer")]
     message: Option<u64>,
-    /// Does not ask for confirmation on a terminal.
+    /// Does not ask for confirmation. A script needs this flag, except with --message.
     #[arg(short, long)]
     yes: bool,
 }
@@ -112,7 +111,11 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
         (_, Some(seq)) => (format!("message {seq} of {stream}"), format!("STREAM.MSG.DELETE.{stream}")),
         _ => (format!("stream {stream}"), format!("STREAM.DELETE.{stream}")),
     };
-    confirm(home, &about, args.yes)?;
+    if args.message.is_some() {
+        confirm_single(home, &home.with_site_name(&about), args.yes)?;
+    } else {
+        confirm(home, &about, args.yes)?;
+    }
     let deletes_stream = args.consumer.is_none() && args.message.is_none();
     let info = if deletes_stream { home.optional_stream_info(stream).await } else { None };
     let body = match args.message {

@@ -16,7 +16,8 @@ use glocal_protocol::streams::{Action, Command, Done, Exported, TenantCount};
 use crate::shared::machine::socket::{Broker, Received};
 use crate::shared::streams::findings;
 use crate::shared::streams::operator::{ask, command, receive, send, send_command};
-use crate::shared::terminal::failure::{WithHint as _, usage};
+use crate::shared::terminal::failure::WithHint as _;
+use crate::shared::terminal::input::require_consent;
 use crate::shared::terminal::output::{self, counted};
 
 /// Arguments of all commands for operators.
@@ -78,7 +79,7 @@ pub(super) struct Erase {
     /// Deletes the rows that belong to no tenant, as 'glocal stream check' reports them. Nobody can read them.
     #[arg(long, conflicts_with = "tenant")]
     orphans: bool,
-    /// Confirms the erasure.
+    /// Does not ask for confirmation. A script needs this flag.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -87,9 +88,11 @@ pub(super) struct Erase {
 
 /// Runs `glocal stream erase`.
 pub(super) fn erase(Erase { tenant, yes, common, .. }: Erase) -> anyhow::Result<ExitCode> {
-    if !yes {
-        return Err(usage("an erasure cannot be undone", "add --yes to delete all streams of the tenant"));
-    }
+    let erased = match &tenant {
+        Some(tenant) => format!("all streams of {tenant}"),
+        None => "all rows that belong to no tenant".to_owned(),
+    };
+    require_consent(&[format!("this erases {erased} at this broker, and cannot be undone")], yes)?;
     let Some(tenant) = tenant else {
         let response: Received<TenantCount> = ask(common.broker, Action::DeleteOrphans, None)?;
         let text = format!("erased the rows of {} without a head", counted(response.report.tenants, "tenant"));
@@ -193,18 +196,24 @@ pub(super) struct Import {
     /// at the home.
     #[arg(long)]
     other_store: bool,
+    /// Does not ask for confirmation. A script needs this flag for --replace.
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     common: Common,
 }
 
 /// Runs `glocal stream import`.
 pub(super) fn import(
-    Import { tenant, file, key_file, replace, other_store, common }: Import,
+    Import { tenant, file, key_file, replace, other_store, yes, common }: Import,
 ) -> anyhow::Result<ExitCode> {
     let read =
         |path: PathBuf| Keys::read(&path)?.with_context(|| format!("the key file {} is missing", display_path(&path)));
     let key = key_file.map(read).transpose()?;
     let mut input = File::open(&file).with_context(|| display_path(&file))?;
+    if replace {
+        require_consent(&[format!("this replaces all streams that {tenant} has at this broker")], yes)?;
+    }
     let action = if replace { Action::Replace } else { Action::Import };
     let mut socket = send_command(common.broker, Command { other_store, ..command(action, Some(&tenant), key) })?;
     // A broker that refuses the file stops reading, and its response gives the reason.

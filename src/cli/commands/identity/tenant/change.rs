@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use glocal_client::ConnectOptions;
-use glocal_core::access::bundle::{Section, TenantAnswer, TenantChange, TenantPart, TenantRefusal};
-use glocal_fabric::diff;
+use glocal_core::access::bundle::{Section, TenantAnswer, TenantChange, TenantRefusal};
 use glocal_fabric::plan::{PartFile, parse_tenant_file};
 use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::join_first_few;
+use glocal_fabric::{diff, risks};
 use glocal_protocol::revision::Revision;
 use glocal_settings::ConfigErrors;
 use glocal_tenant::declared::Declared;
@@ -30,8 +30,8 @@ use crate::shared::control::safeguard;
 use crate::shared::streams::home::Home;
 use crate::shared::streams::{at_sites, copies};
 use crate::shared::terminal::failure::with_hint;
-use crate::shared::terminal::input::{agrees, is_interactive, read_plan_text};
-use crate::shared::terminal::output::{self, complain, escape, note};
+use crate::shared::terminal::input::{read_plan_text, require_consent};
+use crate::shared::terminal::output::{self, complain, escape};
 
 /// Time in which new rules usually reach a home that is not the controller. Until then, the home cannot report which
 /// sites have lost permissions.
@@ -179,11 +179,12 @@ impl Change<'_> {
         let mut lines: Vec<_> =
             steps.steps.iter().flat_map(|step| &step.lines).map(|line| escape(line.as_bytes())).collect();
         lines.extend(rules.iter().flat_map(|rules| rules.lines.clone()));
-        let losses: Vec<_> = steps.steps.iter().flat_map(|step| step.losses.clone()).collect();
+        let mut risks: Vec<_> = steps.steps.iter().flat_map(|step| step.losses.clone()).collect();
+        risks.extend(rules.iter().flat_map(Rules::risks));
         let held_version = rules.as_ref().map(|rules| rules.held.version);
         let Mode::Apply { is_confirmed } = self.mode else {
-            for loss in &losses {
-                complain("warning", &format!("{loss}; the apply needs --yes"));
+            for risk in &risks {
+                complain("warning", &format!("{risk}; the apply needs --yes"));
             }
             self.print(&lines, held_version, &[], !declared.is_empty())?;
             return Ok(if self.mode == Mode::Diff && !lines.is_empty() {
@@ -192,9 +193,7 @@ impl Change<'_> {
                 ExitCode::SUCCESS
             });
         };
-        if !is_confirmed {
-            confirm(&losses, rules.as_ref())?;
-        }
+        require_consent(&risks, is_confirmed)?;
 
         // The reporter connects before the change, because the administrator may revoke itself.
         let queries_brokers = rules.as_ref().is_some_and(|rules| self.wait.wait.is_some() || !rules.lines.is_empty());
@@ -300,26 +299,9 @@ impl Rules<'_> {
         Ok(version)
     }
 
-    /// Returns true if the file removes all rules and grants of the tenant.
-    fn ends_all(&self) -> bool {
-        let is_bare = |part: &TenantPart| part.rules.is_empty() && part.grants.is_empty();
-        is_bare(&self.file.part) && !is_bare(&self.held.part)
+    /// Describes how the file widens who may read or write.
+    fn risks(&self) -> Vec<String> {
+        let before = Section::new(self.desk.tenant.clone(), [0; 32]).with_part(self.held.part.clone(), 0);
+        risks::of_sections(&before, &before.with_part(self.file.part.clone(), 0))
     }
-}
-
-/// Fails unless the user accepts the losses. Removing all rules needs confirmation only on a terminal, because existing
-/// scripts rely on doing it without one.
-fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
-    for loss in losses {
-        complain("warning", loss);
-    }
-    let opening = rules.filter(|rules| rules.ends_all() && is_interactive());
-    if let Some(rules) = opening {
-        rules.lines.iter().for_each(|line| note(line));
-        complain("warning", "with this file, each client without rules may read and write everything");
-    }
-    if (losses.is_empty() && opening.is_none()) || (is_interactive() && agrees("Go on?")?) {
-        return Ok(());
-    }
-    Err(with_hint(anyhow!("nothing was changed"), "pass --yes to continue"))
 }

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use crate::shared::connection::inquire::{Inquirer, InquiryArgs, InquiryRoute, Prefer, Socket, UnresponsiveBroker};
 use crate::shared::terminal::failure::{usage, with_hint};
+use crate::shared::terminal::input::require_consent;
 use crate::shared::terminal::output::{self, counted};
 use crate::shared::terminal::runtime::block_on;
 
@@ -32,6 +33,9 @@ pub(super) struct Flags {
     /// Asks only the store of this broker. Without it, a context asks all stores of the tenant.
     #[arg(long, value_name = "REGION/BROKER", requires = "stored", value_parser = broker)]
     at: Option<String>,
+    /// Does not ask for confirmation. A script needs this flag for --stored.
+    #[arg(short, long, requires = "stored")]
+    yes: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -77,7 +81,7 @@ fn broker(text: &str) -> Result<String, String> {
 }
 
 /// Runs the command.
-pub(super) fn run(Flags { stored, client_id, all, at }: Flags, common: &InquiryArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn run(Flags { stored, client_id, all, at, yes }: Flags, common: &InquiryArgs) -> anyhow::Result<ExitCode> {
     let has_selection = all || client_id.is_some();
     let (Some(Client { tenant, agent }), true) = (stored, has_selection) else {
         return Err(usage("--stored does not say which sessions of the client end", "pass --client-id ID, or --all"));
@@ -87,6 +91,8 @@ pub(super) fn run(Flags { stored, client_id, all, at }: Flags, common: &InquiryA
     {
         return Err(usage(format!("the client is of '{tenant}', but --tenant is '{other}'"), "leave --tenant out"));
     }
+    let which = if all { "all stored sessions" } else { "a stored session" };
+    require_consent(&[format!("this deletes {which} of {tenant}/{agent}, with the waiting messages")], yes)?;
     let selection = Selection { agent, client_id };
     let question = Question::EndStored(selection.clone());
     let (outcome, is_local) = block_on(async {

@@ -20,7 +20,7 @@ use super::running::{Common, open_root};
 use crate::shared::control::consent::{self, ConsentArgs};
 use crate::shared::control::controller::{Control, advised};
 use crate::shared::terminal::failure::{WithHint as _, usage, with_hint};
-use crate::shared::terminal::input::{agrees, is_interactive};
+use crate::shared::terminal::input::{agrees, is_interactive, require_consent};
 use crate::shared::terminal::output::{self, complain};
 
 mod contexts;
@@ -63,7 +63,7 @@ pub(super) struct Args {
     /// wills.
     #[arg(long, requires = "finish")]
     stolen: bool,
-    /// Does not ask for confirmation on a terminal.
+    /// Does not ask for confirmation. A script needs this flag, or --force, for --stolen.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -173,6 +173,10 @@ fn replace_own_keys(control: &Control) -> anyhow::Result<Changed> {
 }
 
 fn finish(control: &Control, last: &Rekey, args: &Args) -> anyhow::Result<ExitCode> {
+    if args.stolen {
+        let risk = "this deletes the stored MQTT sessions of all old certificates, with their queued messages";
+        require_consent(&[risk.to_owned()], args.yes || args.force)?;
+    }
     if last.is_in_progress() {
         // The rekey itself may have been interrupted.
         let changed = control.installation.as_owner(|| replace_own_keys(control))?;

@@ -23,8 +23,8 @@ use self::drain::Drain;
 use crate::shared::control::consent::{ConsentArgs, CutOffArgs};
 use crate::shared::control::controller::{ChangeArgs, Control, advised, tenant_id};
 use crate::shared::control::{new_broker, sites};
-use crate::shared::terminal::failure::{WithHint as _, usage, with_hint};
-use crate::shared::terminal::input::{agrees, is_interactive};
+use crate::shared::terminal::failure::{WithHint as _, usage};
+use crate::shared::terminal::input::{ask_to_go_on, is_interactive};
 use crate::shared::terminal::output::{Out, complain, note};
 
 pub(super) mod apply;
@@ -100,6 +100,9 @@ pub(super) struct TenantArgs {
     /// Gives the tenant a random id. Only the controller knows its name.
     #[arg(long)]
     opaque: bool,
+    /// Does not ask before an existing tenant gets a further administrator or CA.
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     cut_off: CutOffArgs,
     #[command(flatten)]
@@ -127,7 +130,7 @@ pub(super) struct RemoveArgs {
     /// The second broker of an edge, or the name of a site.
     #[arg(value_name = "BROKER|SITE")]
     second: Option<String>,
-    /// Does not ask for confirmation on a terminal.
+    /// Does not ask for confirmation. A script needs this flag, or --force.
     #[arg(short, long)]
     yes: bool,
     /// Removes a site or a region even if it may still hold messages that the home lacks.
@@ -137,6 +140,14 @@ pub(super) struct RemoveArgs {
     consent: ConsentArgs,
     #[command(flatten)]
     common: Common,
+}
+
+impl RemoveArgs {
+    /// Returns true unless a flag gives the consent. `--force` does so only in a script, so that a person still sees
+    /// the list of removals.
+    fn needs_consent(&self) -> bool {
+        !self.yes && (!self.force || is_interactive())
+    }
 }
 
 pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
@@ -152,7 +163,7 @@ fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?.with(args.cut_off.consent());
     let own_ca = args.ca.as_deref().map(CaFile::read).transpose()?;
     control.installation.as_owner(|| {
-        let changed = control.edit(|draft| {
+        let edit = |draft: &mut Draft| {
             let ca = own_ca.as_ref().map(|file| file.path.clone());
             let tenant = NewTenant { ca, ..new_tenant(draft.before(), args)? };
             control.directory.add_own_cas(own_ca.as_slice())?;
@@ -161,7 +172,12 @@ fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
                 draft.set_tenant_weight(&tenant.id, weight);
             }
             Ok(())
-        })?;
+        };
+        let adds_trust = own_ca.is_some() || !args.administrators.is_empty();
+        if adds_trust && !args.yes && control.directory.applied()?.tenant(&args.name).is_some() {
+            control.confirm_edit(edit)?;
+        }
+        let changed = control.edit(edit)?;
         let tenant = changed.plan.tenant(&args.name).context("the plan lacks the new tenant")?;
         let document = tenant_document(&changed.plan, tenant);
         let home = match &tenant.streams {
@@ -265,7 +281,7 @@ fn remove_by(
     let drain = Drain::between(control, old, &new, args.force)?;
     drain.check()?;
     advise_exports(old, &new);
-    if !args.yes && is_interactive() {
+    if args.needs_consent() {
         confirm(&lost)?;
     }
 
@@ -332,10 +348,7 @@ fn confirm(lost: &[String]) -> anyhow::Result<()> {
     for what in lost {
         note(&format!("would remove {what}"));
     }
-    if is_interactive() && agrees("Go on?")? {
-        return Ok(());
-    }
-    Err(with_hint(anyhow::anyhow!("nothing was changed"), "pass --yes to continue"))
+    ask_to_go_on()
 }
 
 pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {

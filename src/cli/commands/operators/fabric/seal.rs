@@ -8,7 +8,7 @@ use glocal_controller::directory::{Change, Changed};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::text::hex;
 use glocal_fabric::diff;
-use glocal_fabric::plan::{node_name, tenants_of};
+use glocal_fabric::plan::{TenantPlan, node_name, tenants_of};
 use glocal_fabric::words::join;
 use serde_json::json;
 
@@ -44,6 +44,9 @@ pub(super) struct Args {
     /// Lets every broker of the tenant see its payloads again.
     #[arg(long, group = "action", conflicts_with_all = ["at", "rotate"])]
     off: bool,
+    /// Does not ask before further brokers can see the payloads of a sealed tenant.
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -83,6 +86,10 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
 /// Edits and applies the plan. Returns the tenant's id and the applied change.
 fn change(control: &Control, args: &Args) -> anyhow::Result<(TenantId, Changed)> {
+    let is_sealed = control.directory.applied()?.tenant(&args.tenant).is_some_and(TenantPlan::is_sealed);
+    if is_sealed && !args.yes && (args.off || !args.at.is_empty()) {
+        control.confirm_edit(|draft| Ok(draft.seal(&tenant_id(draft.before(), &args.tenant)?, &args.at)?))?;
+    }
     let turn = control.turn()?;
     let mut draft = turn.draft().map_err(advised)?;
     let id = tenant_id(draft.before(), &args.tenant)?;

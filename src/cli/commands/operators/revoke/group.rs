@@ -21,7 +21,7 @@ use crate::shared::control::controller::{advised, with_tenant_id};
 use crate::shared::control::revocation::{revocations, revoke};
 use crate::shared::control::{client_list, reach, tokens};
 use crate::shared::terminal::failure::with_hint;
-use crate::shared::terminal::input::{agrees, is_interactive};
+use crate::shared::terminal::input::require_consent;
 use crate::shared::terminal::output::{self, complain, counted, note};
 
 /// Selection of clients, as given on the command line.
@@ -122,11 +122,13 @@ pub(super) fn run(
         };
         control.installation.as_owner(check)?;
     }
-    if !is_confirmed && is_interactive() {
+    if !is_confirmed {
         listed.iter().for_each(|name| note(&format!("would revoke {name}")));
-        let question =
-            format!("Revoke {}, and end {}?", counted(listed.len(), "client"), counted(ended.len(), "token"));
-        anyhow::ensure!(agrees(&question)?, "nothing was revoked");
+        let (clients, tokens) = (counted(listed.len(), "client"), counted(ended.len(), "token"));
+        require_consent(
+            &[format!("this revokes {clients} with their queued MQTT messages, and ends {tokens}")],
+            false,
+        )?;
     }
     // Delete the tokens before the revocation, so that no client can join after it.
     for token in &ended {

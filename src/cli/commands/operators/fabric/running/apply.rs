@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use glocal_controller::directory::plan_apply::{PlanApply, PlanApplyError};
 use glocal_controller::directory::{Change, Preview};
 use glocal_controller::edit::with_own_cas;
-use glocal_fabric::Options;
+use glocal_fabric::{Options, risks};
 use serde_json::json;
 
 use super::drain::Drain;
@@ -14,7 +14,7 @@ use super::{Common, confirm};
 use crate::commands::operators::fabric::caution::{warn_of_backlogs, warn_of_dependants, warn_of_single_port};
 use crate::shared::control::controller::{Control, advised};
 use crate::shared::terminal::failure::{usage, with_hint};
-use crate::shared::terminal::input::{self, is_interactive};
+use crate::shared::terminal::input::{self, is_interactive, require_consent};
 use crate::shared::terminal::output::{self, complain, note};
 
 /// The flags that decide whether an apply proceeds.
@@ -66,10 +66,17 @@ pub(crate) fn run(
         let old = apply.previous_plan().map_err(add_hint)?;
         let drain = Drain::between(&control, &old, &new, is_forced)?;
         drain.check()?;
+        // A repair has no preview, and its operator has already confirmed the whole plan.
+        let mut risks = Vec::new();
+        if let (Some(preview), Ok(before)) = (&preview, directory.bundle()) {
+            risks = risks::of_bundles(&before, &preview.bundle);
+        }
         if is_dry_run && let Some(mut preview) = preview {
             let differences = apply.dry_run(&control.turn()?, &mut preview).map_err(add_hint)?;
+            preview.applied.warnings.extend(risks.iter().map(|risk| format!("{risk}; the apply needs --yes")));
             return print_dry_run(&preview, &differences, common.json);
         }
+        require_consent(&risks, is_confirmed)?;
         drain.run("nothing was changed")?;
 
         let (changed, differences) = apply.commit(&control.turn()?).map_err(add_hint)?;

@@ -20,7 +20,6 @@ use super::drain::Drain;
 use super::last_usage::LastUsage;
 use super::{RemoveArgs, confirm};
 use crate::shared::control::controller::{Control, advised};
-use crate::shared::terminal::input::is_interactive;
 use crate::shared::terminal::output::complain;
 
 pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
@@ -36,7 +35,7 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
     lost.push(format!("all clients of region {region}"));
     let drain = Drain::between(control, old, &new, args.force)?;
     drain.check_links()?;
-    if !args.yes && is_interactive() {
+    if args.needs_consent() {
         confirm(&lost)?;
     }
 

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_controller::edit::NewSite;
+use glocal_controller::edit::{Draft, NewSite};
 use glocal_core::name::{NodeId, SiteName};
 use glocal_fabric::plan::{TenantPlan, node_name, site_name};
 use glocal_settings::human;
@@ -45,6 +45,9 @@ pub(crate) struct Args {
     /// Maximum number of consumers; 10000 for a new site.
     #[arg(long, value_name = "COUNT")]
     consumers_max: Option<u32>,
+    /// Does not ask before it lowers --stream-bytes, which can delete queued MQTT messages.
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     cut_off: CutOffArgs,
     #[command(flatten)]
@@ -54,11 +57,15 @@ pub(crate) struct Args {
 pub(super) fn add(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control()?.with(args.cut_off.consent());
     control.installation.as_owner(|| {
-        let changed = control.edit(|draft| {
+        let edit = |draft: &mut Draft| {
             let id = tenant_id(draft.before(), &args.tenant)?;
             let site = new_site(draft.before().tenant(id.as_str()), args)?;
             Ok(draft.add_site(&id, &site)?)
-        })?;
+        };
+        if args.stream_bytes.is_some() && !args.yes {
+            control.confirm_edit(edit)?;
+        }
+        let changed = control.edit(edit)?;
         let tenant = changed.plan.tenant(&args.tenant).context("the plan lacks the tenant")?;
         let site = tenant.site_at(&args.broker).context("the plan lacks the new site")?;
         let done = format!("site {} of {}: {}", site.name, tenant.id, describe(site));
