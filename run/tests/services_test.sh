@@ -92,6 +92,30 @@ while [ -e "$MESH_DIR/run/answering" ]; do answer_as_device || true; done >"$MES
 check 'an MQTT device answers, and sees the sender' eventually 20 device_answers
 rm "$MESH_DIR/run/answering"
 
+say '── the rules of the caller'
+must 'the owner reads its rules again' read_rules
+printf '[[grant]]\nname = "news"\nto = "beta"\naccess = "read"\nfilter = "news.>"\n' >>"$RULES"
+must 'and lets beta read its news' on anna tenant apply "$RULES" --wait
+# rule AGENT ACCESS FILTER [LINE]
+rule() { printf '[[rule]]\nagent = "%s"\neffect = "allow"\naccess = "%s"\nfilter = "%s"\n%s\n' "$1" "$2" "$3" "${4:-}"; }
+{
+    say 'unlisted = "deny"'
+    rule admin read '>' && rule admin write '>'
+    rule buyer read '_INBOX.>' && rule buyer read '*.*.*' && rule buyer write '_INBOX.>' && rule buyer write 'prices.>'
+} >"$RULES"
+must 'beta denies everything unlisted' on hq tenant apply "$RULES" --wait
+check 'a client without a rule for the grant cannot call' fails_with not-in-allow-list on buyer request T.acme.ctrl.prices.who ''
+check 'nor store' fails_with 'allow rules' on buyer stream put T.acme.bulk.orders.new x
+check 'nor subscribe' fails_with not-in-allow-list on buyer sub 'T.acme.*.news.>' --timeout 2s
+check 'nor call with curl' grep -F 'allow rules' <(post request/T.acme.ctrl.prices.who -d '')
+check 'its trace names the missing rule' grep -F 'from = "acme"' <(on buyer trace T.acme.ctrl.prices.who)
+check 'nats-py gets neither granted messages nor the replies for others' timeout "$CLIENT_SECONDS_MAX" "$PYTHON" \
+    "$REPO/tests/join/nats_confined.py" "$(joined buyer nats)" "$(joined buyer root)" "$(joined buyer cert)" "$(joined buyer key)"
+for names in write:prices write:orders read:news; do rule buyer "${names%:*}" "${names#*:}.>" 'from = "acme"'; done >>"$RULES"
+must 'beta gives the client rules for the grants' on hq tenant apply "$RULES" --wait
+check 'they are shown as they were written' same "$(on hq tenant show | grep -A 1 -x 'from = "acme"' | grep -c '^filter = "[a-z]*\.>"')" 3
+check 'the client subscribes' listen news buyer sub 'T.acme.*.news.>'
+
 must 'acme is sealed' on hq fabric seal acme --at plant/b1,lab/b2 --wait
 try_clients sealed
 stop_broker b2

@@ -94,7 +94,8 @@ fn overlap(section: &Section, regions: &[Label], rule: &AgentRule) -> Option<Str
 /// Returns true if a rule lets all sites write the same subjects.
 fn is_shared_permission(rule: &AgentRule) -> bool {
     let is_by_region = rule.region.is_some() || rule.filter.tokens().any(|token| token == "{region}");
-    rule.write && !rule.deny && !rule.is_closing() && !is_by_region && !rule.is_for_replies() && !only_reads(rule)
+    let is_permission = !rule.deny && !rule.is_closing() && rule.grantor().is_none();
+    rule.write && is_permission && !is_by_region && !rule.is_for_replies() && !only_reads(rule)
 }
 
 /// Returns true for a rule about requests that only read a stream, or that watch a bucket.

@@ -284,15 +284,16 @@ impl Policy {
         Some(format!("T.{tenant}.{}.{name}", class.map_or("*", Class::as_str)))
     }
 
-    /// Returns true if a client may publish to a name or, without a class, subscribe to a filter.
+    /// Returns true if a client's tenant may publish to another tenant's name or, without a class, subscribe to a filter.
     fn permits(&self, principal: &Arc<Principal>, class: Option<Class>, name: &str) -> bool {
         let own = principal.tenant();
         let text = name.as_bytes();
-        match class {
-            Some(class) => Destination::qualify(own, class, text)
-                .is_ok_and(|destination| Write(destination).decide(self, principal).is_ok()),
-            None => Filter::qualify(own, text).is_ok_and(|filter| Read(filter).decide(self, principal).is_ok()),
-        }
+        let decision = match class {
+            Some(class) => Destination::qualify(own, class, text).map(|name| Write(name).decide(self, principal)),
+            None => Filter::qualify(own, text).map(|filter| Read(filter).decide(self, principal)),
+        };
+        // The client's own rules must refuse a granted name, and not turn it into a name of its own tenant.
+        matches!(decision, Ok(Ok(_) | Err(Deny::DenyList | Deny::NotInAllowList)))
     }
 
     /// Returns the work of comparing a name of this length with all sinks, which is part of each decision.
@@ -370,8 +371,9 @@ impl Policy {
             // responder's home.
             Rule::Grant(_) if is_ungrantable(reply) => Err(Deny::CrossTenant),
             Rule::Grant(_) => {
-                let granted = self.find_grant(principal, tenant.id().as_str(), Names::Write(class, reply));
-                granted.map(|_| ()).ok_or(Deny::CrossTenant)
+                let (id, names) = (tenant.id().as_str(), Names::Write(class, reply));
+                self.find_grant(principal, id, names).ok_or(Deny::CrossTenant)?;
+                self.check_grantee(principal, id, names)
             }
             // A responder of another tenant would publish to a name of its own tenant.
             Rule::Shared => Err(Deny::CrossTenant),
@@ -426,6 +428,9 @@ impl Policy {
                 if tenant.is_err() {
                     return Err(Deny::CrossTenant);
                 }
+                if rule != Rule::Own {
+                    self.check_grantee(principal, id, names)?;
+                }
                 rule
             }
         };
@@ -458,9 +463,26 @@ impl Policy {
         }
         match section.check_rules(principal, names.is_write(), |filter| names.is_covered_by(filter)) {
             // An agent needs no allow rule to ask why its allow rules refuse a name.
-            Err(Deny::NotInAllowList) if is_inquiry(names.raw()) => Ok(()),
-            Err(Deny::NotInAllowList) if names.is_generated_inbox(section, principal) => Ok(()),
-            checked => checked,
+            Err(Deny::NotInAllowList) if is_inquiry(names.raw()) => {}
+            Err(Deny::NotInAllowList) if names.is_generated_inbox(section, principal) => {}
+            checked => checked?,
+        }
+        match names {
+            Names::Write(..) => Ok(()),
+            Names::Read(_, filter) => section.check_span(principal, filter),
+        }
+    }
+
+    /// Checks that the rules of a client's own tenant let it use these names, which the tenant `id` has granted.
+    fn check_grantee(&self, principal: &Principal, id: &str, names: Names<'_>) -> Result<(), Deny> {
+        // A broker that does not serve the caller's tenant relies on the check at the caller's broker.
+        let Some(own) = self.tenants.by_id(principal.tenant().as_str()) else { return Ok(()) };
+        if principal.role() != Role::Tenant {
+            return Ok(());
+        }
+        match names {
+            Names::Write(_, name) => own.section().check_granted_write(principal, id, name),
+            Names::Read(_, filter) => own.section().check_granted_read(principal, id, filter),
         }
     }
 
@@ -473,9 +495,13 @@ impl Policy {
         // The caller's own index is consulted first, so that a tenant without a grant for it is never looked up.
         if self.grantors.get(caller).is_some_and(|grantors| grantors.contains(id))
             && let Some(grantor) = self.tenants.by_id(id)
-            && let Some(grant) = grantor.section().grant(caller, write, |filter| names.is_covered_by(filter.into()))
         {
-            return Some(Box::from(grant.name.as_str()));
+            let section = grantor.section();
+            let spans_inboxes = matches!(names, Names::Read(_, filter) if section.spans_inboxes(principal, filter));
+            let fits = |filter: Filled<'_>| names.is_covered_by(filter) && (!spans_inboxes || filter.opens_inboxes());
+            if let Some(grant) = section.grant(caller, write, |filter| fits(filter.into())) {
+                return Some(Box::from(grant.name.as_str()));
+            }
         }
 
         let mut sinks = self.sinks.iter().filter(|sink| sink.allows(caller.as_str(), write)).peekable();

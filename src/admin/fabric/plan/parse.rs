@@ -400,6 +400,16 @@ fn read_tenant_rules(
         let region = label(table, "region", false).and_then(|region| region_of(&region, regions, owner));
         let rules = read_rules(table, region.as_ref(), source);
         let owner = &owner?.id;
+        match rules.iter().flatten().find_map(AgentRule::grantor) {
+            Some(grantor) if grantor == owner.as_str() => {
+                table.at_key("from").report("this is the rule's own tenant; leave this setting out");
+            }
+            // The rule may outlive its grantor, because deleting a client's last allow rule would allow it everything.
+            Some(grantor) if !known.keys().any(|id| id.as_str() == grantor) => {
+                table.at_key("from").warn(format!("the plan has no tenant '{grantor}', so this rule matches nothing"));
+            }
+            _ => {}
+        }
         Some(rules?.into_iter().map(|rule| (owner.clone(), rule)).collect::<Vec<_>>())
     });
     let closed = known.values().filter(|tenant| tenant.is_closed);

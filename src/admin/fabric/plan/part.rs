@@ -124,9 +124,9 @@ pub fn render_part(answer: &TenantAnswer) -> String {
     for rule in part.rules.iter().filter(|rule| !(rule.is_confinement_marker() || is_closed && rule.is_closing())) {
         let region = rule.region.as_ref().map(Label::as_str);
         let agent = rule.agent_text();
-        let [effect, access, filter] = [rule.effect(), rule.access(), rule.filter.as_str()].map(Some);
-        let values = [region, agent.as_deref(), effect, access, filter];
-        push(&mut text, "rule", ["region", "agent", "effect", "access", "filter"], values);
+        let [effect, access, filter] = [rule.effect(), rule.access(), rule.subjects()].map(Some);
+        let values = [region, agent.as_deref(), effect, access, rule.grantor(), filter];
+        push(&mut text, "rule", ["region", "agent", "effect", "access", "from", "filter"], values);
     }
     for grant in &part.grants {
         let end = grant.expires.map(date);

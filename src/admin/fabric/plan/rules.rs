@@ -6,7 +6,7 @@ use glocal_core::name::{Label, RawFilter};
 use glocal_settings::{At, Reader};
 use glocal_wire::mqtt::names::{filters_of, space_warning, topic_warning};
 
-use super::names::{ReadName as _, label_name};
+use super::names::{ReadName as _, label_name, tenant_name};
 use crate::plan::values::keyword;
 
 /// Tokens that other brokers replace by the name of a client.
@@ -60,13 +60,23 @@ pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: Pla
     let clients = Clients::read(table, region);
     let deny = keyword(table, "effect", &[("allow", false), ("deny", true)]);
     let write = keyword(table, "access", &[("read", false), ("write", true)]);
-    let filters = read_filters(table)?;
+    let grantor = table.string("from").map(|text| text.name(tenant_name));
+    let mut filters = read_filters(table)?;
     let deny = deny?;
     if let Err(error) = PlaceholderError::check_rule(filters.value.last()?, deny) {
         source.report_placeholder(&filters, error);
     }
 
     let write = write?;
+    if let Some(grantor) = grantor {
+        let grantor = grantor?.value;
+        let granted = filters.value.iter().map(|filter| AgentRule::filter_from(&grantor, filter));
+        let Some(granted) = granted.collect() else {
+            filters.report("this is too long for a rule with 'from'");
+            return None;
+        };
+        filters.value = granted;
+    }
     let rules: Vec<_> = filters.value.iter().map(|filter| clients.rule(deny, write, filter.clone())).collect();
     if rules.iter().any(|rule| rule.encoded().is_none()) {
         filters.report("this is too long for a rule with a prefix or a placeholder");

@@ -27,7 +27,8 @@ pub(crate) fn rules_document(rules: &[AgentRule]) -> Vec<Value> {
             "region": rule.region.as_ref().map(Label::as_str),
             "effect": rule.effect(),
             "access": rule.access(),
-            "filter": rule.filter.as_str(),
+            "from": rule.grantor(),
+            "filter": rule.subjects(),
         })
     };
     rules.iter().filter(|rule| !rule.is_confinement_marker()).map(to_json).collect()

@@ -28,6 +28,9 @@ pub(crate) fn refusal_hint(subject: &str, denied: &Denied) -> Option<String> {
             "this needs a valid grant from the other tenant, and a broker that serves both tenants; check the \
              tenant's name, too"
         }
+        Deny::DenyList | Deny::NotInAllowList => {
+            "the rules of your own tenant refuse this; a rule covers another tenant's subjects if it has from = \"TENANT\""
+        }
         Deny::ConfinedTenant => {
             "connect to a broker outside the other tenant's sites, such as its home; docs/concepts/paths.md says what works at a site"
         }

@@ -22,6 +22,7 @@ mod error;
 mod extensions;
 mod fleet;
 mod grace;
+mod granted;
 mod holding;
 mod home;
 pub(crate) mod lines;
@@ -31,6 +32,7 @@ mod older;
 mod own;
 mod pauses;
 mod region_cas;
+mod replies;
 mod resign;
 mod revocations;
 mod rules;
@@ -276,6 +278,11 @@ impl Section {
         SectionId(self.nonce.first_chunk().copied().unwrap_or_default())
     }
 
+    /// Returns true if a CA may issue the tenant's clients in this region.
+    fn has_region(&self, name: &str) -> bool {
+        self.issuers.iter().flat_map(|issuer| &issuer.regions).any(|region| region.as_str() == name)
+    }
+
     /// Returns a section that allows nothing yet.
     #[must_use]
     pub const fn new(tenant: TenantId, nonce: [u8; 32]) -> Self {
@@ -375,7 +382,7 @@ pub struct AgentRule {
     pub deny: bool,
     /// True if the rule is for publishing, false for subscribing and delivery.
     pub write: bool,
-    /// Raw filter of the rule.
+    /// Raw filter of the rule. It has a prefix if the rule is about the subjects of a [grantor](Self::grantor).
     pub filter: crate::name::RawFilter,
     /// Meaning of `agent` and of placeholders in `filter`. [`Self::for_fleet`] sets it.
     pub fleet: Fleet,

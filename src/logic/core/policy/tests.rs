@@ -4,7 +4,8 @@ use crate::fixtures::{filter, grant, label, node, principal, section, tenant};
 use proptest::prelude::*;
 
 use super::*;
-use crate::access::bundle::{AgentRule, Section};
+use crate::access::bundle::{AgentRule, IssuerEntry, Section};
+use crate::access::identity::KeyId;
 use crate::mesh::edge::{EdgeKey, TenantSet};
 
 fn policy_with(change: impl FnOnce(&mut Section)) -> Policy {
@@ -475,4 +476,103 @@ fn a_marked_client_gets_only_the_answers_to_its_session_in_a_made_up_inbox() {
 
     assert!(section.explain_refusal(&bob, false, b"orders").unwrap().contains("not 'orders' itself"));
     assert_eq!(section.explain_refusal(&bob, false, b"other"), None);
+}
+
+/// Parses a rule for one client, such as `alice allow read acme:out.>`. The part before a colon is the grantor.
+fn rule_of(text: &str) -> AgentRule {
+    let [agent, effect, access, names] = text.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
+    let filter = match names.split_once(':') {
+        Some((grantor, names)) => AgentRule::filter_from(&tenant(grantor), &filter(names)).unwrap(),
+        None => filter(names),
+    };
+    let (agent, deny, write) = (Some(label(agent)), effect == "deny", access == "write");
+    AgentRule { region: None, agent, deny, write, filter, fleet: Default::default() }.for_fleet(false)
+}
+
+/// Returns a policy in which `acme`, with the region `r`, grants these subjects to `beta`, which has these rules.
+fn policy_of_grantee(granted: &str, rules: Vec<AgentRule>) -> Policy {
+    let mut acme = section("acme", &[]);
+    acme.grants = vec![grant("g", "beta", "any", granted)];
+    let issuers = vec![IssuerEntry { key: KeyId([2; 32]), regions: vec![label("r")] }];
+    let sections = [acme, Section { rules, ..section("beta", &[]) }];
+    Policy::new(1, Arc::new(Tenants::new(sections.map(|one| Arc::new(Section { issuers: issuers.clone(), ..one })))))
+}
+
+#[test]
+fn a_client_needs_a_rule_of_its_own_tenant_to_use_a_grant() {
+    let mut rules = AgentRule::closing_rules();
+    for access in ["read", "write"] {
+        let texts = [
+            "own allow ACCESS desk.>",
+            "own allow ACCESS $JS.>",
+            "own allow ACCESS gamma:desk.>",
+            "fleet allow ACCESS acme:desk.{agent}",
+            "admin allow ACCESS >",
+            "most allow ACCESS >",
+            "most deny ACCESS acme:desk.secret",
+            "most deny ACCESS desk.fleet",
+        ];
+        rules.extend(texts.map(|text| rule_of(&text.replace("ACCESS", access))));
+    }
+    let policy = policy_of_grantee("desk.>", rules);
+    let client = |name| principal("beta", "r", name, Role::Tenant);
+    for (name, subject, expected) in [
+        ("unlisted", "T.acme.live.desk.fleet", Err(Deny::NotInAllowList)),
+        ("own", "T.acme.live.desk.fleet", Err(Deny::NotInAllowList)),
+        ("fleet", "T.acme.live.desk.fleet", Ok(())),
+        ("fleet", "T.acme.live.desk.other", Err(Deny::NotInAllowList)),
+        ("fleet", "desk.fleet", Err(Deny::NotInAllowList)),
+        ("admin", "T.acme.live.desk.secret", Ok(())),
+        ("admin", "T.acme.live.other", Err(Deny::CrossTenant)),
+        ("most", "T.acme.live.desk.secret", Err(Deny::DenyList)),
+        ("most", "T.acme.live.desk.fleet", Ok(())),
+        ("most", "desk.secret", Ok(())),
+    ] {
+        assert_eq!(write(&policy, &client(name), subject).map(drop), expected, "{name} writes {subject}");
+        assert_eq!(read(&policy, &client(name), subject).map(drop), expected, "{name} reads {subject}");
+    }
+    assert_eq!(read(&policy, &client("most"), "T.acme.*.desk.>"), Err(Deny::DenyList));
+    let [acme, beta] = ["acme", "beta"].map(|id| policy.tenants().by_id(id).unwrap());
+    assert_eq!(beta.section().check_stored(&client("most"), &filter("*.secret")), Ok(()));
+
+    let granted = Rule::Grant("g".into());
+    let reply = |name: &str| policy.check_reply(&client("fleet"), acme, &granted, Class::Live, name.as_bytes());
+    assert_eq!([reply("desk.fleet"), reply("desk.other")], [Ok(()), Err(Deny::NotInAllowList)]);
+
+    let open = policy_of_grantee("desk.>", Vec::new());
+    assert!(write(&open, &client("unlisted"), "T.acme.live.desk.x").is_ok());
+}
+
+#[test]
+fn a_rule_or_grant_for_replies_permits_only_one_inbox_at_a_time() {
+    let rules = [
+        "partner allow read _INBOX.>",
+        "partner allow read *.*.*",
+        "partner allow read $JS.FC.OWN",
+        "monitor allow read >",
+        "regional allow read _INBOX.r.>",
+    ];
+    let policy = policy_of_grantee("_INBOX.>", rules.map(rule_of).to_vec());
+    let [partner, monitor, regional, open] =
+        ["partner", "monitor", "regional", "open"].map(|name| principal("beta", "r", name, Role::Tenant));
+    for inbox in ["_INBOX.x", "_INBOX.x.*", "_INBOX.Zr5Qq3nB8vK1xT7mW2cLd9.>", "_INBOX.r.partner.>"] {
+        assert!(read(&policy, &partner, inbox).is_ok(), "{inbox}");
+    }
+    assert!(read(&policy, &open, "T.acme.*._INBOX.x.*").is_ok());
+    for wide in ["_INBOX.>", "_INBOX.*", "_INBOX.*.>", "_INBOX.*.1", "_INBOX.r.>", "_INBOX.r.bob.>", "_INBOX.$grant.>"]
+    {
+        assert_eq!(read(&policy, &partner, wide), Err(Deny::NotInAllowList), "{wide}");
+        assert_eq!(read(&policy, &open, &format!("T.acme.*.{wide}")), Err(Deny::CrossTenant), "{wide}");
+        assert!(read(&policy, &monitor, wide).is_ok() && read(&policy, &open, wide).is_ok(), "{wide}");
+    }
+    assert!(read(&policy, &regional, "_INBOX.r.>").is_ok());
+
+    let [acme, beta] = ["acme", "beta"].map(|id| policy.tenants().by_id(id).unwrap().section());
+    assert!(beta.explain_refusal(&partner, false, b"_INBOX.>").unwrap().contains("spans the inboxes"));
+    let (stars, reply) = (filter("*.*.*"), RawName::parse(b"_INBOX.x.1").unwrap());
+    assert_eq!(beta.check_subscriber(&partner, &stars, reply), Err(Deny::NotInAllowList));
+    assert_eq!(acme.check_subscriber(&partner, &stars, reply), Err(Deny::CrossTenant));
+    assert_eq!(beta.check_subscriber(&partner, &stars, RawName::parse(b"a.b.c").unwrap()), Ok(()));
+    assert_eq!(beta.check_subscriber(&partner, &filter("_INBOX.x.*"), reply), Ok(()));
+    assert_eq!([&monitor, &open].map(|client| beta.check_subscriber(client, &stars, reply)), [Ok(()); 2]);
 }

@@ -376,7 +376,7 @@ impl<'t> Search<'t> {
         if !sub.classes().contains(self.class) {
             return;
         }
-        if let Err(reason) = self.section.check_delivery(sub.session().principal(), self.raw) {
+        if let Err(reason) = self.section.check_subscriber(sub.session().principal(), sub.raw(), self.raw) {
             return self.found.matched.withhold(sub, reason);
         }
 

@@ -280,6 +280,10 @@ impl Tracer<'_> {
                 step.notes.push(grants::MISSING_GRANT_NOTE.to_owned());
                 return Err(Deny::CrossTenant);
             }
+            Err(Deny::DenyList | Deny::NotInAllowList) if destination.tenant() != self.tenant.id().as_str() => {
+                step.stop("rule", grants::describe_missing_rule(destination.tenant()));
+                return Ok(());
+            }
             Err(reason @ (Deny::DenyList | Deny::NotInAllowList)) => {
                 let why = self.explain_rule(reason, publisher, true, name);
                 step.stop("rule", format!("the publisher may not write this name: {why}"));

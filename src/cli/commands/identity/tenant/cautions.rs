@@ -85,12 +85,6 @@ pub(super) async fn warn_of_closing(session: &AdminSession, before: &Section, af
         return;
     }
     let was_closed = AgentRule::are_closed(&before.rules);
-    if !was_closed {
-        complain(
-            "note",
-            "'unlisted' closes this tenant's own topics; those that other tenants open to it stay open to each of its clients",
-        );
-    }
     let Some(clients) = session.clients().await else {
         return complain("note", "the clients were not checked; those without an allow rule lose all rights");
     };

@@ -15,7 +15,7 @@ use std::fmt;
 use super::{AgentRule, Extension, FLEETS, LINEAGE_BYTES, Section, SectionId, TenantPart};
 use crate::access::identity::Principal;
 use crate::hash::fnv1a;
-use crate::name::{Label, RawFilter, RawName, is_special, split_token, tokens};
+use crate::name::{Label, RawFilter, RawName, Tokens, is_special, split_token, tokens};
 
 pub(super) const AGENT: &str = "{agent}";
 const REGION: &str = "{region}";
@@ -144,6 +144,11 @@ impl AgentRule {
         self.filled_with(principal.region().map(Label::as_str), principal.agent().map(Label::as_str))
     }
 
+    /// Works as [`Self::filled`], but also for a rule about another tenant's subjects.
+    pub(super) fn filled_subjects<'r>(&'r self, principal: &'r Principal) -> Option<Filled<'r>> {
+        self.fill(self.subjects(), principal.region().map(Label::as_str), principal.agent().map(Label::as_str))
+    }
+
     /// Returns the filter that covers every subject that the rule gives to any client of a region.
     pub(super) fn filled_for_all<'r>(&'r self, region: &'r Label) -> Option<Filled<'r>> {
         let single_agent = if self.fleet.is_prefix { None } else { self.agent.as_ref() };
@@ -156,11 +161,16 @@ impl AgentRule {
 
     #[inline]
     fn filled_with<'r>(&'r self, region: Option<&'r str>, agent: Option<&'r str>) -> Option<Filled<'r>> {
-        // These marker rules give no permission.
-        if self.is_closing() || self.is_own_mark() {
+        // These rules are about none of the tenant's own subjects.
+        if self.is_closing() || self.is_own_mark() || self.grantor().is_some() {
             return None;
         }
-        let mut filled = Filled::from(&self.filter);
+        self.fill(self.filter.as_str(), region, agent)
+    }
+
+    #[inline]
+    fn fill<'r>(&self, filter: &'r str, region: Option<&'r str>, agent: Option<&'r str>) -> Option<Filled<'r>> {
+        let mut filled = Filled::plain(filter);
         if self.fleet.has_agent {
             filled.agent = agent?;
         }
@@ -171,11 +181,11 @@ impl AgentRule {
             return Some(filled);
         }
         // A client's name must not give it access to the broker's reserved subjects; see the module comment.
-        match self.filter.as_str().as_bytes() {
+        match filter.as_bytes() {
             // A leading `*` could match a reserved token, which the client's name would then complete.
             [b'*', b'.', ..] => filled.skips_special = true,
             // The leading placeholder would become a reserved token.
-            [b'{', ..] if is_special(filled.fill(split_token(self.filter.as_str()).0)) => return None,
+            [b'{', ..] if is_special(filled.fill(split_token(filter).0)) => return None,
             _ => {}
         }
         Some(filled)
@@ -212,7 +222,7 @@ impl AgentRule {
 /// is made for each decision.
 #[derive(Clone, Copy, Debug)]
 pub struct Filled<'r> {
-    filter: &'r RawFilter,
+    filter: &'r str,
     agent: &'r str,
     region: &'r str,
     /// True if the first token is a `*` that matches no [special](is_special) token.
@@ -222,11 +232,15 @@ pub struct Filled<'r> {
 impl<'r> From<&'r RawFilter> for Filled<'r> {
     /// Takes a filter as it is written.
     fn from(filter: &'r RawFilter) -> Self {
-        Self { filter, agent: AGENT, region: REGION, skips_special: false }
+        Self::plain(filter.as_str())
     }
 }
 
 impl<'r> Filled<'r> {
+    const fn plain(filter: &'r str) -> Self {
+        Self { filter, agent: AGENT, region: REGION, skips_special: false }
+    }
+
     pub(crate) fn matches(self, name: RawName<'_>) -> bool {
         !self.excludes(name.as_str()) && tokens::matches(self.tokens(), name.tokens())
     }
@@ -235,6 +249,11 @@ impl<'r> Filled<'r> {
     /// matches are ignored here, because [`Self::matches`] checks each delivered message.
     pub(crate) fn covers(self, other: &RawFilter) -> bool {
         !self.excludes(other.as_str()) && tokens::covers(self.tokens(), other.tokens())
+    }
+
+    /// Works as [`Self::covers`], for a subscription whose messages are not checked one by one.
+    pub(super) fn covers_completely(self, other: &RawFilter) -> bool {
+        self.covers(other) && !(self.skips_special && other.tokens().next() == Some("*"))
     }
 
     pub(crate) fn overlaps(self, other: &RawFilter) -> bool {
@@ -254,7 +273,7 @@ impl<'r> Filled<'r> {
     }
 
     pub(super) fn tokens(self) -> impl Iterator<Item = &'r str> {
-        self.filter.tokens().map(move |token| self.fill(token))
+        Tokens::of(self.filter).map(move |token| self.fill(token))
     }
 
     #[inline]

@@ -151,7 +151,10 @@ impl AgentRule {
 impl fmt::Display for AgentRule {
     /// Writes `deny write orders.> by alice in region-a`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.effect(), self.access(), self.filter)?;
+        write!(f, "{} {} {}", self.effect(), self.access(), self.subjects())?;
+        if let Some(grantor) = self.grantor() {
+            write!(f, " from {grantor}")?;
+        }
         if let Some(agent) = self.agent_text() {
             write!(f, " by {agent}")?;
         }
@@ -171,10 +174,20 @@ impl Section {
         write: bool,
         matches: impl Fn(Filled<'_>) -> bool,
     ) -> Result<(), Deny> {
+        let rules = self.rules.iter().filter(|rule| rule.write == write && applies(rule, principal));
+        Self::judge(rules, |rule| rule.filled(principal).is_some_and(&matches))
+    }
+
+    /// Decides by all rules that apply to one client and access.
+    #[inline]
+    pub(super) fn judge<'r>(
+        rules: impl Iterator<Item = &'r AgentRule>,
+        matches: impl Fn(&'r AgentRule) -> bool,
+    ) -> Result<(), Deny> {
         let mut has_allow_rule = false;
         let mut is_allowed = false;
-        for rule in self.rules.iter().filter(|rule| rule.write == write && applies(rule, principal)) {
-            let is_match = rule.filled(principal).is_some_and(&matches);
+        for rule in rules {
+            let is_match = matches(rule);
             if !rule.deny {
                 has_allow_rule = true;
                 is_allowed |= is_match;
@@ -196,9 +209,10 @@ impl Section {
         self.rules.iter().filter(move |rule| !rule.deny && rule.write == write && applies(rule, principal))
     }
 
-    /// Returns the deny rules that apply to a principal.
+    /// Returns the deny rules for the tenant's own subjects that apply to a principal.
     fn deny_rules<'s>(&'s self, principal: &Principal, write: bool) -> impl Iterator<Item = &'s AgentRule> {
-        self.rules.iter().filter(move |rule| rule.deny && rule.write == write && applies(rule, principal))
+        let denying = self.rules.iter().filter(|rule| rule.deny && rule.grantor().is_none());
+        denying.filter(move |rule| rule.write == write && applies(rule, principal))
     }
 
     /// Returns the first allow rule that permits a subject to a principal.
@@ -213,9 +227,18 @@ impl Section {
         self.allow_rules(principal, write).find(matches)
     }
 
-    /// Explains why the allow rules refuse a subject or filter, if they permit all subjects below it.
+    /// Explains why the allow rules refuse a subject or filter, if they seem to permit it.
     #[must_use]
     pub fn explain_refusal(&self, principal: &Principal, write: bool, name: &[u8]) -> Option<String> {
+        if !write
+            && let Ok(filter) = RawFilter::parse(name)
+            && self.check_span(principal, &filter).is_err()
+            && self.check_rules(principal, READ, |rule| rule.covers(&filter)).is_ok()
+        {
+            return Some(
+                "this filter spans the inboxes of other clients, which needs an allow rule for '>'".to_owned(),
+            );
+        }
         let below = RawFilter::parse(&[name, b".>"].concat()).ok()?;
         let covers = |rule: &AgentRule| rule.filled(principal).is_some_and(|filled| filled.covers(&below));
         let explanation = explain_miss(below.as_str(), str::from_utf8(name).ok()?)?;
@@ -306,7 +329,7 @@ impl Section {
         if owner.is_some_and(|owner| self.is_owner(principal, owner)) { Ok(()) } else { Err(Deny::ReplyOwner) }
     }
 
-    fn is_owner(&self, principal: &Principal, (region, agent): (&str, &str)) -> bool {
+    pub(super) fn is_owner(&self, principal: &Principal, (region, agent): (&str, &str)) -> bool {
         self.tenant == *principal.tenant()
             && principal
                 .named()
@@ -354,7 +377,7 @@ pub(crate) fn subject_for_rules(name: RawName<'_>) -> Result<RawName<'_>, Deny> 
     }
 }
 
-fn applies(rule: &AgentRule, principal: &Principal) -> bool {
+pub(super) fn applies(rule: &AgentRule, principal: &Principal) -> bool {
     // A client must not escape the allow rules for its fleet by a name that is not a valid label, for example with a
     // dot. A deny rule needs no such name, because it applies to every client without a valid one.
     let unusable_name = if rule.deny { None } else { principal.unusable_name() };

@@ -16,6 +16,14 @@ use crate::limits::{CALL_MS, TRACE_LISTED_MAX};
 pub(super) const MISSING_GRANT_NOTE: &str =
     "another tenant's name needs a grant of that tenant, and a broker that serves both tenants; no grant covers '$JS.'";
 
+/// Explains the refusal of a granted subject by the rules of the publisher's own tenant.
+pub(super) fn describe_missing_rule(grantor: &str) -> String {
+    format!(
+        "{grantor} has granted this name, but the rules of the publisher's tenant refuse it; they need an allow rule \
+         with from = \"{grantor}\", and no such deny rule"
+    )
+}
+
 impl Tracer<'_> {
     /// Explains a permitted publish to a subject of another tenant.
     pub(super) fn explain_foreign(&self, permit: &Permit<Write<'_>>, step: &mut Step) {

@@ -32,7 +32,9 @@ impl Tracer<'_> {
 
         // No rule allows the name. Rules for fleets have placeholders, so their effect on this principal is spelled
         // out.
-        let fleet_rules = Vec::from_iter(section.allow_rules(principal, is_write).filter(|rule| rule.is_for_fleet()));
+        let fleet_rules = Vec::from_iter(
+            section.allow_rules(principal, is_write).filter(|rule| rule.is_for_fleet() && rule.grantor().is_none()),
+        );
         let mut parts = vec![reason.template().to_owned()];
         for rule in fleet_rules.iter().take(TRACE_LISTED_MAX) {
             parts.push(describe_effect(rule, principal));
