@@ -37,4 +37,19 @@ pub enum Query {
     Routes(Option<String>),
     /// The given number of lines from the end of the broker's log.
     Log(usize),
+    /// The messages that the removal of this tenant's site would abandon. The response is an [`Uncollected`].
+    Uncollected(String),
+}
+
+/// Messages at one tenant's site that its home does not collect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uncollected {
+    /// The site's broker.
+    pub node: String,
+    /// Upper bound on the number of such messages in streams.
+    pub in_streams: u64,
+    /// Names of the largest of these streams.
+    pub streams: Vec<String>,
+    /// Number of messages that are queued for MQTT sessions without a connection.
+    pub in_sessions: u64,
 }

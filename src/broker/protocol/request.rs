@@ -24,6 +24,8 @@ pub enum Request {
     Routes(Option<String>),
     /// `log <lines>`. The response is a [`super::Log`].
     Log(usize),
+    /// `uncollected <tenant>`. The response is a [`super::remote::Uncollected`].
+    Uncollected(String),
     /// `remote <JSON>`, at the controller. The response is a [`super::remote::Progress`].
     Remote(Remote),
     /// `page`, which opens the dashboard. The response is an [`super::Invitation`].
@@ -43,6 +45,7 @@ impl From<Query> for Request {
             Query::Edges(tenant) => Self::Edges(tenant),
             Query::Routes(tenant) => Self::Routes(tenant),
             Query::Log(lines) => Self::Log(lines),
+            Query::Uncollected(tenant) => Self::Uncollected(tenant),
         }
     }
 }
@@ -71,6 +74,7 @@ impl FromStr for Request {
             (Some("status"), tenant, None) => Ok(Self::Status(tenant)),
             (Some("edges"), tenant, None) => Ok(Self::Edges(tenant)),
             (Some("routes"), tenant, None) => Ok(Self::Routes(tenant)),
+            (Some("uncollected"), Some(tenant), None) => Ok(Self::Uncollected(tenant)),
             (Some("page"), None, None) => Ok(Self::Page),
             (Some("reload"), None, None) => Ok(Self::Reload),
             _ => Err(unknown(
@@ -91,6 +95,7 @@ impl fmt::Display for Request {
             Self::Edges(tenant) => report("edges", tenant),
             Self::Routes(tenant) => report("routes", tenant),
             Self::Log(lines) => write!(f, "log {lines}"),
+            Self::Uncollected(tenant) => write!(f, "uncollected {tenant}"),
             Self::Remote(remote) => write!(f, "remote {}", serde_json::to_string(remote).map_err(|_| fmt::Error)?),
             Self::Page => f.write_str("page"),
             Self::Reload => f.write_str("reload"),

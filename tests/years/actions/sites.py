@@ -84,6 +84,9 @@ async def remove(world, site, tenants, what):
     async with world.devices.hurrying(site):
         await world.publish()
         result = await world.attempt(f"on hq fabric remove {what} --yes{wait}")
+        if result.code != 0 and "for MQTT clients that are not connected" in result.errors:
+            # Orders for absent devices end with their sessions. The readings are drained all the same.
+            result = await world.attempt(f"on hq fabric remove {what} --yes --force{wait}")
     if result.code != 0 and world.books.faults_at(site):
         return None
     result.succeeded()

@@ -100,6 +100,7 @@ async fn report(context: &Context, request: Result<Request, Refusal>) -> Result<
             permit(context, None)?;
             encode(&Log { node: context.shared.node.to_string(), lines: telemetry::last_lines(count) })
         }
+        Request::Uncollected(tenant) => encode(&reports::uncollected(context, &permit(context, Some(&tenant))?).await?),
         Request::Remote(question) => {
             permit(context, None)?;
             encode(&remote::ask(context, &question).await?)

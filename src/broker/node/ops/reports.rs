@@ -23,7 +23,7 @@ pub(super) use self::edges::edges;
 pub(super) use self::lines::lines;
 pub(super) use self::routes::routes;
 pub(super) use self::shares::shares;
-pub(super) use self::status::status;
+pub(super) use self::status::{status, uncollected};
 
 /// Returns a predicate for the tenants that an edge should carry: those that the bundle and this broker's configuration
 /// allow.

@@ -37,6 +37,11 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
+    /// Returns the broker with this socket.
+    pub(crate) const fn at(socket: PathBuf) -> Self {
+        Self { state_dir: None, socket: Some(socket) }
+    }
+
     /// Returns true if a flag names the broker.
     pub(crate) const fn is_named(&self) -> bool {
         self.state_dir.is_some() || self.socket.is_some()

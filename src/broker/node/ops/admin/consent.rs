@@ -1,5 +1,8 @@
 //! Responds to a remote query from the controller's operator, if this broker's own configuration allows it. A site may
 //! belong to another organisation, so nothing in the plan or the bundle can give that consent.
+//!
+//! The query before the removal of a site needs no consent. Its response names no client, and reveals no more than the
+//! problems that every broker reports.
 
 use glocal_protocol::remote::Query;
 use glocal_protocol::{Refusal, RefusalCode, Request, encode};
@@ -18,12 +21,13 @@ async fn consented(context: &Context, query: Option<Query>) -> Result<String, Re
     let Some(query) = query else {
         return Err(Refusal::new(RefusalCode::UnknownRequest, "its release does not know this question"));
     };
+    let needs_consent = !matches!(query, Query::Uncollected(_));
     let request = Request::from(query);
     let what = glocal_core::text::printable(request.to_string().as_bytes());
     // Read the file, not the running configuration. If the file has a change that needs a restart, none of it is
     // applied, but a withdrawn consent must still take effect.
     let on_disk = context.reloader.config_on_disk(context);
-    if !on_disk.is_some_and(|config| config.remote_status) {
+    if needs_consent && !on_disk.is_some_and(|config| config.remote_status) {
         tracing::warn!(target: crate::audit::TARGET, "the controller's operator may not read '{what}': the configuration has errors, or lacks remote_status = true");
         return Err(Refusal::new(RefusalCode::NoConsent, "its configuration does not allow remote status"));
     }

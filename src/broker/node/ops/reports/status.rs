@@ -11,6 +11,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::text::hex;
 use glocal_protocol::edges::Bridge;
 use glocal_protocol::health::Reason;
+use glocal_protocol::remote::Uncollected;
 use glocal_protocol::status::{
     BundleStatus, ClassCounts, EdgeSummary, Revoked, Scope, Status, TenantStatus, WaitingCopy,
 };
@@ -89,6 +90,27 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         subscriptions: inspection.subscriptions,
         edges: edge_summaries(context, &tenants),
         tenants: reports.collect(),
+    })
+}
+
+/// Returns the messages that the removal of a tenant's site would abandon. The error is a text for the operator.
+pub(in crate::ops) async fn uncollected(
+    context: &Context,
+    permit: &Permit<Administer<'_>>,
+) -> Result<Uncollected, String> {
+    let inspection = look(context, permit.tenant().cloned(), StoreWait::Long).await;
+    let Inspection { facts, .. } = inspection.ok_or("the broker stops")?;
+    let store = &facts.store;
+    if store.silent_ms.is_some() || store.has_failed || !facts.texts(&[Reason::StreamsRefused]).is_empty() {
+        return Err("its store is not available".to_owned());
+    }
+    let streams = store.owned(&store.survey.streams).filter(|(_, stream)| stream.uncollected > 0);
+    let sessions = store.owned(&store.survey.mqtt).flat_map(|(_, report)| &report.clients);
+    Ok(Uncollected {
+        node: context.shared.node.to_string(),
+        in_streams: store.owned(&store.survey.tenants).map(|(_, storage)| storage.uncollected).sum(),
+        streams: streams.map(|(_, stream)| stream.name.clone()).collect(),
+        in_sessions: sessions.filter(|session| !session.is_connected).map(|session| session.backlog).sum(),
     })
 }
 

@@ -8,11 +8,13 @@
 use std::cmp::Reverse;
 
 use glocal_core::limits::PROBLEM_RECENT_MS;
+use glocal_core::mqtt::RETAINED_STREAM;
+use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
 use crate::Now;
 use crate::keeper::consuming::consumer::Consumer;
-use crate::keeper::{ForwardReport, Keeper, Quota, Totals};
+use crate::keeper::{ForwardReport, Keeper, Quota, StreamId, Totals};
 use crate::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 use crate::rows::Phase;
 
@@ -37,6 +39,8 @@ pub struct Storage {
     pub backlog: u64,
     /// Number of stuck consumers.
     pub stuck: u64,
+    /// Sum of [`StreamReport::uncollected`].
+    pub uncollected: u64,
 }
 
 /// State of one consumer.
@@ -151,6 +155,8 @@ pub struct StreamReport {
     pub sources: u64,
     /// True for a mirror.
     pub is_mirror: bool,
+    /// At a site, an upper bound on the messages that the home will not collect.
+    pub uncollected: u64,
 }
 
 impl Keeper {
@@ -167,9 +173,37 @@ impl Keeper {
                 consumers: self.catalog.consumers_of(*id).count() as u64,
                 sources: if is_mirror { 0 } else { self.copies_view().origin_count(*id) as u64 },
                 is_mirror,
+                uncollected: self.uncollected(*id),
             }
         });
         reports.collect()
+    }
+
+    /// Returns an upper bound on the messages of a site's stream that the home neither has nor is about to collect.
+    fn uncollected(&self, id: StreamId) -> u64 {
+        let (Some(_), Ok(stream)) = (self.site(), self.catalog.stream(id)) else { return 0 };
+        let config = &stream.row.config;
+        // The origin has the messages of a mirror, and retained values reach the home through its peer session.
+        if !stream.row.is_visible() || config.mirror.is_some() || config.name == RETAINED_STREAM {
+            return 0;
+        }
+        let is_of_home =
+            |consumer: &&Consumer| consumer.row.copy.as_ref().is_some_and(|copy| copy.store == SiteName::HOME);
+        let collectors = Vec::from_iter(self.catalog.consumers_of(id).filter(is_of_home));
+        let filters = Vec::from_iter(collectors.iter().flat_map(|consumer| consumer.filters.iter()));
+        // The messages from a stream's own sources can have any subject.
+        let covers_subjects = config.origins().next().is_none()
+            && !stream.filters.is_empty()
+            && stream.filters.iter().all(|subject| filters.iter().any(|filter| filter.covers(subject)));
+        if !covers_subjects && !collectors.iter().any(|consumer| consumer.filters.is_empty()) {
+            return stream.state.messages;
+        }
+        // A collector without a run belongs to a stream that the home has deleted, or has stopped filling.
+        let stopped = collectors.iter().filter(|consumer| consumer.run.is_none());
+        let pending: u64 = stopped.map(|consumer| consumer.position.pending).sum();
+        // Sources do not replicate schedules.
+        let may_have_schedule = config.allow_msg_schedules && stream.state.schedule_ns != 0;
+        pending.max(may_have_schedule.into()).min(stream.state.messages)
     }
 
     /// Returns the tenant's figures, and its [`SURVEY_TENANT_QUEUES_MAX`] most urgent consumers.
@@ -187,6 +221,7 @@ impl Keeper {
             quota: self.quota,
             backlog: 0,
             stuck: 0,
+            uncollected: self.catalog.streams.keys().map(|id| self.uncollected(*id)).sum(),
         };
         let mut found = Vec::with_capacity(self.catalog.consumers.len());
         for (id, consumer) in &mut self.catalog.consumers {

@@ -14,11 +14,15 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::{Pause, now};
 use glocal_fabric::plan::{NodePlan, TenantPlan};
+use glocal_fabric::words::join_first_few;
+use glocal_protocol::remote::{Query, Uncollected};
 
 use crate::commands::operators::fabric::caution::status_of_home;
 use crate::shared::control::controller::{Control, TIMEOUT, advised};
+use crate::shared::machine::report::remote;
+use crate::shared::machine::socket::Broker;
 use crate::shared::terminal::failure::with_hint;
-use crate::shared::terminal::output::{complain, counted, note};
+use crate::shared::terminal::output::{complain, counted, escape, note};
 
 /// Time for which the sites must have no backlog. It exceeds the time for which a site on a metered edge delays
 /// messages.
@@ -78,7 +82,7 @@ impl<'d> Drain<'d> {
 
     /// Fails if messages cannot reach a home, or if a broker could not confirm the pause. Changes nothing.
     pub(super) fn check(&self) -> anyhow::Result<()> {
-        let mut found = self.obstacles().permanent;
+        let mut found = self.permanent_obstacles();
         // A broker without any report does not contact the controller.
         found.extend(self.unconfirmed_lines(self.sites.iter(), 0, "any bundle, so it could not confirm the pause"));
         self.ensure_no_obstacles(&found, "nothing was changed")
@@ -86,7 +90,7 @@ impl<'d> Drain<'d> {
 
     /// Same as [`Self::check`], for sites whose clients will be revoked and that therefore need no pause.
     pub(super) fn check_links(&self) -> anyhow::Result<()> {
-        self.ensure_no_obstacles(&self.obstacles().permanent, "nothing was changed")
+        self.ensure_no_obstacles(&self.permanent_obstacles(), "nothing was changed")
     }
 
     /// Pauses the sites, and waits until the homes have their messages. `state` describes the state of the fabric in
@@ -106,6 +110,10 @@ impl<'d> Drain<'d> {
         if left.is_empty() {
             left = self.await_quiet();
         }
+        // Messages may have arrived since the first check.
+        if left.is_empty() && !self.is_forced {
+            left = self.uncollected();
+        }
         let result = self.ensure_no_obstacles(&left, state);
         if result.is_err() {
             self.sign(None)?;
@@ -118,9 +126,7 @@ impl<'d> Drain<'d> {
     pub(super) fn confirm(&self, changed: &Changed) -> anyhow::Result<()> {
         for LeavingSite { tenant, site, broker } in &self.sites {
             let (name, id, broker) = (&site.name, &tenant.id, &broker.id);
-            let text = format!(
-                "stored MQTT sessions of site {name} of {id}, and streams that no home collects, stay on {broker}"
-            );
+            let text = format!("the streams and stored MQTT sessions of site {name} of {id} stay on {broker}");
             complain("note", &text);
         }
         if self.is_forced {
@@ -210,6 +216,50 @@ impl<'d> Drain<'d> {
             return None;
         }
         Some("another change, or the clock, has ended the pause".to_owned())
+    }
+
+    /// Returns the obstacles that a drain would not remove.
+    fn permanent_obstacles(&self) -> Vec<String> {
+        // The home's knowledge comes first, because a site that is cut off takes long not to respond.
+        let known = self.obstacles().permanent;
+        if !known.is_empty() {
+            return known;
+        }
+        let found = self.uncollected();
+        if found.is_empty() || self.is_forced {
+            return found;
+        }
+        // The home needs a moment to begin collecting a new stream, or to resume after a restart.
+        std::thread::sleep(QUIET_PERIOD);
+        self.uncollected()
+    }
+
+    /// Asks each site for the messages that its home does not collect. The home knows nothing about them.
+    fn uncollected(&self) -> Vec<String> {
+        let controller = Broker::at(self.control.installation.socket());
+        let mut found = Vec::new();
+        for LeavingSite { tenant, site, broker } in &self.sites {
+            let title = format!("site {} of {}", site.name, tenant.id);
+            let query = Query::Uncollected(tenant.id.to_string());
+            let Uncollected { in_streams, streams, in_sessions, .. } = match remote::ask(&controller, &broker.id, query)
+            {
+                Ok(received) => received.report,
+                Err(error) => {
+                    found.push(format!("{title} may have messages that the home does not collect ({error})"));
+                    continue;
+                }
+            };
+            if in_streams > 0 {
+                let names = join_first_few(streams.iter().map(|name| escape(name.as_bytes())));
+                let messages = counted(in_streams, "message");
+                found.push(format!("{title} may have {messages} in streams that the home does not collect: {names}"));
+            }
+            if in_sessions > 0 {
+                let messages = counted(in_sessions, "message");
+                found.push(format!("{title} holds {messages} for MQTT clients that are not connected"));
+            }
+        }
+        found
     }
 
     /// Returns the obstacles in the replication of streams, and in the MQTT queues.
