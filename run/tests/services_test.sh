@@ -95,7 +95,7 @@ rm "$MESH_DIR/run/answering"
 say '── the rules of the caller'
 must 'the owner reads its rules again' read_rules
 printf '[[grant]]\nname = "news"\nto = "beta"\naccess = "read"\nfilter = "news.>"\n' >>"$RULES"
-must 'and lets beta read its news' on anna tenant apply "$RULES" --wait
+must 'and lets beta read its news' on anna tenant apply "$RULES" --yes --wait
 # rule AGENT ACCESS FILTER [LINE]
 rule() { printf '[[rule]]\nagent = "%s"\neffect = "allow"\naccess = "%s"\nfilter = "%s"\n%s\n' "$1" "$2" "$3" "${4:-}"; }
 {
@@ -112,7 +112,7 @@ check 'its trace names the missing rule' grep -F 'from = "acme"' <(on buyer trac
 check 'nats-py gets neither granted messages nor the replies for others' timeout "$CLIENT_SECONDS_MAX" "$PYTHON" \
     "$REPO/tests/join/nats_confined.py" "$(joined buyer nats)" "$(joined buyer root)" "$(joined buyer cert)" "$(joined buyer key)"
 for names in write:prices write:orders read:news; do rule buyer "${names%:*}" "${names#*:}.>" 'from = "acme"'; done >>"$RULES"
-must 'beta gives the client rules for the grants' on hq tenant apply "$RULES" --wait
+must 'beta gives the client rules for the grants' on hq tenant apply "$RULES" --yes --wait
 check 'they are shown as they were written' same "$(on hq tenant show | grep -A 1 -x 'from = "acme"' | grep -c '^filter = "[a-z]*\.>"')" 3
 check 'the client subscribes' listen news buyer sub 'T.acme.*.news.>'
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_config::Config;
-use glocal_core::access::bundle::{GRACE_PERIODS, KNOWN_EXTENSIONS};
+use glocal_core::access::bundle::{GRACE_PERIODS, KNOWN_EXTENSIONS, ROUTINE_REVOCATIONS};
 use glocal_core::backoff::Backoff;
 use glocal_core::name::HostPort;
 use glocal_core::time::Time;
@@ -217,8 +217,8 @@ async fn fetch(
     let Fetched { tag, version, .. } = &*fetched;
     let clock = &context.controller.enrolment.clock;
     let skew = clock.skew().map(|skew| format!("&skew={}", skew.ahead_s())).unwrap_or_default();
-    // No apply depends on a broker's support for grace periods, and a metered site pays for each byte of this call.
-    let extensions = KNOWN_EXTENSIONS.iter().filter(|kind| **kind != GRACE_PERIODS);
+    // No apply depends on a broker's support for these two, and a metered site pays for each byte of this call.
+    let extensions = KNOWN_EXTENSIONS.iter().filter(|kind| ![GRACE_PERIODS, ROUTINE_REVOCATIONS].contains(kind));
     let path = format!(
         "{}?tag={tag}&version={version}&holds={}&health=1&returns=1{}{skew}&extensions={}&{}",
         api::NODE,

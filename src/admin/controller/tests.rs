@@ -13,7 +13,7 @@ mod sites;
 mod stores;
 mod traffic;
 
-use glocal_core::access::bundle::Revocation;
+use glocal_core::access::bundle::{Occasion, Revocation};
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_enroll::api::{Extras, Purpose};
@@ -110,7 +110,7 @@ impl Fabric {
 
     fn revoke(&self, agent: &str, before: UnixTime) {
         let revocation = Revocation::IssuedBefore { region: label("hq"), agent: Some(label(agent)), before };
-        let revocations = Revocations { of_agents: [(id("acme"), vec![revocation])].into(), ..Revocations::default() };
+        let revocations = Revocations::of_clients(&id("acme"), vec![revocation], Occasion::Theft);
         self.directory.lock_for_change().unwrap().apply(Change { revocations, ..Change::default() }).unwrap();
     }
 

@@ -58,13 +58,12 @@ impl Amendment {
         let by_lineage = Lineages::of(&known);
         for entry in &base.head().sections {
             let Some((listed, is_newest)) = by_lineage.section_for(entry) else { continue };
-            let new = added.of_agents.get(&listed.tenant);
             // A section whose listed version is unknown stays missing, unless it must get a revocation.
-            if !is_newest && new.is_none() {
+            if !is_newest && !added.of_agents.contains_key(&listed.tenant) {
                 continue;
             }
             let mut section = with_later_changes(listed, &others, trusted_from);
-            merge(&mut section.revocations, new.map_or(&[], Vec::as_slice));
+            section.add_revocations(added.of_tenant(&listed.tenant));
             let bytes = encode_section(&section)?;
             if section != *listed || !is_newest {
                 head.replace_section(&entry.digest, glocal_pki::sha256(&bytes), section.id());
@@ -161,7 +160,7 @@ fn with_later_changes(listed: &Section, others: &[&Bundle], trusted_from: u64) -
     for other in others {
         let known = other.section(listed.tenant.as_str()).filter(|known| !listed.has_replaced(&listed.tenant, known));
         let Some(known) = known else { continue };
-        merge(&mut section.revocations, &known.revocations);
+        section.add_revocations(known.revocations_with_occasions());
         let revision = known.administrators.revision;
         let is_later = revision > section.administrators.revision && !section.administrators.agents.is_empty();
         if is_later && other.head().version >= trusted_from {

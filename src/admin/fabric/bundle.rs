@@ -11,7 +11,7 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use glocal_core::access::bundle::{
     Bundle, BundleError, ClientAddresses, EdgeEntry, Grant, Head, IssuerEntry, LINEAGE_BYTES, Member, NodeEntry,
-    Revocation, Sealing, Section, SectionDigest, SectionId, TenantKeyId, operator_version,
+    Occasion, Revocation, Sealing, Section, SectionDigest, SectionId, TenantKeyId, operator_version,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
@@ -149,7 +149,7 @@ impl Contents {
             };
             let mut part = planned.part_from(held);
             part.grants.retain(|grant| !is_gone(&grant.tenant));
-            let kept = planned.with_part(part, held.administrators.revision);
+            let kept = planned.with_part_of(held, part);
             let has_effect = planned.grants.iter().all(|grant| kept.grants.contains(grant))
                 && planned.rules.iter().all(|rule| kept.rules.contains(rule))
                 && planned.owner_only_replies <= kept.owner_only_replies;
@@ -171,9 +171,7 @@ impl Contents {
         merge(&mut self.head.revocations, &added.of_brokers);
         let mut sections = self.decoded_sections()?;
         for section in &mut sections {
-            if let Some(added) = added.of_agents.get(&section.tenant) {
-                merge(&mut section.revocations, added);
-            }
+            section.add_revocations(added.of_tenant(&section.tenant));
         }
         self.set_sections(sections)
     }
@@ -287,15 +285,35 @@ pub struct Revocations {
     /// Revoked brokers.
     pub of_brokers: Vec<Revocation>,
     /// Revoked agents, by tenant.
-    pub of_agents: BTreeMap<TenantId, Vec<Revocation>>,
+    pub of_agents: BTreeMap<TenantId, Vec<(Revocation, Occasion)>>,
 }
 
 impl Revocations {
+    /// Returns revocations of one tenant's clients.
+    #[must_use]
+    pub fn of_clients(tenant: &TenantId, revocations: Vec<Revocation>, occasion: Occasion) -> Self {
+        let mut all = Self::default();
+        all.add_clients(tenant, revocations, occasion);
+        all
+    }
+
+    /// Appends revocations of one tenant's clients.
+    pub fn add_clients(&mut self, tenant: &TenantId, revocations: Vec<Revocation>, occasion: Occasion) {
+        let listed = self.of_agents.entry(tenant.clone()).or_default();
+        listed.extend(revocations.into_iter().map(|revocation| (revocation, occasion)));
+    }
+
+    /// Returns the revocations of one tenant's clients.
+    pub fn of_tenant<'r>(&'r self, tenant: &TenantId) -> impl Iterator<Item = (&'r Revocation, Occasion)> + use<'r> {
+        self.of_agents.get(tenant).into_iter().flatten().map(|(revocation, occasion)| (revocation, *occasion))
+    }
+
     /// Adds all revocations of a bundle.
     pub fn add_bundle(&mut self, bundle: &Bundle) {
         self.of_brokers.extend_from_slice(&bundle.head().revocations);
         for section in bundle.sections() {
-            self.of_agents.entry(section.tenant.clone()).or_default().extend_from_slice(&section.revocations);
+            let all = section.revocations_with_occasions().map(|(revocation, occasion)| (revocation.clone(), occasion));
+            self.of_agents.entry(section.tenant.clone()).or_default().extend(all);
         }
     }
 

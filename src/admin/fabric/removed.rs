@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use glocal_core::access::bundle::Revocation;
+use glocal_core::access::bundle::{Occasion, Revocation};
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::time::UnixTime;
 
@@ -95,7 +95,7 @@ impl Removed {
             if let Some(&before) = self.0.get(tenant.id.as_str()) {
                 let all_of =
                     |region: &_| Revocation::IssuedBefore { region: Clone::clone(region), agent: None, before };
-                revocations.of_agents.insert(tenant.id.clone(), tenant.regions.iter().map(all_of).collect());
+                revocations.add_clients(&tenant.id, tenant.regions.iter().map(all_of).collect(), Occasion::Theft);
             }
         }
         revocations

@@ -105,7 +105,9 @@ const fn is_alike(one: &AgentRule, other: &AgentRule) -> bool {
 }
 
 fn covers(wide: &AgentRule, narrow: &AgentRule) -> bool {
-    is_alike(wide, narrow) && selects_all_of(wide, narrow) && wide.filter.covers(&narrow.filter)
+    // Only the filter `>` also applies to the subjects of other tenants.
+    let has_tenant = wide.grantor() == narrow.grantor() || wide.filter.as_str() == ">";
+    is_alike(wide, narrow) && selects_all_of(wide, narrow) && has_tenant && wide.filter.covers(&narrow.filter)
 }
 
 fn selects_all_of(wide: &AgentRule, narrow: &AgentRule) -> bool {

@@ -47,8 +47,9 @@ impl Directory {
         for (tenant, listed) in &revocations.of_agents {
             // Each CRL also lists all earlier revocations, so skip those that the bundle already has.
             let section = bundle.as_ref().and_then(|bundle| bundle.section(tenant.as_str()));
+            let listed = Vec::from_iter(listed.iter().map(|(revocation, _)| revocation.clone()));
             let new: Vec<&Revocation> = match section {
-                Some(section) => section.missing_revocations(listed).collect(),
+                Some(section) => section.missing_revocations(&listed).collect(),
                 None => listed.iter().collect(),
             };
             items.extend(new.into_iter().map(|revocation| format!("revoked in {tenant}: {revocation}")));

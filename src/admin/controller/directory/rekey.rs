@@ -7,7 +7,7 @@
 
 use std::path::PathBuf;
 
-use glocal_core::access::bundle::{Head, Revocation};
+use glocal_core::access::bundle::{Head, Occasion, Revocation};
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::Label;
 use glocal_core::text::hex;
@@ -152,7 +152,7 @@ impl DirectoryLock<'_> {
             for region in &tenant.regions {
                 let retired = rekey::retired_cas(&self.directory.fabric, region)?;
                 let stolen = retired.iter().filter_map(glocal_pki::key_of).map(Revocation::of_stolen_ca);
-                revocations.of_agents.entry(tenant.id.clone()).or_default().extend(stolen);
+                revocations.add_clients(&tenant.id, stolen.collect(), Occasion::Theft);
             }
         }
         self.apply(Change { revocations, ..step_of_rekey() })

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::access::bundle::Revocation;
+use glocal_core::access::bundle::{Occasion, Revocation};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
@@ -74,7 +74,7 @@ impl Directory {
             // The tenant may get its other regions back later.
             let revoke_region = |region| Revocation::IssuedBefore { region, agent: None, before };
             let of_regions: Vec<_> = new.regions.iter().cloned().map(revoke_region).collect();
-            missed.of_agents.insert(tenant.id.clone(), self.missed_by(&tenant.id, &of_regions, now));
+            missed.add_clients(&tenant.id, self.missed_by(&tenant.id, &of_regions, now), Occasion::Theft);
         }
         for node in new.nodes.iter().filter(|node| old.node(&node.id).is_none()) {
             let Some(before) = removed.times().get(&node.id.to_string()) else { continue };

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::Extent;
+use glocal_core::access::bundle::{Extent, Standing};
 use glocal_core::access::identity::{Credential, Principal};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
@@ -284,9 +284,11 @@ impl SenderPermissions {
     }
 
     fn revokes(&self, credential: &Credential) -> bool {
-        let Credential { leaf, issuer } = credential;
-        let trust = self.context.trust();
-        trust.bundle().revokes(leaf, *issuer) || trust.bundle().is_stolen(&leaf.tenant, *issuer)
+        self.standing(credential) != Standing::Valid
+    }
+
+    fn standing(&self, credential: &Credential) -> Standing {
+        self.context.trust().bundle().standing(credential)
     }
 
     fn principal(&self, credential: &Credential) -> Principal {
@@ -337,8 +339,13 @@ impl Permissions for SenderPermissions {
             return true;
         }
         let Some(author) = Credential::decode(message.author, published) else { return false };
-        !self.revokes(&author)
-            && self.caller.check_author(&self.context.shared, self.principal(&author), message).is_ok()
+        let check_rules = || self.caller.check_author(&self.context.shared, self.principal(&author), message);
+        match self.standing(&author) {
+            Standing::Valid | Standing::Replaced => check_rules().is_ok(),
+            // The allow rules of a region are removed with it.
+            Standing::RegionClosed => matches!(check_rules(), Ok(()) | Err(Deny::NotInAllowList)),
+            Standing::Stolen => false,
+        }
     }
 
     fn may_receive(&self, credential: &[u8], name: &str) -> bool {
@@ -348,6 +355,11 @@ impl Permissions for SenderPermissions {
 
     fn is_revoked(&self, credential: &[u8]) -> bool {
         Credential::decode(credential, UnixTime(i64::MAX)).is_none_or(|credential| self.revokes(&credential))
+    }
+
+    fn is_replaced(&self, credential: &[u8]) -> bool {
+        let credential = Credential::decode(credential, UnixTime(i64::MAX));
+        credential.is_some_and(|credential| self.standing(&credential) == Standing::Replaced)
     }
 
     fn has_revocation(&self, credential: &[u8], used_at: UnixTime) -> bool {

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use glocal_client::Address;
 use glocal_client::dial::Proxy;
+use glocal_core::access::bundle::Occasion;
 use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_devices::{
     DeviceError, Folder, assign_requests, enrol_all, filter_usable, prepare_directory, renew_all, save_proxy,
@@ -43,7 +44,7 @@ Examples:
   glocal enrol acme/plant meters.csv --out devices --dry-run        only shows what it would do
   glocal enrol acme/plant inventory.csv --column 'Serial no' --out devices
   glocal enrol acme/plant meters.csv --out devices --force          renews all now
-  glocal enrol acme/plant meters.csv --out devices --replace meter-7   a stolen or replaced device
+  glocal enrol acme/plant meters.csv --out devices --replace meter-7   a replaced device
   glocal enrol acme/plant plcs.csv --out devices --csr requests     devices that make their own keys
   glocal enrol acme/plant plcs.csv --out devices --key-type rsa --form pkcs12
   glocal enrol acme/plant gateways.csv --out devices --device-proxy http://plant.example:32021
@@ -101,7 +102,7 @@ pub(crate) struct Args {
     /// Also renews certificates that are not due.
     #[arg(long)]
     force: bool,
-    /// Revokes this name of the list, and gives it a new key; repeat for more.
+    /// Revokes this name of the list, and gives it a new key; repeat for more. After a theft, run 'glocal revoke' first.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = label_name)]
     replace: Vec<Label>,
     /// Checks the list and the folders, and changes nothing.
@@ -267,7 +268,8 @@ fn revoke_replaced(args: &Args, tenant: &TenantId, region: &Label, folders: &mut
     if !places.is_empty() && !args.dry_run {
         prepare_directory(&args.out)?;
         let actor = args.actor.actor()?;
-        let revoked = revocation::revoke(&actor, tenant, &places, &Consent::default(), WaitArgs::default())?;
+        let revoked =
+            revocation::revoke(&actor, tenant, &places, Occasion::Routine, &Consent::default(), WaitArgs::default())?;
         if let Some(open) = revoked.unconfirmed_brokers.filter(|open| !open.is_empty()) {
             complain(
                 "warning",

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use glocal_controller::directory::reports;
 use glocal_controller::directory::tokens::issued_names;
 use glocal_controller::names::Holder;
-use glocal_core::access::bundle::{Bundle, Revocation, Section};
+use glocal_core::access::bundle::{Bundle, Occasion, Revocation, Section};
 use glocal_core::access::identity::LeafName;
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::mesh::reachability::{Graph, brokers_of, lost_paths};
@@ -26,7 +26,7 @@ use crate::shared::control::actor::{Actor, Common};
 use crate::shared::control::consent::AdministratorArgs;
 use crate::shared::control::controller::{Control, advised, tenant_id, with_tenant_id};
 use crate::shared::control::reach::{self, Reporter};
-use crate::shared::control::revocation::{self, revocation_of_all, revocations_of};
+use crate::shared::control::revocation::{self, revocations_of};
 use crate::shared::control::{client_list, tokens};
 use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::input::{agrees, is_interactive};
@@ -137,8 +137,10 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
     let issuers = bundle.section(tenant.as_str()).into_iter().flat_map(|section| &section.issuers);
     let mut regions: BTreeSet<_> = issuers.flat_map(|issuer| &issuer.regions).collect();
     regions.extend(plan.tenant(tenant.as_str()).into_iter().flat_map(|tenant| &tenant.regions));
+    // The queued messages of a closed region's client are delivered, until the client turns out to be stolen.
+    let was_revoked = bundle.revoked_before(&tenant, place.region(), place.agent(), false).is_some();
     anyhow::ensure!(
-        regions.contains(place.region()),
+        was_revoked || regions.contains(place.region()),
         "'{tenant}' has no region '{}', only {}",
         place.region(),
         join_first_few(regions.iter())
@@ -151,7 +153,7 @@ fn of_agent(control: &Control, agent: &str, force: bool, json: bool) -> anyhow::
         check_spelling(&name, &tokens, known)?;
     }
     let of_agent = revocations_of(control, &[Holder::Agent(tenant.clone(), place.clone())])?;
-    let revocations = Revocations { of_agents: [(tenant.clone(), of_agent)].into(), ..Revocations::default() };
+    let revocations = Revocations::of_clients(&tenant, of_agent, Occasion::Theft);
     let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
     drop(turn);
     warn_of_open_tokens(&tokens, &name);
@@ -193,8 +195,9 @@ fn as_administrator(
     let reporter = block_on(Reporter::open(options, wait))?;
     if let Some(Reporter { regions, .. }) = &reporter {
         let region = place.region().to_string();
+        // The region may have closed, while messages of this client are still queued.
         anyhow::ensure!(
-            regions.contains(&region),
+            force || regions.contains(&region),
             "'{tenant}' has no region '{region}', only {}",
             join_first_few(regions.iter())
         );
@@ -204,7 +207,8 @@ fn as_administrator(
         let clients = client_list::list(&actor, Some(tenant.as_str())).unwrap_or_default();
         check_spelling(agent, tokens, clients.into_iter().map(|client| client.name).collect())?;
     }
-    let version = revocation::revoke_as_administrator(options, &tenant, consent, || vec![revocation_of_all(&place)])?;
+    let version =
+        revocation::revoke_as_administrator(options, &tenant, std::slice::from_ref(&place), Occasion::Theft, consent)?;
     warn_of_open_tokens(&tokens.unwrap_or_default(), agent);
     let open = match &reporter {
         Some(reporter) => block_on(async { Ok(reporter.pending(version).await) })?,
@@ -383,7 +387,7 @@ fn of_crl(control: &Control, tenant: &str, file: &Path, json: bool) -> anyhow::R
         let count = listed.len();
         let holds = glocal_fabric::crl::holds(&crl);
         let dropped = dropped_from_crl(section, &listed);
-        let revocations = Revocations { of_agents: [(tenant.clone(), listed)].into(), ..Revocations::default() };
+        let revocations = Revocations::of_clients(&tenant, listed, Occasion::Theft);
         let changed = turn.revoke(revocations, control.change()).map_err(advised)?;
         drop(turn);
         let spread = control.spread(&changed)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use glocal_client::ConnectOptions;
 use glocal_controller::directory::Change;
 use glocal_controller::names::Holder;
-use glocal_core::access::bundle::{Revocation, TenantAnswer, TenantChange};
+use glocal_core::access::bundle::{Occasion, Revocation, TenantAnswer, TenantChange};
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
@@ -27,25 +27,35 @@ const REVOKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which a command checks whether the second of its revocation has passed.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Adds revocations to the administrator's own tenant. Returns the version of the bundle that has them.
+/// Revokes clients of the administrator's own tenant. Returns the version of the bundle that has them.
 pub(crate) fn revoke_as_administrator(
     options: &ConnectOptions,
     tenant: &TenantId,
+    places: &[NodeId],
+    occasion: Occasion,
     consent: &Consent,
-    revocations: impl FnOnce() -> Vec<Revocation>,
 ) -> anyhow::Result<u64> {
     block_on(async {
         let session = AdminSession::open(options.clone(), REVOKE_TIMEOUT).await?;
         anyhow::ensure!(session.tenant == *tenant, "you can revoke only clients of '{}'", session.tenant);
         let TenantAnswer { digest: base, part: held, .. } = session.ask(None).await?;
-        let revoked_at = now();
-        let added = revocations();
+        // An entry that is already in force would keep its occasion, so wait for a new date.
+        let (revoked_at, added) = loop {
+            let added = Vec::from_iter(places.iter().map(revocation_of_all));
+            if !added.iter().any(|revocation| held.revocations.contains(revocation)) {
+                break (now(), added);
+            }
+            tokio::time::sleep(CLOCK_POLL_INTERVAL).await;
+        };
         let mut part = held.clone();
         part.revocations.extend_from_slice(&added);
         safeguard::check_request(options, tenant, (&held, &part), consent).await?;
         if held.revocations.is_empty() {
             let text = "from now on, only 'glocal tenant apply' changes this tenant's rules; those in the operator's plan have no effect";
             complain("note", text);
+        }
+        if occasion == Occasion::Routine {
+            part.revocations.push(Revocation::routine_mark());
         }
         let response = session.ask(Some(TenantChange { base, part })).await;
         session.close().await;
@@ -89,10 +99,14 @@ pub(crate) struct Revoked {
     pub(crate) unconfirmed_brokers: Option<Vec<String>>,
 }
 
-pub(crate) fn revocations(control: &Control, tenant: &TenantId, places: &[NodeId]) -> anyhow::Result<Revocations> {
+pub(crate) fn revocations(
+    control: &Control,
+    tenant: &TenantId,
+    places: &[NodeId],
+    occasion: Occasion,
+) -> anyhow::Result<Revocations> {
     let holders = Vec::from_iter(places.iter().map(|place| Holder::Agent(tenant.clone(), place.clone())));
-    let of_agents = [(tenant.clone(), revocations_of(control, &holders)?)].into();
-    Ok(Revocations { of_agents, ..Revocations::default() })
+    Ok(Revocations::of_clients(tenant, revocations_of(control, &holders)?, occasion))
 }
 
 /// Revokes all certificates that these clients have so far, and waits for the brokers.
@@ -100,6 +114,7 @@ pub(crate) fn revoke(
     actor: &Actor,
     tenant: &TenantId,
     places: &[NodeId],
+    occasion: Occasion,
     consent: &Consent,
     wait: WaitArgs,
 ) -> anyhow::Result<Revoked> {
@@ -107,15 +122,14 @@ pub(crate) fn revoke(
         Actor::Operator(control) => control.installation.as_owner(|| {
             let turn = control.turn()?;
             let change = Change { consent: consent.clone(), ..control.change() };
-            let changed = turn.revoke(revocations(control, tenant, places)?, change).map_err(advised)?;
+            let changed = turn.revoke(revocations(control, tenant, places, occasion)?, change).map_err(advised)?;
             drop(turn);
             let open = control.spread(&changed)?.lacking(&changed.plan, Some(tenant));
             Ok(Revoked { version: changed.applied.bundle_version, unconfirmed_brokers: Some(open) })
         }),
         Actor::Administrator(options) => {
             let reporter = block_on(Reporter::open(options, wait))?;
-            let version =
-                revoke_as_administrator(options, tenant, consent, || places.iter().map(revocation_of_all).collect())?;
+            let version = revoke_as_administrator(options, tenant, places, occasion, consent)?;
             let Some(reporter) = reporter else { return Ok(Revoked { version, unconfirmed_brokers: None }) };
             Ok(Revoked { version, unconfirmed_brokers: block_on(async { Ok(reporter.pending(version).await) })? })
         }
@@ -123,7 +137,7 @@ pub(crate) fn revoke(
 }
 
 /// Returns a revocation of all certificates of a client that were issued up to the end of the current second.
-pub(crate) fn revocation_of_all(place: &NodeId) -> Revocation {
+fn revocation_of_all(place: &NodeId) -> Revocation {
     Revocation::IssuedBefore {
         region: place.region().clone(),
         agent: Some(place.agent().clone()),

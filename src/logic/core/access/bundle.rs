@@ -35,6 +35,7 @@ mod region_cas;
 mod replies;
 mod resign;
 mod revocations;
+mod routine;
 mod rules;
 mod sealing;
 mod sites;
@@ -55,7 +56,7 @@ pub use elsewhere::ClientAddresses;
 pub use error::BundleError;
 pub use extensions::{
     CELL, CONFINED_SITES, EDGE_TRAFFIC, EXCLUDED_BROKERS, Extension, FLEETS, GRACE_PERIODS, KNOWN_EXTENSIONS,
-    LINEAGE_BYTES, LINES, OWN_CAS, PAUSED_SITES, SEALED, SITES, SUCCESSORS,
+    LINEAGE_BYTES, LINES, OWN_CAS, PAUSED_SITES, ROUTINE_REVOCATIONS, SEALED, SITES, SUCCESSORS,
 };
 pub use fleet::{Filled, Fleet, PlaceholderError};
 pub use grace::GracePeriods;
@@ -65,6 +66,7 @@ pub use lines::{LineRate, StatedLines};
 pub use mqtt::{MqttTerms, RetainedTerms};
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_backoff_ms, successor};
+pub use routine::{Occasion, Standing};
 pub use rules::Extent;
 pub(crate) use rules::subject_for_rules;
 pub use sealing::{KeyCopy, Member, Sealing, TenantKeyId};

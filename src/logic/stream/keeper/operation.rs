@@ -95,8 +95,8 @@ pub trait Permissions: Send + Sync {
         None
     }
 
-    /// Returns true if the author of a queued message is not revoked, and could publish it now. Only the store's own
-    /// permissions implement this.
+    /// Returns true if the author of a queued message is not revoked for a theft, and its rules still allow the
+    /// message. Only the store's own permissions implement this.
     fn may_have_published(&self, _message: &Message<'_>, _published: UnixTime) -> bool {
         false
     }
@@ -108,6 +108,11 @@ pub trait Permissions: Send + Sync {
 
     /// Returns true if the certificate of a credential is revoked.
     fn is_revoked(&self, _credential: &[u8]) -> bool {
+        false
+    }
+
+    /// Returns true if the certificate of a credential is revoked only because another device takes its name.
+    fn is_replaced(&self, _credential: &[u8]) -> bool {
         false
     }
 

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
+use glocal_controller::directory::tokens::issued_names;
+use glocal_core::access::bundle::Occasion;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::Chain;
 use glocal_enroll::api::TokenInfo;
@@ -83,7 +85,12 @@ impl Group {
                     .iter()
                     .filter(|one| bundle.revoked_before(&one.tenant, &one.region, &one.name, false).is_none());
                 let planned = planned.map(|one| format!("{}/{}/{}", one.tenant, one.region, one.name));
-                names.extend(planned.filter(|name| name.starts_with(&self.prefix)));
+                // The queued messages of a closed region's client are delivered until it is revoked for a theft.
+                let is_routine = |name: &String| {
+                    parse_agent(name).is_ok_and(|(tenant, place)| bundle.is_revoked_routinely(&tenant, &place))
+                };
+                let retired = issued_names(&control.directory)?.into_iter().filter(is_routine);
+                names.extend(planned.chain(retired).filter(|name| name.starts_with(&self.prefix)));
             }
             Actor::Operator(_) => {}
             Actor::Administrator(options) => {
@@ -117,7 +124,7 @@ pub(super) fn run(
     // Check the revocation first, so that no token is deleted for a revocation that would be refused.
     if let Actor::Operator(control) = &actor {
         let check = || {
-            let revocations = revocations(control, &group.tenant, &identities_of(listed)?)?;
+            let revocations = revocations(control, &group.tenant, &identities_of(listed)?, Occasion::Theft)?;
             control.directory.check_revocations(&revocations, consent).map_err(advised)
         };
         control.installation.as_owner(check)?;
@@ -142,7 +149,11 @@ pub(super) fn run(
     let names = listed | &group.find(&actor)?.names;
     let places = identities_of(&names)?;
     let wait = common.change.wait;
-    let revoked = if places.is_empty() { None } else { Some(revoke(&actor, &group.tenant, &places, consent, wait)?) };
+    let revoked = if places.is_empty() {
+        None
+    } else {
+        Some(revoke(&actor, &group.tenant, &places, Occasion::Theft, consent, wait)?)
+    };
     let open = revoked.as_ref().and_then(|revoked| revoked.unconfirmed_brokers.as_deref());
     let ids: Vec<_> = ended.iter().map(|token| &token.id).collect();
     let version = revoked.as_ref().map(|revoked| revoked.version);
@@ -192,7 +203,7 @@ fn ensure_complete(found: &EnrolledClients) -> anyhow::Result<()> {
         return Ok(());
     }
     let hint = "more clients may belong to this group, and can still connect; revoke each suspect client with \
-                --agent, or give it a new key with 'glocal enrol --replace'";
+                --agent";
     Err(with_hint(anyhow!(lines.join("\n")), hint))
 }
 

@@ -11,7 +11,9 @@
 
 use std::collections::HashSet;
 
-use super::{AgentRule, Bundle, BundleError, Filled, Grant, PlaceholderError, Revocation, Section, SectionDigest};
+use super::{
+    AgentRule, Bundle, BundleError, Filled, Grant, Occasion, PlaceholderError, Revocation, Section, SectionDigest,
+};
 use crate::access::identity::{Principal, Role};
 use crate::limits::{TENANT_FREE_REVOCATIONS_MAX, TENANT_REQUEST_SECONDS_MAX};
 use crate::name::{NodeId, REPLY_TOKEN, RawName};
@@ -123,6 +125,9 @@ pub enum TenantRefusal {
     /// The date is in the future. New certificates would be revoked, too.
     #[error("certificates can be revoked until now, not until {0}")]
     Future(UnixTime),
+    /// A rule names its own tenant as the grantor, and so would have no effect.
+    #[error("the rule '{0}' has its own tenant in 'from'; leave that setting out")]
+    OwnGrantor(String),
     /// A new rule or grant has a placeholder without effect.
     #[error(transparent)]
     Placeholder(#[from] PlaceholderError),
@@ -244,6 +249,14 @@ impl Bundle {
             return Err(TenantRefusal::Outdated);
         }
         change.part.check_placeholders(&entry.section)?;
+        let is_from_itself = |rule: &&AgentRule| rule.grantor() == Some(entry.section.tenant.as_str());
+        if let Some(rule) =
+            change.part.rules.iter().filter(is_from_itself).find(|rule| !entry.section.rules.contains(rule))
+        {
+            return Err(TenantRefusal::OwnGrantor(rule.to_string()));
+        }
+        let is_routine = change.part.revocations.contains(&Revocation::routine_mark());
+        let occasion = if is_routine { Occasion::Routine } else { Occasion::Theft };
         // The administrator sends back the marker of a shortened response, which is not a real revocation.
         let mut part = change.part.clone();
         part.revocations.retain(|revocation| revocation.omitted_count().is_none());
@@ -256,7 +269,11 @@ impl Bundle {
         }
         part.revocations.extend_from_slice(further);
         let added_bytes = entry.section.missing_revocations(&part.revocations).map(Revocation::encoded_bytes).sum();
-        let section = entry.section.with_part(part, entry.section.administrators.next_revision(added_bytes));
+        // The part repeats the revocations in force, which keep their occasions.
+        let added = entry.section.missing_revocations(&part.revocations).chain(further);
+        let mut section = Section::clone(&entry.section);
+        section.add_revocations(added.map(|revocation| (revocation, occasion)));
+        let section = section.with_part(part, entry.section.administrators.next_revision(added_bytes));
         self.check_section(&section)?;
         section.check_no_lockout(administrator)?;
         Ok(section)

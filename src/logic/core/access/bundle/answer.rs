@@ -15,6 +15,13 @@ const MARKER_ISSUER: KeyId = KeyId(*b"revocations left out of answers.");
 const RESERVED_BYTES: usize = 64;
 
 impl Revocation {
+    /// Returns the entry with which an administrator's change declares its new revocations to be routine. It has the
+    /// form of a marker, so no re-signer stores it as a revocation.
+    #[must_use]
+    pub fn routine_mark() -> Self {
+        Self::Serial { issuer: MARKER_ISSUER, serial: u64::MAX.to_be_bytes().to_vec() }
+    }
+
     /// Returns an upper bound on the revocation's size in a section, in bytes.
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {

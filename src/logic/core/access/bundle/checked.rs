@@ -55,6 +55,8 @@ pub(super) struct TenantEntry {
     edges: Box<[Label]>,
     pub(super) issuers: Issuers,
     pub(super) revocations: RevocationIndex,
+    /// The revocations that are not routine, or `None` if that holds for all.
+    pub(super) thefts: Option<Box<RevocationIndex>>,
 }
 
 impl Bundle {
@@ -336,7 +338,9 @@ fn index_section(
     let issuers = index_issuers(&section)?;
     let tenant = &section.tenant;
     let revocations = RevocationIndex::build(&section.revocations, || format!("'{tenant}'"))?;
-    Ok(TenantEntry { digest, edges, issuers, revocations, section })
+    let thefts = section.thefts().map(|thefts| RevocationIndex::build(&thefts, || format!("'{tenant}'")));
+    let thefts = thefts.transpose()?.map(Box::new);
+    Ok(TenantEntry { digest, edges, issuers, revocations, thefts, section })
 }
 
 /// Checks that the section's numbers and the lengths of its lists are in range.

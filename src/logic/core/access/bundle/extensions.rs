@@ -80,6 +80,10 @@ pub const GRACE_PERIODS: u16 = 20;
 /// broker that does not know it schedules each edge alone.
 pub const LINES: u16 = 21;
 
+/// Type of the extension that marks the [routine](super::Occasion) revocations. It is not critical: a broker that does
+/// not know it treats every revocation as the answer to a theft.
+pub const ROUTINE_REVOCATIONS: u16 = 22;
+
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] = &[
     OWN_CAS,
@@ -99,6 +103,7 @@ pub const KNOWN_EXTENSIONS: &[u16] = &[
     EDGE_TRAFFIC,
     GRACE_PERIODS,
     LINES,
+    ROUTINE_REVOCATIONS,
 ];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.

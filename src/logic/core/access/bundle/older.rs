@@ -57,7 +57,7 @@ impl Section {
     /// Returns this section with the parts that administrators can change taken from `newer`.
     #[must_use]
     pub fn with_changes_of(&self, newer: &Self) -> Self {
-        let mut changed = self.with_part(newer.part(), newer.administrators.revision);
+        let mut changed = self.with_part_of(newer, newer.part());
         // The fleet extension stays even after the rules that required it have been removed.
         if newer.has_fleets_extension() {
             changed.add_fleets_extension();

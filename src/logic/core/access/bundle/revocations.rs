@@ -164,7 +164,7 @@ impl RevocationIndex {
     }
 
     /// Returns the date before which the certificates of one agent, or of all agents, of a region are revoked.
-    fn revoked_before(&self, region: &Label, agent: Option<&Label>) -> Option<UnixTime> {
+    pub(super) fn revoked_before(&self, region: &Label, agent: Option<&Label>) -> Option<UnixTime> {
         let date = |agent: Option<&Label>| self.issued_before.get(&agent.cloned())?.get(region).copied();
         date(None).max(date(agent))
     }

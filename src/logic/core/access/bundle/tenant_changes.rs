@@ -70,7 +70,7 @@ impl TenantChanges {
         let entry = bundle.tenant(tenant)?;
         // The head does not list the digest of a section that awaits its successor.
         bundle.head().section(&entry.digest)?;
-        let section = entry.section.with_part(entry.section.part_from(known), known.administrators.revision);
+        let section = entry.section.with_part_of(known, entry.section.part_from(known));
         bundle.check_section(&section).ok()?;
         Some(Restored { base: entry.digest, section })
     }

@@ -34,7 +34,8 @@ impl Keeper {
         self.message(stream, seq, ahead).map(|Locked(message)| message)
     }
 
-    /// Returns true if the author of a message that was published at the time `ns` could publish it now.
+    /// Returns true if the author of a message that was published at the time `ns` could publish it now,
+    /// apart from a routine revocation.
     pub(in crate::keeper) fn author_may_publish(&self, message: &Message<'_>, ns: u64) -> bool {
         let published = UnixTime::of_millis(ns / 1_000_000);
         self.gate.store.as_ref().is_some_and(|store| store.may_have_published(message, published))
@@ -43,6 +44,12 @@ impl Keeper {
     /// Returns true if the client with this credential may read a subject.
     pub(in crate::keeper) fn may_receive(&self, credential: &[u8], name: &str) -> bool {
         self.gate.store.as_ref().is_some_and(|store| store.may_receive(credential, name))
+    }
+
+    /// Returns true if a revocation ends the session of this credential. The successor of a replaced device resumes the
+    /// session, and gets its queued messages.
+    pub(in crate::keeper) fn loses_session(&self, credential: &[u8]) -> bool {
+        self.is_revoked(credential) && !self.gate.store.as_ref().is_some_and(|store| store.is_replaced(credential))
     }
 
     /// Returns true if the certificate of a credential is revoked.

@@ -205,7 +205,7 @@ impl Sessions {
             return Progress::Done(None);
         };
         let has_expired = client.ends_at.is_some_and(|time| time <= keeper.now);
-        if open.is_clean || !client.is_persistent || has_expired || keeper.is_revoked(&client.credential) {
+        if open.is_clean || !client.is_persistent || has_expired || keeper.loses_session(&client.credential) {
             return self.end_with_will(keeper, number).map(|()| None);
         }
         if client.will_due().is_some_and(|time| time <= keeper.now) {

@@ -211,7 +211,7 @@ impl Sessions {
         keeper.cache.visit(REVIEW_VISITS * numbers.len());
         for number in numbers {
             let Some(client) = self.clients.get_mut(&number).filter(|client| !client.has_ended) else { continue };
-            if keeper.is_revoked(&client.credential) {
+            if keeper.loses_session(&client.credential) {
                 self.end_client(keeper, number);
             } else if let Some(ends_at) = &mut client.ends_at {
                 // The operator may have shortened the life of sessions.

@@ -93,7 +93,8 @@ impl Sessions {
         let (key, stored) = (Arc::clone(&client.key), stored.clone());
         let will =
             Message::decode(&stored.will.message).filter(|will| keeper.author_may_publish(will, stored.connected_ns));
-        let Some(will) = will else {
+        // Even after a routine revocation, the will could overwrite the state of the device's successor.
+        let Some(will) = will.filter(|_| !keeper.is_revoked(&client.credential)) else {
             keeper.count_dropped(DropReason::Revoked, 1);
             return self.end_will(keeper, &key, stored.connection);
         };

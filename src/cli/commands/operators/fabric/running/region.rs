@@ -1,13 +1,14 @@
 //! `glocal fabric remove region`: removes a region with its brokers, sites and clients.
 //!
-//! The clients are revoked first, so that no new messages arrive while the homes drain the sites.
+//! The clients are revoked first, so that no new messages arrive while the homes drain the sites. The
+//! revocations are routine, so the messages that these clients have published are still delivered.
 
 use std::process::ExitCode;
 
 use glocal_controller::directory::Change;
 use glocal_controller::edit::removals;
 use glocal_controller::names::Holder;
-use glocal_core::access::bundle::{Revocation, Site};
+use glocal_core::access::bundle::{Occasion, Revocation, Site};
 use glocal_core::name::Label;
 use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
@@ -101,7 +102,7 @@ fn revocations(control: &Control, plan: &Plan, region: &Label) -> anyhow::Result
                 all.extend(whole);
                 all
             };
-            revocations.of_agents.insert(tenant.id.clone(), all);
+            revocations.add_clients(&tenant.id, all, Occasion::Routine);
         }
         Ok(revocations)
     })
