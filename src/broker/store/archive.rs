@@ -1,7 +1,7 @@
 //! Reads and writes the encrypted file into which a tenant's streams are exported. Numbers are big-endian.
 //!
 //! ```text
-//! file     "glocal-streams-2" · random id 16 · record …
+//! file     "glocal-streams-4" · random id 16 · record …
 //! record   length u32 · encrypted value; its associated data is the first 32 bytes and the number of the record
 //! first    generation u32 · tenant · from version 3, unless the store is the home: " " · its name
 //! middle   an edit, see `crate::edit`
@@ -9,9 +9,7 @@
 //! ```
 //!
 //! The associated data lets a reader detect records that are changed, missing, reordered or taken from another export.
-//! Version 1 has the same layout, but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and the name
-//! of the store. Version 4 adds the rows of MQTT sessions. An export uses version 3 or 4 only if its content requires
-//! that version.
+//! Versions 1 to 3 have the same layout, but fewer kinds of rows.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -21,16 +19,15 @@ use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::limits::EXPORT_RECORD_BYTES_MAX;
 use glocal_core::name::{SiteName, TenantId};
 
-use crate::edit::{Edit, Kinds};
+use crate::edit::Edit;
 use crate::{Keys, StoreError, keys};
 
-/// Latest version of the format.
+/// Version of every new export.
 const VERSION: u64 = 4;
-const SESSIONS_MAGIC: [u8; 16] = *b"glocal-streams-4";
-const SOURCES_MAGIC: [u8; 16] = *b"glocal-streams-3";
-const STREAMS_MAGIC: [u8; 16] = *b"glocal-streams-2";
-const FIRST_MAGIC: [u8; 16] = *b"glocal-streams-1";
-/// [`STREAMS_MAGIC`] without its version.
+const MAGIC: [u8; 16] = *b"glocal-streams-4";
+/// Magics of the other versions that can be imported.
+const EARLIER_MAGICS: [[u8; 16]; 3] = [*b"glocal-streams-1", *b"glocal-streams-2", *b"glocal-streams-3"];
+/// [`MAGIC`] without its version.
 const MAGIC_PREFIX: &[u8] = b"glocal-streams-";
 
 /// Store name in an export of streams that their broker no longer serves. It is not a valid site name.
@@ -72,15 +69,6 @@ impl ImportTarget<'_> {
     }
 }
 
-/// Returns the magic of the lowest version that can hold these kinds of rows.
-const fn magic_for(kinds: Kinds) -> [u8; 16] {
-    match kinds {
-        Kinds::Streams => STREAMS_MAGIC,
-        Kinds::Sources => SOURCES_MAGIC,
-        Kinds::Sessions => SESSIONS_MAGIC,
-    }
-}
-
 impl<F> Archive<'_, F> {
     fn next_associated_data(&mut self) -> Vec<u8> {
         self.records += 1;
@@ -96,25 +84,17 @@ impl<'a, F: Write> Archive<'a, F> {
         tenant: &TenantId,
         store: &str,
         generation: u32,
-        kinds: Kinds,
     ) -> Result<Self, StoreError> {
         let is_home = store == SiteName::HOME;
         let owner = if is_home { tenant.to_string() } else { format!("{tenant} {store}") };
-        let magic = magic_for(if is_home { kinds } else { kinds.max(Kinds::Sources) });
-        let mut archive = Self { file, key, magic, id: keys::random()?, records: 0 };
+        let mut archive = Self { file, key, magic: MAGIC, id: keys::random()?, records: 0 };
         archive.file.write_all(&[archive.magic, archive.id].concat()).map_err(interrupted)?;
         archive.write_record(&[&generation.to_be_bytes(), owner.as_bytes()].concat())?;
         Ok(archive)
     }
 
-    /// Appends an edit. Fails if it has rows that the export's version cannot hold.
+    /// Appends an edit.
     pub(crate) fn write(&mut self, edit: &Edit) -> Result<(), StoreError> {
-        // Magics differ only in their last digit, so they compare like their versions.
-        if magic_for(edit.kinds()) > self.magic {
-            return Err(refused(
-                "met the tenant's first source, mirror or MQTT session, which changes its version; repeat it",
-            ));
-        }
         let mut plain = Vec::with_capacity(edit.encoded_bytes());
         edit.encode(&mut plain);
         self.write_record(&plain)
@@ -145,7 +125,7 @@ impl<'a, F: Read> Archive<'a, F> {
         let magic = read_array(&mut file)?;
         format::check_magic(&magic, MAGIC_PREFIX, VERSION)
             .map_err(|newer| refused(&format!("{newer}; {UPGRADE_HINT}")))?;
-        if ![SESSIONS_MAGIC, SOURCES_MAGIC, STREAMS_MAGIC, FIRST_MAGIC].contains(&magic) {
+        if magic != MAGIC && !EARLIER_MAGICS.contains(&magic) {
             return Err(refused("has an unknown format; name a file that 'glocal stream export' wrote"));
         }
 

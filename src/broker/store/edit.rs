@@ -6,7 +6,7 @@
 //! ```
 
 use bytes::{Buf, Bytes};
-use glocal_stream::key::{Key, Kind};
+use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row};
 use twox_hash::XxHash3_128;
 
@@ -26,37 +26,9 @@ pub(crate) struct Edit {
 /// Changes in the order in which they apply, each with the number of its space.
 pub(crate) type Edits = Vec<(u64, Edit)>;
 
-/// Kinds of rows that a store or an export has. Earlier releases cannot decode the keys of later kinds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kinds {
-    /// The kinds of release 0.5.0.
-    #[default]
-    Streams,
-    /// The earlier kinds, plus sources and mirrors. Release 0.6.0 added them.
-    Sources,
-    /// The earlier kinds, plus MQTT sessions.
-    Sessions,
-}
-
-impl Kinds {
-    const fn of(kind: Kind) -> Self {
-        match kind {
-            Kind::Source => Self::Sources,
-            Kind::Session | Kind::Queued => Self::Sessions,
-            _ => Self::Streams,
-        }
-    }
-}
-
 impl Edit {
     pub(crate) fn is_empty(&self) -> bool {
         self.deleted.is_empty() && self.written.is_empty()
-    }
-
-    /// Returns the kinds of rows that a reader of the changes must support.
-    pub(crate) fn kinds(&self) -> Kinds {
-        let deleted = self.deleted.iter().map(|range| range.start);
-        deleted.chain(self.written.iter().map(|row| row.key)).map(|key| Kinds::of(key.kind)).max().unwrap_or_default()
     }
 
     pub(crate) fn encoded_bytes(&self) -> usize {
@@ -89,11 +61,6 @@ impl Edit {
         }
         Some(edit)
     }
-}
-
-/// Same as [`Edit::kinds`], for the changes of several spaces.
-pub(crate) fn kinds(edits: &[(u64, Edit)]) -> Kinds {
-    edits.iter().map(|(_, edit)| edit.kinds()).max().unwrap_or_default()
 }
 
 pub(crate) fn encoded_bytes(edits: &[(u64, Edit)]) -> usize {

@@ -61,7 +61,6 @@ use crate::segment::Appender;
 use crate::stamp::Stamper;
 use crate::tree::Tree;
 use crate::verified::Verified;
-use crate::version::Layout;
 
 /// Name of a file with which a broker can note in `state_dir` that it has no store. The creation of a store deletes it,
 /// so a store beside this file was put there by an operator.
@@ -75,8 +74,6 @@ struct Changes {
     is_urgent: bool,
     /// True if the commit must be a checkpoint, even if the log has capacity for it.
     is_checkpoint: bool,
-    /// True if no further commit is expected.
-    is_last: bool,
 }
 
 /// Bytes of all rows in the tables, and bytes of deleted rows that new rows have not replaced yet.
@@ -92,7 +89,8 @@ struct Files {
     /// File of the database, for reads without redb.
     pages: Verified,
     sizes: Sizes,
-    layout: Layout,
+    /// Format version that the database has stored.
+    version: u64,
     log: Log,
     ledger: Ledger,
     /// Segment for the values that commits write. `None` if there is none, or while a commit has borrowed it.

@@ -53,11 +53,11 @@ pub(crate) use self::reading::Snapshot;
 pub use self::session::{Session, SessionError};
 pub use self::setup::Setup;
 pub(crate) use self::setup::cell_keys;
-use self::setup::{OwnerRow, READ_OWNER, version_for};
+use self::setup::{OwnerRow, READ_OWNER, VERSION};
 use self::statement::Call;
 use self::vacuum::{Churn, Group};
 pub use self::wording::SettingNames;
-use crate::edit::{self, Edits, Kinds};
+use crate::edit::{self, Edits};
 use crate::heads::TenantHead;
 use crate::lag::Lag;
 use crate::limits::{
@@ -135,8 +135,6 @@ pub(crate) struct View {
     pub(crate) last_space: u64,
     /// Reference count that all clones of the view share since a head was last replaced.
     readers: Arc<()>,
-    /// Kinds of rows that the version of the database allows.
-    kinds: Kinds,
 }
 
 /// Commits in the active memtable.
@@ -265,6 +263,9 @@ impl Postgres {
         if logged.rows != owner.log_rows {
             return Err(damaged_log());
         }
+        if owner.version < VERSION {
+            self.raise_version(token, &policy)?;
+        }
 
         let catalog = self.load_catalog(token)?;
         let last_space = self.last_stored_space(token)?;
@@ -277,7 +278,6 @@ impl Postgres {
             logged,
             master_id: owner.master_id.into(),
             readers: Arc::default(),
-            kinds: owner.kinds,
         })
     }
 
@@ -321,10 +321,6 @@ impl Postgres {
     /// Stores changes durably and atomically.
     pub(crate) fn write(&self, changes: Changes<'_>) -> Result<(), StoreError> {
         let view = self.snapshot()?.view;
-        let kinds = edit::kinds(&changes.edits);
-        if kinds > view.kinds {
-            self.raise_version(view.token, kinds)?;
-        }
         let is_plain = changes.heads.is_empty() && changes.mark.is_none() && changes.master_id.is_none();
         if is_plain && self.has_capacity(&view, &changes.edits) {
             return self.append_to_log(view, changes.edits);
@@ -386,23 +382,17 @@ impl Postgres {
         Ok(())
     }
 
-    /// Raises the database's format version to allow new kinds of rows. If the term has changed, this has no effect,
-    /// and the next commit fails.
-    fn raise_version(&self, token: FencingToken, kinds: Kinds) -> Result<(), StoreError> {
-        let version = version_for(kinds);
-        let waits = |age| self.should_wait(token, StatementLength::Short, age);
-        let policy = RetryPolicy { retry_for: Duration::ZERO, should_wait: &waits };
-        let raised = self.pool.schema(&policy).and_then(|schema| {
+    /// Raises the database's format version, before a commit can write a row that an earlier version lacks. If the
+    /// term has changed, this has no effect, and the next statement fails.
+    fn raise_version(&self, token: FencingToken, policy: &RetryPolicy<'_>) -> Result<(), StoreError> {
+        let raised = self.pool.schema(policy).and_then(|schema| {
             let sql = format!(
-                "UPDATE {schema}.glocal_owner SET version = GREATEST(version, {version}) WHERE term = {}",
+                "UPDATE {schema}.glocal_owner SET version = GREATEST(version, {VERSION}) WHERE term = {}",
                 token.term
             );
-            self.pool.script(&sql, &policy)
+            self.pool.script(&sql, policy)
         });
         raised.map_err(|failure| self.store_error(failure))?;
-        if let Some(view) = &mut self.state.lock().view {
-            view.kinds = view.kinds.max(kinds);
-        }
         Ok(())
     }
 

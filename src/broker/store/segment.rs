@@ -11,9 +11,9 @@
 //! pointer   0 · segment u64 · offset u32 · length u32 · checksum u64
 //! ```
 //!
-//! Segments of releases up to 0.5.0 have no [`Stamp`]. An encrypted value never begins with 0, which distinguishes it
-//! from a pointer. A pointer's checksum also covers the row's address. A batch is synced before any pointer to it is
-//! stored. No file is appended to after a restart or an error, so a torn batch is always the last one in its file.
+//! Old segments have no [`Stamp`]. An encrypted value never begins with 0, which distinguishes it from a pointer. A
+//! pointer's checksum also covers the row's address. A batch is synced before any pointer to it is stored.
+//! No file is appended to after a restart or an error, so a torn batch is always the last one in its file.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -7,17 +7,8 @@
 //! segments. Opening upgrades a database in one commit, which changes no row. The release that wrote version 1 does not
 //! check the version, so each upgrade renames a table that this release needs, which makes it fail.
 //!
-//! Version 4 adds only the rows of sources and mirrors. A database gets it with the first such row, so that a store
-//! without them still opens in earlier releases.
-//!
-//! Versions 5 and 6 are versions 3 and 4 with a log of two generations, of which an earlier release would replay only
-//! one. A database has these versions only while it is *in use*: its last checkpoint before a stop resets the version.
-//!
-//! Versions 7 and 8 replace versions 5 and 6. Their log can also contain [heads](crate::recent_heads), and the first
-//! rows of a new kind.
-//!
-//! Version 9 is version 4 plus the rows of MQTT sessions, and is set with the first such row. Version 10 is version 9
-//! while the database is in use.
+//! Versions 4 to 10 add kinds of rows, and forms of the log's records. Each only extends version 3, so one reader opens
+//! them all. The first checkpoint after opening sets version 10, before the log gets a new record.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -28,7 +19,6 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableErro
 
 use crate::StoreError;
 use crate::disk::{Backend, DataFile};
-use crate::edit::Kinds;
 use crate::heads::HeadsMut;
 use crate::page_copies::PageCopies;
 use crate::tree::Tree;
@@ -43,50 +33,10 @@ const FIRST_SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes
 /// Name of [`SIZES`] in version 2.
 const SECOND_SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes-2");
 
-/// Version of a new or upgraded database.
-pub(crate) const CURRENT: u64 = 3;
-/// Version of a database that has had a row of a source or mirror.
-const WITH_SOURCES: u64 = 4;
-/// [`WITH_SOURCES`] for a database that an earlier release has left in use.
-const EARLIER_IN_USE_WITH_SOURCES: u64 = 6;
-/// [`CURRENT`] for a database in use.
-const IN_USE: u64 = 7;
-/// [`WITH_SOURCES`] for a database in use.
-const IN_USE_WITH_SOURCES: u64 = 8;
-/// Version of a database that has had a row of an MQTT session.
-const WITH_SESSIONS: u64 = 9;
-/// [`WITH_SESSIONS`] for a database in use.
-const IN_USE_WITH_SESSIONS: u64 = 10;
-
-/// Properties that the version of an upgraded database encodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Layout {
-    pub(crate) kinds: Kinds,
-    /// True if the log may contain records in the format of this release.
-    pub(crate) is_in_use: bool,
-}
-
-impl Layout {
-    pub(crate) const fn of(version: u64) -> Self {
-        let kinds = match version {
-            WITH_SOURCES | EARLIER_IN_USE_WITH_SOURCES | IN_USE_WITH_SOURCES => Kinds::Sources,
-            WITH_SESSIONS | IN_USE_WITH_SESSIONS => Kinds::Sessions,
-            _ => Kinds::Streams,
-        };
-        Self { kinds, is_in_use: matches!(version, IN_USE | IN_USE_WITH_SOURCES | IN_USE_WITH_SESSIONS) }
-    }
-
-    pub(crate) const fn version(self) -> u64 {
-        match (self.is_in_use, self.kinds) {
-            (false, Kinds::Streams) => CURRENT,
-            (false, Kinds::Sources) => WITH_SOURCES,
-            (false, Kinds::Sessions) => WITH_SESSIONS,
-            (true, Kinds::Streams) => IN_USE,
-            (true, Kinds::Sources) => IN_USE_WITH_SOURCES,
-            (true, Kinds::Sessions) => IN_USE_WITH_SESSIONS,
-        }
-    }
-}
+/// First version with a log and segments. The tables of an earlier version need an [`upgrade`].
+pub(crate) const WITH_LOG: u64 = 3;
+/// Version of every database that this release has opened.
+pub(crate) const CURRENT: u64 = 10;
 
 /// Creates the empty tables of version 1 in a new database.
 pub(crate) fn create_first(database: &Database) -> Result<(), redb::Error> {
@@ -131,6 +81,6 @@ pub(crate) fn of_file(path: &Path, copies: &Arc<PageCopies>) -> Option<u64> {
 
 /// Refuses the version of a later release.
 pub(crate) fn check(path: &Path, version: u64) -> Result<(), StoreError> {
-    format::check(version, IN_USE_WITH_SESSIONS)
+    format::check(version, CURRENT)
         .map_err(|newer| StoreError::NewerVersion(format!("{} {newer}; {UPGRADE_HINT}", path.display())))
 }

@@ -9,7 +9,7 @@ use glocal_stream::check::{Checker, Outline};
 
 use super::{Model, apply, home, parts};
 use crate::archive::{Archive, ImportTarget};
-use crate::edit::{Edit, Kinds};
+use crate::edit::Edit;
 use crate::{Keys, StoreError};
 
 /// Checks one input as a file and as a list of records. Returns the number of messages that a home delivers from its
@@ -46,7 +46,7 @@ fn tenant() -> TenantId {
 
 fn write(edits: &[Edit], key: &Keys) -> Vec<u8> {
     let mut file = Vec::new();
-    let mut archive = Archive::create(&mut file, key, &tenant(), "home", 1, Kinds::Sessions).unwrap();
+    let mut archive = Archive::create(&mut file, key, &tenant(), "home", 1).unwrap();
     for edit in edits {
         archive.write(edit).unwrap();
     }

@@ -19,13 +19,13 @@ use redb::{Database, WriteTransaction};
 use super::tables::{CheckpointState, SizeChange, write_heads, write_rows};
 use super::{Changes, Embedded, Files, Logged};
 use crate::address::addresses;
-use crate::edit::{self, Edits};
+use crate::edit::Edits;
 use crate::embedded::snapshot::Tables;
 use crate::ledger::Counts;
 use crate::limits::BEHIND_YIELD_US_MAX;
 use crate::memtable::Memtable;
 use crate::quarantine::{Zones, lost_near};
-use crate::version::{FORMAT, Layout};
+use crate::version::{self, FORMAT};
 use crate::{StoreError, keys, recent_heads, segment};
 
 /// Number of full segments that the commits of one memtable may write before it is frozen.
@@ -50,7 +50,6 @@ pub(super) struct Frozen {
     id: u64,
     /// Segments that have grown for this memtable.
     grown: BTreeSet<u64>,
-    layout: Layout,
 }
 
 pub(super) fn new_id() -> Result<u64, StoreError> {
@@ -81,7 +80,7 @@ impl Embedded {
         files.logged = Logged::default();
         files.ledger.freeze();
         let memtable = self.view.lock().memtable.freeze();
-        Frozen { memtable, id, grown: files.stamper.take_grown(), layout: files.layout }
+        Frozen { memtable, id, grown: files.stamper.take_grown() }
     }
 
     /// Runs the checkpoint that is due, if there is one. A failure is reported to the next commit.
@@ -120,8 +119,7 @@ impl Embedded {
             self.freeze(files, id)
         })?;
         self.lag.set(false, false);
-        let layout = Layout { is_in_use: !changes.is_last, ..frozen.layout };
-        self.write_checkpoint(database, Frozen { layout, ..frozen }, changes)
+        self.write_checkpoint(database, frozen, changes)
     }
 
     /// Stores the frozen memtable and `changes` in one transaction. After an error, the files must not be used.
@@ -131,15 +129,14 @@ impl Embedded {
         }
         let mut edits = frozen.memtable.to_edits();
         let heads = edits.pop_if(|(space, _)| *space == recent_heads::SPACE).unwrap_or_default().1.written;
-        frozen.layout.kinds = frozen.layout.kinds.max(edit::kinds(&edits));
         // The batch must live until the ledger counts its values.
         let spill = self.spill(&mut edits)?;
         frozen.grown.extend(spill.as_ref().map(|batch| batch.segment));
         let held = self.take_quarantined(&mut edits)?;
 
         let (transaction, size_change) = self.begin_transaction(database, &heads, &edits)?;
-        let (counts, lineage, sizes, layout) = self.with_files(|files| {
-            (files.ledger.count(&size_change.segments), files.stamper.count_checkpoint(), files.sizes, files.layout)
+        let (counts, lineage, sizes, stored_version) = self.with_files(|files| {
+            (files.ledger.count(&size_change.segments), files.stamper.count_checkpoint(), files.sizes, files.version)
         })?;
         let stored = CheckpointState {
             ids: [frozen.id; 2],
@@ -148,8 +145,8 @@ impl Embedded {
             held,
         };
         let transaction = self.attempt_write(|| {
-            if layout != frozen.layout {
-                transaction.open_table(FORMAT)?.insert((), frozen.layout.version())?;
+            if stored_version != version::CURRENT {
+                transaction.open_table(FORMAT)?.insert((), version::CURRENT)?;
             }
             counts.write(&transaction)?;
             lineage.write(&transaction)?;
@@ -214,7 +211,7 @@ impl Embedded {
         let mut guard = self.files.lock();
         let files = guard.as_mut().ok_or(StoreError::NotOpen)?;
         files.sizes = stored.sizes;
-        files.layout = frozen.layout;
+        files.version = version::CURRENT;
         files.has_grown = true;
         files.ledger.apply_counts(counts, &stored.held);
         self.incomplete.lock().retain_mut(|(number, live)| {

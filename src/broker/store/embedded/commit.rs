@@ -11,11 +11,11 @@ use glocal_stream::load::Load;
 
 use super::checkpoint::Checkpoint;
 use super::{Changes, Embedded, Files};
-use crate::StoreError;
 use crate::edit::{Edit, Edits};
 use crate::heads::{Entry, TenantHead};
 use crate::limits::LOGGED_MEMTABLES_MAX;
 use crate::recent_heads::{self, head_row, mark_row};
+use crate::{StoreError, version};
 
 impl Embedded {
     /// Stores heads and changes of spaces durably and atomically. If a head replaces an undamaged head that has another
@@ -53,14 +53,6 @@ impl Embedded {
             |files: &mut Files| files.logged.since.is_some() || !matches!(files.checkpoint, Checkpoint::Idle);
         if self.with_files(has_commits).unwrap_or(false) {
             self.commit(Changes { is_checkpoint: true, ..Changes::default() })?;
-        }
-        Ok(())
-    }
-
-    /// Makes a checkpoint after which earlier releases can open the store.
-    pub(crate) fn finish(&self) -> Result<(), StoreError> {
-        if self.with_files(|files| files.layout.is_in_use).unwrap_or(false) {
-            self.commit(Changes { is_checkpoint: true, is_last: true, ..Changes::default() })?;
         }
         Ok(())
     }
@@ -161,6 +153,6 @@ impl Embedded {
             // On a full disk, the log must not acknowledge more changes than a checkpoint can store with the reserve.
             && !self.is_full()
             // Only a checkpoint changes the version.
-            && files.layout.is_in_use
+            && files.version == version::CURRENT
     }
 }

@@ -27,7 +27,6 @@ use crate::page::{Header, PAGE_BYTES};
 use crate::stamp::{Mismatch, Recorded};
 use crate::tree::Tree;
 use crate::verified::Verified;
-use crate::version::Layout;
 use crate::{StoreError, bookkeeping, segment, version};
 
 /// Remedy for a store whose files cannot be used.
@@ -117,7 +116,7 @@ impl Embedded {
     fn load_state(&self, database: &Database, pages: Verified, was_closed: bool) -> Result<(), StoreError> {
         let version = self.attempt(|| version::of_database(database)).map_err(with_hint)?;
         version::check(&self.path, version)?;
-        if version < version::CURRENT {
+        if version < version::WITH_LOG {
             self.upgrade(database, &pages, version)?;
         }
 
@@ -151,7 +150,7 @@ impl Embedded {
         *self.files.lock() = Some(Files {
             pages,
             sizes: stored.sizes,
-            layout: Layout::of(version),
+            version,
             log,
             ledger,
             appender: None,
@@ -181,7 +180,7 @@ impl Embedded {
         *self.unknown.lock() = lengths.keys().copied().filter(|number| ledger.segment(*number).is_none()).collect();
     }
 
-    /// Makes the replayed changes durable, and compacts the database if it has much free space.
+    /// Makes the replayed changes durable, raises the version, and compacts the database if it has much free space.
     fn recover(&self, database: &mut Database) -> Result<(), StoreError> {
         let nothing = &Changes::default();
         self.checkpoint_now(database, nothing)?;

@@ -139,7 +139,7 @@ impl EncryptedStore {
     pub(crate) fn finish(&self) {
         let _writer = self.writer.lock();
         if let Some(files) = self.tables.embedded() {
-            let _ = files.finish();
+            let _ = files.checkpoint();
         }
     }
 

@@ -151,15 +151,11 @@ impl EncryptedStore {
         if writer.exports.contains_key(&head.space) {
             return Err(StoreError::Command(format!("another export of '{tenant}' is running; wait for its end")));
         }
-        // The newest kinds of rows that the tenant has determine the version of the export.
-        let latest = [KeyRange::SESSIONS, KeyRange::SOURCES];
-        let written = self.tables.snapshot()?.stored_rows(head.space, &latest, 1)?.rows;
-        let kinds = Edit { deleted: Vec::new(), written }.kinds();
         writer.exports.insert(head.space, Backlog::default());
         drop(writer);
 
         // The home commits meanwhile. The backlog must be removed after a failure, too.
-        let archive = Archive::create(out, key.unwrap_or(&master), tenant, store, head.generation, kinds);
+        let archive = Archive::create(out, key.unwrap_or(&master), tenant, store, head.generation);
         let result = archive.and_then(|archive| self.copy_out(tenant, head.space, archive));
         self.writer.lock().exports.remove(&head.space);
         result

@@ -1,4 +1,4 @@
--- Layout 1 of a cell's database. 'glocal stream init' runs this file as one transaction, and then inserts the owner row.
+-- Layout of a cell's database. 'glocal stream init' runs this file as one transaction, and then inserts the owner row.
 --
 -- While a snapshot is open, as during pg_dump, old versions of rows pile up. So every statement finds its rows by an index, at keys
 -- that no old version has. That is why each change of the owner row raises 'beat', and why the log has a start.

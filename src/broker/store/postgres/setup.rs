@@ -11,16 +11,12 @@ use super::lease::Owner;
 use super::pool::{Pool, RetryPolicy};
 use super::schema::{self, Schema};
 use super::statement::Call;
-use crate::edit::Kinds;
 use crate::limits::STATEMENT_MS_MAX;
 use crate::{Keys, StoreError};
 
-/// Version of the tables and functions in a new database.
-const VERSION: i32 = 1;
-/// Version of the same tables once they have had a row of a source or mirror, which releases before 0.6.0 cannot read.
-const WITH_SOURCES: i32 = 2;
-/// Version of the same tables once they have had a row of an MQTT session.
-const WITH_SESSIONS: i32 = 3;
+/// Version of every database that this release has created or opened. Versions 1 and 2 have the same tables and
+/// functions, but fewer kinds of rows.
+pub(super) const VERSION: i32 = 3;
 const SCHEMA: &str = include_str!("schema.sql");
 /// Oldest release of PostgreSQL, as in `server_version_num`.
 const SERVER_VERSION_MIN: i32 = 150_000;
@@ -36,17 +32,16 @@ pub(super) struct OwnerRow {
     pub(super) broker: Option<String>,
     pub(super) master_id: Vec<u8>,
     pub(super) log_rows: u64,
-    /// Kinds of rows that the version allows.
-    pub(super) kinds: Kinds,
+    pub(super) version: i32,
 }
 
 impl OwnerRow {
     pub(super) fn parse(rows: &[tokio_postgres::Row]) -> Result<Self, StoreError> {
         let row = rows.first().ok_or_else(|| StoreError::Corrupted("the table glocal_owner is empty".to_owned()))?;
         let version: i32 = column(row, 0)?;
-        if !(VERSION..=WITH_SESSIONS).contains(&version) {
+        if !(1..=VERSION).contains(&version) {
             return Err(StoreError::NewerVersion(format!(
-                "the database has layout {version}, and this release knows only layouts up to {WITH_SESSIONS}; upgrade glocal"
+                "the database has layout {version}, and this release knows only layouts up to {VERSION}; upgrade glocal"
             )));
         }
         let broker: Option<String> = column(row, 2)?;
@@ -56,21 +51,7 @@ impl OwnerRow {
             is_free: broker.is_none(),
             is_spare: column(row, 6)?,
         };
-        let kinds = match version {
-            WITH_SESSIONS => Kinds::Sessions,
-            WITH_SOURCES => Kinds::Sources,
-            _ => Kinds::Streams,
-        };
-        Ok(Self { owner, broker, master_id: column(row, 1)?, log_rows: number(row, 5)?, kinds })
-    }
-}
-
-/// Returns the version of a database with these kinds of rows.
-pub(super) const fn version_for(kinds: Kinds) -> i32 {
-    match kinds {
-        Kinds::Streams => VERSION,
-        Kinds::Sources => WITH_SOURCES,
-        Kinds::Sessions => WITH_SESSIONS,
+        Ok(Self { owner, broker, master_id: column(row, 1)?, log_rows: number(row, 5)?, version })
     }
 }
 
@@ -121,7 +102,7 @@ impl Database {
             pool.script(&format!("{SCHEMA} {}", first_owner(&keys)), &policy)?;
             setup.has_created_tables = true;
         } else if let Schema { is_visible: false, name, .. } = schema::choose(&schemas, None)? {
-            // Brokers of 0.5.0 would not find the tables, and its `init` would create a second set.
+            // The tables may belong to another cell, and a second set would make the choice of a schema ambiguous.
             return Err(StoreError::Postgres(format!(
                 "the tables of a cell exist in the schema {name}, which the role's search_path lacks; nothing was \
                  created; run ALTER ROLE … SET search_path = {name}, or give a new cell a database of its own"

@@ -8,7 +8,7 @@ use super::cluster::{Cluster, await_active, await_that};
 use super::postgres::{large, put};
 use super::{REPLACE, SMALL, Site, refused, tenant, writes};
 use crate::archive::Archive;
-use crate::edit::{Edit, Kinds};
+use crate::edit::Edit;
 use crate::heads::HEADS;
 use crate::{EncryptedStore, NO_STORE_FILE};
 
@@ -82,8 +82,7 @@ fn a_catalog_that_lacks_a_row_is_neither_exported_nor_imported() {
 
         let master = site.store.master.durable(&site.store.tables).unwrap();
         let mut file = Vec::new();
-        let mut archive =
-            Archive::create(&mut file as &mut dyn std::io::Write, &master, &a, "home", 1, Kinds::Streams).unwrap();
+        let mut archive = Archive::create(&mut file as &mut dyn std::io::Write, &master, &a, "home", 1).unwrap();
         archive.write(&Edit { deleted: Vec::new(), written: catalog.clone() }).unwrap();
         archive.write(&Edit { deleted: vec![only(*key)], written: Vec::new() }).unwrap();
         archive.finish().unwrap();

@@ -187,20 +187,21 @@ impl<F: FnOnce()> Read for Interrupted<F> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_postgres_the_first_source_and_the_first_session_raise_the_version() {
+async fn on_postgres_a_takeover_raises_an_earlier_version() {
     needs!("openssl", "postgres");
     let cluster = Cluster::new();
+    assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 3);
     let a = cluster.broker("r/a");
     await_active(&a);
     put(&a, "t", &[row(0, "head")]).await;
-    assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 1);
     put(&a, "t", &super::versions::rows_of_a_source()).await;
-    assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 2);
     put(&a, "t", &super::versions::rows_of_a_session()).await;
-    assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 3);
     drop(a);
+    let lowered = "WITH lowered AS (UPDATE glocal_owner SET version = 1 RETURNING version) SELECT version FROM lowered";
+    assert_eq!(cluster.number(lowered), 1);
     let b = cluster.broker("r/b");
     await_active(&b);
+    assert_eq!(cluster.number("SELECT version FROM glocal_owner"), 3);
     assert_eq!(rows(&b, "t").await.len(), 7);
 }
 

@@ -63,7 +63,7 @@ fn an_upgrade_keeps_rows_in_place_continues_an_erasure_and_locks_out_older_relea
         let site = site.stop().site(SMALL);
         let database = redb::Database::open(site.path("streams.redb")).unwrap();
         assert!(database.begin_read().unwrap().open_table(table("sizes")).is_err());
-        assert_eq!(crate::version::of_database(&database).unwrap(), 3);
+        assert_eq!(crate::version::of_database(&database).unwrap(), 10);
     }
 }
 
@@ -81,8 +81,8 @@ fn an_old_database_beside_newer_segments_is_refused_and_they_stay() {
 }
 
 #[test]
-fn a_store_that_an_earlier_release_has_left_in_use_opens_with_its_log_and_gets_the_present_version() {
-    for (earlier, present) in [(5, 7), (6, 8)] {
+fn a_store_of_an_earlier_version_opens_with_its_log_and_gets_the_present_version() {
+    for earlier in 3..=9 {
         let site = Site::new();
         site.fill("acme", 1);
         let rows = site.fill("acme", 3);
@@ -94,7 +94,7 @@ fn a_store_that_an_earlier_release_has_left_in_use_opens_with_its_log_and_gets_t
         drop(database);
         assert_eq!(site.rows("acme"), rows);
         let site = site.restart();
-        assert_eq!(crate::version::of_file(&site.path("streams.redb"), &site.store.files().copies), Some(present));
+        assert_eq!(crate::version::of_file(&site.path("streams.redb"), &site.store.files().copies), Some(10));
     }
 }
 
@@ -143,7 +143,6 @@ fn a_newer_export_is_refused_and_replaces_nothing() {
     let rows = site.fill("acme", 3);
     let mut export = Vec::new();
     site.store.export(&tenant("acme"), None, &mut export).unwrap();
-    assert!(export.starts_with(b"glocal-streams-2"));
     export[..16].copy_from_slice(b"glocal-streams-5");
     let error = site.store.import(&tenant("acme"), REPLACE, &mut &export[..]).unwrap_err().to_string();
     assert!(error.starts_with("the export has format version 5; this release reads up to version 4"), "{error}");
@@ -151,42 +150,20 @@ fn a_newer_export_is_refused_and_replaces_nothing() {
 }
 
 #[test]
-fn store_and_export_get_their_next_version_with_the_first_source_and_the_first_session() {
-    let version = |site: Site| {
-        let of = |site: &Site| crate::version::of_file(&site.path("streams.redb"), &site.store.files().copies).unwrap();
-        // An earlier release would replay only a part of the log, so it must refuse a store that was not stopped.
-        let killed = site.restart();
-        let in_use = of(&killed);
-        killed.store.tenants().unwrap();
-        killed.store.finish();
-        let stopped = killed.restart();
-        ([in_use, of(&stopped)], stopped)
-    };
-    let site = Site::new();
-    site.fill("beta", 3);
-    site.fill("gone", 3);
-    site.store.erase(&tenant("gone"), None).unwrap();
-    site.settle();
-    let (before, site) = version(site);
-    site.commit(writes("acme", Term(0), &rows_of_a_source())).unwrap();
-    let (after, site) = version(site);
-    assert_eq!([before, after], [[7, 3], [7, 4]]);
+fn stores_and_exports_have_one_version_whatever_their_rows() {
+    let mut site = Site::new();
+    site.fill("acme", 3);
+    for rows in [&[][..], &rows_of_a_source(), &rows_of_a_session()] {
+        site.commit(writes("acme", Term(0), rows)).unwrap();
+        let export = site.export("acme");
+        assert!(export.starts_with(b"glocal-streams-4"));
+        let key = crate::Keys::read(&site.key_file()).unwrap().unwrap();
+        let other = Site::new();
+        other.store.import(&tenant("acme"), crate::Import { key: Some(&key), ..REPLACE }, &mut &export[..]).unwrap();
+        assert_eq!(other.rows("acme"), site.rows("acme"));
 
-    let export = site.export("acme");
-    assert!(export.starts_with(b"glocal-streams-3") && site.export("beta").starts_with(b"glocal-streams-2"));
-    let key = crate::Keys::read(&site.key_file()).unwrap().unwrap();
-    let other = Site::new();
-    other.store.import(&tenant("acme"), crate::Import { key: Some(&key), ..REPLACE }, &mut &export[..]).unwrap();
-    assert_eq!(other.rows("acme"), site.rows("acme"));
-    assert_eq!(version(other).0, [8, 4]);
-
-    site.commit(writes("acme", Term(0), &rows_of_a_session())).unwrap();
-    let (after, site) = version(site);
-    assert_eq!(after, [8, 9]);
-    let export = site.export("acme");
-    assert!(export.starts_with(b"glocal-streams-4"));
-    let other = Site::new();
-    other.store.import(&tenant("acme"), crate::Import { key: Some(&key), ..REPLACE }, &mut &export[..]).unwrap();
-    assert_eq!(other.rows("acme"), site.rows("acme"));
-    assert_eq!(version(other).0, [10, 9]);
+        site.store.finish();
+        site = site.restart();
+        assert_eq!(crate::version::of_file(&site.path("streams.redb"), &site.store.files().copies), Some(10));
+    }
 }
