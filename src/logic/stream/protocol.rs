@@ -47,7 +47,7 @@
 //! delayed.
 //!
 //! **Interruptions.** A run begins with an immediate batch, even an empty one. An origin that loses a run, for example
-//! after a failed commit, sends a batch that follows no position.
+//! after a failed commit, sends a message that is no batch.
 //!
 //! **Parts.** A batch is split into several messages if it exceeds the largest payload of the mesh, or if the link may
 //! be too slow to carry it in a few seconds. An [`Assembly`] joins the parts. Each part shows that the origin is alive.
@@ -139,6 +139,9 @@ pub use request::{Mode, Request, RequestPurpose, Start};
 
 /// First byte of requests, parts of batches, and stored positions. No JSON begins with it.
 const VERSION: u8 = 1;
+
+/// Payload with which an origin interrupts a run. No copy can decode it, so the copy sends a new request at once.
+pub(crate) const INTERRUPTION: &[u8] = &[VERSION];
 
 /// Returns the name of a copy's consumer: `copy-<store>-<stream>-<number>`. Long names are truncated, so the number is
 /// a hash that includes the full names.

@@ -121,8 +121,7 @@ pub(crate) struct StreamRow {
     #[serde(default, skip_serializing_if = "Lives::is_empty")]
     pub(crate) earlier_lives: Lives,
     /// Lives of each origin that do not fit into the position of its source or mirror, by the number of that source or
-    /// mirror. An entry also guarantees that the lag counts only messages of the lives in the position, which release
-    /// 0.6.0 did not ensure.
+    /// mirror. An entry also guarantees that the lag counts only messages of the lives in the position.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) origin_lives: BTreeMap<u32, Lives>,
     /// Number of messages that each source or mirror may have missed besides those that its row counts, by its number.
@@ -175,10 +174,10 @@ pub(crate) struct Defined {
     pub(crate) author: String,
     /// Sites whose last response has confirmed these settings.
     pub(crate) confirmed: BTreeSet<String>,
-    /// Subjects that the stream has had continuously since all sites last confirmed it. It is `None` unless the
-    /// subjects have changed since then.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) steady_subjects: Option<Vec<String>>,
+    /// Present if the subjects have changed since all sites last confirmed the stream. The list is written empty, and
+    /// the subjects in old rows are ignored.
+    #[serde(default, rename = "steady_subjects", skip_serializing_if = "Option::is_none")]
+    pub(crate) moving: Option<Vec<String>>,
 }
 
 const fn is_zero(number: &u64) -> bool {
@@ -276,10 +275,10 @@ pub(crate) struct ConsumerRow {
     /// Source or mirror to which the consumer belongs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) copy: Option<Box<CopyRow>>,
-    /// Agent with whose permissions the consumer writes its dead letters. Releases up to 0.6.0 did not store it.
+    /// Agent with whose permissions the consumer writes its dead letters. Old rows lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) letters_by: Option<Box<str>>,
-    /// Losses of the forward that uses the consumer. Releases up to 0.9.0 ignore it.
+    /// Losses of the forward that uses the consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forward: Option<Box<ForwardRow>>,
 }

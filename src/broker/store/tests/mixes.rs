@@ -91,7 +91,7 @@ fn files_of_another_store_or_of_a_fork_are_refused() {
     assert_refused(&mix(&left, &right, &["streams.log"]), "another copy of the store");
 }
 
-/// Returns files as release 0.5.0 writes them, as far as an opening can tell.
+/// Returns files as a release without stamps wrote them, as far as an opening can tell.
 fn without_stamps(image: &Image) -> Image {
     let site = image.site(SMALL);
     let database = redb::Database::open(site.path("streams.redb")).unwrap();

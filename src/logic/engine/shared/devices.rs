@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::access::identity::Principal;
-use glocal_core::keys::TenantKey;
 use glocal_core::mqtt::REPLY_PREFIX;
 use glocal_core::mqtt::stored::{Attachment, Enqueued, Event};
 use glocal_core::name::TenantId;
@@ -16,15 +15,11 @@ use glocal_core::queue::notes::Note;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Trim as _;
 use glocal_core::tenant::Tenant;
-use glocal_core::time::Time;
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 
 use super::commits::{Commits, Outcome};
 use crate::message::asked::PendingRequest;
-
-/// Time before a home that does not support retained messages is tried again, in milliseconds.
-const MQTT_RETAIN_RETRY_MS: u64 = 60_000;
 
 /// Tenant, agent and client id of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -84,8 +79,6 @@ struct Table {
     entries: HashMap<SessionKey, Entry>,
     /// Sessions by number, for routing the responses of stores.
     sessions: HashMap<u64, Arc<SessionHandle>>,
-    /// Tenants whose home runs a release without retained messages, each with the time of the next attempt.
-    old_homes: HashMap<TenantKey, Time>,
 }
 
 #[derive(Debug)]
@@ -195,17 +188,5 @@ impl Devices {
         for session in &woken {
             session.retry();
         }
-    }
-
-    /// Returns true if a tenant has a home, unless that home has recently shown that it does not support retained
-    /// messages.
-    pub(crate) fn retains(&self, tenant: &Tenant, now: Time) -> bool {
-        tenant.section().streams.is_some()
-            && self.table.lock().old_homes.get(&tenant.key()).is_none_or(|again| now >= *again)
-    }
-
-    /// Records that the home of a tenant has not understood a request about retained messages.
-    pub(crate) fn note_old_home(&self, tenant: &Tenant, now: Time) {
-        self.table.lock().old_homes.insert(tenant.key(), now.plus_millis(MQTT_RETAIN_RETRY_MS));
     }
 }

@@ -282,7 +282,7 @@ fn check_move(permissions: &dyn Permissions, subject: &str, headers: &[u8]) -> R
     check_write(permissions, subject)
 }
 
-/// Checks a retained message of MQTT. A broker of an earlier release has checked only the name with its prefix.
+/// Checks a retained message of MQTT. The home does not rely on the checks of the publisher's broker.
 fn check_retained(permissions: &dyn Permissions, subject: &str, directives: &Directives<'_>) -> Result<(), ApiError> {
     check_write(permissions, subject)?;
     // Inbox subjects must not be stored, because readers of stored messages are not checked for inbox ownership.

@@ -1,5 +1,5 @@
 //! Dry-runs changes of streams and consumers on a keeper without a store. A command uses this *rehearsal* when the home
-//! cannot check a set of changes, because it runs an earlier release or the client has only read permission.
+//! cannot check a set of changes, because the set is too large or the client has only read permission.
 //!
 //! The checks are the same as at the home, but ignore the client's permissions and the stored messages.
 

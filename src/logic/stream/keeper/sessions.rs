@@ -226,14 +226,7 @@ impl Sessions {
 
     /// Reports the store's state to the broker if it has changed.
     fn announce_state(&mut self, keeper: &mut Keeper) {
-        // A home of an earlier release refuses peer sessions. Its sites must then behave as in that release.
-        let state = if self.peers.values().any(|peer| peer.has_refused && !peer.has_answered) {
-            StoreState::Off
-        } else if keeper.is_full {
-            StoreState::Degraded
-        } else {
-            StoreState::Open
-        };
+        let state = if keeper.is_full { StoreState::Degraded } else { StoreState::Open };
         if std::mem::replace(&mut self.state, state) != state {
             keeper.notify_now(Notice::State(state));
         }

@@ -37,8 +37,8 @@ pub struct CopyBatch {
     pub messages: Vec<Message>,
     /// Ascending ranges of sequences in which the origin has no message. A batch has either ranges or messages.
     pub deleted: Vec<RangeInclusive<u64>>,
-    /// State of the origin, unless one of the two sides runs release 0.6.0.
-    pub(crate) origin_state: Option<OriginState>,
+    /// State of the origin.
+    pub(crate) origin_state: OriginState,
 }
 
 /// Message as its origin has stored it.
@@ -133,9 +133,7 @@ impl CopyBatch {
         for message in &self.messages {
             write_message(out, message);
         }
-        if let Some(origin_state) = &self.origin_state {
-            origin_state.write(out);
-        }
+        self.origin_state.write(out);
     }
 
     pub(super) fn decode(encoded: &Bytes) -> Option<Self> {
@@ -150,7 +148,7 @@ impl CopyBatch {
             upstream: read_list(&mut read, COPY_PATH_MAX, |read| read_text(read, RAW_BYTES_MAX))?,
             deleted: read_list(&mut read, COPY_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
             messages: read_list(&mut read, COPY_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
-            origin_state: if read.is_empty() { None } else { Some(OriginState::read(&mut read)?) },
+            origin_state: OriginState::read(&mut read)?,
         };
         if read.is_empty() && batch.is_ordered() { Some(batch) } else { None }
     }

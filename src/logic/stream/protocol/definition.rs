@@ -1,6 +1,6 @@
 //! Encodes the *definition* of a stream, which the home sends to each site, and the site's response.
 //!
-//! A definition is sent like a replication request. Releases up to 0.7.0 refuse it as unreadable.
+//! A definition is sent like a replication request.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,9 @@ use crate::limits::{COPY_CREATOR_BYTES_MAX, MOVING_STREAMS_MAX};
 /// Tag of a definition. It takes the place of the purpose in a [`super::Request`].
 const PURPOSE: u8 = 4;
 
-/// Key under which the settings carry [`Definition::companions`]. A site of release 0.8.0 ignores it, like any unknown
-/// setting.
+/// Key under which the settings carry [`Definition::companions`].
 const COMPANIONS_KEY: &str = "glocal_companions";
-/// Key under which the settings carry [`Definition::is_yielding`].
+/// Key of an interim definition, which a home of 0.11.0 sends before a move of subjects. A site must not apply it.
 const YIELDING_KEY: &str = "glocal_yielding";
 
 /// Maximum size of the settings with their companions, in bytes. The site adds its own settings, and the total must fit
@@ -38,7 +37,7 @@ pub(crate) struct Definition {
     /// Definitions of other streams, by name, that the site applies in the same step.
     #[serde(skip)]
     pub(crate) companions: BTreeMap<String, Self>,
-    /// True if the definition only releases subjects for other definitions, at a site that does not support companions.
+    /// True if the settings have arrived with [`YIELDING_KEY`].
     #[serde(skip)]
     pub(crate) is_yielding: bool,
 }
@@ -64,14 +63,11 @@ impl Definition {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION, PURPOSE];
         let mut settings = self.settings.clone();
-        if self.is_yielding {
-            settings.insert(YIELDING_KEY.to_owned(), true.into());
-        }
         if !self.companions.is_empty() {
             settings.insert(COMPANIONS_KEY.to_owned(), serde_json::to_value(&self.companions).unwrap_or_default());
         }
         let settings = match serde_json::to_vec(&settings) {
-            Ok(json) if self.is_yielding || json.len() <= SETTINGS_BYTES_MAX => json,
+            Ok(json) if json.len() <= SETTINGS_BYTES_MAX => json,
             // The companions are omitted, so the site applies one stream after the other.
             _ => serde_json::to_vec(&self.settings).unwrap_or_default(),
         };

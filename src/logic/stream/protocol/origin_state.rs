@@ -1,9 +1,5 @@
-//! Encodes the *origin's state*, an optional trailer of a replication batch with the state of the replicated stream
-//! (the *origin*).
-//!
-//! Release 0.6.0 refuses a batch with this trailer. The origin therefore adds it only if the number of the request has
-//! the bit [`Request::TAKES_ORIGIN_STATE`](super::Request::TAKES_OUTLOOK). An origin of release 0.6.0 treats the bit as
-//! a part of the number.
+//! Encodes the *origin's state*, the trailer of a replication batch with the state of the replicated stream (the
+//! *origin*).
 
 use super::Lives;
 use crate::codec::{Read, Write};

@@ -24,7 +24,7 @@ pub struct Position {
     pub(crate) match_count: MatchCount,
     pub(crate) report: Report,
     /// For a bucket's mirror: the number of the origin's deletions whose messages the position has skipped. Other
-    /// copies with filters store their [`Horizon`] in these two numbers, which release 0.6.0 preserves and ignores.
+    /// copies with filters store their [`Horizon`] in these two numbers.
     pub(crate) erased: Erased,
 }
 

@@ -66,7 +66,7 @@ pub enum RequestPurpose {
         keep: u64,
     },
     /// Queries the home whether the client `creator` may give the subjects in `filters` to a stream of the requesting
-    /// site. Releases up to 0.6.0 refuse it.
+    /// site.
     Claim,
 }
 
@@ -100,16 +100,14 @@ impl Request {
     /// the deletions first.
     pub const NO_CAPACITY: u64 = 1;
 
-    /// Bit in the number of a run whose copy can read the origin's state of a batch. The numbers of release 0.6.0 are
-    /// far lower.
-    pub const TAKES_ORIGIN_STATE: u64 = 1 << 62;
+    /// Bits that the number of every run has. They state that the copy reads the origin's state of a batch (62), and
+    /// that it supports the header `Glocal-Origin` (55). An origin refuses a run without them.
+    pub const REQUIRED: u64 = (1 << 62) | (1 << 55);
 
-    /// Bit in the number of a run whose copy accepts packed batches. An origin of release 0.6.0 treats it as a part of
-    /// the number.
+    /// Bit in the number of a run whose copy accepts packed batches.
     pub const TAKES_PACKED: u64 = 1 << 59;
 
-    /// Bit in the number of a run over a metered edge. An origin that does not support it keeps the usual timing, which
-    /// the copy tolerates.
+    /// Bit in the number of a run over a metered edge.
     pub const METERED: u64 = 1 << 58;
 
     /// Bit in the number of a run for a stream of the home that exists at every site.
@@ -117,10 +115,6 @@ impl Request {
 
     /// Bit in the number of a run over a calm edge. While idle, its copy pauses between two requests.
     pub const CALM: u64 = 1 << 56;
-
-    /// Bit in the number of a run whose copy supports the header `Glocal-Origin`. Releases up to 0.8.0 count that
-    /// header towards the size of a message.
-    pub const TAKES_ORIGIN: u64 = 1 << 55;
 
     /// Returns the payload of the request.
     #[must_use]

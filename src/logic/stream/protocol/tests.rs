@@ -65,13 +65,13 @@ fn the_largest_message_travels_in_parts_that_fit() {
         ..message(9, vec![1; MAX_PAYLOAD_BYTES_CEILING as usize])
     };
     let lives = Lives(position().lives);
-    let origin_state = Some(OriginState {
+    let origin_state = OriginState {
         clock_ns: 5,
         kept_messages_max: Some(0),
         uncertain_deletions: 3,
         mirror_messages_max: None,
         lives,
-    });
+    };
     let deletions = CopyBatch { deleted: vec![1..=1, 3..=9], origin_state, ..batch(vec![]) };
     for (batch, max, count) in [(batch(vec![largest]), MAX_PAYLOAD_BYTES_CEILING as usize, 2), (deletions, 1024, 1)] {
         let parts = batch.encode(max);
@@ -87,6 +87,17 @@ fn parts_of_two_batches_never_mix_and_disorder_is_unreadable() {
     assert!(join(&[one[0].clone(), other[0].clone(), other[1].clone()]).is_some());
     for sequences in [[2, 2], [0, 1], [9, 10]] {
         assert_eq!(join(&batch(sequences.map(|seq| message(seq, vec![])).into()).encode(1024)), None);
+    }
+}
+
+#[test]
+fn a_batch_without_the_state_of_its_origin_is_unreadable() {
+    let mut state = Vec::new();
+    OriginState::default().write(&mut state);
+    let whole = batch(vec![message(9, vec![1])]).encode(1024).remove(0);
+    assert!(whole.ends_with(&state));
+    for payload in [whole.slice(..whole.len() - state.len()), Bytes::from_static(INTERRUPTION)] {
+        assert!(matches!(Assembly::default().take(&payload), Reply::Unreadable));
     }
 }
 

@@ -56,7 +56,7 @@ impl MqttSession {
         self.options = ConnectOptions::of(connect, stored_seconds_max);
         let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
         self.check_admission(connect, &tenant)?;
-        let retains = self.identity.shared.devices.retains(&tenant, now);
+        let retains = tenant.section().streams.is_some();
         if connect.version == Version::V5 && !retains && connect.will.is_some_and(|will| will.retain) {
             return Err(MqttEnd::refused(Code::RetainNotSupported, super::publish::NO_RETAINING));
         }

@@ -84,7 +84,7 @@ impl State {
     fn on_store_response(&mut self, key: &str, payload: &Bytes, now: Time, effects: &mut Effects) {
         match PendingRequest::parse(key) {
             Some(PendingRequest::Commit(number)) => self.on_commit(number, payload),
-            Some(PendingRequest::Retain(number)) => self.on_retained(number, payload, now),
+            Some(PendingRequest::Retain(number)) => self.on_retained(number, payload),
             Some(PendingRequest::Page(number)) => self.on_page(number, payload, now),
             Some(request @ (PendingRequest::Queued(_) | PendingRequest::Ordered(_))) => {
                 let outcome = match Verdict::refusal_of_sessions(payload) {
@@ -143,12 +143,11 @@ impl State {
         }
     }
 
-    fn on_retained(&mut self, number: u64, payload: &[u8], now: Time) {
+    fn on_retained(&mut self, number: u64, payload: &[u8]) {
         // An expired wait has already been counted. A publish with the number 0 never waits.
         let must_count = self.answers.end_retaining(number) || number == 0;
         match Verdict::read(payload) {
             Verdict::Committed => return self.answers.on_retained(number),
-            verdict if verdict.is_from_old_home() => self.note_old_home(now),
             // An unavailable home is treated like an unreachable one.
             Verdict::NoStream | Verdict::Refused(Some(ErrorKind::Unavailable | ErrorKind::NotEnabled), _) => {}
             Verdict::Refused(_, refusal) => self.refuse_retaining(number, refusal),
@@ -166,13 +165,6 @@ impl State {
     fn on_page(&mut self, number: u64, payload: &Bytes, now: Time) {
         if !self.reading.on_answer(number, payload, now) {
             self.count_not_retained(1);
-            if Verdict::read(payload).is_from_old_home() {
-                self.note_old_home(now);
-            }
         }
-    }
-
-    fn note_old_home(&self, now: Time) {
-        self.identity.shared.devices.note_old_home(self.client.tenant(), now);
     }
 }

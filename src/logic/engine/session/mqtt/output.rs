@@ -188,8 +188,8 @@ impl State {
         self.send(&record, Arrival { class: Class::Ctrl, at: turn.now, age_ms: 0, entry: None }, turn);
     }
 
-    /// Returns true if a published message poses as the state of a site, and counts it as withheld. Other protocols and
-    /// brokers of earlier releases accept such subjects.
+    /// Returns true if a published message poses as the state of a site, and counts it as withheld. Other protocols
+    /// accept such subjects.
     #[inline]
     fn withholds_forgery(&self, name: &[u8]) -> bool {
         let is_forged = is_site_state(name);

@@ -146,7 +146,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<Attempt, MqttEnd> {
         let Publish { qos, retain, payload, topic, .. } = *publish;
-        if retain && self.options.version == Version::V5 && !self.retains(now) {
+        if retain && self.options.version == Version::V5 && !self.retains() {
             return Err(MqttEnd::refused(Code::RetainNotSupported, NO_RETAINING));
         }
         let mut name = std::mem::take(&mut self.name);
@@ -174,8 +174,8 @@ impl State {
         Ok(attempt)
     }
 
-    fn retains(&self, now: Time) -> bool {
-        self.identity.shared.devices.retains(self.client.tenant(), now)
+    fn retains(&self) -> bool {
+        self.client.tenant().section().streams.is_some()
     }
 
     /// Publishes a message, and retains it if its retain flag is set. If `number` is given, the session later receives
@@ -360,7 +360,7 @@ impl State {
         }
         let reply = PendingRequest::Retain(number.unwrap_or(0)).reply_subject();
         let device = self.client.device(&self.identity);
-        if self.retains(now) && device.request_home(RETAIN_REQUEST, &reply, &request, now, &mut effects.batch)? {
+        if self.retains() && device.request_home(RETAIN_REQUEST, &reply, &request, now, &mut effects.batch)? {
             self.answers.await_retaining(number);
         } else {
             self.count_not_retained(1);

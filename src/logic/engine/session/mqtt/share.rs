@@ -28,7 +28,7 @@ use crate::session::client::{Effects, Identity};
 /// long, a hash replaces the filter, and the name is truncated as far as needed.
 ///
 /// Filters without wildcards never overlap, so their group is the share's name alone, with the prefix `%24` if the
-/// topic begins with `$`. Clients of other protocols, and members at brokers of earlier releases, know it by that name.
+/// topic begins with `$`. Clients of other protocols know it by that name.
 pub(super) fn group_of(name: &str, filter: &[u8]) -> String {
     /// Size of a slash and a hash.
     const HASH_BYTES: usize = 17;

@@ -59,12 +59,6 @@ impl Verdict {
         };
         Self::Refused(kind, refusal(kind, introduction, &description))
     }
-
-    /// Returns true if the home did not understand a request about retained messages, which means that it runs an
-    /// earlier release.
-    pub(super) const fn is_from_old_home(&self) -> bool {
-        matches!(self, Self::Refused(Some(ErrorKind::BadRequest | ErrorKind::InvalidJson), _))
-    }
 }
 
 /// Returns the reason why the session store has queued a message without retaining it.

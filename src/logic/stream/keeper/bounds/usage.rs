@@ -245,7 +245,7 @@ impl Keeper {
             "quarantined_bytes": self.catalog.quarantines().map(|(.., state)| state.bytes).sum::<u64>(),
             "has_confined_sites": self.sites.confinement.is_some(),
             "limits": limits,
-            // Earlier releases lack these features.
+            // Commands of 0.11.0 test for these keys.
             "at_sites": true, "changes": true, "schedules_key": true,
         });
         merged(json!(self.add_to(Totals::default())), further)

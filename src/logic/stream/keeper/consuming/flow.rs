@@ -2,8 +2,8 @@
 //! control messages that the client's broker sends about its pull requests.
 //!
 //! The mesh delivers in order, so a full session would block its whole tenant on its broker. The keeper therefore sends
-//! a session at most its window, and continues when the broker gives credit. Pulls from a broker of an older release
-//! have no window.
+//! a session at most its window, and continues when the broker gives credit. The session's broker states the window in a
+//! header of each pull. Only a pull with this header is limited, because only then does credit return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -206,13 +206,13 @@ impl Consumers<'_> {
             self.wake_blocked();
         }
 
-        let Parts { catalog, agenda, output, quota, now, .. } = self.parts();
+        let Parts { catalog, agenda, output, now, .. } = self.parts();
         for consumer in catalog.consumers.values_mut() {
             // A source or mirror sends a new request when it has a new route, or after a timeout.
             if let Some(run) = consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)) {
                 if run.may_idle_long() {
                     // This requester's timeout would be long, so notify it now.
-                    output.answers.extend(run.interruption(quota.payload_bytes));
+                    output.answers.extend(run.interruption());
                 }
                 // The consumer's next step releases the memory that is charged for the run.
                 agenda.wake(Owner::Consumer(consumer.id), now);

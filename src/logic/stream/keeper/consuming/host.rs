@@ -26,7 +26,7 @@ use crate::keeper::requests::answers::Page;
 use crate::keeper::steps::job::Scope;
 use crate::keeper::{
     AcknowledgedDelivery, Address, Agenda, Answer, Budget, Cache, Catalog, ConsumerId, Job, Keeper, Output, Owner,
-    Permissions, Progress, Quota, Sites, StepError, StreamId,
+    Permissions, Progress, Sites, StepError, StreamId,
 };
 use crate::rows::{Entry, Open, StateRow, Stored};
 
@@ -44,7 +44,6 @@ pub(super) struct Parts<'k> {
     pub(super) flow: &'k mut Flow,
     pub(super) budget: &'k mut Budget,
     pub(super) output: &'k mut Output,
-    pub(super) quota: &'k Quota,
     pub(super) clock: &'k Clock,
     pub(super) now: Time,
 }
@@ -136,8 +135,8 @@ impl Consumers<'_> {
 /// Fields of the keeper that the consumers may use.
 impl Consumers<'_> {
     pub(super) const fn parts(&mut self) -> Parts<'_> {
-        let Keeper { catalog, cache, agenda, listeners, flow, budget, output, quota, clock, now, .. } = self.keeper;
-        Parts { catalog, cache, agenda, listeners, flow, budget, output, quota, clock, now: *now }
+        let Keeper { catalog, cache, agenda, listeners, flow, budget, output, clock, now, .. } = self.keeper;
+        Parts { catalog, cache, agenda, listeners, flow, budget, output, clock, now: *now }
     }
 
     lend_fields! {

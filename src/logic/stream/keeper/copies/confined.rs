@@ -68,13 +68,13 @@ impl Copies<'_> {
     /// Stops active replication to sites that have just become confined. Otherwise they would keep receiving messages
     /// until their next request.
     pub(super) fn stop_newly_confined_runs(&mut self, before: &Sites) {
-        let Parts { catalog, cache, agenda, answers, sites, quota, now, .. } = self.parts();
+        let Parts { catalog, cache, agenda, answers, sites, now, .. } = self.parts();
         cache.visit(catalog.consumers.len());
         for consumer in catalog.consumers.values_mut() {
             let Some(copy) = &consumer.row.copy else { continue };
             let is_new = sites.confined(&copy.store).is_some() && before.confined(&copy.store).is_none();
             if is_new && let Some(run) = consumer.run.take() {
-                answers.extend(run.interruption(quota.payload_bytes));
+                answers.extend(run.interruption());
                 // The consumer's next step releases the memory that is charged for the run.
                 agenda.wake(Owner::Consumer(consumer.id), now);
             }

@@ -49,7 +49,6 @@ pub(super) struct Parts<'k> {
     pub(super) definitions: &'k mut Definitions,
     pub(super) answers: &'k mut Vec<Answer>,
     pub(super) sites: &'k Sites,
-    pub(super) quota: &'k Quota,
     pub(super) clock: &'k Clock,
     pub(super) now: Time,
 }
@@ -220,9 +219,9 @@ impl Copies<'_> {
 /// Fields of the keeper that the copies may use.
 impl Copies<'_> {
     pub(super) const fn parts(&mut self) -> Parts<'_> {
-        let Keeper { catalog, cache, agenda, sources, definitions, output, sites, quota, clock, now, .. } = self.keeper;
+        let Keeper { catalog, cache, agenda, sources, definitions, output, sites, clock, now, .. } = self.keeper;
         let answers = &mut output.answers;
-        Parts { catalog, cache, agenda, sources, definitions, answers, sites, quota, clock, now: *now }
+        Parts { catalog, cache, agenda, sources, definitions, answers, sites, clock, now: *now }
     }
 
     pub(super) const fn view(&self) -> CopiesView<'_> {

@@ -80,6 +80,10 @@ impl Copies<'_> {
         }
         let request = Request::decode(&operation.payload).ok_or_else(unreadable_request)?;
         let warrant = self.authorise(origin, &request, &*operation.permissions)?;
+        if request.purpose == RequestPurpose::Messages && request.number & Request::REQUIRED != Request::REQUIRED {
+            let reason = "the broker of this copy is too old: upgrade it to 0.11.0 or later";
+            return Err(ApiError::new(ErrorKind::BadRequest, reason).into());
+        }
         if request.purpose == RequestPurpose::Claim {
             return self.judge_claim(&request, operation);
         }
@@ -236,10 +240,8 @@ impl Copies<'_> {
     /// Notifies a mirror that it must restart its replication.
     fn send_restart_notice(&mut self, asked: &AuthorisedRequest<'_>, from: Continuation) -> Result<(), ApiError> {
         let position = asked.request.position.as_ref();
-        let mut origin_state = self.origin_state(asked.stream, asked.request.number)?;
-        if asked.request.mode == Mode::Mirror
-            && let Some(origin_state) = &mut origin_state
-        {
+        let mut origin_state = self.origin_state(asked.stream)?;
+        if asked.request.mode == Mode::Mirror {
             origin_state.lives = self.all_lives(asked.stream)?;
         }
         let notice = CopyBatch {
@@ -457,8 +459,8 @@ impl AuthorisedRequest<'_> {
     }
 }
 
-/// Returns the refusal of a peer that has got the plan with stored sessions before this store. It must differ from
-/// [`unreadable_request`], which tells the peer that this store's release has no stored sessions.
+/// Returns the refusal of a peer that has got the plan with stored sessions before this store. A peer of 0.11.0
+/// turns its sessions off after any other kind of refusal.
 fn no_stored_sessions() -> ApiError {
     ApiError::new(ErrorKind::Unavailable, "this store's bundle has no stored MQTT sessions yet")
 }

@@ -248,7 +248,7 @@ impl Source {
 pub(in crate::keeper) fn batch_bytes(batch: &CopyBatch) -> u64 {
     let contents: usize = batch.messages.iter().map(Message::bytes).sum();
     let names: usize = batch.upstream.iter().map(String::len).sum();
-    let lives = batch.origin_state.as_ref().map_or(0, |origin_state| size_of_val(origin_state.lives.0.as_slice()));
+    let lives = size_of_val(batch.origin_state.lives.0.as_slice());
     (contents + names + lives) as u64 + SOURCE_BYTES + (batch.messages.len() + batch.deleted.len()) as u64 * ITEM_BYTES
 }
 

@@ -40,7 +40,7 @@ pub(in crate::keeper) enum Claim {
         number: u64,
         until: Time,
     },
-    /// The home is unreachable, or runs a release that does not support claims.
+    /// The home is unreachable, or its response is no decision.
     Unanswered,
     Decided(Result<(), ApiError>),
 }

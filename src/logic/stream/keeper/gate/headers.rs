@@ -47,7 +47,7 @@ pub(super) fn of_imported(block: &Bytes, tenant: &str) -> Bytes {
 }
 
 /// Removes the header [`STALLED`], to which client libraries respond with a publish. Also removes an invalid origin,
-/// which a store of release 0.8.0 may have accepted from a client.
+/// which a client may have set in an old stored message.
 pub(super) fn of_mirrored(block: &Bytes) -> Bytes {
     without(block, if Stamp::is_in(block) { &[STALLED] } else { &[STALLED, ORIGIN_HEADER] })
 }

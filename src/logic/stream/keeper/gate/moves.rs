@@ -67,7 +67,7 @@ impl Keeper {
     ) -> Result<Admission, ApiError> {
         let row = &self.catalog.consumer(id)?.row;
         let subject: Arc<str> = row.config.dead_letter().unwrap_or_default().into();
-        // Releases up to 0.6.0 checked the creator of a consumer only once, and did not store its name.
+        // An old row lacks the name of the consumer's creator, who was checked only once.
         let agent = row.letters_by.as_deref().map(|name| self.gate.agent(name)).transpose()?;
         if let Some(agent) = &agent {
             check_subject(&**agent, &message.subject)?;
@@ -159,8 +159,8 @@ impl Keeper {
         if !(has_sources || renames || is_advisory) || !self.accepts_moved_messages(id) {
             return false;
         }
-        // Releases up to 0.6.0 let any client set the header with the stream's name. The dead letter must therefore be
-        // in a stream to which that stream's consumers send dead letters.
+        // In an old stored message, any client may have set the header with the stream's name. The dead letter must
+        // therefore be in a stream to which that stream's consumers send dead letters.
         /// Cost of looking up the stream for one consumer's dead letters, in visited items.
         const LOOKUP_VISITS: usize = 4;
         let sends_letters = self.catalog.consumers_of(id).any(|consumer| {
@@ -197,8 +197,7 @@ impl Keeper {
             && self.gate.store.as_ref().is_some_and(|store| store.has_revocation(credential, created))
     }
 
-    /// Admits the message of a schedule that is due. Schedules of releases up to 0.6.0 have no `author`, and were
-    /// checked only once.
+    /// Admits the message of a schedule that is due. Old schedules have no `author`, and were checked only once.
     pub(in crate::keeper) fn admit_scheduled(
         &mut self,
         stream: StreamId,

@@ -36,7 +36,7 @@ pub(in crate::keeper) struct Id {
     pub(in crate::keeper) seq: u64,
     pub(in crate::keeper) ns: u64,
     pub(in crate::keeper) hash: Hash,
-    /// True if a release up to 0.5.0 has stored the id. Its sender is unknown, so it counts for all senders.
+    /// True if the id comes from an old row without its sender, so that it counts for all senders.
     pub(in crate::keeper) is_shared: bool,
     /// Short hash that recognises the subject of the message after its deletion. It is not stored.
     pub(in crate::keeper) subject_tag: Option<NonZero<u32>>,

@@ -40,7 +40,7 @@ const REVOKED_CHECK_NS: u64 = 3_600 * clock::NANOS_PER_SECOND;
 const DROPPED_PREFIXES: [&str; 6] =
     ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup", ORIGIN_HEADER];
 
-/// First byte of the row of a schedule. The name of its publisher follows, except in rows of releases up to 0.6.0.
+/// First byte of the row of a schedule. The name of its publisher follows, except in old rows.
 const SCHEDULE_TAG: u8 = 0;
 
 /// Value of `Nats-Schedule`. Times are in nanoseconds.

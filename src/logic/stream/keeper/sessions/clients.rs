@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
-use glocal_core::mqtt::stored::{Attachment, Event, Notice, Open, Opened, StoreState, Subscription, Will};
+use glocal_core::mqtt::stored::{Attachment, Event, Notice, Open, Opened, Subscription, Will};
 use glocal_core::time::Time;
 
 use super::accounts::name_in_key;
@@ -38,7 +38,7 @@ pub(super) enum PacketId {
     Releasing(u16),
 }
 
-/// Identity of the publish that uses a packet id. Both fields are 0 in rows of release 0.7.0.
+/// Identity of the publish that uses a packet id. Both fields are 0 in old rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PacketIdUse {
     /// Hash of the message's contents.
@@ -132,10 +132,6 @@ impl Sessions {
         attachment: Attachment,
         open: &Open,
     ) -> Result<Progress, StepError> {
-        if self.state == StoreState::Off {
-            keeper.notify_now(Notice::Event(attachment, Event::Declined));
-            return Ok(Progress::Done(()));
-        }
         self.admit_open(keeper, open)?;
         let resumed = done!(self.take_over(keeper, open));
         let number = match resumed {

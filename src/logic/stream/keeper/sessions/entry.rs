@@ -193,8 +193,8 @@ pub(super) struct WantChange {
     pub(super) want: DemandLevel,
     /// True if the store needs the filter's retained messages.
     pub(super) needs_values: bool,
-    /// Account that is charged for the filter. It is `None` if several identities hold the filter, or if the sender
-    /// runs release 0.7.0. The sending store is then charged.
+    /// Account that is charged for the filter. It is `None` if several identities hold the filter, or if an old
+    /// row lacks it. The sending store is then charged.
     pub(super) payer: Option<AccountId>,
 }
 

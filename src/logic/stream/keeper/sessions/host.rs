@@ -48,7 +48,7 @@ impl Keeper {
         let Some(old) = &self.sessions else { return (None, Vec::new()) };
         let is_on = !old.is_switched_off;
         let has_opened = old.state != StoreState::Opening;
-        let state = if is_on && old.state != StoreState::Off { StoreState::Degraded } else { StoreState::Off };
+        let state = if is_on { StoreState::Degraded } else { StoreState::Off };
         // A store that was just switched on has reported no state yet, and keeps its publishers waiting.
         let state_notice = if !is_on || has_opened { Some(Notice::State(state)) } else { None };
         let notices = state_notice.into_iter().chain(old.closing_notices());

@@ -67,10 +67,8 @@ pub(super) struct Peer {
     pub(super) site: Option<SiteName>,
     /// Account that is charged for the peer's queue.
     pub(super) account: AccountId,
-    /// True once the peer has shown that it supports peer sessions.
+    /// True once the peer has sent a request or a batch.
     pub(super) has_answered: bool,
-    /// True if the peer has refused a request, as a home of an earlier release does.
-    pub(super) has_refused: bool,
     pub(super) has_ended: bool,
     /// Number of acknowledged messages that the peer's queue has dropped since the last restart.
     pub(super) lost: u64,
@@ -163,7 +161,7 @@ impl Sessions {
         number
     }
 
-    /// Records that a peer supports peer sessions.
+    /// Records that a peer has sent a request or a batch.
     fn note_answer(&mut self, keeper: &mut Keeper, number: Number) {
         if let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_answered) {
             peer.has_answered = true;

@@ -161,7 +161,7 @@ impl Sessions {
             return EarlierWork::Queued;
         }
         let is_same_request = known == PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
-        // Rows of release 0.7.0 have the fingerprint 0, which matches any message.
+        // Old rows have the fingerprint 0, which matches any message.
         let is_same_message = known.fingerprint == open.fingerprint || known.fingerprint == 0;
         if is_same_request || (open.is_duplicate && is_same_message) {
             EarlierWork::Complete

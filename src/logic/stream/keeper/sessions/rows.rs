@@ -160,7 +160,7 @@ impl PacketId {
             Self::Releasing(id) => (RELEASING | u64::from(id), PacketIdUse::default()),
         };
         let write = |out: &mut Vec<u8>| {
-            // A row of release 0.7.0 has only this zero.
+            // An old row has only this zero.
             out.push(0);
             if taken.fingerprint != 0 {
                 out.number(taken.fingerprint);

@@ -382,7 +382,7 @@ impl Keeper {
         let ended = self.interrupted_pulls(lost.into_iter().chain(old.output.answers));
 
         let runs = old.catalog.consumers.values().filter_map(|consumer| consumer.run.as_ref());
-        let interruptions: Vec<_> = runs.flat_map(|run| run.interruption(self.quota.payload_bytes)).collect();
+        let interruptions: Vec<_> = runs.flat_map(|run| run.interruption()).collect();
         // The other pulls wait in the opening until their consumers are loaded again.
         let mut pulls = match old.opening {
             // The keeper has not opened since the last reset, so no consumer has got its pulls back.

@@ -248,21 +248,20 @@ fn any_one_definition_brings_a_site_the_whole_move_also_after_a_cut_and_a_restar
         stores.pass(6000);
         assert!(["A", "B", "C"].iter().all(|stream| is_current(&mut stores, stream)));
         let catalog = &stores.homes[HOME].keeper.catalog;
-        assert!(catalog.streams.values().all(|one| one.row.defined.as_ref().unwrap().steady_subjects.is_none()));
+        assert!(catalog.streams.values().all(|one| one.row.defined.as_ref().unwrap().moving.is_none()));
     }
 }
 
 #[test]
-fn a_site_that_ignores_companions_gets_a_swap_without_a_refusal() {
+fn a_site_ignores_an_interim_definition() {
     let mut stores = with_two_streams(false);
-    stores.ignores_companions = Some(MILL);
-    stores.loses = |_, answer| {
-        assert!(crate::protocol::parse_refusal(&answer.payload).is_none_or(|error| error.err_code != 10065));
-        false
-    };
-    make_at_home(&mut stores, &swap());
-    assert_eq!(streams_at(&mut stores, MILL), ["A", "A", "B", "C"]);
-    assert!(["A", "B", "C"].iter().all(|stream| is_current(&mut stores, stream)));
+    let Value::Object(settings) = json!({ "subjects": ["_moving.B"], "glocal_yielding": true }) else { panic!() };
+    let author = "alice".to_owned();
+    let definition = Definition { changed_ns: u64::MAX, author, settings, companions: [].into(), is_yielding: false };
+    let target =
+        Target::Store { site: Some(glocal_core::name::SiteName::parse("mill").unwrap()), stream: "B".to_owned() };
+    stores.carry(HOME, vec![Answer { reply: "2-0-0".to_owned(), ..Answer::new(target, definition.encode()) }]);
+    assert_eq!(streams_at(&mut stores, MILL), ["A", "B", "A", "A"]);
 }
 
 #[test]

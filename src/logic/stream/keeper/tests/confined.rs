@@ -93,6 +93,7 @@ fn a_definition_lets_a_site_keep_one_mirror_of_its_bucket() {
             stream: "KV_c".to_owned(),
             creator: "alice".to_owned(),
             mode: crate::protocol::Mode::Bucket,
+            number: Request::REQUIRED,
             ..Request::default()
         };
         // The mill's name, further mirrors, and a purge in the name of the definition's author.

@@ -51,6 +51,8 @@ pub(super) struct Copier {
     pub(super) messages: Vec<(u64, String)>,
     pub(super) lag: u64,
     pub(super) missed: u64,
+    /// Deleted messages that may have matched the filters.
+    pub(super) maybe_missed: u64,
     pub(super) restarts: Vec<Restart>,
     pub(super) refusal: Option<ApiError>,
 }
@@ -60,13 +62,23 @@ impl Copier {
         let request = Request {
             store: "hq".into(),
             stream: "ALL".into(),
+            number: Request::REQUIRED,
             creator: "hq/alice".into(),
             mode,
             filters: filters.iter().map(|filter| (*filter).to_owned()).collect(),
             ..Request::default()
         };
         let permissions = Arc::new(Store::default());
-        Self { request, permissions, messages: Vec::new(), lag: 0, missed: 0, restarts: Vec::new(), refusal: None }
+        Self {
+            request,
+            permissions,
+            messages: Vec::new(),
+            lag: 0,
+            missed: 0,
+            maybe_missed: 0,
+            restarts: Vec::new(),
+            refusal: None,
+        }
     }
 
     /// Sends the request with the same number, and returns the answers.
@@ -111,6 +123,7 @@ impl Copier {
         self.restarts.extend(batch.restart);
         self.lag = batch.lag;
         self.missed += batch.missed;
+        self.maybe_missed += batch.origin_state.uncertain_deletions;
         self.messages.retain(|(seq, _)| !batch.deleted.iter().any(|range| range.contains(seq)));
         let texts = batch.messages.iter().map(|new| (new.seq, String::from_utf8_lossy(&new.payload).into_owned()));
         self.messages.extend(texts);

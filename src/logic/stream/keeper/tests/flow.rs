@@ -47,7 +47,7 @@ fn a_session_gets_its_window_and_then_as_much_as_it_credits() {
 }
 
 #[test]
-fn a_pull_from_an_older_broker_has_no_window() {
+fn a_pull_without_a_window_waits_for_no_credit() {
     assert_eq!(send_as(&mut filled(), 1, PULL, "", "100").len(), 10);
 }
 

@@ -194,20 +194,17 @@ fn headers_that_had_room_beside_the_path_have_room_beside_the_origin() {
 }
 
 #[test]
-fn a_copy_of_an_earlier_release_gets_no_origin_that_could_stop_it() {
+fn a_copy_that_would_misread_a_batch_is_refused_and_gets_no_consumer() {
     let mut stores = Stores::new(false);
-    stores.homes[HOME].keeper.quota.compresses = false;
-    stores.create(PLANT, "R", json!({ "subjects": ["r.>"] }));
-    stores.create(HOME, "S", json!({ "sources": [origin("R", "plant")], "max_msg_size": 500 }));
-    stores.publish(PLANT, "r.a", &format!("small {}", "x".repeat(500)));
-    stores.pass(100);
-    let cases = [(Mode::Mirror, Request::TAKES_ORIGIN, 2), (Mode::Mirror, 0, 1), (Mode::Source, 0, 0)];
-    for (copy, (mode, number, expected)) in (0..).zip(cases) {
-        let mut copier = Copier::new(mode, &[]);
-        copier.request = Request { copy, number, ..copier.request };
+    stores.create(HOME, "S", json!({ "subjects": ["r.>"] }));
+    stores.publish(HOME, "r.a", "1");
+    for (number, accepted) in [(0, 0), (1 << 62, 0), (1 << 55, 0), ((1 << 62) | (1 << 55), 1)] {
+        let mut copier = Copier::new(Mode::Mirror, &[]);
+        copier.request = Request { number, ..copier.request };
         let answers = copier.ask(&mut stores.homes[HOME]);
         copier.take(&answers);
-        let count = |answer: &Answer| String::from_utf8_lossy(&answer.payload).matches(ORIGIN_HEADER).count();
-        assert_eq!((copier.messages.len(), answers.iter().map(count).sum::<usize>()), (2, expected), "{mode:?}");
+        assert_eq!(copier.messages.len(), accepted);
+        assert_eq!(stores.info(HOME, "S")["state"]["consumer_count"], accepted);
+        assert_eq!(copier.refusal.is_some_and(|error| error.description.contains("0.11.0")), accepted == 0);
     }
 }

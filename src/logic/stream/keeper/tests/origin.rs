@@ -146,7 +146,7 @@ fn a_copy_that_is_restored_to_its_beginning_misses_what_an_earlier_consumer_has_
     copier.catch_up(&mut home);
     restore(&mut home, &backup);
     copier.catch_up(&mut home);
-    restored.request.number = 100;
+    restored.request.number += 100;
     restored.catch_up(&mut home);
     assert_eq!((home.count("S"), restored.text().as_str(), restored.missed), (0, "", 2));
 }
@@ -259,7 +259,8 @@ fn each_matching_message_is_copied_or_missed_once() {
     assert_eq!(home.ask(&format!("CONSUMER.DELETE.S.{name}"), &json!({}))["success"], true);
     publish(&mut home, "a7 a8 b b");
     copier.catch_up(&mut home);
-    assert_eq!((copier.text().as_str(), copier.missed, copier.restarts.len()), ("a6 a8", 6, 0));
+    assert_eq!((copier.text().as_str(), copier.missed, copier.restarts.len()), ("a6 a8", 5, 0));
+    assert_eq!(copier.maybe_missed, 1);
 }
 
 #[test]
@@ -399,8 +400,7 @@ fn an_idle_copy_gets_signs_of_life_and_writes_nothing() {
     home.is_cold = false;
     home.fails = Some(false);
     let answers = publish(&mut home, "b");
-    let Reply::Batch(batch) = Assembly::default().take(&answers[0].payload) else { panic!("{answers:?}") };
-    assert!(answers.len() == 1 && batch.messages.is_empty() && !batch.follows(position.as_ref()));
+    assert!(answers.len() == 1 && matches!(Assembly::default().take(&answers[0].payload), Reply::Unreadable));
 }
 
 #[test]

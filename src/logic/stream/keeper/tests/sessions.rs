@@ -11,13 +11,6 @@ fn devices() -> Devices {
     Devices::new(true, MqttTerms::default())
 }
 
-/// Gives a site the response of a home whose release has no stored sessions.
-fn refuse_as_old_home(devices: &mut Devices, site: usize) {
-    let refusal = br#"{"error":{"code":400,"err_code":10003,"description":"upgrade the origin's broker"}}"#;
-    devices.stores.homes[site].keeper.copied(None, "mqtt", &Bytes::new(), Bytes::from_static(refusal));
-    devices.pass(100);
-}
-
 #[test]
 fn a_site_keeps_its_sessions_while_its_home_still_has_the_plan_without_them() {
     let mut devices = Devices::without_sessions(true);
@@ -51,15 +44,23 @@ fn a_site_asks_again_soon_while_its_home_has_no_stored_sessions() {
 }
 
 #[test]
-fn a_publish_that_meets_the_refusal_of_an_old_home_is_still_delivered() {
+fn no_refusal_of_the_home_turns_the_sessions_of_a_site_off() {
     let mut devices = Devices::without_sessions(true);
     devices.store_sessions(PLANT, MqttTerms::default());
+    // A home that has yet to get the plan with this site refuses it as unknown.
+    let error = crate::keeper::requests::answers::error_json(&glocal_core::jetstream::ApiError::unknown_site("plant"));
+    devices.stores.homes[PLANT].keeper.copied(
+        None,
+        "mqtt",
+        &Bytes::new(),
+        json!({ "error": error }).to_string().into(),
+    );
+    devices.pass(100);
     let reader = devices.add_subscriber("reader", PLANT, "orders.>", 1);
     let writer = devices.add("writer", PLANT);
-    refuse_as_old_home(&mut devices, PLANT);
-    let late = devices.add("late", PLANT);
-    assert!(!devices.all[late].was_accepted, "the store is off");
+    devices.disconnect(reader);
     devices.publish(writer, "orders.a", "1");
+    devices.connect(reader);
     assert_eq!(devices.words(reader), "1");
 }
 
@@ -408,7 +409,7 @@ fn a_damaged_row_of_a_session_does_not_close_the_tenant() {
 }
 
 #[test]
-fn a_new_site_stores_before_its_first_contact_and_stops_if_the_home_is_too_old_for_sessions() {
+fn a_new_site_stores_before_its_first_contact_and_after_its_home_has_turned_sessions_off() {
     let mut devices = devices();
     devices.cut(Some(PLANT));
     devices.stores.restart(PLANT, Some(&BTreeMap::new()));
@@ -423,8 +424,13 @@ fn a_new_site_stores_before_its_first_contact_and_stops_if_the_home_is_too_old_f
     devices.stores.restart(MILL, Some(&BTreeMap::new()));
     devices.pass(6000);
     for site in [PLANT, MILL] {
-        refuse_as_old_home(&mut devices, site);
+        let reader = devices.add_subscriber("reader", site, "orders.>", 1);
+        let writer = devices.add("writer", site);
+        devices.disconnect(reader);
+        devices.publish(writer, "orders.a", "1");
+        devices.kill(site);
+        devices.connect(reader);
+        devices.pass(100);
+        assert_eq!(devices.words(reader), "1");
     }
-    let [known, new] = [PLANT, MILL].map(|store| devices.add("sensor", store));
-    assert!(devices.all[known].is_connected() && !devices.all[new].is_connected());
 }

@@ -7,7 +7,6 @@ use glocal_core::name::SiteName;
 use glocal_core::site::{COPY_INBOX_PREFIX, COPY_PREFIX};
 
 use super::*;
-use crate::protocol::Definition;
 
 pub(super) const HOME: usize = 0;
 pub(super) const PLANT: usize = 1;
@@ -134,8 +133,6 @@ pub(super) struct Stores {
     pub(super) loses_every: u64,
     /// Returns true for further messages that are lost, by their sender.
     pub(super) loses: fn(usize, &Answer) -> bool,
-    /// Site that takes each definition alone, as release 0.8.0 does.
-    pub(super) ignores_companions: Option<usize>,
     /// Number of messages between stores so far.
     pub(super) carried: u64,
     /// Size of their payloads in bytes.
@@ -175,7 +172,6 @@ impl Stores {
             cut: None,
             loses_every: 0,
             loses: |_, _| false,
-            ignores_companions: None,
             carried: 0,
             carried_bytes: 0,
             thin: None,
@@ -240,11 +236,7 @@ impl Stores {
         }
     }
 
-    fn arrive(&mut self, from: usize, to: usize, mut answer: Answer) -> Vec<Answer> {
-        if let Some(definition) = Definition::decode(&answer.payload).filter(|_| self.ignores_companions == Some(to)) {
-            answer.payload =
-                Definition { companions: BTreeMap::new(), is_yielding: false, ..definition }.encode().into();
-        }
+    fn arrive(&mut self, from: usize, to: usize, answer: Answer) -> Vec<Answer> {
         self.peer.from.store(from, Ordering::Relaxed);
         let home = &mut self.homes[to];
         match answer.target {

@@ -238,12 +238,12 @@ fn retained_messages_go_only_to_the_home_and_never_follow_a_newer_one() {
         assert_eq!(line.got(&mut reader), wanted);
     }
 
-    // A home of an earlier release does not know the request.
-    reader.publish(&mut line.nodes[A], "!c=1", 1, 1);
+    // A refusal concerns only its own publish.
+    writer.publish(&mut line.nodes[A], "!c=1", 1, 3);
     let request = line.request_at(B);
     line.answer(B, &mut home, request, r#"{"error":{"code":400,"err_code":10003,"description":"bad request"}}"#);
-    assert_eq!(line.got(&mut reader), ["PUBACK #1"]);
-    assert_eq!(writer.publish(&mut line.nodes[A], "!c=2", 1, 3), ["DISCONNECT 9a"]);
+    assert_eq!(line.got(&mut writer), ["PUBACK #3 80"]);
+    assert_eq!(writer.publish(&mut line.nodes[A], "!c=2", 1, 4), NONE);
 }
 
 #[test]

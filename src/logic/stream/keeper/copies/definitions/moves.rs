@@ -3,22 +3,17 @@
 //! A stream is *moving* from a change of its subjects until all sites have confirmed the change. Its definition
 //! includes the definitions of the other moving streams that the site has not confirmed, its *companions*. The site
 //! applies them as one set of changes, so a subject is never without a stream there.
-//!
-//! A site of release 0.8.0 ignores the companions, and refuses a subject that another of its streams still has. Each
-//! moving stream therefore first *yields*: it is sent a definition with only the subjects that it has had throughout
-//! the move. After that, the full definitions can be applied in any order. All definitions are sent together, so that
-//! they are adjacent in the site's queue. Later releases ignore a yielding definition.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::name::{RawFilter, SiteName};
+use glocal_core::name::SiteName;
 use glocal_core::site::is_bucket_subject;
 
 use crate::config::{StreamConfig, parse_literal_subject};
 use crate::keeper::copies::host::Copies;
 use crate::keeper::requests::changes::{Change, ChangeKind, ChangeSet, Purpose};
-use crate::keeper::{Answer, Operation, Progress, StepError, StreamId, Target, done};
+use crate::keeper::{Operation, Progress, StepError, StreamId, done};
 use crate::key::Kind;
-use crate::limits::{CONFIG_FILTERS_MAX, MOVING_STREAMS_MAX};
+use crate::limits::MOVING_STREAMS_MAX;
 use crate::protocol::Definition;
 use crate::rows::Defined;
 
@@ -29,19 +24,15 @@ impl Copies<'_> {
         if self.sites().all.is_empty() || stream.row.config.is_bucket() {
             return Ok(());
         }
-        let steady = match old.filter(|old| old.is_at_sites()) {
-            Some(old) if old.subjects == stream.row.config.subjects => return Ok(()),
-            Some(old) => {
-                let before = self.defined(id).and_then(|defined| defined.steady_subjects.as_deref());
-                common_subjects(before.unwrap_or(&old.subjects), stream.subjects())
-            }
+        let is_moving = match old.filter(|old| old.is_at_sites()) {
+            Some(old) => old.subjects != stream.row.config.subjects,
             // A new stream is part of a move only if it may take over subjects from a moving stream.
-            None if self.catalog().marked.iter().any(|other| self.is_moving(*other)) => Vec::new(),
-            None => return Ok(()),
+            None => self.catalog().marked.iter().any(|other| self.is_moving(*other)),
         };
-        // `common_subjects` has compared each subject with the other list, in both directions.
-        self.visit(self.catalog().marked.len() + 2 * steady.len() * steady.len());
-        self.catalog_mut().stream_mut(id)?.row.defined.get_or_insert_default().steady_subjects = Some(steady);
+        if is_moving {
+            self.visit(self.catalog().marked.len());
+            self.catalog_mut().stream_mut(id)?.row.defined.get_or_insert_default().moving = Some(Vec::new());
+        }
         Ok(())
     }
 
@@ -50,7 +41,7 @@ impl Copies<'_> {
     }
 
     fn is_moving(&self, id: StreamId) -> bool {
-        self.defined(id).is_some_and(|defined| defined.steady_subjects.is_some())
+        self.defined(id).is_some_and(|defined| defined.moving.is_some())
     }
 
     /// Returns the stream `id` and, if it is moving, the other moving streams that a site has not confirmed.
@@ -63,26 +54,6 @@ impl Copies<'_> {
         let others = self.catalog().marked.iter().copied().filter(|other| *other != id);
         let others = others.filter(|other| self.is_moving(*other) && is_lacking(*other));
         [id].into_iter().chain(others).take(MOVING_STREAMS_MAX).collect()
-    }
-
-    /// Sends the yielding definition of a stream. It has an earlier time than the full definition, so a retransmission
-    /// changes nothing.
-    pub(super) fn send_yielding(&mut self, id: StreamId, site: &SiteName) {
-        let steady = self.defined(id).and_then(|defined| defined.steady_subjects.clone());
-        let Some(mut subjects) = steady else { return };
-        let Some((stream, mut definition)) = self.definition_for(id, site) else { return };
-        // A stream needs at least one subject, so use a placeholder.
-        if subjects.is_empty() {
-            subjects.push(format!("_moving.{stream}"));
-        }
-        definition.settings.insert("subjects".to_owned(), subjects.into());
-        let changed_ns = definition.changed_ns.saturating_sub(1);
-        let payload = Definition { changed_ns, is_yielding: true, ..definition }.encode();
-        self.charge(super::DEFINITION_BYTE_COST * payload.len() as u64);
-        // No offer has this number, so the response is ignored.
-        let reply = format!("{}-0-{}", id.0, self.next_request_number());
-        let target = Target::Store { site: Some(site.clone()), stream };
-        self.send(Answer { reply, ..Answer::new(target, payload) });
     }
 
     /// At a site: applies a definition together with its companions. Definitions that the site would refuse are
@@ -147,13 +118,4 @@ impl Copies<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns the subjects of each list that the other list covers.
-fn common_subjects(old: &[String], new: &[RawFilter]) -> Vec<String> {
-    let old: Vec<_> = old.iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
-    let is_in = |list: &[RawFilter], subject: &RawFilter| list.iter().any(|filter| filter.covers(subject));
-    let kept = new.iter().filter(|subject| is_in(&old, subject));
-    let widened = old.iter().filter(|subject| is_in(new, subject) && !new.contains(subject));
-    kept.chain(widened).take(CONFIG_FILTERS_MAX).map(ToString::to_string).collect()
 }

@@ -33,8 +33,6 @@ pub enum DefinitionState {
     Conflict,
     /// The author lacks a permission at the site, or the stream exceeds a limit of the site.
     Refused,
-    /// The site's release does not support definitions.
-    TooOld,
 }
 
 impl DefinitionState {
@@ -46,7 +44,6 @@ impl DefinitionState {
             Self::Waiting => "waiting",
             Self::Conflict => "conflict",
             Self::Refused => "refused",
-            Self::TooOld => "too-old",
         }
     }
 }
@@ -172,7 +169,7 @@ impl Copies<'_> {
     }
 
     /// Returns the definition of a stream for a site, without companions.
-    pub(super) fn definition_for(&self, id: StreamId, site: &SiteName) -> Option<(String, Definition)> {
+    fn definition_for(&self, id: StreamId, site: &SiteName) -> Option<(String, Definition)> {
         let row = &self.catalog().stream(id).ok()?.row;
         let defined = row.defined.as_ref()?;
         let definition = Definition {
@@ -225,11 +222,6 @@ impl Copies<'_> {
         }
         let group = self.moving_with(id, &site);
         let definitions: Vec<_> = group.iter().filter_map(|id| self.definition_for(*id, &site)).collect();
-        if group.len() > 1 {
-            for id in &group {
-                self.send_yielding(*id, &site);
-            }
-        }
         for id in group {
             let pause_ms = self.send_offer(id, &site, &definitions);
             self.schedule_offer(id, &site, pause_ms.map(|pause_ms| self.now().plus_millis(pause_ms)));
@@ -290,8 +282,7 @@ impl Copies<'_> {
         };
         let state = fault.as_ref().map_or(DefinitionState::Current, |(state, _)| *state);
         offer.fault = fault;
-        // An old site is not retried. An upgrade requires a restart, whose new route restarts the offer.
-        if matches!(state, DefinitionState::Current | DefinitionState::TooOld) {
+        if state == DefinitionState::Current {
             self.schedule_offer(id, site, None);
         }
         self.set_confirmed(id, site, state == DefinitionState::Current);
@@ -308,7 +299,7 @@ impl Copies<'_> {
             if is_confirmed { confirmed.insert(site.to_string()) } else { confirmed.remove(site.as_str()) };
         if has_changed {
             if confirmed.len() >= sites.all.len() {
-                defined.steady_subjects = None;
+                defined.moving = None;
             }
             cache.touch(id.key(Kind::Stream, 0, 0));
         }
@@ -344,9 +335,6 @@ impl CopiesView<'_> {
 
 fn fault_of(error: &ApiError) -> (DefinitionState, String) {
     let state = match ErrorKind::of(error.code, error.err_code) {
-        Some(ErrorKind::BadRequest) => {
-            return (DefinitionState::TooOld, "its broker needs release 0.8.0 or later".to_owned());
-        }
         Some(ErrorKind::Unavailable | ErrorKind::NotEnabled | ErrorKind::UnknownSite) => DefinitionState::Waiting,
         Some(ErrorKind::SubjectsOverlap | ErrorKind::StreamClosed) => DefinitionState::Conflict,
         _ => DefinitionState::Refused,

@@ -11,7 +11,7 @@ use super::recount::messages_of;
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reading::walk::Walk;
 use crate::keeper::{ConsumerId, Progress, StepError, StreamId, done};
-use crate::protocol::{CopyBatch, Mode, OriginState, Position, Report, Request};
+use crate::protocol::{CopyBatch, Mode, OriginState, Position, Report};
 
 /// Two upper bounds for [`OriginState::kept_messages_max`].
 #[derive(Clone, Copy, Debug)]
@@ -26,13 +26,10 @@ pub(super) struct KeptBounds {
 }
 
 impl Copies<'_> {
-    /// Returns the origin's state for any batch of a run, or `None` if the copy does not support it.
-    pub(super) fn origin_state(&self, stream: StreamId, number: u64) -> Result<Option<OriginState>, ApiError> {
+    /// Returns the part of the origin's state that every batch has.
+    pub(super) fn origin_state(&self, stream: StreamId) -> Result<OriginState, ApiError> {
         let clock_ns = self.catalog().stream(stream)?.aging_ns(self.clock());
-        if number & Request::TAKES_ORIGIN_STATE == 0 {
-            return Ok(None);
-        }
-        Ok(Some(OriginState { clock_ns, ..OriginState::default() }))
+        Ok(OriginState { clock_ns, ..OriginState::default() })
     }
 
     /// Adds the origin's state to a batch. `before` is the position that the batch follows.
@@ -45,11 +42,11 @@ impl Copies<'_> {
         let run = self.run_mut(id)?;
         let kept = run.kept.take();
         let gaps = run.cursor.as_mut().map_or(0, |cursor| std::mem::take(&mut cursor.gaps));
-        let Some(mut origin_state) = self.origin_state(id.stream, batch.number)? else { return Ok(()) };
+        let mut origin_state = self.origin_state(id.stream)?;
         origin_state.uncertain_deletions = gaps;
         origin_state.kept_messages_max = kept.map(|kept| kept.sequences.min(kept.messages));
         let consumer = self.catalog().consumer(id)?;
-        let Some(row) = &consumer.row.copy else { return Ok(()) };
+        let row = consumer.row.copy.as_ref().ok_or_else(ApiError::damaged)?;
         let deletions = &row.deletions;
         let is_reported = batch.position.report == Report { id: deletions.report, is_partial: false };
         // The mirror still lacks some deletions.
@@ -60,7 +57,7 @@ impl Copies<'_> {
         if row.mode != Mode::Bucket && !before.is_some_and(|before| before.has_same_lives(&batch.position)) {
             origin_state.lives = self.all_lives(id.stream)?;
         }
-        batch.origin_state = Some(origin_state);
+        batch.origin_state = origin_state;
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reading::walk::{Matched, Walk};
 use crate::keeper::{ConsumerId, Progress, StepError, done};
-use crate::protocol::{Horizon, Request};
+use crate::protocol::Horizon;
 
 /// Search of the sequences after a filtered copy's horizon.
 #[derive(Clone, Copy, Debug)]
@@ -126,12 +126,7 @@ impl Copies<'_> {
         })?);
 
         cursor.uncounted = awaited.saturating_sub(*kept);
-        if run.number & Request::TAKES_ORIGIN_STATE == 0 {
-            // A copy of release 0.6.0 reports only one figure, which must not understate the loss.
-            cursor.uncounted += *gaps;
-        } else {
-            cursor.gaps = *gaps;
-        }
+        cursor.gaps = *gaps;
         cursor.recount = None;
         Ok(Progress::Done(()))
     }

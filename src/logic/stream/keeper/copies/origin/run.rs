@@ -23,7 +23,7 @@ use super::rights::Creator;
 use crate::clock::earliest;
 use crate::keeper::{Address, Answer, Permissions, Quota};
 use crate::limits::{COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MIN};
-use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
+use crate::protocol::{CopyBatch, INTERRUPTION, Message, Mode, Packer, Position, Request};
 
 /// Time for which a timely confirmation counts as evidence that a link is fast, in milliseconds. A mobile link can slow
 /// down at any moment.
@@ -218,11 +218,9 @@ impl Run {
         size_of::<Self>() + self.creator.bytes()
     }
 
-    /// Returns a batch that follows no position, so that the copy sends a new request at once.
-    pub(in crate::keeper) fn interruption(&self, payload_bytes: u32) -> impl Iterator<Item = Answer> + use<> {
-        // `previous` is an arbitrary value that is not the mark of the copy's position.
-        let batch = CopyBatch { number: self.number, previous: 1, ..CopyBatch::default() };
-        answers(&self.to, batch.encode(payload_bytes as usize))
+    /// Returns the message that makes the copy send a new request at once.
+    pub(in crate::keeper) fn interruption(&self) -> impl Iterator<Item = Answer> + use<> {
+        answers(&self.to, vec![Bytes::from_static(INTERRUPTION)])
     }
 
     /// Returns the payloads of the next batch. [`Window::send`] must have counted it before.

@@ -4,22 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::origin::ORIGIN_HEADER;
 use glocal_core::time::Time;
 use serde_json::json;
 
 use super::run::{Cursor, Draft, Run, answers};
 use crate::clock::earliest;
-use crate::config::{Retention, limit};
+use crate::config::Retention;
 use crate::keeper::copies::host::{Copies, Parts};
-use crate::keeper::publishing::headers::without;
 use crate::keeper::publishing::messages::READ_AHEAD;
-use crate::keeper::publishing::room::Shape;
 use crate::keeper::reading::walk::Walk;
 use crate::keeper::requests::answers::error_json;
 use crate::keeper::{Address, Answer, ConsumerId, Permissions, Progress, StepError, done};
 use crate::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX};
-use crate::protocol::{CopyBatch, HistoryEpoch, MatchCount, Message, Mode, Position, Report, Request};
+use crate::protocol::{CopyBatch, HistoryEpoch, MatchCount, Message, Mode, OriginState, Position, Report};
 use crate::rows::{Entry, Stored};
 
 /// Cost of the encoding of a batch without contents, see [`crate::keeper::Keeper::take_cost`].
@@ -55,7 +52,7 @@ impl Copies<'_> {
             if let Some(run) = self.catalog_mut().consumer_mut(id)?.run.take()
                 && run.may_idle_long()
             {
-                self.send_all(run.interruption(self.quota().payload_bytes));
+                self.send_all(run.interruption());
             }
             return Ok(Progress::Done(None));
         }
@@ -151,13 +148,8 @@ impl Copies<'_> {
 
         let permissions = self.draft_permissions(id)?;
         // `None` if the creator may not read the message.
-        let message = match Self::unlock_for_replication(message, &*permissions) {
-            Some(stored) => {
-                let Stored { subject, ns, headers, payload } = self.adapt_for_old_copy(id, stored)?;
-                Some(Message { seq, ns, subject, headers, payload })
-            }
-            None => None,
-        };
+        let message = Self::unlock_for_replication(message, &*permissions)
+            .map(|Stored { subject, ns, headers, payload }| Message { seq, ns, subject, headers, payload });
         let run = self.run_mut(id)?;
         let draft = &mut run.draft;
         // A stream can hold subjects outside its configuration, which the creator may be unable to read. The messages
@@ -175,21 +167,6 @@ impl Copies<'_> {
         draft.is_full = draft.bytes >= COPY_BATCH_BYTES || draft.messages.len() >= COPY_BATCH_ITEMS_MAX;
         self.advance_cursor(id, seq)?;
         Ok(Progress::Done(()))
-    }
-
-    /// Removes the origin header from a message for a copy of release 0.8.0, if that copy is a source or might refuse
-    /// the message as too large.
-    fn adapt_for_old_copy(&self, id: ConsumerId, message: Stored) -> Result<Stored, ApiError> {
-        let consumer = self.catalog().consumer(id)?;
-        if consumer.run.as_ref().is_some_and(|run| run.number & Request::TAKES_ORIGIN != 0) {
-            return Ok(message);
-        }
-        let bytes_max = limit(self.catalog().stream(id.stream)?.row.config.max_msg_size).unwrap_or(u64::MAX);
-        let fits = Shape::of(&message).content_bytes <= bytes_max.min(self.quota().payload_bytes.into());
-        if fits && !consumer.belongs_to_source() {
-            return Ok(message);
-        }
-        Ok(Stored { headers: without(&message.headers, &[ORIGIN_HEADER]), ..message })
     }
 
     /// Moves the cursor up to the next matching message, and returns it.
@@ -268,7 +245,7 @@ impl Copies<'_> {
             upstream: self.view().upstream(id.stream),
             messages,
             deleted,
-            origin_state: None,
+            origin_state: OriginState::default(),
         };
         self.send_batch(id, batch)
     }
@@ -358,7 +335,7 @@ impl Copies<'_> {
     pub(super) fn send_parts(&mut self, to: &Address, batch: &CopyBatch, parts: Vec<Bytes>) {
         // The cost of the messages was charged when they were read.
         self.charge(BATCH_COST);
-        self.visit(batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.lives.0.len()));
+        self.visit(batch.origin_state.lives.0.len());
         self.send_all(answers(to, parts));
     }
 }

@@ -46,7 +46,7 @@ impl Run {
 
     fn queue(&mut self, batch: CopyBatch) {
         self.batch_bytes += batch_bytes(&batch);
-        self.clock_ns = batch.origin_state.as_ref().map(|origin_state| origin_state.clock_ns).or(self.clock_ns);
+        self.clock_ns = Some(batch.origin_state.clock_ns);
         self.batches.push_back(batch);
     }
 

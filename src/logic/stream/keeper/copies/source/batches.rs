@@ -68,8 +68,8 @@ impl Source {
     /// Removes `kept` from the first batch. A second check of this batch would compare it with the lag that the batch
     /// itself has set.
     fn forget_kept(&mut self) {
-        if let Some(origin_state) = self.run_mut().and_then(|run| run.batches.front_mut()?.origin_state.as_mut()) {
-            origin_state.kept_messages_max = None;
+        if let Some(batch) = self.run_mut().and_then(|run| run.batches.front_mut()) {
+            batch.origin_state.kept_messages_max = None;
         }
     }
 }
@@ -176,8 +176,7 @@ impl Copies<'_> {
     fn lost_by_origin(&self, id: SourceId) -> Result<u64, ApiError> {
         let source = self.sources().source(id)?;
         let (batch, _) = source.current_batch()?;
-        let kept = batch.origin_state.as_ref().and_then(|origin_state| origin_state.kept_messages_max);
-        Ok(match (batch.restart, kept) {
+        Ok(match (batch.restart, batch.origin_state.kept_messages_max) {
             // The mirror itself has requested the reset.
             _ if source.row.position.as_ref().is_some_and(Position::is_invalidated) => 0,
             (Some(Restart::Restored | Restart::Replaced), _) => source.lag,
@@ -194,7 +193,7 @@ impl Copies<'_> {
         let is_known = source.row.position.as_ref().is_some_and(|position| {
             position.has_same_lives(&batch.position) && position.horizon() == batch.position.horizon()
         });
-        let gaps = batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.uncertain_deletions);
+        let gaps = batch.origin_state.uncertain_deletions;
         let has_losses = batch.missed > 0 || lost > 0 || gaps > 0;
         if is_known && !has_losses && batch.restart.is_none() && self.has_remembered_lives(id)? {
             return Ok(());
@@ -207,9 +206,7 @@ impl Copies<'_> {
         // Each attempt to store the first message checks the batch again.
         batch.previous = Position::checksum(position.as_ref());
         let missed = std::mem::take(&mut batch.missed).saturating_add(lost);
-        if let Some(origin_state) = &mut batch.origin_state {
-            origin_state.uncertain_deletions = 0;
-        }
+        batch.origin_state.uncertain_deletions = 0;
         source.row.position = position;
         source.row.missed = source.row.missed.saturating_add(missed);
         source.row.lag = source.lag;
@@ -430,10 +427,7 @@ impl Copies<'_> {
         let has_content = has_moved || !batch.messages.is_empty() || batch.lag > 0;
         let delays_request = source.run_mut().is_some_and(|run| run.note_batch(has_content, now));
         source.lag = batch.lag;
-        source.has_surplus = batch
-            .origin_state
-            .and_then(|origin_state| origin_state.mirror_messages_max)
-            .is_some_and(|holds| messages > holds);
+        source.has_surplus = batch.origin_state.mirror_messages_max.is_some_and(|holds| messages > holds);
         if has_moved {
             self.source_row_mut(id)?.position = Some(batch.position);
         }

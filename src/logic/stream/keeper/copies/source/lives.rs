@@ -29,7 +29,7 @@ impl Copies<'_> {
         if is_known && self.has_remembered_lives(id)? {
             return Ok(());
         }
-        let all = batch.origin_state.as_ref().map_or(&[][..], |origin_state| &origin_state.lives.0);
+        let all = &batch.origin_state.lives.0;
         let (earlier, _) = all.split_at(all.len().saturating_sub(batch.position.lives.len()));
         let copies: BTreeSet<_> = self.sources().of(id.stream).map(|(id, _)| id.number).collect();
         // The lives are thinned out to stay within the limit. If a life is omitted, a restore duplicates only the
@@ -67,10 +67,10 @@ impl Copies<'_> {
         let Parts { catalog, cache, sources, .. } = self.parts();
         let source = sources.source(id)?;
         let (batch, _) = source.current_batch()?;
-        let origin_state = if batch.restart == Some(Restart::Restored) { batch.origin_state.as_ref() } else { None };
+        let origin_state = &batch.origin_state;
         let remembered = catalog.stream(id.stream)?.row.origin_lives.get(&id.number);
-        let (Some(origin_state), Some(Lives(remembered)), Some(position)) =
-            (origin_state, remembered, &source.row.position)
+        let (Some(Restart::Restored), Some(Lives(remembered)), Some(position)) =
+            (batch.restart, remembered, &source.row.position)
         else {
             return Ok(false);
         };

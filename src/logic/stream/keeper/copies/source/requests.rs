@@ -324,7 +324,7 @@ impl Copies<'_> {
         };
         let packed_flag = if self.quota().compresses { Request::TAKES_PACKED } else { 0 };
         let marked_flag = if self.belongs_to_marked_stream(id) { Request::OF_MARKED } else { 0 };
-        let features = Request::TAKES_ORIGIN_STATE | Request::TAKES_ORIGIN | packed_flag;
+        let features = Request::REQUIRED | packed_flag;
         // The flags share the request's number, which the origin returns in each batch.
         let number = self.next_request_number() | features | pace | marked_flag;
         let repeats_at = self.now().plus_millis(2 * COPY_PAUSE_MS_MIN);

@@ -96,7 +96,7 @@ impl Plan {
 fn first_stamp<'a>(message: &'a Message, path: &'a Path, source: &Source, sites: &Sites) -> Option<Stamp<'a>> {
     // Mirrors keep the sequences and times of the stream at the start of their chain.
     let (stream, _) = path.first_place(source.upstream.len() + 1, sites)?;
-    // A source of release 0.8.0 kept neither, but its path still names the first site.
+    // An old message of a source has no stamp, but its path still names the first site.
     let (_, store) = path.first_place(usize::MAX, sites)?;
     Some(Stamp { ns: message.ns, seq: message.seq, stream, store, subject: &message.subject })
 }

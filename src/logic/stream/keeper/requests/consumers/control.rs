@@ -95,7 +95,7 @@ impl Keeper {
             self.output.answers.push(pull.end(StatusLine::ConsumerDeleted));
         }
         if let Some(run) = &consumer.run {
-            self.output.answers.extend(run.interruption(self.quota.payload_bytes));
+            self.output.answers.extend(run.interruption());
         }
 
         // The commit deletes each touched row for which the catalog has no consumer.

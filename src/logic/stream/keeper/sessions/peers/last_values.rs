@@ -19,7 +19,7 @@ pub(in crate::keeper::sessions) struct LastValue {
     pub(in crate::keeper::sessions) name: Arc<str>,
     /// Size of the queue entry.
     pub(in crate::keeper::sessions) bytes: u64,
-    /// Account that is charged for the value. A row of release 0.7.0 has none.
+    /// Account that is charged for the value. An old row has none.
     pub(in crate::keeper::sessions) writer: Option<AccountId>,
     /// True if no subscriber needs the value, so that the next value of its topic may replace it in the queue.
     pub(in crate::keeper::sessions) is_unwanted: bool,

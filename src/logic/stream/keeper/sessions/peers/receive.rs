@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
-use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::{METERED_REFRESH_MS, REPLICATION_WINDOW_BYTES_MAX};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::SiteName;
@@ -111,10 +110,7 @@ impl Receiving {
         self.bytes = bytes;
         self.expected = batch.until;
         self.was_last_empty = batch.entries.is_empty();
-        let delay_ms = match last_part.sent_ms {
-            Some(sent_ms) => self.transit.delay_ms(sent_ms, now),
-            None => 0,
-        };
+        let delay_ms = self.transit.delay_ms(last_part.sent_ms, now);
         if !batch.entries.is_empty() {
             let created_at = Time(now.0.saturating_sub(delay_ms.saturating_mul(MICROS_PER_MILLI)));
             self.batches.push_back(CompleteBatch { batch, packed, created_at });
@@ -162,7 +158,6 @@ impl Sessions {
             position,
             needs_request: peer.sending.is_none(),
             takes_packed: receiving.accepts_packed,
-            takes_stamps: true,
             lost_until: peer.sending.as_ref().map_or(0, |sending| sending.lost_until),
             sessions: if keeper.site().is_some() { self.clients.len() as u64 } else { 0 },
         };
@@ -181,10 +176,7 @@ impl Sessions {
     /// Handles a response that is no part of a batch.
     fn note_refusal(&mut self, number: Number, payload: &[u8]) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
-        if !parse_refusal(payload).is_some_and(|error| error.is(ErrorKind::Unavailable)) {
-            // A status of the mesh has no payload.
-            peer.has_refused |= !payload.is_empty();
-        } else if !peer.has_answered {
+        if !peer.has_answered && parse_refusal(payload).is_some() {
             // The peer learns of this store only from a request. That must arrive while the sessions that the peer
             // takes over still accept live copies.
             peer.receiving.retransmit_ms = peer.receiving.retransmit_ms.min(COPY_IDLE_MS);

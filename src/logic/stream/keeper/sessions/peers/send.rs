@@ -87,8 +87,6 @@ pub(super) struct Sending {
     trend: Trend,
     /// Compressor, or `None` if the peer does not accept packed batches.
     packer: Option<Packer>,
-    /// True if the peer accepts the time of sending in each part.
-    takes_stamps: bool,
 }
 
 impl Trend {
@@ -124,7 +122,6 @@ impl Sending {
             owes_batch: true,
             trend: Trend { since: now, ..Trend::default() },
             packer: if request.takes_packed { Some(Packer::default()) } else { None },
-            takes_stamps: request.takes_stamps,
         }
     }
 
@@ -184,7 +181,7 @@ impl Sending {
         }
         // The window is small on a slow link, where a large message must not be sent in one piece.
         let part_bytes = usize::try_from(self.window / 2).unwrap_or(usize::MAX).max(COPY_PART_BYTES);
-        let sent_ms = if self.takes_stamps { Some(keeper.now.as_millis()) } else { None };
+        let sent_ms = keeper.now.as_millis();
         for part in batch.split(self.run, is_packed, sent_ms, part_bytes.min(keeper.quota.payload_bytes as usize)) {
             keeper.output.answers.push(Answer { is_delivery: true, ..Answer::plain(self.to.clone(), part) });
         }

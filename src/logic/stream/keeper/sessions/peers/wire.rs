@@ -11,8 +11,10 @@ const TAG: u8 = b'M';
 const IS_LAST: u64 = 1;
 /// Flag for [`Part::is_packed`].
 const IS_PACKED: u64 = 2;
-/// Flag of a part that has [`Part::sent_ms`].
+/// Flag that announces [`Part::sent_ms`]. A part without it is refused.
 const IS_STAMPED: u64 = 4;
+/// Number with which a request states that its sender reads [`Part::sent_ms`]. A request without it is refused.
+const TAKES_STAMPS: u64 = 1;
 /// Space reserved for the header of a part, in bytes.
 const PART_HEAD_BYTES: usize = 32;
 
@@ -35,8 +37,6 @@ pub(super) struct Request<'r> {
     pub(super) needs_request: bool,
     /// True if the entries of a batch may be packed.
     pub(super) takes_packed: bool,
-    /// True if parts may have [`Part::sent_ms`].
-    pub(super) takes_stamps: bool,
     /// Highest position that the receiver has ever confirmed in the opposite queue, if it has since fallen back behind
     /// that position. Otherwise 0, which is not encoded.
     pub(super) lost_until: u64,
@@ -53,7 +53,7 @@ pub(super) struct Part {
     /// True if the entries of its batch are packed.
     pub(super) is_packed: bool,
     /// Monotonic time of the sender when it created the batch, see [`super::super::transit`].
-    pub(super) sent_ms: Option<u64>,
+    pub(super) sent_ms: u64,
     pub(super) bytes: Bytes,
 }
 
@@ -81,8 +81,8 @@ impl<'r> Request<'r> {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = vec![TAG];
         out.bytes(self.store.as_bytes()).number(self.run).number(self.position).number(self.needs_request.into());
-        out.number(self.takes_packed.into()).number(self.takes_stamps.into());
-        // Trailing zeros are omitted. The decoder reads missing fields as 0, as it must for earlier releases.
+        out.number(self.takes_packed.into()).number(TAKES_STAMPS);
+        // Trailing zeros are omitted. The decoder reads missing fields as 0.
         if self.lost_until > 0 || self.sessions > 0 {
             out.number(self.lost_until);
         }
@@ -94,16 +94,17 @@ impl<'r> Request<'r> {
 
     pub(super) fn decode(payload: &'r [u8]) -> Option<Self> {
         let mut read = Read(payload.strip_prefix(&[TAG])?);
-        Some(Self {
-            store: read.text()?,
-            run: read.number()?,
-            position: read.number()?,
-            needs_request: read.number()? != 0,
-            takes_packed: read.number() == Some(1),
-            takes_stamps: read.number() == Some(1),
-            lost_until: read.number().unwrap_or(0),
-            sessions: read.number().unwrap_or(0),
-        })
+        let store = read.text()?;
+        let run = read.number()?;
+        let position = read.number()?;
+        let needs_request = read.number()? != 0;
+        let takes_packed = read.number()? == 1;
+        if read.number()? != TAKES_STAMPS {
+            return None;
+        }
+        let lost_until = read.number().unwrap_or(0);
+        let sessions = read.number().unwrap_or(0);
+        Some(Self { store, run, position, needs_request, takes_packed, lost_until, sessions })
     }
 }
 
@@ -112,8 +113,8 @@ impl Part {
         let mut read = Read(payload.strip_prefix(&[TAG])?);
         let run = read.number()?;
         let index = read.number()?;
-        let flags = read.number()?;
-        let sent_ms = if flags & IS_STAMPED == 0 { None } else { Some(read.number()?) };
+        let flags = read.number().filter(|flags| flags & IS_STAMPED != 0)?;
+        let sent_ms = read.number()?;
         Some(Self {
             run,
             index,
@@ -127,23 +128,19 @@ impl Part {
 
 impl PeerBatch {
     /// Returns the encoded parts, each of at most `payload_bytes`.
-    pub(super) fn split(&self, run: u64, is_packed: bool, sent_ms: Option<u64>, payload_bytes: usize) -> Vec<Vec<u8>> {
+    pub(super) fn split(&self, run: u64, is_packed: bool, sent_ms: u64, payload_bytes: usize) -> Vec<Vec<u8>> {
         let mut whole = Vec::with_capacity(BATCH_HEAD_BYTES + self.entries.len());
         whole.number(self.after).number(self.until).extend_from_slice(&self.entries);
         let pieces = whole.chunks(payload_bytes.saturating_sub(PART_HEAD_BYTES).max(1));
         let count = pieces.len() as u64;
         let packed_flag = if is_packed { IS_PACKED } else { 0 };
-        let stamped_flag = if sent_ms.is_some() { IS_STAMPED } else { 0 };
 
         let mut parts = Vec::with_capacity(pieces.len());
         for (index, piece) in (0_u64..).zip(pieces) {
             let last_flag = if index + 1 == count { IS_LAST } else { 0 };
             let mut part = Vec::with_capacity(PART_HEAD_BYTES + piece.len());
             part.push(TAG);
-            part.number(run).number(index).number(packed_flag | stamped_flag | last_flag);
-            if let Some(sent_ms) = sent_ms {
-                part.number(sent_ms);
-            }
+            part.number(run).number(index).number(packed_flag | IS_STAMPED | last_flag).number(sent_ms);
             part.extend_from_slice(piece);
             parts.push(part);
         }
@@ -167,5 +164,22 @@ impl Entry {
         let mut read = Read(entries);
         let entry = Self { seq: read.number()?, age_ms: read.number()?, body: entries.slice_ref(read.bytes()?) };
         Some((entry, entries.slice_ref(read.0)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_and_parts_keep_their_bytes_and_are_refused_without_stamps() {
+        let bytes = b"M\x01s\x07\x09\x00\x01\x01";
+        assert_eq!(Request::decode(bytes).unwrap().encode(), bytes);
+        assert!((0..bytes.len()).all(|end| Request::decode(&bytes[..end]).is_none()));
+
+        let parts = PeerBatch { after: 2, until: 3, entries: Bytes::new() }.split(7, false, 9, 1024);
+        assert_eq!(parts, [b"M\x07\x00\x05\x09\x02\x03"]);
+        assert_eq!(Part::decode(&parts[0].clone().into()).unwrap().sent_ms, 9);
+        assert_eq!(Part::decode(&Bytes::from_static(b"M\x07\x00\x01\x02\x03")), None);
     }
 }
