@@ -79,14 +79,24 @@ send_rounds() {
 must 'the controller starts' start_controller acme
 must 'a site joins' join_broker plant/b1 acme --site --mqtt-port "$(free_ports 1)"
 
-say '── the example of 0.8.0, and then the present one'
-on hq tenant example | sed -e 's/"500 MiB"/"800 MiB"/' -e '/^schedules/d' -e '/^unlisted/d' -e '/^sender/d' -e '/^# Each device/,$d' >"$FILE"
-check 'the apply warns of limits that exceed the quota' eventually 20 says 'limits exceed the quota.*queues of MQTT' hq tenant apply "$FILE" --yes --wait
+say '── limits that exceed the quota, and then the example'
+on hq tenant example | sed -e 's/"400 MiB"/"800 MiB"/' -e '/^schedules/d' -e '/^unlisted/d' -e '/^sender/d' -e '/^# Each device/,$d' >"$FILE"
+set_quota() { sed -i -e '/^stream_bytes/d' -e "s/^id = \"acme\"/&\nstream_bytes = \"$1\"/" "$(state_of hq)/fabric/plan.toml" && on hq fabric apply --yes; }
+is_refused_for_quota() { fails_with 'max_bytes can be at most' on hq "$@"; }
+check 'the apply refuses them' eventually 20 is_refused_for_quota tenant apply "$FILE" --yes --wait
+check 'and creates nothing' same "$(on hq stream list --json)" ''
+must 'the quota is raised' set_quota '2 GiB'
+check 'then they fit' eventually 20 on hq tenant apply "$FILE" --yes --wait
+must 'the quota is lowered' set_quota '1 GiB'
+check "'status' names the limits" eventually 30 says 'limits at the home of acme exceed its quota.*readings 800 MiB.*MQTT' hq status
+check 'the apply warns of them' says 'limits exceed the quota.*queues of MQTT' hq tenant apply "$FILE" --yes --wait
+check 'a further limit is refused' is_refused_for_quota kv create further --max-bytes 1MiB
 check "'stream usage' shows the limit of the queues" says '^queued_bytes.0 B of 256 MiB' hq stream usage
 
 on hq tenant example >"$FILE"
-check 'the present example applies without that warning' is_silent_about 'exceed' hq tenant apply "$FILE" --yes --wait
+check 'the example applies without that warning' is_silent_about 'exceed' hq tenant apply "$FILE" --yes --wait
 check 'and leaves no difference' on hq tenant diff "$FILE"
+check "nor a warning in 'status'" eventually 30 is_silent_about 'exceed its quota' hq status
 for access in read write; do
     printf '[[rule]]\nregion = "plant"\nagent = "gateway"\neffect = "allow"\naccess = "%s"\nfilter = ">"\n' "$access" >>"$FILE"
 done

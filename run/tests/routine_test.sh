@@ -103,7 +103,7 @@ check 'and takes the new topic' publish west/press-2 west alarms/west fire
 check 'which reaches the home' eventually 30 home_has fire
 
 say '── files'
-sed 's/500 MiB/1 KiB/' "$FILE" >"$RUN/lower.toml"
+sed 's/400 MiB/1 KiB/' "$FILE" >"$RUN/lower.toml"
 check 'a lower limit needs --yes' fails_with 'lower max_bytes' on hq tenant apply "$RUN/lower.toml"
 : >"$RUN/empty.toml"
 check 'an empty file is refused' fails_with 'states nothing' on hq tenant apply "$RUN/empty.toml"

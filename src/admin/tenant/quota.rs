@@ -21,8 +21,8 @@ pub(crate) fn warning<'s>(usage: &Value, streams: impl Iterator<Item = &'s Strea
     let shown =
         parts.iter().filter(|(_, bytes)| *bytes > 0).map(|(part, bytes)| format!("{} for {part}", show_size(*bytes)));
     Some(format!(
-        "the limits exceed the quota of {} by {}: {}. At the quota, streams refuse messages, but logs above half of their max_bytes \
-         delete old ones early; lower a max_bytes, or ask the operator to raise stream_bytes",
+        "the limits exceed the quota of {} by {}: {}. A log may refuse messages before it reaches its limit; \
+         lower a max_bytes, or ask the operator to raise stream_bytes",
         show_size(quota_bytes),
         show_size(excess),
         Vec::from_iter(shown).join(", ")
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn a_home_of_an_earlier_release_names_only_its_quota() {
+    fn a_tenant_without_mqtt_counts_only_its_streams() {
         let limits = json!({ "bytes": 1024 * MIB });
         assert_eq!(warning_for(&limits, &[800, 10]), None);
         assert!(warning_for(&limits, &[800, 800]).is_some_and(|warning| !warning.contains("MQTT")));

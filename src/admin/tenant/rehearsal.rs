@@ -54,7 +54,7 @@ pub enum RehearsalError {
 }
 
 /// Returns a copy of the home's settings. The limits of the copy are lowered by the number of streams and consumers
-/// that the home has but `held` lacks.
+/// that the home has but `held` lacks, and by the shares of MQTT.
 pub fn rehearsal(held: &HomeState, sites: Vec<SiteName>) -> Result<Rehearsal, RehearsalError> {
     let figure = |pointer: &str| held.usage.pointer(pointer).and_then(Value::as_u64);
     let limit = |key: &str, known: usize| {
@@ -62,8 +62,9 @@ pub fn rehearsal(held: &HomeState, sites: Vec<SiteName>) -> Result<Rehearsal, Re
         let left = figure(&format!("/limits/{key}")).unwrap_or(u64::MAX).saturating_sub(unknown);
         u32::try_from(left).unwrap_or(u32::MAX)
     };
+    let mqtt_bytes = ["/limits/queued_bytes", "/limits/retained_bytes"].into_iter().filter_map(figure);
     let quota = Quota {
-        bytes: figure("/limits/bytes").unwrap_or(u64::MAX),
+        bytes: mqtt_bytes.fold(figure("/limits/bytes").unwrap_or(u64::MAX), u64::saturating_sub),
         streams: limit("streams", held.streams.len()),
         consumers: limit("consumers", held.consumers.len()),
         payload_bytes: MAX_PAYLOAD_BYTES_CEILING,

@@ -73,7 +73,7 @@ use bounds::capacity::DiskMeasurement;
 use bounds::ledger::Ledger;
 pub use bounds::refusals::RefusalReport;
 use bounds::refusals::Refusals;
-use bounds::rolling::RollCount;
+pub use bounds::reservation::Overbooking;
 pub use bounds::survey::{Backlog, Queue, QueueState, Storage, StreamReport};
 pub use bounds::usage::{DropCounts, Totals};
 use consuming::flow::Flow;
@@ -219,7 +219,6 @@ pub(crate) struct Keeper {
     backlogs: Backlogs,
     /// Last disk measurement of a site, if the store has reported one.
     disk_measurement: Option<DiskMeasurement>,
-    rolled: RollCount,
     refusals: Refusals,
     writers: Writers,
     cache: Cache,
@@ -276,7 +275,6 @@ impl Keeper {
             ledger: Ledger::default(),
             backlogs: Backlogs::default(),
             disk_measurement: None,
-            rolled: RollCount::default(),
             refusals: Refusals::default(),
             writers: Writers::default(),
             cache: Cache::default(),

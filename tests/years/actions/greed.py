@@ -20,8 +20,6 @@ from years.world import CONTEXT_OF
 SCALE = 256
 HOME_BYTES = 2**30 // SCALE
 SITE_BYTES = HOME_BYTES // 4
-# The example of release 0.8.0 had this limit, which exceeds the quota together with those of MQTT.
-FORMER_MEBIBYTES = 800
 ABANDONED = [f"dashboard-{number}" for number in range(4)]
 FLOOD_BYTES = 16_000
 # The home is read after each round, before its limit deletes the readings.
@@ -35,10 +33,8 @@ def working_groups(books):
     return [group for group in has_neighbour if group not in books.storeless]
 
 
-def scaled_example(is_former):
+def scaled_example():
     text = pathlib.Path("example.toml").read_text()
-    if is_former:
-        text = re.sub(r'"\d+ MiB"', f'"{FORMER_MEBIBYTES} MiB"', text, count=1)
     return re.sub(r'"(\d+) MiB"', lambda size: f'"{int(size[1]) * 1024 // SCALE} KiB"', text)
 
 
@@ -127,8 +123,7 @@ async def flood(world, group):
     tenant, site = group
     key = clients.new_key(tenant, site)
     await clients.enrol(world, tenant, site, new=[key])
-    is_former = world.chance.random() < 0.5
-    await files.apply_file(world, tenant, scaled_example(is_former))
+    await files.apply_file(world, tenant, scaled_example())
     await set_quotas(world, tenant, site, f"{HOME_BYTES // 1024} KiB", f"{SITE_BYTES // 1024} KiB")
     office = await office_key(world, tenant)
     world.script.add(f"# The administrator leaves {len(ABANDONED)} stored sessions for readings/# at the hub.")
@@ -151,5 +146,3 @@ async def flood(world, group):
         await world.do(f"on hq stream purge {stream} --site {store} --yes --context {CONTEXT_OF[tenant]}")
     for host in (HUB, site):
         world.books.end("greed", host)
-    if is_former:
-        world.books.end("limits above the quota", HUB)

@@ -30,8 +30,6 @@ REASONS_OF = {
     "disk": ROOM | LIFETIMES | WRITES,
     "quota": ROOM | {"quota-full"},
     "greed": ROOM | {"client-limit", "queue-drops", "session-room", "device-failing"},
-    # Only logs roll at the quota, so retained values are refused.
-    "limits above the quota": {"quota-full"},
     # All machines stand still in a jump, so bridges can end with messages on their way.
     "pause": {"dropped", "refused"},
     "restore": {"copy-missed"},

@@ -23,7 +23,6 @@ struct Counts {
     acknowledged: u64,
     dead: u64,
     stale_acknowledgements: u64,
-    rolled: u64,
 }
 
 /// High-water marks of one tenant's counts, up to which they are included in the sums.
@@ -51,10 +50,8 @@ impl Ledger {
         follow(&mut sums.acknowledged, &mut highest.acknowledged, now.acknowledged);
         follow(&mut sums.dead, &mut highest.dead, now.dead);
         follow(&mut sums.stale_acknowledgements, &mut highest.stale_acknowledgements, now.stale_acknowledgements);
-        follow(&mut sums.rolled, &mut highest.rolled, now.rolled);
-        // These counts are not stored, so they can begin at zero when the rows are read.
+        // This count is not stored, so it can begin at zero when the rows are read.
         highest.stale_acknowledgements = now.stale_acknowledgements;
-        highest.rolled = now.rolled;
     }
 
     /// Notes that the rows of a tenant may be replaced.
@@ -64,8 +61,8 @@ impl Ledger {
 
     /// Returns the current usage with the counters of the ledger.
     pub(super) const fn with_counters(&self, usage: Totals) -> Totals {
-        let Counts { published, delivered, acknowledged, dead, stale_acknowledgements, rolled } = self.sums;
-        Totals { published, delivered, acknowledged, dead, stale_acknowledgements, rolled, ..usage }
+        let Counts { published, delivered, acknowledged, dead, stale_acknowledgements } = self.sums;
+        Totals { published, delivered, acknowledged, dead, stale_acknowledgements, ..usage }
     }
 }
 

@@ -258,7 +258,6 @@ impl NodeCollector {
         counters(e, "stream_delivered", "Deliveries of stored messages", one(totals.delivered))?;
         counters(e, "stream_acknowledged", "Stored messages that were acknowledged", one(totals.acknowledged))?;
         counters(e, "stream_dead", "Stored messages that were given up", one(totals.dead))?;
-        counters(e, "stream_rolled", "Messages that logs have deleted for a quota", one(totals.rolled))?;
         counters(e, "stream_stale_acknowledgements", "Invalid acknowledgements", one(totals.stale_acknowledgements))?;
         let lost = [
             ("refused", faults.lost.refused),

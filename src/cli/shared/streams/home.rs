@@ -380,7 +380,9 @@ const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
         K::NotPermitted => "the tenant's rules must allow this to your client; 'glocal whoami' shows its identity",
         K::Damaged => "the operator finds the cause with 'glocal stream check'",
         K::Unavailable => "try again later; the log and /readyz of the home tell the operator the cause",
-        K::NoStorage => "--max-bytes is above the quota, or the disk of the home is full; see 'glocal stream usage'",
+        K::NoStorage => {
+            "--max-bytes does not fit the quota, or the disk of the home is full; see 'glocal stream usage'"
+        }
         K::MessageTooLarge => "raise the stream's max_msg_size, or send a smaller message",
         K::BackoffTooLong => "--deliveries must be at least the number of durations in --lease",
         K::AboveRate => "try again later, or ask the operator to raise the tenant's rates",

@@ -239,6 +239,9 @@ wordings! {
     sequence_not_found(seq: u64) = SequenceNotFound, "sequence {seq} not found";
     above_quota(quota_bytes: u64) = NoStorage,
         "insufficient storage resources available: max_bytes is above the tenant's quota of {quota_bytes} bytes";
+    overbooked(allowed_bytes: u64) = NoStorage,
+        "insufficient storage resources available: max_bytes can be at most {allowed_bytes} bytes, because all \
+         max_bytes and the shares of MQTT must fit the quota together: lower a limit, or raise stream_bytes";
     unknown_site(site: &str) = UnknownSite, "the tenant has no site '{site}': check the name, or ask the operator to add it";
     wrong_site(expected: &str, actual: &str) = WrongSite,
         "the message is for '{expected}', but it has reached '{actual}' and was not stored";

@@ -7,7 +7,7 @@ pub(super) mod expiry;
 mod intake;
 pub(super) mod ledger;
 pub(super) mod refusals;
+pub(super) mod reservation;
 pub(super) mod retention;
-pub(super) mod rolling;
 pub(super) mod survey;
 pub(super) mod usage;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use glocal_core::access::bundle::RetainedTerms;
 use glocal_core::home::CHANGES_HEADER;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -48,12 +49,13 @@ impl Permissions for AllowAll {
 }
 
 impl Rehearsal {
-    /// Returns an empty home.
+    /// Returns an empty home. The caller must subtract the shares of MQTT from `quota`.
     #[must_use]
     pub fn new(quota: Quota, sites: Sites) -> Self {
         let mut rehearsal = Self { keeper: Keeper::new(quota, 0) };
         rehearsal.run(None);
         rehearsal.keeper.set_sites(sites);
+        rehearsal.keeper.set_retained(RetainedTerms { percent: 0, agent_percent: 0 });
         rehearsal
     }
 

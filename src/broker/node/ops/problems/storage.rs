@@ -9,7 +9,8 @@ use glocal_protocol::health::Reason;
 use glocal_protocol::problems::builder::counted;
 use glocal_protocol::problems::{Level, Problem};
 use glocal_protocol::status::SiteOutlook;
-use glocal_stream::keeper::{Queue, QueueState, Storage};
+use glocal_settings::human::show_size;
+use glocal_stream::keeper::{Overbooking, Queue, QueueState, Storage};
 
 use super::facts::{Facts, LimitUsage, TenantStore};
 use super::refusals::quota_remedy;
@@ -29,6 +30,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let mut found = store_faults(facts);
     found.extend(disk_problem(facts));
     found.extend(quota_problems(facts));
+    found.extend(store.owned(&store.survey.tenants).filter_map(|(owner, storage)| overbooked(owner, storage)));
     found.extend(store.owned(&store.survey.tenants).filter_map(|(owner, storage)| count_limit_reached(owner, storage)));
     found.extend(store.owned(&store.survey.queues).filter_map(|(owner, queue)| queue_problem(owner, queue)));
     found
@@ -120,10 +122,6 @@ fn used_quota(owner: &TenantStore, storage: &Storage) -> Option<Problem> {
     let used = LimitUsage { used: storage.bytes + storage.queued_bytes, max: storage.quota.bytes };
     let (level, reason, state, effect) = if storage.is_out_of_capacity {
         (Level::Critical, Reason::QuotaFull, "is full", "Its streams refuse new messages.")
-    } else if owner.site.is_none() && (used.used >= used.max || (storage.is_rolling && used.is_nearly_full())) {
-        let effect =
-            "Logs above half of their max_bytes delete their oldest messages early, and other streams refuse new ones.";
-        (Level::Warning, Reason::QuotaLow, "is reached", effect)
     } else if used.is_nearly_full() {
         (Level::Warning, Reason::QuotaLow, "is nearly full", "Its streams refuse the messages that do not fit.")
     } else {
@@ -138,6 +136,23 @@ fn used_quota(owner: &TenantStore, storage: &Storage) -> Option<Problem> {
         owner.command("stream list", None),
     );
     Some(problem.title(format!("{} has used {} % of its storage", owner.tenant, used.percent())).tenant(&owner.tenant))
+}
+
+/// Returns a problem if the size limits of a store exceed its quota together.
+fn overbooked(owner: &TenantStore, storage: &Storage) -> Option<Problem> {
+    let Overbooking { streams_bytes, mqtt_bytes, largest } = storage.overbooking.as_ref()?;
+    let named = Vec::from_iter(largest.iter().map(|(name, bytes)| format!("{name} {}", show_size(*bytes))));
+    let mqtt = if *mqtt_bytes > 0 { format!(", and MQTT may use {}", show_size(*mqtt_bytes)) } else { String::new() };
+    let cause = format!(
+        "The quota is {}, but the max_bytes of its streams add up to {} (largest: {}){mqtt}. A log may refuse messages \
+         before it reaches its limit. Lower a max_bytes, or raise stream_bytes in the plan.",
+        show_size(storage.quota.bytes),
+        show_size(*streams_bytes),
+        named.join(", ")
+    );
+    let state = format!("the limits at {} exceed its quota", owner.store());
+    let problem = Problem::new(Level::Warning, Reason::QuotaLow, state, cause, owner.command("stream list", None));
+    Some(problem.title(format!("The limits of {} exceed its quota", owner.tenant)).tenant(&owner.tenant))
 }
 
 /// Returns a problem if a site is forecast to reach its quota within [`SOON_S`].

@@ -195,9 +195,6 @@ pub(super) async fn usage(home: &Home, _: Usage) -> anyhow::Result<ExitCode> {
         ["queued_bytes", "retained_bytes"].into_iter().filter(|key| number(&usage, &format!("/limits/{key}")) > 0);
     let mut keys = vec!["bytes"];
     keys.extend(mqtt_keys);
-    if number(&usage, "/rolled") > 0 {
-        keys.push("rolled");
-    }
     keys.extend(["streams", "consumers", "messages", "published", "delivered", "acknowledged", "dead"]);
     let rows = Vec::from_iter(keys.into_iter().map(row));
     output::print(home.json, &usage, |out| out.table(&["", ""], &rows))

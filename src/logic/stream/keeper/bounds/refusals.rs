@@ -4,7 +4,7 @@
 //! The client identity is added at the end of the operation. The records are not stored, so after a restart a cause
 //! reappears with the next refusal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::{ApiError, ErrorKind};
@@ -13,7 +13,6 @@ use glocal_core::outcome::{ClientNames, RefusedClients, StoreResource};
 use glocal_core::time::Time;
 
 use super::ledger::{AccountId, Resource};
-use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Keeper, Operation, StreamId};
 
 /// Maximum number of refusal records with a stream. Beyond it, further full streams of the tenant share one record.
@@ -152,18 +151,13 @@ impl Keeper {
     /// Returns the refusals within [`PROBLEM_RECENT_MS`], and removes older ones.
     pub(crate) fn survey_refusals(&mut self, now: Time) -> Vec<RefusalReport> {
         let free_bytes = self.free_bytes();
-        let streams = self.refusals.records.keys().filter_map(|cause| cause.stream);
-        let rolling =
-            BTreeSet::from_iter(streams.filter(|id| self.catalog.stream(*id).is_ok_and(|stream| self.rolls(stream))));
         let Self { refusals, catalog, is_full, .. } = self;
         refusals.records.retain(|_, record| now < record.at.plus_millis(PROBLEM_RECENT_MS));
         let mut reports = Vec::new();
         for (cause, record) in &mut refusals.records {
             let idle_ms = now.micros_since(record.at) / 1000;
             let is_lasting = match cause.resource {
-                StoreResource::Quota => {
-                    record.bytes > free_bytes && !cause.stream.is_some_and(|id| rolling.contains(&id))
-                }
+                StoreResource::Quota => record.bytes > free_bytes,
                 StoreResource::Disk => *is_full,
                 _ => idle_ms < PROBLEM_ONGOING_MS,
             };
@@ -185,11 +179,10 @@ impl Keeper {
     /// refusal shows the problem.
     pub(in crate::keeper) fn is_out_of_capacity(&self) -> bool {
         let usual_bytes = QUOTA_FULL_BYTES.min(self.quota.bytes / 100);
-        let takes_more = |stream: &Stream| stream.exceeds_limits(1, usual_bytes) || self.rolls(stream);
         let has_reserve = self.refusals.records.keys().any(|cause| cause.resource == StoreResource::Backlog);
         self.free_bytes() < usual_bytes
             && !has_reserve
-            && !self.catalog.streams.values().any(|stream| takes_more(stream))
+            && !self.catalog.streams.values().any(|stream| stream.exceeds_limits(1, usual_bytes))
     }
 
     fn free_bytes(&self) -> u64 {

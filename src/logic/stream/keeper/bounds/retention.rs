@@ -104,7 +104,7 @@ impl Keeper {
         let stream = self.catalog.stream(stream_id)?;
         let state = &stream.state;
         let records_subjects = state.unrecorded != 0 || stream.row.config.counts_subjects();
-        let may_delete = state.unchecked != 0 || stream.exceeds_limits(0, 0) || stream.debt.is_outstanding();
+        let may_delete = state.unchecked != 0 || stream.exceeds_limits(0, 0);
         // The first message that can expire sets the timer.
         let is_first_to_age = stream.limited_messages() == 1 || stream.spared.aging_from() > state.first;
         let fills_span = (state.last + 1) % SPAN == 0;
@@ -120,7 +120,6 @@ impl Keeper {
         let stream = self.catalog.stream(stream_id)?;
         let state = stream.state;
         let is_over = stream.exceeds_limits(0, 0);
-        let is_in_debt = stream.debt.is_outstanding();
         let is_closed = stream.row.is_closed();
         // The limits of subjects come first. Their deletions may bring the stream under its own limits.
         if state.unrecorded != 0 || stream.row.config.counts_subjects() {
@@ -139,8 +138,6 @@ impl Keeper {
             }
         } else if is_over {
             self.trim(stream_id)?;
-        } else if is_in_debt {
-            self.roll(stream_id)?;
         } else {
             return self.store_advisory(stream_id);
         }

@@ -14,12 +14,12 @@ use glocal_core::time::Time;
 
 use crate::Now;
 use crate::keeper::consuming::consumer::Consumer;
-use crate::keeper::{ForwardReport, Keeper, Quota, StreamId, Totals};
+use crate::keeper::{ForwardReport, Keeper, Overbooking, Quota, StreamId, Totals};
 use crate::limits::{QUEUE_STUCK_MS, SURVEY_TENANT_QUEUES_MAX};
 use crate::rows::Phase;
 
 /// Usage and backlog of one tenant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
     /// Size of the stored messages.
     pub bytes: u64,
@@ -27,8 +27,8 @@ pub struct Storage {
     pub queued_bytes: u64,
     /// True if the quota has no space for a typical message.
     pub is_out_of_capacity: bool,
-    /// True if a log has recently deleted messages because of the quota, before reaching its own limit.
-    pub is_rolling: bool,
+    /// Size limits, if they exceed the quota together.
+    pub overbooking: Option<Overbooking>,
     /// Number of streams.
     pub streams: u64,
     /// Number of consumers.
@@ -215,7 +215,7 @@ impl Keeper {
             bytes,
             queued_bytes,
             is_out_of_capacity,
-            is_rolling: self.rolled.is_recent(now.time),
+            overbooking: self.overbooking(),
             streams,
             consumers,
             quota: self.quota,

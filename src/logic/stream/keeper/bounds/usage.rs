@@ -56,9 +56,6 @@ pub struct Totals {
     pub stale_acknowledgements: u64,
     /// Number of publishes and acknowledgements that were dropped without a response. It is not stored.
     pub lost: u64,
-    /// Number of messages that logs have deleted for the quota, before they have reached their own limits. It is not
-    /// stored.
-    pub rolled: u64,
     /// Estimated memory of configurations, message ids, open messages, open batches and waiting pulls, in bytes.
     pub memory_bytes: u64,
 }
@@ -112,7 +109,6 @@ impl Keeper {
             dead: sum.dead + tenant.dead,
             stale_acknowledgements: sum.stale_acknowledgements + catalog.stale_acknowledgements,
             lost: sum.lost + self.lost.total(),
-            rolled: sum.rolled + self.rolled.messages,
             memory_bytes: sum.memory_bytes + self.memory_bytes(),
         }
     }
@@ -231,18 +227,15 @@ impl Keeper {
     pub(in crate::keeper) fn usage(&self) -> Value {
         let Quota { bytes, streams, consumers, .. } = self.quota;
         let retained = self.catalog.stream_id(RETAINED_STREAM).and_then(|stream| self.state(stream)).ok();
-        // A tenant without MQTT reserves no capacity for retained messages.
-        let has_retained = retained.is_some() || self.sessions.is_some();
         let limits = json!({
             "bytes": bytes, "streams": streams, "consumers": consumers,
-            "queued_bytes": self.sessions.as_ref().map_or(0, |sessions| sessions.queues_bytes_max(self)),
-            "retained_bytes": if has_retained { self.retained_limits().all } else { 0 },
+            "queued_bytes": self.reserved_by_queues(), "retained_bytes": self.reserved_by_retained(),
         });
         let further = json!({
             "used_bytes": self.used_bytes(),
             "queued_bytes": self.queued_bytes(),
             "retained_bytes": retained.map_or(0, |state| state.bytes),
-            "quarantined_bytes": self.catalog.quarantines().map(|(.., state)| state.bytes).sum::<u64>(),
+            "quarantined_bytes": self.catalog.quarantined_bytes(),
             "has_confined_sites": self.sites.confinement.is_some(),
             "limits": limits,
             // Commands of 0.11.0 test for these keys.

@@ -190,7 +190,6 @@ impl Copies<'_> {
             -> Result<Admission, Stop>;
         fn release_to_request(&mut self, message: Locked, permissions: &dyn Permissions) -> Result<Stored, ApiError>;
         fn put_new_stream(&mut self, row: StreamRow, filters: Vec<RawFilter>) -> Result<StreamId, ApiError>;
-        fn rolls(&self, stream: &Stream) -> bool;
         fn settle(&mut self, stream: StreamId) -> Result<Progress, StepError>;
         fn check_capacity_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
             -> Result<(), StepError>;

@@ -88,8 +88,8 @@ impl Copies<'_> {
         }
         let quota_bytes = self.quota().bytes;
         let limit_bytes = stream.row.config.quarantine_bytes().unwrap_or(0);
-        // A rolling log keeps the quota permanently full, which must not block its quarantine.
-        let credit_bytes = if self.rolls(stream) { DEAD_LETTER_RESERVE_BYTES } else { 0 };
+        // A log at its `max_bytes` may keep the quota full for ever, which must not block its quarantine.
+        let credit_bytes = if stream.row.config.reserved_bytes() > 0 { DEAD_LETTER_RESERVE_BYTES } else { 0 };
         let limit = if own_bytes > limit_bytes {
             format!("the stream's setting of {limit_bytes} bytes")
         } else if site_bytes > quota_bytes / 100 * SITE_QUOTA_PERCENT {
@@ -181,6 +181,11 @@ impl CopiesView<'_> {
 }
 
 impl Catalog {
+    /// Returns the size of the messages in all quarantines.
+    pub(in crate::keeper) fn quarantined_bytes(&self) -> u64 {
+        self.quarantines().map(|(.., state)| state.bytes).sum()
+    }
+
     /// Returns all quarantines, oldest first.
     pub(in crate::keeper) fn quarantines(&self) -> impl Iterator<Item = (StreamId, &Quarantine, &StateRow)> {
         self.quarantined.iter().filter_map(|id| {

@@ -99,7 +99,6 @@ impl Keeper {
             self.check_from(stream, seq)?;
         }
         self.agenda.unsettle(stream, bytes / BYTES_PER_TRIM);
-        self.note_growth(stream, bytes)?;
         self.charge_backlog(stream, admission.writer(), seq, bytes);
         self.charge_writer(stream, message);
         // A quarantined message can have the subject of a retained value, and must not reach other stores as one.
@@ -172,8 +171,7 @@ impl Keeper {
         let tenant = &mut self.catalog.tenant;
         tenant.messages = self.cache.lowered(tenant.messages, 1);
         tenant.bytes = self.cache.lowered(tenant.bytes, entry.bytes);
-        let Stream { spared, debt, .. } = self.catalog.stream_mut(stream)?;
-        debt.pay(entry.bytes);
+        let Stream { spared, .. } = self.catalog.stream_mut(stream)?;
         if seq < spared.end {
             spared.messages -= 1;
             spared.bytes -= entry.bytes;

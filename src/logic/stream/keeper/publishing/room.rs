@@ -192,12 +192,17 @@ impl Keeper {
 
         let used_bytes = self.used_bytes() + allowance.ahead.bytes;
         let quota_bytes = self.quota.bytes.saturating_add(allowance.credit_bytes);
-        // A stream at its own limit deletes old messages next, so it may exceed the quota by this message.
-        if used_bytes + message.bytes > quota_bytes
-            && !self.rolls(stream)
-            && (used_bytes > quota_bytes || !self.displaces(stream_id, message)?)
-        {
-            return Err(ApiError::resource_limits().into());
+        if used_bytes + message.bytes > quota_bytes {
+            // Quarantines grow with the number of sites, so no reservation covers them. They must not stop a stream
+            // whose `max_bytes` fits the quota.
+            let excused_bytes = if config.reserved_bytes() > 0 { self.catalog.quarantined_bytes() } else { 0 };
+            let used_bytes = used_bytes.saturating_sub(excused_bytes);
+            // A stream at its own limit deletes old messages next, so it may exceed the quota by this message.
+            if used_bytes + message.bytes > quota_bytes
+                && (used_bytes > quota_bytes || !self.displaces(stream_id, message)?)
+            {
+                return Err(ApiError::resource_limits().into());
+            }
         }
         if self.is_full { Err(ApiError::no_storage().into()) } else { Ok(()) }
     }

@@ -24,6 +24,10 @@ pub(in crate::keeper) struct Draft {
     pub(super) added_streams: usize,
     /// Number of the new consumers that have passed their checks.
     pub(super) added_consumers: usize,
+    /// Part of the quota that the lowered or removed `max_bytes` of all drafted streams release, in bytes.
+    pub(in crate::keeper) released_bytes: u64,
+    /// Part of the quota that new or raised `max_bytes` reserve, once they have passed their checks, in bytes.
+    pub(in crate::keeper) reserved_bytes: u64,
     /// True if a consumer may keep a filter that no longer matches its stream's subjects. The stream may still hold
     /// undelivered messages for that filter.
     pub(super) keeps_filters: bool,

@@ -118,6 +118,7 @@ impl Keeper {
         if config.sealed {
             return Err(ApiError::stream_config("stream configuration for create can not be sealed").into());
         }
+        self.check_reservation(draft, config, 0)?;
         done!(self.check_new_stream(draft, config, filters, permissions)?);
         Ok(Progress::Done(mapping_agent(config, filters, None, permissions)?))
     }
@@ -208,7 +209,8 @@ impl Keeper {
     }
 
     /// Refuses a new or raised `max_bytes` above the tenant's quota. The stream could never reach this limit, so it
-    /// would refuse new messages instead of deleting old ones.
+    /// would refuse new messages instead of deleting old ones. Unlike [`Self::check_reservation`], this also
+    /// applies to imports and migrations.
     pub(in crate::keeper) fn check_max_bytes(
         &self,
         config: &StreamConfig,
@@ -275,6 +277,7 @@ impl Keeper {
         filters: &[RawFilter],
         permissions: &dyn Permissions,
     ) -> Result<Progress<Option<Box<str>>>, StepError> {
+        self.check_reservation(draft, config, self.catalog.stream(stream_id)?.row.config.reserved_bytes())?;
         let old = self.catalog.stream(stream_id)?;
         let was = &old.row.config;
         was.check_update(config)?;
@@ -283,7 +286,6 @@ impl Keeper {
             check_direct_mirror(config, permissions)?;
         }
         self.check_replicas(config, was.replicas())?;
-        self.check_max_bytes(config, limit(was.max_bytes))?;
         if was.consumer_limits() != config.consumer_limits() {
             for consumer in self.catalog.consumers_of(stream_id) {
                 self.cache.visit(1);

@@ -12,7 +12,6 @@ use siphasher::sip128::SipHasher13;
 
 use super::audit::Findings;
 use crate::config::{ConsumerConfig, Discard, Mappings, Transform, limit};
-use crate::keeper::bounds::rolling::Debt;
 use crate::keeper::consuming::consumer::{Consumer, ConsumerCounts};
 use crate::keeper::consuming::routes::Routes;
 use crate::keeper::copies::aging::Aging;
@@ -39,7 +38,6 @@ pub(in crate::keeper) struct Stream {
     pub(in crate::keeper) state: StateRow,
     pub(in crate::keeper) spared: Spared,
     pub(in crate::keeper) aging: Aging,
-    pub(in crate::keeper) debt: Debt,
     /// True if the stream was read from the store, and has stored nothing since.
     pub(in crate::keeper) is_loaded: bool,
     /// Parsed `subject_transform` and `republish`, if the stream has either. [`Catalog::insert_stream`] sets them.
@@ -80,7 +78,6 @@ impl Stream {
             state,
             spared: Spared::default(),
             aging: Aging::default(),
-            debt: Debt::default(),
             is_loaded: false,
             mappings: None,
             republish_from: 0,

@@ -373,7 +373,6 @@ impl Keeper {
         self.requests = old.requests;
         self.output.damaged = old.output.damaged;
         self.refusals = old.refusals;
-        self.rolled = old.rolled;
         self.lost = old.lost;
         // The outbox is dropped, because its messages may have been in the failed commit.
         self.lost.unavailable += old.outbox.messages();

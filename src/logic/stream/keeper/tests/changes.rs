@@ -176,6 +176,20 @@ fn the_consumers_of_a_queue_split_and_swap_their_jobs() {
 }
 
 #[test]
+fn the_limits_of_a_set_must_fit_the_quota_together_in_any_order() {
+    let mut home = Home::new();
+    home.keeper.quota.bytes = 1000;
+    let limited = |action, name, max_bytes: u64| stream(action, name, json!({ "max_bytes": max_bytes }));
+    assert_eq!(apply(&mut home, &[limited("CREATE", "A", 600), limited("CREATE", "B", 600)]), [(1, 10047)]);
+    assert_eq!(apply(&mut home, &[limited("CREATE", "A", 2000), limited("CREATE", "B", 600)]), [(0, 10047)]);
+    assert_eq!(apply(&mut home, &[limited("CREATE", "A", 200), limited("CREATE", "B", 800)]), []);
+    assert_eq!(apply(&mut home, &[limited("UPDATE", "A", 801), limited("UPDATE", "B", 200)]), [(0, 10047)]);
+    assert_eq!(apply(&mut home, &[limited("UPDATE", "A", 800), limited("UPDATE", "B", 200)]), []);
+    home.keeper.quota.bytes = 100;
+    assert_eq!(apply(&mut home, &[limited("UPDATE", "A", 700), limited("UPDATE", "B", 200)]), []);
+}
+
+#[test]
 fn a_set_is_bounded_and_each_of_its_steps_is_short() {
     let mut home = Home::new();
     home.keeper.quota.streams = 2000;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::protocol::{Message, MigrationBatch};
 
-struct Administrator;
+pub(super) struct Administrator;
 
 impl Permissions for Administrator {
     fn is_own(&self) -> bool {

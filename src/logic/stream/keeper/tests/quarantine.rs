@@ -94,6 +94,21 @@ fn only_the_site_at_its_limit_waits() {
 }
 
 #[test]
+fn quarantines_and_a_log_that_reserves_the_whole_quota_do_not_stop_each_other() {
+    let mut stores = collecting(9000);
+    stores.homes[HOME].keeper.quota.bytes = 10_000;
+    let mut config = marked("R", &["r.>"], 9000);
+    (config["name"], config["max_bytes"]) = ("R".into(), 10_000.into());
+    assert_eq!(stores.ask(HOME, "STREAM.UPDATE.R", &config)["error"], Value::Null);
+    for (round, site) in [(1, PLANT), (2, MILL)] {
+        publish(&mut stores, site, "r.old.x", "1 2 3");
+        publish(&mut stores, PLANT, "r.plant.x", &["reading"; 100].join(" "));
+        assert_eq!(held(&stores), 3 * round);
+        assert_eq!(stores.info(HOME, "R")["state"]["last_seq"], 100 * round);
+    }
+}
+
+#[test]
 fn the_home_takes_only_the_subjects_of_the_stream() {
     for (limit_bytes, subject) in [(9000, "advisory.x"), (9000, "alarms.x"), (0, "advisory.x"), (0, "alarms.x")] {
         let mut stores = Stores::new(true);

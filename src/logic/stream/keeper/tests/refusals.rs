@@ -43,7 +43,7 @@ fn a_quota_that_another_stream_has_filled_is_a_failure_until_there_is_room() {
 }
 
 #[test]
-fn a_full_quota_shows_after_a_restart_unless_a_stream_rolls_in_it() {
+fn a_full_quota_shows_after_a_restart_unless_a_stream_is_at_its_own_limit() {
     for (max_bytes, is_out_of_capacity) in [(-1, true), (100_000, false)] {
         let mut home = small_home();
         home.create("files", json!({ "subjects": ["files"], "max_bytes": max_bytes }));

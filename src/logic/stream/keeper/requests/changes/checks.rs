@@ -39,7 +39,11 @@ impl Keeper {
         let (config, filters) = read_config(&change.stream, &change.operation.payload)?;
         self.cache.visit(filters.len() * filters.len());
         if change.kind == ChangeKind::Update {
-            set.draft.replaced.insert(self.catalog.stream_id(&change.stream)?);
+            let id = self.catalog.stream_id(&change.stream)?;
+            let released_bytes =
+                self.catalog.stream(id)?.row.config.reserved_bytes().saturating_sub(config.reserved_bytes());
+            set.draft.released_bytes = set.draft.released_bytes.saturating_add(released_bytes);
+            set.draft.replaced.insert(id);
         } else if self.find_identical_stream(&config)?.is_some() {
             return Ok(None);
         }
@@ -106,6 +110,11 @@ impl Keeper {
             stream.row.mapped_by = mapped_by;
         }
         draft.added_streams += usize::from(old.is_none());
+        let old_bytes = match old {
+            Some(id) => self.catalog.stream(id)?.row.config.reserved_bytes(),
+            None => 0,
+        };
+        draft.reserved_bytes += config.reserved_bytes().saturating_sub(old_bytes);
 
         Ok(Progress::Done(self.added_stream_bytes(&config, old)?))
     }
