@@ -93,7 +93,7 @@ def store_readings(mesh, binary, export):
     mesh.stop(HUB)
     delete_store(mesh, HUB)
     restart(mesh, binary, HUB)
-    mesh.run(binary, "stream", "import", "acme", export, "--replace", *EXPORT_KEY, *HUB_STATE)
+    mesh.run(binary, "stream", "import", "acme", export, "--replace", "--yes", *EXPORT_KEY, *HUB_STATE)
 
 
 def record_answers(mesh, binary, lease, file):
@@ -235,9 +235,9 @@ def apply_after_removed_tenant(mesh, binary):
     """Makes `gamma`, the last table of the plan, the successor of a removed tenant."""
     file = DIRECTORY / "fabric.toml"
     plan = file.read_text()
-    for text in [plan, plan.rpartition("[[tenant]]")[0], plan]:
+    for text, flags in [(plan, []), (plan.rpartition("[[tenant]]")[0], []), (plan, ["--restore", "gamma"])]:
         file.write_text(text)
-        mesh.apply(binary)
+        mesh.apply(binary, *flags)
 
 
 def leave_forward(mesh, binary):
@@ -305,7 +305,7 @@ def fill_cell(mesh, binary, sample, readings):
     mesh.run(binary, "stream", "init", "--config", f"nodes/{EAST}/node.toml")
     restart(mesh, binary, EAST)
     state = ["--state-dir", mesh.state_dir(EAST)]
-    mesh.run(binary, "stream", "import", "acme", readings, "--replace", *EXPORT_KEY, *state)
+    mesh.run(binary, "stream", "import", "acme", readings, "--replace", "--yes", *EXPORT_KEY, *state)
     fill_buckets(mesh, binary)
     lease = fill_streams(mesh, binary)
     created = fill_features(mesh, binary)

@@ -82,7 +82,7 @@ COMMANDS_OF_STREAMS = [
     f"stream purge jobs --yes {ALICE}",
     f"stream delete log --yes {ALICE}",
     f"stream export acme acme.streams {HUB_STATE}",
-    f"stream import acme acme.streams --replace {HUB_STATE}",
+    f"stream import acme acme.streams --replace --yes {HUB_STATE}",
     f"stream rotate acme {HUB_STATE}",
     f"stream erase beta --yes {HUB_STATE}",
     "tenant show --context lena",
