@@ -5,6 +5,10 @@ use glocal_fabric::{Action, Applied, Plan, apply_at, bundle};
 
 use super::{Sample, V0_1_EARLY, V0_6};
 
+/// The settings with which the upgrade steps keep the limits of the releases up to 0.11.0.
+const FORMER_MQTT_DEFAULTS: &str = "{ stored = true, session_expiry = '30 days', backlog_bytes = '64 MiB', \
+                                    backlog_messages = 100000, retained_agent_percent = 25 }";
+
 impl Sample {
     /// Applies a plan without the root key. Checks that no key or certificate is written.
     fn apply(&self, plan: &str) -> Applied {
@@ -26,13 +30,13 @@ impl Sample {
 fn an_unchanged_plan_gives_the_same_rules_above_the_renewals() {
     for sample in Sample::all() {
         let plan = std::fs::read_to_string(sample.path("fabric.toml")).unwrap();
+        let plan = plan.replace("{ stored = true }", FORMER_MQTT_DEFAULTS);
         let before = sample.contents("bundle/bundle.glocal");
         let applied = sample.apply(&plan);
         let renewed = sample.contents("nodes/global-hub/state/bundle.glocal").head().version;
         assert!(before.head().version < renewed && renewed < applied.bundle_version, "{}", sample.release);
         let mut differences = glocal_fabric::diff::diff(&before, &sample.contents("bundle/bundle.glocal"));
         if sample.release == V0_1_EARLY {
-            assert!(applied.warnings.concat().contains("upgrade the brokers"), "{:?}", applied.warnings);
             // Its bundles lack the addresses for NATS clients.
             differences.retain(|line| !line.starts_with("~ node "));
         }

@@ -178,7 +178,15 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
         assert_eq!(sample.section("acme").critical_types(), [5]);
     }
     if sample.is_since(V0_7) {
-        acme.set_mqtt(Some(MqttTerms::default()));
+        // These were the defaults of the releases.
+        acme.set_mqtt(Some(MqttTerms {
+            session_seconds: 30 * 86_400,
+            backlog_messages: 100_000,
+            backlog_bytes: 64 * MIB,
+            queues_percent: 25,
+            retained_percent: 25,
+            retained_agent_percent: 25,
+        }));
     }
     if sample.is_since(V0_10) {
         acme.set_edge_traffic(&planned_traffic());

@@ -67,7 +67,7 @@ fn started_with_exports(release: &str) -> Running {
         mesh.await_success(&["status", "--state-dir", state_dir, "--json"]);
         let export = saved(release, &format!("devices-{store}.streams"));
         assert!(std::fs::read(&export).unwrap().starts_with(b"glocal-streams-4"));
-        let options = ["--replace", "--key-file", "export.key", "--state-dir", state_dir];
+        let options = ["--replace", "--yes", "--key-file", "export.key", "--state-dir", state_dir];
         mesh.text(&[&["stream", "import", "acme", export.to_str().unwrap()], &options[..]].concat());
     }
     mesh.start(&["-c", SITE_CONFIG]);

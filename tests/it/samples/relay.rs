@@ -30,6 +30,7 @@ fn a_drained_home_above_its_quota_continues() {
         });
         the_log_is_whole(&fabric);
         the_schedule_continues(&fabric);
+        a_revocation_by_name_stops_a_schedule(&fabric);
         the_missed_day_has_the_latest_size(&fabric);
 
         let backup = ["backup", "/tmp/glocal-sample-disk/backups", "--key-file", "export.key"];
@@ -52,6 +53,18 @@ fn the_schedule_continues(fabric: &Running) {
     let last_tick = [&last_tick[..], &["--raw", "--context", "alice"]].concat();
     let before = fabric.text(&last_tick);
     fabric.await_output(&last_tick, |tick| tick != before);
+}
+
+/// The release has stored only the name of a schedule's author.
+fn a_revocation_by_name_stops_a_schedule(fabric: &Running) {
+    let file = fabric.sample.path("fabric.toml");
+    let plan = std::fs::read_to_string(&file).unwrap();
+    let revocation = format!("tenant = 'acme'\nregion = 'east'\nagent = 'nina'\nbefore = '{}'\n", fabric.sample.now);
+    std::fs::write(&file, format!("{plan}[[revocation]]\n{revocation}")).unwrap();
+    fabric.text(&["fabric", "apply", "fabric.toml", "--out", "."]);
+    let listed = fabric.await_output(&["stream", "schedules", "--context", "alice"], |text| text.contains("revoked"));
+    let stopped: Vec<_> = listed.lines().filter(|line| line.contains("revoked")).collect();
+    assert!(matches!(stopped[..], [only] if only.contains("ticks.plan.nina")), "{listed}");
 }
 
 /// Without `usage/sizes`, the day would have the peak of the day before.

@@ -101,6 +101,15 @@ fn an_export_has_the_quarantine(mut fabric: Running) {
     fabric.start(&["-c", "hq/node.toml"]);
     fabric.await_success(&STATUS);
     let export = saved(&fabric.sample.release, "remote-hq.streams");
-    fabric.text(&["stream", "import", "acme", export.to_str().unwrap(), "--replace", "--key-file", "export.key"]);
+    fabric.text(&[
+        "stream",
+        "import",
+        "acme",
+        export.to_str().unwrap(),
+        "--replace",
+        "--yes",
+        "--key-file",
+        "export.key",
+    ]);
     has_the_quarantine(&fabric);
 }

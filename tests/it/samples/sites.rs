@@ -74,7 +74,7 @@ fn started_with_exports(release: &str) -> Running {
     for (name, state_dir) in STORES {
         let export = saved(release, &format!("{name}.streams"));
         assert!(std::fs::read(&export).unwrap().starts_with(b"glocal-streams-3"));
-        let options = ["--replace", "--key-file", "export.key", "--state-dir", state_dir];
+        let options = ["--replace", "--yes", "--key-file", "export.key", "--state-dir", state_dir];
         mesh.text(&[&["stream", "import", "acme", export.to_str().unwrap()], &options[..]].concat());
     }
     mesh
