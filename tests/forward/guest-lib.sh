@@ -70,6 +70,7 @@ without_tls() {
     put transports 4 5
     check 'plain text works on loopback' connects "$(url)?sslmode=disable"
     check 'the rows have arrived' has_rows 5
+    check 'a later ssl=true demands TLS, as in psql' exits_with 2 'needs --database-ca' connects "$(url)?sslmode=disable&ssl=true"
     check 'a CA is not ignored in silence' exits_with 2 'use no TLS' connects "$(url)?sslmode=disable" --database-ca "$DB/ca.pem"
 }
 

@@ -47,10 +47,14 @@ impl GuestUrl {
         let role = named.get_user().or(base.get_user());
         let mut url = DatabaseUrl::new(role, hosts, named.get_dbname().or(base.get_dbname()), &parameters)?;
 
-        let mode = parameters.iter().rev().find_map(|parameter| parameter.strip_prefix("sslmode="));
+        let mode = parameters.iter().copied().rev().find_map(ssl_mode);
         let is_plain = mode == Some("disable");
         if is_plain && !url.hosts.iter().all(|(host, _)| is_local(host)) {
             let advice = "plain text is allowed only to localhost, a loopback address or a Unix socket, so remove it";
+            return Err(UrlError::Parameter("sslmode=disable".to_owned(), advice.to_owned(), wording));
+        }
+        if is_plain && url.binds_channel {
+            let advice = "channel_binding=require needs TLS, so remove one of the two";
             return Err(UrlError::Parameter("sslmode=disable".to_owned(), advice.to_owned(), wording));
         }
         url.guest = Some(Box::new(GuestSettings {
@@ -94,6 +98,11 @@ fn read_parameters(parameters: &[&str], wording: &'static SettingNames) -> Resul
     format!("postgresql://?{query}").parse().map_err(|_| UrlError::Malformed)
 }
 
+/// Returns the `sslmode` that a parameter sets. libpq reads JDBC's `ssl=true` as `sslmode=require`.
+fn ssl_mode(parameter: &str) -> Option<&str> {
+    if parameter == "ssl=true" { Some("require") } else { parameter.strip_prefix("sslmode=") }
+}
+
 fn is_local(host: &str) -> bool {
     is_socket(host) || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
@@ -113,6 +122,8 @@ mod tests {
             ("a@localhost/c", "localhost:5432/c", true),
             ("a@localhost,[::1]/c?sslmode=disable", "localhost:5432,[::1]:5432/c", false),
             ("a@localhost/c?sslmode=disable&sslmode=require", "localhost:5432/c", true),
+            ("a@localhost/c?sslmode=disable&ssl=true", "localhost:5432/c", true),
+            ("a@localhost/c?ssl=true&sslmode=disable", "localhost:5432/c", false),
             ("a@%2Frun:7/c", "/run:7/c", false),
             ("a@%2Frun,db/c", "/run:5432,db:5432/c", true),
             ("/c?host=/run&port=7&user=a@b", "/run:7/c", false),
@@ -124,7 +135,13 @@ mod tests {
             let url = parse(rest).unwrap();
             assert_eq!((url.location().as_str(), url.uses_tls()), (place, uses_tls), "{rest}");
         }
-        for rest in ["a@db/c?", "a@localhost,db/c?", "a@localhost/c?host=db&", "a@localhost/c?hostaddr=192.0.2.1&"] {
+        for rest in [
+            "a@db/c?",
+            "a@localhost,db/c?",
+            "a@localhost/c?host=db&",
+            "a@localhost/c?hostaddr=192.0.2.1&",
+            "a@localhost/c?channel_binding=require&",
+        ] {
             assert!(matches!(parse(&format!("{rest}sslmode=disable")), Err(UrlError::Parameter(..))), "{rest}");
         }
     }
