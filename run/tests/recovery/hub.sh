@@ -27,12 +27,13 @@ must 'the value changes after the backup' mqtt_at east pub -t state/valve -r -m 
 must 'the other site has that' eventually 20 valve_is west closed
 must 'traffic runs on' traffic_goes_on
 
+cp "$(state_of hq)/fabric/root/root.key" "$RUN/root.key"
 lose hq
 check 'the sites store without the hub' traffic_goes_on
 restored() { restore hq --json >"$RUN/restored.json"; }
 must 'the hub is restored' restored
 check 'restore names the tenant whose revocations are lost' same "$(jq -c .unshared_tenants "$RUN/restored.json")" '["solo"]'
-check "the root's key was not in the backup" same "$(find "$(state_of hq)" -name root.key)" ''
+check "the root's key is back" cmp "$(state_of hq)/fabric/root/root.key" "$RUN/root.key"
 cut_off hq office early
 must 'the hub starts' start_broker hq
 check 'the hub admits its clients before any site has called' eventually 20 connects_as acme/hq/office office

@@ -50,7 +50,7 @@ must 'it starts again' start_broker "$HUB"
 must 'its backup' back_up "$HUB" --dir "$(state_of "$HUB")/state"
 stop_broker "$HUB"
 must 'it is restored on another host' on new restore "$MESH_DIR/backups/$HUB" --key-file "$MESH_DIR/backup.key"
-check 'neither the key of the root nor that of backups is there' same "$(find "$(state_of new)" -name root.key -o -name backup.key)" ''
+check 'the key of the root is there, but not that of backups' same "$(find "$(state_of new)" '(' -name root.key -o -name backup.key ')' -printf %f)" root.key
 rm -r "${MESH_DIR:?}"/{bundle,regions,root} "$(state_of "$HUB")"
 must 'it starts there' start_broker new
 check 'the other broker reaches it' eventually 60 has_edges_up new 1

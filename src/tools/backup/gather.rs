@@ -270,7 +270,7 @@ impl<'h> GatheredFiles<'h> {
         !(is_hidden || is_foreign || directory.canonicalize().is_ok_and(leads_back))
     }
 
-    /// Adds a file that no setting names, unless it is too large or holds a root's private key.
+    /// Adds a file that no setting names, unless it is too large or holds a stray copy of a root's private key.
     fn add_unconfigured(&mut self, path: &Path, length: u64) -> Result<()> {
         if length > BACKUP_UNCONFIGURED_FILE_BYTES_MAX {
             self.host.warn(&format!("{} is left out: it is too large for a file of a broker", path.display()));
@@ -282,10 +282,12 @@ impl<'h> GatheredFiles<'h> {
             matches!(&place, Location::State(path) if path.starts_with(Path::new(FABRIC).join("root")));
         // A key in the root's directory may belong to the next root of a rekey.
         let is_key = || String::from_utf8_lossy(&bytes).contains("PRIVATE KEY");
-        if root_key::is_in_file(path, &bytes, &self.roots) || (is_beside_root && is_key()) {
-            if !path.ends_with(ROOT_KEY) {
-                self.host.note(&format!("{} is left out: a root's key belongs offline", path.display()));
-            }
+        // A link shows that the operator has moved the key to another place.
+        if place == Location::State(Path::new(FABRIC).join(ROOT_KEY)) && !path.is_symlink() {
+            self.host.note(&format!("the backup has the root's key; move {} away to keep it out", path.display()));
+            self.insert(place, false, bytes);
+        } else if root_key::is_in_file(path, &bytes, &self.roots) || (is_beside_root && is_key()) {
+            self.host.note(&format!("{} is left out: a root's key belongs offline", path.display()));
         } else {
             self.insert(place, public, bytes);
         }

@@ -1,5 +1,5 @@
-//! Recognises the private key of a fabric's root by its contents, so that no backup includes it. No rekey can repair
-//! the theft of that key.
+//! Recognises the private key of a fabric's root by its contents, so that no backup includes a stray copy of it. No
+//! rekey can repair the theft of that key.
 
 use std::path::Path;
 

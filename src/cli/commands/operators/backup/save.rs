@@ -31,7 +31,7 @@ Examples:
   glocal backup - --key-file backup.key | ssh vault 'cat > hub.backup'
 
 A backup contains the broker's configuration, keys and streams. A controller's backup also contains
-the fabric's files, except the root's private key.
+the fabric's files, with the root's private key until you move fabric/root/root.key away.
 A missing key file is created. Keep a copy of it elsewhere, apart from the backups.
 If the store is damaged, the backup contains everything else, and the exit code is 1.";
 
