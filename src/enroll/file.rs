@@ -3,23 +3,20 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use glocal_files::{Draft, SECRET};
+use glocal_files::{Draft, follow};
 
 /// Replaces an existing file atomically. Its mode and any symbolic link to it are preserved. Its owner is preserved if
 /// the system allows that.
 ///
 /// # Errors
-/// The error of the file system. The file is then unchanged, unless only the sync of its directory has failed.
+/// The error of the file system, or a link that another user may have made. The file is then unchanged, unless only
+/// the sync of its directory has failed.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let path = path.canonicalize()?;
-    let old = path.metadata()?;
-    let mut draft = Draft::begin(&path, SECRET)?;
-    // Ignore a failure, because only root can change a file's owner. The mode still controls who can read the file.
-    let _ = std::os::unix::fs::fchown(draft.file(), Some(old.uid()), Some(old.gid()));
-    draft.set_mode(old.mode())?;
+    let mut draft = Draft::revise(path)?;
+    // The file must exist already.
+    path.metadata()?;
     draft.write_all(bytes)?;
     draft.replace()
 }
@@ -29,7 +26,7 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// # Errors
 /// The error of the file system.
 pub fn check_writable(path: &Path) -> io::Result<()> {
-    if OpenOptions::new().write(true).open(path).is_ok() {
+    if OpenOptions::new().write(true).open(follow(path)?).is_ok() {
         return Ok(());
     }
     // A read-only file may still be replaceable by a rename. Test that by replacing it with its own contents.
@@ -50,7 +47,7 @@ pub(crate) fn store(path: &Path, pem: &str) -> io::Result<()> {
 /// Overwrites a file in place. The new text is padded to the old length and truncated only afterwards, so the file is
 /// valid PEM after each step.
 fn overwrite(path: &Path, pem: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).open(path)?;
+    let mut file = OpenOptions::new().write(true).open(follow(path)?)?;
     file.lock()?;
     let old_length = usize::try_from(file.metadata()?.len()).unwrap_or(0);
     let padded = pem.to_owned() + &"\n".repeat(old_length.saturating_sub(pem.len()));

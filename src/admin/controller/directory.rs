@@ -25,6 +25,7 @@ pub mod tokens;
 mod unheard;
 
 use std::fs::{File, OpenOptions};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -316,6 +317,17 @@ impl Directory {
         Ok(glocal_core::text::decode(&bytes).map_err(FileError::at(&path))?.text)
     }
 
+    /// Returns the next version of `plan.toml`, or `None` if the file has this text already.
+    fn draft_of_plan(&self, text: &str) -> Result<Option<glocal_files::Draft>, FileError> {
+        if self.text(PLAN).is_ok_and(|edited| edited == text) {
+            return Ok(None);
+        }
+        let path = self.plan_path();
+        let mut draft = glocal_files::Draft::revise(&path).map_err(FileError::at(&path))?;
+        draft.write_all(text.as_bytes()).map_err(FileError::at(&path))?;
+        Ok(Some(draft))
+    }
+
     fn write(&self, name: &str, text: &str) -> Result<(), FileError> {
         write(&self.path(name), text.as_bytes())
     }
@@ -349,6 +361,9 @@ impl DirectoryLock<'_> {
         }
         glocal_fabric::preview(&plan, Some(&directory.fabric), options.clone())?;
 
+        // The plan may be a link to a place that this user cannot write. That must show before the first write.
+        let plan_draft = if is_new_text { directory.draft_of_plan(&text)? } else { None };
+
         let record = directory.begin_record(items)?;
         // The plan is written first, so that no later change can undo a bundle that was signed before a crash.
         directory.write(UNFINISHED, "")?;
@@ -358,8 +373,8 @@ impl DirectoryLock<'_> {
         if is_repair {
             self.mark_possibly_joined(old.as_ref(), &plan)?;
         }
-        if is_new_text {
-            directory.write(PLAN, &text)?;
+        if let Some(draft) = plan_draft {
+            draft.replace().map_err(FileError::at(&directory.plan_path()))?;
         }
         directory.write(APPLIED_PLAN, &text)?;
         // Issue the certificates, and sign the bundle.

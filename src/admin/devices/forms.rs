@@ -193,7 +193,7 @@ fn write_if_changed(file: &Path, bytes: &[u8], mode: u32) -> Result<()> {
         return Ok(());
     }
     // An existing file keeps its owner and mode, because the application may run as another user.
-    let written = if file.symlink_metadata().is_ok_and(|metadata| metadata.is_file()) {
+    let written = if file.is_file() {
         glocal_enroll::replace_file(file, bytes)
     } else {
         glocal_files::replace(file, bytes, mode)

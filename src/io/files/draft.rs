@@ -2,13 +2,14 @@
 
 use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tempfile::NamedTempFile;
 
 use crate::directory::{parent_of, sync_parent};
+use crate::{SECRET, follow};
 
 const PREFIX: &str = ".glocal-";
 const SUFFIX: &str = ".part";
@@ -31,6 +32,24 @@ impl Draft {
         let open = |name: &Path| File::options().write(true).create_new(true).mode(mode).open(name);
         let file = tempfile::Builder::new().prefix(PREFIX).suffix(SUFFIX).make_in(parent_of(path), open)?;
         Ok(Self { file, path: path.to_owned() })
+    }
+
+    /// Begins the next version of a user's file. A symbolic link stays, and its target is written. An existing file
+    /// keeps its mode, and its owner if the system allows that. A new file is [`SECRET`].
+    ///
+    /// # Errors
+    /// As [`follow`] and [`Self::begin`].
+    pub fn revise(path: &Path) -> io::Result<Self> {
+        let path = follow(path)?;
+        let draft = Self::begin(&path, SECRET)?;
+        if let Ok(old) = path.symlink_metadata()
+            && old.is_file()
+        {
+            // Only root can change a file's owner. After a failure, the mode still controls who can read the file.
+            let _ = std::os::unix::fs::fchown(draft.file(), Some(old.uid()), Some(old.gid()));
+            draft.set_mode(old.mode())?;
+        }
+        Ok(draft)
     }
 
     /// Sets the mode regardless of the umask. Call it before the first write.

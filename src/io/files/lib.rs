@@ -9,6 +9,7 @@
 
 mod directory;
 mod draft;
+mod link;
 
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -16,6 +17,7 @@ use std::path::Path;
 
 pub use directory::{make_directory, make_secret_directories, remove, rename};
 pub use draft::{Draft, remove_drafts, remove_stale_drafts};
+pub use link::follow;
 
 /// Mode of private keys and other secrets.
 pub const SECRET: u32 = 0o600;
@@ -58,12 +60,13 @@ pub fn create(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     draft.create()
 }
 
-/// Writes a file, and replaces an existing one. The umask applies to `mode`.
+/// Writes a file, and replaces an existing one. A symbolic link stays, and its target is written. The umask applies to
+/// `mode`.
 ///
 /// # Errors
-/// As [`Draft::replace`].
+/// As [`follow`] and [`Draft::replace`].
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let mut draft = Draft::begin(path, mode)?;
+    let mut draft = Draft::begin(&follow(path)?, mode)?;
     draft.write_all(bytes)?;
     draft.replace()
 }

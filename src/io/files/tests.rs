@@ -64,6 +64,56 @@ fn a_failed_write_changes_nothing_and_leaves_no_draft() {
 }
 
 #[test]
+fn a_write_follows_links_and_a_revision_keeps_the_mode() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    make_directory(&path("repository"), SECRET_DIRECTORY).unwrap();
+    for (target, link) in [("repository/link", "plan"), ("plan", "repository/link"), ("loop", "loop"), (".", "here")] {
+        std::os::unix::fs::symlink(target, path(link)).unwrap();
+    }
+    replace(&path("plan"), b"first", SECRET).unwrap();
+    assert_eq!(fs::read(path("repository/plan")).unwrap(), b"first");
+
+    fs::set_permissions(path("plan"), fs::Permissions::from_mode(0o640)).unwrap();
+    let mut draft = Draft::revise(&path("plan")).unwrap();
+    draft.write_all(b"second").unwrap();
+    draft.replace().unwrap();
+    assert_eq!(fs::read(path("repository/plan")).unwrap(), b"second");
+    assert_eq!(mode(&path("repository/plan")), 0o640);
+    for link in ["loop", "here"] {
+        assert_eq!(replace(&path(link), b"", SECRET).unwrap_err().kind(), ErrorKind::Other);
+    }
+    assert!(["plan", "repository/link", "loop", "here"].iter().all(|link| path(link).is_symlink()));
+}
+
+#[test]
+fn a_link_that_another_user_may_have_made_redirects_no_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let [shared, link, file] = ["shared", "shared/link", "file"].map(|name| directory.path().join(name));
+    create(&file, b"old", SECRET).unwrap();
+    make_directory(&shared, SECRET_DIRECTORY).unwrap();
+    std::os::unix::fs::symlink(&file, &link).unwrap();
+    let assert_refused = || {
+        assert!(replace(&link, b"new", SECRET).unwrap_err().to_string().contains("another user"));
+        assert!(Draft::revise(&link).is_err());
+        assert_eq!(fs::read(&link).unwrap(), b"old");
+    };
+
+    fs::set_permissions(&shared, fs::Permissions::from_mode(0o777)).unwrap();
+    assert_refused();
+    fs::set_permissions(&shared, fs::Permissions::from_mode(0o1777)).unwrap();
+    assert_eq!(follow(&link).unwrap(), file);
+    // Only root can give a file away.
+    if rustix::process::geteuid().is_root() {
+        for foreign in [&link, &shared] {
+            std::os::unix::fs::lchown(foreign, Some(65534), None).unwrap();
+            assert_refused();
+            std::os::unix::fs::lchown(foreign, Some(0), None).unwrap();
+        }
+    }
+}
+
+#[test]
 fn two_writers_of_one_file_do_not_mix_their_drafts() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");

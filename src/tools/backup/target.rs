@@ -227,7 +227,7 @@ fn write_for_broker(dir: &Path, path: &Path, bytes: &[u8], is_public: bool) -> R
             make_directory(parent, PUBLIC_DIRECTORY)?;
             std::fs::set_permissions(parent, Permissions::from_mode(PUBLIC_DIRECTORY))?;
         }
-        let mut draft = Draft::begin(path, SECRET)?;
+        let mut draft = Draft::begin(&glocal_files::follow(path)?, SECRET)?;
         draft.set_mode(if is_public { PUBLIC } else { SECRET })?;
         if let Some((user, group)) = owner {
             std::os::unix::fs::fchown(draft.file(), Some(user), Some(group))?;

@@ -86,6 +86,10 @@ impl Entry {
             return if file.exists() { glocal_files::remove(file) } else { Ok(()) };
         };
         make_directory(file.parent().unwrap_or(file), SECRET_DIRECTORY)?;
+        // A link may lead to the only copy of the old root's key, which a restore of an older backup needs.
+        if file.ends_with(super::ROOT_KEY) && file.is_symlink() {
+            glocal_files::remove(file)?;
+        }
         glocal_files::replace(file, text.as_bytes(), self.mode)
     }
 }

@@ -39,7 +39,7 @@ impl Target {
             Ok(metadata) if metadata.is_dir() => output.join(file_name(name)?),
             Ok(metadata) if !metadata.is_file() => return Ok(Self::Device(output.to_owned())),
             // The user has named this link, so it stays, and its target is replaced.
-            Ok(_) if output.is_symlink() => fs::canonicalize(output)?,
+            Ok(_) if output.is_symlink() => glocal_files::follow(output)?,
             Err(_) if output.as_os_str().as_bytes().ends_with(b"/") => {
                 return Err(anyhow!("there is no directory '{}'", output.display())).hint("create it first");
             }

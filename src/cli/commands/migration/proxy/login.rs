@@ -128,6 +128,7 @@ fn add(logins: &Logins, text: &str, new: &BTreeSet<String>, kept: &BTreeSet<Stri
 
 /// Takes a lock that makes concurrent commands wait. The directory is locked, because the file itself is replaced.
 fn lock(file: &Path) -> anyhow::Result<File> {
+    let file = glocal_files::follow(file).with_context(|| format!("cannot write '{}'", file.display()))?;
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let locked = File::open(directory).and_then(|opened| opened.lock().map(|()| opened));
     locked.with_context(|| format!("cannot use the directory '{}'", directory.display()))
@@ -142,7 +143,7 @@ fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     let written = if file.exists() {
         glocal_enroll::replace_file(file, text.as_bytes())
     } else {
-        glocal_files::create(file, text.as_bytes(), glocal_files::SECRET)
+        glocal_files::replace(file, text.as_bytes(), glocal_files::SECRET)
     };
     written.with_context(|| format!("cannot write '{}'", file.display()))
 }
