@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-pub use self::relay::Relay;
+pub use self::relay::{Relay, needs_login};
 use crate::ACCEPT_PAUSE;
 
 /// Maximum number of clients that have not sent `CONNECT`. The oldest one is evicted, so unauthenticated connections

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use glocal_client::{ConnectError, ConnectOptions};
+use glocal_client::{ConnectError, ConnectOptions, NatsSession};
 use glocal_fabric::files::read_password;
 use glocal_proxy::nats::{self, Relay};
 use serde_json::json;
@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::shared::connection::connect::ConnectArgs;
-use crate::shared::terminal::failure::{WithHint as _, new_path, usage};
+use crate::shared::terminal::failure::{WithHint as _, new_path, usage, with_hint};
 use crate::shared::terminal::output::{complain, print};
 use crate::shared::terminal::runtime::{block_on, interrupted};
 
@@ -34,7 +34,8 @@ Examples:
 
 NATS: anyone who reaches the port acts as this client. On loopback, that is every user of this
 machine. Any other address requires a password, which clients send with any user name, or as their
-token. Traffic between a client and the proxy is not encrypted.
+token. So does the identity of an administrator or a superuser. Traffic between a client and the
+proxy is not encrypted.
 
 MQTT: each login acts as the client whose folder has the login's name. The proxy renews these
 clients' certificates, and opens no NATS port.
@@ -90,15 +91,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let options = client.options().clone();
         let identity = client.whoami();
         client.close().await;
-        let info = first_info(&options).await?;
+        let agent = [Some(&identity.tenant), identity.region.as_ref(), identity.agent.as_ref()];
+        let agent = agent.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join("/");
+        let info = first_info(&options, &agent, password.is_some()).await?;
 
         let listener =
             TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen));
         let listener = listener
             .hint("choose another port with --listen; a broker or nats-server on this machine may be using this one")?;
         let address = listener.local_addr()?;
-        let agent = [Some(&identity.tenant), identity.region.as_ref(), identity.agent.as_ref()];
-        let agent = agent.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join("/");
         announce(&args, address, &agent)?;
         let relay = Arc::new(Relay::new(options, info, password, address, complain));
         tokio::spawn(nats::serve(listener, Arc::clone(&relay)));
@@ -112,10 +113,23 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Returns the NATS `INFO` line of a broker.
-async fn first_info(options: &ConnectOptions) -> anyhow::Result<Vec<u8>> {
+/// Returns the NATS `INFO` line of a broker. Fails if that broker would refuse the port's clients, which act as `agent`.
+async fn first_info(options: &ConnectOptions, agent: &str, has_password: bool) -> anyhow::Result<Vec<u8>> {
+    let session = dial(options).await?;
+    let info = session.info.clone();
+    if !has_password && nats::needs_login(session).await.context("the broker has not answered a NATS client")? {
+        return Err(with_hint(
+            anyhow::anyhow!("{agent} is an administrator or a superuser, so a port without a login cannot act as it"),
+            "make an ordinary client with 'glocal token create --agent TENANT/REGION/NAME | glocal join -', and pass \
+             --context NAME; or add --password-file FILE",
+        ));
+    }
+    Ok(info)
+}
+
+async fn dial(options: &ConnectOptions) -> anyhow::Result<NatsSession> {
     match options.dial_nats().await {
-        Ok(session) => Ok(session.info),
+        Ok(session) => Ok(session),
         Err(error @ ConnectError::NoAddress) => {
             Err(error).hint("a proxy needs an address with tls://, not only quic://")
         }

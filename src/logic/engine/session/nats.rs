@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::access::identity::Principal;
+use glocal_core::access::identity::{Principal, Role};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::jetstream::API_LEVEL;
@@ -167,12 +167,25 @@ impl NatsSession {
             return Err(NatsError::UnknownOperation);
         }
         self.options = ConnectOptions::parse(json)?;
+        self.check_login()?;
         self.refuses_added_keys = self.options.lang == streams::STRICT_LANGUAGE;
         let tenant = self.identity.tenant().ok_or(NatsError::BeforeConnect)?;
         let dialect = Dialect::Nats { headers: self.options.headers };
         self.client = Some(Client::open(&self.identity, tenant, dialect, Class::Live, self.options.echo, now));
         self.write_ok(effects);
         Ok(())
+    }
+
+    /// Refuses an administrator or a superuser behind a proxy's port without a login. Each input is checked, because a
+    /// client can become an administrator during its session.
+    fn check_login(&self) -> Result<(), NatsError> {
+        if !self.options.has_no_login {
+            return Ok(());
+        }
+        let principal = &self.identity.principal;
+        let is_administrator =
+            self.identity.tenant().is_some_and(|tenant| tenant.section().is_administrator(principal));
+        if is_administrator || principal.role() == Role::Superuser { Err(NatsError::NeedsLogin) } else { Ok(()) }
     }
 
     fn write_ok(&self, effects: &mut Effects) {
@@ -413,6 +426,7 @@ impl Machine for NatsSession {
 
     fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, NatsError> {
         effects.begin(buffer.len());
+        self.check_login()?;
         self.forget_ended();
         let used = self.process_ops(buffer, now, effects);
         if let Some(client) = &mut self.client {

@@ -29,6 +29,9 @@ pub struct ConnectOptions {
     pub no_responders: bool,
     /// True if the client requires TLS, which is always in use here.
     pub tls_required: bool,
+    /// True if a proxy has admitted the client without a login. The broker then refuses a privileged identity.
+    #[serde(rename = "glocal_no_login", skip_serializing_if = "core::ops::Not::not")]
+    pub has_no_login: bool,
     /// Protocol: 0, or 1 if the client accepts further INFO lines.
     pub protocol: u8,
     /// Name of the client, truncated to a limit. `name`, `lang` and `version` are used only in logs.
@@ -49,6 +52,7 @@ impl Default for ConnectOptions {
             headers: false,
             no_responders: false,
             tls_required: false,
+            has_no_login: false,
             protocol: 0,
             name: String::new(),
             lang: String::new(),
@@ -109,6 +113,7 @@ impl<'de> Visitor<'de> for OptionsVisitor {
                 "headers" => set(&mut options.headers, map.next_value()?),
                 "no_responders" => set(&mut options.no_responders, map.next_value()?),
                 "tls_required" => set(&mut options.tls_required, map.next_value()?),
+                "glocal_no_login" => set(&mut options.has_no_login, map.next_value()?),
                 "protocol" => set(&mut protocol, map.next_value()?),
                 "name" => set(&mut options.name, clipped(map.next_value()?)),
                 "lang" => set(&mut options.lang, clipped(map.next_value()?)),

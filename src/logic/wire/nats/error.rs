@@ -67,6 +67,9 @@ pub enum NatsError {
     /// CONNECT requests no-responders messages without headers, although these messages have headers.
     #[error("no responders without headers")]
     NoRespondersWithoutHeaders,
+    /// A proxy's port without a login has the identity of an administrator or a superuser.
+    #[error("a port without a login cannot act as an administrator or a superuser")]
+    NeedsLogin,
 }
 
 impl NatsError {
@@ -74,7 +77,7 @@ impl NatsError {
     pub const fn refusal(&self) -> Refusal<'static> {
         match self {
             Self::UnknownOperation | Self::PayloadNotTerminated => Refusal::UnknownOperation,
-            Self::BeforeConnect => Refusal::AuthorizationViolation,
+            Self::BeforeConnect | Self::NeedsLogin => Refusal::AuthorizationViolation,
             Self::ControlLineTooLong { .. } => Refusal::ControlLineTooLong,
             Self::BadArguments(_) | Self::BadSize(_) | Self::HeadersTooLong { .. } | Self::BadConnect => {
                 Refusal::ParserError
@@ -112,6 +115,7 @@ impl NatsError {
             Self::BadConnect => "bad-connect",
             Self::ClientProtocol(_) => "client-protocol",
             Self::NoRespondersWithoutHeaders => "no-responders-without-headers",
+            Self::NeedsLogin => "needs-login",
         }
     }
 }

@@ -54,7 +54,8 @@ pub(super) fn info(of_broker: &[u8], address: SocketAddr, client_id: u64, needs_
     format!("INFO {}\r\n", Value::Object(info))
 }
 
-/// Checks a client's first line, and returns the line for the broker.
+/// Checks a client's first line, and returns the line for the broker. Without a `password`, that line tells the broker
+/// to refuse an administrator or a superuser.
 pub(super) fn connect(line: &[u8], password: Option<&str>) -> Result<String, Refusal> {
     let (name, json) = line.split_at_checked("CONNECT".len()).ok_or(Refusal::NoConnect)?;
     if !name.eq_ignore_ascii_case(b"CONNECT") {
@@ -70,6 +71,9 @@ pub(super) fn connect(line: &[u8], password: Option<&str>) -> Result<String, Ref
         }
     }
     options.retain(|key, _| !LOGIN.contains(&key.as_str()));
+    if password.is_none() {
+        options.insert("glocal_no_login".to_owned(), true.into());
+    }
     Ok(format!("CONNECT {}\r\n", Value::Object(options)))
 }
 
@@ -85,10 +89,12 @@ mod tests {
     #[test]
     fn only_the_password_lets_a_client_in_and_no_login_reaches_the_broker() {
         let passed = Ok("CONNECT {\"verbose\":false}\r\n".to_owned());
+        let marked = Ok("CONNECT {\"glocal_no_login\":true,\"verbose\":false}\r\n".to_owned());
+        assert_eq!(connect(br#"CONNECT {"glocal_no_login":false,"verbose":false}"#, None), marked);
         for login in [r#""user":"a","pass":"secret""#, r#""auth_token":"secret""#] {
             let line = format!("connect {{{login},\"verbose\":false}}\r\n");
             assert_eq!(connect(line.as_bytes(), Some("secret")), passed);
-            assert_eq!(connect(line.as_bytes(), None), passed);
+            assert_eq!(connect(line.as_bytes(), None), marked);
             assert_eq!(connect(line.as_bytes(), Some("secret2")), Err(Refusal::WrongPassword));
         }
         for line in [r#"CONNECT {}"#, r#"CONNECT {"user":"secret"}"#, r#"CONNECT {"pass":null}"#] {

@@ -178,3 +178,21 @@ impl Relay {
         }
     }
 }
+
+/// Returns true if the broker refuses the identity of a new `session` to a port without a login.
+///
+/// # Errors
+/// The connection has failed, or the broker has not responded in time.
+pub async fn needs_login(session: NatsSession) -> io::Result<bool> {
+    let mut stream = session.stream;
+    let connect = greeting::connect(br#"CONNECT {"verbose":false}"#, None).unwrap_or_default();
+    let exchange = async {
+        stream.write_all(&[connect.as_bytes(), PING].concat()).await?;
+        stream.flush().await?;
+        let mut line = String::new();
+        BufReader::new((&mut stream).take(NATS_GREETING_BYTES_MAX as u64)).read_line(&mut line).await?;
+        // This error is the protocol's only means to refuse a login.
+        Ok(line == greeting::error(Refusal::WrongPassword.answer()))
+    };
+    tokio::time::timeout(Duration::from_millis(PROXY_GREETING_MS_MAX), exchange).await?
+}

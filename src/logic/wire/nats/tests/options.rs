@@ -40,6 +40,7 @@ fn known_keys_are_read_and_the_last_of_equal_ones_counts() {
         headers: true,
         no_responders: true,
         tls_required: true,
+        has_no_login: false,
         protocol: 1,
         name: "a é".to_owned(),
         lang: "rust".to_owned(),
