@@ -461,7 +461,7 @@ part_restore() {
     check 'an agent from before the backup renews' on press renew --force
     check 'an agent from after the backup renews' on newcomer renew --force
     check 'it connects' connects_as late/plant/newcomer newcomer
-    check 'the removed tenant is added again' on hq fabric add tenant gone --regions hq,plant
+    check 'the removed tenant is added again' on hq fabric add tenant gone --regions hq,plant --fresh
     check 'its older certificates are revoked' eventually 20 fails_with revoked on leaver whoami
 }
 

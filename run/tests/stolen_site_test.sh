@@ -140,7 +140,7 @@ check 'the bridge has stayed' log_lacks hq 'refusals'
 if $GUARDS; then check_guards; fi
 
 sed -i '/^confine_sites/d' "$FILE"
-must 'the tenant removes the key' on hq tenant apply "$FILE" --yes
+must 'the tenant removes the key' on hq tenant apply "$FILE" --yes --open-tenant acme
 must 'the thief tries again' attack open
 check 'without the key, the thief gets the order' eventually 10 has_heard loot secret-open
 check 'gives one' eventually 10 has_heard orders forged-open

@@ -85,7 +85,7 @@ check_additions() {
     check 'so does the list of edges' says 'acme has no path to plant/b1.*region north' on hq edges
     check 'and each dry run' says "confine_sites cuts off $LOST" on hq fabric apply --dry-run
     on hq pub "$ORDER" lost >/dev/null 2>&1 || true
-    must 'the tenant ends the confinement' on hq tenant apply "$OPEN" --yes
+    must 'the tenant ends the confinement' on hq tenant apply "$OPEN" --yes --open-tenant acme
     check 'orders arrive again' eventually 20 order_arrives third
     check 'the one without a path did not' finds_none lost "$MESH_DIR/run/orders.out"
 

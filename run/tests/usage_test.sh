@@ -145,7 +145,7 @@ must 'b2 gets the right time' restart b2
 check 'no count is lost' eventually 120 is_exact t5
 must 'the controller has settled' eventually 90 on hq fabric remove tenant t6 --yes --wait
 sleep 2
-must 'the name is added again' on hq fabric add tenant t6 --regions hq --wait
+must 'the name is added again' on hq fabric add tenant t6 --regions hq --restore --wait
 rm -r "$RUN/t6" "$RUN/t6.counts"
 must 'it gets a client' on hq enrol t6/hq "$RUN/list" --out "$RUN/t6"
 must 'the edges are up' eventually 60 edges_are_up

@@ -21,6 +21,7 @@ use glocal_enroll::{Chain, Token};
 use glocal_fabric::apply::now;
 use glocal_fabric::bundle::Revocations;
 use glocal_fabric::pki::{self, PublicKey};
+use glocal_fabric::safeguard::Consent;
 
 use crate::Directory;
 use crate::directory::tokens::Creator;
@@ -99,7 +100,10 @@ impl Fabric {
     }
 
     fn apply(&self, plan: &str) -> Result<(), ChangeError> {
-        self.directory.lock_for_change()?.apply(Change { plan: Some(plan.to_owned()), ..Change::default() }).map(drop)
+        // Tests add these tenants again after their removal.
+        let consent = Consent { restore: vec![id("acme"), id("beta")], ..Consent::default() };
+        let change = Change { plan: Some(plan.to_owned()), consent, ..Change::default() };
+        self.directory.lock_for_change()?.apply(change).map(drop)
     }
 
     fn edit(&self, edit: impl FnOnce(&mut Draft)) -> Result<(), ChangeError> {

@@ -72,19 +72,31 @@ impl Homes {
         }
     }
 
-    /// Updates the homes from a plan, and adds all homes to `stores`. Returns a note for each home that moves, and for
-    /// each home in the `held` bundle that the plan lacks.
-    pub(crate) fn update_from_plan(&mut self, plan: &Plan, held: Option<&Bundle>, stores: &mut Stores) -> Vec<String> {
+    /// Adds all homes to `stores`.
+    pub(crate) fn add_to(&self, stores: &mut Stores) {
         for (tenant, last) in &self.0 {
             stores.history_mut(tenant).add(None, &last.home, last.generation);
         }
+    }
+
+    /// Updates the homes from a plan, and adds the new ones to `stores`. Returns a note for each home that moves or
+    /// waits, and for each home in the `held` bundle that the plan lacks.
+    pub(crate) fn update_from_plan(&mut self, plan: &Plan, held: Option<&Bundle>, stores: &mut Stores) -> Vec<String> {
         let mut notes = Vec::new();
         for tenant in &plan.tenants {
             let id = &tenant.id;
             if let Some(StreamTerms { home, .. }) = &tenant.streams {
                 let first = || LastHome { home: home.clone(), generation: FIRST_GENERATION };
                 let LastHome { home: last, generation } = self.0.entry(id.clone()).or_insert_with(first);
-                if !last.shares_store_with(home) {
+                let history = stores.history_mut(id);
+                if history.is_disowned(None, *generation) {
+                    notes.push(format!(
+                        "tenant '{id}': its home waits until you run 'glocal stream erase {id}' on {}, which deletes \
+                         any streams of the removed tenant there",
+                        command_location(home)
+                    ));
+                    *generation = history.highest_generation().saturating_add(1);
+                } else if !last.shares_store_with(home) {
                     notes.push(format!(
                         "tenant '{id}': its home moves; run 'glocal stream export --close' on {} before it gets \
                          this bundle, then 'glocal stream import' on {}",

@@ -1,5 +1,6 @@
 //! Prevents a change from accidentally opening a *closed* tenant, in which a client may do only what a rule allows.
-//! Also guards against removing such a tenant's last administrator, and against disconnecting a tenant's brokers.
+//! Also guards against removing such a tenant's last administrator, and against disconnecting a tenant's brokers,
+//! ending its confinement, or giving it the stored messages of a removed tenant.
 //!
 //! These effects can be indirect. For example, removing a region removes its administrators, and the rules that they
 //! have made are dropped with the last administrator. This module therefore does not inspect the change itself. It
@@ -17,6 +18,15 @@ pub enum Hazard {
     /// A closed tenant would be open.
     #[error("this would open the closed tenant '{0}': each client without rules could read and write everything")]
     Opens(TenantId),
+    /// The tenant's sites would no longer be confined.
+    #[error("this would end confine_sites of '{0}': a stolen site could act for the whole tenant")]
+    EndsConfinement(TenantId),
+    /// The tenant's replies would no longer be private.
+    #[error("this would end owner_only_replies of '{0}': its clients could read each other's replies")]
+    SharesReplies(TenantId),
+    /// A new tenant has the name of a removed one that had a store.
+    #[error("a removed tenant had the name '{0}', and its stores may still have its streams, keys and retained values")]
+    ReusesName(TenantId),
     /// No administrator of a closed tenant could act any more.
     #[error("this would leave the closed tenant '{0}' without an administrator")]
     LastAdministrator(TenantId),
@@ -55,8 +65,12 @@ impl fmt::Display for Hazards {
 /// The hazards that the user accepts.
 #[derive(Clone, Debug, Default)]
 pub struct Consent {
-    /// Closed tenants that may become open.
+    /// Tenants that may lose `unlisted = "deny"`, `confine_sites` or `owner_only_replies`.
     pub open: Vec<TenantId>,
+    /// New tenants that get the stored messages of the removed tenant with their name.
+    pub restore: Vec<TenantId>,
+    /// New tenants that get nothing of the removed tenant with their name.
+    pub fresh: Vec<TenantId>,
     /// Tenants that may lose their last administrator.
     pub no_administrator: Vec<TenantId>,
     /// Tenants whose brokers may lose paths.
@@ -79,7 +93,12 @@ impl Consent {
 
     fn accepts(&self, hazard: &Hazard) -> bool {
         let (accepted, tenant) = match hazard {
-            Hazard::Opens(tenant) => (&self.open, tenant),
+            Hazard::Opens(tenant) | Hazard::EndsConfinement(tenant) | Hazard::SharesReplies(tenant) => {
+                (&self.open, tenant)
+            }
+            Hazard::ReusesName(tenant) => {
+                return self.is_already_checked || self.restore.contains(tenant) != self.fresh.contains(tenant);
+            }
             Hazard::LastAdministrator(tenant) | Hazard::EndsRules(tenant) => (&self.no_administrator, tenant),
             Hazard::CutsOff(..) | Hazard::LoneSite { .. } if self.is_urgent => return true,
             Hazard::CutsOff(tenant, _) | Hazard::LoneSite { tenant, .. } => (&self.cut_off, tenant),
@@ -122,6 +141,12 @@ impl<'s> Protection<'s> {
         }
         if was_closed && !AgentRule::are_closed(&after.rules) {
             hazards.push(Hazard::Opens(tenant()));
+        }
+        if before.confines_sites() && !after.confines_sites() {
+            hazards.push(Hazard::EndsConfinement(tenant()));
+        }
+        if before.owner_only_replies && !after.owner_only_replies {
+            hazards.push(Hazard::SharesReplies(tenant()));
         }
         hazards
     }

@@ -8,22 +8,33 @@
 //!
 //! The file `bundle/stores` has one line for each store and generation: `<tenant> <site or "home"> <broker>
 //! <generation>`. The file is created with the first move or the first site.
+//!
+//! A store is *disowned* if it belongs to a removed tenant whose name another tenant has taken. Its line ends with the
+//! word `disowned`. The new tenant never gets that generation, even if it gets the same site years later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::{Bundle, Home, Site};
 use glocal_core::name::{NodeId, SiteName, TenantId};
 
-use crate::files::state_lines;
+use crate::files::state_lines_up_to;
 use crate::plan::Plan;
+
+/// Version of a file that has a disowned store.
+const VERSION_WITH_DISOWNED: u64 = 2;
+/// End of a disowned store's line.
+const DISOWNED: &str = " disowned";
 
 /// The stores of all tenants.
 #[derive(Clone, Default)]
 pub(crate) struct Stores(BTreeMap<TenantId, History>);
 
-/// The brokers of one tenant's stores, by generation and site. The home has no site.
+/// The stores that a tenant's name has had, by generation and site. The home has no site.
 #[derive(Clone, Default)]
-pub(crate) struct History(BTreeMap<(u32, Option<SiteName>), Home>);
+pub(crate) struct History {
+    brokers: BTreeMap<(u32, Option<SiteName>), Home>,
+    disowned: BTreeSet<(u32, Option<SiteName>)>,
+}
 
 /// Parses a broker, or a cell as `[<broker>, <broker>]`.
 pub(crate) fn parse_home(text: &str) -> Option<Home> {
@@ -36,7 +47,7 @@ pub(crate) fn parse_home(text: &str) -> Option<Home> {
 impl Stores {
     pub(crate) fn parse(file: &[u8]) -> Result<Self, String> {
         let mut stores = Self::default();
-        for (number, line) in state_lines(file)? {
+        for (number, line) in state_lines_up_to(file, VERSION_WITH_DISOWNED)? {
             let wrong = || format!("line {number} is not '<tenant> <site> <broker> <generation>'; restore the file");
             stores.add_line(&line).ok_or_else(wrong)?;
         }
@@ -46,13 +57,14 @@ impl Stores {
     fn add_line(&mut self, line: &str) -> Option<()> {
         let (tenant, rest) = line.split_once(' ')?;
         let (site, rest) = rest.split_once(' ')?;
-        let (home, generation) = rest.rsplit_once(' ')?;
-        let site = SiteName::parse_store(site).ok()?;
-        self.history_mut(&TenantId::parse(tenant).ok()?).add(
-            site.as_ref(),
-            &parse_home(home)?,
-            generation.parse().ok()?,
-        );
+        let unmarked = rest.strip_suffix(DISOWNED);
+        let (home, generation) = unmarked.unwrap_or(rest).rsplit_once(' ')?;
+        let (site, generation) = (SiteName::parse_store(site).ok()?, generation.parse().ok()?);
+        let history = self.history_mut(&TenantId::parse(tenant).ok()?);
+        history.add(site.as_ref(), &parse_home(home)?, generation);
+        if unmarked.is_some() {
+            history.disowned.insert((generation, site));
+        }
         Some(())
     }
 
@@ -60,9 +72,16 @@ impl Stores {
     /// them.
     pub(crate) fn render(&self) -> String {
         let mut lines = Vec::new();
-        for (tenant, History(stores)) in self.0.iter().filter(|(_, History(stores))| stores.len() > 1) {
-            for ((generation, site), home) in stores {
-                lines.push(format!("{tenant} {} {home} {generation}\n", SiteName::store_name(site.as_ref())));
+        if self.0.values().any(|history| !history.disowned.is_empty()) {
+            lines.push(format!("format {VERSION_WITH_DISOWNED}\n"));
+        }
+        for (tenant, History { brokers, disowned }) in &self.0 {
+            if brokers.len() < 2 && disowned.is_empty() {
+                continue;
+            }
+            for (key @ (generation, site), home) in brokers {
+                let mark = if disowned.contains(key) { DISOWNED } else { "" };
+                lines.push(format!("{tenant} {} {home} {generation}{mark}\n", SiteName::store_name(site.as_ref())));
             }
         }
         lines.concat()
@@ -129,30 +148,48 @@ impl Stores {
 
 impl History {
     pub(crate) fn add(&mut self, site: Option<&SiteName>, home: &Home, generation: u32) {
-        self.0.insert((generation, site.cloned()), home.clone());
+        self.brokers.insert((generation, site.cloned()), home.clone());
+    }
+
+    /// Marks the stores for whose site and generation `is_chosen` returns true as those of a removed tenant.
+    pub(crate) fn disown(&mut self, is_chosen: impl Fn(Option<&SiteName>, u32) -> bool) {
+        let chosen = self.brokers.keys().filter(|(generation, site)| is_chosen(site.as_ref(), *generation));
+        self.disowned.extend(chosen.cloned());
+    }
+
+    /// Returns true if this store belongs to a removed tenant.
+    pub(crate) fn is_disowned(&self, site: Option<&SiteName>, generation: u32) -> bool {
+        self.disowned.contains(&(generation, site.cloned()))
+    }
+
+    /// Returns the highest generation of all stores, or 0.
+    pub(crate) fn highest_generation(&self) -> u32 {
+        self.brokers.last_key_value().map_or(0, |((generation, _), _)| *generation)
     }
 
     /// Returns the generation and the site of the last store at a broker or cell.
     pub(crate) fn last_at(&self, place: &Home) -> Option<(u32, Option<&SiteName>)> {
-        let ((generation, site), _) = self.0.iter().rfind(|(_, home)| *home == place)?;
+        let ((generation, site), _) = self.brokers.iter().rfind(|(_, home)| *home == place)?;
         Some((*generation, site.as_ref()))
     }
 
     fn last_of(&self, name: &SiteName) -> Option<(u32, &Home)> {
-        let ((generation, _), home) = self.0.iter().rfind(|((_, site), _)| site.as_ref() == Some(name))?;
+        let ((generation, _), home) = self.brokers.iter().rfind(|((_, site), _)| site.as_ref() == Some(name))?;
         Some((*generation, home))
     }
 
     /// Returns the last generation of the home whose broker is unknown, or 0. An older directory lacks the previous
     /// broker after a move.
     fn last_unrecorded_generation(&self) -> u32 {
-        self.0.keys().find(|(_, site)| site.is_none()).map_or(0, |(generation, _)| generation.saturating_sub(1))
+        self.brokers.keys().find(|(_, site)| site.is_none()).map_or(0, |(generation, _)| generation.saturating_sub(1))
     }
 
-    /// Returns true if a site has not moved, and no other store has used its broker since.
+    /// Returns true if a site is the tenant's own, has not moved, and no other store has used its broker since.
     fn is_in_place(&self, site: &Site) -> bool {
         let found = self.last_at(&site.terms.home);
-        self.last_of(&site.name).is_some_and(|(generation, _)| found == Some((generation, Some(&site.name))))
+        self.last_of(&site.name).is_some_and(|(generation, _)| {
+            found == Some((generation, Some(&site.name))) && !self.is_disowned(Some(&site.name), generation)
+        })
     }
 
     /// Assigns a generation to a site. Returns notes about the operator's steps for which its broker will wait.
@@ -165,7 +202,8 @@ impl History {
             return Vec::new();
         }
         let mut notes = Vec::new();
-        let moved_from = last.map(|(_, from)| from).filter(|from| *from != broker);
+        let own_last = last.filter(|(generation, _)| !self.is_disowned(Some(name), *generation));
+        let moved_from = own_last.map(|(_, from)| from).filter(|from| *from != broker);
         if let Some(from) = moved_from {
             notes.push(format!(
                 "site '{name}' moves; run 'glocal stream export --close' on {from} before it gets this bundle, then \
@@ -174,6 +212,8 @@ impl History {
         }
         // The broker may still hold the streams of another store.
         let former = match found {
+            Some((generation, site)) if self.is_disowned(site, generation) => Some("the removed tenant".to_owned()),
+            None if last.is_some() && own_last.is_none() => Some("the removed tenant".to_owned()),
             Some((_, Some(other))) => Some(format!("site '{other}'")),
             Some((_, None)) => Some("the home".to_owned()),
             None if moved_from.is_none() && self.last_unrecorded_generation() > 0 => Some("an earlier home".to_owned()),

@@ -342,7 +342,7 @@ fn check_generation(
         std::cmp::Ordering::Less if head.as_ref().is_some_and(TenantHead::has_rows) => format!(
             "a store of '{tenant}' has moved back here (generation {generation}), and this broker still has its streams \
              of generation {stored}; run 'glocal stream export' where the newest streams are, which may be here, and \
-             then 'glocal stream import --replace' here"
+             then 'glocal stream import --replace' here. If they are a removed tenant's, run 'glocal stream erase'"
         ),
         std::cmp::Ordering::Less => format!(
             "a store of '{tenant}' has moved here (generation {generation}); run 'glocal stream import', \

@@ -49,7 +49,7 @@ fn a_new_tenant_has_no_grant_of_a_removed_one_and_the_removal_lists_them() {
         "grant quotes of tenant acme (request quote by c1)",
     ];
     assert_eq!(removed, serde_json::json!(listed));
-    add("c1");
+    machine.ok(&["fabric", "add", "tenant", "c1", "--fresh"]);
     assert_eq!(grants(), 1);
 
     // Grants to the new tenant outlast other changes. They end when it is deleted from the plan by hand.
@@ -61,6 +61,6 @@ fn a_new_tenant_has_no_grant_of_a_removed_one_and_the_removal_lists_them() {
     assert!(String::from_utf8_lossy(&asked.stderr).contains(listed[2]), "{asked:?}");
     machine.ok(&["fabric", "apply", "--yes"]);
     std::fs::write(&plan, with).unwrap();
-    machine.ok(&["fabric", "apply"]);
+    machine.ok(&["fabric", "apply", "--fresh", "c1"]);
     assert_eq!(grants(), 1);
 }

@@ -10,6 +10,7 @@ use glocal_core::name::TenantId;
 use glocal_fabric::apply::{APPLIED_PLAN, Hit, now};
 use glocal_fabric::inspect::date;
 use glocal_fabric::plan::{NodePlan, sections_of, tenant_name};
+use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::join;
 use glocal_fabric::{Above, Action, Applied, Event, NewRevocation, Options, Plan, Renew, apply_at, bundle};
 use glocal_protocol::revision::Revision;
@@ -207,6 +208,13 @@ struct ApplyArgs {
     /// Gives these sealed tenants new keys.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
     rotate: Vec<TenantId>,
+    /// Gives these new tenants the stored messages of the removed tenants with their names.
+    #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
+    restore: Vec<TenantId>,
+    /// Gives these new tenants nothing of the removed tenants with their names. Each store of the removed tenant waits
+    /// for 'glocal stream erase'.
+    #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
+    fresh: Vec<TenantId>,
     #[command(flatten)]
     consent: ConsentArgs,
     #[command(flatten)]
@@ -220,7 +228,8 @@ impl From<ApplyArgs> for Options {
             (false, true) => Renew::Planned,
             (false, false) => Renew::Nothing,
         };
-        let consent = args.cut_off.added_to(args.consent.consent());
+        let consent = Consent { restore: args.restore, fresh: args.fresh, ..args.consent.consent() };
+        let consent = args.cut_off.added_to(consent);
         Self { above: args.above, renew, rotate: args.rotate, running: None, consent }
     }
 }

@@ -9,7 +9,7 @@ use crate::shared::terminal::failure::with_hint;
 /// Flags of all commands that can open a closed tenant, or take its last administrator.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ConsentArgs {
-    /// Proceeds even if this closed tenant becomes open, so that it no longer denies by default.
+    /// Proceeds even if this tenant loses unlisted = "deny", confine_sites or owner_only_replies.
     #[arg(long, value_name = "TENANT", value_delimiter = ',', value_parser = tenant_name)]
     open_tenant: Vec<TenantId>,
     #[command(flatten)]
@@ -57,7 +57,10 @@ impl AdministratorArgs {
 /// Returns the error for unaccepted hazards. Its hint gives a remedy, and the flags that accept the hazards.
 pub(crate) fn refused(hazards: &Hazards) -> anyhow::Error {
     let flag = |hazard: &Hazard| match hazard {
-        Hazard::Opens(tenant) => format!("--open-tenant {tenant}"),
+        Hazard::Opens(tenant) | Hazard::EndsConfinement(tenant) | Hazard::SharesReplies(tenant) => {
+            format!("--open-tenant {tenant}")
+        }
+        Hazard::ReusesName(tenant) => format!("--restore {tenant} or --fresh {tenant}"),
         Hazard::LastAdministrator(tenant) | Hazard::EndsRules(tenant) => format!("--no-administrator {tenant}"),
         Hazard::CutsOff(tenant, _) | Hazard::LoneSite { tenant, .. } => format!("--cut-off {tenant}"),
     };
@@ -74,6 +77,17 @@ pub(crate) fn refused(hazards: &Hazards) -> anyhow::Error {
         }
         Some(Hazard::LoneSite { tenant, site, home, .. }) => {
             format!("connect {site} to {home} with edges that allow '{tenant}', directly or through unconfined brokers")
+        }
+        Some(Hazard::EndsConfinement(_)) => "the line confine_sites = true keeps the sites confined".to_owned(),
+        Some(Hazard::SharesReplies(_)) => "the line owner_only_replies = true keeps replies private".to_owned(),
+        Some(Hazard::ReusesName(tenant)) => {
+            let hint = format!(
+                "nothing was changed; pass --restore if the same organisation returns, and gets its data back. Pass \
+                 --fresh for another one, whose stores then wait for 'glocal stream erase {tenant}'. With 'fabric \
+                 apply', write {}",
+                flags.join(", and ")
+            );
+            return with_hint(hazards.clone().into(), hint);
         }
         Some(Hazard::Opens(_)) | None => "the line unlisted = \"deny\" keeps a tenant closed".to_owned(),
     };

@@ -11,7 +11,7 @@ use super::Work;
 use super::paths::SectionWithHead;
 use super::signing::EarlierBundles;
 use crate::pki;
-use crate::safeguard::{Hazards, Protection, is_blocked_by_rules};
+use crate::safeguard::{Hazard, Hazards, Protection, is_blocked_by_rules};
 
 impl Work<'_> {
     /// Refuses the hazards of the `next` bundle that the user has not accepted, and warns of administrators without
@@ -23,7 +23,7 @@ impl Work<'_> {
         revokes: bool,
     ) -> Result<(), Hazards> {
         let newest = known.bundles().max_by_key(|bundle| bundle.head().version);
-        let mut hazards = Vec::new();
+        let mut hazards: Vec<_> = self.reused_names(known).into_iter().map(Hazard::ReusesName).collect();
         for section in next.sections() {
             let tenant = &section.tenant;
             // The file of a broker has only the sections of its own tenants.

@@ -1,5 +1,5 @@
 //! Records the tenants that are removed from a fabric's plan, so that a later tenant with the same name inherits
-//! neither their certificates nor their grants.
+//! neither their certificates nor their grants. It gets their stored messages only if the operator says so.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,14 +12,70 @@ use glocal_core::time::UnixTime;
 use glocal_files::SECRET;
 
 use super::Work;
-use super::signing::EarlierBundles;
+use super::signing::{EarlierBundles, HOMES};
 use crate::bundle::{Changed, Contents};
 use crate::diff::grant_text;
 use crate::error::ApplyError;
 use crate::plan::TenantPlan;
 use crate::removed::{FILE, Removed};
+use crate::stores::Stores;
 
 impl Work<'_> {
+    /// Returns the tenants that this plan adds, and whose names have had a store before.
+    pub(super) fn reused_names(&self, known: &EarlierBundles) -> Vec<TenantId> {
+        let Some(last) = known.last() else { return Vec::new() };
+        // The file of a broker has only the sections of its own tenants.
+        if known.held().is_none() && known.missing_sections() > 0 {
+            return Vec::new();
+        }
+        // A stopped controller's bundle may be from before the removal. A newer one shows that the tenant was added
+        // after the backup of this directory.
+        let current: Vec<_> = known.bundles().filter(|bundle| bundle.head().version >= last.head().version).collect();
+        let is_new = |id: &&TenantId| current.iter().all(|bundle| bundle.section(id.as_str()).is_none());
+        let ids = self.plan.tenants.iter().map(|tenant| &tenant.id);
+        ids.filter(|id| known.homes.last(id).is_some()).filter(is_new).cloned().collect()
+    }
+
+    /// Marks the stores of removed tenants, so that their successors get higher generations there. Returns true if it
+    /// has done so for a tenant.
+    pub(super) fn disown_stores(&mut self, known: &EarlierBundles, stores: &mut Stores) -> bool {
+        let mut has_disowned = false;
+        for id in self.reused_names(known) {
+            // The choice of an interrupted change is not known. Its stores then wait, which exposes and deletes nothing.
+            if self.options.consent.restore.contains(&id) {
+                self.check_restored_home(&id, known);
+            } else {
+                stores.history_mut(&id).disown(|_, _| true);
+                has_disowned = true;
+            }
+        }
+        // A restored directory cannot know the choice for a name that was reused after its backup.
+        let Some(held) = known.held() else { return has_disowned };
+        let newer = known.bundles().filter(|bundle| bundle.head().version > held.head().version);
+        for section in newer.flat_map(Bundle::sections) {
+            let id = &section.tenant;
+            if held.section(id.as_str()).is_none_or(|before| section.has_replaced(id, before)) {
+                stores.history_mut(id).disown(|site, generation| {
+                    !section.stores().any(|store| store.site == site && store.terms.generation == generation)
+                });
+            }
+        }
+        has_disowned
+    }
+
+    /// Refuses to restore a tenant at another home than the one that still has its streams.
+    fn check_restored_home(&mut self, id: &TenantId, known: &EarlierBundles) {
+        let plan = self.plan;
+        let planned = plan.tenant(id.as_str()).and_then(|tenant| tenant.streams.as_ref());
+        if let Some((last, planned)) = known.homes.last(id).zip(planned)
+            && !last.shares_store_with(&planned.home)
+            && last.brokers().iter().any(|broker| plan.node(broker).is_some())
+        {
+            let text = format!("the streams of '{id}' are on {last}; to restore them, make that its home (--home)");
+            self.conflict(Path::new(HOMES), text);
+        }
+    }
+
     /// Reads the earlier removals, and adds those of this plan. Returns `None` after a conflict.
     pub(super) fn removed(&mut self, known: &EarlierBundles) -> Result<Option<Removed>, ApplyError> {
         let path = Path::new(FILE);
@@ -80,12 +136,6 @@ impl Work<'_> {
                 "the new tenant '{}' gets the older {}",
                 grant.tenant,
                 grant_text(giver, grant)
-            ));
-        }
-        for name in successors.keys().filter(|name| was_absent(name) && known.homes.last(name).is_some()) {
-            self.warnings.push(format!(
-                "the new tenant '{name}' can read the streams of the removed one, unless 'glocal stream erase {name}' has \
-                 deleted them at its home and its sites"
             ));
         }
         Ok(())

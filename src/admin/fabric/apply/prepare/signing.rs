@@ -27,7 +27,7 @@ use crate::stores::Stores;
 const SALT_BYTES: usize = 32;
 const SALT: &str = "bundle/salt";
 const BUNDLE: &str = "bundle/bundle.glocal";
-const HOMES: &str = "bundle/homes";
+pub(super) const HOMES: &str = "bundle/homes";
 const STORES: &str = "bundle/stores";
 
 /// Earlier bundles of the fabric, from the directory and from `--above`.
@@ -76,7 +76,7 @@ impl EarlierBundles {
     }
 
     /// Returns the number of sections that the newest bundle lists, and that are in no known file.
-    fn missing_sections(&self) -> usize {
+    pub(super) fn missing_sections(&self) -> usize {
         let Some(newest) = self.bundles().max_by_key(|bundle| bundle.head().version) else { return 0 };
         let digests = |bundle: &Bundle| -> Vec<_> {
             bundle.sections().filter_map(|section| bundle.section_digest(section.tenant.as_str())).collect()
@@ -149,8 +149,14 @@ impl Work<'_> {
         for bundle in known.bundles() {
             stores.add(bundle);
         }
+        homes.add_to(&mut stores);
+        let has_disowned = self.disown_stores(known, &mut stores);
         self.notes.extend(homes.update_from_plan(self.plan, known.held(), &mut stores));
         self.notes.extend(stores.update_from_plan(self.plan, known.held()));
+        // Once the bundle has a new tenant, no later apply could tell that the older stores are its predecessor's.
+        if has_disowned {
+            self.record_stores(known, &stores);
+        }
         let envelope = self.signed(root, keys, known, (&homes, &stores))?;
         // The bundle is written first, so that the move of a home is recorded only if the bundle was signed.
         let text = homes.render();
@@ -158,12 +164,18 @@ impl Work<'_> {
             let what = "last home of each tenant's streams".to_owned();
             self.put(HOMES.into(), what, known.homes_file.clone(), text.into_bytes(), SECRET);
         }
+        if !has_disowned {
+            self.record_stores(known, &stores);
+        }
+        Ok(envelope)
+    }
+
+    fn record_stores(&mut self, known: &EarlierBundles, stores: &Stores) {
         let text = stores.render();
         if !text.is_empty() {
             let what = "all homes and sites that tenants have had".to_owned();
             self.put(STORES.into(), what, known.stores_file.clone(), text.into_bytes(), SECRET);
         }
-        Ok(envelope)
     }
 
     /// Keeps the bundle if it is up to date, otherwise signs a new version.

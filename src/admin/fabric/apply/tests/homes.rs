@@ -36,6 +36,9 @@ fn the_generation_counts_moves_even_if_home_or_tenant_were_removed() {
     step("", None, AT_B);
     step(AT_A, Some(3), "moves");
     fabric.apply(&fabric.plan).unwrap();
+    let consent = crate::safeguard::Consent { restore: vec![tenant("t")], ..Default::default() };
+    let options = Options { consent, ..Options::from(0) };
+    apply_at(&with(AT_A).unwrap(), &fabric.out(), options, now(), &mut |_| {}).unwrap();
     step(AT_B, Some(4), "moves");
     std::fs::write(fabric.out().join("bundle/homes"), "t 4\n").unwrap();
     assert!(fabric.conflicts(&fabric.plan)[0].starts_with("bundle/homes: line 1 is not"));

@@ -5,6 +5,7 @@ use glocal_core::access::bundle::{Grant, GrantAccess, TenantChanges, TenantPart}
 use super::administrators::changed;
 use super::*;
 use crate::fixtures::filter;
+use crate::safeguard::{Consent, Hazard};
 
 const C1: &str = "\n[[tenant]]\nid = \"c1\"\nregions = [\"region-a\"]\n\
                   \n[[agent]]\nname = \"carl\"\nregion = \"region-a\"\ntenant = \"c1\"\n";
@@ -95,4 +96,61 @@ fn certificates_of_a_removed_tenant_are_not_those_of_the_new_one() {
     }
     apply_with(&fabric, C1, 0, 0);
     assert_eq!(verdict(), None);
+}
+
+/// Applies a plan with these lines in a further tenant `c1`. Returns the generations of that tenant's stores.
+fn generations(fabric: &Fabric, lines: Option<&str>, consent: Consent) -> Result<Vec<u32>, ApplyError> {
+    let c1 = lines.map(|lines| format!("\n[[tenant]]\nid = 'c1'\nregions = ['region-a', 'region-b']\n{lines}\n"));
+    let plan = Plan::parse(&format!("{PLAN}{}", c1.unwrap_or_default()), "p").unwrap();
+    let consent = Consent { cut_off: vec![tenant("c1")], ..consent };
+    apply_at(&plan, &fabric.out(), Options { consent, ..Options::from(0) }, now(), &mut |_| {})?;
+    let bundle = newest(fabric);
+    Ok(bundle.section("c1").iter().flat_map(|section| section.stores()).map(|store| store.terms.generation).collect())
+}
+
+const HOME: &str = "home = 'region-a/broker-a'";
+const WITH_SITE: &str = "home = 'region-a/broker-a'\n[[tenant.site]]\nname = 'plant'\nbroker = 'region-b/broker-b'";
+
+/// Returns a fabric from which `c1` was removed, with its home and its site.
+fn after_removal() -> Fabric {
+    let fabric = Fabric::new();
+    assert_eq!(generations(&fabric, Some(WITH_SITE), Consent::default()).unwrap(), [1, 1]);
+    generations(&fabric, None, Consent::default()).unwrap();
+    fabric
+}
+
+#[test]
+fn a_reused_name_gets_the_old_stores_only_with_consent() {
+    let fabric = after_removal();
+    let restore = || Consent { restore: vec![tenant("c1")], ..Consent::default() };
+    for consent in [Consent::default(), Consent { fresh: vec![tenant("c1")], ..restore() }] {
+        let refused = generations(&fabric, Some(WITH_SITE), consent);
+        assert!(matches!(refused, Err(ApplyError::Hazards(found)) if found.0 == [Hazard::ReusesName(tenant("c1"))]));
+    }
+    let elsewhere = generations(&fabric, Some("home = 'region-b/broker-b'"), restore()).unwrap_err().to_string();
+    assert!(elsewhere.contains("are on region-a/broker-a"), "{elsewhere}");
+    assert_eq!(generations(&fabric, Some(WITH_SITE), restore()).unwrap(), [1, 1]);
+}
+
+#[test]
+fn a_fresh_tenant_gets_no_old_store_even_if_it_adds_that_store_later() {
+    let fresh = || Consent { fresh: vec![tenant("c1")], ..Consent::default() };
+    for first in ["home = 'off'", HOME, WITH_SITE] {
+        let fabric = after_removal();
+        generations(&fabric, Some(first), fresh()).unwrap();
+        // Neither a repeated flag nor a later apply raises the generations again.
+        for consent in [Consent::default(), fresh(), Consent::default()] {
+            assert_eq!(generations(&fabric, Some(WITH_SITE), consent).unwrap(), [2, 2], "{first}");
+        }
+    }
+}
+
+#[test]
+fn a_plan_ends_confinement_and_private_replies_only_with_consent() {
+    let fabric = Fabric::new();
+    generations(&fabric, Some("confine_sites = true\nowner_only_replies = true"), Consent::default()).unwrap();
+    let expected = [Hazard::EndsConfinement(tenant("c1")), Hazard::SharesReplies(tenant("c1"))];
+    let refused = generations(&fabric, Some(""), Consent::default());
+    assert!(matches!(refused, Err(ApplyError::Hazards(found)) if found.0 == expected));
+    generations(&fabric, Some(""), Consent { open: vec![tenant("c1")], ..Consent::default() }).unwrap();
 }

@@ -26,12 +26,6 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the permissions of confined sites under new rules, and warns of the access that a stolen site would have.
 pub(super) async fn report(session: &AdminSession, options: &ConnectOptions, before: &Section, after: &Section) {
-    if before.confines_sites() && !after.confines_sites() {
-        complain(
-            "warning",
-            "without confine_sites, a stolen site can act for the whole tenant, unless the plan has that key",
-        );
-    }
     if !after.confines_sites() || before.rules == after.rules {
         return;
     }

@@ -103,6 +103,13 @@ pub(super) struct TenantArgs {
     /// Does not ask before an existing tenant gets a further administrator or CA.
     #[arg(short, long)]
     yes: bool,
+    /// Gives the tenant the stored messages of the removed tenant with this name.
+    #[arg(long, conflicts_with_all = ["opaque", "fresh"])]
+    restore: bool,
+    /// Gives the tenant nothing of the removed tenant with this name. Each store of the removed tenant waits for
+    /// 'glocal stream erase'.
+    #[arg(long)]
+    fresh: bool,
     #[command(flatten)]
     cut_off: CutOffArgs,
     #[command(flatten)]
@@ -160,7 +167,13 @@ pub(super) fn add(add: Add) -> anyhow::Result<ExitCode> {
 }
 
 fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
-    let control = args.common.change.control()?.with(args.cut_off.consent());
+    let mut consent = args.cut_off.consent();
+    if args.restore {
+        consent.restore.extend(tenant_name(&args.name));
+    } else if args.fresh {
+        consent.fresh.extend(tenant_name(&args.name));
+    }
+    let control = args.common.change.control()?.with(consent);
     let own_ca = args.ca.as_deref().map(CaFile::read).transpose()?;
     control.installation.as_owner(|| {
         let edit = |draft: &mut Draft| {
@@ -304,7 +317,9 @@ fn advise_exports(old: &Plan, new: &Plan) {
     for TenantPlan { id, .. } in removed.filter(|tenant| tenant.streams.is_some()) {
         let advice =
             "a client of it can take its data along with 'glocal export DIR', which must come before the removal";
-        let text = format!("{id}: {advice}; if that was missed, add the tenant again, and give one client a new token");
+        let text = format!(
+            "{id}: {advice}; if that was missed, add the tenant again with --restore, and give one client a new token"
+        );
         complain("note", &text);
     }
 }
@@ -336,9 +351,7 @@ fn tell_remains(plan: &Plan, kind: &str, name: &str) {
     {
         let id = &tenant.id;
         let home = &terms.home;
-        let text = format!(
-            "its stored messages stay on {home}, also for a new tenant '{id}'; 'glocal stream erase {id}' there deletes them"
-        );
+        let text = format!("its stored messages stay on {home}; 'glocal stream erase {id}' there deletes them");
         complain("note", &text);
     }
 }
