@@ -28,6 +28,8 @@ Runs the named parts, or all of them. --short leaves out 'restore' and 'growth',
   reach            a broker serves only its tenants; commands name a broker that lacks a change, and tokens that end with a CA
   crashes          kill -9 of the joiner or the controller wastes no token
   growth           brokers, edges and tenants come and go while a stream is written
+  reuse            a removed tenant's name is refused, or returns with its data, or starts without it
+  exposure         a token argument, a proxy without a login, an omitted line, a linked plan and a restore expose and lose nothing
   opaque           the name of an opaque tenant stays at the controller
   adoption         a fabric of 'fabric apply --out' gets a controller
 
@@ -35,7 +37,7 @@ MESH_BIN names another binary than target/release/glocal; KEEP=1 keeps the logs.
 END
 }
 
-PARTS=(est tokens administrators revocation schedules restore own_ca reach crashes growth opaque adoption)
+PARTS=(est tokens administrators revocation schedules restore own_ca reach crashes growth reuse exposure opaque adoption)
 # Times at which a joiner is killed, in sixths of a join's duration.
 KILL_SIXTHS=(2 3 4 5 6)
 # Numbers of used tokens at which the controller is killed.
@@ -518,7 +520,7 @@ part_own_ca() {
     check 'the other agent still connects' with_files honest connects_as beta/hq/honest nobody
 
     check 'the tenant is removed' on hq fabric remove tenant beta --yes
-    check 'it is added with another CA' on hq fabric add tenant beta --regions hq --ca "$(file_of twin-ca.pem)" --yes
+    check 'it is added with another CA' on hq fabric add tenant beta --regions hq --fresh --ca "$(file_of twin-ca.pem)"
     check 'a chain of the old CA is refused, although the broker has verified it before' leaf_is_refused honest
 }
 
@@ -680,7 +682,7 @@ growth_removals() {
     check 'the tenant is still there' connects_as beta/lab/meter meter
     check 'a tenant is removed' on hq fabric remove tenant beta --yes
     check 'its agent is refused' eventually 20 fails_with 'certificate|tenant' on meter whoami
-    check 'the tenant is added again' on hq fabric add tenant beta --regions hq,lab
+    check 'the tenant is added again' on hq fabric add tenant beta --regions hq,lab --restore
     check 'its older certificates are revoked' eventually 20 fails_with revoked on meter whoami
 
     cp "$(state_of b1)/node.pem" "$(file_of b1.pem)"
@@ -757,11 +759,100 @@ part_adoption() {
     check "the agent's broker refuses it" eventually 20 fails_with revoked on alice whoami
 }
 
+part_reuse() {
+    local plan
+    add_beta() { on hq fabric add tenant beta --regions hq,plant --wait "$@" && join_agent "beta/hq/c$((++clients))" client; }
+    reads() { same "$(on client kv get "$@")" old; }
+    local clients=0
+    must 'the controller starts' start_controller acme
+    plan=$(state_of hq)/fabric/plan.toml
+    must 'a broker joins' join_broker plant/b1 acme
+    must 'a tenant is added' eventually 60 add_beta
+    must 'it gets a site' on hq fabric add site beta plant/b1 --wait
+    for site in home plant; do
+        must "it has a bucket at $site" eventually 20 on client kv create secrets --site $site
+        must 'with a value' on client kv put secrets key old --site $site
+    done
+    cp "$plan" "$(file_of with-beta.toml)"
+    must 'it is removed' on hq fabric remove tenant beta --yes --wait
+    check 'its name is refused, with both remedies' fails_with 'pass --restore.*--fresh' on hq fabric add tenant beta
+    check 'also in a plan' fails_with 'restore beta or --fresh beta' on hq fabric apply "$(file_of with-beta.toml)" --yes
+    check 'a token does not bring it back' fails_with 'no tenant' on hq token create --broker plant/b1 --tenants beta
+    must 'a plan restores it' on hq fabric apply "$(file_of with-beta.toml)" --restore beta --wait
+    must 'a client joins' join_agent beta/hq/returned client
+    check 'its data is back at the home' eventually 20 reads secrets key
+    check 'and at the site' eventually 20 reads secrets key --site plant
+
+    must 'it is removed again' on hq fabric remove tenant beta --yes --wait
+    must 'another organisation gets the name' add_beta --fresh
+    must 'and later the same site' on hq fabric add site beta plant/b1 --wait
+    for store in hq:home b1:plant; do
+        check "${store#*:} waits" fails_with . on client kv get secrets key --site "${store#*:}" --timeout 2
+        must 'the operator erases it' on "${store%:*}" stream erase beta --yes
+        check 'it then serves the new tenant' eventually 20 on client kv create secrets --site "${store#*:}"
+        check 'without the old value' fails_with . on client kv get secrets key --site "${store#*:}"
+    done
+}
+
+# hides_token PID: the process runs, and its arguments have no token.
+hides_token() { grep -aF '(hidden)' "/proc/$1/cmdline" | grep -av glocal1,; }
+
+# nats_session HOST:PORT: prints the answer to a client's PING.
+nats_session() {
+    local socket
+    exec {socket}<>"/dev/tcp/${1%:*}/${1##*:}"
+    printf 'CONNECT {"verbose":false,"glocal_no_login":false}\r\nPING\r\n' >&"$socket"
+    timeout "$CLIENT_SECONDS_MAX" head -n 2 <&"$socket" | tail -n 1 | tr -d '\r'
+    exec {socket}>&-
+}
+
+part_exposure() {
+    local plan kept token proxy
+    must 'the controller starts' start_controller acme
+    plan=$(state_of hq)/fabric/plan.toml kept=$(file_of kept.toml)
+
+    mv "$plan" "$kept" && chmod 644 "$kept" && ln -s "$kept" "$plan"
+    must 'a tenant is added to a linked plan' on hq fabric add tenant beta
+    check 'the link stays' test -L "$plan"
+    check 'its target has the tenant' grep beta "$kept"
+    check 'and keeps its mode' same "$(stat -c %a "$kept")" 644
+
+    token=$(agent_token acme/hq/app)
+    stop_broker hq
+    in_background waiting app join "$token"
+    check 'a token leaves the list of processes' eventually 5 hides_token "$(<"$(file_of waiting.sub)")"
+    must 'the controller starts again' start_broker hq
+    must 'the client joins with that token' on app join "$token"
+    check 'join reads a token without an argument' on pasted join <<<"$(agent_token acme/hq/pasted)"
+
+    check "a proxy without a login refuses the administrator's context" fails_with 'is an administrator' on hq proxy --listen 0
+    must 'it takes an ordinary client' listen open app proxy --listen 0
+    proxy=$(sed 's,nats://,,' "$(file_of open.ready)")
+    check 'whose port works' same "$(nats_session "$proxy")" PONG
+    must 'that client becomes an administrator' on hq fabric add tenant acme --administrators hq/app --yes --wait
+    check 'the port then admits nobody' same "$(nats_session "$proxy")" "-ERR 'Authorization Violation'"
+
+    for key in confine_sites owner_only_replies; do
+        say "$key = true" >"$(file_of with.toml)"
+        say 'unlisted = "allow"' >"$(file_of without.toml)"
+        must "a tenant file sets $key" eventually 20 on hq tenant apply "$(file_of with.toml)" --yes
+        check 'a file without that line is refused' fails_with "end $key" on hq tenant apply "$(file_of without.toml)" --yes
+        check 'unless the flag is given' on hq tenant apply "$(file_of without.toml)" --yes --open-tenant acme
+    done
+
+    must 'the hub is backed up' on hq backup "$(file_of backups)" --key-file "$(file_of backup.key)"
+    stop_broker hq
+    rm -r "$(state_of hq)"
+    must 'it is restored' on hq restore "$(file_of backups)" --key-file "$(file_of backup.key)"
+    must 'it starts' start_broker hq
+    check 'it can add a region' eventually 60 on hq token create --broker plant/b1 --tenants acme --port 4000 --nats-port 4002
+}
+
 WANTED=()
 for argument in "$@"; do
     case $argument in
         --short)
-            PARTS=(est tokens administrators revocation schedules own_ca reach crashes opaque adoption)
+            PARTS=(est tokens administrators revocation schedules own_ca reach crashes reuse exposure opaque adoption)
             KILL_SIXTHS=()
             KILL_USES=(1)
             ;;

@@ -24,7 +24,7 @@ use crate::commands::shell::completions;
 use crate::shared::connection::used_context;
 use crate::shared::machine::report;
 use crate::shared::streams::home;
-use crate::shared::terminal::{failure, first_process, output};
+use crate::shared::terminal::{failure, first_process, output, secret_arguments};
 
 mod commands;
 mod effects;
@@ -185,10 +185,11 @@ fn command(version: &'static str) -> clap::Command {
 #[must_use]
 pub fn main(version: &'static str) -> ExitCode {
     let parse = |matches| {
+        secret_arguments::hide(&matches);
         output::set_on_closed_pipe(effects::on_closed_pipe(&matches));
         Cli::from_arg_matches(&matches)
     };
-    let cli = match command(version).try_get_matches().and_then(parse) {
+    let cli = match command(version).try_get_matches_from(secret_arguments::command_line()).and_then(parse) {
         Ok(cli) => cli,
         Err(error) => {
             let error = tips::add(error, &command(version), &Vec::from_iter(std::env::args_os().skip(1)));

@@ -10,7 +10,7 @@
 //! - The command must end with status 0. A command that must fail is written as `$ ! command`.
 //! - A command that ends with `# keeps running` has a terminal of its own. The test goes on after its first line. At
 //!   the next heading, it compares the whole output, and ends the command.
-//! - `glocal join TOKEN` gets the last token that a command has printed. The host `hq.example` is this machine.
+//! - `glocal join` reads the last token that a command has printed. The host `hq.example` is this machine.
 //!
 //! A line `<!-- until: command -->` between blocks is repeated until it succeeds. It waits where a reader is slow
 //! enough anyway.

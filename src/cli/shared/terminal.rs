@@ -8,5 +8,6 @@ pub(crate) mod lines;
 pub(crate) mod output;
 pub(crate) mod progress;
 pub(crate) mod runtime;
+pub(crate) mod secret_arguments;
 pub(crate) mod spreadsheet;
 pub(crate) mod units;

@@ -90,7 +90,7 @@ fn script(steps: &[Step], ports: &Ports) -> String {
         }
         let result = format!("\"$document_dir\"/results/{index:04}");
         let command = ports.in_command(&step.command).replace(HOST, "localhost");
-        let command = command.replace("glocal join TOKEN", "glocal join \"$(document_token)\"");
+        let command = if command.starts_with("glocal join") { format!("document_token | {command}") } else { command };
         let record = format!("document_status $? {result}");
         match step.kind {
             Kind::Once => lines.push(format!("{{\n{command}\n}} >{result}.out 2>&1 </dev/null; {record}")),

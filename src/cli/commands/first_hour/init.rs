@@ -357,7 +357,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
         text += "  glocal sub 'orders.>'\n  glocal pub orders.new hello\n  glocal stream create orders\n";
     }
     text += &format!(
-        "\nTo add a client or a broker, make a token here, and run 'glocal join TOKEN' there:\n  \
+        "\nTo add a client or a broker, make a token here, and paste it into 'glocal join' there:\n  \
          glocal token create{dir} --agent {tenant}/{region}/worker\n  \
          glocal token create{dir} --broker plant/b1 --host b1.example --tenants {tenant}\n"
     );

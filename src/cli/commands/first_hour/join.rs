@@ -1,5 +1,6 @@
 //! `glocal join`: uses a token to enrol this machine in a fabric, as a broker or as a client.
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use glocal_client::dial::Proxy;
@@ -12,7 +13,7 @@ use crate::shared::connection::retry::patiently;
 use crate::shared::connection::{context_store, keys};
 use crate::shared::machine::installation::DirArgs;
 use crate::shared::terminal::failure::usage;
-use crate::shared::terminal::output::complain;
+use crate::shared::terminal::output::{complain, note};
 use crate::shared::terminal::runtime::block_on;
 
 mod agent;
@@ -24,12 +25,12 @@ const TOKEN_INPUT_BYTES_MAX: u64 = 64 * 1024;
 
 const EXAMPLES: &str = "\
 Examples:
-  glocal join glocal1,hq.example:32020,…           the line from 'glocal token create'
-  glocal join - < token.txt                        keeps the token out of the list of processes
-  glocal join TOKEN --name press --json | jq .cert
-  glocal join TOKEN --form pkcs12                  also writes key stores for Java
-  glocal join TOKEN --remote-status                a site whose status and log the hub may read
-  glocal join TOKEN --proxy http://ward@proxy.internal:3128 --proxy-password-file FILE
+  glocal join                                      asks for the line from 'glocal token create'
+  glocal join < token.txt
+  glocal join --name press --json | jq .cert
+  glocal join --form pkcs12                        also writes key stores for Java
+  glocal join --remote-status                      a site whose status and log the hub may read
+  glocal join --proxy http://ward@proxy.internal:3128 --proxy-password-file FILE
 
 A client's token gives a context, and PEM files for NATS libraries. A broker's token starts a
 broker: the service, if you are root and have the package, otherwise in the foreground or with
@@ -44,8 +45,9 @@ You can repeat the command: after a failure it continues, and afterwards it only
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The token, a text that contains it, or '-' to read that from standard input.
-    #[arg(allow_hyphen_values = true, value_parser = first_word)]
+    /// The token, or a text that contains it; '-' reads that from standard input. Prefer the default, because your
+    /// shell's history and sudo keep an argument.
+    #[arg(allow_hyphen_values = true, default_value = "-", value_parser = first_word)]
     token: String,
     /// Further words of the text. They cannot begin with a hyphen, because they would then include all later flags.
     #[arg(hide = true)]
@@ -156,7 +158,11 @@ fn warn(warnings: &[String]) {
 
 fn read_token(argument: &str) -> anyhow::Result<Token> {
     let mut text = argument.to_owned();
-    if argument == "-" {
+    if argument == "-" && std::io::stdin().is_terminal() {
+        note("Paste the token that 'glocal token create' has printed, and press Enter:");
+        text.clear();
+        std::io::stdin().read_line(&mut text)?;
+    } else if argument == "-" {
         let bytes = glocal_files::read_start(&mut std::io::stdin(), TOKEN_INPUT_BYTES_MAX)?;
         // A token is ASCII, so the encoding of the text around it need not be known.
         let decoded = glocal_core::text::decode(&bytes);
@@ -166,6 +172,6 @@ fn read_token(argument: &str) -> anyhow::Result<Token> {
         };
     }
     text.parse().map_err(|error: glocal_enroll::TokenError| {
-        usage(error.to_string(), "'glocal token create' prints a token; 'glocal join - < FILE' reads one from a file")
+        usage(error.to_string(), "'glocal token create' prints a token; 'glocal join < FILE' reads one from a file")
     })
 }

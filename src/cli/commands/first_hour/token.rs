@@ -28,7 +28,8 @@ Examples:
   glocal token list
   glocal token delete 3f9a1c07be42
 
-Run 'glocal join TOKEN' on the new machine. A token is a password: whoever has it first can join.
+Run 'glocal join' on the new machine, and paste the token.
+A token is a password: whoever has it first can join.
 On the controller's machine, you act as the operator. Elsewhere, or with --context, you act as an
 administrator of your tenant.";
 

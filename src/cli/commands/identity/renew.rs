@@ -90,8 +90,7 @@ impl fmt::Display for Holder {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let holders = args.holders()?;
     if holders.is_empty() && !args.watch {
-        let hint =
-            "'glocal join TOKEN' makes one; for a device of 'glocal enrol', run this in its folder, or give --folder";
+        let hint = "'glocal join' makes one; for a device of 'glocal enrol', run this in its folder, or give --folder";
         return Err(usage("there is no context", hint));
     }
     block_on(async {

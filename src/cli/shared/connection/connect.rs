@@ -131,7 +131,7 @@ impl ConnectArgs {
             return Err(usage(
                 "no broker address is given",
                 sudo_or(
-                    "run 'glocal init' or 'glocal join TOKEN'; or pass --server, set GLOCAL_SERVER, or save one with 'glocal context add NAME … --use'",
+                    "run 'glocal init' or 'glocal join'; or pass --server, set GLOCAL_SERVER, or save one with 'glocal context add NAME … --use'",
                 ),
             ));
         }

@@ -47,7 +47,7 @@ pub(crate) fn show_new(created: &CreatedToken, json: bool) -> anyhow::Result<Exi
         }
         let uses = counted(info.uses, "use");
         note(&format!(
-            "Token {} for {}: {uses} until {}. On the new machine, run 'glocal join' with:",
+            "Token {} for {}: {uses} until {}. On the new machine, run 'glocal join' and paste:",
             info.id, info.purpose.name, info.expires
         ));
     }

@@ -243,6 +243,7 @@ impl Installation {
             return Ok(ExitCode::SUCCESS);
         }
         let mut broker = Command::new(std::env::current_exe()?);
+        crate::shared::terminal::secret_arguments::withhold(&mut broker);
         broker.arg("run").arg("-c").arg(self.config());
         if let Some((user, group)) = other_owner(&self.dir) {
             broker.uid(user).gid(group);
