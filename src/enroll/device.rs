@@ -3,7 +3,7 @@
 
 use glocal_client::ConnectOptions;
 use glocal_core::access::identity::KeyId;
-use glocal_core::text::decode;
+use glocal_core::text::decode_lossy;
 use rcgen::{KeyPair, RsaKeySize};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
@@ -73,11 +73,11 @@ impl Request {
             est::encode_base64(der)
         } else {
             // A C program may have written the terminating NUL of its string, followed by the rest of its buffer.
-            let string = file.split(|byte| *byte == 0).next().unwrap_or_default();
-            let text = decode(file).or_else(|_| decode(string)).map_err(|_| RequestError::Malformed)?.text;
+            let decoded = decode_lossy(file);
+            let text = decoded.text.split('\0').next().unwrap_or_default();
             // OpenSSL can print a description before the block, and a key beside it.
             let block = text.split("CERTIFICATE REQUEST-----").nth(1).and_then(|rest| rest.split('-').next());
-            est::encode_base64(&est::decode_base64(block.unwrap_or(&text).as_bytes()).ok_or(RequestError::Malformed)?)
+            est::encode_base64(&est::decode_base64(block.unwrap_or(text).as_bytes()).ok_or(RequestError::Malformed)?)
         };
         let key = glocal_pki::key_id(&est::requested_key(body.as_bytes())?);
         Ok(Self { body, key })
@@ -156,6 +156,7 @@ mod tests {
         let files = [
             est::decode_base64(request.body.as_bytes()).unwrap(),
             request.body.clone().into_bytes(),
+            [request.body.as_bytes(), b"\0\xffrest"].concat(),
             format!("{key}Certificate Request:\n    Data:\n{pem}\n").into_bytes(),
             format!("\u{feff}{}", pem.replace('\n', "\r\n").replace("CERT", "NEW CERT")).into_bytes(),
             format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),

@@ -203,9 +203,11 @@ impl Directory {
     /// Returns the text of `plan.toml`.
     ///
     /// # Errors
-    /// [`FileError`].
-    pub fn edited_text(&self) -> Result<String, FileError> {
-        self.text(PLAN)
+    /// [`ChangeError`] if the file cannot be read, or if a value is not valid text.
+    pub fn edited_text(&self) -> Result<String, ChangeError> {
+        let path = self.path(PLAN);
+        let bytes = files::read_existing(&path, PLAN_BYTES_MAX).map_err(FileError::at(&path))?;
+        Ok(files::decode_settings(&bytes, &path)?)
     }
 
     /// Returns the text of the plan of the last apply.

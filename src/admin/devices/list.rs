@@ -104,6 +104,7 @@ pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<V
 /// Returns the name in a row's column `index`, without its tenant and region. `advice` is given for an invalid
 /// name.
 fn name_in(row: &Row, index: usize, prefix: Option<&str>, advice: &'static str) -> Result<Label, Mistake> {
+    row.check_text(index)?;
     let cell = row.cell(index);
     if PLACEHOLDER_WORDS.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
         let prefix = prefix.unwrap_or("TENANT/REGION/");
@@ -154,6 +155,10 @@ fn find_header<'r>(
             let text = format!("two columns have the heading '{}'", row.cell(index));
             return Err(row.mistake(text, "pass --column with the number of one"));
         }
+        // An invalid byte may be a letter of another heading, or only a space.
+        if !is_numbered {
+            row.check_text(index)?;
+        }
         found = Some((row, index));
         // A single word such as "Devices" may be a title above the header.
         if row.filled_count() > 1 {
@@ -162,6 +167,12 @@ fn find_header<'r>(
     }
     match (found, wanted) {
         (None, Some(wanted)) => {
+            // The wanted heading may be in another encoding.
+            if !wanted.is_ascii() {
+                for row in top {
+                    (0..row.cells.len()).try_for_each(|index| row.check_text(index))?;
+                }
+            }
             let line = rows.first().map_or(1, |row| row.line);
             Err(Mistake { line, text: format!("no column has the heading '{wanted}'"), advice: ADVICE_NAME_COLUMN })
         }
@@ -295,5 +306,18 @@ mod tests {
             assert!(mistake.line == line && mistake.text.contains(words), "{list:?}: {mistake:?}");
         }
         assert!(read(b"name\np-1\n", Some("serial")).unwrap_err().text.contains("no column"));
+    }
+
+    #[test]
+    fn invalid_bytes_in_a_name_or_its_heading_are_refused() {
+        let cases: [(&[u8], _, _); 3] = [
+            (b"name;place\np-1;K\xf6ln\n\np-2\xa0;x\n", None, 4),
+            (b"Id\xe9;serial\na;p-1\n", None, 1),
+            (b"Ger\xe4t;place\np-1;x\n", Some("Gerät"), 1),
+        ];
+        for (list, column, line) in cases {
+            let mistake = read(list, column).unwrap_err();
+            assert_eq!((mistake.line, mistake.advice), (line, "save the file as UTF-8"), "{mistake:?}");
+        }
     }
 }

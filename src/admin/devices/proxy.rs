@@ -45,7 +45,7 @@ fn read(file: &Path) -> io::Result<Option<Proxy>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other?,
     };
-    let text = glocal_core::text::decode(&bytes).map_err(io::Error::other)?.text;
+    let text = glocal_core::text::decode_strict(&bytes).map_err(io::Error::other)?;
     let url = text.trim();
     if url.is_empty() {
         return Ok(None);

@@ -96,12 +96,12 @@ fn lists(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'_>>, CrlError>
     if parse(file).is_ok() {
         return Ok(vec![file.into()]);
     }
-    let text = glocal_core::text::decode(file).map_err(|_| CrlError::Malformed)?.text;
+    let text = glocal_core::text::decode_lossy(file).text;
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect();
     let lists = lists.map_err(|_| CrlError::Malformed)?;
-    // The PEM parser skips a block that is indented, or joined to the previous one. Count the blocks, because the
-    // certificates in a skipped block would stay valid.
-    let blocks = text.matches("BEGIN X509 CRL").count();
+    // The PEM parser skips a block that is indented, joined to the previous one, or in another encoding. Count the
+    // blocks, because the certificates in a skipped block would stay valid.
+    let blocks = glocal_core::text::ascii_only(file).matches("BEGIN X509 CRL").count();
     if lists.is_empty() || lists.len() != blocks {
         return Err(CrlError::Malformed);
     }

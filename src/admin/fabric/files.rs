@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::format::{self, NewerFormat, UPGRADE_HINT};
 use glocal_core::limits::SECRET_FILE_BYTES_MAX;
+pub use glocal_settings::decode as decode_settings;
 
 /// Problem with a file, shown as `path: text`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,14 +44,14 @@ pub fn read_existing(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     read(path, limit)?.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "no such file"))
 }
 
-/// Returns the text of a file with a secret, in any encoding that editors use.
+/// Returns the text of a file with a secret, in UTF-8 or UTF-16.
 ///
 /// # Errors
 /// The file is missing, too large or no text. No error shows a part of it.
 pub fn read_secret(file: &Path) -> Result<String, FileError> {
     let bytes = read(file, SECRET_FILE_BYTES_MAX).map_err(FileError::at(file))?;
     let bytes = bytes.ok_or("No such file or directory").map_err(FileError::at(file))?;
-    Ok(glocal_core::text::decode(&bytes).map_err(FileError::at(file))?.text)
+    glocal_core::text::decode_strict(&bytes).map_err(FileError::at(file))
 }
 
 /// Returns the password in a file with a single line. Spaces are part of the password.

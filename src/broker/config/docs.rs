@@ -84,10 +84,13 @@ warning.
 
 ## Encodings
 
-Configurations, plans, tenant files, contexts and PEM files may be encoded in UTF-8 or UTF-16, with
-or without a byte order mark. Lines may end with LF, CRLF or CR. Glocal reads a line that is not
-valid UTF-8 as Latin-1. In TOML, only comments may be in Latin-1, because a wrongly guessed encoding
-would change a value.
+Configurations, plans, tenant files, contexts, device lists, login files and PEM files are UTF-8, or
+UTF-16 with a byte order mark, as PowerShell writes it. Lines may end with LF, CRLF or CR.
+
+Glocal never guesses an encoding, because a wrong guess would change a value. If a value has bytes
+that are not valid text, such as a letter in Latin-1, the error names the line. Save the file as
+UTF-8 in that case. Comments may have such bytes, and a command that rewrites the file replaces them
+with U+FFFD.
 
 ## Sizes, durations and times
 

@@ -100,10 +100,9 @@ impl SecretSource {
         match self {
             Self::Inline(secret) => Ok(secret.clone()),
             Self::File(path) => {
-                let not_text = |_| std::io::Error::new(std::io::ErrorKind::InvalidData, "is not UTF-8 text");
-                let decoded =
-                    glocal_core::text::decode(&glocal_files::read(path, glocal_core::limits::CONFIG_BYTES_MAX)?)
-                        .map_err(not_text)?;
+                let bytes = glocal_files::read(path, glocal_core::limits::CONFIG_BYTES_MAX)?;
+                let decoded = glocal_core::text::decode(&bytes)
+                    .map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))?;
                 Ok(Secret::new(decoded.text))
             }
         }

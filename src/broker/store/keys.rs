@@ -4,7 +4,6 @@
 //! start of the key's SHA-256 hash. The associated data binds a value to its location, so a value that was moved does
 //! not decrypt.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use glocal_core::access::pem::is_world_accessible;
 use glocal_core::format::{self, UPGRADE_HINT};
 use glocal_core::guard::{self, Guard};
-use glocal_core::text::{Hex, parse_hex};
+use glocal_core::text::{hex, parse_hex};
 use zeroize::Zeroizing;
 
 use crate::limits::{KEY_FILE_BYTES_MAX, Limits};
@@ -110,7 +109,8 @@ impl Keys {
         // Two digits for each byte and the line ends must fit. A growing buffer would leave copies of the keys.
         let mut text = Zeroizing::new(String::with_capacity(3 * self.secrets.len()));
         for secret in self.secrets.chunks(KEY_BYTES) {
-            let _ = writeln!(text, "{}", Hex(secret));
+            text.push_str(&Zeroizing::new(hex(secret)));
+            text.push('\n');
         }
         text
     }

@@ -226,14 +226,14 @@ fn unescaped(text: &str) -> Result<Option<String>, ProxyError> {
     Ok(if text.is_empty() { None } else { Some(text.into_owned()) })
 }
 
-/// Reads one line in any encoding that editors use. Spaces belong to the password.
+/// Reads one line in UTF-8 or UTF-16. Spaces belong to the password.
 fn read_password(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(PROXY_PASSWORD_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > PROXY_PASSWORD_BYTES_MAX {
         return Err(io::Error::other(format!("the file is larger than {PROXY_PASSWORD_BYTES_MAX} bytes")));
     }
-    let text = glocal_core::text::decode(&bytes).map_err(|_| io::Error::other("the file is not text"))?.text;
+    let text = glocal_core::text::decode_strict(&bytes).map_err(io::Error::other)?;
     match text.trim_matches('\n') {
         "" => Err(io::Error::other("the file is empty")),
         line if line.contains('\n') => Err(io::Error::other("the file has several lines; leave only the password")),
@@ -335,5 +335,7 @@ mod tests {
             let text = proxy.check().unwrap_err().to_string();
             assert!(text.contains(cause) && !text.contains("secret"), "{text}");
         }
+        std::fs::write(&path, b"M\xfcller").unwrap();
+        assert!(proxy.check().unwrap_err().to_string().contains("line 1 has bytes that are not valid text"));
     }
 }

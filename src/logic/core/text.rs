@@ -5,8 +5,8 @@ mod hex;
 mod quote;
 mod rate;
 
-pub use decode::{ByteOrder, DecodeError, Decoded, decode};
-pub use hex::{Hex, hex, parse_hex};
+pub use decode::{DecodeError, Decoded, INVALID_TEXT, ascii_only, decode, decode_lossy, decode_strict};
+pub use hex::{hex, parse_hex};
 pub use quote::{is_unprintable, printable, printable_json, printable_lines, shell_word};
 pub use rate::BitRate;
 

@@ -205,6 +205,7 @@ fn paste_mistake(line: &str) -> Option<&'static str> {
             Some("this line has a no-break space or a similar blank; replace it by a plain space")
         }
         '\u{2018}'..='\u{201e}' => Some("this line has typographic quotes; replace them by \""),
+        char::REPLACEMENT_CHARACTER => Some(glocal_core::text::INVALID_TEXT),
         _ => None,
     })
 }

@@ -11,6 +11,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use glocal_core::text::INVALID_TEXT;
+
 use crate::{ConfigErrors, Entry, Location, Parsed, Problem, Raw, RawValue, shown};
 
 /// Section whose keys are settings of the node, in any letter case. Keys before the first section belong to it, too.
@@ -64,7 +66,9 @@ pub fn parse_pairs(text: &str, file: &Path, is_ignored: impl Fn(&str) -> bool) -
         }
         if let Some(section) = section(&text) {
             is_in_general = section.eq_ignore_ascii_case(GENERAL_SECTION);
-            if !is_in_general {
+            if section.contains(char::REPLACEMENT_CHARACTER) {
+                parser.report(number, "", INVALID_TEXT);
+            } else if !is_in_general {
                 parser.parsed.entries.push(entry(section, number, RawValue::Table(Vec::new())));
             }
         } else if is_in_general {
@@ -93,6 +97,10 @@ impl Parser<'_> {
             self.report(line, "", "is not of the form key=value");
             return;
         };
+        if key.contains(char::REPLACEMENT_CHARACTER) {
+            self.report(line, key, INVALID_TEXT);
+            return;
+        }
         let Some(key) = unescaped(key, self.dialect) else {
             self.report(line, key, BAD_ESCAPE);
             return;
@@ -108,6 +116,8 @@ impl Parser<'_> {
         }
         if let Some(first) = self.key_lines.insert(key.clone(), line) {
             self.report(line, &key, &format!("duplicate key, first given on line {first}"));
+        } else if uncommented.contains(char::REPLACEMENT_CHARACTER) {
+            self.report(line, &key, INVALID_TEXT);
         } else if let Some(value) = unescaped(unquoted(uncommented), self.dialect) {
             self.parsed.entries.push(entry(&key, line, RawValue::Loose(value)));
         } else {

@@ -4,7 +4,7 @@
 use std::io::Write as _;
 use std::time::SystemTime;
 
-use glocal_core::text::decode;
+use glocal_core::text::decode_strict;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
@@ -73,7 +73,7 @@ pub(crate) fn read<T: DeserializeOwned>(folder: &Folder, name: &str) -> Result<O
     }
     let bytes = glocal_files::read_start(&mut &opened.file, EXPORT_JSON_BYTES_MAX);
     let bytes = bytes.map_err(ArchiveError::reading(&opened.path))?;
-    let text = decode(&bytes).map_err(|error| ArchiveError::damaged(&opened.path, error))?.text;
+    let text = decode_strict(&bytes).map_err(|error| ArchiveError::damaged(&opened.path, error))?;
     drop(bytes);
     parse(text.as_bytes(), EXPORT_JSON_MEMORY_BYTES_MAX)
         .map(Some)

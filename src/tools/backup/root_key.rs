@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use glocal_core::text::decode;
+use glocal_core::text::{ascii_only, decode_lossy};
 use glocal_fabric::pki;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -25,10 +25,12 @@ pub(crate) fn is_in_file(path: &Path, bytes: &[u8], roots: &[CertificateDer<'_>]
     if bytes.len() <= DER_KEY_BYTES_MAX && PrivateKeyDer::try_from(bytes).is_ok_and(fits) {
         return true;
     }
-    let text = match decode(bytes) {
-        Ok(decoded) => decoded.text,
-        Err(_) => String::from_utf8_lossy(bytes).into_owned(),
-    };
+    // The second search finds a key in UTF-16 without a byte order mark, or in a file of mixed encodings.
+    is_in_text(&decode_lossy(bytes).text, fits) || is_in_text(&ascii_only(bytes), fits)
+}
+
+/// Returns true if a text has a PEM block with an encrypted key, or with a key that `fits`.
+fn is_in_text(text: &str, fits: impl Fn(PrivateKeyDer<'_>) -> bool + Copy) -> bool {
     let mut keys = text.split(BEGIN).skip(1).filter(|block| block.contains(KEY_LABEL));
     keys.any(|block| {
         // The key may be indented, as in a YAML file.
@@ -53,6 +55,12 @@ mod tests {
         let archived = [b"\xff\0\0".as_slice(), other.as_bytes(), b"\0\0", pem.as_bytes(), b"\0"].concat();
         for bytes in [pem.as_bytes(), pem.replace('\n', "\r\n  ").as_bytes(), &key.serialize_der(), &wide, &archived] {
             assert!(is_in_file(Path::new("notes"), bytes, &roots), "{}", String::from_utf8_lossy(bytes));
+        }
+        let unmarked_big: Vec<u8> = pem.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let latin1_indented = pem.lines().flat_map(|line| [b"\xa0", line.as_bytes(), b"\r"].concat()).collect();
+        let after_mark = [b"\xff\xfe", pem.as_bytes()].concat();
+        for bytes in [wide[2..].to_vec(), unmarked_big, latin1_indented, after_mark] {
+            assert!(is_in_file(Path::new("notes"), &bytes, &roots), "{bytes:?}");
         }
         assert!(!is_in_file(Path::new("node.key"), other.as_bytes(), &roots));
     }

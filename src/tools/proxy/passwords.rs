@@ -12,7 +12,7 @@ use aws_lc_rs::digest::{SHA512, digest};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA512};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use glocal_core::text::decode;
+use glocal_core::text::{DecodeError, Decoded, INVALID_TEXT, decode_lossy};
 
 use crate::ProxyError;
 
@@ -81,8 +81,10 @@ pub fn new_line(name: &str, password: &str) -> Result<String, ProxyError> {
 pub(crate) enum Flaw {
     #[error("the line is not NAME:HASH")]
     NoColon,
-    #[error("the line has NUL bytes or other control characters, as after a crash")]
+    #[error("the line has NUL bytes or other control characters, as after a crash; save it as UTF-8 without them")]
     Control,
+    #[error("the line {INVALID_TEXT}")]
+    Encoding,
     #[error("the name is empty, or too long for a folder")]
     Name,
     #[error("the password is not hashed; 'mosquitto_passwd -U' hashes a file of plain passwords")]
@@ -117,16 +119,14 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     /// Parses the file. A name with a refused line has no password, even if another line gives it one.
-    pub(crate) fn parse(text: &str) -> Self {
+    pub(crate) fn parse(file: &Decoded) -> Self {
         let mut found = Self::default();
         let mut lines = BTreeMap::new();
-        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
+        for (number, line) in login_lines(file) {
             let name = name_in(line);
             let earlier = name.and_then(|name| lines.insert(name, number));
             let login = match earlier {
+                _ if file.is_invalid(line) => Err(Flaw::Encoding),
                 Some(earlier) => Err(Flaw::Repeated(earlier)),
                 None => parse_line(line),
             };
@@ -145,6 +145,11 @@ impl Passwords {
         }
         found
     }
+}
+
+/// Returns the lines that are neither empty nor comments, with their numbers.
+fn login_lines(file: &Decoded) -> impl Iterator<Item = (usize, &str)> {
+    (1..).zip(file.text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
 fn parse_line(line: &str) -> Result<(&str, Hash), Flaw> {
@@ -180,29 +185,21 @@ pub fn name_in(line: &str) -> Option<&str> {
 }
 
 /// Returns the text of the file, or `None` if it does not exist.
-///
-/// # Errors
-/// [`ProxyError::File`].
-pub fn read(file: &Path) -> Result<Option<String>, ProxyError> {
+pub(crate) fn read(file: &Path) -> Result<Option<Decoded>, ProxyError> {
     let bytes = glocal_fabric::files::read(file, PROXY_LOGINS_BYTES_MAX).map_err(ProxyError::of_file(file))?;
-    Ok(bytes.as_deref().map(text_of))
+    Ok(bytes.as_deref().map(decode_lossy))
 }
 
-/// Decodes the file. Lines of different ages may have different encodings, so each is decoded separately unless the
-/// file is UTF-16.
-fn text_of(bytes: &[u8]) -> String {
-    // NUL bytes indicate UTF-16, but a crash can leave them too. Accept UTF-16 only if it yields a login line.
-    if bytes.contains(&0)
-        && let Ok(decoded) = decode(bytes)
-        && decoded.text.contains(':')
-    {
-        return decoded.text;
+/// Returns the text of the file for a command that writes it again. A missing file is empty.
+///
+/// # Errors
+/// [`ProxyError::File`], also if a login has invalid bytes, because writing the text would change its name.
+pub fn read_for_edit(file: &Path) -> Result<String, ProxyError> {
+    let decoded = read(file)?.unwrap_or_default();
+    if let Some((line, _)) = login_lines(&decoded).find(|(_, line)| decoded.is_invalid(line)) {
+        return Err(ProxyError::of_file(file)(DecodeError { line }));
     }
-    let decode_line = |line: &[u8]| match decode(line) {
-        Ok(decoded) if !line.contains(&0) => decoded.text,
-        _ => String::from_utf8_lossy(line).into_owned(),
-    };
-    bytes.split_inclusive(|byte| *byte == b'\n').map(decode_line).collect()
+    Ok(decoded.text)
 }
 
 #[cfg(test)]
@@ -219,7 +216,8 @@ mod tests {
 
     #[test]
     fn a_hash_fits_only_its_password() {
-        let found = Passwords::parse(&format!("# presses\r\n\r\n {} plant/Müller:{OLD}", line("press-7")));
+        let text = format!("# presses\r\n\r\n {} plant/Müller:{OLD}", line("press-7"));
+        let found = Passwords::parse(&decode_lossy(text.as_bytes()));
         assert!(found.refused.is_empty());
         for name in ["press-7", "plant/Müller"] {
             assert!(found.hashes[name].is_of(b"secret") && !found.hashes[name].is_of(b"secret "));
@@ -233,11 +231,25 @@ mod tests {
         let lines =
             ["secret\n", &line(""), "a:secret\n", "b:$2y$x$y\n", "c:$7$101$AA==$AA==\n", &costly, &line("\0\0g")];
         let text = [&lines.concat(), &line("f"), &line("f"), &line("Müller")].map(String::as_bytes).join(&b""[..]);
-        let found = Passwords::parse(&text_of(&[&text[..], b"# M\xfcller\n\0\0\0"].concat()));
+        let found = Passwords::parse(&decode_lossy(&[&text[..], b"# M\xfcller\n\0\0\0"].concat()));
         let flaws =
             [Flaw::NoColon, Flaw::Name, Flaw::NoHash, Flaw::OtherHash, Flaw::Damaged, Flaw::Costly, Flaw::Control];
         let wanted = Vec::from_iter((1..).zip(flaws).chain([(9, Flaw::Repeated(8)), (12, Flaw::Control)]));
         assert_eq!(Vec::from_iter(found.refused.iter().map(|one| (one.line, one.flaw))), wanted);
         assert_eq!(Vec::from_iter(found.hashes.keys()), ["Müller"]);
+    }
+
+    #[test]
+    fn a_name_with_invalid_bytes_gives_no_login_and_is_never_rewritten() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, [b"# K\xf6ln\n", line("a").as_bytes(), b"M\xfc", line("ller").as_bytes()].concat())
+            .unwrap();
+        let found = Passwords::parse(&read(file.path()).unwrap().unwrap());
+        assert_eq!(Vec::from_iter(found.hashes.keys()), ["a"]);
+        assert_eq!(Vec::from_iter(found.refused.iter().map(|one| (one.line, one.flaw))), [(3, Flaw::Encoding)]);
+        assert!(read_for_edit(file.path()).is_err());
+
+        std::fs::write(&file, [b"# K\xf6ln\n\0\0", line("a").as_bytes()].concat()).unwrap();
+        assert!(read_for_edit(file.path()).is_ok());
     }
 }

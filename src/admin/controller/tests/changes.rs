@@ -96,6 +96,13 @@ fn a_refused_change_writes_nothing() {
 }
 
 #[test]
+fn a_value_in_latin1_is_refused_in_the_controllers_own_plan() {
+    let fabric = Fabric::new();
+    std::fs::write(fabric.directory.plan_path(), b"# K\xf6ln\nfilter = 'M\xfcller.>'\n").unwrap();
+    assert_refused(fabric.directory.edited_text(), "plan.toml:2: filter: has bytes that are not valid text");
+}
+
+#[test]
 fn a_change_by_hand_waits_for_its_apply_and_stops_no_revocation() {
     let fabric = Fabric::new();
     std::fs::write(fabric.directory.plan_path(), "half an edit").unwrap();

@@ -1,6 +1,6 @@
 //! Splits the text or CSV file of `glocal enrol` into rows and cells, and detects its separator.
 
-use csv_core::{ReadFieldResult, ReaderBuilder};
+use csv::{Position, ReaderBuilder};
 
 use super::Mistake;
 
@@ -44,6 +44,15 @@ impl Row {
         self.cell(0).strip_prefix('#').is_some_and(|rest| !is_number(rest) && !is_error(rest))
     }
 
+    /// Fails if a cell has U+FFFD in place of invalid bytes. The other cells may have any encoding.
+    pub(super) fn check_text(&self, index: usize) -> Result<(), Mistake> {
+        let cell = self.cell(index);
+        if cell.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(self.mistake(format!("'{cell}' has bytes that are not valid text"), "save the file as UTF-8"));
+        }
+        Ok(())
+    }
+
     pub(super) fn mistake(&self, text: String, advice: &'static str) -> Mistake {
         Mistake { line: self.line, text, advice }
     }
@@ -68,35 +77,21 @@ pub(super) fn parse(text: &str) -> Result<Vec<Row>, Mistake> {
 
 /// Parses a text as CSV with a separator, and omits empty rows.
 fn split(text: &str, separator: u8) -> Vec<Row> {
-    let mut reader = ReaderBuilder::new().delimiter(separator).build();
-    let mut rest = text.as_bytes();
-    let mut buffer = vec![0; text.len()];
-    let mut filled = 0;
-    let mut rows = Vec::new();
-    let mut cells = Vec::new();
-    let mut line = 1;
-    let mut row_line = None;
-    loop {
-        // The reader skips empty lines before a row.
-        let first_line = *row_line.get_or_insert_with(|| line + rest.iter().take_while(|byte| **byte == b'\n').count());
-        let (result, taken, written) = reader.read_field(rest, buffer.get_mut(filled..).unwrap_or_default());
-        line += rest.split_off(..taken).unwrap_or_default().iter().filter(|byte| **byte == b'\n').count();
-        filled += written;
-        let record_end = match result {
-            ReadFieldResult::Field { record_end } => record_end,
-            ReadFieldResult::InputEmpty => continue,
-            ReadFieldResult::OutputFull | ReadFieldResult::End => return rows,
-        };
-        let field = buffer.get(..std::mem::take(&mut filled)).unwrap_or_default();
-        cells.push(trim_cell(&String::from_utf8_lossy(field)).to_owned());
-        if record_end {
-            let row = Row { line: first_line, cells: std::mem::take(&mut cells) };
-            if row.filled_count() > 0 {
-                rows.push(row);
-            }
-            row_line = None;
-        }
-    }
+    let reader =
+        ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text.as_bytes());
+    // A flexible reader cannot fail on a string.
+    let rows = reader.into_records().map_while(Result::ok).map(|record| Row {
+        line: record.position().map_or(1, |position| first_line(text, position)),
+        cells: record.iter().map(|cell| trim_cell(cell).to_owned()).collect(),
+    });
+    rows.filter(|row| row.filled_count() > 0).collect()
+}
+
+/// Returns the line in which a row begins. The reader reports the position before the empty lines that it skipped.
+fn first_line(text: &str, position: &Position) -> usize {
+    let rest = usize::try_from(position.byte()).ok().and_then(|start| text.get(start..)).unwrap_or_default();
+    let skipped = rest.bytes().take_while(|byte| *byte == b'\n').count();
+    usize::try_from(position.line()).unwrap_or(usize::MAX).saturating_add(skipped)
 }
 
 /// Trims whitespace, quotation marks, and the `="007"` and `'007` notations with which spreadsheets preserve leading

@@ -80,6 +80,9 @@ fn each_list_of_a_file_counts_for_its_own_ca() {
     assert!(found.len() == 2 && found.contains(&revoked(&first, 1)) && found.contains(&revoked(&second, 2)));
     let indented = one(&first, 1).pem().unwrap() + " " + &one(&second, 2).pem().unwrap();
     assert_eq!(revocations(&section, indented.as_bytes()), Err(CrlError::Malformed));
+    let marked = format!("\u{feff}{}", one(&first, 1).pem().unwrap());
+    let mixed = marked.encode_utf16().flat_map(u16::to_le_bytes).chain(one(&second, 2).pem().unwrap().into_bytes());
+    assert_eq!(revocations(&section, &Vec::from_iter(mixed)), Err(CrlError::Malformed));
 }
 
 #[test]

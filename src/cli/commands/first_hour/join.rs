@@ -165,11 +165,7 @@ fn read_token(argument: &str) -> anyhow::Result<Token> {
     } else if argument == "-" {
         let bytes = glocal_files::read_start(&mut std::io::stdin(), TOKEN_INPUT_BYTES_MAX)?;
         // A token is ASCII, so the encoding of the text around it need not be known.
-        let decoded = glocal_core::text::decode(&bytes);
-        text = match decoded {
-            Ok(decoded) => decoded.text,
-            Err(_) => String::from_utf8_lossy(&bytes).into_owned(),
-        };
+        text = glocal_core::text::decode_lossy(&bytes).text;
     }
     text.parse().map_err(|error: glocal_enroll::TokenError| {
         usage(error.to_string(), "'glocal token create' prints a token; 'glocal join < FILE' reads one from a file")

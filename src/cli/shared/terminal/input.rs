@@ -102,7 +102,7 @@ pub(crate) fn read_names(list: &Path, column: Option<&str>, prefix: Option<&str>
     let bytes = glocal_fabric::files::read_existing(list, NAME_LIST_BYTES_MAX);
     let bytes = bytes.with_context(|| format!("cannot read '{file}'"))?;
     let decoded = glocal_core::text::decode(&bytes);
-    let text = decoded.map_err(|error| usage(format!("{file}: {error}"), "save the list as text or as CSV"))?.text;
+    let text = decoded.map_err(|error| usage(format!("{file}: {error}"), "a list is a text file or a CSV file"))?.text;
     let outcome = if prefix.is_some() { "nobody was enrolled" } else { "nothing was changed" };
     glocal_devices::names(&text, column, prefix).map_err(|mistake| {
         usage(format!("{file}:{}: {}", mistake.line, mistake.text), format!("{outcome}; {}", mistake.advice))

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use crate::hash::fnv1a;
 use crate::limits::EXPIRES_SOON_SECONDS_MAX;
 use crate::name::{Label, NodeId, TenantId};
-use crate::text::{Hex, hex};
+use crate::text::hex;
 use crate::time::UnixTime;
 
 mod announced;
@@ -59,7 +59,7 @@ macro_rules! hex_impls {
     ($($name:ident),*) => {$(
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{}", Hex(&self.0))
+                data_encoding::HEXLOWER.encode_write(&self.0, f)
             }
         }
         impl fmt::Debug for $name {

@@ -6,7 +6,7 @@
 //!
 //! Two further checks protect private keys: one of a file's mode, and one for a key that was given in place of a path.
 
-use crate::text::decode;
+use crate::text::{DecodeError, decode};
 
 /// Returns true if a file's mode is world-readable or world-writable. Such a file must not hold a private key.
 ///
@@ -34,6 +34,9 @@ pub fn looks_like_key(text: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
     /// The bytes are not text.
+    #[error("is not a PEM file: {0}")]
+    NotText(DecodeError),
+    /// The bytes are DER.
     #[error(
         "is in binary form: convert it to PEM, for example by `openssl x509 -inform der` or `openssl pkey -inform der`"
     )]
@@ -101,10 +104,11 @@ struct Block {
 fn text_of(bytes: &[u8]) -> Result<String, PemError> {
     // DER begins with the tag of a sequence (0x30) and a length. A length in long form (0x80 or more) is not valid
     // after that byte in ASCII text.
-    if matches!(bytes, [0x30, length, ..] if *length >= 0x80) {
-        return Err(PemError::Binary);
+    match (bytes, decode(bytes)) {
+        ([0x30, 0x80..=0xff, ..], _) | ([0x30, ..], Err(_)) => Err(PemError::Binary),
+        (_, Err(error)) => Err(PemError::NotText(error)),
+        (_, Ok(decoded)) => Ok(decoded.text),
     }
-    decode(bytes).map(|decoded| decoded.text).map_err(|_| PemError::Binary)
 }
 
 /// Lists the PEM blocks of a text, and reports the first boundary line that a parser would miss.
@@ -186,6 +190,7 @@ mod tests {
         let cases = [
             (vec![0x30, 0x2e, 2, 1, 0], PemError::Binary),
             (vec![0x30, 0x82, 1, 1], PemError::Binary),
+            (two.encode_utf16().flat_map(u16::to_le_bytes).collect(), PemError::NotText(DecodeError { line: 1 })),
             (two.replace("-----\n-----", "----------").into_bytes(), PemError::Joined(3)),
             (two.replace("-----BEGIN", "  -----BEGIN").into_bytes(), PemError::Indented(1)),
             (CERTIFICATE.replace('\n', "\\n").into_bytes(), PemError::Unbroken(1)),

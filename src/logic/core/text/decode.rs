@@ -1,166 +1,82 @@
-//! Decoding of text files: UTF-8 and UTF-16, each with or without a byte order mark, and Latin-1.
+//! Decoding of text files.
+//!
+//! A file is UTF-8, unless a byte order mark says that it is UTF-16. No encoding is ever guessed, because a wrong guess
+//! would change a value: in the filter of a deny rule, it would allow the subjects that the rule should deny.
 
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
+/// Error text for invalid bytes. It follows the name of a line or a value.
+pub const INVALID_TEXT: &str = "has bytes that are not valid text; save the file as UTF-8";
 
 /// Text of a file. It has no byte order marks, and its lines end with `\n`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decoded {
-    /// The text.
+    /// The text, with U+FFFD in place of invalid bytes.
     pub text: String,
-    /// True if a line was not UTF-8 and was read as Latin-1. This is a guess, because the bytes could also be Latin-2.
-    pub has_latin1: bool,
+    /// True if the file has invalid bytes. Otherwise each U+FFFD is a character of the file, like any other.
+    pub is_lossy: bool,
 }
 
-/// Reason why bytes are not a text. Lines count from 1. The message contains none of the bytes, which may be secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    /// The file has the byte order mark of UTF-32.
-    #[error("is in UTF-32; save the file as UTF-8")]
-    Utf32,
-    /// A line has an incomplete UTF-16 character.
-    #[error("is not valid UTF-16, as which the file begins; save the file as UTF-8")]
-    Utf16(usize),
-    /// A line has a NUL character, which no text contains.
-    #[error("has a zero byte, so the file is binary, or mixes UTF-16 with another encoding; save it as UTF-8 text")]
-    Zero(usize),
-}
+impl Decoded {
+    /// Returns true if a part of the text has U+FFFD in place of invalid bytes.
+    #[must_use]
+    pub fn is_invalid(&self, part: &str) -> bool {
+        self.is_lossy && part.contains(char::REPLACEMENT_CHARACTER)
+    }
 
-impl DecodeError {
-    /// Returns the number of the line with the error.
-    pub const fn line(self) -> usize {
-        match self {
-            Self::Utf32 => 1,
-            Self::Utf16(line) | Self::Zero(line) => line,
-        }
+    /// Returns the number of the first line that satisfies `predicate`, from 1.
+    fn first_line(&self, predicate: impl Fn(&str) -> bool) -> Option<usize> {
+        self.text.lines().position(predicate).map(|index| index + 1)
     }
 }
 
-/// Decodes a text file. Lines may end with LF, CRLF or CR.
+/// Error for a file that is not text. It contains none of the bytes, which may be secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line} {INVALID_TEXT}")]
+pub struct DecodeError {
+    /// Number of the first line with the error, from 1.
+    pub line: usize,
+}
+
+/// Decodes any bytes. Lines may end with LF, CRLF or CR.
+#[must_use]
+pub fn decode_lossy(bytes: &[u8]) -> Decoded {
+    let (text, _, is_lossy) = encoding_rs::UTF_8.decode(bytes);
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    // Files that were joined have byte order marks in later lines too.
+    let text = text.split_inclusive('\n').map(|line| line.trim_start_matches('\u{feff}')).collect();
+    Decoded { text, is_lossy }
+}
+
+/// Decodes a file whose comments may have invalid bytes. The caller checks its values with [`Decoded::is_invalid`].
 ///
 /// # Errors
-/// [`DecodeError`] for other encodings, and for binary or damaged files.
+/// [`DecodeError`] for a NUL character, which binary files and UTF-16 without a byte order mark have.
 pub fn decode(bytes: &[u8]) -> Result<Decoded, DecodeError> {
-    // This test comes first, because the mark of little-endian UTF-32 begins with that of UTF-16.
-    if bytes.starts_with(b"\xff\xfe\0\0") || bytes.starts_with(b"\0\0\xfe\xff") {
-        return Err(DecodeError::Utf32);
-    }
-    let decoded = match ByteOrder::of_mark(bytes).or_else(|| ByteOrder::guess(bytes)) {
-        Some(order) => utf16(order, bytes)?,
-        None => utf8_or_latin1(bytes),
-    };
-    let text = normalize_lines(&decoded.text);
-    // Any bytes are valid Latin-1, so only a NUL reveals a binary file.
-    if let Some((before, _)) = text.split_once('\0') {
-        return Err(DecodeError::Zero(last_line_number(before)));
-    }
-    Ok(Decoded { text, ..decoded })
-}
-
-fn utf16(order: ByteOrder, bytes: &[u8]) -> Result<Decoded, DecodeError> {
-    let error_after = |valid: &str| DecodeError::Utf16(last_line_number(&normalize_lines(valid)));
-    let text = order.decode(bytes).map_err(|broken| error_after(&broken.before))?;
-    if ends_with_utf8_settings(bytes) {
-        return Err(error_after(&text));
-    }
-    Ok(Decoded { text, has_latin1: false })
-}
-
-/// Returns true if settings in UTF-8 were appended to a file in UTF-16. They would be read as Chinese characters, and
-/// vanish if the last line is a comment.
-fn ends_with_utf8_settings(bytes: &[u8]) -> bool {
-    // Each ASCII character in UTF-16 has a zero byte, and text in UTF-8 has none.
-    let tail = bytes.rsplit(|byte| *byte == 0).next().unwrap_or_default();
-    std::str::from_utf8(tail).is_ok_and(|tail| tail.contains('\n') && tail.contains('='))
-}
-
-/// Order of the two bytes of each unit of UTF-16.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ByteOrder {
-    /// The low byte comes first, as Windows writes it.
-    Little,
-    /// The high byte comes first, as Java writes it.
-    Big,
-}
-
-/// Error for UTF-16 with an incomplete character.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BrokenUtf16 {
-    /// The text before the incomplete character.
-    pub before: String,
-}
-
-impl ByteOrder {
-    /// Returns the order if the bytes begin with a byte order mark of UTF-16.
-    #[must_use]
-    pub const fn of_mark(bytes: &[u8]) -> Option<Self> {
-        match bytes {
-            [0xff, 0xfe, ..] => Some(Self::Little),
-            [0xfe, 0xff, ..] => Some(Self::Big),
-            _ => None,
-        }
-    }
-
-    /// Returns the order if the bytes begin with an ASCII character in UTF-16, as all files of settings do.
-    #[must_use]
-    pub const fn guess(bytes: &[u8]) -> Option<Self> {
-        match bytes {
-            [b'\t'..=b'~', 0, ..] => Some(Self::Little),
-            [0, b'\t'..=b'~', ..] => Some(Self::Big),
-            _ => None,
-        }
-    }
-
-    /// Returns the unit that two bytes stand for.
-    #[must_use]
-    pub const fn unit(self, pair: [u8; 2]) -> u16 {
-        match self {
-            Self::Little => u16::from_le_bytes(pair),
-            Self::Big => u16::from_be_bytes(pair),
-        }
-    }
-
-    /// Decodes UTF-16.
-    ///
-    /// # Errors
-    /// [`BrokenUtf16`].
-    pub fn decode(self, bytes: &[u8]) -> Result<String, BrokenUtf16> {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let mut text = String::with_capacity(pairs.len());
-        for character in char::decode_utf16(pairs.iter().map(|pair| self.unit(*pair))) {
-            match character {
-                Ok(character) => text.push(character),
-                Err(_) => return Err(BrokenUtf16 { before: text }),
-            }
-        }
-        if rest.is_empty() { Ok(text) } else { Err(BrokenUtf16 { before: text }) }
+    let decoded = decode_lossy(bytes);
+    match decoded.first_line(|line| line.contains('\0')) {
+        Some(line) => Err(DecodeError { line }),
+        None => Ok(decoded),
     }
 }
 
-/// Decodes each line on its own, because several editors may have worked on one file.
-fn utf8_or_latin1(bytes: &[u8]) -> Decoded {
-    let mut decoded = Decoded { text: String::with_capacity(bytes.len()), has_latin1: false };
-    for line in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
-        // The mark is removed first, because in a line that is read as Latin-1 it would become three characters.
-        let line = line.strip_prefix(UTF8_MARK).unwrap_or(line);
-        if let Ok(line) = std::str::from_utf8(line) {
-            decoded.text.push_str(line);
-        } else {
-            // The bytes of Latin-1 are the first 256 code points.
-            decoded.text.extend(line.iter().copied().map(char::from));
-            decoded.has_latin1 = true;
-        }
+/// Decodes a file without comments, such as a password.
+///
+/// # Errors
+/// [`DecodeError`] for a NUL character or an invalid byte.
+pub fn decode_strict(bytes: &[u8]) -> Result<String, DecodeError> {
+    let decoded = decode(bytes)?;
+    match decoded.first_line(|line| decoded.is_invalid(line)) {
+        Some(line) => Err(DecodeError { line }),
+        None => Ok(decoded.text),
     }
-    decoded
 }
 
-/// Ends all lines with `\n`. Removes byte order marks at the start of any line, because files may have been joined.
-fn normalize_lines(text: &str) -> String {
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    text.split_inclusive('\n').map(|line| line.trim_start_matches('\u{feff}')).collect()
-}
-
-fn last_line_number(text: &str) -> usize {
-    text.matches('\n').count() + 1
+/// Returns only the printable ASCII characters and the white space among `bytes`. A safety check can search the result
+/// for ASCII text in any encoding, or in a mix of encodings.
+#[must_use]
+pub fn ascii_only(bytes: &[u8]) -> String {
+    let mut kept = bytes.to_vec();
+    kept.retain(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+    decode_lossy(&kept).text
 }
 
 #[cfg(test)]
@@ -178,34 +94,35 @@ mod tests {
     }
 
     #[test]
-    fn every_encoding_mark_and_line_end_gives_the_same_text() {
-        for mark in ["", "\u{feff}"] {
-            for end in ["\n", "\r\n", "\r"] {
-                let text = format!("{mark}{}", TEXT.replace('\n', end));
-                for bytes in [little(&text), big(&text), text.into_bytes()] {
-                    assert_eq!(decode(&bytes), Ok(Decoded { text: TEXT.to_owned(), has_latin1: false }), "{bytes:?}");
-                }
+    fn every_marked_encoding_and_line_end_gives_the_same_text() {
+        for end in ["\n", "\r\n", "\r"] {
+            let plain = TEXT.replace('\n', end);
+            let marked = format!("\u{feff}{plain}");
+            for bytes in [little(&marked), big(&marked), marked.into_bytes(), plain.into_bytes()] {
+                assert_eq!(decode_strict(&bytes).as_deref(), Ok(TEXT), "{bytes:?}");
             }
         }
-        assert_eq!(decode(b"# M\xfcller\r\n\r\na = 1\r\n"), Ok(Decoded { text: TEXT.to_owned(), has_latin1: true }));
-        assert_eq!(decode(b"").unwrap().text, "");
+        assert_eq!(decode_strict("\u{feff}a\n\u{feff}b".as_bytes()).as_deref(), Ok("a\nb"));
+        assert_eq!(decode_strict(b"").as_deref(), Ok(""));
     }
 
     #[test]
-    fn joined_files_keep_their_own_marks_and_encodings() {
-        assert_eq!(decode(b"\xef\xbb\xbf\xc3\xbc\n\xef\xbb\xbfb\n\xfc").unwrap().text, "ü\nb\nü");
+    fn only_invalid_bytes_make_a_replacement_character_invalid() {
+        let latin1 = decode(b"a\rM\xfcller").unwrap();
+        assert_eq!(Vec::from_iter(latin1.text.lines().map(|line| latin1.is_invalid(line))), [false, true]);
+        assert_eq!(decode_strict("\u{fffd}".as_bytes()).as_deref(), Ok("\u{fffd}"));
     }
 
     #[test]
     fn errors_name_the_line() {
         let cut = [little("\u{feff}a\r\nb\r\n"), vec![b'c']].concat();
-        assert_eq!(decode(&cut), Err(DecodeError::Utf16(3)));
-        let half = [big("a\n"), vec![0xd8, 0, 0, b'b']].concat();
-        assert_eq!(decode(&half), Err(DecodeError::Utf16(2)));
-        let after_comment = [little("\u{feff}a = 1\n# end"), b"\nb = 22\n".to_vec()].concat();
-        assert_eq!(decode(&after_comment), Err(DecodeError::Utf16(2)));
+        assert_eq!(decode_strict(&cut), Err(DecodeError { line: 3 }));
+        assert_eq!(decode_strict(b"a\r\nM\xfcller"), Err(DecodeError { line: 2 }));
         let appended = [b"a = 1\n".to_vec(), little("b = 2\n")].concat();
-        assert_eq!(decode(&appended), Err(DecodeError::Zero(2)));
-        assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(DecodeError::Utf32));
+        assert_eq!(decode(&appended), Err(DecodeError { line: 2 }));
+        let utf32 = b"\xff\xfe\0\0a\0\0\0".to_vec();
+        for bytes in [little(TEXT), big(TEXT), utf32] {
+            assert_eq!(decode(&bytes), Err(DecodeError { line: 1 }));
+        }
     }
 }

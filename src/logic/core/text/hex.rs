@@ -1,20 +1,10 @@
 //! Bytes as hexadecimal digits: two for each byte, the high one first.
 
-use std::fmt;
-
-/// Displays bytes in lower case, without an allocation.
-#[derive(Clone, Copy, Debug)]
-pub struct Hex<'b>(pub &'b [u8]);
-
-impl fmt::Display for Hex<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 /// Returns the digits of bytes, in lower case.
 pub fn hex(bytes: &[u8]) -> String {
-    Hex(bytes).to_string()
+    HEXLOWER_PERMISSIVE.encode(bytes)
 }
 
 /// Parses hexadecimal digits in upper or lower case. Returns `None` for an odd number of digits, or for any other
@@ -22,16 +12,7 @@ pub fn hex(bytes: &[u8]) -> String {
 ///
 /// The result is the only copy of the bytes in the heap, so a caller can erase a secret.
 pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks();
-    if !rest.is_empty() || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return None;
-    }
-    let value = |digit: u8| char::from(digit).to_digit(16);
-    let mut bytes = Vec::with_capacity(pairs.len());
-    for &[high, low] in pairs {
-        bytes.push(u8::try_from(16 * value(high)? + value(low)?).ok()?);
-    }
-    Some(bytes)
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 #[cfg(test)]

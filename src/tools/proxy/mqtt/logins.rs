@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
+use glocal_core::text::Decoded;
 use glocal_protocol::proxies::ProxyProblem;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -119,7 +120,7 @@ impl Logins {
             self.watch.changed().await;
             match passwords::read(&self.file) {
                 Ok(None) => {
-                    self.take("");
+                    self.take(&Decoded::default());
                     let text = format!("{} is gone, so no device can log in", self.file.display());
                     (self.tell)("warning", &text);
                     self.flaws.lock().of_file = Some(ProxyProblem { is_critical: true, text });
@@ -143,7 +144,7 @@ impl Logins {
 
     /// Replaces the logins with those in `text`. Invalid lines are skipped, because one mistake must neither lock out
     /// other devices nor keep a removed login valid.
-    fn take(&self, text: &str) {
+    fn take(&self, text: &Decoded) {
         let Passwords { hashes, refused } = Passwords::parse(text);
         let named = Vec::from_iter(refused.iter().take(LINES_SHOWN).map(|line| self.describe(line)));
         for line in &named {
@@ -184,6 +185,8 @@ impl Logins {
 mod tests {
     use std::time::Duration;
 
+    use glocal_core::text::decode_lossy;
+
     use super::*;
     use crate::passwords::new_line;
 
@@ -208,9 +211,9 @@ mod tests {
         for last in [new_line("a", "other").unwrap(), String::new()] {
             let logins = with_login("a");
             let mut proof = logins.check("a", b"secret").unwrap();
-            logins.take(&new_line("a", "secret").unwrap());
+            logins.take(&decode_lossy(new_line("a", "secret").unwrap().as_bytes()));
             assert!(tokio::time::timeout(Duration::from_millis(100), proof.ended()).await.is_err());
-            logins.take(&last);
+            logins.take(&decode_lossy(last.as_bytes()));
             tokio::time::timeout(Duration::from_secs(60), proof.ended()).await.unwrap();
         }
     }

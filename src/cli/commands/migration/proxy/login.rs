@@ -77,7 +77,7 @@ pub(super) fn run(command: &Command) -> anyhow::Result<ExitCode> {
     let listed = listed.iter().flatten().map(ToString::to_string);
     let names: BTreeSet<_> = logins.names.iter().cloned().chain(listed).collect();
     let _lock = lock(&logins.file)?;
-    let text = passwords::read(&logins.file)?.unwrap_or_default();
+    let text = passwords::read_for_edit(&logins.file)?;
     let known: BTreeSet<_> = text.lines().filter_map(name_in).collect();
     match command {
         Command::AddLogin { reset, .. } => {
