@@ -70,8 +70,10 @@ pub const SESSION_ADVISORIES_BYTES_MAX: usize = 256 * 1024;
 /// acknowledgement. The counters include all refusals.
 pub const RATE_TEXTS_PER_SECOND: u32 = 4;
 
-/// Timeout for the response to a call, in milliseconds.
-pub const CALL_MS: u64 = 30_000;
+/// Timeout for the response to a call, in milliseconds. A service export of nats-server has the same default.
+pub const CALL_MS: u64 = 120_000;
+/// Timeout for the response to a call while its tenant is near a limit for open calls, in milliseconds.
+pub const CALL_SHORT_MS: u64 = 30_000;
 /// Maximum number of one session's calls without a response. Asynchronous publishers of NATS clients keep up to 4,000
 /// open.
 pub const SESSION_CALLS_MAX: usize = 8_192;

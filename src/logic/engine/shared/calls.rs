@@ -19,7 +19,7 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 
-use crate::limits::{CALL_MS, CALLS_FREED_PER_CALL, SESSION_CALLS_MAX};
+use crate::limits::{CALL_MS, CALL_SHORT_MS, CALLS_FREED_PER_CALL, SESSION_CALLS_MAX};
 
 /// Memory reserved for one open call beside its subject and its reply subject, in bytes.
 const CALL_RESERVED_BYTES: usize = 320;
@@ -53,6 +53,7 @@ pub(crate) struct Calls(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
+    /// Each call, with the time at which it was opened.
     calls: BTreeMap<Ticket, (Time, Call)>,
     /// Tenants that have calls, or had some since the last [`Calls::expired`].
     callers: BTreeMap<TenantKey, Account>,
@@ -61,21 +62,25 @@ struct Table {
 /// Calls of one tenant.
 #[derive(Debug)]
 struct Account {
-    /// Tickets in the order of their expiry.
-    expiries: BTreeSet<(Time, Ticket)>,
+    /// Tickets in the order in which their calls were opened.
+    opened: BTreeSet<(Time, Ticket)>,
     bytes: usize,
     reserved: Reserved,
 }
 
 impl Account {
+    /// Returns the oldest call if it has expired. Calls expire sooner above half of a limit, so that requests which
+    /// nobody answers do not lock out new ones.
     fn first_expired(&self, now: Time) -> Option<Ticket> {
-        let (expires_at, ticket) = self.expiries.first()?;
-        if *expires_at <= now { Some(*ticket) } else { None }
+        let (opened_at, ticket) = self.opened.first()?;
+        let is_crowded = self.opened.len() > SESSION_CALLS_MAX / 2 || self.bytes > self.reserved.half_of_limit() / 2;
+        let lifetime_ms = if is_crowded { CALL_SHORT_MS } else { CALL_MS };
+        if opened_at.plus_millis(lifetime_ms) <= now { Some(*ticket) } else { None }
     }
 }
 
 impl Calls {
-    /// Registers a call, which expires after [`CALL_MS`].
+    /// Registers a call, which expires after [`CALL_MS`] at the latest.
     ///
     /// # Errors
     /// [`Deny::OpenRequests`] or [`Deny::Memory`].
@@ -89,7 +94,7 @@ impl Calls {
         }
         let memory = call.tenant.memory();
         let account = table.callers.entry(tenant).or_insert_with(|| Account {
-            expiries: BTreeSet::new(),
+            opened: BTreeSet::new(),
             bytes: 0,
             reserved: Reserved::new(Arc::clone(memory)),
         });
@@ -100,17 +105,16 @@ impl Calls {
         }
 
         account.bytes = wanted;
-        let expires_at = now.plus_millis(CALL_MS);
-        account.expiries.insert((expires_at, ticket));
-        table.calls.insert(ticket, (expires_at, call));
+        account.opened.insert((now, ticket));
+        table.calls.insert(ticket, (now, call));
         Ok(())
     }
 
     /// Removes and returns a call to `owner`, unless it has expired.
     pub(crate) fn take(&self, ticket: Ticket, owner: TenantKey, now: Time) -> Option<Call> {
         let mut table = self.0.lock();
-        let (expires_at, call) = table.calls.get(&ticket)?;
-        if now >= *expires_at || call.owner != owner {
+        let (opened_at, call) = table.calls.get(&ticket)?;
+        if now >= opened_at.plus_millis(CALL_MS) || call.owner != owner {
             return None;
         }
         if off(Guard::OneAnswer) {
@@ -122,7 +126,7 @@ impl Calls {
     /// Returns the tenants with expired calls.
     pub(crate) fn expired(&self, now: Time) -> Vec<TenantKey> {
         let mut table = self.0.lock();
-        table.callers.retain(|_, account| !account.expiries.is_empty());
+        table.callers.retain(|_, account| !account.opened.is_empty());
         let expired = table.callers.iter().filter(|(_, account)| account.first_expired(now).is_some());
         expired.map(|(tenant, _)| *tenant).collect()
     }
@@ -146,9 +150,9 @@ impl Table {
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<Call> {
-        let (expires_at, call) = self.calls.remove(&ticket)?;
+        let (opened_at, call) = self.calls.remove(&ticket)?;
         if let Some(account) = self.callers.get_mut(&call.tenant.key()) {
-            account.expiries.remove(&(expires_at, ticket));
+            account.opened.remove(&(opened_at, ticket));
             account.bytes -= call.bytes();
             // A smaller reservation always fits.
             let _ = account.reserved.resize_in_steps(account.bytes);

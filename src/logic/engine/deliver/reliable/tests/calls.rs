@@ -7,7 +7,7 @@ use glocal_core::quota::memory::MemoryLimits;
 
 use super::*;
 use crate::fixtures::grant;
-use crate::limits::{CALL_MS, SESSION_CALLS_MAX};
+use crate::limits::{CALL_MS, CALL_SHORT_MS, SESSION_CALLS_MAX};
 use crate::session::home_port::Response;
 
 /// A responder of tenantA in region-b, and a caller of the tenant `private` in region-a.
@@ -133,6 +133,27 @@ fn a_late_answer_and_one_of_a_third_tenant_are_counted_and_dropped() {
     cast.answer(Class::Live, &late, b"late");
     cast.line.carry();
     assert_eq!((cast.caller.read(), cast.line.drops(A, Class::Live, DropReason::Unasked)), (vec![], 2));
+}
+
+#[test]
+fn a_service_may_take_as_long_as_with_nats_server() {
+    let mut cast = Cast::new();
+    let slow = cast.call();
+    cast.line.now = cast.line.now.plus_millis(119_000);
+    // A new call frees the expired ones.
+    assert!(cast.request("svc.none", INBOX).is_none());
+    cast.answer(Class::Live, &slow, b"slow");
+    cast.line.carry();
+    assert_eq!(messages(&cast.caller.read()), [format!("{INBOX}=slow")]);
+}
+
+#[test]
+fn old_calls_without_an_answer_give_way_to_new_ones() {
+    let mut cast = Cast::new();
+    for _ in 0..3 {
+        assert!((0..SESSION_CALLS_MAX).all(|_| cast.request("svc.none", INBOX).is_none()));
+        cast.line.now = cast.line.now.plus_millis(CALL_SHORT_MS);
+    }
 }
 
 #[test]
