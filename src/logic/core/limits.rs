@@ -268,8 +268,7 @@ pub const PUBLISH_WAIT_MS: u64 = 2_000;
 pub const REPLY_ROUTES_MAX: usize = 65_536;
 /// Lifetime of an unused reply route, in milliseconds.
 pub const REPLY_ROUTE_MS: u64 = 600_000;
-/// Lifetime of an unused reply route across the border of a confined region, where a route is also a permission, in
-/// milliseconds. A full table also evicts routes that have carried a reply after this time.
+/// Time after its last reply from which a full table evicts a reply route first, in milliseconds.
 pub const REPLY_ROUTE_SHORT_MS: u64 = 30_000;
 /// Time after which a full broker announces a reply inbox without a wildcard, in milliseconds. Most of them serve one
 /// request.

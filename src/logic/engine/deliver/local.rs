@@ -13,7 +13,7 @@ use glocal_core::call::is_reply_subject;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
-use glocal_core::limits::{REPLY_ROUTE_MS, REPLY_ROUTE_SHORT_MS};
+use glocal_core::limits::REPLY_ROUTE_MS;
 use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::{NameForm, QueueGroup, RawName};
 use glocal_core::queue::session::{SessionHandle, Subscription};
@@ -192,6 +192,5 @@ fn remember_reply_route(found: &Match, message: &Message<'_>, now: Time) {
     if !is_permission && !message.tenant.key().is_granted() {
         route.inherited = message.inherited.filter(|broker| !found.routes.is_across_border(*broker));
     }
-    let lifetime_ms = if is_permission { REPLY_ROUTE_SHORT_MS } else { REPLY_ROUTE_MS };
-    message.tenant.remember_reply(reply.as_str(), route, lifetime_ms, now);
+    message.tenant.remember_reply(reply.as_str(), route, REPLY_ROUTE_MS, now);
 }

@@ -221,6 +221,17 @@ fn a_client_of_a_site_answers_only_the_requests_that_went_there() {
 }
 
 #[test]
+fn a_reply_across_the_border_may_take_as_long_as_any_other() {
+    let mut hub = hub(true);
+    let mut admin = hub.client("tenantA", "admin");
+    admin.say(&mut hub, subscribe(1, "readings.>"));
+    Sent { reply: "_INBOX.x", ..PRESS }.arrives(&mut hub, TO_B, [REGION_B, GLOBAL], Class::Live);
+    let awaited =
+        [599_000, 600_000].map(|ms| hub.tenant("tenantA").replies().is_awaited("_INBOX.x", NOW.plus_millis(ms)));
+    assert_eq!(awaited, [true, false]);
+}
+
+#[test]
 fn no_route_is_inherited_across_the_border() {
     let from_site = Sent { reply: "_INBOX.x", requester: Some(NODES[1]), ..PRESS };
     let to_site = Sent { reply: "_INBOX.x", requester: Some(NODES[2]), ..ADMIN };
