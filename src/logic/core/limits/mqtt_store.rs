@@ -1,8 +1,9 @@
 //! Limits of the stores that keep persistent MQTT sessions and retained messages, and of the *peer sessions* that pass
 //! messages between these stores.
 
-/// Default for the longest time for which a stored session outlives its connection, in seconds: 30 days.
-pub const MQTT_SESSION_SECONDS_DEFAULT: u32 = 30 * 86_400;
+/// Default for the longest time for which a stored session outlives its connection, in seconds. In MQTT 5, this
+/// value means that the session never expires.
+pub const MQTT_SESSION_SECONDS_DEFAULT: u32 = u32::MAX;
 /// Value of the limit on the number of messages that wait for one stored session, if the plan sets none.
 pub const MQTT_BACKLOG_MESSAGES_UNLIMITED: u32 = u32::MAX;
 /// Value of the limit on the total size of the messages that wait for one stored session, if the plan sets none. It is

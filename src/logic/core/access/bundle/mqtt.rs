@@ -119,7 +119,10 @@ impl Section {
 impl fmt::Display for MqttTerms {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { session_seconds, backlog_messages, backlog_bytes, queues_percent, retained_percent, .. } = self;
-        write!(f, "stored for {session_seconds} s")?;
+        match *session_seconds {
+            u32::MAX => write!(f, "stored without a time limit")?,
+            seconds => write!(f, "stored for {seconds} s")?,
+        }
         match (*backlog_messages, *backlog_bytes) {
             (MQTT_BACKLOG_MESSAGES_UNLIMITED, MQTT_BACKLOG_BYTES_UNLIMITED) => {}
             (messages, MQTT_BACKLOG_BYTES_UNLIMITED) => write!(f, ", each with at most {messages} messages")?,

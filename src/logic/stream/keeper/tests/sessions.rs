@@ -81,6 +81,23 @@ fn an_absent_session_keeps_its_messages_through_a_kill() {
 }
 
 #[test]
+fn by_default_a_session_waits_for_a_device_that_is_off_for_a_year() {
+    let mut devices = Devices::new(false, MqttTerms::default());
+    let heater = devices.add_subscriber("heater", HOME, "orders.>", 1);
+    let writer = devices.add("writer", HOME);
+    devices.all[heater].expiry_seconds = u32::MAX;
+    devices.disconnect(heater);
+    devices.publish(writer, "orders.a", "1");
+    devices.pass(1000);
+    devices.stores.homes[HOME].start_ns += 365 * 86_400 * 1_000_000_000;
+    devices.kill(HOME);
+    devices.pass(1000);
+    assert_eq!(devices.report(HOME).backlog, 1);
+    devices.connect(heater);
+    assert!(devices.all[heater].was_present);
+}
+
+#[test]
 fn a_session_expires_at_the_earlier_of_its_own_time_and_the_operators() {
     let mut devices = Devices::new(false, MqttTerms { session_seconds: 10, ..MqttTerms::default() });
     let [early, late] = ["early", "late"].map(|name| devices.add_subscriber(name, HOME, "orders.>", 1));
