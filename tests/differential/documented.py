@@ -220,11 +220,6 @@ def avoid_recount(run):
     avoid("`num_pending`", is_behind and run.config.get("max_msgs_per_subject") != 1)
 
 
-def ends_with_home(config):
-    is_ordered = config["ack_policy"] == "none" and "idle_heartbeat" in config and "durable_name" not in config
-    return applies("ephemeral consumer with heartbeats and without acknowledgements", is_ordered)
-
-
 def avoid_consumer(run, name, config):
     loses_filter = "filter_subjects" in run.consumers.get(name, {}) and "filter_subjects" not in config
     starts_later = config.get("opt_start_seq", 0) > run.state.get("last_seq", 0) + 1

@@ -226,7 +226,8 @@ class PushRun(Run):
     def restart(self):
         """Restarts nats-server and Glocal's home. Listeners at another broker keep their connections."""
         for name, config in list(self.consumers.items()):
-            if documented.ends_with_home(config):
+            # Neither server keeps these across a restart.
+            if config.get("mem_storage"):
                 self.delete_consumer(name)
         counts = {name: self.listeners(name) for name in self.consumers}
         cut_off = [side for side in self.sides if not hasattr(side.server, "home")]
