@@ -97,7 +97,14 @@ impl Authorities {
             return Ok(false);
         }
         if !retired.is_empty() {
-            keep_retired(path, &retired);
+            // A failure is only logged, because it must not keep a retired root in use.
+            let file = glocal_client::retired_roots_file(path);
+            if let Err(error) = keep_retired(&file, &retired) {
+                tracing::warn!(
+                    "{}: {error}; stored sealed messages from before the rekey need the old root",
+                    file.display()
+                );
+            }
         }
         let pem: String = next.iter().map(|root| to_pem(root)).collect();
         file::store(path, &pem).map_err(|cause| EnrollError::File { path: path.clone(), cause })?;
@@ -123,16 +130,18 @@ impl Authorities {
     }
 }
 
-/// Appends retired roots to the file that verifies the senders of stored sealed messages. A failure is only logged,
-/// because it must not keep a retired root in use.
-fn keep_retired(root_file: &Path, retired: &[CertificateDer<'_>]) {
-    let path = glocal_client::retired_roots_file(root_file);
-    let mut text = std::fs::read_to_string(&path).unwrap_or_default();
+/// Appends retired roots to the file that verifies the senders of stored sealed messages.
+fn keep_retired(file: &Path, retired: &[CertificateDer<'_>]) -> std::io::Result<()> {
+    let mut text = match std::fs::read(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+        bytes => glocal_core::text::decode_lossy(&bytes?).text,
+    };
+    if !text.is_empty() && !text.ends_with('\n') {
+        text.push('\n');
+    }
     let lacking: String = retired.iter().map(|root| to_pem(root)).filter(|pem| !text.contains(pem)).collect();
     text += &lacking;
-    if let Err(error) = glocal_files::replace(&path, text.as_bytes(), glocal_files::PUBLIC) {
-        tracing::warn!("{}: {error}; stored sealed messages from before the rekey need the old root", path.display());
-    }
+    glocal_files::replace(file, text.as_bytes(), glocal_files::PUBLIC)
 }
 
 /// Number of bytes of a root's key id that form its short name.
@@ -150,4 +159,19 @@ pub fn root_name(key: KeyId) -> String {
 pub fn roots_parameter(roots: &[CertificateDer<'_>]) -> String {
     let names: Vec<_> = roots.iter().rev().take(ROOTS_MAX).filter_map(key_of).map(root_name).collect();
     format!("roots={}", names.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_retired_roots_that_an_editor_has_saved_keeps_its_roots() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("retired.pem");
+        let saved = format!("\u{feff}{}", to_pem(b"first").trim_end());
+        std::fs::write(&file, Vec::from_iter(saved.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+        keep_retired(&file, &[CertificateDer::from(&b"second"[..])]).unwrap();
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), to_pem(b"first") + &to_pem(b"second"));
+    }
 }
