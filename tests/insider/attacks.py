@@ -121,7 +121,9 @@ def a3(seconds=3.0, sessions=2, subscriptions=20_000, burst=5_000, node=A):
     subscriber.send(b"".join(b"SUB fanout %d\r\n" % i for i in range(subscriptions)))
     subscriber.round_trip()
     in_background(discard, subscriber)
-    flood(seconds, [(Connection.of_agent(BOB, A), always(b"PUB fanout 0\r\n\r\n" * burst)) for _ in range(sessions)])
+    # In `live`, the broker would soon close the subscriber, and so end the load.
+    publishes = b"PUB T.tenantB.tele.fanout 0\r\n\r\n" * burst
+    flood(seconds, [(Connection.of_agent(BOB, A), always(publishes)) for _ in range(sessions)])
 
 
 def a5(seconds=3.0, sessions=40, depth=12):
