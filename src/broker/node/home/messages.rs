@@ -348,6 +348,11 @@ impl Permissions for SenderPermissions {
         }
     }
 
+    fn is_from_thief(&self, message: &Message<'_>, published: UnixTime) -> bool {
+        let is_stolen = |author| self.standing(&author) == Standing::Stolen;
+        !message.author.is_empty() && Credential::decode(message.author, published).is_none_or(is_stolen)
+    }
+
     fn may_receive(&self, credential: &[u8], name: &str) -> bool {
         let reader = Credential::decode(credential, UnixTime(0));
         reader.is_some_and(|reader| self.caller.may_deliver(&self.principal(&reader), name))

@@ -101,6 +101,11 @@ pub trait Permissions: Send + Sync {
         false
     }
 
+    /// Returns true if the author of a queued message is revoked for a theft.
+    fn is_from_thief(&self, _message: &Message<'_>, _published: UnixTime) -> bool {
+        false
+    }
+
     /// Returns true if the client with this credential may read a subject. A refusal is counted as a withheld message.
     fn may_receive(&self, _credential: &[u8], _name: &str) -> bool {
         false

@@ -41,6 +41,13 @@ impl Keeper {
         self.gate.store.as_ref().is_some_and(|store| store.may_have_published(message, published))
     }
 
+    /// Returns true if a revocation withdraws a message that this store has accepted at the time `ns`. A later change
+    /// of the rules does not, because the message was permitted and acknowledged.
+    pub(in crate::keeper) fn is_withdrawn(&self, message: &Message<'_>, ns: u64) -> bool {
+        let published = UnixTime::of_millis(ns / 1_000_000);
+        self.gate.store.as_ref().is_none_or(|store| store.is_from_thief(message, published))
+    }
+
     /// Returns true if the client with this credential may read a subject.
     pub(in crate::keeper) fn may_receive(&self, credential: &[u8], name: &str) -> bool {
         self.gate.store.as_ref().is_some_and(|store| store.may_receive(credential, name))

@@ -275,7 +275,7 @@ fn drop_reason(keeper: &Keeper, entry: Option<&ForClient>, seq: u64, attached_fr
         Some(DropReason::Parked)
     } else if has_expired(keeper, &message, entry.ns) {
         Some(DropReason::Aged)
-    } else if !keeper.author_may_publish(&message, entry.ns) {
+    } else if keeper.is_withdrawn(&message, entry.ns) {
         Some(DropReason::Revoked)
     } else {
         None

@@ -22,6 +22,8 @@ use crate::keeper::requests::answers::error_json;
 #[derive(Default)]
 pub(super) struct Checks {
     pub(super) revoked: Mutex<BTreeSet<&'static str>>,
+    /// Devices that the rules no longer allow to publish.
+    pub(super) muted: Mutex<BTreeSet<&'static str>>,
 }
 
 impl Permissions for Checks {
@@ -38,7 +40,12 @@ impl Permissions for Checks {
     }
 
     fn may_have_published(&self, message: &Message<'_>, _: UnixTime) -> bool {
-        !self.is_revoked(message.author)
+        let is_muted = self.muted.lock().unwrap().iter().any(|name| name.as_bytes() == message.author);
+        !is_muted && !self.is_revoked(message.author)
+    }
+
+    fn is_from_thief(&self, message: &Message<'_>, _: UnixTime) -> bool {
+        self.is_revoked(message.author)
     }
 
     fn may_receive(&self, _: &[u8], name: &str) -> bool {

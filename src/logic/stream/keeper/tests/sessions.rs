@@ -451,3 +451,16 @@ fn a_new_site_stores_before_its_first_contact_and_after_its_home_has_turned_sess
         assert_eq!(devices.words(reader), "1");
     }
 }
+
+#[test]
+fn a_queued_message_outlasts_the_rule_that_has_permitted_it() {
+    let mut devices = devices();
+    let reader = devices.add_subscriber("reader", HOME, "orders.>", 1);
+    let writer = devices.add("writer", HOME);
+    devices.disconnect(reader);
+    devices.publish(writer, "orders.a", "permitted");
+
+    devices.checks.muted.lock().unwrap().insert("writer");
+    devices.connect(reader);
+    assert_eq!((devices.words(reader).as_str(), devices.dropped(DropReason::Revoked)), ("permitted", 0));
+}
