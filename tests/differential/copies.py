@@ -67,7 +67,6 @@ class CopyRun(Run):
         self.config = None
         self.state = {}
         self.published = 0
-        self.has_dropped = False
 
     def close(self):
         for stores in self.sides:
@@ -154,13 +153,12 @@ class CopyRun(Run):
 
     def add_source(self, selection):
         if self.config and len(self.config.get("sources", ())) == 1:
-            documented.avoid_source_again(self)
+            documented.avoid_late_source(self)
             self.set_sources([*self.config["sources"], self.entry(1, selection)])
 
     def drop_source(self):
         if self.config and len(self.config.get("sources", ())) == 2:
             self.set_sources(self.config["sources"][:1])
-            self.has_dropped = True
 
     def restart(self):
         """Restarts only Glocal's site, which must not show. nats-server would need up to a minute to copy again."""

@@ -317,8 +317,7 @@ def origin_and_sequence(line):
     return f"{found[1]} {found[2]}" if applies("`Nats-Stream-Source`", found) else line
 
 
-def avoid_source_again(run):
-    avoid("source that is removed and added again", run.has_dropped)
+def avoid_late_source(run):
     avoid("source that is added after the stream has deleted its first message", run.state["copy"].get("first_seq", 0) > 1)
 
 

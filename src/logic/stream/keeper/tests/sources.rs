@@ -549,3 +549,28 @@ fn a_window_for_the_ids_of_copied_messages_is_named_as_ignored() {
     let ignored = ["A", "B"].map(|name| stores.info(HOME, name)["config"]["metadata"]["glocal.ignored"].take());
     assert_eq!(ignored, [json!("duplicate_window"), Value::Null]);
 }
+
+#[test]
+fn a_source_that_is_added_again_continues_unless_it_states_a_start() {
+    let mut stores = collecting(false, json!({}), json!({}));
+    let remove = |stores: &mut Stores| {
+        stores.update(HOME, "R", json!({ "subjects": ["own"] }));
+        assert_eq!(stores.info(PLANT, "R")["state"]["consumer_count"], 0);
+        assert!(stores.info(HOME, "R")["sources"].is_null());
+    };
+    stores.publish(PLANT, "r.a", "1 2");
+    remove(&mut stores);
+    stores.publish(PLANT, "r.a", "3");
+    stores.restart(HOME, None);
+    assert_eq!(stores.words(HOME, "R"), "1 2");
+
+    stores.update(HOME, "R", json!({ "sources": [origin("R", "plant")] }));
+    stores.pass(20);
+    assert_eq!(stores.words(HOME, "R"), "1 2 3");
+
+    remove(&mut stores);
+    let from_second = answers::merged(origin("R", "plant"), json!({ "opt_start_seq": 2 }));
+    stores.update(HOME, "R", json!({ "sources": [from_second] }));
+    stores.pass(20);
+    assert_eq!(stores.words(HOME, "R"), "1 2 3 2 3");
+}

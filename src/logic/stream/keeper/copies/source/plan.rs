@@ -71,8 +71,8 @@ impl Copies<'_> {
         if !config.is_replica() {
             return Ok(());
         }
-        let before: Vec<_> = old.into_iter().flat_map(|id| self.sources().of(id)).map(|(_, source)| source).collect();
-        let known: BTreeSet<_> = before.iter().map(|source| &source.row.origin).collect();
+        let before = old.into_iter().flat_map(|id| self.configured_sources(id));
+        let known: BTreeSet<_> = before.map(|source| &source.row.origin).collect();
         let mut keys = BTreeSet::new();
         for origin in config.origins() {
             let is_new = !known.contains(&self.key_of(origin, origin.store()));
@@ -110,7 +110,12 @@ impl Copies<'_> {
     /// Returns the memory that the copies of a configuration take in addition to those of the stream `old`, in bytes.
     pub(in crate::keeper) fn added_source_bytes(&self, config: &StreamConfig, old: Option<StreamId>) -> u64 {
         let wanted: usize = config.origins().map(|origin| self.keys_of(config, origin).len()).sum();
-        wanted.saturating_sub(old.map_or(0, |id| self.sources().of(id).count())) as u64 * SOURCE_BYTES
+        wanted.saturating_sub(old.map_or(0, |id| self.configured_sources(id).count())) as u64 * SOURCE_BYTES
+    }
+
+    /// Returns the copies of a stream, without the former ones that only keep a position.
+    fn configured_sources(&self, stream: StreamId) -> impl Iterator<Item = &Source> {
+        self.sources().of(stream).map(|(_, source)| source).filter(|source| source.plan.is_some())
     }
 
     /// Refuses a new entry that would store duplicates of the messages of another entry, or of an entry that it
@@ -245,7 +250,7 @@ impl Copies<'_> {
         keys
     }
 
-    /// Creates the copies that a stream's configuration requires, and removes all others. `creator` is the sender of
+    /// Creates the copies that a stream's configuration requires, and stops all others. `creator` is the sender of
     /// the request that has changed the configuration.
     pub(in crate::keeper) fn plan_sources(
         &mut self,
@@ -255,15 +260,15 @@ impl Copies<'_> {
         let mut old: BTreeMap<_, _> =
             self.sources().of(stream).map(|(id, source)| (source.row.origin.clone(), id)).collect();
         let mut placed = BTreeSet::new();
-        // Streams and filters for which a site that has left may return, possibly under a new name.
-        let mut awaited = BTreeSet::new();
+        // Without a request, the plans may be missing only because the store has just opened.
+        let is_former = |source: &Source| creator.is_some() && source.plan.is_none();
         for ConfiguredSource { plan, keys } in self.plans(stream)? {
             self.visit(KEY_VISITS * keys.len());
             let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources().all.get(id));
             // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
             let creator = match first {
-                Some(first) => Some(first.row.creator.clone()),
-                None => creator.map(|permissions| name_of(permissions).to_owned()),
+                Some(first) if !is_former(first) => first.row.creator.clone(),
+                _ => creator.map(name_of).unwrap_or_default().to_owned(),
             };
             let mut template = None;
             for key in keys {
@@ -271,10 +276,16 @@ impl Copies<'_> {
                 if !placed.insert(key.clone()) {
                     continue;
                 }
-                let id = match old.remove(&key) {
+                let mut known = old.remove(&key);
+                if let Some(id) = known
+                    && is_former(self.sources().source(id)?)
+                {
+                    known = self.resume_source(id, &plan, &creator)?;
+                }
+                let id = match known {
                     Some(id) => id,
                     None if template.is_some() && !self.has_capacity_for_site(stream, template) => continue,
-                    None => self.add_source(stream, key.clone(), creator.clone().unwrap_or_default())?,
+                    None => self.add_source(stream, key, creator.clone())?,
                 };
                 let source = self.sources_mut().source_mut(id)?;
                 source.plan = Some(Arc::clone(&plan));
@@ -282,23 +293,41 @@ impl Copies<'_> {
                     source.fault = None;
                     template = Some(id);
                 }
-                if source.row.position.is_none() {
-                    awaited.insert((key.stream, key.selection));
-                }
                 self.wake(Owner::Source(id), self.now());
             }
         }
-        // The remaining copies are no longer configured. One whose site has left keeps its position for a successor.
-        for (key, id) in old {
-            let has_left = !key.store.is_empty() && !self.sites().has(&key.store);
-            if has_left && awaited.contains(&(key.stream, key.selection)) {
-                self.sources_mut().source_mut(id)?.plan = None;
-                self.pause_source(id, self.now());
-            } else {
+        self.stop_sources(stream, old.into_values().collect())
+    }
+
+    /// Stops copies that are no longer configured, or whose site has left. The newest ones keep their positions, so
+    /// that an entry or a site that returns stores no message twice.
+    fn stop_sources(&mut self, stream: StreamId, ids: BTreeSet<SourceId>) -> Result<(), ApiError> {
+        let is_deleted = self.catalog().stream(stream)?.row.is_deleted;
+        let mut kept = 0;
+        for id in ids.into_iter().rev() {
+            self.visit(1);
+            if is_deleted || kept == STREAM_SOURCES_MAX || self.sources().source(id)?.row.position.is_none() {
                 self.end_source(id);
+                continue;
             }
+            kept += 1;
+            self.release_origin(id);
+            self.sources_mut().source_mut(id)?.plan = None;
+            self.pause_source(id, self.now());
         }
         Ok(())
+    }
+
+    /// Continues a former copy under a new creator. If the entry states where to start, the copy is deleted instead,
+    /// and the result is `None`.
+    fn resume_source(&mut self, id: SourceId, plan: &Plan, creator: &str) -> Result<Option<SourceId>, ApiError> {
+        if plan.origin.start() != Start::First {
+            self.end_source(id);
+            return Ok(None);
+        }
+        creator.clone_into(&mut self.source_row_mut(id)?.creator);
+        self.sources_mut().source_mut(id)?.fault = None;
+        Ok(Some(id))
     }
 
     /// Returns the entries of a stream. A deleted stream has none.
@@ -322,7 +351,7 @@ impl Copies<'_> {
 
     /// Returns true if a stream can replicate from one more site. Otherwise records the reason in its entry's template.
     fn has_capacity_for_site(&mut self, stream: StreamId, template: Option<SourceId>) -> bool {
-        let count = self.sources().of(stream).filter(|(_, source)| !source.is_template()).count();
+        let count = self.configured_sources(stream).filter(|source| !source.is_template()).count();
         self.visit(count / COUNTED_PER_VISIT);
         if count < STREAM_SOURCES_MAX && self.has_memory() {
             return true;
@@ -347,15 +376,20 @@ impl Copies<'_> {
         Ok(id)
     }
 
-    /// Deletes a copy, and sends its origin a single request to delete the consumer.
+    /// Deletes a copy with its position.
     fn end_source(&mut self, id: SourceId) {
-        if self.sources().source(id).is_ok_and(|source| !source.is_template()) {
-            // The error is ignored, because a site that has left the bundle cannot be notified.
-            let _ = self.send_request(id, RequestPurpose::End);
-        }
+        self.release_origin(id);
         self.sources_mut().remove(id);
         self.touch(id.key());
         self.agenda_mut().set(Owner::Source(id), None);
+    }
+
+    /// Sends the origin of a running copy a single request to delete the consumer.
+    fn release_origin(&mut self, id: SourceId) {
+        if self.sources().source(id).is_ok_and(|source| source.plan.is_some() && !source.is_template()) {
+            // The error is ignored, because a site that has left the bundle cannot be notified.
+            let _ = self.send_request(id, RequestPurpose::End);
+        }
     }
 
     /// Makes the sender of an update the creator of a stream's refused copies, where it has the necessary permissions.
@@ -375,8 +409,7 @@ impl Copies<'_> {
             let creator = permissions.of_agent(&source.row.creator);
             creator.is_some_and(|creator| self.check_creator(config, &plan.origin, &*creator).is_err())
         };
-        let creator_lost_permissions =
-            self.sources().of(stream).next().is_some_and(|(_, source)| has_lost_permissions(source));
+        let creator_lost_permissions = self.configured_sources(stream).next().is_some_and(has_lost_permissions);
         let is_refused = |source: &Source| {
             creator_lost_permissions || source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Refused)
         };
