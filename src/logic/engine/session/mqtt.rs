@@ -16,6 +16,7 @@
 //! | `state`, `terms`, `end` | state of a session; options of `CONNECT`; reasons for closing |
 //! | `connect`, `takeover` | `CONNECT`, and the takeover at this and at other brokers |
 //! | `input`, `subscribe` | the other packets |
+//! | `narrow`, `widen` | filters that the rules allow only in part |
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
 //! | `repeats`, `share` | retransmitted publishes; shared subscriptions |
 //! | `output`, `outbox`, `reading`, `recent` | deliveries, with retained messages |
@@ -70,6 +71,7 @@ mod subscribe;
 mod takeover;
 mod terms;
 mod verdict;
+mod widen;
 mod will;
 
 pub use end::{DisconnectKind, MqttEnd, Refusal};

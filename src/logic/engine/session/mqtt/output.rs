@@ -61,6 +61,7 @@ impl State {
                     (self.next_lane_check.is_none() && !lanes.is_empty())
                         || (self.deferred.is_none() && self.reading.is_due())
                         || !self.store.unrestored.is_empty()
+                        || self.is_widening_due()
                         || (has_capacity && self.has_output(lanes))
                 }
             };
@@ -107,6 +108,7 @@ impl State {
         if !matches!(self.phase, Phase::Connected) {
             return Ok(());
         }
+        self.widen_subscriptions(now, effects);
 
         let memory_bytes_max = self.client.tenant().memory().holder_capacity();
         self.outbox.set_capacity(memory_bytes_max);

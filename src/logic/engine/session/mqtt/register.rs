@@ -10,6 +10,7 @@ use glocal_wire::mqtt::names::map_filter;
 
 use super::state::State;
 use super::subscribe::SENDER_LEVEL;
+use super::widen::is_covered;
 use crate::limits::{MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use crate::session::client::Effects;
 
@@ -80,6 +81,14 @@ impl State {
         }
     }
 
+    /// Gives the store the filters of a subscription that the rules have widened.
+    pub(super) fn register_widened(&mut self, text: &str, sid: u32, now: Time) {
+        let Some(attachment) = self.store.attached.as_ref().map(|attached| attached.attachment) else { return };
+        let Some(subscription) = self.stored_subscription(text, sid) else { return };
+        let widened = NewSubscription { subscription, needs_retained: false };
+        self.change_stored(Request::Subscribe(attachment, vec![widened]), now);
+    }
+
     fn change_stored(&mut self, request: Request, now: Time) {
         if let Some(attached) = &mut self.store.attached {
             attached.send_request(request, now);
@@ -125,13 +134,16 @@ impl State {
             if self.narrowing_capacity <= 2 * MQTT_NARROWED_MAX {
                 return;
             }
-            let Some(Subscription { text, options, id, .. }) = self.store.unrestored.pop() else { return };
+            let Some(Subscription { text, filters, options, id, .. }) = self.store.unrestored.pop() else { return };
             effects.batch.work.add(WORK_SUBSCRIPTION);
             let mapped = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(&text)).ok();
             if let Some((mapped, options)) = mapped.zip(Options::from_byte(options))
                 && !self.subscriptions.contains_key(&text)
+                && let Ok((sid, _)) = self.subscribe(&text, &mapped, options, id, now, effects)
+                && mapped.group.is_none()
+                && self.tags.get(&sid).is_some_and(|(_, allowed)| allowed.iter().any(|part| !is_covered(part, &filters)))
             {
-                let _ = self.subscribe(&text, &mapped, options, id, now, effects);
+                self.register_widened(&text, sid, now);
             }
         }
     }

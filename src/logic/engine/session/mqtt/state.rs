@@ -22,6 +22,7 @@ use super::overlap::Overlap;
 use super::reading::{Job, Reading};
 use super::recent::RecentRetained;
 use super::site_states::SiteStates;
+use super::widen::Widening;
 use super::terms::ConnectOptions;
 use crate::message::record::Tag;
 use crate::message::sender::Sender;
@@ -68,6 +69,8 @@ pub(super) struct State {
     pub(super) last_sid: u32,
     /// Number of parts to which filters may still be narrowed in this turn.
     pub(super) narrowing_capacity: usize,
+    /// Present once the rules have narrowed a subscription.
+    pub(super) widening: Option<Box<Widening>>,
     /// Present once the session has had a shared subscription.
     pub(super) handover: Option<Box<Handover>>,
     /// Number of filters of the current packet that have been charged to the rate limit.
@@ -211,6 +214,7 @@ impl State {
             tags: BTreeMap::new(),
             last_sid: 0,
             narrowing_capacity: 0,
+            widening: None,
             handover: None,
             paid_filters: 0,
             deferred: None,

@@ -178,6 +178,7 @@ impl State {
             Err(Deny::NotInAllowList) => {}
             other => return other,
         }
+        self.note_narrowed();
         let section = self.client.tenant().section();
         let parts = parts_of(filter, &section, &self.identity.principal, &mut self.narrowing_capacity)?;
         effects.batch.work.add_many(parts.len(), WORK_SUBSCRIPTION);

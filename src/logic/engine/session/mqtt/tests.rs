@@ -363,3 +363,24 @@ fn a_full_parked_session_slows_nobody_and_leaves_no_memory_behind() {
     drop((clean, writer, parked));
     assert_eq!((memory.used(), memory.reserved()), (0, 0));
 }
+
+#[test]
+fn a_later_allow_rule_reaches_a_narrowed_subscription() {
+    let node = &mut node();
+    add_rule(node, false, true, ">");
+    add_rule(node, false, false, "a.1");
+    let mut reader = Device::with(node, V3, &[("#", 0)]);
+    let mut writer = Device::with(node, V5, &[]);
+    let mut read_after_publishes = |node: &mut Node| {
+        reader.run(node);
+        for message in ["a/1=", "a/2=", "b="] {
+            writer.publish(node, message, 0, 0);
+        }
+        reader.read(node)
+    };
+    assert_eq!(read_after_publishes(node), ["a/1="]);
+    add_rule(node, false, false, "a.>");
+    assert_eq!(read_after_publishes(node), ["a/1=", "a/2="]);
+    add_rule(node, false, false, ">");
+    assert_eq!(read_after_publishes(node), ["a/1=", "a/2=", "b="]);
+}
