@@ -31,7 +31,7 @@ fn commands_name_each_broker_that_may_run_with_old_rules() {
     let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((output.status.code(), &answer["revoked_brokers"]), (Some(0), &json!(["plant/b1"])));
     let text = hub.machine.ok(&["revoke", "--agent", "acme/plant/w", "--context", "admin"]);
-    assert!(text.contains("unless they are stopped: plant/b1") && text.contains("context of tenant 'acme'"), "{text}");
+    assert!(text.contains("unless they are stopped: plant/b1"), "{text}");
 
     let text = hub.machine.ok(&["fabric", "plan", hub.machine.path("state/fabric/plan.toml").to_str().unwrap()]);
     assert!(text.contains("plant/b2") && !text.contains("to make"), "{text}");

@@ -148,7 +148,7 @@ fn a_grant_that_expired_by_a_wrong_clock_returns_with_the_right_one() {
         "[[grant]]\nname = 'g'\nfrom = 'beta'\nto = 'acme'\naccess = 'write'\nfilter = 'in.>'\nexpires = '{end}'\n"
     );
     std::fs::write(&plan, std::fs::read_to_string(&plan).unwrap() + &grant).unwrap();
-    machine.ok(&["fabric", "apply"]);
+    machine.ok(&["fabric", "apply", "--yes"]);
     let may_write = || machine.command(&["pub", "T.beta.live.in.x", "x"]).output().unwrap().status.success();
     for (day, is_granted) in [(0, true), (1, false), (0, true)] {
         machine.set_day(day);

@@ -26,7 +26,7 @@ fn an_administrator_enrols_a_list_with_long_lives_and_a_later_run_renews_it() {
     needs!("faketime");
     let hub = Hub::start(&["--tenant", "beta"]);
     let (hq, desk) = (&hub.machine, Machine::new());
-    said(hq, "fabric add tenant beta --regions hq --administrators hq/boss", 0);
+    said(hq, "fabric add tenant beta --regions hq --administrators hq/boss --yes", 0);
     desk.ok(&["join", &hq.ok(&["token", "create", "--agent", "beta/hq/boss"])]);
     let (list, out) = (desk.path("meters.csv"), desk.path("devices"));
     let enrol = format!("enrol beta/hq {} --out {}", list.display(), out.display());
