@@ -115,7 +115,7 @@ const OPERATIONS: &[(&str, &[&str])] = &[
 ];
 
 /// Requests on the operators' socket. [`operators`] tries each for another tenant.
-const REQUESTS: &[&str] = &["status", "edges", "routes", "page", "reload"];
+const REQUESTS: &[&str] = &["status", "edges", "routes", "page", "reload", "uncollected"];
 
 /// Pages of the operators' HTTP listener. It shows all tenants, and is not accessible to tenants.
 const PAGES: &[&str] = &["/metrics", "/healthz", "/readyz"];
