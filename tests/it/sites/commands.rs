@@ -203,5 +203,5 @@ async fn an_incomplete_mirror_denies_nothing_that_its_origin_may_have() {
     while soon("the watch to catch up", watch.next()).await.unwrap() != Watched::CaughtUp {}
     assert_eq!(mirror.history("mode").await.unwrap().len(), 2);
     site.fails("kv get config other --site north", "has no value").await;
-    site.ok(deletion).await;
+    site.ok(&format!("{deletion} --yes")).await;
 }

@@ -338,7 +338,7 @@ async fn an_update_lowers_the_window_and_a_lease_of_zero_is_refused() {
     let shell = Shell::start().await;
     shell.ok("create jobs --queue").await;
     for (flags, seconds) in [("--max-age 1m", 60_u64), ("--max-age 30s --queue", 30), ("--max-age 1h", 30)] {
-        shell.ok(&format!("create jobs --update {flags}")).await;
+        shell.ok(&format!("create jobs --update --yes {flags}")).await;
         assert_eq!(shell.json("list").await[0]["config"]["duplicate_window"], seconds * 1_000_000_000);
     }
     for lease in ["0s", "1s,0"] {

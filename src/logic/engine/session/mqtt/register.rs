@@ -141,7 +141,10 @@ impl State {
                 && !self.subscriptions.contains_key(&text)
                 && let Ok((sid, _)) = self.subscribe(&text, &mapped, options, id, now, effects)
                 && mapped.group.is_none()
-                && self.tags.get(&sid).is_some_and(|(_, allowed)| allowed.iter().any(|part| !is_covered(part, &filters)))
+                && self
+                    .tags
+                    .get(&sid)
+                    .is_some_and(|(_, allowed)| allowed.iter().any(|part| !is_covered(part, &filters)))
             {
                 self.register_widened(&text, sid, now);
             }
