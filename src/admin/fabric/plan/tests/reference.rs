@@ -268,6 +268,9 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["topic", "MQTT topic filter", "none",
          "[MQTT topics](../develop/mqtt.md#topics-and-names) that the rule covers, such as `orders/{agent}/#`. A final \
           `#` produces two rules, because `a/#` also matches `a`."],
+        ["from", "tenant", "none",
+         "Tenant that has [granted the subjects](../operate/fleets.md#grants-from-other-tenants). Without this \
+          setting, the rule covers the tenant's own subjects, and only the filter `>` also covers grants."],
     ]),
     ("revocation",
      "A revocation makes brokers refuse certificates. Set either `serial` or `before`. An apply lists the\n\
