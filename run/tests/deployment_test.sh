@@ -20,7 +20,7 @@ MQTT_PORT=$(free_ports 1)
 # follow PAGE HOST START [OPTION…]: runs the page's glocal command that begins with START. Brokers are on this machine.
 follow() {
     local line words
-    line=$(grep -oP "glocal \\K$3[^)\`]*" "$REPO/docs/operate/$1.md") || die "$1.md has no command 'glocal $3'"
+    line=$(grep -oP "glocal \\K$3[^)|\`]*" "$REPO/docs/operate/$1.md") || die "$1.md has no command 'glocal $3'"
     read -ra words < <(sed -E 's/--host \S+/--host 127.0.0.1/' <<<"$line")
     on "$2" "${words[@]}" "${@:4}"
 }
