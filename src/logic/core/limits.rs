@@ -454,9 +454,9 @@ pub const INCARNATION_AHEAD_MS_MAX: u64 = 2 * 3_600_000;
 pub const LINK_REVIEW_MS: u64 = 3_000;
 /// Minimum interval between two announcements of one edge's cost, in milliseconds: routes must not follow jitter.
 pub const LINK_COST_HOLD_MS: u64 = 10_000;
-/// Minimum interval between two switches of routes back to a bridge that was silent, in milliseconds. It cannot be
-/// longer, because a tenant may have no other path.
-pub const LINK_RETURN_HOLD_MS: u64 = MISSED_MS_MAX;
+/// Minimum interval between two announced silences of one edge, in milliseconds. Meanwhile, a store may lease no job to
+/// a tenant whose only path is this edge.
+pub const LINK_RETURN_HOLD_MS: u64 = 5_000;
 /// Time for which a tenant must have no subscriber on a broker before other brokers are informed, in milliseconds.
 /// Clients that reconnect, or subscribe for one response at a time, then cause no traffic.
 pub const PRESENCE_END_MS: u64 = 1_000;

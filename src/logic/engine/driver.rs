@@ -491,12 +491,6 @@ impl Driver {
             self.shared.reliable.pullers.wake(&rerouted);
             self.shared.reliable.home.note_rerouted();
         }
-        if let Some(silenced) = self.control.topology_mut().take_silenced()
-            && silenced != *self.shared.reliable.silenced.read()
-        {
-            *self.shared.reliable.silenced.write() = silenced;
-            self.shared.reliable.home.note_rerouted();
-        }
 
         self.queue_records(outgoing);
         for routed in self.control.take_routed() {

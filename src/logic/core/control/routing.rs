@@ -8,7 +8,6 @@ use super::mesh::{Carried, EdgeState, Mesh};
 use super::presence::Presences;
 use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
-use crate::limits::LINK_COST_MAX;
 use crate::mesh::edge::{Edge, EdgeKey};
 use crate::mesh::routes::{
     BrokerIndex, Confined, OriginsByEdge, PlannedEdge, RouteEdge, Routes, compute_hops, compute_origins,
@@ -186,8 +185,6 @@ fn routes_over(mesh: &Mesh, usable: &UsableEdges, group: &Group, incarnations: &
     let section = any_tenant.map(|tenant| tenant.section());
     let metered: BTreeSet<&str> = section.iter().flat_map(|section| section.metered_edges()).collect();
     let links = links(mesh, &group.allowed, excluded, own, &metered, |announced, own_key| match own_key {
-        // A tenant without an alternative path keeps this route, because the bridge is still up.
-        Some(key) if mesh.topology.is_avoided(key) => Some(LINK_COST_MAX),
         // An own edge is usable as soon as it is up, even before its cost is announced.
         Some(_) => announced.or(Some(UNIT_COST)),
         None => announced,
@@ -248,12 +245,13 @@ fn links(
     let link = |(name, [a, b], announced): (&Label, [BrokerIndex; 2], Option<u32>)| {
         let is_own = a == mesh.topology.own() || b == mesh.topology.own();
         let own = handles.get(name).map(|edge| Arc::clone(edge));
-        let cost = cost(announced, own.as_ref().map(|edge| edge.key()))?;
+        let own_key = own.as_ref().map(|edge| edge.key());
+        let cost = cost(announced, own_key)?;
         let is_metered = metered.contains(name.as_str());
         if is_own && own.is_none() {
             return None;
         }
-        Some(RouteEdge { a, b, cost, own, is_metered })
+        Some(RouteEdge { a, b, cost, own, is_metered, is_silent: mesh.topology.is_silent(name, own_key) })
     };
     usable.filter_map(link).collect()
 }

@@ -3,8 +3,9 @@
 //!
 //! The bundle lists the edges and the tenants that each may carry. The topology knows which edges are up, and their
 //! costs. Routes are computed once for each distinct set of usable edges, and shared by all tenants with that set.
-//! The search is Dijkstra's algorithm. Every edge costs at least 1, so each hop is nearer to the target. There are no
-//! loops once all brokers know the same topology. Until then, the hop limit ends loops.
+//! The search is Dijkstra's algorithm. It prefers the path with the fewest silent edges, and then the cheapest one.
+//! Every edge costs at least 1, so each hop is nearer to the target. There are no loops once all brokers know the same
+//! topology. Until then, the hop limit ends loops.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -116,6 +117,8 @@ pub struct Hop {
     pub edge: Arc<Edge>,
     /// Cost of the whole path.
     pub cost: u32,
+    /// True if an edge of the path is announced as silent, and no other path avoids that.
+    pub is_silent: bool,
     /// True if the plan calls an edge of the path metered.
     crosses_metered: bool,
 }
@@ -342,7 +345,7 @@ impl Routes {
     pub fn is_same(&self, other: &Self) -> bool {
         let same = |(a, b): (&Option<Hop>, &Option<Hop>)| match (a, b) {
             (Some(a), Some(b)) => {
-                a.cost == b.cost && a.edge.key() == b.edge.key() && a.crosses_metered == b.crosses_metered
+                (a.cost, a.edge.key(), a.is_silent, a.crosses_metered) == (b.cost, b.edge.key(), b.is_silent, b.crosses_metered)
             }
             (None, None) => true,
             _ => false,
@@ -423,12 +426,14 @@ pub struct RouteEdge {
     pub own: Option<Arc<Edge>>,
     /// True if the edge is paid by the byte.
     pub is_metered: bool,
+    /// True if one end hears nothing from the other.
+    pub is_silent: bool,
 }
 
 impl RouteEdge {
     /// Returns an edge for a search that asks only which brokers are joined.
     pub(crate) const fn between([a, b]: [BrokerIndex; 2]) -> Self {
-        Self { a, b, cost: 1, own: None, is_metered: false }
+        Self { a, b, cost: 1, own: None, is_metered: false, is_silent: false }
     }
 }
 
@@ -460,19 +465,32 @@ impl<'l> Adjacency<'l> {
 /// One of this node's edges, as the first step of a path.
 struct Exit<'l> {
     to: BrokerIndex,
-    cost: u32,
+    link: &'l RouteEdge,
     edge: &'l Arc<Edge>,
-    is_metered: bool,
 }
 
 /// Path that the search has found. The order of the fields is the order of preference.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Path {
+    silent_edges: u32,
     cost: u32,
     /// Position of the first edge among the exits, which are sorted by name.
     exit: usize,
     to: BrokerIndex,
     is_metered: bool,
+}
+
+impl Path {
+    /// Returns this path, extended by an edge.
+    fn over(&self, link: &RouteEdge, to: BrokerIndex) -> Self {
+        Self {
+            silent_edges: self.silent_edges + u32::from(link.is_silent),
+            cost: self.cost.saturating_add(link.cost),
+            exit: self.exit,
+            to,
+            is_metered: self.is_metered || link.is_metered,
+        }
+    }
 }
 
 /// Computes the next hops from `own`. `links` holds only edges that are up and allowed for the tenants in question.
@@ -490,7 +508,7 @@ pub fn compute_hops(
     let mut exits = Vec::new();
     for (to, link) in adjacency.of(own) {
         if let Some(edge) = &link.own {
-            exits.push(Exit { to: *to, cost: link.cost, edge, is_metered: link.is_metered });
+            exits.push(Exit { to: *to, link, edge });
         }
     }
     exits.sort_by_key(|exit| exit.edge.name());
@@ -499,7 +517,8 @@ pub fn compute_hops(
     let mut hops: Vec<Option<Hop>> = vec![None; brokers];
     let mut paths = BinaryHeap::new();
     for (position, exit) in exits.iter().enumerate() {
-        paths.push(Reverse(Path { cost: exit.cost, exit: position, to: exit.to, is_metered: exit.is_metered }));
+        let empty = Path { silent_edges: 0, cost: 0, exit: position, to: own, is_metered: false };
+        paths.push(Reverse(empty.over(exit.link, exit.to)));
     }
     while let Some(Reverse(path)) = paths.pop() {
         // A broker that already has a hop was reached by a better path.
@@ -508,14 +527,13 @@ pub fn compute_hops(
         if path.to == own {
             continue;
         }
-        *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost, crosses_metered: path.is_metered });
+        let is_silent = path.silent_edges > 0;
+        *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost, is_silent, crosses_metered: path.is_metered });
 
         // Each longer path inherits the first edge, because only the next hop is stored.
         for (next, link) in adjacency.of(path.to) {
             if *next != own && transit.as_ref().is_none_or(|transit| transit.allows(path.to, *next)) {
-                let cost = path.cost.saturating_add(link.cost);
-                let is_metered = path.is_metered || link.is_metered;
-                paths.push(Reverse(Path { cost, exit: path.exit, to: *next, is_metered }));
+                paths.push(Reverse(path.over(link, *next)));
             }
         }
     }

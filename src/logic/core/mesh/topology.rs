@@ -34,7 +34,6 @@ mod home;
 mod incarnation;
 mod inventory;
 mod metric;
-mod notice;
 mod observer;
 mod own;
 mod patience;
@@ -48,10 +47,10 @@ pub use home::HomeRecord;
 pub use incarnation::{Incarnations, NextIncarnation};
 pub use metric::Load;
 use metric::Quality;
-pub use notice::SilenceNotice;
 pub use observer::ObserverRecord;
 use patience::ProposalTimer;
 pub use record::{Consent, LinkCrypto, LinkKey, LinkRecord, LinkState, LinkStatement, PublicKey, Signature};
+pub use silence::SilenceNotice;
 
 /// Item that is announced to a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,7 +106,7 @@ struct FabricEdge {
     ends: [BrokerIndex; 2],
     state: Option<LinkState>,
     /// Latest notice of a silence from each end.
-    notices: [Option<Box<notice::DatedNotice>>; 2],
+    notices: [Option<Box<silence::DatedNotice>>; 2],
 }
 
 impl FabricEdge {
@@ -150,10 +149,10 @@ struct OwnEdge {
     is_up: bool,
     /// True while the bridge is up, but the peer does not respond.
     is_silent: bool,
-    /// True if an edge has come up, or this one has fallen silent, since the last search for a detour.
-    seeks_detour: bool,
-    /// Time at which routes last returned to this bridge after a silence.
-    returned_at: Option<Time>,
+    /// True if an edge of the fabric has come up since the last notice of a silence.
+    has_new_audience: bool,
+    /// End of the hold-down for notices of silences.
+    notice_held_until: Time,
     /// Pace of the current or next bridge.
     pace: Pace,
     /// Timer for the agreement of the two ends on an epoch.
@@ -227,8 +226,6 @@ struct Changes {
     edges: bool,
     /// True if an observer record of another broker has changed.
     observers: bool,
-    /// True if the set of brokers behind silent edges may have changed.
-    silences: bool,
     /// Other brokers whose key was added or removed.
     keys: BTreeSet<BrokerIndex>,
 }
@@ -364,8 +361,8 @@ impl Topology {
             quality: Quality::default(),
             is_up: false,
             is_silent: false,
-            seeks_detour: false,
-            returned_at: None,
+            has_new_audience: false,
+            notice_held_until: Time(0),
             pace: Pace::Fast,
             proposal_timer: ProposalTimer::new(Pace::Fast),
             unsent: BTreeSet::new(),
@@ -394,7 +391,6 @@ impl Topology {
         }
         self.names = self.edges.iter().enumerate().map(|(index, edge)| (edge.name.clone(), index)).collect();
         self.changes.observers = true;
-        self.changes.silences = true;
         self.brokers = brokers;
         self.review();
 
@@ -618,7 +614,7 @@ impl Topology {
     /// Adopts a verified or own state, and passes it on.
     fn adopt(&mut self, index: usize, state: LinkState, from: Option<EdgeKey>) {
         if let LinkState::Up { epoch, .. } = state {
-            self.note_up(index);
+            self.note_up();
             for own in self.own_edges.values_mut().filter(|own| own.index == index && own.epoch == Some(epoch)) {
                 own.proposal_timer.note_agreement();
             }

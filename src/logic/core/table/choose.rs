@@ -198,7 +198,7 @@ mod tests {
         let brokers = Brokers::new(neighbours.iter().map(|one| node(one.0)).chain([node("a/own")]), &node("a/own"));
         let link = |(&(name, _, cost, is_metered), number): (&Neighbour, u32)| {
             let edge = Edge::new(EdgeKey(number), Label::parse(&format!("e{number}")).unwrap(), node(name));
-            RouteEdge { a: OWN, b: BrokerIndex(number), cost, own: Some(Arc::new(edge)), is_metered }
+            RouteEdge { a: OWN, b: BrokerIndex(number), cost, own: Some(Arc::new(edge)), is_metered, is_silent: false }
         };
         let links: Vec<_> = neighbours.iter().zip(1..).map(link).collect();
         let hops = compute_hops(brokers.len(), OWN, &links, None);

@@ -16,8 +16,9 @@ const OVERDUE_MS: u64 = 1_000;
 /// Returns true if a broker has a route on which no edge is silent.
 pub(crate) fn responds(shared: &Shared, tenant: &Tenant, target: BrokerIndex) -> bool {
     let table = tenant.table();
-    let first_link = table.routes().hop(target).and_then(|hop| shared.link(hop.edge.key()));
-    first_link.is_some_and(|link| !link.is_silent()) && !shared.reliable.silenced.read().contains(&target)
+    let Some(hop) = table.routes().hop(target) else { return false };
+    // The silence of the first edge is known here even while its notice is held down.
+    !hop.is_silent && shared.link(hop.edge.key()).is_some_and(|link| !link.is_silent())
 }
 
 /// Returns the state of the path to `target`, for a tenant's messages in one class.

@@ -32,6 +32,7 @@ use glocal_core::time::Time;
 
 use crate::deliver::answer::is_granted;
 use crate::deliver::batch::Batch;
+use crate::deliver::health::responds;
 use crate::deliver::home::deliver;
 use crate::deliver::publish::{TargetBroker, publish_to_broker};
 use crate::deliver::reliable;
@@ -323,8 +324,7 @@ impl Port {
     /// call [`Self::follow_routes`] after every change of the routes.
     pub fn watch(&mut self, shared: &Shared, origin: BrokerIndex) {
         let incarnation = self.reachable_incarnation(origin);
-        let link = self.tenant.table().routes().hop(origin).and_then(|hop| shared.link(hop.edge.key()));
-        let is_silent = link.is_some_and(|link| link.is_silent()) || shared.reliable.silenced.read().contains(&origin);
+        let is_silent = incarnation.is_some() && !responds(shared, &self.tenant, origin);
         let has_silence_changed = if is_silent { self.silent.insert(origin) } else { self.silent.remove(&origin) };
 
         let old = self.origins.insert(origin, incarnation);

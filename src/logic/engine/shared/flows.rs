@@ -311,8 +311,6 @@ pub struct Reliable {
     pub home: Queues,
     /// Sessions that must be notified when their tenant's home changes.
     pub(crate) pullers: Pullers,
-    /// Brokers that are reachable only over edges that are reported as silent.
-    pub(crate) silenced: RwLock<BTreeSet<BrokerIndex>>,
     /// Known incarnations of other brokers. Control frames of all other incarnations are refused.
     pub(crate) incarnations: RwLock<HashMap<BrokerIndex, u64>>,
     /// The node's memory, in which each tenant has its account.
@@ -337,7 +335,6 @@ impl Reliable {
             ticker: Mutex::default(),
             home: Queues::default(),
             pullers: Pullers::default(),
-            silenced: RwLock::default(),
             incarnations: RwLock::default(),
             memory,
             kept: Arc::new(Pool::new(bounds)),

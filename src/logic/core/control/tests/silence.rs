@@ -30,8 +30,6 @@ fn either_end_leads_all_routes_around_a_silent_edge_until_it_answers() {
         world.set_silent(end, B_C, true);
         assert_eq!(ways(&world), ["a-global", "a-c"], "only n{end} hears nothing");
         world.set_silent(end, B_C, false);
-        // The new epoch needs a proposal of each end.
-        (1..=2).for_each(|second| world.tick_topologies(second));
         assert_eq!(ways(&world), ["a-c", "b-c"]);
     }
 }
@@ -43,7 +41,7 @@ fn routes_leave_a_stalling_edge_at_once_and_it_is_announced_again_at_most_once_i
     let mut returns = Vec::new();
     for second in 0..12 {
         world.tick_topologies(second);
-        if !world.nodes[3].topology_mut().is_avoided(EdgeKey(B_C)) {
+        if !world.nodes[1].topology_mut().is_silent(&label("b-c"), None) {
             returns.push(second);
         }
         // From the second silence on, the edge returns with a penalty.
@@ -63,7 +61,7 @@ fn a_silent_edge_is_avoided_when_a_way_around_it_comes_up() {
     world.down(A_C as usize);
     world.set_silent(3, B_C, true);
     world.tick_topologies(1);
-    assert!(!world.nodes[3].topology_mut().is_avoided(EdgeKey(B_C)));
+    assert_eq!(world.next_edges(3, "tenantA"), ["b-c"]);
     world.up(A_C as usize);
     world.tick_topologies(2);
     assert_eq!(world.next_edges(3, "tenantA"), ["a-c"]);

@@ -6,7 +6,7 @@ fn edge(key: u32, name: &str) -> Arc<Edge> {
 }
 
 fn link(a: u32, b: u32, cost: u32, own: Option<&Arc<Edge>>) -> RouteEdge {
-    RouteEdge { a: BrokerIndex(a), b: BrokerIndex(b), cost, own: own.map(Arc::clone), is_metered: false }
+    RouteEdge { cost, own: own.map(Arc::clone), ..RouteEdge::between([a, b].map(BrokerIndex)) }
 }
 
 fn ways(hops: &[Option<Hop>]) -> Vec<Option<(u32, u32)>> {

@@ -181,7 +181,7 @@ impl Topology {
     }
 
     /// Returns true if other edges of the bundle join the ends of this one. The result holds until the next bundle.
-    fn search_alternative(&mut self, key: EdgeKey) -> bool {
+    pub(super) fn search_alternative(&mut self, key: EdgeKey) -> bool {
         let Some(own) = self.own_edges.get_mut(&key) else { return false };
         let Some(ends) = self.edges.get(own.index).map(|edge| edge.ends) else { return false };
         let others =

@@ -56,7 +56,7 @@ impl Topology {
         let Some(own) = self.own_edges.get_mut(&key) else { return };
         own.is_up = true;
         own.is_silent = false;
-        own.returned_at = None;
+        own.notice_held_until = Time(0);
         own.first_epoch = None;
         own.proposal_timer = ProposalTimer::new(own.pace);
         own.epoch = None;
@@ -103,7 +103,7 @@ impl Topology {
             self.update_metric(key);
             self.announce_load(key);
             self.announce_cost(key, now);
-            self.avoid_if_silent(key);
+            self.announce_silence(key);
             self.propose_again(key);
         }
         if self.compared_at.is_none_or(|last| now >= last.plus_millis(LINK_DIGEST_MS)) {
@@ -308,7 +308,7 @@ impl Topology {
     /// Proposes a later epoch if the bridge is up but its edge is not: one end has announced it as down, or the last
     /// agreement is void. The response to the last proposal may still be in flight, so a void agreement counts only
     /// after a wait.
-    pub(super) fn propose_again(&mut self, key: EdgeKey) {
+    fn propose_again(&mut self, key: EdgeKey) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| !own.is_silent) else { return };
         let state = self.edges.get(own.index).and_then(|edge| edge.state.as_ref());
         let is_up = matches!(state, Some(LinkState::Up { epoch, .. }) if own.epoch == Some(*epoch));
@@ -319,7 +319,7 @@ impl Topology {
         }
 
         let has_waited = own.proposal_timer.tick(own.quality.distance.last_micros());
-        if !(is_announced_down || has_waited) || self.is_held_down(key) {
+        if !is_announced_down && !has_waited {
             return;
         }
         let Some(proposed) = self.next_epoch(key) else { return };

@@ -12,8 +12,8 @@ use crate::mesh::cost::PathReport;
 mod costs;
 mod home;
 mod hub;
-mod notice;
 mod review;
+mod silence;
 
 /// Brokers and the edges between them. Each edge has a queue in both directions while it is up.
 struct Mesh {
