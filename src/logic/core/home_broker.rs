@@ -26,15 +26,16 @@ impl HomeBroker {
         if let Home::Broker(name) = home {
             return Some(Self { broker: brokers.index(name)?, term: Some(0) });
         }
-        // The best broker has the highest term, then the lowest cost, then the lowest index.
+        // The best broker has the highest term, then the lowest cost, then the lowest index. If none is reachable,
+        // messages wait for the one that was active last.
         let ranked = home.brokers().iter().filter_map(|name| {
             let broker = brokers.index(name)?;
             let cost = if brokers.own() == Some(broker) { Some(0) } else { routes.hop(broker).map(|hop| hop.cost) };
             // The term of an unreachable broker is ignored.
             let term = if cost.is_some() { routes.term(broker) } else { None };
-            Some((Reverse(term), cost.unwrap_or(u32::MAX), broker))
+            Some((Reverse(term), cost.unwrap_or(u32::MAX), Reverse(routes.term(broker)), broker))
         });
-        ranked.min().map(|(Reverse(term), _, broker)| Self { broker, term })
+        ranked.min().map(|(Reverse(term), _, _, broker)| Self { broker, term })
     }
 
     /// Returns true if the broker is a standby, because no reachable broker of the cell is active.

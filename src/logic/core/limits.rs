@@ -428,9 +428,6 @@ pub const REDIAL_MS_MAX: u64 = 5_000;
 pub const DUPLICATE_NODE_MS: u64 = 30_000;
 /// Idle time of a peer after which QUIC sends a keep-alive, in milliseconds: five of them fit into [`SILENT_MS_MIN`].
 pub const KEEP_ALIVE_MS: u64 = 200;
-/// Time for which messages of reliable classes are still accepted for a broker without a route, in milliseconds: longer
-/// than a failover or a redial, and no longer than publishers may wait for its full window.
-pub const MISSED_MS_MAX: u64 = 5_000;
 /// Greatest cost of one edge: the sum over any path stays far from overflow.
 pub const LINK_COST_MAX: u32 = 1_000_000;
 /// Addition to the cost of each edge of a drained broker. It outweighs all penalties, and the metric of a backup path.

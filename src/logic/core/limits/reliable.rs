@@ -42,7 +42,7 @@ pub const RELIABLE_TIMEOUT_MS_FIRST: u64 = 1_000;
 /// target that has forgotten the sequence would deliver a later retransmission twice.
 pub const RELIABLE_SILENT_MS_MAX: u64 = RELIABLE_IDLE_MS - 60_000;
 /// Time for which a target may be unreachable, or lose every retransmission, before its messages are abandoned, in
-/// milliseconds: longer than any failover and most restarts of a link.
+/// milliseconds: longer than any failover and most restarts of a link. New messages are kept for it meanwhile, too.
 pub const RELIABLE_GIVE_UP_MS: u64 = 30_000;
 /// Longest time that a publisher waits for a full window, in milliseconds. Then its publish is refused.
 pub const RELIABLE_WAIT_MS_MAX: u64 = 5_000;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::access::bundle::Region;
 use crate::guard::{Guard, off};
-use crate::limits::{BROKER_INDEXES_MAX, LINK_COST_MICROS, MISSED_MS_MAX};
+use crate::limits::{BROKER_INDEXES_MAX, LINK_COST_MICROS, NARROWING_MS_MAX, RELIABLE_GIVE_UP_MS};
 use crate::mesh::edge::{Edge, EdgeKey};
 use crate::mesh::reachability::{Graph, Transit, search};
 use crate::name::{Label, NodeId, REPLY_TOKEN, RawName};
@@ -162,6 +162,7 @@ pub struct OriginsByEdge {
 pub struct Routes {
     /// Next hop towards each broker, by [`BrokerIndex`]. It is `None` for this node and for unreachable brokers.
     hops: Vec<Option<Hop>>,
+    has_silent_hop: bool,
     behind: Arc<OriginsByEdge>,
     /// Known incarnation of each broker, by [`BrokerIndex`].
     incarnations: Arc<Vec<u64>>,
@@ -180,7 +181,8 @@ impl Routes {
     /// Returns routes with these next hops and the known incarnations of the brokers.
     #[must_use]
     pub fn new(hops: Vec<Option<Hop>>, behind: Arc<OriginsByEdge>, incarnations: Arc<Vec<u64>>) -> Self {
-        Self { hops, behind, incarnations, ..Self::default() }
+        let has_silent_hop = hops.iter().flatten().any(|hop| hop.is_silent);
+        Self { hops, has_silent_hop, behind, incarnations, ..Self::default() }
     }
 
     /// Adds the brokers that `own` would reach if all `edges` were up. The confined brokers must be set before.
@@ -278,12 +280,12 @@ impl Routes {
     }
 
     /// Takes over missed brokers from the routes `before`. A broker that has become unreachable counts as *missed*
-    /// (expected back soon) for [`MISSED_MS_MAX`].
+    /// (expected back soon) for some time.
     #[must_use]
     pub fn after(mut self, before: &Self, now: Time) -> Self {
         // Brokers that were missed before come first, so that they keep the time of their loss.
         for (broker, since) in &before.missed {
-            if self.hop(*broker).is_none() && now < since.plus_millis(MISSED_MS_MAX) {
+            if self.hop(*broker).is_none() && now < self.missed_until(*broker, *since) {
                 self.missed.entry(*broker).or_insert(*since);
             }
         }
@@ -294,6 +296,12 @@ impl Routes {
         }
         self.outages.continue_from(&before.outages, now);
         self
+    }
+
+    /// Returns the time until which a broker is missed that became unreachable at the time `since`. Without an outage,
+    /// the plan has removed its path, and only a bundle that is still spreading can bring another one.
+    fn missed_until(&self, broker: BrokerIndex, since: Time) -> Time {
+        since.plus_millis(if self.outages.edge(broker).is_some() { RELIABLE_GIVE_UP_MS } else { NARROWING_MS_MAX })
     }
 
     /// Adds the edges from which other brokers exclude the tenants.
@@ -313,6 +321,18 @@ impl Routes {
     #[must_use]
     pub fn is_missed(&self, broker: BrokerIndex) -> bool {
         self.missed.contains_key(&broker)
+    }
+
+    /// Returns true if `broker` has been [missed](Self::is_missed) for at least `millis`.
+    #[must_use]
+    pub fn is_missed_for(&self, broker: BrokerIndex, millis: u64, now: Time) -> bool {
+        self.missed.get(&broker).is_some_and(|since| now >= since.plus_millis(millis))
+    }
+
+    /// Returns true if any broker is [missed](Self::is_missed) or behind a silent edge.
+    #[must_use]
+    pub fn is_interrupted(&self) -> bool {
+        self.has_silent_hop || self.has_missed()
     }
 
     /// Returns true if any broker is [missed](Self::is_missed).
@@ -337,7 +357,7 @@ impl Routes {
     /// Returns true if the time for which a broker counts as missed or remembered has expired.
     #[must_use]
     pub(crate) fn is_outdated(&self, now: Time) -> bool {
-        self.missed.values().any(|since| now >= since.plus_millis(MISSED_MS_MAX)) || self.outages.is_outdated(now)
+        self.missed.iter().any(|(broker, since)| now >= self.missed_until(*broker, *since)) || self.outages.is_outdated(now)
     }
 
     /// Returns true if both send every message over the same hops, to the same incarnations and terms of brokers.

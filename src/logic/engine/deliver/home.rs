@@ -49,7 +49,7 @@ pub(crate) struct HomeCopy {
     pub(crate) broker: BrokerIndex,
     pub(crate) group: HomeGroup,
     pub(crate) class: Class,
-    /// True if no reachable broker can take the message.
+    /// True if no broker can take the message, now or after a short interruption.
     pub(crate) is_unavailable: bool,
     /// True if the home is unreachable, and the subjects of its streams are not known here.
     pub(crate) is_presumed: bool,
@@ -88,12 +88,12 @@ impl HomeCopy {
         }
     }
 
-    /// Returns true if an edge that is down separates this broker from the tenant's home.
+    /// Returns true if an edge has been down for so long that no message is kept for the tenant's home.
     pub(crate) fn is_cut_off(shared: &Shared, tenant: &Tenant, routes: &Routes) -> bool {
         let section = tenant.section();
         let home_broker =
             section.streams.as_ref().and_then(|terms| HomeBroker::find(&terms.home, &shared.brokers(), routes));
-        home_broker.is_some_and(|home_broker| routes.outages().edge(home_broker.broker).is_some())
+        home_broker.is_some_and(|HomeBroker { broker, .. }| routes.outages().edge(broker).is_some() && !routes.is_missed(broker))
     }
 
     /// Returns the copy for a name that is published at this broker and has the subscribers `found`. Returns `None` if
@@ -156,7 +156,8 @@ impl HomeCopy {
         let broker = home_broker.broker;
         let is_reachable = broker == shared.own || found.routes.hop(broker).is_some();
         if is_for_home(name.as_str()) {
-            return Some(Self { is_unavailable: !is_reachable, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
+            let is_unavailable = !is_reachable && !found.routes.is_missed(broker);
+            return Some(Self { is_unavailable, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
         }
         if !is_reachable {
             return Self::for_unreachable_home(shared, home, broker, name, found);
@@ -178,7 +179,8 @@ impl HomeCopy {
         Some(Self { is_unavailable, is_speculative, ..Self::new(broker, group, Class::Bulk) })
     }
 
-    /// Returns the copy that an unreachable home misses, if it is known or presumed to store the name.
+    /// Returns the copy for an unreachable home, if it is known or presumed to store the name. Only the copy for a
+    /// known stream is kept.
     fn for_unreachable_home(
         shared: &Shared,
         home: &Home,
@@ -191,7 +193,8 @@ impl HomeCopy {
             found.far_streams == FarStreams::Unknown && found.routes.outages().edge(broker).is_some();
         // Few streams store advisories, and each connection would count as a loss.
         let is_presumed = !is_stored && has_unknown_streams && name.tokens().next() != Some(ADVISORY_TOKEN);
-        let copy = Self { is_unavailable: true, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
+        let is_unavailable = !is_stored || !found.routes.is_missed(broker);
+        let copy = Self { is_unavailable, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
         (is_stored || is_presumed).then_some(copy)
     }
 }

@@ -513,9 +513,11 @@ fn publish_to_home(
         if is_inquiry(destination.raw().as_str()) {
             return Ok(());
         }
-        // The loss is counted after the last part, because a publish that waits for capacity comes here again.
-        progress.has_missed_home = true;
-        return Ok(());
+        if home.is_unavailable {
+            // The loss is counted after the last part, because a publish that waits for capacity comes here again.
+            progress.has_missed_home = true;
+            return Ok(());
+        }
     }
 
     queue_for_remote_home(publisher, routes, home, HomeMessage { original: message, copy: &copy }, progress, now, batch)
@@ -528,7 +530,7 @@ struct HomeMessage<'m> {
     copy: &'m Message<'m>,
 }
 
-/// Collects the copy for a home at another, reachable broker.
+/// Collects the copy for a home at another broker, which is reachable or expected back.
 fn queue_for_remote_home(
     publisher: &Publisher<'_>,
     routes: &Routes,

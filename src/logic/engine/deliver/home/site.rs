@@ -60,7 +60,7 @@ impl HomeCopy {
         let store = section.store_named(name.store).or_else(|| store_for_refusal(shared, section, name))?;
         let broker = HomeBroker::find(&store.terms.home, &shared.brokers(), routes)?.broker;
         let class = if name.is_publish() { Class::Bulk } else { Class::Ctrl };
-        let is_unavailable = broker != shared.own && routes.hop(broker).is_none();
+        let is_unavailable = broker != shared.own && !routes.is_routed_or_missed(broker);
         let taker = if store.site.is_some() { ReceivingStore::NamedSite } else { ReceivingStore::Home };
         Some(Self { is_unavailable, store: taker, ..Self::new(broker, HomeGroup::Serves, class) })
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::outgoing::{Accepted, MessageTarget, Receipt};
 use glocal_core::limits::RELIABLE_WINDOW_BYTES_MIN;
-use glocal_core::mesh::routes::Routes;
+use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::table::Match;
 use glocal_core::time::Time;
 use smallvec::SmallVec;
@@ -20,7 +20,7 @@ use super::{Progress, Publisher};
 use crate::deliver::batch::Batch;
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::Uncollected;
-use crate::deliver::reliable::windows::spare_bytes;
+use crate::deliver::reliable::windows::{is_overdue, spare_bytes};
 use crate::deliver::reliable::{self, Retransmitter};
 use crate::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX, WORK_KEPT};
 use crate::message::{Message, TargetGroups};
@@ -138,7 +138,7 @@ pub(super) fn for_brokers_reliably(
         batch.begin();
     }
     if steps.contains(&None) {
-        give_up_unreachable(flow, routes, message, seq, &wanted);
+        give_up_unreachable(flow, routes, message, seq, &wanted, now);
     }
 
     // A copy without a step cannot be sent now. An acknowledgement or a tick sends it.
@@ -150,14 +150,19 @@ pub(super) fn for_brokers_reliably(
 
 /// Gives up the copies of message `seq` for unreachable brokers, if the flow has no spare memory left. No window limits
 /// such copies, so many waiting publishers would take the memory that messages for other brokers need.
-fn give_up_unreachable(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[MessageTarget]) {
+fn give_up_unreachable(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[MessageTarget], now: Time) {
     if flow.budget.used() <= spare_bytes(message.tenant) {
         return;
     }
     let table = message.tenant.table();
-    let cut_off =
-        wanted.iter().map(|target| target.broker).filter(|broker| is_cut_off(chosen_with, table.routes(), *broker));
-    let orphans = flow.outgoing.lock().refuse(seq, cut_off, &flow.budget);
+    let mut outgoing = flow.outgoing.lock();
+    let is_given_up = |broker: &BrokerIndex| {
+        let exceeds_window = outgoing.load(*broker).is_some_and(|(bytes, window_bytes)| bytes > window_bytes);
+        is_cut_off(chosen_with, table.routes(), *broker) || (exceeds_window && is_overdue(table.routes(), *broker, now))
+    };
+    let given_up: SmallVec<[_; 4]> = wanted.iter().map(|target| target.broker).filter(is_given_up).collect();
+    let orphans = outgoing.refuse(seq, given_up, &flow.budget);
+    drop(outgoing);
     flow.orphans.lock().extend(orphans);
 }
 

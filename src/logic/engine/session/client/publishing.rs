@@ -261,6 +261,10 @@ impl Publishes {
                 Unpublished::Wait(None)
             }
             Uncollected::Full => {
+                // An interruption only delays a message, so the time until its refusal counts from the end.
+                if resolution.tenant.table().routes().is_interrupted() {
+                    self.waiting_since = None;
+                }
                 let unpublished = wait_or_refuse(&mut self.waiting_since, outgoing.name, now);
                 // A missed broker soon leaves the match. The next attempt would then succeed without a copy for it.
                 if matches!(unpublished, Unpublished::Wait(_)) && resolution.found.routes.has_missed() {

@@ -4,7 +4,7 @@
 use glocal_core::home::{CREDIT_SUBJECT, HomeGroup};
 use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::WORK_TABLE_NODE;
-use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::name::{Class, RawName, SiteName};
 use glocal_core::site::site_form;
 use glocal_core::time::Time;
@@ -84,12 +84,24 @@ impl Puller {
         }
     }
 
+    fn broker_of(&self, site: Option<&SiteName>, routes: &Routes) -> Option<HomeBroker> {
+        let section = self.tenant.section();
+        let store = section.store_named(SiteName::store_name(site))?;
+        HomeBroker::find(&store.terms.home, &self.shared.brokers(), routes)
+    }
+
+    /// Returns the broker of a store that is expected back. The session's pulls are kept for it, so their cancellations
+    /// must follow them.
+    fn missed_store(&self, site: Option<&SiteName>) -> Option<BrokerIndex> {
+        let table = self.tenant.table();
+        let HomeBroker { broker, .. } = self.broker_of(site, table.routes())?;
+        table.routes().is_missed(broker).then_some(broker)
+    }
+
     fn find_store(&self, site: Option<&SiteName>) -> Option<StoreConnection> {
         let table = self.tenant.table();
         let routes = table.routes();
-        let section = self.tenant.section();
-        let store = section.store_named(SiteName::store_name(site))?;
-        let HomeBroker { broker, term } = HomeBroker::find(&store.terms.home, &self.shared.brokers(), routes)?;
+        let HomeBroker { broker, term } = self.broker_of(site, routes)?;
         let term = term?;
         let is_reached = broker == self.shared.own || routes.hop(broker).is_some();
         if !is_reached {
@@ -146,23 +158,23 @@ impl Puller {
     }
 
     /// Sends a message to a store on behalf of the session, bypassing rules and rate limits. Sends nothing if the store
-    /// is unreachable, because the store then cancels the pulls itself.
+    /// is lost, because the store then cancels the pulls itself.
     pub(super) fn send_to_store(&self, note: StoreMessage<'_>, now: Time, batch: &mut Batch) -> Result<(), Full> {
         let StoreMessage { site, subject, inbox, headers, payload } = note;
         let at_site = site.map(|site| site_form(site.as_str(), subject));
         let name = RawName::parse(at_site.as_deref().unwrap_or(subject).as_bytes());
-        let connection = self.stores.get(&site.cloned()).and_then(|contact| contact.connection);
-        let (Some(connection), Ok(name)) = (connection, name) else { return Ok(()) };
+        let broker = self.stores.get(&site.cloned()).and_then(StoreContact::broker).or_else(|| self.missed_store(site));
+        let (Some(broker), Ok(name)) = (broker, name) else { return Ok(()) };
 
         let shared = &*self.shared;
         let pattern = self.template(Class::Ctrl, name);
         let reply_token = Some(self.session.id());
         let message = Message { reply: inbox.as_bytes(), headers, payload, reply_token, groups_only: true, ..pattern };
         batch.work.add(WORK_KEPT);
-        if connection.broker == shared.own {
+        if broker == shared.own {
             return enqueue(shared, &message, None, now);
         }
-        let store = TargetBroker::home(connection.broker, HomeGroup::Serves);
+        let store = TargetBroker::home(broker, HomeGroup::Serves);
         publish_to_broker(shared, &self.session, self.tenant.table().routes(), store, &message, now, batch)
     }
 }

@@ -1,16 +1,21 @@
 //! Takes undeliverable copies of messages out of retransmission, and returns them to the caller. Their target broker
 //! has restarted, is unreachable, has no member of a queue group, or can never receive them.
 
+use std::collections::VecDeque;
+
 use smallvec::SmallVec;
 
 use super::{Budget, Orphan, Outgoing, UnackedCopy};
 use crate::delivery::reliable::window::Window;
+use crate::home::HomeGroup;
 use crate::mesh::routes::BrokerIndex;
 use crate::name::QueueGroup;
 
 impl<M: Clone, R> Outgoing<M, R> {
     /// Records the incarnation of a broker. Returns the copies that the previous incarnation has not acknowledged. An
     /// incarnation that is not newer has no effect.
+    ///
+    /// A store outlasts a restart, unlike a subscriber. So it gets the copies that were never sent.
     pub fn restarted(&mut self, broker: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<Orphan<M>> {
         let Some(target) = self.targets.get_mut(&broker).filter(|target| target.incarnation < incarnation) else {
             return Vec::new();
@@ -24,7 +29,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         }
         target.newest_sent = 0;
         target.window = Window::default();
-        self.give_up(broker, budget)
+        let is_for_store = |copy: &UnackedCopy| copy.groups.first().and_then(HomeGroup::of).is_some();
+        self.give_up_except(broker, budget, |copy| copy.sent.is_none() && is_for_store(copy))
     }
 
     /// Records that a broker is in `incarnation` and never had a later one. Copies for a later incarnation are
@@ -36,13 +42,23 @@ impl<M: Clone, R> Outgoing<M, R> {
     }
 
     /// Removes and returns all copies for one target.
-    pub(super) fn give_up(&mut self, broker: BrokerIndex, budget: &Budget) -> Vec<Orphan<M>> {
+    pub fn give_up(&mut self, broker: BrokerIndex, budget: &Budget) -> Vec<Orphan<M>> {
+        self.give_up_except(broker, budget, |_| false)
+    }
+
+    fn give_up_except(
+        &mut self,
+        broker: BrokerIndex,
+        budget: &Budget,
+        stays: impl Fn(&UnackedCopy) -> bool,
+    ) -> Vec<Orphan<M>> {
         let Some(target) = self.targets.get_mut(&broker) else { return Vec::new() };
+        let (kept, ended): (VecDeque<_>, VecDeque<_>) = std::mem::take(&mut target.copies).into_iter().partition(stays);
         target.in_flight_count = 0;
-        target.bytes = 0;
         target.in_flight_bytes = 0;
-        let copies = std::mem::take(&mut target.copies);
-        copies.into_iter().filter_map(|copy| self.orphan(copy, budget)).collect()
+        target.bytes = kept.iter().map(|copy| copy.bytes).sum();
+        target.copies = kept;
+        ended.into_iter().filter_map(|copy| self.orphan(copy, budget)).collect()
     }
 
     /// Turns a copy that was removed from its target into an orphan, and releases its reference to the message.
