@@ -525,9 +525,13 @@ impl Relayed<'_> {
 pub(crate) fn arrive(node: &mut Node, reader: &mut LaneReader, bytes: &[u8]) -> Result<Vec<Outcome>, BridgeFault> {
     let mut arrivals = Arrivals::default();
     let mut result = reader.on_chunk(Bytes::copy_from_slice(bytes), node.now, &mut arrivals);
+    let mut outcomes = Vec::new();
     while result.is_ok() && reader.is_behind() {
+        if arrivals.awaits_commit() {
+            outcomes.extend(node.carry_out(&mut arrivals));
+        }
         result = reader.catch_up(node.now, &mut arrivals);
     }
-    let outcomes = node.carry_out(&mut arrivals);
+    outcomes.extend(node.carry_out(&mut arrivals));
     result.map(|()| outcomes)
 }

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use glocal_core::delivery::loss_report::Counts;
 use glocal_core::delivery::reliable::incoming::Deliverer;
-use glocal_core::limits::{BRIDGE_REFUSALS_MAX, PATH_RESPONSES_MAX};
+use glocal_core::limits::{BRIDGE_REFUSALS_MAX, PATH_RESPONSES_MAX, TURN_WORK};
 use glocal_core::mesh::interest::presence::Record;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
@@ -123,23 +123,6 @@ impl Arrivals {
     pub const fn awaits_commit(&self) -> bool {
         self.batch.holds_sessions
     }
-
-    fn command(&mut self, command: Command) {
-        self.batch.holds_sessions |= command.adds_interest();
-        self.commands.push(command);
-    }
-
-    /// Passes on a record of a broker with the given incarnation.
-    fn record(&mut self, incoming: &Incoming, tenant: &Tenant, origin: BrokerIndex, incarnation: u64, record: Record) {
-        self.command(Command::Record { edge: incoming.edge.key(), tenant: tenant.key(), origin, incarnation, record });
-    }
-
-    /// Passes on a record about the peer itself, which needs no incarnation.
-    fn record_of_peer(&mut self, incoming: &Incoming, tenant: &Tenant, record: Record) {
-        if let Some(peer) = incoming.shared.brokers().index(incoming.edge.peer()) {
-            self.record(incoming, tenant, peer, 0, record);
-        }
-    }
 }
 
 /// Broker that the peer has announced in a lane.
@@ -210,6 +193,8 @@ pub struct LaneReader {
     deliverer: Deliverer,
     /// Queue of lanes that need more turns for data that has arrived.
     behind: VecDeque<u32>,
+    /// Number of the lanes at the front of `behind` that have had no turn, because a commit was pending.
+    postponed: usize,
     /// Queue in which the lanes wait if their tenant has no memory for a list of subscribers.
     claims: Arc<Claims>,
 }
@@ -233,6 +218,7 @@ impl LaneReader {
             newest_lane: 0,
             held_bytes: 0,
             behind: VecDeque::new(),
+            postponed: 0,
             claims: Arc::default(),
         }
     }
@@ -274,17 +260,21 @@ impl LaneReader {
         !self.behind.is_empty()
     }
 
-    /// Gives another turn to the lane that has waited longest.
+    /// Gives their turns to the lanes that have waited for a commit, and another turn to the lane that has waited
+    /// longest. The commands of `arrivals` must be committed before.
     ///
     /// # Errors
     /// The reason to close the bridge. `arrivals` holds the results up to the error.
     pub fn catch_up(&mut self, now: Time, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
-        let Some(id) = self.behind.pop_front() else { return Ok(()) };
-        // The lane may have been closed meanwhile.
-        let Some(lane) = self.lanes.get_mut(&id) else { return Ok(()) };
-        lane.backlog.is_listed = false;
-        lane.backlog.reset_turn();
-        self.give_turn(id, Bytes::new(), now, arrivals)
+        for _ in 0..=std::mem::take(&mut self.postponed) {
+            let Some(id) = self.behind.pop_front() else { break };
+            // The lane may have been closed meanwhile.
+            let Some(lane) = self.lanes.get_mut(&id) else { continue };
+            lane.backlog.is_listed = false;
+            lane.backlog.reset_turn();
+            self.give_turn(id, Bytes::new(), now, arrivals)?;
+        }
+        Ok(())
     }
 
     /// Processes the waiting frames of a lane, then the new `bytes`, within one turn.
@@ -292,6 +282,12 @@ impl LaneReader {
         let lane = self.lanes.get_mut(&id).ok_or(BridgeFault::Lane(id))?;
         let before = lane.held_bytes();
         arrivals.batch.work = lane.backlog.turn(now);
+        // In `live` and `tele`, only the check at its arrival keeps a message in order. The message must not wait for
+        // a commit after that check, because a later one could arrive over another bridge meanwhile.
+        let is_postponed = arrivals.awaits_commit() && !lane.class.is_reliable();
+        if is_postponed {
+            arrivals.batch.work.add(TURN_WORK);
+        }
         lane.is_freeing_cache = false;
         // An error is returned last, because the memory of the lane must be accounted in any case.
         let result = match lane.tenant.clone() {
@@ -307,7 +303,12 @@ impl LaneReader {
         lane.backlog.record_work(now, arrivals.batch.work);
         if lane.is_behind() && !lane.backlog.is_listed {
             lane.backlog.is_listed = true;
-            self.behind.push_back(id);
+            if is_postponed {
+                self.postponed += 1;
+                self.behind.push_front(id);
+            } else {
+                self.behind.push_back(id);
+            }
         }
         let after = lane.held_bytes();
         self.account(before, after)?;
@@ -406,6 +407,32 @@ struct LaneTurn<'t> {
     now: Time,
     deliverer: Deliverer,
     arrivals: &'t mut Arrivals,
+}
+
+impl LaneTurn<'_> {
+    fn command(&mut self, command: Command) {
+        let batch = &mut self.arrivals.batch;
+        if command.adds_interest() && !batch.holds_sessions {
+            // Earlier messages have passed the check of their order, so another bridge must not overtake them.
+            batch.push(&self.incoming.shared, self.now);
+            batch.holds_sessions = true;
+        }
+        self.arrivals.commands.push(command);
+    }
+
+    /// Passes on a record of a broker with the given incarnation.
+    fn record(&mut self, origin: BrokerIndex, incarnation: u64, record: Record) {
+        let (edge, tenant) = (self.incoming.edge.key(), self.tenant.key());
+        self.command(Command::Record { edge, tenant, origin, incarnation, record });
+    }
+
+    /// Passes on a record about the peer itself, which needs no incarnation.
+    fn record_of_peer(&mut self, record: Record) {
+        let peer = self.incoming.shared.brokers().index(self.incoming.edge.peer());
+        if let Some(peer) = peer {
+            self.record(peer, 0, record);
+        }
+    }
 }
 
 #[cfg(test)]

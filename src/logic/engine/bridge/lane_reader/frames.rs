@@ -121,13 +121,13 @@ impl Lane {
     }
 
     fn on_control(&mut self, control: Control, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
-        let LaneTurn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
+        let LaneTurn { incoming, tenant, now, .. } = *turn;
         match control {
             Control::AnnounceBroker(body) => self.on_broker_announced(&body, incoming)?,
             Control::AnnounceSender(info) => self.on_sender_announced(info, incoming)?,
             Control::ForgetHandles(_) => {
                 self.brokers.clear();
-                arrivals.forgotten.take(&mut self.senders);
+                turn.arrivals.forgotten.take(&mut self.senders);
                 self.route_cache.clear();
             }
             // A broker's records belong to the tenant itself.
@@ -139,20 +139,18 @@ impl Lane {
             Control::Presence(body) => {
                 let Some(origin) = self.broker(body.origin) else { return incoming.refuse() };
                 let record = Record::Presence { seq: body.seq, present: body.present };
-                arrivals.record(incoming, tenant, origin, body.incarnation, record);
+                turn.record(origin, body.incarnation, record);
             }
             Control::EdgeExclusion(body) => {
                 let Some(origin) = self.broker(body.origin) else { return incoming.refuse() };
                 let Ok(edge) = Label::parse(&body.edge) else { return incoming.refuse() };
                 let record = Record::Exclusion { edge, seq: body.seq, excluded: body.excluded };
-                arrivals.record(incoming, tenant, origin, body.incarnation, record);
+                turn.record(origin, body.incarnation, record);
             }
             // The records that the peer lacks may still wait here, and a whole list would only add to that queue.
             Control::PresenceSum(_) if is_presence_delayed(incoming, tenant, now) => {}
-            Control::PresenceSum(body) => {
-                arrivals.record_of_peer(incoming, tenant, Record::Sum { digest: body.digest });
-            }
-            Control::PresenceEnd(body) => arrivals.record_of_peer(incoming, tenant, Record::End { sent: body.sent }),
+            Control::PresenceSum(body) => turn.record_of_peer(Record::Sum { digest: body.digest }),
+            Control::PresenceEnd(body) => turn.record_of_peer(Record::End { sent: body.sent }),
             Control::Routed(routed) => self.on_routed(routed, turn)?,
             other => return Err(BridgeFault::Unexpected(other.name())),
         }

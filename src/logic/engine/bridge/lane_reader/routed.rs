@@ -89,7 +89,7 @@ impl Lane {
             return incoming.refuse();
         }
         let tenant = Arc::clone(tenant);
-        arrivals.command(Command::RoutedControl(RoutedControl { tenant, origin, incarnation, control }));
+        turn.command(Command::RoutedControl(RoutedControl { tenant, origin, incarnation, control }));
         Ok(())
     }
 

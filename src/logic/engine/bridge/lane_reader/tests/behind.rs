@@ -156,3 +156,24 @@ fn without_memory_one_lane_of_a_tenant_has_a_list_of_subscribers() {
     assert_eq!((most, got.len()), (UNCHARGED_LISTS_MAX, lanes.count()));
     assert_eq!(Arc::strong_count(&handle), unlisted);
 }
+
+#[test]
+fn messages_beside_new_interest_are_not_overtaken_while_it_is_committed() {
+    let (mut node, mut alice, mut stalled) = region_a();
+    let mut detour = node.reader(0);
+    arrive(&mut node, &mut detour, &slice(1, Some((Class::Live, "tenantA")), &announce())).unwrap();
+    let numbered = |seq: u64| slice(1, None, &Relayed { payload: seq.to_string().as_bytes(), ..relayed(seq, OWN) }.encode());
+    let mut interest = announce();
+    interest.unsplit(encode(&Presence { origin: REGION_B, incarnation: 7, seq: 1, present: true }.into()));
+    let chunk = [numbered(1), slice(2, Some((Class::Ctrl, "tenantA")), &interest), numbered(2)].concat();
+
+    let mut arrivals = Arrivals::default();
+    stalled.on_chunk(chunk.into(), NOW, &mut arrivals).unwrap();
+    assert!(arrivals.awaits_commit());
+    arrive(&mut node, &mut detour, &numbered(3)).unwrap();
+    node.carry_out(&mut arrivals);
+    stalled.catch_up(NOW, &mut arrivals).unwrap();
+    node.carry_out(&mut arrivals);
+    assert_eq!(messages(&alice.read()), ["x.y=1", "x.y=3"]);
+    assert_eq!((drops(&node, "tenantA", DropReason::Late), received(&node)), (1, 2));
+}
