@@ -488,8 +488,8 @@ pub const KEYS: &[Key] = &[
         "drain_ms",
         Kind::Duration { unit: MILLISECOND, max: STOP_WAIT_MS_MAX },
         Presence::Default("20000"),
-        "Maximum time in milliseconds that a stopping broker waits, after its clients have left, until reachable brokers \
-         have the messages that it has accepted. An idle broker stops at once.",
+        "Maximum time in milliseconds that a stopping broker waits after `lame_duck_ms`, until its subscribers and \
+         other brokers have the messages that it has accepted. An idle broker stops at once.",
     ),
     Key::new(
         "tenant_messages_per_s",

@@ -42,12 +42,6 @@ use crate::{bridge, reload};
 /// Maximum time that tasks have to end after the stop signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time that sessions get to close after the grace period of a shutdown.
-const CLOSE_MARGIN: Duration = Duration::from_millis(200);
-
-/// Interval at which a stopping node checks whether all sessions have closed.
-const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
 /// Running node with open ports.
 #[derive(Debug)]
 pub struct Node {
@@ -192,17 +186,13 @@ impl Node {
     /// Shuts the node down: refuses new sessions, informs clients, hands the streams of a cell over, waits for the
     /// clients during the grace period, drains, then ends all tasks.
     pub async fn leave(self) {
-        let grace = Duration::from_millis(self.context.config().lame_duck_ms);
         tracing::info!(grace_ms = self.context.config().lame_duck_ms, "shutting down: no new sessions");
         self.context.lame_duck.cancel();
         self.context.changes.announce();
-        let until = tokio::time::Instant::now() + grace + CLOSE_MARGIN;
+        let began = self.context.clock.now();
         // The bridges still run, so the clients of this broker reach the successor.
         self.context.streams.store().retire().await;
-        while self.context.counters.sessions.value() > 0 && tokio::time::Instant::now() < until {
-            tokio::time::sleep(SESSION_POLL_INTERVAL).await;
-        }
-        drain::run(&self.context).await;
+        drain::run(&self.context, began).await;
         let survey = self.context.streams.survey().await;
         self.context.stop.cancel();
         self.context.changes.announce();

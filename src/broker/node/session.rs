@@ -21,6 +21,7 @@ pub(crate) mod listener;
 mod presence;
 mod pump;
 mod read_buffer;
+mod shutdown;
 mod standing;
 
 use std::future::{Future, poll_fn};
@@ -38,6 +39,7 @@ use glocal_core::quota::memory::{Owner, ReadGrant, Reading};
 use glocal_core::quota::rate::BatchPause;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
+use glocal_engine::deliver::drain::AWAITED_CLASSES;
 use glocal_engine::driver::Command;
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::event::Event as Advisory;
@@ -51,6 +53,7 @@ use self::alarms::Alarms;
 use self::presence::{Listing, Presence};
 use self::pump::{Activity, Event, Pump};
 use self::read_buffer::ReadBuffer;
+use self::shutdown::{Shutdown, Step};
 use crate::context::Context;
 use crate::effects::{self, Caller};
 use crate::limits::{SESSION_PINGS_MAX, SESSION_PINGS_SUSPECT};
@@ -157,8 +160,8 @@ struct Session<S, M> {
     pings: u32,
     /// Time of the next periodic check.
     check_at: Time,
-    /// Time at which the session must end, after the shutdown has begun.
-    shutdown_at: Option<Time>,
+    /// Present once the broker's shutdown has begun.
+    shutdown: Option<Box<Shutdown>>,
     chain: PeerChain,
     /// Time of the next attempt, while the session waits for capacity or for its rate limit. While it is set, the
     /// task reads no input.
@@ -193,7 +196,7 @@ where
             last_input: context.clock.now(),
             pings: 0,
             check_at: began,
-            shutdown_at: None,
+            shutdown: None,
             retry_at: None,
             pull_work_at: None,
             work_units: 0,
@@ -264,7 +267,7 @@ where
         let mut alarms = Alarms::new(self.context.clock, self.context.changes.subscribe(), self.check_at);
         loop {
             let handle = self.machine.handle().map(Arc::clone);
-            let due = [self.shutdown_at, self.retry_at, self.pull_work_at]
+            let due = [self.shutdown_at(), self.retry_at, self.pull_work_at]
                 .into_iter()
                 .flatten()
                 .fold(self.check_at, Time::min);
@@ -334,6 +337,7 @@ where
                 if self.retry_at.is_some() {
                     self.process_input(now).await?;
                 }
+                self.follow_shutdown(now).await?;
                 self.check_timers(began, now)?;
                 self.check_at = self.next_check(now);
                 // Probes that are overdue keep their interval, so that a client can answer after the broker's stall.
@@ -396,7 +400,7 @@ where
         if self.context.stop.is_cancelled() {
             return Err(End::Ours(Deny::ShuttingDown));
         }
-        if self.context.lame_duck.is_cancelled() && self.shutdown_at.is_none() {
+        if self.context.lame_duck.is_cancelled() && self.shutdown.is_none() {
             self.announce_shutdown(now);
         }
         self.check_admission()?;
@@ -527,19 +531,39 @@ where
 
     /// Chooses the time at which the session ends, and tells the client how long it has to move to another broker.
     fn announce_shutdown(&mut self, now: Time) {
-        let grace_ms = shutdown_delay_ms(self.context.config().lame_duck_ms, self.machine.id());
-        self.shutdown_at = Some(now.plus_millis(grace_ms));
-        let grace = u32::try_from(grace_ms).unwrap_or(u32::MAX);
+        let shutdown = Shutdown::begin(&self.context.config(), self.machine.id(), now);
+        let grace = u32::try_from(shutdown.due_at.micros_since(now) / 1000).unwrap_or(u32::MAX);
+        self.shutdown = Some(Box::new(shutdown));
         let mut frame = BytesMut::new();
         self.machine.write_shutdown(grace, &mut frame);
         reply(self.machine.handle(), &mut self.pump, frame.freeze());
     }
 
-    /// Does the work that depends on time only: deadline of the hello, probes, expiry of the certificate, and shutdown.
-    fn check_timers(&mut self, began: Time, now: Time) -> Result<(), End<M::End>> {
-        if self.shutdown_at.is_some_and(|at| now >= at) {
-            return Err(End::Ours(Deny::ShuttingDown));
+    /// Returns the time of the next step of the shutdown.
+    fn shutdown_at(&self) -> Option<Time> {
+        self.shutdown.as_ref().map(|shutdown| shutdown.due_at)
+    }
+
+    /// Takes the next step of the shutdown, if it is due.
+    async fn follow_shutdown(&mut self, now: Time) -> Result<(), End<M::End>> {
+        let Some(shutdown) = self.shutdown.as_mut().filter(|shutdown| now >= shutdown.due_at) else { return Ok(()) };
+        let Some(handle) = self.machine.handle() else { return Err(End::Ours(Deny::ShuttingDown)) };
+        let has_queued =
+            handle.inbox().with(|lanes| AWAITED_CLASSES.into_iter().any(|class| lanes.oldest_queued_at(class).is_some()));
+        let has_backlog = has_queued || self.machine.holds_messages();
+        match shutdown.step(has_backlog, self.pump.take_progress(), now) {
+            Step::Continue => self.pump.finish_patiently(),
+            Step::Unsubscribe => {
+                let close = Command::CloseSession { session: handle.id() };
+                self.context.control_for(self.machine.principal(), vec![close]).await;
+            }
+            Step::Close => return Err(End::Ours(Deny::ShuttingDown)),
         }
+        Ok(())
+    }
+
+    /// Does the work that depends on time only: deadline of the hello, probes, and expiry of the certificate.
+    fn check_timers(&mut self, began: Time, now: Time) -> Result<(), End<M::End>> {
         if self.machine.handle().is_none() {
             let timeout_ms = self.machine.handshake_timeout_ms();
             return if now >= began.plus_millis(timeout_ms) { Err(End::NoHello(timeout_ms)) } else { Ok(()) };
@@ -646,15 +670,6 @@ const fn probe_due(last_input: Time, pings: u32) -> Time {
     last_input.plus_millis(SESSION_PING_MS * (pings as u64 + 1))
 }
 
-/// Returns the time after which a session ends at a shutdown, in milliseconds: between half and all of `lame_duck_ms`.
-/// This prevents all clients from connecting to one neighbour at once.
-const fn shutdown_delay_ms(lame_duck_ms: u64, session: u64) -> u64 {
-    let half = lame_duck_ms / 2;
-    // Knuth's multiplicative hash spreads consecutive session numbers evenly. The shift drops its low bits, which have
-    // a pattern.
-    half + (session.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 11) % (lame_duck_ms - half + 1)
-}
-
 /// Counts dropped messages of a session's lanes under the tenants that own them.
 fn count_drops(context: &Context, handle: &SessionHandle, drops: &mut Drops) {
     if drops.is_empty() {
@@ -690,17 +705,5 @@ mod tests {
             let due = last_input.plus_millis(u64::from(pings + 1) * SESSION_PING_MS);
             assert_eq!(probe_due(last_input, pings), due);
         }
-    }
-
-    #[test]
-    fn a_leaving_node_lets_its_clients_go_over_half_of_its_time() {
-        let times: Vec<u64> = (1..=1000).map(|session| shutdown_delay_ms(2000, session)).collect();
-        assert!(times.iter().all(|t| (1000..=2000).contains(t)));
-        for tenth in 0..10 {
-            let from = 1000 + tenth * 100;
-            let share = times.iter().filter(|t| (from..from + 100).contains(*t)).count();
-            assert!((50..150).contains(&share), "{share} of 1000 in one tenth");
-        }
-        assert_eq!(shutdown_delay_ms(0, 7), 0);
     }
 }

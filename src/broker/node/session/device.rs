@@ -105,7 +105,7 @@ impl<S: Transport> Device<S> {
     fn next_deadline(&self) -> Time {
         let session = &self.session;
         let times = [
-            session.shutdown_at,
+            session.shutdown_at(),
             session.retry_at,
             session.machine.wakes_at(),
             self.silence_deadline(),
@@ -158,7 +158,10 @@ impl<S: Transport> Device<S> {
     async fn on_wakeup(&mut self, Wakeup { event, has_work }: Wakeup, now: Time) -> Result<(), End<MqttEnd>> {
         let is_timer = matches!(event, Some(Ok(Event::Timer)));
         match event {
-            Some(Ok(Event::Timer)) => self.check_timers(now)?,
+            Some(Ok(Event::Timer)) => {
+                self.session.follow_shutdown(now).await?;
+                self.check_timers(now)?;
+            }
             Some(Ok(event)) => self.session.on_event(event, self.began, now).await?,
             // Many clients close the connection without a TLS close message.
             Some(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => return Err(End::Closed),
@@ -203,12 +206,9 @@ impl<S: Transport> Device<S> {
         Ok(())
     }
 
-    /// Does the work that depends on time only: shutdown, deadlines of the client, and expiry of its certificate.
+    /// Does the work that depends on time only: deadlines of the client, and expiry of its certificate.
     fn check_timers(&mut self, now: Time) -> Result<(), End<MqttEnd>> {
         let is_over = |time: Option<Time>| time.is_some_and(|time| now >= time);
-        if is_over(self.session.shutdown_at) {
-            return Err(End::Ours(Deny::ShuttingDown));
-        }
         if is_over(self.backlog_deadline()) {
             return Err(End::NotReading);
         }

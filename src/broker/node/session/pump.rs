@@ -15,7 +15,7 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use glocal_core::limits::QUEUED_FRAME_OVERHEAD_BYTES;
+use glocal_core::limits::{QUEUED_FRAME_OVERHEAD_BYTES, SLOW_CONSUMER_MS_MAX};
 use glocal_core::queue::sched::Drops;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account as Memory, Charge, Reserved};
@@ -125,6 +125,10 @@ pub(super) struct Pump<S> {
     large_buffer_memory: Option<Reserved>,
     /// True if the client has sent or read so much at once that it has large buffers.
     is_large: bool,
+    /// True if the stream has accepted data since the last call of [`Self::take_progress`].
+    has_progress: bool,
+    /// See [`Self::finish_patiently`].
+    is_patient: bool,
 }
 
 /// Bytes that have left the lanes and are still in memory. A frame stays in memory as a whole until its last byte is
@@ -168,6 +172,8 @@ impl<S: Transport> Pump<S> {
             polling: Polling::new(busy_polls),
             large_buffer_memory: None,
             is_large: false,
+            has_progress: false,
+            is_patient: false,
         }
     }
 
@@ -205,6 +211,16 @@ impl<S: Transport> Pump<S> {
     /// Returns true if the stream accepted no more data at the last attempt.
     pub(super) const fn is_blocked(&self) -> bool {
         self.blocked
+    }
+
+    /// Returns true if the stream has accepted data since the last call.
+    pub(super) const fn take_progress(&mut self) -> bool {
+        std::mem::replace(&mut self.has_progress, false)
+    }
+
+    /// Makes [`Self::finish`] wait until the client closes the connection, because much data may still be in transit.
+    pub(super) const fn finish_patiently(&mut self) {
+        self.is_patient = true;
     }
 
     /// Makes the stream fail if the client's machine acknowledges nothing for `timeout`, or ends that for `None`.
@@ -403,6 +419,7 @@ impl<S: Transport> Pump<S> {
             if written == 0 && !self.out.is_empty() {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+            self.has_progress = true;
             self.unflushed += written;
             self.unanswered = self.unanswered.saturating_add(written);
             self.consume(written);
@@ -505,6 +522,8 @@ impl<S: Transport> Pump<S> {
     /// Writes the queued frames and one last frame within a time limit, and closes the stream.
     pub(super) async fn finish(&mut self, handle: Option<&SessionHandle>, last: Bytes, clock: Clock) {
         let last_bytes = last.len();
+        let patience = Duration::from_millis(SLOW_CONSUMER_MS_MAX);
+        let (linger, limit) = if self.is_patient { (patience, patience) } else { (LINGER, Duration::from_millis(FINISH_MS)) };
         let write = async {
             if let Some(handle) = handle {
                 handle.inbox().with(|lanes| {
@@ -521,11 +540,11 @@ impl<S: Transport> Pump<S> {
             // Lingering close: if the client still sends data, the system would reset the connection before the client
             // has read the last frame.
             let mut rest = vec![0; LINGER_READ_BYTES];
-            while let Ok(Ok(1..)) = tokio::time::timeout(LINGER, self.stream.read(&mut rest)).await {}
+            while let Ok(Ok(1..)) = tokio::time::timeout(linger, self.stream.read(&mut rest)).await {}
             Ok::<_, std::io::Error>(())
         };
         // A client that does not read loses only the last frames.
-        let _ = tokio::time::timeout(Duration::from_millis(FINISH_MS), write).await;
+        let _ = tokio::time::timeout(limit, write).await;
         let unwritten = self.unwritten_bytes().saturating_sub(last_bytes);
         if let Some(account) = &self.account {
             account.ended(&mut self.drops, unwritten);

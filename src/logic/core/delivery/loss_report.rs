@@ -10,6 +10,8 @@
 //! A copy that its target drops as late does not count as arrived. A stalled bridge can hold a copy for longer than the
 //! origin waits, so only this rule makes the count independent of timing.
 //!
+//! A target that stops cleanly sends a last response unasked, because its next incarnation counts from zero.
+//!
 //! A query can wait for hours in a slow lane. So a missing response proves a loss only if the target is unreachable.
 //!
 //! Loss reports never modify or delay a message. Each copy costs one addition at the origin and one at the target.
@@ -106,8 +108,7 @@ impl Sent {
         if copies > self.copies || received > self.copies {
             return None;
         }
-        // The response was overtaken by a newer one.
-        if incarnation < self.incarnation || copies < self.covered {
+        if incarnation < self.incarnation {
             return Some(0);
         }
         if incarnation > self.incarnation {
@@ -115,9 +116,13 @@ impl Sent {
             self.incarnation = incarnation;
             self.arrived_earlier = self.arrived;
         }
+        self.arrived = self.arrived.max(self.arrived_earlier.saturating_add(received)).min(self.copies);
+        // The response is unasked, or was overtaken by a newer one.
+        if copies < self.covered {
+            return Some(0);
+        }
         self.covered = copies;
         self.unanswered_since = None;
-        self.arrived = self.arrived.max(self.arrived_earlier.saturating_add(received)).min(self.copies);
         let missing = copies.saturating_sub(self.arrived.saturating_add(self.lost));
         // Copies on another path may still arrive: only those that are missing twice are lost.
         let lost = missing.min(self.missing);
@@ -228,6 +233,12 @@ impl LossReports {
         }
     }
 
+    /// Returns the brokers from which copies have arrived, each with its incarnation, in their order.
+    #[must_use]
+    pub fn origins(&self) -> BTreeMap<BrokerIndex, u64> {
+        self.received.lock().iter().map(|(origin, (incarnation, _))| (*origin, *incarnation)).collect()
+    }
+
     /// Returns the number of copies of a class that have arrived from one incarnation of a broker.
     #[must_use]
     pub fn received(&self, class: Class, origin: BrokerIndex, incarnation: u64) -> u64 {
@@ -282,6 +293,15 @@ mod tests {
         assert_eq!(sent.on_response(1, 20, 10), Some(0), "an answer of the dead");
         assert_eq!(sent.on_response(2, 20, 4), Some(6));
         assert!(sent.is_settled());
+    }
+
+    #[test]
+    fn the_last_response_of_a_stopping_target_settles_what_it_has_received() {
+        let mut sent = sent(10);
+        assert_eq!(sent.on_response(1, 10, 10), Some(0));
+        sent.add(10);
+        assert_eq!(sent.on_response(1, 0, 19), Some(0));
+        assert_eq!([sent.on_response(2, 20, 0), sent.on_response(2, 20, 0)], [Some(0), Some(1)]);
     }
 
     #[test]

@@ -59,6 +59,21 @@ pub(crate) fn begin_incarnation(shared: &Shared) {
     }
 }
 
+/// Tells each reachable origin how many of its copies have arrived, because this broker is about to stop.
+pub(crate) fn send_last_reports(shared: &Shared, now: Time) {
+    for tenant in shared.tenants().iter().flat_map(|tenant| tenant.handles()) {
+        for (origin, incarnation) in tenant.loss_reports().origins() {
+            for class in CLASSES {
+                let received = tenant.loss_reports().received(class, origin, incarnation);
+                if received > 0 && tenant.table().routes().hop(origin).is_some() {
+                    let body = LossReport { class: class.code(), incarnation, copies: 0, received };
+                    routed::send(shared, tenant, origin, &body.into(), now);
+                }
+            }
+        }
+    }
+}
+
 /// Forgets counts for incarnations after the given one, which `broker` never had.
 pub(crate) fn forget_later_incarnations(shared: &Shared, broker: BrokerIndex, incarnation: u64) {
     for tenant in shared.tenants().iter().flat_map(|tenant| tenant.handles()) {
@@ -73,7 +88,7 @@ fn send_queries(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) 
     let routes = Arc::clone(tenant.table().routes());
     tenant.loss_reports().with_sent(class, |sent| {
         for (target, sent) in sent.iter_mut() {
-            if routes.hop(*target).is_none() {
+            if !routes.is_routed_or_missed(*target) {
                 lost += sent.give_up(now);
             }
             if sent.is_due(now) {

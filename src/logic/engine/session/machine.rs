@@ -65,6 +65,11 @@ pub trait Machine: Send {
     /// Frees the caches of a session that has ended. Returns true if this needs another turn.
     fn forget(&mut self, work: &mut Work) -> bool;
 
+    /// Returns true if messages have left the session's lanes, and would be lost unless the client gets them.
+    fn holds_messages(&self) -> bool {
+        false
+    }
+
     /// Appends a probe.
     fn probe(&self, number: u64, out: &mut BytesMut);
 

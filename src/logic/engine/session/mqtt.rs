@@ -270,6 +270,10 @@ impl Machine for MqttSession {
         self.state.as_mut().is_some_and(|state| state.client.forget(work))
     }
 
+    fn holds_messages(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| !state.store.is_persistent && state.outbox.has_backlog())
+    }
+
     /// Does nothing, because in MQTT only clients send pings.
     fn probe(&self, _number: u64, _out: &mut BytesMut) {}
 

@@ -399,11 +399,6 @@ impl EdgeLanes {
         waited_ms.max(self.sched.lane_delay_ms_min(tenant, class))
     }
 
-    /// Returns true if a frame that was queued at or before `until` has not been sent yet.
-    pub(crate) fn has_unsent_from(&self, until: Time) -> bool {
-        self.sched.waiting_since().any(|(_, since)| since <= until)
-    }
-
     /// Returns the tenant among `tenants` with the largest backlog. If the queue is empty, returns the tenant that sent
     /// last.
     pub fn busiest(&self, tenants: impl Iterator<Item = TenantKey>) -> Option<TenantKey> {

@@ -363,11 +363,12 @@ impl<M: Clone, R> Outgoing<M, R> {
         reachable.filter_map(|target| target.copies.get(target.in_flight_count)).any(|copy| copy.accepted_at <= until)
     }
 
-    /// Returns each target with the number of its unacknowledged copies that were accepted until the time `until`.
-    /// Copies for observers and lossy subscribers do not count.
-    pub fn awaited(&self, until: Time) -> impl Iterator<Item = (BrokerIndex, usize)> + '_ {
-        self.targets.iter().map(move |(broker, target)| {
-            (*broker, target.copies.iter().filter(|copy| copy.counts_for_receipt && copy.accepted_at <= until).count())
+    /// Returns the target and the message of each unacknowledged copy that was accepted until the time `until`. Copies
+    /// for observers and lossy subscribers do not count.
+    pub fn awaited(&self, until: Time) -> impl Iterator<Item = (BrokerIndex, &M)> {
+        self.targets.iter().flat_map(move |(broker, target)| {
+            let copies = target.copies.iter().filter(move |copy| copy.counts_for_receipt && copy.accepted_at <= until);
+            copies.filter_map(|copy| Some((*broker, &self.unacknowledged.get(copy.seq)?.message)))
         })
     }
 

@@ -16,6 +16,7 @@ use glocal_core::limits::{QUALIFIED_BYTES_MAX, TURN_WORK, WORK_FOUND, WORK_TABLE
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::mark_of;
 use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
+use glocal_core::site::home_form;
 use glocal_core::table::choose_local;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -256,7 +257,7 @@ impl Retransmitter<'_> {
         let mut lost_answers = 0;
         let mut misses_home = false;
         if has_plain_subscribers {
-            lose(if self.is_queued_for(broker, &stored, flow.class) { DropReason::Gone } else { reason });
+            lose(if stored.is_queued_for(self.shared, tenant, flow.class, broker) { DropReason::Gone } else { reason });
             if counts_for_receipt {
                 lost_answers += 1;
             }
@@ -299,14 +300,6 @@ impl Retransmitter<'_> {
         // Released last, so that the publisher also waits for the replacements.
         let finished = flow.outgoing.lock().release(receipt);
         acknowledge_publishes(finished);
-    }
-
-    /// Returns true for the live copy of a message that also waits on disk for the MQTT sessions of `broker`. Every
-    /// outage drops such copies, and the sessions still get the message.
-    fn is_queued_for(&self, broker: BrokerIndex, stored: &StoredMessage, class: Class) -> bool {
-        let is_marked = stored.message(self.tenant, class, 0).is_some_and(|message| mark_of(message.headers).is_some());
-        is_marked
-            && self.shared.brokers().name(broker).is_some_and(|node| self.tenant.section().store_at(node).is_some())
     }
 
     /// Tells the publisher that waits for `receipt` of a broker that will not get its message.
@@ -473,6 +466,23 @@ impl StoredMessage {
         let is_request =
             self.message(tenant, class, 0).is_some_and(|message| home::is_request(message.destination.raw().as_str()));
         if is_from_home || is_request { DropReason::Gone } else { DropReason::TargetGone }
+    }
+
+    /// Returns true for the live copy of a message that also waits on disk for the MQTT sessions of `broker`. Every
+    /// outage drops such copies, and the sessions still get the message.
+    fn is_queued_for(&self, shared: &Shared, tenant: &Arc<Tenant>, class: Class, broker: BrokerIndex) -> bool {
+        let is_marked = self.message(tenant, class, 0).is_some_and(|message| mark_of(message.headers).is_some());
+        is_marked && shared.brokers().name(broker).is_some_and(|node| tenant.section().store_at(node).is_some())
+    }
+
+    /// Returns true if a client would suffer from the loss of the copy for `broker`, even after its session has closed.
+    /// That holds for its messages, and for its acknowledgements of stored messages.
+    pub(crate) fn is_irreplaceable(&self, shared: &Shared, tenant: &Arc<Tenant>, class: Class, broker: BrokerIndex) -> bool {
+        if self.reason_of_loss(tenant, class) == DropReason::TargetGone {
+            return !self.is_queued_for(shared, tenant, class, broker);
+        }
+        let message = self.message(tenant, class, 0);
+        message.is_some_and(|message| home_form(message.destination.raw().as_str()).starts_with(home::ACK_PREFIX))
     }
 
     /// Notes that `lost` possible replies will not come. Informs the requester if none is left.

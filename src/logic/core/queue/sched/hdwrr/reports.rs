@@ -14,6 +14,13 @@ impl Hdwrr {
         })
     }
 
+    /// Returns true if a frame of one of `classes` that was queued at or before `until` has not been sent yet.
+    #[must_use]
+    pub fn has_unsent_from(&self, classes: &[Class], until: Time) -> bool {
+        let mut lanes = self.flows.values().flat_map(|flow| classes.iter().map(|class| flow.lanes.lane(*class)));
+        lanes.any(|lane| lane.oldest_queued_at().is_some_and(|since| since <= until))
+    }
+
     /// Returns true if the edge has used three quarters of its limit for all lanes, and the tenant three quarters of
     /// its share of that limit. The tenant can then lose frames outside `live`, although none of its lanes is full.
     #[must_use]
