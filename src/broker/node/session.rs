@@ -552,12 +552,17 @@ where
             handle.inbox().with(|lanes| AWAITED_CLASSES.into_iter().any(|class| lanes.oldest_queued_at(class).is_some()));
         let has_backlog = has_queued || self.machine.holds_messages();
         match shutdown.step(has_backlog, self.pump.take_progress(), now) {
-            Step::Continue => self.pump.finish_patiently(),
+            Step::Continue => self.pump.set_patient(true),
             Step::Unsubscribe => {
                 let close = Command::CloseSession { session: handle.id() };
                 self.context.control_for(self.machine.principal(), vec![close]).await;
             }
-            Step::Close => return Err(End::Ours(Deny::ShuttingDown)),
+            Step::Close => {
+                if has_backlog {
+                    self.pump.set_patient(false);
+                }
+                return Err(End::Ours(Deny::ShuttingDown));
+            }
         }
         Ok(())
     }

@@ -362,6 +362,13 @@ impl Home {
         }
     }
 
+    /// Stops or resumes a tenant's deliveries to one address.
+    pub fn set_backlogged(&mut self, tenant: TenantKey, to: Address, is_backlogged: bool) {
+        if let Some(member) = self.wake_member(tenant) {
+            member.keeper.set_backlogged(to, is_backlogged);
+        }
+    }
+
     /// Cancels a tenant's pulls from a broker that has become unreachable or has restarted.
     pub fn lose_origin(&mut self, tenant: TenantKey, origin: BrokerIndex) {
         if let Some(member) = self.wake_member(tenant) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::StreamTerms;
 use glocal_core::count::Drop;
-use glocal_core::limits::{MISSED_MS_MAX, PUBLISHER_IDLE_MS, RELIABLE_GIVE_UP_MS};
+use glocal_core::limits::{PUBLISHER_IDLE_MS, RELIABLE_GIVE_UP_MS};
 use glocal_core::name::{Class, RawFilter};
 use glocal_core::time::Time;
 use glocal_engine::session::home_port::Port;
@@ -27,7 +27,7 @@ use crate::world::World;
 const TENANT: usize = 0;
 const CUT_MS: u64 = 300_000;
 /// Time from the cut in which a message may be in flight, or is kept for a broker that may return.
-const UNSETTLED_MS: u64 = MISSED_MS_MAX + 3_000;
+const UNSETTLED_MS: u64 = RELIABLE_GIVE_UP_MS + 3_000;
 /// Time from the cut after which all such messages are counted.
 const SETTLED_MS: u64 = UNSETTLED_MS + RELIABLE_GIVE_UP_MS + 12_000;
 

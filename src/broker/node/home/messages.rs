@@ -246,6 +246,7 @@ impl Task {
             match report {
                 Report::Undelivered(to, reply) => self.home.undelivered(tenant, &to, &reply),
                 Report::Congested(origin, is_congested) => self.home.set_congested(tenant, origin, is_congested),
+                Report::Backlogged(to, is_backlogged) => self.home.set_backlogged(tenant, to, is_backlogged),
                 Report::Lost(origin) => self.home.lose_origin(tenant, origin),
                 Report::Paced(site, pace) => self.home.set_pace(tenant, site.as_ref(), pace),
                 Report::Reachable(site, is_reachable) => self.home.set_reachable(tenant, site.as_ref(), is_reachable),

@@ -127,7 +127,7 @@ pub(super) struct Pump<S> {
     is_large: bool,
     /// True if the stream has accepted data since the last call of [`Self::take_progress`].
     has_progress: bool,
-    /// See [`Self::finish_patiently`].
+    /// See [`Self::set_patient`].
     is_patient: bool,
 }
 
@@ -219,8 +219,8 @@ impl<S: Transport> Pump<S> {
     }
 
     /// Makes [`Self::finish`] wait until the client closes the connection, because much data may still be in transit.
-    pub(super) const fn finish_patiently(&mut self) {
-        self.is_patient = true;
+    pub(super) const fn set_patient(&mut self, is_patient: bool) {
+        self.is_patient = is_patient;
     }
 
     /// Makes the stream fail if the client's machine acknowledges nothing for `timeout`, or ends that for `None`.

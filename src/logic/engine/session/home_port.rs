@@ -5,7 +5,7 @@
 //! requests messages for sources and mirrors.
 //!
 //! The home never blocks on a full queue. Responses that cannot be sent wait in an outbox for their broker and lane, so
-//! a slow broker delays no other.
+//! a slow broker delays no other. A consumer pauses while its deliveries wait there.
 //!
 //! One response can cost a search among the tenant's subscriptions, and one step of a keeper can produce thousands of
 //! responses. So a port spends at most [`HOME_SEND_WORK_MAX`] in one turn of the home, and queues the rest in order.
@@ -45,9 +45,11 @@ use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
 
+mod outbox;
 mod sessions;
 mod stream_copies;
 
+use outbox::{Outbox, Receiver};
 pub use stream_copies::StreamCopyRequest;
 
 /// Divisor of a tenant's memory limit: waiting responses take at most that part.
@@ -96,8 +98,10 @@ pub enum Report {
     /// No session gets the delivery with this reply subject, which may be empty.
     Undelivered(Address, String),
     /// A broker cannot receive deliveries (true), or can receive them again (false). It cannot if it has no route, is
-    /// behind a silent edge, or its window is full.
+    /// behind a silent edge, or has an outbox while the outboxes have used half of their memory.
     Congested(BrokerIndex, bool),
+    /// Deliveries for an address wait in an outbox (true), or have left it (false).
+    Backlogged(Address, bool),
     /// A broker has lost its route or has restarted. Its pulls must be cancelled.
     Lost(BrokerIndex),
     /// The origin store of a replication is unreachable (false), or needs a new request (true). `None` is the home.
@@ -120,8 +124,10 @@ pub struct Port {
     last_sid: u32,
     /// True if the store has lost streams of the tenant, so that its list of subjects is incomplete.
     has_lost_streams: bool,
-    /// Responses that wait for capacity, each with its deadline.
-    outboxes: BTreeMap<(BrokerIndex, Lane), VecDeque<(Time, Response)>>,
+    /// Responses that wait for capacity.
+    outboxes: BTreeMap<(BrokerIndex, Lane), Outbox>,
+    /// Brokers that are reported as congested because the outboxes are short of memory.
+    overfull: BTreeSet<BrokerIndex>,
     /// Size of the responses in `outboxes`, in bytes.
     outbox_bytes: usize,
     /// Responses that were deferred because the turn's work budget was spent.
@@ -159,6 +165,7 @@ impl Port {
             last_sid: 0,
             has_lost_streams: false,
             outboxes: BTreeMap::new(),
+            overfull: BTreeSet::new(),
             outbox_bytes: 0,
             unsent: VecDeque::new(),
             unsent_bytes: 0,
@@ -296,12 +303,34 @@ impl Port {
             return self.finish(response, Some(DropReason::Congested));
         }
 
-        if is_first && response.is_delivery {
-            self.reports.push(Report::Congested(response.to.origin, true));
-        }
         self.outbox_bytes += response.bytes();
         self.charge.set_held(self.outbox_bytes + self.unsent_bytes);
-        self.outboxes.entry(key).or_default().push_back((now.plus_millis(HOME_OUTBOX_MS_MAX), response));
+        let receiver = self.receiver(&response);
+        let until = now.plus_millis(HOME_OUTBOX_MS_MAX);
+        let backlogged = self.outboxes.entry(key).or_default().push(receiver, until, response);
+        self.reports.extend(backlogged.map(|to| Report::Backlogged(to, true)));
+        if lane == Lane::Deliveries {
+            self.review_overfull(key.0);
+        }
+    }
+
+    /// Returns the queue of a response in its outbox. All responses that are no deliveries share one.
+    fn receiver(&self, response: &Response) -> Receiver {
+        if !response.is_delivery {
+            return Receiver::default();
+        }
+        let Address { inbox, token, .. } = &response.to;
+        Receiver { token: *token, deliver_subject: self.announced.contains_key(inbox).then(|| Arc::clone(inbox)) }
+    }
+
+    /// Stops all deliveries to a broker with an outbox while the outboxes are short of memory, or resumes them.
+    fn review_overfull(&mut self, origin: BrokerIndex) {
+        let is_short = self.outbox_bytes >= self.outbox_bytes_max(Lane::Deliveries) / 2;
+        let is_overfull = is_short && self.outboxes.contains_key(&(origin, Lane::Deliveries));
+        let has_changed = if is_overfull { self.overfull.insert(origin) } else { self.overfull.remove(&origin) };
+        if has_changed {
+            self.report_congestion(origin);
+        }
     }
 
     fn lane(&self, response: &Response) -> Lane {
@@ -353,7 +382,7 @@ impl Port {
 
     fn report_congestion(&mut self, origin: BrokerIndex) {
         let is_unreached = self.origins.get(&origin) == Some(&None) || self.silent.contains(&origin);
-        let is_congested = is_unreached || self.outboxes.contains_key(&(origin, Lane::Deliveries));
+        let is_congested = is_unreached || self.overfull.contains(&origin);
         self.reports.push(Report::Congested(origin, is_congested));
     }
 
@@ -396,26 +425,26 @@ impl Port {
     fn retry_outboxes(&mut self, shared: &Shared, now: Time, batch: &mut Batch) {
         for ((origin, lane), mut outbox) in std::mem::take(&mut self.outboxes) {
             while has_time(batch)
-                && let Some((until, response)) = outbox.pop_front()
+                && let Some((until, response)) = outbox.next()
             {
                 batch.work.add(WORK_PUBLISH);
-                let lost = match self.try_send(shared, &response, now, batch) {
+                let lost = match self.try_send(shared, response, now, batch) {
                     Ok(lost) => lost,
-                    Err(Full) if now >= until && !self.may_wait_longer(shared, &response, until, now) => {
+                    Err(Full) if now >= *until && !self.may_wait_longer(shared, response, *until, now) => {
                         Some(DropReason::Congested)
                     }
-                    Err(Full) => {
-                        outbox.push_front((until, response));
-                        break;
-                    }
+                    Err(Full) => break,
                 };
+                let Some((response, served)) = outbox.pop() else { break };
                 self.outbox_bytes -= response.bytes();
                 self.finish(response, lost);
+                self.reports.extend(served.into_iter().map(|to| Report::Backlogged(to, false)));
             }
             if !outbox.is_empty() {
                 self.outboxes.insert((origin, lane), outbox);
-            } else if lane == Lane::Deliveries {
-                self.report_congestion(origin);
+            }
+            if lane == Lane::Deliveries {
+                self.review_overfull(origin);
             }
         }
     }

@@ -175,7 +175,7 @@ impl Apps {
             return Ok(());
         }
         let shared = Arc::clone(&self.world.brokers[node].as_ref().unwrap().shared);
-        let mut drain = Drain::begin(self.world.now);
+        let mut drain = Drain::begin(&shared, self.world.now, self.world.now.plus_millis(18_000));
         self.run_until(|apps| drain.is_done(&shared, apps.world.now))?;
         for edge in 0..self.world.bridges.len() {
             if self.world.plan.edges[edge].ends.contains(&node) {

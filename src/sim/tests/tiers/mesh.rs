@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use glocal_core::access::bundle::{Bundle, Head};
 use glocal_core::access::identity::{Principal, Role};
-use glocal_core::limits::MISSED_MS_MAX;
+use glocal_core::limits::RELIABLE_GIVE_UP_MS;
 use glocal_core::name::Class;
 use glocal_core::policy::Policy;
 use glocal_core::time::UnixTime;
@@ -120,7 +120,7 @@ impl Mesh {
         }
         world.rest()?;
         // Until then, messages are kept for the brokers that have lost their path.
-        world.sleep(world.now.plus_millis(MISSED_MS_MAX));
+        world.sleep(world.now.plus_millis(RELIABLE_GIVE_UP_MS));
         self.settle().map(drop)
     }
 

@@ -46,6 +46,8 @@ pub(in crate::keeper) struct Flow {
     sessions: BTreeMap<Session, InFlight>,
     /// Brokers that cannot accept deliveries now.
     congested: BTreeSet<BrokerIndex>,
+    /// Addresses whose earlier deliveries wait for capacity in the mesh.
+    backlogged: BTreeSet<Address>,
     /// Requesters that have disconnected. Their pulls are cancelled without a status.
     gone: BTreeSet<Address>,
     /// Brokers that have lost their route or have restarted.
@@ -59,12 +61,12 @@ impl Flow {
     pub(in crate::keeper) fn admits(&self, pull: &Pull) -> bool {
         let in_flight_bytes = self.sessions.get(&Session::of(&pull.to)).map_or(0, |in_flight| in_flight.bytes);
         // The last message may exceed the window. Otherwise a message larger than the window could never be sent.
-        !self.is_congested(pull.to.origin) && pull.window_bytes.is_none_or(|window| in_flight_bytes < window)
+        !self.is_congested(&pull.to) && pull.window_bytes.is_none_or(|window| in_flight_bytes < window)
     }
 
-    /// Returns true if a broker cannot accept deliveries now.
-    pub(in crate::keeper) fn is_congested(&self, origin: BrokerIndex) -> bool {
-        self.congested.contains(&origin)
+    /// Returns true if an address, or its whole broker, cannot accept deliveries now.
+    pub(in crate::keeper) fn is_congested(&self, to: &Address) -> bool {
+        self.congested.contains(&to.origin) || self.backlogged.contains(to)
     }
 
     /// Makes the next step cancel the pulls and listeners of an address, without a status.
@@ -152,6 +154,16 @@ impl Consumers<'_> {
         }
     }
 
+    /// Stops or resumes deliveries to one address. The time in which they wait is no idle time of the session's window.
+    pub(super) fn set_backlogged(&mut self, to: Address, is_backlogged: bool) {
+        if is_backlogged {
+            self.flow_mut().backlogged.insert(to);
+        } else if self.flow_mut().backlogged.remove(&to) {
+            self.credit(Session::of(&to), 0);
+            self.wake_blocked();
+        }
+    }
+
     /// Makes the next step cancel the pulls from a lost broker. Their statuses arrive only if the broker reconnects
     /// soon.
     pub(super) fn lose_origin(&mut self, origin: BrokerIndex) {
@@ -178,8 +190,11 @@ impl Consumers<'_> {
     /// next call.
     pub(in crate::keeper) fn forget_idle_windows(&mut self) -> Option<Time> {
         let Parts { cache, flow, now, .. } = self.parts();
-        let Flow { sessions, stalled, .. } = flow;
-        cache.visit(sessions.len());
+        let Flow { sessions, stalled, backlogged, .. } = flow;
+        cache.visit(sessions.len() + backlogged.len());
+        for to in backlogged.iter() {
+            sessions.entry(Session::of(to)).and_modify(|in_flight| in_flight.expires_at = now.plus_millis(WINDOW_IDLE_MS));
+        }
         sessions.retain(|session, in_flight| {
             let is_idle = in_flight.expires_at <= now;
             if is_idle && in_flight.bytes >= in_flight.window_bytes {

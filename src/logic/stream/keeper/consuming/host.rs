@@ -63,6 +63,11 @@ impl Keeper {
         self.consumers().set_congested(origin, is_congested);
     }
 
+    /// Stops or resumes deliveries to one address.
+    pub(crate) fn set_backlogged(&mut self, to: Address, is_backlogged: bool) {
+        self.consumers().set_backlogged(to, is_backlogged);
+    }
+
     /// Makes the next step cancel the pulls from a lost broker.
     pub(crate) fn lose_origin(&mut self, origin: BrokerIndex) {
         self.consumers().lose_origin(origin);

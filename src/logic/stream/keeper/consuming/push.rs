@@ -188,14 +188,14 @@ impl Consumers<'_> {
     }
 
     /// Sends a status to the listeners, after their messages. A status without `reply` is not sent to congested
-    /// brokers.
+    /// listeners.
     ///
     /// Unlike the heartbeat of a pull, the status waits for the commit of these messages. A client assumes that a
     /// delivery is lost if a heartbeat mentions it before it arrives.
     fn send_status(&mut self, id: ConsumerId, status: &str, reply: &str) -> Result<(), ApiError> {
         let Parts { catalog, cache, flow, output, .. } = self.parts();
         for pull in &catalog.consumer(id)?.pulls.queue {
-            if !flow.is_congested(pull.to.origin) || !reply.is_empty() {
+            if !flow.is_congested(&pull.to) || !reply.is_empty() {
                 cache.cost += (status.len() + reply.len()) as u64;
                 output.answers.push(Answer { reply: reply.to_owned(), ..Answer::status(pull.to.clone(), status) });
             }

@@ -28,6 +28,7 @@ use crate::keeper::reading::spans::Spans;
 use crate::keeper::requests::changes::ChangeSet;
 use crate::keeper::state::catalog::{Catalog, Stream};
 use crate::keeper::{
+    Address,
     Agenda, Answer, Cache, ConsumerId, Job, Keeper, Operation, Owner, Permissions, Progress, Quota, RemovalKind, Sites,
     SourceId, StepError, StreamId,
 };
@@ -210,8 +211,8 @@ impl Copies<'_> {
         self.keeper.consumers().open_push(id);
     }
 
-    pub(super) fn is_congested(&self, origin: BrokerIndex) -> bool {
-        self.keeper.flow.is_congested(origin)
+    pub(super) fn is_congested(&self, to: &Address) -> bool {
+        self.keeper.flow.is_congested(to)
     }
 }
 

@@ -414,11 +414,11 @@ fn answers_without_room_wait_for_their_own_broker_within_limits() {
     (0..6).for_each(|_| line.deliver(&mut port, &to, LARGE));
     line.deliver(&mut port, &to, b"last");
     line.deliver(&mut port, &to_near, b"job");
-    assert_eq!((port.take_reports(), near.read().len()), (vec![Report::Congested(to.origin, true)], 1));
+    assert_eq!((port.take_reports(), near.read().len()), (vec![Report::Backlogged(to.clone(), true)], 1));
     line.carry();
     line.at_home(|shared, batch| port.retry(shared, NOW, batch));
     line.carry();
-    assert_eq!(port.take_reports(), [Report::Congested(to.origin, false)]);
+    assert_eq!(port.take_reports(), [Report::Backlogged(to.clone(), false)]);
     assert_eq!(messages(&slow.read())[6..], ["_INBOX.a=last"]);
 
     let sent = HOME_OUTBOX_BYTES_MAX / LARGE.len() + 100;
@@ -428,6 +428,23 @@ fn answers_without_room_wait_for_their_own_broker_within_limits() {
     assert!((50..sent / 2).contains(&dropped), "{dropped}");
     line.at_home(|shared, batch| port.retry(shared, NOW.plus_millis(HOME_OUTBOX_MS_MAX), batch));
     assert!(!port.is_waiting() && dropped + line.undelivered(&mut port, &to) > sent - 50);
+}
+
+#[test]
+fn a_job_overtakes_the_download_of_another_session() {
+    let (mut line, mut port) = Line::homed();
+    let (mut downloader, to_downloader) = line.puller(A);
+    let (mut worker, to_worker) = line.puller(A);
+    (0..60).for_each(|_| line.deliver(&mut port, &to_downloader, LARGE));
+    line.deliver(&mut port, &to_worker, b"job");
+
+    line.carry();
+    assert!(messages(&downloader.read()).len() < 6, "one window");
+    line.at_home(|shared, batch| port.retry(shared, NOW, batch));
+    line.carry();
+    assert_eq!(messages(&worker.read()), ["_INBOX.a=job"]);
+    let reports = [(&to_downloader, true), (&to_worker, true), (&to_worker, false)];
+    assert_eq!(port.take_reports(), reports.map(|(to, is_backlogged)| Report::Backlogged(to.clone(), is_backlogged)));
 }
 
 #[test]

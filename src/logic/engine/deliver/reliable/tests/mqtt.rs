@@ -1,7 +1,7 @@
 //! MQTT sessions with a home in region-b, with a site in region-a, and with the same client id at other brokers.
 
 use bytes::Bytes;
-use glocal_core::limits::{LINK_COST_MICROS, MISSED_MS_MAX};
+use glocal_core::limits::LINK_COST_MICROS;
 use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, UnreadRange};
 
@@ -113,7 +113,7 @@ fn in_a_cut_a_site_acknowledges_after_its_commit_and_the_homes_streams_refuse() 
         assert_eq!(device.publish(&mut line.nodes[A], "x/y=2", 1, 2), ["PUBACK #2 80", "x/y=2"]);
         assert_eq!(device.publish(&mut line.nodes[A], "x/y=3", 0, 0), ["x/y=3"]);
         assert_eq!(device.publish(&mut line.nodes[A], "!other=4", 1, 3), ["PUBACK #3"]);
-        line.follow_for(MISSED_MS_MAX);
+        line.follow_for(RELIABLE_GIVE_UP_MS);
     }
     assert!(line.drops(A, Class::Ctrl, DropReason::NotRetained) >= 2);
 }
@@ -137,7 +137,7 @@ fn stored_publishes_stop_waiting_for_the_window_of_a_broker_that_is_cut_off() {
     }
     assert_eq!(devices.each_mut().map(|device| line.got(device).len()), [1, 1, 1, 1, 0, 0]);
 
-    line.follow_for(MISSED_MS_MAX);
+    line.follow_for(RELIABLE_GIVE_UP_MS);
     assert_eq!(devices.each_mut().map(|device| line.got(device).len()), [0, 0, 0, 0, 1, 1]);
     line.pass(0);
     line.pass(RELIABLE_GIVE_UP_MS);
@@ -160,7 +160,7 @@ fn stored_publishes_for_a_broker_that_is_cut_off_leave_most_memory_to_other_brok
         let request = line.request_at(A);
         line.answer(A, &mut site, request, STORED);
     }
-    line.follow_for(MISSED_MS_MAX);
+    line.follow_for(RELIABLE_GIVE_UP_MS);
     for publisher in &mut publishers {
         publisher.feed_at(&mut line.nodes[A], b"", line.now).unwrap();
         assert!(!publisher.effects.waits);

@@ -1,6 +1,6 @@
 //! A slow edge behind the relay: late messages are not sent again, and other traffic passes them.
 
-use glocal_core::limits::{MISSED_MS_MAX, PUBLISHER_IDLE_MS};
+use glocal_core::limits::PUBLISHER_IDLE_MS;
 
 use super::*;
 use crate::deliver::drain::{Drain, Unacknowledged};
@@ -148,7 +148,7 @@ fn deferred_messages_for_a_lost_broker_are_given_up_with_its_window() {
     let (mut line, mut alice, _far) = Line::subscribed();
     line.publish_stalled(&mut alice, 100);
     line.cut_region_a();
-    line.follow_for(glocal_core::limits::MISSED_MS_MAX);
+    line.follow_for(RELIABLE_GIVE_UP_MS);
     line.pass(0);
     line.pass(RELIABLE_GIVE_UP_MS);
     assert_eq!(line.drops(A, Class::Bulk, DropReason::TargetGone), 100);
@@ -172,7 +172,7 @@ fn a_publish_that_waits_while_its_target_is_cut_off_is_kept_for_it() {
     line.publish_numbered(&mut late, Class::Ctrl, 1_000);
     assert!(late.effects.waits);
 
-    line.follow_for(MISSED_MS_MAX - 2_000);
+    line.follow_for(RELIABLE_GIVE_UP_MS - 2_000);
     late.feed_at(&mut line.nodes[A], b"", line.now).unwrap();
     assert!(late.read().is_empty(), "neither acknowledged nor refused");
     line.cut = false;
@@ -200,27 +200,56 @@ fn a_first_publish_just_after_a_cut_is_kept_although_no_filter_is_known() {
     assert_eq!(line.drops(A, Class::Bulk, DropReason::NoRoute), 1, "a queue group there would have missed it");
 }
 
+/// Begins a drain of region-a that gives up unreachable targets after 18 s.
+fn begin_drain(line: &Line) -> Drain {
+    Drain::begin(&line.nodes[A].shared, line.now, line.now.plus_millis(18_000))
+}
+
 #[test]
-fn a_drain_waits_for_kept_and_deferred_messages_while_their_target_is_reachable() {
+fn a_drain_waits_for_kept_and_deferred_messages() {
     let (mut line, mut alice, mut far) = Line::subscribed();
     let shared = Arc::clone(&line.nodes[A].shared);
-    assert!(Drain::begin(line.now).is_done(&shared, line.now), "idle");
+    assert!(begin_drain(&line).is_done(&shared, line.now), "idle");
 
     assert_eq!(line.publish_stalled(&mut alice, 100), 100);
-    let mut drain = Drain::begin(line.now);
-    let left = drain.unacknowledged(&shared, line.now);
+    let left = begin_drain(&line).finish(&shared, line.now);
     assert!(matches!(&left[..], [Unacknowledged { messages: 100, is_reachable: true, .. }]), "{left:?}");
+    let mut drain = begin_drain(&line);
     let mut arrived = 0;
     while !drain.is_done(&shared, line.now) {
         line.pass(RELIABLE_TICK_MS);
         arrived += messages(&far.read()).len();
     }
     assert_eq!(arrived, 100);
+}
 
-    line.publish_numbered(&mut alice, Class::Ctrl, 101);
+#[test]
+fn a_drain_waits_for_a_target_that_has_just_gone_and_then_passes_its_jobs_on() {
+    let mut line = Line::new();
+    let mut alice = line.publisher("alice");
+    let mut far = line.client(B, "far");
+    line.say(B, &mut far, in_group(1, "x.>", "workers"));
+    line.publish_numbered(&mut alice, Class::Ctrl, 1);
+    line.cut = true;
+    line.carry();
     line.cut_region_a();
-    let mut drain = Drain::begin(line.now);
-    assert!(drain.is_done(&shared, line.now));
-    let left = drain.unacknowledged(&shared, line.now);
-    assert!(matches!(&left[..], [Unacknowledged { messages: 1, is_reachable: false, .. }]), "{left:?}");
+    let mut near = line.client(A, "near");
+    line.say(A, &mut near, in_group(1, "x.>", "workers"));
+
+    let shared = Arc::clone(&line.nodes[A].shared);
+    let (began, mut drain) = (line.now, begin_drain(&line));
+    while !drain.is_done(&shared, line.now) {
+        line.pass(1_000);
+    }
+    assert_eq!(line.now, began.plus_millis(19_000));
+    assert_eq!(messages(&near.read()).len(), 1);
+}
+
+#[test]
+fn a_backlog_of_tele_does_not_delay_a_drain() {
+    for (class, is_done) in [(Class::Tele, true), (Class::Live, false)] {
+        let (mut line, mut alice, _far) = Line::subscribed();
+        line.publish(&mut alice, class, 1, b"unsent");
+        assert_eq!(begin_drain(&line).is_done(&line.nodes[A].shared, line.now), is_done);
+    }
 }

@@ -46,7 +46,7 @@ impl Copies<'_> {
         let now = self.now();
         let Some(run) = &self.catalog().consumer(id)?.run else { return Ok(Progress::Done(None)) };
         let Run { confirmed, ends_at, from, cursor, .. } = **run;
-        let is_congested = self.is_congested(run.to.origin);
+        let is_congested = self.is_congested(&run.to);
         done!(self.follow_confirmation(id, confirmed)?);
         if ends_at <= now {
             if let Some(run) = self.catalog_mut().consumer_mut(id)?.run.take()

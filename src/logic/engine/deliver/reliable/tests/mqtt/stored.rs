@@ -84,7 +84,7 @@ fn a_native_publish_is_acknowledged_after_the_commit_of_its_entries_also_in_a_cu
     let (mut line, _home, mut site) = with_sessions(Interest::PERSISTENT_AT_PEER);
     let mut client = line.client(A, "alice");
     line.cut_region_a();
-    line.follow_for(2 * MISSED_MS_MAX);
+    line.follow_for(2 * RELIABLE_GIVE_UP_MS);
     for (number, refusal, wanted) in [(1, None, vec![(1, 1)]), (2, Some(FULL), vec![])] {
         let got = client.send(&mut line.nodes[A], &publish(Some(Class::Ctrl), Some(number), "s.a", "", b"order"));
         assert_eq!(acks(&got), []);
@@ -181,7 +181,7 @@ fn a_request_has_no_responders_only_if_no_stored_session_gets_it() {
         let (mut line, _home, _site) = with_sessions(interest);
         let mut client = line.client(A, "alice");
         line.cut_region_a();
-        line.follow_for(2 * MISSED_MS_MAX);
+        line.follow_for(2 * RELIABLE_GIVE_UP_MS);
         for (class, is_queued) in [(Class::Live, false), (Class::Tele, false), (Class::Ctrl, true), (Class::Bulk, true)]
         {
             let mut got =
