@@ -548,8 +548,9 @@ where
     async fn follow_shutdown(&mut self, now: Time) -> Result<(), End<M::End>> {
         let Some(shutdown) = self.shutdown.as_mut().filter(|shutdown| now >= shutdown.due_at) else { return Ok(()) };
         let Some(handle) = self.machine.handle() else { return Err(End::Ours(Deny::ShuttingDown)) };
-        let has_queued =
-            handle.inbox().with(|lanes| AWAITED_CLASSES.into_iter().any(|class| lanes.oldest_queued_at(class).is_some()));
+        let has_queued = handle
+            .inbox()
+            .with(|lanes| AWAITED_CLASSES.into_iter().any(|class| lanes.oldest_queued_at(class).is_some()));
         let has_backlog = has_queued || self.machine.holds_messages();
         match shutdown.step(has_backlog, self.pump.take_progress(), now) {
             Step::Continue => self.pump.set_patient(true),

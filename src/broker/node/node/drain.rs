@@ -42,7 +42,8 @@ pub(super) async fn run(context: &Context, began: Time) {
         poll_until(context, ends_at, is_done).await;
     }
     // The end of a QUIC connection discards the packets that it has not delivered.
-    poll_until(context, context.clock.now().plus_millis(FLUSH_MS_MAX).min(ends_at), || are_bridges_flushed(context)).await;
+    poll_until(context, context.clock.now().plus_millis(FLUSH_MS_MAX).min(ends_at), || are_bridges_flushed(context))
+        .await;
 
     for left in drain.finish(&context.shared, context.clock.now()) {
         let Unacknowledged { tenant, target, messages, is_reachable } = left;

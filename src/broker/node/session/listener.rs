@@ -130,7 +130,7 @@ fn record_refusal(context: &Context, slot: &HandshakeSlot, reason: Deny) {
 }
 
 /// Performs the TLS handshake within `timeout`, and identifies the client. The negotiated protocol must be `alpn`.
-/// Returns `None` if this fails.
+/// Returns `None` if this fails. `explain` may log the likely cause of an error of TLS.
 async fn tls_handshake(
     context: &Context,
     acceptor: &TlsAcceptor,
@@ -138,6 +138,7 @@ async fn tls_handshake(
     slot: &HandshakeSlot,
     timeout: Duration,
     alpn: Option<&[u8]>,
+    explain: impl FnOnce(&std::io::Error),
 ) -> Option<(TlsStream, PeerChain, Arc<Principal>)> {
     let handshake = async {
         let mut first = [0];
@@ -154,6 +155,7 @@ async fn tls_handshake(
                 context.trust().refusals().record(Deny::NoCertificate, "client", "-");
             }
             context.trust().refusals().log_incompatible(error, slot.remote());
+            explain(error);
         })
     };
     let stream = Box::new(result_of_step(context, slot, slot.step(timeout, handshake).await)?);
@@ -192,7 +194,7 @@ pub(crate) async fn serve_tcp(
 async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStream, slot: Box<HandshakeSlot>) {
     let began = context.clock.now();
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, Some(ALPN_NATIVE)).await;
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, Some(ALPN_NATIVE), |_| ()).await;
     let Some((stream, chain, principal)) = client else { return };
     if stream.get_ref().1.alpn_protocol() == Some(ALPN_NATS) {
         // Boxed, so that the task of a native session does not grow.

@@ -523,7 +523,8 @@ impl<S: Transport> Pump<S> {
     pub(super) async fn finish(&mut self, handle: Option<&SessionHandle>, last: Bytes, clock: Clock) {
         let last_bytes = last.len();
         let patience = Duration::from_millis(SLOW_CONSUMER_MS_MAX);
-        let (linger, limit) = if self.is_patient { (patience, patience) } else { (LINGER, Duration::from_millis(FINISH_MS)) };
+        let (linger, limit) =
+            if self.is_patient { (patience, patience) } else { (LINGER, Duration::from_millis(FINISH_MS)) };
         let write = async {
             if let Some(handle) = handle {
                 handle.inbox().with(|lanes| {

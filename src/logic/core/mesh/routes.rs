@@ -357,7 +357,8 @@ impl Routes {
     /// Returns true if the time for which a broker counts as missed or remembered has expired.
     #[must_use]
     pub(crate) fn is_outdated(&self, now: Time) -> bool {
-        self.missed.iter().any(|(broker, since)| now >= self.missed_until(*broker, *since)) || self.outages.is_outdated(now)
+        self.missed.iter().any(|(broker, since)| now >= self.missed_until(*broker, *since))
+            || self.outages.is_outdated(now)
     }
 
     /// Returns true if both send every message over the same hops, to the same incarnations and terms of brokers.
@@ -365,7 +366,8 @@ impl Routes {
     pub fn is_same(&self, other: &Self) -> bool {
         let same = |(a, b): (&Option<Hop>, &Option<Hop>)| match (a, b) {
             (Some(a), Some(b)) => {
-                (a.cost, a.edge.key(), a.is_silent, a.crosses_metered) == (b.cost, b.edge.key(), b.is_silent, b.crosses_metered)
+                (a.cost, a.edge.key(), a.is_silent, a.crosses_metered)
+                    == (b.cost, b.edge.key(), b.is_silent, b.crosses_metered)
             }
             (None, None) => true,
             _ => false,

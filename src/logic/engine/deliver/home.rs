@@ -93,7 +93,9 @@ impl HomeCopy {
         let section = tenant.section();
         let home_broker =
             section.streams.as_ref().and_then(|terms| HomeBroker::find(&terms.home, &shared.brokers(), routes));
-        home_broker.is_some_and(|HomeBroker { broker, .. }| routes.outages().edge(broker).is_some() && !routes.is_missed(broker))
+        home_broker.is_some_and(|HomeBroker { broker, .. }| {
+            routes.outages().edge(broker).is_some() && !routes.is_missed(broker)
+        })
     }
 
     /// Returns the copy for a name that is published at this broker and has the subscribers `found`. Returns `None` if

@@ -45,7 +45,7 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
 /// Performs the TLS handshake with one client, and serves its requests until the session ends.
 async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, slot: Box<HandshakeSlot>) {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, Some(ALPN_HTTP)).await;
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, Some(ALPN_HTTP), |_| ()).await;
     let Some((mut stream, chain, principal)) = client else { return };
     let Some(tenant) = context.shared.tenant(principal.tenant().as_str()) else { return };
     stream.enlarge(false);

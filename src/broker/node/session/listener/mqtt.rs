@@ -48,7 +48,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, s
     // client goes undetected.
     let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_PROBE_AFTER));
     let timeout = Duration::from_millis(MQTT_HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None).await;
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None, |_| ()).await;
     let Some((stream, chain, principal)) = client else { return };
     let parked_sessions = Arc::clone(&context.clients.parking.parked_sessions);
     let machine =

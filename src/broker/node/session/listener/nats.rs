@@ -64,13 +64,29 @@ async fn handshake(
     let wait = Duration::from_millis(context.config().nats_tls_first_ms);
     let begun = slot.step(wait + timeout, await_tls_start(&mut stream, wait, &info)).await;
     let Some(tls_first) = result_of_step(&context, &slot, begun) else { return };
-    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None).await;
+    let explain = |error: &std::io::Error| {
+        if !tls_first && may_have_read_info(error) && context.may_log_unknown_peer() {
+            tracing::warn!(%remote, "a NATS client has left during the TLS handshake; if it begins with TLS, its first \
+                bytes came after INFO: raise nats_tls_first_ms");
+        }
+    };
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None, explain).await;
     let Some((stream, chain, principal)) = client else { return };
     let shared = Arc::clone(&context.shared);
     let now = context.clock.now();
     let info = with_connect_urls(&context, info, &principal, Carrier::Tcp);
     let machine = NatsSession::new(shared, principal, info, tls_first, Some(remote));
     session::run(context, stream, machine, chain, slot, now, 0).await;
+}
+
+/// Returns true if a handshake has ended as it does when the client takes INFO for a TLS record: the client closes the
+/// connection, or complains about the record.
+fn may_have_read_info(error: &std::io::Error) -> bool {
+    use rustls::AlertDescription::{DecodeError, ProtocolVersion, RecordOverflow, UnexpectedMessage};
+    matches!(
+        error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()),
+        None | Some(rustls::Error::AlertReceived(DecodeError | ProtocolVersion | RecordOverflow | UnexpectedMessage))
+    )
 }
 
 /// Runs the session of a client of `glocal proxy`. That client knows neither TLS nor other brokers.

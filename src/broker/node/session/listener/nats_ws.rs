@@ -34,7 +34,7 @@ pub(super) async fn handshake(
 ) {
     let remote = slot.remote();
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None).await;
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None, |_| ()).await;
     let Some((mut stream, chain, principal)) = client else { return };
     let upgrade = Box::pin(websocket::accept(&mut stream, NATS, |caller| {
         is_origin_allowed(&context, &principal, caller.origins)

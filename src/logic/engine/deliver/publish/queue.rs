@@ -150,7 +150,14 @@ pub(super) fn for_brokers_reliably(
 
 /// Gives up the copies of message `seq` for unreachable brokers, if the flow has no spare memory left. No window limits
 /// such copies, so many waiting publishers would take the memory that messages for other brokers need.
-fn give_up_unreachable(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[MessageTarget], now: Time) {
+fn give_up_unreachable(
+    flow: &Flow,
+    chosen_with: &Routes,
+    message: &Message<'_>,
+    seq: u64,
+    wanted: &[MessageTarget],
+    now: Time,
+) {
     if flow.budget.used() <= spare_bytes(message.tenant) {
         return;
     }

@@ -477,7 +477,13 @@ impl StoredMessage {
 
     /// Returns true if a client would suffer from the loss of the copy for `broker`, even after its session has closed.
     /// That holds for its messages, and for its acknowledgements of stored messages.
-    pub(crate) fn is_irreplaceable(&self, shared: &Shared, tenant: &Arc<Tenant>, class: Class, broker: BrokerIndex) -> bool {
+    pub(crate) fn is_irreplaceable(
+        &self,
+        shared: &Shared,
+        tenant: &Arc<Tenant>,
+        class: Class,
+        broker: BrokerIndex,
+    ) -> bool {
         if self.reason_of_loss(tenant, class) == DropReason::TargetGone {
             return !self.is_queued_for(shared, tenant, class, broker);
         }

@@ -59,7 +59,8 @@ impl WindowTurn<'_> {
         let routes = table.routes();
         let needed_bytes = self.flow.budget.used() + bytes;
         let may_pass = if !responding.is_empty() || has_sessions() {
-            needed_bytes <= spare_bytes(self.tenant) || silent.iter().all(|target| is_overdue(routes, *target, self.now))
+            needed_bytes <= spare_bytes(self.tenant)
+                || silent.iter().all(|target| is_overdue(routes, *target, self.now))
         } else {
             needed_bytes <= spare_bytes(self.tenant) / 2 && silent.iter().all(|target| routes.is_missed(*target))
         };

@@ -193,7 +193,9 @@ impl Consumers<'_> {
         let Flow { sessions, stalled, backlogged, .. } = flow;
         cache.visit(sessions.len() + backlogged.len());
         for to in backlogged.iter() {
-            sessions.entry(Session::of(to)).and_modify(|in_flight| in_flight.expires_at = now.plus_millis(WINDOW_IDLE_MS));
+            sessions
+                .entry(Session::of(to))
+                .and_modify(|in_flight| in_flight.expires_at = now.plus_millis(WINDOW_IDLE_MS));
         }
         sessions.retain(|session, in_flight| {
             let is_idle = in_flight.expires_at <= now;

@@ -28,9 +28,8 @@ use crate::keeper::reading::spans::Spans;
 use crate::keeper::requests::changes::ChangeSet;
 use crate::keeper::state::catalog::{Catalog, Stream};
 use crate::keeper::{
-    Address,
-    Agenda, Answer, Cache, ConsumerId, Job, Keeper, Operation, Owner, Permissions, Progress, Quota, RemovalKind, Sites,
-    SourceId, StepError, StreamId,
+    Address, Agenda, Answer, Cache, ConsumerId, Job, Keeper, Operation, Owner, Permissions, Progress, Quota,
+    RemovalKind, Sites, SourceId, StepError, StreamId,
 };
 use crate::key::Key;
 use crate::protocol::Request;

@@ -162,7 +162,8 @@ fn messages_beside_new_interest_are_not_overtaken_while_it_is_committed() {
     let (mut node, mut alice, mut stalled) = region_a();
     let mut detour = node.reader(0);
     arrive(&mut node, &mut detour, &slice(1, Some((Class::Live, "tenantA")), &announce())).unwrap();
-    let numbered = |seq: u64| slice(1, None, &Relayed { payload: seq.to_string().as_bytes(), ..relayed(seq, OWN) }.encode());
+    let numbered =
+        |seq: u64| slice(1, None, &Relayed { payload: seq.to_string().as_bytes(), ..relayed(seq, OWN) }.encode());
     let mut interest = announce();
     interest.unsplit(encode(&Presence { origin: REGION_B, incarnation: 7, seq: 1, present: true }.into()));
     let chunk = [numbered(1), slice(2, Some((Class::Ctrl, "tenantA")), &interest), numbered(2)].concat();
