@@ -4,11 +4,13 @@ use crate::oracle::filter_matches;
 use crate::run::{Report, STEPS_DEFAULT, run};
 use crate::stats::Stats;
 
+mod books;
 mod cell;
 mod cuts;
 mod one_broker;
 mod sealed;
 mod slow_paths;
+mod stalls;
 mod streams;
 mod tiers;
 

@@ -1,0 +1,154 @@
+//! A random mesh with the books of one tenant: what its clients have published, what has arrived, and what the brokers
+//! have counted as lost.
+//!
+//! Each broker has a subscriber to `a.>`, and one broker stores `a.job.>`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use glocal_core::access::bundle::StreamTerms;
+use glocal_core::count::Drop;
+use glocal_core::limits::PUBLISHER_IDLE_MS;
+use glocal_core::name::{Class, RawFilter};
+use glocal_engine::session::home_port::Port;
+use glocal_engine::shared::home_queues::Arrival;
+
+use super::cell::reached;
+use crate::act::subscription;
+use crate::broker::QueuedCommand;
+use crate::client::Publish;
+use crate::oracle::{MessageId, Violation, ensure};
+use crate::plan::Plan;
+use crate::random::Random;
+use crate::world::World;
+
+pub(super) const TENANT: usize = 0;
+
+pub(super) struct Sent {
+    pub(super) client: u32,
+    pub(super) seq: u64,
+    pub(super) id: MessageId,
+    pub(super) name: String,
+    is_job: bool,
+}
+
+pub(super) struct Books {
+    pub(super) world: World,
+    pub(super) home: usize,
+    _port: Port,
+    /// The client of each broker of the tenant.
+    pub(super) clients: BTreeMap<usize, u32>,
+    stored: BTreeSet<String>,
+    pub(super) sent: Vec<Sent>,
+}
+
+impl Books {
+    /// Returns a mesh at rest, or `None` if the tenant has only one broker.
+    pub(super) fn new(seed: u64) -> Result<Option<Self>, Violation> {
+        let mut random = Random::new(seed);
+        let mut plan = Plan::draw(&mut random);
+        (plan.faults, plan.liars, plan.superusers) = (false, false, false);
+        plan.lane_bytes_max = 1 << 20;
+        let home = random.below(plan.nodes.len());
+        let nodes = reached(&plan, home, None);
+        if nodes.len() < 2 {
+            return Ok(None);
+        }
+
+        let mut world = World::of(plan, random)?;
+        world.wants_outage_notices = true;
+        let mut sections = world.plan.sections();
+        Arc::make_mut(&mut sections[TENANT]).set_streams(Some(StreamTerms::new(world.plan.nodes[home].clone())));
+        for broker in world.brokers.iter().flatten() {
+            ensure!(broker.tenants.renew(sections.clone()).is_ok(), "a broker refuses the bundle");
+        }
+        let mut clients = BTreeMap::new();
+        for node in nodes {
+            let client = world.next_client;
+            world.connect_to(node, TENANT, false);
+            world.subscribe_to(client, "a.>", subscription("a.>".to_owned(), Some(TENANT)));
+            clients.insert(node, client);
+        }
+        world.rest()?;
+
+        // The stream is created long after the home has announced its subscriber.
+        world.sleep(world.now.plus_millis(2 * PUBLISHER_IDLE_MS));
+        world.rest()?;
+        let broker = world.brokers[home].as_mut().unwrap();
+        let mut port = Port::open(&broker.shared, broker.shared.tenant(world.plan.tenants[TENANT].as_str()).unwrap());
+        let commands = port.subscribe(&broker.shared, Some(&[RawFilter::parse(b"a.job.>").unwrap()]));
+        broker.commands.extend(commands.into_iter().map(QueuedCommand::Reader));
+        world.rest()?;
+        world.sleep(world.now.plus_millis(2 * PUBLISHER_IDLE_MS));
+        world.rest()?;
+        Ok(Some(Self { world, home, _port: port, clients, stored: BTreeSet::new(), sent: Vec::new() }))
+    }
+
+    pub(super) fn publish(&mut self, client: u32) {
+        let is_job = self.world.random.chance(50);
+        let name = format!("a.{}.{}", if is_job { "job" } else { "news" }, self.world.stats.published);
+        let class = *self.world.random.pick(&Class::ALL).unwrap();
+        let publish = Publish { name: &name, class, reply: "", payload_bytes: 30, numbered: true };
+        let id = self.world.publish(client, &publish, TENANT, &name, false).unwrap();
+        let seq = *self.world.clients[&client].acks.last().unwrap();
+        self.sent.push(Sent { client, seq, id, name, is_job });
+    }
+
+    /// Lets a moment pass, in which one of `publishers` may publish.
+    pub(super) fn step(&mut self, publishers: &[u32]) -> Result<(), Violation> {
+        if let Some(client) = self.world.random.pick(publishers).copied()
+            && self.world.random.chance(15)
+        {
+            self.publish(client);
+        }
+        self.world.pump(true)?;
+        self.store();
+        Ok(())
+    }
+
+    /// Repairs all faults, and waits until all messages have arrived.
+    pub(super) fn rest(&mut self) -> Result<(), Violation> {
+        self.world.rest()?;
+        self.store();
+        Ok(())
+    }
+
+    /// Disconnects the client of a broker, and forgets its messages that have no acknowledgement.
+    pub(super) fn leave(&mut self, node: usize) {
+        let Some(client) = self.clients.remove(&node) else { return };
+        let unacknowledged = &self.world.clients[&client].acks;
+        self.sent.retain(|sent| sent.client != client || !unacknowledged.contains(&sent.seq));
+        self.world.disconnect(client);
+    }
+
+    fn store(&mut self) {
+        let shared = &self.world.brokers[self.home].as_ref().unwrap().shared;
+        let tenant = shared.tenant(self.world.plan.tenants[TENANT].as_str()).unwrap();
+        for arrival in shared.reliable.home.take(tenant.key()).arrivals {
+            if let Arrival::Request(request) = arrival {
+                self.stored.insert(request.subject.to_string());
+            }
+        }
+    }
+
+    /// Returns the number of copies that all incarnations of all brokers have counted as lost.
+    pub(super) fn counted(&self) -> u64 {
+        let id = self.world.plan.tenants[TENANT].as_str();
+        let all = self.world.counters.iter().flat_map(|tenants| tenants.iter());
+        let tenants = all.filter(|tenant| tenant.id().as_str() == id);
+        let of_class = |tenant: &glocal_core::tenant::Tenant, class| {
+            let counters = tenant.counters().class(class);
+            counters.lost.value() + counters.drops(Drop::NoRoute) + counters.drops(Drop::TargetGone)
+        };
+        tenants.map(|tenant| Class::ALL.map(|class| of_class(tenant, class)).iter().sum::<u64>()).sum()
+    }
+
+    /// Returns the number of other brokers whose subscriber has not got a message, and true if it has missed its
+    /// stream.
+    pub(super) fn missing(&self, sent: &Sent) -> (usize, bool) {
+        let got = &self.world.oracle.messages[&sent.id].deliveries;
+        let others = self.clients.values().filter(|client| **client != sent.client);
+        let subscribers = others.filter(|client| !got.iter().any(|(has, _)| has == *client)).count();
+        (subscribers, sent.is_job && !self.stored.contains(&sent.name))
+    }
+}
