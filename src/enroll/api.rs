@@ -114,6 +114,9 @@ pub struct NodeFiles {
     pub tunnels: BTreeMap<String, String>,
     /// Hosts that the broker's certificate should contain.
     pub hosts: Vec<String>,
+    /// Hosts of other brokers that its certificate should contain, for NATS clients that fail over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub neighbour_hosts: Vec<String>,
     /// Current address of the controller, if the broker's certificate names a different one. The broker should renew
     /// there.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -295,7 +295,7 @@ async fn follow_settings(
     if store_files(&context.config(), files, bundle)? {
         context.reloader.reload(context).await;
     }
-    if lacks_host(context, &files.hosts) || is_short_lived(context, files.away_days) {
+    if has_outdated_hosts(context, files) || is_short_lived(context, files.away_days) {
         renew(context).await?;
     }
     Ok(())
@@ -319,13 +319,12 @@ fn is_short_lived(context: &Context, away_days: Option<u32>) -> bool {
     away.can_expire_during_partition(chain.name().not_before, chain.name().not_after)
 }
 
-fn lacks_host(context: &Context, hosts: &[String]) -> bool {
+fn has_outdated_hosts(context: &Context, files: &NodeFiles) -> bool {
     let trust = context.trust();
     let Some(leaf) = trust.identity().chain().first() else { return false };
-    hosts
-        .iter()
-        .filter_map(|host| ServerName::try_from(host.as_str()).ok())
-        .any(|host| !glocal_pki::names_host(leaf, &host))
+    let mut hosts = files.hosts.iter().filter_map(|host| ServerName::try_from(host.as_str()).ok());
+    hosts.any(|host| !glocal_pki::names_host(leaf, &host))
+        || glocal_pki::neighbours::from_certificate(leaf) != files.neighbour_hosts
 }
 
 /// Stores the addresses. Also replaces the configured bundle file if it is in `state_dir`. Returns true if the

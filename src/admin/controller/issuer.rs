@@ -182,7 +182,7 @@ impl Issuer<'_> {
             Holder::Broker(id) => {
                 let node =
                     self.plan.node(id).ok_or_else(|| Refusal::Forbidden(format!("the fabric has no broker {id}")))?;
-                (self.plan.operator.clone(), LeafKind::Node { hosts: node.hosts.clone() })
+                (self.plan.operator.clone(), self.plan.leaf_kind(node))
             }
         };
         let place = holder.place();

@@ -315,7 +315,17 @@ pub enum LeafKind {
     Node {
         /// DNS names and IP addresses that peers dial.
         hosts: Vec<String>,
+        /// Hosts of the brokers from which NATS clients fail over to this one.
+        neighbours: Vec<String>,
     },
+}
+
+impl LeafKind {
+    /// Returns the kind for a broker that names only its own hosts.
+    #[must_use]
+    pub const fn node(hosts: Vec<String>) -> Self {
+        Self::Node { hosts, neighbours: Vec::new() }
+    }
 }
 
 /// Parameters for issuing a leaf.
@@ -464,11 +474,14 @@ pub(crate) fn leaf_params(request: &LeafRequest, now: UnixTime) -> Result<Certif
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    if let LeafKind::Node { hosts } = &request.kind {
+    if let LeafKind::Node { hosts, neighbours } = &request.kind {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         let node = NodeId::new(request.region.clone(), request.agent.clone());
         params.subject_alt_names.push(SanType::URI(format!("glocal://node/{node}").try_into()?));
-        for host in hosts {
+        for host in neighbours {
+            params.subject_alt_names.push(SanType::URI(glocal_pki::neighbours::uri(host).try_into()?));
+        }
+        for host in hosts.iter().chain(neighbours) {
             params.subject_alt_names.push(match host.parse::<IpAddr>() {
                 Ok(ip) => SanType::IpAddress(ip),
                 Err(_) => SanType::DnsName(host.as_str().try_into()?),

@@ -25,6 +25,7 @@ mod homes;
 mod lines;
 mod mqtt;
 mod names;
+mod neighbours;
 mod omitted;
 mod parse;
 mod part;

@@ -138,7 +138,7 @@ impl Forge {
         oddity: Oddity,
     ) -> Result<Forged, PkiError> {
         let kind = match oddity {
-            Oddity::NodeName => LeafKind::Node { hosts: vec!["localhost".to_owned()] },
+            Oddity::NodeName => LeafKind::node(vec!["localhost".to_owned()]),
             _ => LeafKind::Agent,
         };
         let request =

@@ -26,6 +26,7 @@ use webpki::{
 mod advice;
 pub mod controller;
 mod head;
+pub mod neighbours;
 mod own_ca;
 pub mod pinned;
 pub mod succession;
@@ -274,10 +275,13 @@ pub fn has_signed(certificate: &CertificateDer<'_>, bytes: &[u8], signature: &[u
     ALL_VERIFICATION_ALGS.iter().any(|algorithm| certificate.verify_signature(*algorithm, bytes, signature).is_ok())
 }
 
-/// Returns true if the certificate is valid for this host name or address.
+/// Returns true if the certificate is valid for this host name or address, and does not mark it as [a
+/// neighbour's](neighbours).
 #[must_use]
 pub fn names_host(certificate: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
+    let is_host = |other: &String| ServerName::try_from(other.as_str()).is_ok_and(|other| other == *host);
     EndEntityCert::try_from(certificate).is_ok_and(|leaf| leaf.verify_is_valid_for_subject_name(host).is_ok())
+        && !neighbours::from_certificate(certificate).iter().any(is_host)
 }
 
 /// Returns the fingerprint of a certificate.

@@ -67,6 +67,7 @@ impl Snapshot {
             addresses: addresses_of(plan, id),
             tunnels: tunnels_of(plan, id, named),
             hosts: node.hosts.clone(),
+            neighbour_hosts: plan.neighbour_hosts(node),
             proxy_targets: if has_proxy { proxy_targets(plan, former, moved_to.as_ref()) } else { Vec::new() },
             moved_to: moved_to.map(|address| address.to_string()),
             away_days: plan.away.map(Away::days),

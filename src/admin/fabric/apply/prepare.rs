@@ -359,7 +359,7 @@ impl Work<'_> {
             tenant: self.plan.operator.clone(),
             region: node.id.region().clone(),
             agent: node.id.agent().clone(),
-            kind: LeafKind::Node { hosts: node.hosts.clone() },
+            kind: self.plan.leaf_kind(node),
             days: self.plan.leaf_days,
         };
         let what = format!("broker {}", node.id);

@@ -69,8 +69,10 @@ fn request_like(leaf: &CertificateDer<'_>, name: &LeafName) -> Result<Option<Lea
     let (Some(region), Some(agent)) = (name.region.clone(), name.agent.clone()) else { return Ok(None) };
     let names = inspect(leaf)?.names;
     let hosts = names.iter().filter_map(|name| name.strip_prefix("DNS:").or(name.strip_prefix("IP:")));
+    let neighbours = glocal_pki::neighbours::from_certificate(leaf);
+    let hosts = hosts.map(str::to_owned).filter(|host| !neighbours.contains(host)).collect();
     let kind = match name.node {
-        Some(_) => LeafKind::Node { hosts: hosts.map(str::to_owned).collect() },
+        Some(_) => LeafKind::Node { hosts, neighbours },
         None => LeafKind::Agent,
     };
     let days = u32::try_from((name.not_after.0 - name.not_before.0) / DAY_SECONDS).unwrap_or(1).max(1);

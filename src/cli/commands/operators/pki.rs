@@ -178,7 +178,7 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
     })?;
     // `--dedicated` also requests a broker certificate. clap rejects `--host` together with that flag.
     let is_node = args.node || args.dedicated;
-    let kind = if is_node { LeafKind::Node { hosts: args.host } } else { LeafKind::Agent };
+    let kind = if is_node { LeafKind::node(args.host) } else { LeafKind::Agent };
     let request = LeafRequest { tenant: args.tenant, region, agent: args.agent, kind, days: args.days };
     let root = ROOT.near(&certificate);
     let bundle = args.bundle.or_else(|| {

@@ -392,7 +392,7 @@ async fn attack_20_an_agents_leaf_is_no_broker_to_clients() {
 }
 
 fn node_kind(host: &str) -> glocal_fabric::pki::LeafKind {
-    glocal_fabric::pki::LeafKind::Node { hosts: vec![host.to_owned()] }
+    glocal_fabric::pki::LeafKind::node(vec![host.to_owned()])
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -283,7 +283,7 @@ async fn a_silent_connection_of_a_tenant_is_given_up_alone() {
 
 /// Issues a certificate of region a's broker for a tenant.
 fn leaf(fabric: &Fabric, region: &str, tenant: &str) -> Credential {
-    fabric.short_lived(region, tenant, "broker-a", LeafKind::Node { hosts: Vec::new() }, 3600)
+    fabric.short_lived(region, tenant, "broker-a", LeafKind::node(Vec::new()), 3600)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -197,7 +197,7 @@ async fn a_tenants_connection_is_under_its_certificate_at_both_ends() {
     let mut lines = [String::new(), String::new()];
     for (lines, node) in lines.iter_mut().zip([GLOBAL, REGION_A]) {
         let (region, agent) = node.split_once('/').unwrap();
-        let leaf = fabric.short_lived(region, "tenantA", agent, LeafKind::Node { hosts: Vec::new() }, 3600);
+        let leaf = fabric.short_lived(region, "tenantA", agent, LeafKind::node(Vec::new()), 3600);
         let dir = fabric.node_dir(node);
         std::fs::write(dir.join("a.pem"), &leaf.pem).unwrap();
         std::fs::write(dir.join("a.key"), &leaf.key_pem).unwrap();
@@ -239,7 +239,7 @@ fn a_certificate_of_another_tenant_or_node_is_named_before_the_start() {
         ("region-a", "tenantB", "broker-a", "is of tenant 'tenantB', not of 'tenantA'"),
         ("region-b", "tenantA", "broker-b", "is of region-b/broker-b, not of this broker, region-a/broker-a"),
     ] {
-        let leaf = fabric.short_lived(region, tenant, agent, LeafKind::Node { hosts: Vec::new() }, 3600);
+        let leaf = fabric.short_lived(region, tenant, agent, LeafKind::node(Vec::new()), 3600);
         std::fs::write(dir.join("a.pem"), &leaf.pem).unwrap();
         std::fs::write(dir.join("a.key"), &leaf.key_pem).unwrap();
         let text = start();
@@ -255,7 +255,7 @@ async fn a_tenant_without_a_connection_leaves_the_views_of_other_tenants_complet
         plan + "\n[[revocation]]\ntenant = \"tenantB\"\nregion = \"region-a\"\nagent = \"broker-a\"\n\
                 before = \"2099-01-01T00:00:00Z\"\n"
     });
-    let leaf = fabric.short_lived("region-a", "tenantB", "broker-a", LeafKind::Node { hosts: Vec::new() }, 3600);
+    let leaf = fabric.short_lived("region-a", "tenantB", "broker-a", LeafKind::node(Vec::new()), 3600);
     let dir = fabric.node_dir(REGION_A);
     std::fs::write(dir.join("b.pem"), &leaf.pem).unwrap();
     std::fs::write(dir.join("b.key"), &leaf.key_pem).unwrap();

@@ -19,7 +19,7 @@ use crate::support::peer::{NATIVE, Peer, tls_of};
 use crate::support::{bounds, eventually, eventually_blocking, reserved_address, soon};
 
 fn node_kind() -> LeafKind {
-    LeafKind::Node { hosts: vec!["localhost".to_owned(), "127.0.0.1".to_owned()] }
+    LeafKind::node(vec!["localhost".to_owned(), "127.0.0.1".to_owned()])
 }
 
 async fn payload(subscription: &mut Subscription) -> String {

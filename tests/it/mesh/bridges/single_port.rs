@@ -52,7 +52,7 @@ pub(crate) async fn is_tunnel(at: SocketAddr, tls: rustls::ClientConfig, inner: 
 async fn no_protocol_gives_a_certificate_another_role() {
     let fabric = Fabric::new();
     let (_broker, at) = start(&fabric, REGION_A).await;
-    let of_tenant = fabric.short_lived("global", "tenantA", "broker-g", LeafKind::Node { hosts: Vec::new() }, 3_600);
+    let of_tenant = fabric.short_lived("global", "tenantA", "broker-g", LeafKind::node(Vec::new()), 3_600);
     let other = Fabric::new();
     let credentials = [
         ("none", None),

@@ -26,7 +26,7 @@ const BEFORE_VALID: i64 = 300 + 86_400;
 
 /// Issues a certificate for region a's broker, by a region's CA, that expires in `seconds`.
 fn certificate(fabric: &Fabric, authority: &str, seconds: i64) -> Credential {
-    let kind = LeafKind::Node { hosts: vec!["localhost".to_owned(), "127.0.0.1".to_owned()] };
+    let kind = LeafKind::node(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]);
     fabric.short_lived_by(authority, "region-a", "operator", "broker-a", kind, seconds)
 }
 

@@ -27,7 +27,7 @@ const OLD_SECONDS: i64 = 12;
 /// Issues a certificate with a new key for region a's broker, which expires in `seconds`.
 fn renewed(fabric: &Fabric, seconds: i64) -> Credential {
     let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-    fabric.short_lived("region-a", "operator", "broker-a", LeafKind::Node { hosts }, seconds)
+    fabric.short_lived("region-a", "operator", "broker-a", LeafKind::node(hosts), seconds)
 }
 
 /// Returns the certificates that a broker presents on its TLS port, its QUIC port and its bridge port.
@@ -162,7 +162,7 @@ async fn a_renewal_at_a_relay_completes_although_one_peer_reconnects_early() {
     let mut turn = pin!(slow.turn.lock());
     assert!(turn.as_mut().now_or_never().is_none(), "the bridge holds the lock");
     let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-    fabric.short_lived("global", "operator", "broker-g", LeafKind::Node { hosts }, 3_600).install(&fabric, GLOBAL);
+    fabric.short_lived("global", "operator", "broker-g", LeafKind::node(hosts), 3_600).install(&fabric, GLOBAL);
     let report = relay.reloader.reload(relay).await;
     assert!(report.is_fully_applied(), "{report:?}");
     let turn = soon("the first bridge to end", turn).await;

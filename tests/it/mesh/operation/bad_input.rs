@@ -142,7 +142,7 @@ fn certificates_and_keys_that_do_not_fit_are_named() {
     let text = "not a broker certificate (no URI name glocal://node/<region>/<name>)";
     names(&fabric, &[], "node_certificate", &pem, text);
     // Expired a minute ago, and not valid yet.
-    let node = || LeafKind::Node { hosts: vec!["localhost".to_owned()] };
+    let node = || LeafKind::node(vec!["localhost".to_owned()]);
     for (seconds, text) in [(-60, "certificate expired at 20"), (86_400 + 1000, "certificate is not valid before 20")] {
         fabric.short_lived("region-a", "operator", "broker-a", node(), seconds).install(&fabric, REGION_A);
         let line = refused(&fabric, REGION_A, &[]).line;

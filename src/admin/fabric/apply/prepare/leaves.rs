@@ -110,7 +110,10 @@ impl Work<'_> {
     /// Returns true if this apply renews a leaf of the plan. If the leaf is due but `--renew` was not given, records it
     /// for a warning.
     fn needs_renewal(&mut self, leaf: &Leaf, der: &CertificateDer<'_>, request: &LeafRequest, bundle: &Bundle) -> bool {
-        let is_due = self.is_due(&leaf.name, bundle) || self.is_outdated(&leaf.name, der, request);
+        let has_other_neighbours = matches!(&request.kind,
+            LeafKind::Node { neighbours, .. } if *neighbours != glocal_pki::neighbours::from_certificate(der));
+        let is_due =
+            self.is_due(&leaf.name, bundle) || self.is_outdated(&leaf.name, der, request) || has_other_neighbours;
         let is_short_lived = self.is_short_lived(&leaf.name);
         if self.options.renew != Renew::Nothing {
             return is_due || is_short_lived;
@@ -176,7 +179,7 @@ impl Work<'_> {
             return None;
         } else {
             bundle.admit_tenant_leaf(name, *issuer, Connection::New, while_valid).ok()?;
-            LeafKind::Node { hosts: Vec::new() }
+            LeafKind::node(Vec::new())
         };
         // A renewal never extends a deliberately short lifetime.
         let days = u32::try_from((name.not_after.0 - name.not_before.0) / DAY_SECONDS).unwrap_or(1);
@@ -330,15 +333,15 @@ fn check_leaf(der: &CertificateDer<'_>, request: &LeafRequest, cas: &[Certificat
 
 /// Checks that a broker's leaf names exactly the requested hosts.
 fn check_hosts(der: &CertificateDer<'_>, request: &LeafRequest) -> Result<(), String> {
-    let LeafKind::Node { hosts } = &request.kind else { return Ok(()) };
+    let LeafKind::Node { hosts, .. } = &request.kind else { return Ok(()) };
     let is_named = |host: &str| ServerName::try_from(host).is_ok_and(|name| glocal_pki::names_host(der, &name));
     if let Some(host) = hosts.iter().find(|host| !is_named(host)) {
         return Err(format!("does not name host '{host}'; {REISSUE_HINT}"));
     }
     let names = pki::parse(der).map_err(|error| error.to_string())?;
     let names = names.subject_alternative_name().ok().flatten().map_or(0, |ext| ext.value.general_names.len());
-    // One of the names is the node's own URI.
-    if names != hosts.len() + 1 {
+    // One of the names is the node's own URI, and each host of a neighbour has one.
+    if names != hosts.len() + 1 + 2 * glocal_pki::neighbours::from_certificate(der).len() {
         return Err(format!("has other host names than {}; {REISSUE_HINT}", hosts.join(", ")));
     }
     Ok(())

@@ -1,0 +1,62 @@
+//! Chooses the hosts of other brokers that a broker's certificate names, so that NATS clients can fail over to it.
+//! `glocal_pki::neighbours` explains why.
+//!
+//! With these names, a stolen broker can pose as its neighbours to NATS and MQTT clients. So a broker gets only the
+//! names of brokers whose clients it may serve anyway.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use glocal_core::listener::Listener;
+use glocal_core::name::HostPort;
+
+use super::{NodePlan, Plan};
+use crate::pki::LeafKind;
+
+/// Maximum number of neighbours' hosts in one certificate. Link state carries the certificate to every broker.
+const NEIGHBOUR_HOSTS_MAX: usize = 8;
+
+impl Plan {
+    /// Returns the hosts for the certificate of a broker.
+    pub fn leaf_kind(&self, node: &NodePlan) -> LeafKind {
+        LeafKind::Node { hosts: node.hosts.clone(), neighbours: self.neighbour_hosts(node) }
+    }
+
+    /// Returns the hosts of other brokers that the certificate of `node` names, in ascending order.
+    pub fn neighbour_hosts(&self, node: &NodePlan) -> Vec<String> {
+        let has_ip_address = nats_addresses(node).any(|address| address.host().parse::<IpAddr>().is_ok());
+        if !has_ip_address || self.is_site(node) {
+            return Vec::new();
+        }
+        let neighbours = self.nodes.iter().filter(|other| other.id.region() == node.id.region());
+        let addresses = neighbours.filter(|other| self.may_replace(node, other)).flat_map(nats_addresses);
+        let hosts: BTreeSet<String> = addresses.map(|address| canonical(address.host())).collect();
+        let is_own = |host: &String| node.hosts.iter().any(|own| canonical(own) == *host);
+        hosts.into_iter().filter(|host| !is_own(host)).take(NEIGHBOUR_HOSTS_MAX).collect()
+    }
+
+    /// Returns true if `node` may serve each client of `other`.
+    fn may_replace(&self, node: &NodePlan, other: &NodePlan) -> bool {
+        let sealed_at_other = self.tenants.iter().filter(|tenant| tenant.sealed_at.contains(&other.id));
+        let sees_as_much = sealed_at_other.into_iter().all(|tenant| tenant.sealed_at.contains(&node.id));
+        let serves_as_many = match (&node.tenants, &other.tenants) {
+            (None, _) => true,
+            (Some(own), others) => others.as_ref().is_some_and(|others| others.is_subset(own)),
+        };
+        sees_as_much && serves_as_many && !self.is_site(other)
+    }
+
+    fn is_site(&self, node: &NodePlan) -> bool {
+        let mut sites = self.tenants.iter().flat_map(|tenant| &tenant.sites);
+        sites.any(|site| site.terms.home.contains(&node.id))
+    }
+}
+
+fn nats_addresses(node: &NodePlan) -> impl Iterator<Item = HostPort> {
+    [Listener::Nats, Listener::NatsWs].into_iter().filter_map(|listener| node.client_address(listener))
+}
+
+/// Returns the one spelling of a host that verifiers regard as equal to all its others.
+fn canonical(host: &str) -> String {
+    host.parse::<IpAddr>().map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
+}
