@@ -21,6 +21,7 @@ mod path;
 mod race;
 mod reader;
 pub mod runtime;
+mod standing;
 mod writer;
 
 use std::net::SocketAddr;

@@ -230,10 +230,20 @@ impl Fabric {
     ) -> Credential {
         let request =
             LeafRequest { tenant: fixtures::tenant(tenant), region: label(region), agent: label(agent), kind, days: 1 };
+        self.short_lived_for(&pki::new_key().unwrap(), authority, &request, seconds)
+    }
+
+    /// Variant of [`Fabric::short_lived_by`] for an existing key. The request must be for one day.
+    pub(crate) fn short_lived_for(
+        &self,
+        key: &rcgen::KeyPair,
+        authority: &str,
+        request: &LeafRequest,
+        seconds: i64,
+    ) -> Credential {
         let ca = self.region_ca(authority);
-        let key = pki::new_key().unwrap();
         let start = glocal_core::time::UnixTime(apply::now().0 - 86_400 + seconds);
-        let leaf = pki::issue(&ca, &request, &key, start).unwrap();
+        let leaf = pki::issue(&ca, request, key, start).unwrap();
         Credential {
             pem: pki::to_pem(&leaf) + &pki::to_pem(ca.der()),
             chain: vec![leaf, ca.der().clone()],

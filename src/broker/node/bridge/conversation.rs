@@ -27,6 +27,7 @@ use super::control_stream::{ControlReader, ControlStream, ControlWriter, RECHECK
 use super::ended::Ended;
 use super::follow::Follower;
 use super::path::Path;
+use super::standing;
 use crate::context::Context;
 use crate::context::edges::status::{EdgeStatus, Failure};
 use crate::trust::{PeerChain, Usage};
@@ -111,7 +112,7 @@ impl Conversation<'_> {
                     // The controller sends a ping when it has news for this broker, so the broker should call it now.
                     Control::Ping(_) if self.peer_is_controller() => context.controller.enrolment.wake.notify_one(),
                     other => if let Some(other) = follower.on_frame(other, writer).await? {
-                        link_state.on_frame(context, other).await?;
+                        link_state.on_frame(context, status, other).await?;
                     },
                 },
                 // The follower's queued frames are sent one at a time, so that the other branches get their turn.
@@ -126,7 +127,7 @@ impl Conversation<'_> {
                 () = follower.woken() => follower.follow_tenants().await,
                 () = recheck_due(&mut changes, &mut recheck) => {
                     link_state.report_measurements(context, path).await;
-                    let retained = context.trust().retain_node(chain.certificates(), usage, unix_now());
+                    let retained = standing::check(context, status, chain, usage);
                     retained.map_err(|reason| Ended::new(Failure::Refused, reason.template()))?;
                     follower.check_for_changes(writer).await?;
                 }
@@ -204,14 +205,21 @@ impl<'l> LinkStateStream<'l> {
 
     /// Handles a frame of the peer. A frame that is not link state breaks the protocol. Records that fail verification
     /// are counted, and too many of them end the bridge.
-    async fn on_frame(&mut self, context: &Context, control: Control) -> Result<(), Ended> {
+    async fn on_frame(&mut self, context: &Context, status: &EdgeStatus, control: Control) -> Result<(), Ended> {
         let edge = self.link.edge();
         let message = match link_state::from_wire(control) {
             Ok(Ok(message)) => message,
             Ok(Err(field)) => return Err(Ended::new(Failure::Fault, format!("link state with a bad {field}"))),
             Err(other) => return Err(Ended::new(Failure::Fault, format!("unexpected {}", other.name()))),
         };
-        let is_own_key = matches!(&message, LinkMessage::Record(LinkRecord::Key(key)) if key.node == *edge.peer());
+        let own_chain = match &message {
+            LinkMessage::Record(LinkRecord::Key(key)) if key.node == *edge.peer() => Some(PeerChain::of_der(&key.chain)),
+            _ => None,
+        };
+        let is_own_key = own_chain.is_some();
+        if is_own_key {
+            *status.announced_chain.lock() = own_chain;
+        }
         let outcomes = context.control.apply(vec![Command::LinkState { edge: edge.key(), message }]).await;
         let Some(Outcome::LinkRefused(error)) = outcomes.first() else { return Ok(()) };
         match error {

@@ -2,7 +2,7 @@
 //! certificate at once, and client sessions stay open.
 //!
 //! The certificate also certifies the *link key*, with which this broker signs link state. Connections to other brokers
-//! are dialled again for that.
+//! stay open, unless the certificate has another key or another issuer.
 
 use std::sync::Arc;
 
@@ -65,6 +65,11 @@ pub(super) fn put_in_force(context: &Context, trust: Trust) {
     let is_old_still_admitted = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
     if is_old_still_admitted && certificate_rank(new) > certificate_rank(old) {
         context.bridges.later_incarnation.request_certification();
+        let keys = [old, new].map(|chain| chain.first().and_then(|leaf| glocal_pki::key_of(leaf)));
+        if keys[0] != keys[1] || old.get(1..) != new.get(1..) {
+            tracing::info!("this broker has a new key or a new CA: its bridges reconnect");
+            context.edges.list().iter().for_each(|status| status.end_bridge());
+        }
     } else {
         context.bridges.later_incarnation.request_replacement(context.shared.incarnation());
     }

@@ -58,15 +58,11 @@ pub(crate) async fn watch(context: Context) {
     }
 }
 
-/// Certifies the link key with the node's new certificate. Bridges reconnect now, instead of all at once when the old
-/// certificate expires.
+/// Certifies the link key with the node's new certificate, which also announces it to the neighbours.
 async fn certify(context: &Context) {
     let identity = context.trust().identity().clone();
     context.control.apply(vec![Command::Change(Change::Certificate(Box::new(identity)))]).await;
-    tracing::info!("this broker has a new certificate: its bridges reconnect");
-    for status in &context.edges.list() {
-        status.end_bridge();
-    }
+    tracing::info!("this broker has a new certificate");
 }
 
 /// Starts an incarnation, and logs its reason. `later` is the latest incarnation of this node that other brokers know.

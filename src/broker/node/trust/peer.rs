@@ -14,6 +14,11 @@ impl PeerChain {
         Self(chain.iter().cloned().map(CertificateDer::into_owned).collect())
     }
 
+    /// Copies a chain from link state.
+    pub(crate) fn of_der(chain: &[Vec<u8>]) -> Self {
+        Self(chain.iter().cloned().map(CertificateDer::from).collect())
+    }
+
     /// Copies the chain of a QUIC connection.
     pub(crate) fn of_quic(connection: &quinn::Connection) -> Self {
         let Some(identity) = connection.peer_identity() else { return Self(Vec::new()) };

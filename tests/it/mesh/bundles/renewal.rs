@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use glocal_client::{Publish, Subscription};
-use glocal_core::name::Class;
+use glocal_core::name::{Class, Label, TenantId};
 use glocal_core::time::UnixTime;
-use glocal_fabric::pki::LeafKind;
+use glocal_fabric::pki::{self, LeafKind, LeafRequest};
 use glocal_os::clock::unix_now;
 use rustls_pki_types::CertificateDer;
 
@@ -95,6 +95,40 @@ async fn a_renewed_certificate_takes_the_old_ones_place_without_a_restart() {
     assert_eq!(a.0.context().shared.incarnation(), incarnation, "the broker keeps its link key");
     assert_eq!(a.metric("glocal_lives_exceeded_total", &[]).await, 0, "nobody knew of a later one");
     assert_eq!(global.metric("glocal_duplicate_nodes_total", &[]).await, 0);
+}
+
+/// A renewal keeps the key, so the bridge outlasts both the renewal and the end of the certificate that has opened it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_for_the_same_key_ends_no_bridge() {
+    let fabric = Fabric::new();
+    let key = pki::new_key().unwrap();
+    let request = LeafRequest {
+        tenant: TenantId::parse("operator").unwrap(),
+        region: Label::parse("region-a").unwrap(),
+        agent: Label::parse("broker-a").unwrap(),
+        kind: LeafKind::node(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]),
+        days: 1,
+    };
+    fabric.short_lived_for(&key, "region-a", &request, OLD_SECONDS).install(&fabric, REGION_A);
+    let checked_by = UnixTime(unix_now().0 + OLD_SECONDS + 2);
+    let mesh = Mesh::start(&fabric).await;
+    mesh.up().await;
+    let anna = fabric.client(mesh.b.at(), "anna").await;
+    let mut news = anna.subscribe("news", None).await.unwrap();
+    let alice = fabric.client(mesh.a.at(), "alice").await;
+    mesh.a.knows_way_to(&mesh.b, "tenantA").await;
+    let ups = mesh.a.edge(EDGE_A).ups.value();
+
+    let new = fabric.short_lived_for(&key, "region-a", &request, 3_600);
+    new.install(&fabric, REGION_A);
+    eventually("the old certificate to expire", async || {
+        alice.publish("news", "live").await.unwrap();
+        assert_eq!(payload(&mut news).await, "live");
+        (unix_now() > checked_by).then_some(())
+    })
+    .await;
+    assert_eq!(presented(&fabric, &mesh.a).await, [(); 3].map(|()| new.chain[0].clone()));
+    assert_eq!(mesh.a.edge(EDGE_A).ups.value(), ups);
 }
 
 /// A certificate of another broker or fabric, or an invalid one, is refused with the reason and changes nothing.

@@ -24,6 +24,7 @@ use crate::context::Context;
 use crate::context::edges::attach::queues::{TenantQueues, Writes};
 use crate::context::edges::attach::{Admission, AttachPoint, AttachRefusal, Event};
 use crate::context::edges::status::{ConnectionState, EdgeStatus, Failure};
+use crate::bridge::standing;
 use crate::trust::{PeerChain, Usage};
 
 /// A tenant's connection that is attached to a bridge, on either broker.
@@ -60,7 +61,7 @@ pub(super) fn check_certificate(bridge: &Bridge, chain: &PeerChain, tenant: &Ten
     let refused = |reason: glocal_core::deny::Deny| Ended::new(Failure::Refused, reason.template());
     let is_own = bridge.point.key.is_some() && chain.leaf_key() == bridge.point.key;
     let principal = if is_own {
-        trust.retain_node(chain.certificates(), usage, now).map_err(refused)?
+        standing::check(&bridge.context, &bridge.status, chain, usage).map_err(refused)?
     } else {
         trust.retain_tenant_leaf(chain.certificates(), usage, now).map_err(refused)?
     };

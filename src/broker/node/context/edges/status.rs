@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::attach::{AttachPoint, DialId};
 use crate::reasons::reasons;
+use crate::trust::PeerChain;
 
 /// Interval at which [`EdgeStatus::suspend`] cancels the edge's bridge again.
 const SUSPEND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -165,6 +166,8 @@ pub struct EdgeStatus {
     blocked: Mutex<Option<String>>,
     /// Time at which a dial of the peer last ended for a reason that shows that its packets arrive.
     pub(crate) peer_failed_at: Mutex<Option<Time>>,
+    /// Certificates with which the peer has last certified its link key. They are not verified.
+    pub(crate) announced_chain: Mutex<Option<PeerChain>>,
     /// Number of the most recently started dialler. Earlier diallers stop.
     pub(crate) dialler: AtomicU64,
     /// Notified at the controller when the peer should call it.
@@ -327,6 +330,7 @@ impl EdgeStatuses {
             turn: tokio::sync::Mutex::default(),
             blocked: Mutex::default(),
             peer_failed_at: Mutex::default(),
+            announced_chain: Mutex::default(),
             dialler: AtomicU64::default(),
             wake_peer: tokio::sync::Notify::new(),
             dials: Counter::default(),
