@@ -14,13 +14,12 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from support.checks import check
-from support.directory import DIRECTORY
 from support.polling import PATIENCE_SECONDS, until
 from support.verdicts import require, same
 
 from slow.chain import Chain, Edge, Layout
 from slow.loads import Get, Load, Mqtt, Pull, Replication, api, connect_to_store
-from slow.processes import run_and_exit, run_apart
+from slow.processes import run_and_exit, run_case
 from slow.traffic import ENDLESS, MESSAGE_BYTES, Flow, numbered, payload_rate, start_flood
 
 KBIT = 1000
@@ -285,23 +284,12 @@ LONG_CASES = (origins, stall, reverse, backlog, publishers, overtake, frozen, st
 CASES = {case.__name__: case for case in SHORT_CASES + LONG_CASES}
 
 
-async def run_in_process(name: str) -> None:
-    printed = await run_apart(name, [sys.executable, "-m", "slow.cases", *sys.argv[1:], "--here", name])
-    print(
-        printed or f"FAIL  {name} ends without a result\n{(DIRECTORY / name / 'errors').read_text()}",
-        end="",
-        flush=True,
-    )
-
-
 async def main() -> None:
     if OPTIONS.here:
         await check(CASES[OPTIONS.here])
         return
     names = OPTIONS.cases or [name for name, case in CASES.items() if case in SHORT_CASES or not OPTIONS.short]
-    async with asyncio.TaskGroup() as group:
-        for name in dict.fromkeys(names):
-            group.create_task(run_in_process(name))
+    await asyncio.gather(*(run_case("slow.cases", name) for name in dict.fromkeys(names)))
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ Each broker has a region of its own name. Data flows from `a` to `b`.
 import asyncio
 import contextlib
 import re
+import time
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any
@@ -41,6 +42,8 @@ class Layout:
     # The weight of `acme` is 1.
     flood_weight: int = 1
     home: str | None = None
+    # These edges carry only `flood`.
+    foreign_edges: tuple[Edge, ...] = ()
     # Each site is named as its broker.
     sites: tuple[str, ...] = ()
     # True if the process has a network namespace of its own. The link then carries IP packets, and not only UDP.
@@ -69,7 +72,8 @@ def plan_of(layout: Layout) -> str:
             lines += ['listen = "0.0.0.0"', f'hosts = ["127.0.0.1", "{REFLECTED_HOST}"]']
     for edge in layout.edges:
         dial, accept = dialler_first(edge)
-        lines += ["[[edge]]", f'name = "{"-".join(edge)}"', 'tenants = ["*"]']
+        lines += ["[[edge]]", f'name = "{"-".join(edge)}"']
+        lines += ['tenants = ["flood"]' if edge in layout.foreign_edges else 'tenants = ["*"]']
         lines += [f'dial = "{dial}/broker"', f'accept = "{accept}/broker"']
     for tenant, weight in (("flood", layout.flood_weight), ("acme", 1)):
         lines += ["[[agent]]", 'name = "app"', 'region = "a"', f'tenant = "{tenant}"']
@@ -127,15 +131,29 @@ class Chain(contextlib.AsyncExitStack):
             self.configure(dial, edge, "addresses", f'["{address}"]')
         # Brokers that accept start first, so that no dialler backs off.
         for name in reversed(self.brokers):
-            ready = DIRECTORY / "run" / f"{name}.ready.json"
-            await self.spawn(name, GLOCAL, "run", "-c", self.brokers[name].config_file, "-D", f"ready_file={ready}")
-            await until(f"{name} has started", ready.exists)
+            await self.start_broker(name)
+        await self.settle()
+
+    async def start_broker(self, name: str) -> None:
+        ready = DIRECTORY / "run" / f"{name}.ready.json"
+        ready.unlink(missing_ok=True)
+        await self.spawn(name, GLOCAL, "run", "-c", self.brokers[name].config_file, "-D", f"ready_file={ready}")
+        await until(f"{name} has started", ready.exists)
+
+    async def stop_broker(self, name: str) -> float:
+        """Sends SIGTERM. Returns the seconds until the broker has ended."""
+        began = time.monotonic()
+        self.processes[name].terminate()
+        await self.processes[name].wait()
+        return time.monotonic() - began
+
+    async def settle(self) -> None:
         for broker in self.brokers.values():
             await until(f"{broker.name} has its bridges", broker.is_ready)
 
     async def spawn(self, name: str, *command: object) -> None:
         stem = DIRECTORY / "run" / self.brokers[name].node
-        with stem.with_suffix(".log").open("w") as log:
+        with stem.with_suffix(".log").open("a") as log:
             # As in `start_node`, a broker has its own session. Linux shares the processor between sessions.
             started = running(*command, stdout=log, stderr=log, start_new_session=True)
             self.processes[name] = await self.enter_async_context(started)
@@ -197,8 +215,7 @@ class Chain(contextlib.AsyncExitStack):
 
     async def stop_origin(self) -> int:
         """Stops the broker `a`, which completes its usage record. Returns the bytes that it sent for `acme`."""
-        self.processes["a"].terminate()
-        await self.processes["a"].wait()
+        await self.stop_broker("a")
         record = (self.brokers["a"].state / "usage" / "current").read_text()
         return int(re.findall(r"(?m)^acme .* a-\w+=(\d+)", record)[-1])
 

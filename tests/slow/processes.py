@@ -44,3 +44,10 @@ async def run_apart(name: str, command: Sequence[str]) -> str:
             process.terminate()
             await process.wait()
     return printed.decode()
+
+
+async def run_case(module: str, name: str) -> None:
+    """Runs a module again with the option `--here NAME`, and prints its results."""
+    printed = await run_apart(name, [sys.executable, "-m", module, *sys.argv[1:], "--here", name])
+    errors = DIRECTORY / name / "errors"
+    print(printed or f"FAIL  {name} ends without a result\n{errors.read_text()}", end="", flush=True)

@@ -1,0 +1,257 @@
+"""The cases of run/tests/stalls_test.sh. Brokers form the chain a – relay – b, with default settings."""
+
+import argparse
+import asyncio
+import contextlib
+import os
+import random
+import socket
+import ssl
+import sys
+import time
+
+from nats.aio.msg import Msg
+from nats.js.api import ConsumerConfig
+from support.checks import check
+from support.directory import DIRECTORY, tls_of
+from support.polling import until
+from support.raw_nats import Connection
+from support.verdicts import require, same
+
+from slow import interruptions
+from slow.chain import Chain
+from slow.interruptions import DIAMOND, chain_of, counted_losses, of_class, send_through, to_stream, with_qos_1
+from slow.loads import api, connect_to_store, fill_stream
+from slow.processes import run_and_exit, run_case
+from slow.traffic import Flow, Receipts, payload_rate
+
+KBIT = 1000
+SEEDS_AT_A_TIME = 4
+# Default of the setting `drain_ms`, in seconds.
+DRAIN_SECONDS = 20
+
+
+def read_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="run/tests/stalls_test.sh")
+    parser.add_argument("cases", nargs="*")
+    parser.add_argument("--seeds")
+    parser.add_argument("--short", action="store_true")
+    parser.add_argument("--here", help=argparse.SUPPRESS)
+    return parser.parse_args()
+
+
+OPTIONS = read_options()
+
+
+async def freeze() -> str:
+    """a relay that freezes beside the path of another tenant loses nothing"""
+    async with chain_of(**DIAMOND) as chain:
+        senders = [await of_class(chain, "ctrl"), await of_class(chain, "bulk"), await with_qos_1(chain)]
+        count = await send_through(senders, interruptions.freeze(chain, "relay", 4.5))
+        same(await counted_losses(chain), 0, "copies that count as lost")
+        return f"{count} messages"
+
+
+async def cut() -> str:
+    """a cut of 2 s delays live messages and publishes to a stream"""
+    async with chain_of(home="b", **DIAMOND) as chain:
+        senders = [await of_class(chain, "live"), await to_stream(chain)]
+        count = await send_through(senders, interruptions.cut(chain, 2))
+        same(await counted_losses(chain), 0, "copies that count as lost")
+        return f"{count} messages"
+
+
+async def acknowledgements() -> str:
+    """a worker's acknowledgements outlast 12 s of silence"""
+    jobs = 18
+    async with chain_of(home="a") as chain:
+        worker = await connect_to_store(chain, "b", "home")
+        near = await chain.connect("a")
+        await fill_stream(near, "home", jobs)
+        pull = await worker.jetstream(timeout=30).pull_subscribe("data", "worker", config=ConsumerConfig(ack_wait=60))
+        fetched = await pull.fetch(jobs, timeout=30)
+        same(len(fetched), jobs, "fetched jobs")
+        chain.in_background(interruptions.after(2, interruptions.cut(chain, 12)))
+        for job in fetched:
+            await job.ack()
+            await asyncio.sleep(1)
+
+        async def is_done() -> bool:
+            return bool((await api(near, "home", "CONSUMER.INFO.data.worker"))["num_ack_pending"] == 0)
+
+        await until("all jobs are acknowledged", is_done, 25)
+        return ""
+
+
+def read_steadily(reader: Connection, receipts: Receipts) -> None:
+    """Reads 500 kB each second, until the broker closes the connection."""
+    with reader, contextlib.suppress(OSError):
+        while True:
+            if payload := reader.next().payload:
+                receipts.add(payload)
+                time.sleep(len(payload) / 500_000)
+
+
+async def subscriber() -> str:
+    """a broker that stops first delivers the queue of a steady reader"""
+    count = 300
+    async with chain_of() as chain:
+        reader = await asyncio.to_thread(Connection.of_agent, "acme/app@a", "b-broker", 60, 16_384)
+        reader.subscribe("T.acme.bulk.data")
+        await asyncio.to_thread(reader.flush)
+        flow = await Flow.open(chain, "bulk")
+        receipts = Receipts()
+        await flow.send(count, size=10_000)
+        await flow.await_number(count - 1)
+        _, seconds = await asyncio.gather(asyncio.to_thread(read_steadily, reader, receipts), chain.stop_broker("b"))
+        require(receipts.numbers == list(range(count)), f"{len(receipts.numbers)} of {count} messages have arrived")
+        return f"stopped after {seconds:.1f} s"
+
+
+async def origin() -> str:
+    """a broker that stops waits for its relay to restart"""
+    count = 200
+    async with chain_of() as chain:
+        flow = await Flow.open(chain, "bulk")
+        await chain.stop_broker("relay")
+        await flow.send(count)
+        await flow.publisher.flush(60)
+        seconds, _ = await asyncio.gather(chain.stop_broker("a"), interruptions.after(3, chain.start_broker("relay")))
+        await until("all messages have arrived", lambda: len(flow.numbers) >= count, 10)
+        same(flow.numbers, list(range(count)), "numbers")
+        return f"stopped after {seconds:.1f} s"
+
+
+async def tele() -> str:
+    """a backlog of tele does not delay a stop"""
+    async with chain_of(64 * KBIT, method="rate", slow_edge=("a", "relay")) as chain:
+        flow = await Flow.open(chain, "tele")
+        await flow.send(500)
+        await flow.publisher.flush(60)
+        seconds = await chain.stop_broker("a")
+        require(seconds < DRAIN_SECONDS / 2, f"the stop takes {seconds:.1f} s")
+        return f"stopped after {seconds:.1f} s"
+
+
+async def restarts() -> str:
+    """clean restarts of a target count no loss"""
+    async with chain_of() as chain:
+        for round_number in range(4):
+            if round_number:
+                await interruptions.restart(chain, "b", 0)
+                await chain.settle()
+            before = await chain.total("lost_total")
+            flow = await Flow.open(chain, "live")
+            await flow.send(300, 300_000)
+            await flow.await_number(299)
+            same(flow.numbers, list(range(300)), "numbers")
+            # An origin reports the number of its messages at intervals.
+            await asyncio.sleep(3)
+            same((before, await chain.total("lost_total")), (0, 0), "lost_total")
+        return ""
+
+
+async def slowest_job(chain: Chain, until_done: asyncio.Future[object]) -> float:
+    """Stores jobs and changes at the home while `b` pulls and watches them. Returns the longest delay, in seconds."""
+    near = (await chain.connect("a")).jetstream()
+    far = (await chain.connect("b")).jetstream(timeout=30)
+    await near.add_stream(name="jobs", subjects=["jobs"])
+    bucket = await near.create_key_value(bucket="settings")
+    pull = await far.pull_subscribe("jobs", "worker")
+    watcher = await (await far.key_value("settings")).watchall()
+    await watcher.updates(30)
+    slowest = 0.0
+    while not until_done.done():
+        began = time.monotonic()
+        await near.publish("jobs", b"job")
+        await bucket.put("mode", b"on")
+        (job,), _ = await asyncio.gather(pull.fetch(1, timeout=80), watcher.updates(80))
+        slowest = max(slowest, time.monotonic() - began)
+        await job.ack()
+        await asyncio.sleep(1)
+    return slowest
+
+
+async def download() -> str:
+    """jobs, watches and heartbeats continue beside a download"""
+    rate, size = 1000 * KBIT, 2_000_000 if OPTIONS.short else 5_000_000
+    async with chain_of(rate, home="a") as chain:
+        far = (await connect_to_store(chain, "b", "home")).jetstream(timeout=30)
+        near = (await chain.connect("a")).jetstream()
+        content = random.randbytes(size)
+        await (await near.create_object_store("files")).put("image", content)
+        await near.add_stream(name="quiet", subjects=["quiet"])
+        heartbeats: list[Msg] = []
+
+        async def on_heartbeat(message: Msg) -> None:
+            heartbeats.append(message)
+
+        listener = await chain.connect("b")
+        await listener.subscribe("heartbeats", cb=on_heartbeat)
+        config = {"durable_name": "idle", "deliver_subject": "heartbeats", "idle_heartbeat": 10**9}
+        await api(listener, "home", "CONSUMER.DURABLE.CREATE.quiet.idle", {"stream_name": "quiet", "config": config})
+        files = await far.object_store("files")
+
+        done: asyncio.Future[object] = asyncio.Future()
+        jobs = asyncio.create_task(slowest_job(chain, done))
+        await asyncio.sleep(3)
+        heartbeats.clear()
+        began = time.monotonic()
+        require((await files.get("image")).data == content, "the object differs")
+        seconds, beats = time.monotonic() - began, len(heartbeats)
+        done.set_result(None)
+        slowest = await jobs
+
+        share = size / seconds / payload_rate(rate, 128 * 1024)
+        figures = f"slowest job {slowest:.1f} s, {share:.0%} of the line, {beats} heartbeats in {seconds:.0f} s"
+        require(slowest < seconds / 2 and beats >= seconds / 4, figures)
+        is_bounded = os.environ.get("CHECK_BOUNDS") != "0" and not OPTIONS.short
+        require(not is_bounded or (slowest <= 3 and share >= 0.85), figures)
+        return figures
+
+
+def greet_late(port: int) -> None:
+    """Begins with TLS, as a client does whose first packet has needed long."""
+    with socket.create_connection(("127.0.0.1", port), 60) as plain, contextlib.suppress(ssl.SSLError):
+        plain.recv(1, socket.MSG_PEEK)
+        tls_of("acme/app@a").wrap_socket(plain, server_hostname="127.0.0.1").close()
+
+
+async def tls_first() -> str:
+    """the log names the setting that lets a slow client begin with TLS"""
+    async with chain_of(edges=(("relay", "a"),), slow_edge=("relay", "a")) as chain:
+        await asyncio.to_thread(greet_late, chain.brokers["a"].config["nats_port"])
+        log = DIRECTORY / "run" / "a-broker.log"
+        await until("the log names the setting", lambda: "nats_tls_first_ms" in log.read_text(), 20)
+        return ""
+
+
+ALL_CASES = (freeze, cut, acknowledgements, subscriber, origin, tele, restarts, download, tls_first)
+CASES = {case.__name__: case for case in ALL_CASES}
+
+
+async def run_seeds(first: int, last: int) -> None:
+    slots = asyncio.Semaphore(SEEDS_AT_A_TIME)
+
+    async def run_seed(seed: int) -> None:
+        async with slots:
+            await run_case("slow.stalls", str(seed))
+
+    await asyncio.gather(*map(run_seed, range(first, last + 1)))
+
+
+async def main() -> None:
+    if OPTIONS.here in CASES:
+        await check(CASES[OPTIONS.here])
+    elif OPTIONS.here:
+        await check(interruptions.at_random, int(OPTIONS.here))
+    elif OPTIONS.seeds:
+        await run_seeds(*map(int, OPTIONS.seeds.split("..")))
+    else:
+        await asyncio.gather(*(run_case("slow.stalls", name) for name in dict.fromkeys(OPTIONS.cases or CASES)))
+
+
+if __name__ == "__main__":
+    if unknown := set(OPTIONS.cases) - set(CASES):
+        sys.exit(f"error: there is no case {', '.join(unknown)}; there are {', '.join(CASES)}")
+    run_and_exit(main())
