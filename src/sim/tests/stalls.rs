@@ -225,7 +225,15 @@ fn run(seed: u64) -> Result<usize, Violation> {
 fn a_short_interruption_only_delays_messages() {
     let seeds = super::shifted(0..super::seeds() * 2);
     let mut failed = 0;
-    let published: usize = seeds.map(|seed| run(seed).unwrap_or_else(|violation| {failed += 1; println!("seed {seed}: {violation}"); 0})).sum();
+    let published: usize = seeds
+        .map(|seed| {
+            run(seed).unwrap_or_else(|violation| {
+                failed += 1;
+                println!("seed {seed}: {violation}");
+                0
+            })
+        })
+        .sum();
     assert!(published > 0);
     assert_eq!(failed, 0);
 }

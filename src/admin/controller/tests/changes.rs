@@ -31,6 +31,19 @@ fn a_second_broker_keeps_comments_streams_and_its_key_at_home() {
 }
 
 #[test]
+fn a_broker_cannot_pose_as_the_neighbour_whose_host_it_names() {
+    let fabric = Fabric::new();
+    for (name, host) in [("plant/b1", "192.0.2.1"), ("plant/b2", "192.0.2.2")] {
+        fabric.edit(|draft| draft.add_broker(&broker(name, host), &[id("acme")], None).unwrap()).unwrap();
+    }
+    let chain = fabric.enrol(0, &fabric.token("plant/b2"), &key()).unwrap();
+    let leaf = &chain.certificates()[0];
+    assert_eq!(glocal_pki::neighbours::from_certificate(leaf), ["192.0.2.1"]);
+    let is_accepted = |host: &str| glocal_pki::names_host(leaf, &host.try_into().unwrap());
+    assert_eq!(["192.0.2.1", "192.0.2.2"].map(is_accepted), [false, true]);
+}
+
+#[test]
 fn a_tenant_crosses_only_the_edges_between_its_regions() {
     let fabric = Fabric::new();
     add_plant(&fabric);

@@ -60,3 +60,34 @@ fn nats_addresses(node: &NodePlan) -> impl Iterator<Item = HostPort> {
 fn canonical(host: &str) -> String {
     host.parse::<IpAddr>().map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the neighbours' hosts of the brokers `r/a` and `r/b`, which have these hosts. `r/b` has `more_of_b`.
+    fn hosts_of([a, b]: [&str; 2], more_of_b: &str, more_of_tenant: &str) -> Vec<Vec<String>> {
+        let text = format!(
+            "fabric = 'f'\noperator = 'o'\nregion = [{{ name = 'r' }}]\n\
+             [[node]]\nname = 'r/a'\nrole = 'region'\nhosts = ['{a}']\nnats_port = 4222\n\
+             [[node]]\nname = 'r/b'\nrole = 'region'\nhosts = ['{b}']\nnats_port = 4222\n{more_of_b}\n\
+             [[edge]]\nname = 'e'\ndial = 'r/b'\naccept = 'r/a'\ntenants = ['t']\n\
+             [[tenant]]\nid = 'u'\nregions = ['r']\n\
+             [[tenant]]\nid = 't'\nregions = ['r']\n{more_of_tenant}"
+        );
+        let plan = Plan::parse(&text, "plan").unwrap();
+        plan.nodes.iter().map(|node| plan.neighbour_hosts(node)).collect()
+    }
+
+    #[test]
+    fn only_a_broker_with_an_address_names_its_neighbours_and_only_those_that_it_may_replace() {
+        const A: &str = "192.0.2.1";
+        const B: &str = "192.0.2.2";
+        assert_eq!(hosts_of([A, B], "", ""), [[B], [A]]);
+        assert_eq!(hosts_of(["A.example", B], "", ""), [vec![], vec!["a.example"]]);
+        assert_eq!(hosts_of([A, B], "tenants = ['t']", ""), [vec![B], vec![]]);
+        assert_eq!(hosts_of([A, B], "", "sealed_at = ['r/a']"), [vec![B], vec![]]);
+        let with_site = "home = 'r/a'\n[[tenant.site]]\nname = 's'\nbroker = 'r/b'";
+        assert!(hosts_of([A, B], "", with_site).iter().all(Vec::is_empty));
+    }
+}

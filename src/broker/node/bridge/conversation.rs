@@ -213,7 +213,9 @@ impl<'l> LinkStateStream<'l> {
             Err(other) => return Err(Ended::new(Failure::Fault, format!("unexpected {}", other.name()))),
         };
         let own_chain = match &message {
-            LinkMessage::Record(LinkRecord::Key(key)) if key.node == *edge.peer() => Some(PeerChain::of_der(&key.chain)),
+            LinkMessage::Record(LinkRecord::Key(key)) if key.node == *edge.peer() => {
+                Some(PeerChain::of_der(&key.chain))
+            }
             _ => None,
         };
         let is_own_key = own_chain.is_some();

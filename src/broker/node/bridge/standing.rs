@@ -12,7 +12,12 @@ use crate::context::edges::status::EdgeStatus;
 use crate::trust::{PeerChain, Usage};
 
 /// Returns the principal of the peer that has presented `chain` in its handshake.
-pub(super) fn check(context: &Context, status: &EdgeStatus, chain: &PeerChain, usage: Usage) -> Result<Principal, Deny> {
+pub(super) fn check(
+    context: &Context,
+    status: &EdgeStatus,
+    chain: &PeerChain,
+    usage: Usage,
+) -> Result<Principal, Deny> {
     let trust = context.trust();
     let now = unix_now();
     let retained = trust.retain_node(chain.certificates(), usage, now);

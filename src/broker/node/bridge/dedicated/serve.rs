@@ -19,12 +19,12 @@ use crate::bridge::control_stream::{ControlStream, RECHECK_MS, recheck_due};
 use crate::bridge::ended::{Ended, close, closed, refined};
 use crate::bridge::path::Path;
 use crate::bridge::reader;
+use crate::bridge::standing;
 use crate::bridge::writer::without_window;
 use crate::context::Context;
 use crate::context::edges::attach::queues::{TenantQueues, Writes};
 use crate::context::edges::attach::{Admission, AttachPoint, AttachRefusal, Event};
 use crate::context::edges::status::{ConnectionState, EdgeStatus, Failure};
-use crate::bridge::standing;
 use crate::trust::{PeerChain, Usage};
 
 /// A tenant's connection that is attached to a bridge, on either broker.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mesh::edge::Pace;
-use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::time::Time;
 use serde_json::Value;
