@@ -92,6 +92,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   rates      over simulated links of 64 kbit/s to 1 Gbit/s, no message crosses an edge twice, each tenant gets its share, goodput
              recovers, and local traffic is not delayed; and in trees with shared lines, weights of any size and outages, each
              tenant gets its weighted max-min share; loss and flapping move routes without a loss or a loop; for 2,000 seeds each
+  stalls     interruptions of up to 25 s only delay messages: 4,000 seeds of the simulator, and 20 with real brokers
   routes     in a diamond of real brokers, routes leave a lossy or flapping link in time, and ten minutes of floods or slight loss move
              none (run/tests/routes_test.sh --long; 12 min)
   applications
@@ -128,7 +129,7 @@ END
 }
 
 PARTS=(release clients upgrade failover links tiers star cuts join years firewall recovery turns power flips cost kills cell sites hundred forward mqtt devices usage sessions judge
-    migrate timing modes tunnels matrix interference models rates routes applications http soak cellsoak differential fuzz package machines manual rustdoc deny workflow msrv)
+    migrate timing modes tunnels matrix interference models rates stalls routes applications http soak cellsoak differential fuzz package machines manual rustdoc deny workflow msrv)
 
 # Targets of the release build for which no binary is named.
 UNBUILT=()
@@ -472,6 +473,12 @@ part_models() {
 
 # shellcheck disable=SC2329
 part_rates() { GLOCAL_SIM_SEEDS=2000 cargo test -p glocal-sim --lib slow_paths -- --nocapture; }
+
+# shellcheck disable=SC2329
+part_stalls() {
+    GLOCAL_SIM_SEEDS=2000 cargo test -p glocal-sim --lib tests::stalls &&
+        prepare stalls_test.sh && MESH_BIN=$MESH_BIN run/tests/stalls_test.sh --seeds 1..20
+}
 
 # shellcheck disable=SC2329
 part_routes() { prepare routes_test.sh && MESH_BIN=$MESH_BIN run/tests/routes_test.sh --long; }

@@ -24,7 +24,7 @@ FIRST=127.0.0.2
 SECOND=127.0.0.3
 
 # names HOST ADDRESS: the broker's certificate is valid for the address.
-names() { openssl x509 -in "$(state_of "$1")/node.pem" -noout -checkip "$2" | grep -q 'does match'; }
+names() { openssl x509 -in "$(find "$(state_of "$1")" -name node.pem)" -noout -checkip "$2" | grep -q 'does match'; }
 
 start_python() {
     timeout "$CLIENT_SECONDS_MAX" "$REPO/tests/clients/python/.venv/bin/python" "$REPO/tests/join/nats_failover.py" \
@@ -49,7 +49,10 @@ start_node_js() {
 
 PORT=$(free_broker_port)
 must 'hq: init' start_broker hq init --host "$FIRST" --port "$PORT" --nats-port "$((PORT + 2))" --enroll-port "$((PORT + 3))" --tenant acme
-must 'a second broker joins the region' join_broker hq/second acme --host "$SECOND"
+PORT=$(free_broker_port)
+TOKEN=$(new_token hq --broker hq/second --host "$SECOND" --tenants acme --port "$PORT" --nats-port "$((PORT + 2))")
+must 'a second broker joins the region' start_broker second join "$TOKEN"
+must 'its edge comes up' eventually 20 has_edges_up second 1
 check "the second broker's certificate names the first address" names second "$FIRST"
 check 'the first broker renews its certificate for the second address' eventually 60 names hq "$SECOND"
 check 'and keeps its bridge' metric_is second 1 glocal_edge_ups_total

@@ -96,7 +96,10 @@ async def subscriber() -> str:
     """a broker that stops first delivers the queue of a steady reader"""
     count = 300
     async with chain_of() as chain:
-        reader = await asyncio.to_thread(Connection.of_agent, "acme/app@a", "b-broker", 60, 16_384)
+        port = chain.brokers["b"].config["nats_port"]
+        reader = await asyncio.to_thread(Connection.greeted, "127.0.0.1", port, tls_of("acme/app@a"))
+        reader.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+        reader.log_in()
         reader.subscribe("T.acme.bulk.data")
         await asyncio.to_thread(reader.flush)
         flow = await Flow.open(chain, "bulk")

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use glocal_core::listener::Listener;
 use glocal_core::name::HostPort;
 
-use super::{NodePlan, Plan};
+use super::{NodePlan, Plan, TenantPlan};
 use crate::pki::LeafKind;
 
 /// Maximum number of neighbours' hosts in one certificate. Link state carries the certificate to every broker.
@@ -37,13 +37,10 @@ impl Plan {
 
     /// Returns true if `node` may serve each client of `other`.
     fn may_replace(&self, node: &NodePlan, other: &NodePlan) -> bool {
-        let sealed_at_other = self.tenants.iter().filter(|tenant| tenant.sealed_at.contains(&other.id));
-        let sees_as_much = sealed_at_other.into_iter().all(|tenant| tenant.sealed_at.contains(&node.id));
-        let serves_as_many = match (&node.tenants, &other.tenants) {
-            (None, _) => true,
-            (Some(own), others) => others.as_ref().is_some_and(|others| others.is_subset(own)),
+        let may_serve = |broker: &NodePlan, tenant: &TenantPlan| {
+            self.serves(broker, tenant) && (tenant.sealed_at.is_empty() || tenant.sealed_at.contains(&broker.id))
         };
-        sees_as_much && serves_as_many && !self.is_site(other)
+        !self.is_site(other) && self.tenants.iter().all(|tenant| may_serve(node, tenant) || !may_serve(other, tenant))
     }
 
     fn is_site(&self, node: &NodePlan) -> bool {

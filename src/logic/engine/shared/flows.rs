@@ -6,7 +6,7 @@
 //! Each tenant has one `Flow` for each of the two reliable classes. The `Outgoing` half holds messages that entered at
 //! this broker, and the `Incoming` half holds messages of other origins. Each half has its own lock.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -64,7 +64,7 @@ impl Link {
     }
 
     /// Returns true while the bridge is up, but its peer does not respond.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub fn is_silent(&self) -> bool {
         self.is_silent.load(Ordering::Acquire)
     }
 

@@ -188,7 +188,7 @@ fn the_list_of_schedules_has_each_one_once_and_no_expiring_message() {
     let [created, next] = [START_NS, START_NS + 3_600_000_000_000].map(crate::clock::format_rfc3339);
     let expected = json!({
         "seq": 1, "subject": "s.later.0", "schedule": "@every 1h", "target": "s.now", "created": created, "next": next,
-        "author": null,
+        "author": null, "revoked": false,
     });
     assert_eq!(*listed[0], expected);
 

@@ -547,17 +547,13 @@ impl Fleet {
             }
             Event::Read(store) => {
                 self.readings[store] += 1;
-                assert_eq!(
-                    self.send(store, &format!("readings.{store}"), &self.readings[store].to_string())["queued"],
-                    true
-                );
+                let response = self.send(store, &format!("readings.{store}"), &self.readings[store].to_string());
+                assert_eq!(response["queued"], true, "{response}");
             }
             Event::Order(store) => {
                 self.orders[store] += 1;
-                assert_eq!(
-                    self.send(SERVER, &format!("orders.{store}"), &self.orders[store].to_string())["queued"],
-                    true
-                );
+                let response = self.send(SERVER, &format!("orders.{store}"), &self.orders[store].to_string());
+                assert_eq!(response["queued"], true, "{response}");
             }
             Event::State(store) => self.devices.retain(store, &format!("state.{store}"), "on"),
             Event::Toggle(number) if self.devices.all[number].is_connected() => self.devices.disconnect(number),
