@@ -26,6 +26,7 @@
 use std::collections::BTreeSet;
 
 use glocal_core::name::{RawFilter, SiteName};
+use glocal_core::time::Time;
 
 use super::entry::{ForPeer, Item};
 use super::filters::Demand;
@@ -97,6 +98,8 @@ pub(super) struct Peer {
     pub(super) recovery: Recovery,
     pub(super) last_values: LastValues,
     values: ValuesAtSite,
+    /// Earliest time at which lost values are sent again.
+    may_resend_at: Time,
     /// Acknowledgements to publishers that wait for this peer.
     delayed_acks: DelayedAcks,
 }

@@ -18,6 +18,7 @@ use glocal_core::time::Time;
 
 use super::deliver::Offer;
 use super::entry::{Audience, Item};
+use super::queues::Queue;
 use super::table::{Search, Value};
 use super::{Number, Sessions};
 use crate::codec::{Read, Write as _};
@@ -28,6 +29,8 @@ use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MA
 /// Maximum number of scans whose positions are stored in a queue's row. Each commit of the queue writes them.
 const MQTT_STORED_SCANS_MAX: usize = 16;
 
+/// A group of values for a site takes at most the limit of all queues, divided by this number.
+const GROUPS_IN_QUEUES_MIN: u64 = 16;
 /// Maximum number of entries in one group, see [`ScanPacing`].
 const GROUP_ENTRIES_MAX: usize = 4 * MQTT_STEP_ITEMS_MAX;
 /// Work of skipping one paused payer, in visits (see `Cache::visit`).
@@ -78,6 +81,8 @@ pub(super) struct ScanPacing {
     bytes: usize,
     /// Sequence that the queue's cursor must reach first.
     resume_seq: u64,
+    /// True if the group must also have left the queue first.
+    awaits_confirmation: bool,
 }
 
 impl OwedValues {
@@ -133,8 +138,9 @@ impl Scans {
 }
 
 impl ScanPacing {
-    pub(super) const fn may_continue(&self, cursor: u64) -> bool {
-        cursor >= self.resume_seq
+    pub(super) const fn may_continue(&self, queue: &Queue) -> bool {
+        let is_confirmed = queue.first >= self.resume_seq || queue.size.messages == 0;
+        queue.cursor >= self.resume_seq && (is_confirmed || !self.awaits_confirmation)
     }
 
     /// Counts an entry. `next` is the sequence after it.
@@ -143,6 +149,15 @@ impl ScanPacing {
         self.bytes += bytes;
         if self.entries >= GROUP_ENTRIES_MAX || self.bytes >= MQTT_PAGE_BYTES {
             *self = Self { resume_seq: next, ..Self::default() };
+        }
+    }
+
+    /// Like [`Self::add`], in a store whose queues are so small that whole groups would be trimmed. A site would then
+    /// get its values again and again. So a group has at most `group_bytes`, and waits for its confirmation.
+    const fn add_in_small_store(&mut self, bytes: usize, next: u64, group_bytes: u64) {
+        self.bytes += bytes;
+        if self.bytes as u64 >= group_bytes {
+            *self = Self { entries: 0, bytes: 0, resume_seq: next, awaits_confirmation: true };
         }
     }
 }
@@ -277,10 +292,10 @@ impl Sessions {
         if self.may_owe_values(number) {
             return Ok(Progress::Done(()));
         }
-        let cursor = self.queues.get(number).map_or(0, |queue| queue.cursor);
         let is_absent = self.clients.get(&number).is_some_and(|client| client.attachment.is_none());
         let Some(scans) = self.scans.get_mut(&number) else { return Ok(Progress::Done(())) };
-        if !scans.pace.may_continue(cursor) || is_absent || keeper.is_full {
+        let must_pause = self.queues.get(number).is_some_and(|queue| !scans.pace.may_continue(queue));
+        if must_pause || is_absent || keeper.is_full {
             return Ok(Progress::Done(()));
         }
         let scan = match scans.choose(keeper, self.peers.contains_key(&number)) {
@@ -334,8 +349,13 @@ impl Sessions {
         if let Some(client) = self.clients.get_mut(&number) {
             client.scanned_until = next;
         }
+        let group_bytes = self.queues_bytes_max(keeper) / GROUPS_IN_QUEUES_MIN;
         if let Some(scans) = self.scans.get_mut(&number) {
-            scans.pace.add(value.message.len(), next);
+            if self.peers.contains_key(&number) && group_bytes < MQTT_PAGE_BYTES as u64 {
+                scans.pace.add_in_small_store(value.message.len(), next, group_bytes);
+            } else {
+                scans.pace.add(value.message.len(), next);
+            }
             let (payer, _) = scans.current;
             if payer != AccountId::NOBODY {
                 keeper.budget.charge_retained(payer, value.message.len() as u64, keeper.now);

@@ -18,6 +18,10 @@ use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress};
 use crate::limits::MQTT_STEP_ITEMS_MAX;
 
+/// Minimum interval at which a site gets its lost values again, in milliseconds. A value that never fits its queue would
+/// otherwise fill the link with the other values.
+const RESEND_PAUSE_MS: u64 = 5_000;
+
 /// Work of summarising one filter, in visits (see `Cache::visit`).
 const FILTER_VISITS: usize = 4;
 /// Progress of appending the list of this store's demands to a peer's queue.
@@ -217,7 +221,8 @@ impl Sessions {
         if has_capacity {
             peer.refused_payers.clear();
             self.append_item(keeper, number, Item::AskList);
-        } else if peer.values == ValuesAtSite::Lost && is_sent {
+        } else if peer.values == ValuesAtSite::Lost && is_sent && keeper.now >= peer.may_resend_at {
+            peer.may_resend_at = keeper.now.plus_millis(RESEND_PAUSE_MS);
             self.resend_values(keeper, number);
         } else if peer.values == ValuesAtSite::Resending && !self.scans.contains_key(&number) {
             peer.values = ValuesAtSite::Complete;
@@ -233,7 +238,7 @@ impl Sessions {
     pub(in crate::keeper::sessions) fn list_filters(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let peer = self.peers.get_mut(&number).filter(|peer| peer.sending.is_some());
         let (Some(peer), Some(queue)) = (peer, self.queues.get(number)) else { return Progress::Done(()) };
-        let Some(listing) = peer.listing.take_if(|listing| listing.pace.may_continue(queue.cursor)) else {
+        let Some(listing) = peer.listing.take_if(|listing| listing.pace.may_continue(queue)) else {
             // One check at a time keeps a flapping link from filling the queue.
             if peer.listing.is_none() && peer.needs_check && queue.first >= peer.check_end_seq {
                 peer.needs_check = false;
