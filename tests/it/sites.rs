@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use glocal_client::{Client, Publish, StreamError, Streams};
+use glocal_client::{Client, Publish, RequestError, StreamError, Streams};
+use glocal_core::limits::RELIABLE_GIVE_UP_MS;
 use serde_json::{Value, json};
 
 use crate::support::fabric::{Fabric, Shape};
@@ -93,6 +94,21 @@ impl Sites {
     async fn cut(&self, site: &Site) {
         site.link.rule(|_| false);
         self.await_edge(site, false).await;
+    }
+
+    /// Cuts the link of a site, and waits until both ends keep no more messages for each other.
+    async fn cut_for_long(&self, site: &Site) {
+        self.cut(site).await;
+        tokio::time::sleep(Duration::from_millis(RELIABLE_GIVE_UP_MS)).await;
+        let name = if site.node == REGION_A { "north" } else { "south" };
+        for (broker, store) in [(&self.hub, name), (&site.broker, "home")] {
+            let probe = self.client(broker).await.streams(Duration::from_secs(1)).at_site(store).unwrap();
+            let is_refused = |error| matches!(error, StreamError::Request(RequestError::NoResponders(_)));
+            eventually("no responders", async || {
+                probe.api("INFO", json!({})).await.is_err_and(is_refused).then_some(())
+            })
+            .await;
+        }
     }
 
     /// Mends the link of a site, and waits until its edge is up at both ends.

@@ -47,7 +47,9 @@ struct Forecast {
 fn apply(layout: &Layout, directory: &Path) -> (Forecast, Arc<Bundle>) {
     let plan = glocal_fabric::Plan::parse(&layout.text(), "plan").unwrap();
     let mut options = Options::from(0);
-    let is_refused = matches!(glocal_fabric::preview(&plan, Some(directory), 0), Err(ApplyError::Hazards(_)));
+    options.consent.open = plan.tenants.iter().map(|tenant| tenant.id.clone()).collect();
+    let is_refused =
+        matches!(glocal_fabric::preview(&plan, Some(directory), options.clone()), Err(ApplyError::Hazards(_)));
     options.consent.cut_off.push(TenantId::parse(TENANTS[OWNER]).unwrap());
     let (dry_run, _) = glocal_fabric::preview(&plan, Some(directory), options.clone()).unwrap();
 

@@ -65,7 +65,7 @@ async fn mirrors_answer_in_a_cut_and_send_changes_to_their_origins() {
     await_key(&near_keys, "old").await;
     eventually("the object", async || near_files.info("model").await.ok()).await;
 
-    sites.cut(&sites.north).await;
+    sites.cut_for_long(&sites.north).await;
     let near_keys = site.key_value("near").await.unwrap();
     assert_eq!(value(&near_keys, "mode").await, Some((1, "day".to_owned())));
     assert_eq!(near_keys.keys(">").await.unwrap(), ["mode", "old"]);

@@ -42,7 +42,7 @@ async fn the_commands_work_through_a_cut_and_say_where_things_are() {
     site.fails("kv create config --site north --mirror other@home", "is a mirror of config@home").await;
     assert!(!hq.fails("stream info nosuch", "not found").await.contains("--site"));
 
-    sites.cut(&sites.north).await;
+    sites.cut_for_long(&sites.north).await;
     assert_eq!(
         site.ok("stream put readings.oven 210").await,
         "readings.oven is stored in readings at site north as message 1"
@@ -148,7 +148,7 @@ async fn http_reaches_the_streams_and_buckets_of_a_site() {
     eventually("the mirror", async || (site.http("GET kv/config/mode?site=north", "").await.0 == 200).then_some(()))
         .await;
 
-    sites.cut(&sites.north).await;
+    sites.cut_for_long(&sites.north).await;
     assert_eq!(site.http("GET kv/config/mode?site=north", "").await, (200, json!("day")));
     assert_eq!(site.http("PUT kv/config/mode?site=north", "night").await.0, 503);
     assert_eq!(hq.http("GET kv/config/mode", "").await, (200, json!("day")));

@@ -178,6 +178,8 @@ struct Lane {
     is_freeing_cache: bool,
     /// Frame that needs another turn. Later frames wait for it.
     unfinished: Option<UnfinishedFrame>,
+    /// True if the peer has reset the lane, which ends after its next turn.
+    is_reset: bool,
 }
 
 /// One data stream of a bridge.
@@ -237,7 +239,7 @@ impl LaneReader {
                     let tenant = tenant.to_owned();
                     self.open(lane, class, &tenant, is_granted, arrivals)?;
                 }
-                SliceEvent::Reset { lane } => self.close(lane, &mut arrivals.forgotten)?,
+                SliceEvent::Reset { lane } => self.reset(lane, arrivals)?,
                 SliceEvent::Probe { id } if arrivals.probes.len() < PATH_RESPONSES_MAX => arrivals.probes.push(id),
                 SliceEvent::Probe { .. } => {}
                 SliceEvent::Data { lane, bytes } => {
@@ -266,20 +268,36 @@ impl LaneReader {
     /// # Errors
     /// The reason to close the bridge. `arrivals` holds the results up to the error.
     pub fn catch_up(&mut self, now: Time, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
-        for _ in 0..=std::mem::take(&mut self.postponed) {
-            let Some(id) = self.behind.pop_front() else { break };
+        let count = self.behind.len().min(std::mem::take(&mut self.postponed) + 1);
+        for id in self.behind.drain(..count).collect::<Vec<_>>() {
             // The lane may have been closed meanwhile.
             let Some(lane) = self.lanes.get_mut(&id) else { continue };
             lane.backlog.is_listed = false;
             lane.backlog.reset_turn();
+            let is_reset = std::mem::take(&mut lane.is_reset);
             self.give_turn(id, Bytes::new(), now, arrivals)?;
+            if is_reset {
+                self.reset(id, arrivals)?;
+            }
         }
         Ok(())
     }
 
+    /// Closes a lane that the peer has reset. A lane that waits for a commit first gets its turn.
+    fn reset(&mut self, id: u32, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
+        let is_postponed = self.behind.iter().take(self.postponed).any(|other| *other == id);
+        match self.lanes.get_mut(&id) {
+            Some(lane) if is_postponed && !lane.is_reset => {
+                lane.is_reset = true;
+                Ok(())
+            }
+            _ => self.close(id, &mut arrivals.forgotten),
+        }
+    }
+
     /// Processes the waiting frames of a lane, then the new `bytes`, within one turn.
     fn give_turn(&mut self, id: u32, bytes: Bytes, now: Time, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
-        let lane = self.lanes.get_mut(&id).ok_or(BridgeFault::Lane(id))?;
+        let lane = self.lanes.get_mut(&id).filter(|lane| !lane.is_reset).ok_or(BridgeFault::Lane(id))?;
         let before = lane.held_bytes();
         arrivals.batch.work = lane.backlog.turn(now);
         // In `live` and `tele`, only the check at its arrival keeps a message in order. The message must not wait for
@@ -304,8 +322,8 @@ impl LaneReader {
         if lane.is_behind() && !lane.backlog.is_listed {
             lane.backlog.is_listed = true;
             if is_postponed {
+                self.behind.insert(self.postponed, id);
                 self.postponed += 1;
-                self.behind.push_front(id);
             } else {
                 self.behind.push_back(id);
             }
@@ -362,6 +380,7 @@ impl LaneReader {
                 backlog: LaneBacklog::default(),
                 is_freeing_cache: false,
                 unfinished: None,
+                is_reset: false,
             },
         );
         if is_refused {

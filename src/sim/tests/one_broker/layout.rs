@@ -18,7 +18,7 @@ pub(super) const AVOIDED: [&str; 10] = [
     "a request without responders",
     "a reply to a caller behind a metered edge",
     "a burst of `live` jobs for a member behind a slow link",
-    "an outage of more than a few seconds",
+    "an outage of more than 30 s, or 5 s in `live` and `tele`",
     "a subscription that a third party waits for",
     "a subscription while its route changes",
     "an inbox in a payload",

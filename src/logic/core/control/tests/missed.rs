@@ -1,6 +1,7 @@
 //! Brokers that are unreachable for a short time.
 
 use super::*;
+use crate::limits::RELIABLE_GIVE_UP_MS;
 
 fn wanted(world: &World, class: Class) -> (usize, usize, bool) {
     let found = world.find_in(class, 1, "tenantA", "x");
@@ -26,7 +27,7 @@ fn unacknowledged_messages_for_unreachable_brokers_count_as_lost() {
     assert_eq!([Class::Ctrl, Class::Bulk].map(|class| unreached(&world, class)), [0, 0]);
     world.subscribe(1, &a, 2, "x", Some("q"));
     assert_eq!(unreached(&world, Class::Live), 1, "the group is served here");
-    world.pass(6_000);
+    world.pass(RELIABLE_GIVE_UP_MS + 1_000);
     assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [1; 4], "nothing is kept any more");
     world.pass(crate::limits::OUTAGE_REMEMBERED_MS);
     assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [0; 4], "forgotten");
@@ -45,13 +46,13 @@ fn acknowledged_classes_accept_messages_for_an_unreachable_broker_for_a_limited_
     // Its own edge, too.
     world.down(0);
     assert_eq!(wanted(&world, Class::Ctrl), (0, 1, true));
-    world.pass(4_000);
+    world.pass(RELIABLE_GIVE_UP_MS - 1_000);
     assert_eq!(wanted(&world, Class::Ctrl), (0, 1, true));
     world.up(0);
     world.up(1);
     assert_eq!(wanted(&world, Class::Ctrl), (1, 0, true), "back in time");
     world.down(1);
-    world.pass(6_000);
+    world.pass(RELIABLE_GIVE_UP_MS + 1_000);
     assert_eq!(wanted(&world, Class::Ctrl), (0, 0, false), "gone");
 }
 
@@ -122,7 +123,7 @@ fn acknowledged_messages_are_kept_for_a_broker_whose_filters_were_never_asked_fo
     found.forget_presumed();
     assert!(found.missed.is_empty());
 
-    world.pass(6_000);
+    world.pass(RELIABLE_GIVE_UP_MS + 1_000);
     assert_eq!(wanted(&world, Class::Ctrl), (0, 0, false), "nothing is kept any more");
     assert_eq!(unreached(&world, Class::Ctrl), 1);
 }

@@ -21,9 +21,9 @@ use crate::support::{TIMEOUT, eventually};
 /// Pause between two rounds of publishes.
 const ROUND: Duration = Duration::from_millis(500);
 
-/// Returns the length of the cut. `run/long.sh cuts` asks for five minutes.
+/// Returns the length of the cut, which must exceed the time for which brokers keep messages. `run/long.sh cuts` asks for five minutes.
 fn cut_length() -> Duration {
-    Duration::from_secs(std::env::var("GLOCAL_CUT_SECONDS").map_or(7, |seconds| seconds.parse().unwrap()))
+    Duration::from_secs(std::env::var("GLOCAL_CUT_SECONDS").map_or(40, |seconds| seconds.parse().unwrap()))
 }
 
 /// Publishers and a subscriber at one broker. Each message has a subject of its own below `alarms.<end>`.

@@ -221,9 +221,9 @@ fn no_responders_means_that_nothing_was_stored() {
     assert_eq!(line.drops(A, Class::Bulk, DropReason::TargetGone), 1);
     assert!(!has_no_responders(&mut alice), "the home may have stored it before its restart");
 
-    let edge = line.nodes[A].key(0);
-    line.nodes[A].driver.apply(Command::EdgeDown { edge });
-    line.nodes[A].driver.commit(line.now);
+    line.cut_region_a();
+    assert!(!line.is_unanswered(A, &mut alice, "z"), "it is kept for the home");
+    line.follow_for(RELIABLE_GIVE_UP_MS);
     assert!(line.is_unanswered(A, &mut alice, "z") && line.is_unanswered(A, &mut alice, PULL));
     let mut homeless = line.nodes[B].client("tenantB", "bob");
     assert!(line.is_unanswered(B, &mut homeless, PULL));

@@ -115,6 +115,7 @@ fn messages_for_an_unreachable_broker_count_as_lost() {
     let edge = line.nodes[A].key(0);
     line.nodes[A].driver.apply(Command::EdgeDown { edge });
     line.nodes[A].driver.commit(line.now);
+    line.follow_for(RELIABLE_GIVE_UP_MS);
     line.ask(LOSS_REPORT_MS);
     line.ask(LOSS_REPORT_GIVE_UP_MS);
     assert_eq!([line.lost(Class::Live), line.lost(Class::Tele)], [3, 3], "also what had arrived: nobody says so");

@@ -110,16 +110,16 @@ fn in_a_cut_a_site_acknowledges_after_its_commit_and_the_homes_streams_refuse() 
         let request = line.request_at(A);
         line.answer(A, &mut site, request, STORED);
         assert_eq!(line.got(&mut device), ["PUBACK #1"], "it does not wait for the subscriber behind the cut");
-        assert_eq!(device.publish(&mut line.nodes[A], "x/y=2", 1, 2), ["PUBACK #2 80", "x/y=2"]);
-        assert_eq!(device.publish(&mut line.nodes[A], "x/y=3", 0, 0), ["x/y=3"]);
-        assert_eq!(device.publish(&mut line.nodes[A], "!other=4", 1, 3), ["PUBACK #3"]);
         line.follow_for(RELIABLE_GIVE_UP_MS);
     }
-    assert!(line.drops(A, Class::Ctrl, DropReason::NotRetained) >= 2);
+    assert_eq!(device.publish(&mut line.nodes[A], "x/y=2", 1, 2), ["PUBACK #2 80", "x/y=2"]);
+    assert_eq!(device.publish(&mut line.nodes[A], "x/y=3", 0, 0), ["x/y=3"]);
+    assert_eq!(device.publish(&mut line.nodes[A], "!other=4", 1, 3), ["PUBACK #3"]);
+    assert_eq!(line.drops(A, Class::Ctrl, DropReason::NotRetained), 1);
 }
 
 #[test]
-fn stored_publishes_stop_waiting_for_the_window_of_a_broker_that_is_cut_off() {
+fn stored_publishes_do_not_wait_for_the_window_of_a_broker_that_is_cut_off() {
     let (mut line, _home, mut site) = Line::with_site(Some("s.>"));
     let mut far = line.client(B, "far");
     line.say(B, &mut far, subscribe(1, "s.>"));
@@ -128,17 +128,16 @@ fn stored_publishes_stop_waiting_for_the_window_of_a_broker_that_is_cut_off() {
     line.carry();
     line.cut_region_a();
 
-    // The first four messages fill the window. The site has the others, too, so they can no longer be refused.
+    // The first four messages fill the window, and the others are kept beyond it.
     let large = format!("s/a={}", "x".repeat(RELIABLE_WINDOW_BYTES_FIRST / 4 - 2_000));
     for device in &mut devices {
         device.publish(&mut line.nodes[A], &large, 1, 1);
         let request = line.request_at(A);
         line.answer(A, &mut site, request, STORED);
     }
-    assert_eq!(devices.each_mut().map(|device| line.got(device).len()), [1, 1, 1, 1, 0, 0]);
+    assert_eq!(devices.each_mut().map(|device| line.got(device).len()), [1; 6]);
 
     line.follow_for(RELIABLE_GIVE_UP_MS);
-    assert_eq!(devices.each_mut().map(|device| line.got(device).len()), [0, 0, 0, 0, 1, 1]);
     line.pass(0);
     line.pass(RELIABLE_GIVE_UP_MS);
     assert_eq!(line.drops(A, Class::Ctrl, DropReason::TargetGone), 6);

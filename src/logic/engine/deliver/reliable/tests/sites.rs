@@ -117,6 +117,7 @@ fn a_site_that_is_cut_off_stores_without_a_loss() {
     line.publish_all(A, &["x.y", "$JS.plant.API.INFO"]);
     assert_eq!(line.subjects_at(A), ["x.y", "$JS.API.INFO"]);
     assert_eq!(losses(&line), 0);
+    line.follow_for(RELIABLE_GIVE_UP_MS);
     line.publish_all(A, &["x.z"]);
     assert_eq!(line.subjects_at(A), NONE);
     assert_eq!(line.drops(A, Class::Bulk, DropReason::NoRoute), 1);

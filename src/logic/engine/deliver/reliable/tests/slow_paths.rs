@@ -157,7 +157,7 @@ fn deferred_messages_for_a_lost_broker_are_given_up_with_its_window() {
 }
 
 #[test]
-fn a_publish_that_waits_while_its_target_is_cut_off_is_kept_for_it() {
+fn a_publish_beyond_the_window_of_a_target_that_is_cut_off_is_kept_for_it() {
     let (mut line, mut alice, mut far) = Line::subscribed();
     let mut late = line.publisher("late");
     line.cut = true;
@@ -170,9 +170,8 @@ fn a_publish_that_waits_while_its_target_is_cut_off_is_kept_for_it() {
     line.cut_region_a();
     line.follow_for(2_000);
     line.publish_numbered(&mut late, Class::Ctrl, 1_000);
-    assert!(late.effects.waits);
 
-    line.follow_for(RELIABLE_GIVE_UP_MS - 2_000);
+    line.follow_for(RELIABLE_GIVE_UP_MS - 5_000);
     late.feed_at(&mut line.nodes[A], b"", line.now).unwrap();
     assert!(late.read().is_empty(), "neither acknowledged nor refused");
     line.cut = false;

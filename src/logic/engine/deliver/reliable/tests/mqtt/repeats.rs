@@ -64,6 +64,7 @@ fn an_order_for_a_stream_behind_a_cut_reaches_its_machine_once() {
         let mut machine = line.device(A, V5, &[("x/#", 2)]);
         let mut device = line.device(A, hello, &[]);
         line.cut_region_a();
+        line.follow_for(RELIABLE_GIVE_UP_MS);
         device.publish(&mut line.nodes[A], "x/order=1", 2, 1);
         for _ in 0..3 {
             assert_eq!((line.got(&mut device), device.end.is_some()), (vec![], true));
