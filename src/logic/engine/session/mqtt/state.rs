@@ -23,7 +23,6 @@ use super::reading::{Job, Reading};
 use super::recent::RecentRetained;
 use super::site_states::SiteStates;
 use super::terms::ConnectOptions;
-use super::widen::Widening;
 use crate::message::record::Tag;
 use crate::message::sender::Sender;
 use crate::session::client::{Client, Identity};
@@ -179,6 +178,15 @@ impl Drop for Registration {
     fn drop(&mut self) {
         self.shared.devices.leave(&self.key);
     }
+}
+
+/// Progress of the comparison of a session's narrowed subscriptions with the rules.
+#[derive(Debug)]
+pub(super) struct Widening {
+    /// Epoch of the policy for which the last comparison began.
+    pub(super) policy_epoch: u64,
+    /// Topic filters that this comparison has not reached yet.
+    pub(super) unchecked: Vec<Box<str>>,
 }
 
 impl State {

@@ -10,19 +10,10 @@ use glocal_core::time::Time;
 use glocal_wire::mqtt::names::{Mapped, map_filter};
 
 use super::narrow::parts_of;
-use super::state::State;
+use super::state::{State, Widening};
 use super::subscribe::SENDER_LEVEL;
 use crate::limits::{MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use crate::session::client::Effects;
-
-/// Progress of the comparison of a session's subscriptions with the rules.
-#[derive(Debug)]
-pub(super) struct Widening {
-    /// Epoch of the policy for which the last comparison began.
-    policy_epoch: u64,
-    /// Topic filters that this comparison has not reached yet.
-    unchecked: Vec<Box<str>>,
-}
 
 /// Returns true if one of `filters` matches all names of `part`.
 pub(super) fn is_covered(part: &RawFilter, filters: &[RawFilter]) -> bool {
