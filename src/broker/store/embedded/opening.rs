@@ -293,7 +293,8 @@ impl Embedded {
             && let Some(copy) = self.copies.find(0).and_then(|bytes| bytes.try_into().ok()).map(Header)
             && copy.tables().is_some()
         {
-            bookkeeping::write_header(file, &copy)?;
+            // The file may have shrunk after the copy was made, and the list of free pages would not fit it then.
+            bookkeeping::write_header(file, &copy.without_internal_tables())?;
             self.copies.note_repair(0);
         }
         Ok(())
