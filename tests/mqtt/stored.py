@@ -132,7 +132,7 @@ async def has_crossed(writer, witness, topic="native/witness"):
 
 
 async def rights_in_queues(fabric):
-    """a waiting message is not delivered after its publisher is revoked or denied, or its reader is denied"""
+    """a waiting message outlasts its publisher's rule, but not a revocation or its reader's rule"""
     await store_sessions(fabric)
     hub = fabric.hub
     sleeper = await hub.device(4, "guarded", "late/reader", clean=False)
@@ -145,7 +145,7 @@ async def rights_in_queues(fabric):
     deny = '[[rule]]\ntenant = "late"\nagent = "{}"\neffect = "deny"\naccess = "{}"\nfilter = "guarded.{}"\n'.format
     revocation = f'[[revocation]]\ntenant = "late"\nregion = "site"\nserial = "{serial}"\n'
     await fabric.add_to_plan(revocation + deny("app", "write", "unwritable") + deny("reader", "read", "unreadable"))
-    same(await payloads(await resume(hub, "guarded", "late/reader"), 1), [b"open"], "the first message")
+    same(await payloads(await resume(hub, "guarded", "late/reader"), 2), [b"unwritable", b"open"], "the messages")
 
 
 ALL = [switching_on, switching_under_traffic, other_protocols, rights_in_queues]
