@@ -19,6 +19,8 @@ from slow.traffic import Flow, Receipts, numbered
 FAST_BITS_PER_SECOND = 100_000_000
 # Size and rate of the messages of each sender.
 SMALL_BYTES, MESSAGES_PER_SECOND = 100, 50
+# These reasons count duplicates, and frames that are sent again.
+HARMLESS = ("repeat", "early", "unsaid")
 # Beside the tenant's only path, a second one carries only the other tenant.
 DIAMOND: dict[str, Any] = {
     "edges": (("a", "relay"), ("relay", "b"), ("a", "g1"), ("g1", "b")),
@@ -57,11 +59,15 @@ async def restart(chain: Chain, name: str, seconds: float) -> None:
     await chain.start_broker(name)
 
 
-async def counted_losses(chain: Chain) -> float:
-    """Returns the number of copies that the running brokers count as lost."""
-    dropped = await chain.total("dropped_total", 'tenant="acme"')
-    harmless = await chain.total("dropped_total", 'tenant="acme"', 'reason="repeat"')
-    return await chain.total("lost_total", 'tenant="acme"') + dropped - harmless
+async def counted_losses(chain: Chain) -> list[str]:
+    """Returns the series in which the running brokers count lost copies."""
+    return [
+        f"{name} {metric}{labels} {count:g}"
+        for name, broker in chain.brokers.items()
+        for metric in ("lost_total", "dropped_total")
+        for labels, count in (await broker.metrics(metric)).items()
+        if count and 'tenant="acme"' in labels and not any(f'reason="{reason}"' in labels for reason in HARMLESS)
+    ]
 
 
 class Sender(Receipts):
@@ -187,7 +193,7 @@ async def at_random(seed: int) -> str:
         try:
             starts = [after(chance.uniform(0, 2), kinds[kind](seconds)) for kind, seconds in story.items()]
             count = await send_through(senders, *starts)
-            same(await counted_losses(chain), 0, "copies that count as lost")
+            same(await counted_losses(chain), [], "copies that count as lost")
         except Exception as error:
             error.add_note(told)
             raise

@@ -47,8 +47,15 @@ async def freeze() -> str:
     """a relay that freezes beside the path of another tenant loses nothing"""
     async with chain_of(**DIAMOND) as chain:
         senders = [await of_class(chain, "ctrl"), await of_class(chain, "bulk"), await with_qos_1(chain)]
-        count = await send_through(senders, interruptions.freeze(chain, "relay", 4.5))
-        same(await counted_losses(chain), 0, "copies that count as lost")
+
+        async def freeze_twice() -> None:
+            """The bridges outlast only the first freeze."""
+            await interruptions.freeze(chain, "relay", 4.5)
+            await asyncio.sleep(1)
+            await interruptions.freeze(chain, "relay", 12)
+
+        count = await send_through(senders, freeze_twice())
+        same(await counted_losses(chain), [], "copies that count as lost")
         return f"{count} messages"
 
 
@@ -57,7 +64,7 @@ async def cut() -> str:
     async with chain_of(home="b", **DIAMOND) as chain:
         senders = [await of_class(chain, "live"), await to_stream(chain)]
         count = await send_through(senders, interruptions.cut(chain, 2))
-        same(await counted_losses(chain), 0, "copies that count as lost")
+        same(await counted_losses(chain), [], "copies that count as lost")
         return f"{count} messages"
 
 
@@ -139,18 +146,18 @@ async def tele() -> str:
 async def restarts() -> str:
     """clean restarts of a target count no loss"""
     async with chain_of() as chain:
-        for round_number in range(4):
-            if round_number:
-                await interruptions.restart(chain, "b", 0)
-                await chain.settle()
-            before = await chain.total("lost_total")
+        for _ in range(3):
             flow = await Flow.open(chain, "live")
             await flow.send(300, 300_000)
             await flow.await_number(299)
             same(flow.numbers, list(range(300)), "numbers")
-            # An origin reports the number of its messages at intervals.
-            await asyncio.sleep(3)
-            same((before, await chain.total("lost_total")), (0, 0), "lost_total")
+            # Without a subscriber, the broker stops before the origin's next query.
+            await flow.subscriber.close()
+            await interruptions.restart(chain, "b", 0)
+            await chain.settle()
+        # An origin counts a copy as lost after two responses, which it requests every 5 s.
+        await asyncio.sleep(12)
+        same(await chain.total("lost_total"), 0, "lost_total")
         return ""
 
 

@@ -56,9 +56,10 @@ class Receipts:
 class Flow(Receipts):
     """A publisher and a subscriber of one subject."""
 
-    def __init__(self, publisher: Client, subject: str) -> None:
+    def __init__(self, publisher: Client, subscriber: Client, subject: str) -> None:
         super().__init__()
         self.publisher = publisher
+        self.subscriber = subscriber
         self.subject = subject
         self.sent = 0
         self.has_route = False
@@ -75,8 +76,8 @@ class Flow(Receipts):
         tenant: str = "acme",
     ) -> "Flow":
         """Returns when an empty message has arrived."""
-        flow = cls(await chain.connect(origin, tenant), f"T.{tenant}.{traffic_class}.{name}")
-        subscriber = await chain.connect(target, tenant)
+        publisher, subscriber = await chain.connect(origin, tenant), await chain.connect(target, tenant)
+        flow = cls(publisher, subscriber, f"T.{tenant}.{traffic_class}.{name}")
         await subscriber.subscribe(flow.subject, cb=flow.on_message)
         await subscriber.flush(60)
         await until(f"{flow.subject} reaches {target}", flow.probe)
