@@ -340,10 +340,10 @@ fn check_generation(
             format!("the streams of '{tenant}' were closed for a move; name their new broker in the plan")
         }
         std::cmp::Ordering::Less if head.as_ref().is_some_and(TenantHead::has_rows) => format!(
-            "a store of '{tenant}' has generation {generation}, and this broker still has streams of generation {stored}. \
-             If the tenant was added with --fresh, they are another organisation's: run 'glocal stream erase', and \
-             never import them. If the store has moved back here, run 'glocal stream export' where the newest streams \
-             are, which may be here, and then 'glocal stream import --replace' here"
+            "a store of '{tenant}' has generation {generation}, and this broker still has its streams of generation \
+             {stored}. If the tenant was added with --fresh, they are another organisation's: run 'glocal stream \
+             erase', and never import them. If the store has moved back here, run 'glocal stream export' where the \
+             newest streams are, which may be here, and then 'glocal stream import --replace' here"
         ),
         std::cmp::Ordering::Less => format!(
             "a store of '{tenant}' has moved here (generation {generation}); run 'glocal stream import', \
