@@ -31,6 +31,7 @@ use glocal_wire::control as wire;
 use glocal_wire::frame::FrameLimits;
 use glocal_wire::slice::{LaneBuffer, SliceEvent, SliceReader};
 use hashbrown::HashMap;
+use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::reliable;
@@ -178,8 +179,17 @@ struct Lane {
     is_freeing_cache: bool,
     /// Frame that needs another turn. Later frames wait for it.
     unfinished: Option<UnfinishedFrame>,
-    /// True if the peer has reset the lane, which ends after its next turn.
-    is_reset: bool,
+    postponement: Postponement,
+}
+
+/// Reason why a lane has skipped its turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Postponement {
+    None,
+    /// The lane waits for a commit.
+    Waits,
+    /// The lane waits for a commit, and the peer has reset it since. It ends after its next turn.
+    Ends,
 }
 
 /// One data stream of a bridge.
@@ -269,12 +279,12 @@ impl LaneReader {
     /// The reason to close the bridge. `arrivals` holds the results up to the error.
     pub fn catch_up(&mut self, now: Time, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
         let count = self.behind.len().min(std::mem::take(&mut self.postponed) + 1);
-        for id in self.behind.drain(..count).collect::<Vec<_>>() {
+        for id in self.behind.drain(..count).collect::<SmallVec<[u32; 8]>>() {
             // The lane may have been closed meanwhile.
             let Some(lane) = self.lanes.get_mut(&id) else { continue };
             lane.backlog.is_listed = false;
             lane.backlog.reset_turn();
-            let is_reset = std::mem::take(&mut lane.is_reset);
+            let is_reset = std::mem::replace(&mut lane.postponement, Postponement::None) == Postponement::Ends;
             self.give_turn(id, Bytes::new(), now, arrivals)?;
             if is_reset {
                 self.reset(id, arrivals)?;
@@ -285,10 +295,9 @@ impl LaneReader {
 
     /// Closes a lane that the peer has reset. A lane that waits for a commit first gets its turn.
     fn reset(&mut self, id: u32, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
-        let is_postponed = self.behind.iter().take(self.postponed).any(|other| *other == id);
         match self.lanes.get_mut(&id) {
-            Some(lane) if is_postponed && !lane.is_reset => {
-                lane.is_reset = true;
+            Some(lane) if lane.postponement == Postponement::Waits => {
+                lane.postponement = Postponement::Ends;
                 Ok(())
             }
             _ => self.close(id, &mut arrivals.forgotten),
@@ -297,7 +306,11 @@ impl LaneReader {
 
     /// Processes the waiting frames of a lane, then the new `bytes`, within one turn.
     fn give_turn(&mut self, id: u32, bytes: Bytes, now: Time, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
-        let lane = self.lanes.get_mut(&id).filter(|lane| !lane.is_reset).ok_or(BridgeFault::Lane(id))?;
+        let lane = self
+            .lanes
+            .get_mut(&id)
+            .filter(|lane| lane.postponement != Postponement::Ends)
+            .ok_or(BridgeFault::Lane(id))?;
         let before = lane.held_bytes();
         arrivals.batch.work = lane.backlog.turn(now);
         // In `live` and `tele`, only the check at its arrival keeps a message in order. The message must not wait for
@@ -324,6 +337,7 @@ impl LaneReader {
             if is_postponed {
                 self.behind.insert(self.postponed, id);
                 self.postponed += 1;
+                lane.postponement = Postponement::Waits;
             } else {
                 self.behind.push_back(id);
             }
@@ -380,7 +394,7 @@ impl LaneReader {
                 backlog: LaneBacklog::default(),
                 is_freeing_cache: false,
                 unfinished: None,
-                is_reset: false,
+                postponement: Postponement::None,
             },
         );
         if is_refused {
