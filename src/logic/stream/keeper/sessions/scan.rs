@@ -144,20 +144,15 @@ impl ScanPacing {
     }
 
     /// Counts an entry. `next` is the sequence after it.
-    pub(super) fn add(&mut self, bytes: usize, next: u64) {
+    ///
+    /// A group ends at `group_bytes`, if that is less than a page. The queues are then so small that they would trim
+    /// the groups behind those in flight, so each group waits for its confirmation.
+    pub(super) fn add(&mut self, bytes: usize, next: u64, group_bytes: u64) {
         self.entries += 1;
         self.bytes += bytes;
-        if self.entries >= GROUP_ENTRIES_MAX || self.bytes >= MQTT_PAGE_BYTES {
-            *self = Self { resume_seq: next, ..Self::default() };
-        }
-    }
-
-    /// Like [`Self::add`], in a store whose queues are so small that whole groups would be trimmed. A site would then
-    /// get its values again and again. So a group has at most `group_bytes`, and waits for its confirmation.
-    const fn add_in_small_store(&mut self, bytes: usize, next: u64, group_bytes: u64) {
-        self.bytes += bytes;
-        if self.bytes as u64 >= group_bytes {
-            *self = Self { entries: 0, bytes: 0, resume_seq: next, awaits_confirmation: true };
+        let page_bytes = MQTT_PAGE_BYTES as u64;
+        if self.entries >= GROUP_ENTRIES_MAX || self.bytes as u64 >= group_bytes.min(page_bytes) {
+            *self = Self { resume_seq: next, awaits_confirmation: group_bytes < page_bytes, ..Self::default() };
         }
     }
 }
@@ -349,13 +344,10 @@ impl Sessions {
         if let Some(client) = self.clients.get_mut(&number) {
             client.scanned_until = next;
         }
-        let group_bytes = self.queues_bytes_max(keeper) / GROUPS_IN_QUEUES_MIN;
+        let is_for_site = self.peers.contains_key(&number);
+        let group_bytes = if is_for_site { self.queues_bytes_max(keeper) / GROUPS_IN_QUEUES_MIN } else { u64::MAX };
         if let Some(scans) = self.scans.get_mut(&number) {
-            if self.peers.contains_key(&number) && group_bytes < MQTT_PAGE_BYTES as u64 {
-                scans.pace.add_in_small_store(value.message.len(), next, group_bytes);
-            } else {
-                scans.pace.add(value.message.len(), next);
-            }
+            scans.pace.add(value.message.len(), next, group_bytes);
             let (payer, _) = scans.current;
             if payer != AccountId::NOBODY {
                 keeper.budget.charge_retained(payer, value.message.len() as u64, keeper.now);

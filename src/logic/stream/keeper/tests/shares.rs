@@ -609,3 +609,23 @@ fn a_name_that_keeps_making_sessions_is_refused_above_its_share() {
     let found: Vec<_> = refusals.iter().map(|refusal| (refusal.resource, refusal.is_within_share)).collect();
     assert_eq!(found, [(glocal_core::outcome::StoreResource::SessionMemory, false)]);
 }
+
+#[test]
+fn a_site_gets_a_table_that_exceeds_its_share_of_the_queues_and_then_nothing_more() {
+    let mut devices = small_stores(MqttTerms::default());
+    let office = devices.add("office", HOME);
+    for (index, writer) in ["one", "two", "three"].into_iter().cycle().take(12).enumerate() {
+        let writer = devices.add(writer, HOME);
+        devices.retain(writer, &format!("state.{index}"), &"x".repeat(5000));
+    }
+    let sleeper = devices.add_subscriber("sleeper", HOME, "firmware", 1);
+    devices.disconnect(sleeper);
+    devices.flood(office, "firmware", 45, 2000);
+
+    devices.add_subscriber("viewer", PLANT, "state.>", 1);
+    devices.pass(1000);
+    assert_eq!(devices.table(PLANT), devices.table(HOME));
+    let carried_bytes = devices.stores.carried_bytes;
+    devices.pass(12_000);
+    assert!(devices.stores.carried_bytes - carried_bytes < 5000, "values are sent again");
+}

@@ -272,7 +272,11 @@ impl Sessions {
             let needs_values = is_site && !summary.own.is_synced;
             if want != DemandLevel::Nothing && (listing.is_complete || needs_values) {
                 self.append_item(keeper, number, Item::Want(summary.change_for(number, &filter, needs_values)));
-                listing.pace.add(filter.as_str().len(), self.queues.get(number).map_or(0, |queue| queue.next));
+                listing.pace.add(
+                    filter.as_str().len(),
+                    self.queues.get(number).map_or(0, |queue| queue.next),
+                    u64::MAX,
+                );
             }
             listing.last = Some(filter);
         }
