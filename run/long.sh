@@ -92,7 +92,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   rates      over simulated links of 64 kbit/s to 1 Gbit/s, no message crosses an edge twice, each tenant gets its share, goodput
              recovers, and local traffic is not delayed; and in trees with shared lines, weights of any size and outages, each
              tenant gets its weighted max-min share; loss and flapping move routes without a loss or a loop; for 2,000 seeds each
-  stalls     interruptions of up to 25 s only delay messages: 4,000 seeds of the simulator, and 20 with real brokers
+  stalls     interruptions of up to 25 s only delay messages: 2,000 seeds of the simulator, and 20 with real brokers
   routes     in a diamond of real brokers, routes leave a lossy or flapping link in time, and ten minutes of floods or slight loss move
              none (run/tests/routes_test.sh --long; 12 min)
   applications

@@ -64,6 +64,8 @@ pub(crate) struct Plan {
     pub(crate) tenants: Vec<TenantId>,
     /// Weights of the first tenants. The others have the default weight.
     pub(crate) weights: Vec<u32>,
+    /// Home of the first tenant, if it has no sites.
+    pub(crate) home: Option<usize>,
     /// Brokers with a site of the first tenant, whose home is then the first broker. No store runs there.
     pub(crate) sites: Vec<usize>,
     /// True if these sites are confined.
@@ -118,6 +120,7 @@ impl Plan {
             edges,
             tenants,
             weights: Vec::new(),
+            home: None,
             sites: Vec::new(),
             confines_sites: false,
             payload_bytes_max: 256 * 1024,
@@ -150,6 +153,7 @@ impl Plan {
             edges: edges.iter().enumerate().map(edge).collect(),
             tenants: tenant_ids(weights.len()),
             weights: weights.to_vec(),
+            home: None,
             sites: Vec::new(),
             confines_sites: false,
             payload_bytes_max: glocal_core::limits::MAX_PAYLOAD_BYTES_DEFAULT,
@@ -212,6 +216,9 @@ impl Plan {
             let carrying = self.edges.iter().filter(|e| e.bundle.contains(&number));
             section.edges = carrying.filter_map(|e| Label::parse(&e.name).ok()).collect();
             section.grants.extend(self.grantee(number).and_then(grants).into_iter().flatten());
+            if let Some(home) = self.home.filter(|_| number == 0) {
+                section.set_streams(Some(StreamTerms::new(self.nodes[home].clone())));
+            }
             if number == 0 && !self.sites.is_empty() {
                 self.add_sites(&mut section);
             }

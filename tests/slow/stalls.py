@@ -161,6 +161,20 @@ async def restarts() -> str:
         return ""
 
 
+async def home() -> str:
+    """a home that restarts gets each publish once"""
+    async with chain_of(home="b") as chain:
+
+        async def restart_twice() -> None:
+            for _ in range(2):
+                await interruptions.restart(chain, "b", 1)
+                await asyncio.sleep(2)
+
+        count = await send_through([await to_stream(chain)], restart_twice())
+        same(await counted_losses(chain), [], "copies that count as lost")
+        return f"{count} messages"
+
+
 async def slowest_job(chain: Chain, until_done: asyncio.Future[object]) -> float:
     """Stores jobs and changes at the home while `b` pulls and watches them. Returns the longest delay, in seconds."""
     near = (await chain.connect("a")).jetstream()
@@ -236,7 +250,7 @@ async def tls_first() -> str:
         return ""
 
 
-ALL_CASES = (freeze, cut, acknowledgements, subscriber, origin, tele, restarts, download, tls_first)
+ALL_CASES = (freeze, cut, acknowledgements, subscriber, origin, tele, restarts, home, download, tls_first)
 CASES = {case.__name__: case for case in ALL_CASES}
 
 

@@ -90,6 +90,8 @@ struct Task {
     unmarkings: usize,
     /// Callers that wait until no tenant is being opened.
     waiters: Vec<oneshot::Sender<()>>,
+    /// Caller that waits until the operations that have arrived are stored.
+    settling: Option<oneshot::Sender<()>>,
     jobs: JoinSet<JobResult>,
     /// Running commits. This task polls them itself.
     commits: FuturesUnordered<BoxFuture<'static, JobResult>>,
@@ -129,10 +131,15 @@ async fn serve(context: Context, mut requests: mpsc::Receiver<Request>) {
         let is_stopping = context.stop.is_cancelled();
         let began = context.clock.now();
         let wakes_at = task.turn();
-        if is_stopping && task.jobs.is_empty() && task.commits.is_empty() && began >= task.settles_at {
-            return;
+        if task.jobs.is_empty() && task.commits.is_empty() && began >= task.settles_at {
+            if is_stopping {
+                return;
+            }
+            if let Some(done) = task.settling.take() {
+                let _ = done.send(());
+            }
         }
-        let next_turn = task.next_turn(wakes_at, is_stopping, began);
+        let next_turn = task.next_turn(wakes_at, is_stopping || task.settling.is_some(), began);
         let timer = sleep_until(&context, next_turn);
         let input = async {
             tokio::select! {
@@ -222,6 +229,7 @@ impl Task {
             listings: 0,
             unmarkings: 0,
             waiters: Vec::new(),
+            settling: None,
             jobs: JoinSet::new(),
             commits: FuturesUnordered::new(),
             batch: Batch::default(),
@@ -275,11 +283,11 @@ impl Task {
         [acts_at, takes_at, self.retries.wakes_at()].into_iter().flatten().min()
     }
 
-    /// Returns the time of the next turn. A stopping task must also wake up at the time when it may exit, even if the
-    /// home has nothing to do.
-    fn next_turn(&self, wakes_at: Option<Time>, is_stopping: bool, now: Time) -> Option<Time> {
-        let exits_at = if is_stopping && now < self.settles_at { Some(self.settles_at) } else { None };
-        [wakes_at, exits_at].into_iter().flatten().min()
+    /// Returns the time of the next turn. While the broker stops, the task must also wake up when its work has
+    /// settled, even if the home has nothing to do.
+    fn next_turn(&self, wakes_at: Option<Time>, is_settling: bool, now: Time) -> Option<Time> {
+        let settles_at = if is_settling && now < self.settles_at { Some(self.settles_at) } else { None };
+        [wakes_at, settles_at].into_iter().flatten().min()
     }
 
     /// Delays the end of this task until the commit of new work has begun. The work may first wait for its turn, and
@@ -315,6 +323,7 @@ impl Task {
         self.waiters.retain(|done| !done.is_closed());
         match request {
             Request::Started(done) => self.waiters.push(done),
+            Request::Settled(done) => self.settling = Some(done),
             Request::Reopen(tenant, done) => {
                 self.reopen(tenant);
                 self.waiters.push(done);

@@ -3,10 +3,8 @@
 //!
 //! Each broker has a subscriber to `a.>`, and one broker stores `a.job.>`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use glocal_core::access::bundle::StreamTerms;
 use glocal_core::count::Drop;
 use glocal_core::limits::PUBLISHER_IDLE_MS;
 use glocal_core::name::{Class, RawFilter};
@@ -15,9 +13,9 @@ use glocal_engine::shared::home_queues::Arrival;
 
 use super::cell::reached;
 use crate::act::subscription;
-use crate::broker::QueuedCommand;
+use crate::broker::{Broker, QueuedCommand};
 use crate::client::Publish;
-use crate::oracle::{MessageId, Violation, ensure};
+use crate::oracle::{MessageId, Violation};
 use crate::plan::Plan;
 use crate::random::Random;
 use crate::world::World;
@@ -35,10 +33,11 @@ pub(super) struct Sent {
 pub(super) struct Books {
     pub(super) world: World,
     pub(super) home: usize,
-    _port: Port,
+    port: Option<Port>,
     /// The client of each broker of the tenant.
     pub(super) clients: BTreeMap<usize, u32>,
-    stored: BTreeSet<String>,
+    /// Number of times that the store has got each name.
+    pub(super) stored: BTreeMap<String, usize>,
     pub(super) sent: Vec<Sent>,
 }
 
@@ -55,13 +54,9 @@ impl Books {
             return Ok(None);
         }
 
+        plan.home = Some(home);
         let mut world = World::of(plan, random)?;
         world.wants_outage_notices = true;
-        let mut sections = world.plan.sections();
-        Arc::make_mut(&mut sections[TENANT]).set_streams(Some(StreamTerms::new(world.plan.nodes[home].clone())));
-        for broker in world.brokers.iter().flatten() {
-            ensure!(broker.tenants.renew(sections.clone()).is_ok(), "a broker refuses the bundle");
-        }
         let mut clients = BTreeMap::new();
         for node in nodes {
             let client = world.next_client;
@@ -74,14 +69,21 @@ impl Books {
         // The stream is created long after the home has announced its subscriber.
         world.sleep(world.now.plus_millis(2 * PUBLISHER_IDLE_MS));
         world.rest()?;
-        let broker = world.brokers[home].as_mut().unwrap();
-        let mut port = Port::open(&broker.shared, broker.shared.tenant(world.plan.tenants[TENANT].as_str()).unwrap());
+        let mut books = Self { world, home, port: None, clients, stored: BTreeMap::new(), sent: Vec::new() };
+        books.open_store();
+        books.world.rest()?;
+        books.world.sleep(books.world.now.plus_millis(2 * PUBLISHER_IDLE_MS));
+        books.world.rest()?;
+        Ok(Some(books))
+    }
+
+    /// Subscribes the store to its subjects, as the home does at each start.
+    pub(super) fn open_store(&mut self) {
+        let tenant = self.world.plan.tenants[TENANT].as_str();
+        let broker = self.world.brokers[self.home].as_mut().unwrap();
+        let port = self.port.insert(Port::open(&broker.shared, broker.shared.tenant(tenant).unwrap()));
         let commands = port.subscribe(&broker.shared, Some(&[RawFilter::parse(b"a.job.>").unwrap()]));
         broker.commands.extend(commands.into_iter().map(QueuedCommand::Reader));
-        world.rest()?;
-        world.sleep(world.now.plus_millis(2 * PUBLISHER_IDLE_MS));
-        world.rest()?;
-        Ok(Some(Self { world, home, _port: port, clients, stored: BTreeSet::new(), sent: Vec::new() }))
     }
 
     pub(super) fn publish(&mut self, client: u32) {
@@ -121,12 +123,12 @@ impl Books {
         self.world.disconnect(client);
     }
 
-    fn store(&mut self) {
-        let shared = &self.world.brokers[self.home].as_ref().unwrap().shared;
+    pub(super) fn store(&mut self) {
+        let Some(Broker { shared, .. }) = &self.world.brokers[self.home] else { return };
         let tenant = shared.tenant(self.world.plan.tenants[TENANT].as_str()).unwrap();
         for arrival in shared.reliable.home.take(tenant.key()).arrivals {
             if let Arrival::Request(request) = arrival {
-                self.stored.insert(request.subject.to_string());
+                *self.stored.entry(request.subject.to_string()).or_default() += 1;
             }
         }
     }
@@ -149,6 +151,6 @@ impl Books {
         let got = &self.world.oracle.messages[&sent.id].deliveries;
         let others = self.clients.values().filter(|client| **client != sent.client);
         let subscribers = others.filter(|client| !got.iter().any(|(has, _)| has == *client)).count();
-        (subscribers, sent.is_job && !self.stored.contains(&sent.name))
+        (subscribers, sent.is_job && !self.stored.contains_key(&sent.name))
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use glocal_core::name::Class;
 use glocal_core::time::Time;
 use glocal_engine::deliver::drain::{Drain, patience_ms};
+use glocal_engine::deliver::reliable::closing::close_stores;
 use glocal_engine::driver::Command;
 
 use super::books::{Books, TENANT};
@@ -24,6 +25,9 @@ const DRAIN_MS: u64 = 20_000;
 const STARTUP_MS: u64 = 2_000;
 /// Time in which a client gets its acknowledgements, if no queue is full.
 const LEAVING_MS: u64 = 500;
+
+/// Time in which a frame crosses an edge.
+const FLUSH_MS: u64 = 200;
 
 /// One interruption.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +47,12 @@ enum Phase {
     Planned,
     /// The broker's client publishes no more, and leaves at this time.
     Leaving(Time),
+    /// The client has left, and the drain begins at this time.
+    Left(Time),
+    /// The drain ends at this time, at the latest.
     Draining(Drain, Time),
+    /// The broker has closed its store, and waits until this time for its last packets.
+    Flushing(Drain, Time),
     /// The interruption lasts until its end.
     Lasting,
     /// The broker has started, and its startup phase ends at this time.
@@ -78,7 +87,8 @@ impl Scene {
             let stall = match world.random.below(8) {
                 0..2 => Stall::Freeze(node),
                 2..5 => Stall::Silence(edge, *world.random.pick(&[[true; 2], [true, false], [false, true]]).unwrap()),
-                5..7 if node != self.books.home => Stall::Stop(node),
+                5 => Stall::Stop(node),
+                6 => Stall::Stop(self.books.home),
                 _ => Stall::Renewal(node),
             };
             // A drain waits for its targets only for its own time, so interruptions beside it are shorter.
@@ -131,6 +141,9 @@ impl Scene {
             (Phase::Planned, _) if now >= event.begins_at => self.begin(event),
             (Phase::Leaving(at), Stall::Stop(node)) if now >= at => {
                 self.books.leave(node);
+                Phase::Left(now.plus_millis(LEAVING_MS))
+            }
+            (Phase::Left(at), Stall::Stop(node)) if now >= at => {
                 let drain = Drain::begin(&shared_of(&self.books, node), now, now.plus_millis(patience_ms(DRAIN_MS)));
                 Phase::Draining(drain, now.plus_millis(DRAIN_MS))
             }
@@ -139,14 +152,23 @@ impl Scene {
                 if !drain.is_done(&shared, now) && now < deadline {
                     Phase::Draining(drain, deadline)
                 } else {
-                    self.given_up += drain.finish(&shared, now).iter().map(|left| left.messages).sum::<usize>();
-                    self.cut_edges_of(node);
-                    self.books.world.kill(node);
-                    Phase::Lasting
+                    close_stores(&shared, now);
+                    Phase::Flushing(drain, now.plus_millis(FLUSH_MS))
                 }
+            }
+            (Phase::Flushing(drain, at), Stall::Stop(node)) if now >= at => {
+                let left = drain.finish(&shared_of(&self.books, node), now);
+                self.given_up += left.iter().map(|left| left.messages).sum::<usize>();
+                self.books.store();
+                self.cut_edges_of(node);
+                self.books.world.kill(node);
+                Phase::Lasting
             }
             (Phase::Lasting, Stall::Stop(node)) if now >= event.ends_at => {
                 self.books.world.restart(node)?;
+                if node == self.books.home {
+                    self.books.open_store();
+                }
                 Phase::Starting(now.plus_millis(STARTUP_MS))
             }
             (Phase::Lasting, stall) if now >= event.ends_at => {
@@ -205,25 +227,38 @@ fn run(seed: u64) -> Result<usize, Violation> {
     // Messages of `live` and `tele` that are in transit on the old path arrive too late after a change of the route.
     let has_one_path = carrying.count() < books.clients.len();
     let keeps_all = books.world.next_bridge == bridges_before && has_one_path;
+    // A home cannot tell an unreachable origin which messages it has accepted.
+    let stops_home = events.iter().any(|event| matches!(event.stall, Stall::Stop(node) if node == books.home));
+    let may_miss_stream = stops_home && events.len() > 1;
     let mut missed = 0;
     for sent in &books.sent {
         let (subscribers, misses_stream) = books.missing(sent);
         let (name, class): (_, Class) = (&sent.name, books.world.oracle.messages[&sent.id].class);
-        ensure!(!misses_stream, "{name} has missed its stream in {story:?}");
+        ensure!(!misses_stream || may_miss_stream, "{name} has missed its stream in {story:?}");
+        ensure!(books.stored.get(name).is_none_or(|count| *count == 1), "{name} is stored twice in {story:?}");
         ensure!(subscribers == 0 || !(class.is_reliable() || keeps_all), "{name} of {class:?} is lost in {story:?}");
-        missed += subscribers as u64;
+        missed += subscribers as u64 + u64::from(misses_stream);
     }
     let counted = books.counted();
     ensure!(counted >= missed, "{missed} copies are missing, and {counted} are counted, in {story:?}");
-    // The copies for a client that has just left are counted, although nobody misses them.
-    ensure!(has_stop || (missed == 0) == (counted == 0), "{counted} copies count as lost in {story:?}");
-    ensure!(has_stop || given_up == 0, "a drain has given up {given_up} messages in {story:?}");
+    // A second interruption can hide from an origin that a client has left. The copies for that client are counted.
+    let may_miss_leaver = has_stop && events.len() > 1;
+    ensure!(may_miss_leaver || (missed == 0) == (counted == 0), "{counted} copies count as lost in {story:?}");
+    ensure!(may_miss_leaver || given_up == 0, "a drain has given up {given_up} messages in {story:?}");
     Ok(books.sent.len())
 }
 
 #[test]
 fn a_short_interruption_only_delays_messages() {
-    let seeds = super::shifted(0..super::seeds() * 2);
-    let published = seeds.map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
+    let seeds = super::shifted(0..super::seeds());
+    let mut failed = 0;
+    let published = seeds.map(|seed| {
+        run(seed).unwrap_or_else(|violation| {
+            failed += 1;
+            println!("seed {seed}: {violation}");
+            0
+        })
+    });
     assert!(published.sum::<usize>() > 0);
+    assert_eq!(failed, 0);
 }

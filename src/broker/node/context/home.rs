@@ -95,6 +95,8 @@ pub(crate) type SiteBytes = BTreeMap<TenantKey, Option<u64>>;
 pub(crate) enum Request {
     /// Completes when the subjects of all stored streams have their subscriptions.
     Started(oneshot::Sender<()>),
+    /// Completes when the operations that have arrived are stored, and have their responses.
+    Settled(oneshot::Sender<()>),
     Reopen(TenantKey, oneshot::Sender<()>),
     /// Completes when [`Streams::figures`] is up to date.
     Figures(oneshot::Sender<()>),
@@ -162,6 +164,11 @@ impl Streams {
     /// Waits until the subjects of all stored streams have their subscriptions, at most [`HOME_START_MS_MAX`].
     pub(crate) async fn started(&self) {
         self.request(Request::Started).await;
+    }
+
+    /// Waits until the operations that have arrived have their responses, at most [`HOME_START_MS_MAX`].
+    pub(crate) async fn settled(&self) {
+        self.request(Request::Settled).await;
     }
 
     /// Returns the total usage of all tenants. Returns the last known usage if the task does not respond in time.

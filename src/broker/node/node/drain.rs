@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use glocal_core::time::Time;
 use glocal_engine::deliver::drain::{Drain, Unacknowledged, patience_ms};
+use glocal_engine::deliver::reliable::closing::close_stores;
 use glocal_net::congestion::Window;
 
 use crate::context::Context;
@@ -41,6 +42,13 @@ pub(super) async fn run(context: &Context, began: Time) {
         tracing::info!(drain_ms, "shutting down: waiting until other brokers have the accepted messages");
         poll_until(context, ends_at, is_done).await;
     }
+
+    // The stores have served other brokers until now, and still owe some responses.
+    close_stores(&context.shared, context.clock.now());
+    let _ = tokio::time::timeout_at(context.clock.instant(ends_at), context.streams.settled()).await;
+    drain.extend(context.clock.now());
+    poll_until(context, ends_at, || drain.is_done(&context.shared, context.clock.now())).await;
+
     // The end of a QUIC connection discards the packets that it has not delivered.
     poll_until(context, context.clock.now().plus_millis(FLUSH_MS_MAX).min(ends_at), || are_bridges_flushed(context))
         .await;

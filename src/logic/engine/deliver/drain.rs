@@ -67,6 +67,11 @@ impl Drain {
         Self { cutoff: now, has_deferred: true, gives_up_at, given_up: Vec::new() }
     }
 
+    /// Makes the drain wait also for the messages that were accepted until `now`.
+    pub const fn extend(&mut self, now: Time) {
+        self.cutoff = now;
+    }
+
     /// Returns true if nothing is left that a longer wait could deliver.
     pub fn is_done(&mut self, shared: &Shared, now: Time) -> bool {
         if now >= self.gives_up_at {
@@ -126,7 +131,9 @@ impl Drain {
                 self.has_deferred |= !deferred.is_empty();
                 let outgoing = flow.outgoing.lock();
                 let in_windows = outgoing.awaited(self.cutoff).filter(|(target, message)| {
-                    routes.hop(*target).is_some() || message.is_irreplaceable(shared, tenant, flow.class, *target)
+                    // Two brokers that stop together would otherwise wait for each other's stores.
+                    let can_accept = routes.hop(*target).is_some() && !outgoing.is_closed(*target);
+                    can_accept || message.is_irreplaceable(shared, tenant, flow.class, *target)
                 });
                 for target in deferred.awaited().chain(in_windows.map(|(target, _)| target)) {
                     let copies = counts.entry((key, target)).or_default();

@@ -32,6 +32,7 @@ use glocal_wire::control::Undelivered;
 use parking_lot::Mutex;
 
 use crate::deliver::batch::Batch;
+use crate::deliver::reliable::closing;
 use crate::deliver::{answer, routed};
 use crate::message::{Full, Message};
 use crate::shared::Shared;
@@ -239,6 +240,9 @@ pub(crate) fn accept(
     group: HomeGroup,
     now: Time,
 ) -> Result<bool, Full> {
+    if closing::is_closed(shared, message.tenant) {
+        return Err(Full);
+    }
     let wanted = HomeCopy::from_anywhere(shared, message.tenant, message.destination.raw(), found);
     let class = wanted.filter(|copy| copy.broker == shared.own && copy.group <= group).map(|copy| copy.class);
     if is_inquiry(message.destination.raw().as_str()) {

@@ -30,6 +30,7 @@ use crate::shared::Shared;
 use crate::shared::flows::{OwedAck, Waiting};
 
 mod arrival;
+pub mod closing;
 mod prepared;
 mod probe;
 mod request;

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -309,6 +309,8 @@ pub struct Reliable {
     ticker: Mutex<Option<Waker>>,
     /// Messages for the home on this broker.
     pub home: Queues,
+    /// True once a stopping broker accepts no more messages of other brokers for its stores.
+    pub(crate) are_stores_closed: AtomicBool,
     /// Sessions that must be notified when their tenant's home changes.
     pub(crate) pullers: Pullers,
     /// Known incarnations of other brokers. Control frames of all other incarnations are refused.
@@ -338,6 +340,7 @@ impl Reliable {
             incarnations: RwLock::default(),
             memory,
             kept: Arc::new(Pool::new(bounds)),
+            are_stores_closed: AtomicBool::new(false),
             next_deliverer: AtomicU64::new(TICK.0 + 1),
         }
     }

@@ -224,6 +224,12 @@ impl<M> Incoming<M> {
         Some(Acknowledgement { incarnation: flow.incarnation, through: flow.acknowledged, gap })
     }
 
+    /// Returns the number of the last delivered message of an origin in `incarnation`, or zero if there is none.
+    #[must_use]
+    pub fn last_delivered(&self, origin: BrokerIndex, incarnation: u64) -> u64 {
+        self.flows.get(&origin).filter(|flow| flow.incarnation == incarnation).map_or(0, |flow| flow.delivered)
+    }
+
     /// Records a probe, which shows that the origin still awaits an acknowledgement. Returns true if the origin's next
     /// message has arrived, and only its delivery is unfinished.
     pub fn probed(&mut self, origin: BrokerIndex, incarnation: u64, now: Time) -> bool {

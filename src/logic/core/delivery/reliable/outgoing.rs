@@ -231,6 +231,14 @@ struct OpenReceipt<R> {
     targets: u32,
 }
 
+/// Position at which a stopping broker has closed its stores.
+#[derive(Debug)]
+struct Closed {
+    incarnation: u64,
+    /// Sequence number of the last message that they have accepted.
+    through: u64,
+}
+
 /// Messages of one tenant and class that have entered at this broker.
 #[derive(Debug)]
 pub struct Outgoing<M, R> {
@@ -239,6 +247,8 @@ pub struct Outgoing<M, R> {
     receipts: HashMap<u64, OpenReceipt<R>>,
     newest_receipt: u64,
     targets: BTreeMap<BrokerIndex, Target>,
+    /// Stopping brokers that have closed their stores. Such a broker need not be a target yet.
+    closed: BTreeMap<BrokerIndex, Closed>,
     kept_bytes: usize,
 }
 
@@ -250,6 +260,7 @@ impl<M, R> Default for Outgoing<M, R> {
             receipts: HashMap::new(),
             newest_receipt: 0,
             targets: BTreeMap::new(),
+            closed: BTreeMap::new(),
             kept_bytes: 0,
         }
     }

@@ -24,7 +24,7 @@ use glocal_wire::control::Unsendable;
 use glocal_wire::control::{Ack, Control, Delivered, LossReport, Memberless, NoResponders, clip};
 use smallvec::SmallVec;
 
-use super::{acknowledge_publishes, flush_if_large, probe, refuse};
+use super::{acknowledge_publishes, closing, flush_if_large, probe, refuse};
 use crate::deliver::batch::{Batch, Refused};
 use crate::deliver::unreached::Missed;
 use crate::limits::{WORK_DECISION, WORK_PUBLISH};
@@ -435,6 +435,9 @@ pub(crate) fn on_routed(
 ) -> Option<Control> {
     let mut retransmitter = Retransmitter { shared, tenant, now, batch };
     match control {
+        Control::Delivered(body) if closing::is_last(&body) => {
+            closing::on_last(shared, tenant, from, incarnation, &body)
+        }
         Control::Delivered(body) => retransmitter.on_delivered(from, incarnation, &body),
         Control::LossQuery(body) if probe::is_probe(body.copies) => probe::echo(shared, tenant, from, &body, now),
         Control::LossReport(body) if probe::is_probe(body.copies) => retransmitter.on_echo(from, &body),
