@@ -36,6 +36,11 @@ impl Delivered {
     pub(crate) fn note(&self, class: Class, seq: u64) -> bool {
         self.last.get(class.index()).is_some_and(|last| last.fetch_max(seq, Ordering::Relaxed) < seq)
     }
+
+    /// Returns true if a later message than `seq` was delivered.
+    pub(crate) fn has_later(&self, class: Class, seq: u64) -> bool {
+        self.last.get(class.index()).is_some_and(|last| last.load(Ordering::Relaxed) > seq)
+    }
 }
 
 /// Key of a remote sender.

@@ -138,6 +138,13 @@ impl Lane {
         // A sealed frame was opened in the first turn.
         let message = Message { seal: None, ..message(tenant, self.class, raw, &frame, &sender, incarnation) };
 
+        // After a change of the route, another bridge may have delivered a later message during the pause.
+        let active = frame.ext.fields().sender.and_then(|handle| self.senders.get(&handle)?.active.as_ref());
+        if !message.redelivered && active.is_some_and(|active| active.delivered.has_later(self.class, message.seq)) {
+            tenant.counters().class(self.class).dropped(DropReason::Late, 1);
+            return Ok(());
+        }
+
         turn.arrivals.batch.begin();
         self.deliver(&bytes, &groups, &message, local, turn);
         reliable::flush_if_large(&mut turn.arrivals.batch, &incoming.shared, now);

@@ -6,7 +6,7 @@
 //! whole burst. On a congested path, the copies are dropped and counted.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::{PUBLISH_WAIT_MS, PUBLISHER_WAIT_MS_MAX};
+use glocal_core::limits::PUBLISHER_WAIT_MS_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::table::Resync;
 use glocal_core::time::Time;
@@ -66,7 +66,8 @@ pub(super) fn decide(shared: &Shared, broker: BrokerIndex, message: &Message<'_>
     match message.tenant.table().outdated().get(&broker) {
         // The list has arrived in the middle of this publish, which keeps its targets.
         None => Verdict::Send,
-        Some(Resync::Expected) if lag_ms < PUBLISH_WAIT_MS => Verdict::Wait,
+        // The list overtakes the backlog, which may be old after an interruption.
+        Some(Resync::Expected) => Verdict::Wait,
         Some(Resync::Overdue) if is_draining_fast => Verdict::Wait,
         Some(_) => Verdict::Drop,
     }

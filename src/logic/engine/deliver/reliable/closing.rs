@@ -13,13 +13,15 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
-use glocal_wire::control::Delivered;
+use glocal_wire::control::LossReport;
 
+use super::probe;
 use crate::deliver::routed;
 use crate::shared::Shared;
 
-/// Bit in the class of a [`Delivered`] that marks it as the last one for the stores of its sender.
-const LAST: u8 = 0x80;
+/// Time in the echo that carries the last position. No probe is that old, so a broker that does not know this use of an
+/// echo ignores it.
+const LAST_ECHO: Time = Time(0);
 
 /// Closes the stores. They still finish the work that they have accepted.
 pub fn close_stores(shared: &Shared, now: Time) {
@@ -34,9 +36,10 @@ pub fn close_stores(shared: &Shared, now: Time) {
         {
             for flow in flows.both() {
                 let through = flow.incoming.lock().last_delivered(*origin, *incarnation);
-                let body =
-                    Delivered { class: flow.class.code() | LAST, incarnation: *incarnation, through, gap: false };
-                routed::send(shared, tenant, *origin, &body.into(), now);
+                let copies = probe::encode(flow.class, LAST_ECHO);
+                let echo =
+                    LossReport { class: Class::Tele.code(), incarnation: *incarnation, copies, received: through };
+                routed::send(shared, tenant, *origin, &echo.into(), now);
             }
         }
     }
@@ -48,16 +51,17 @@ pub(crate) fn is_closed(shared: &Shared, tenant: &Tenant) -> bool {
         && tenant.section().store_at(&shared.node).is_some_and(|store| !store.terms.home.is_cell())
 }
 
-/// Returns true if `body` is the last acknowledgement of a stopping broker.
-pub(super) const fn is_last(body: &Delivered) -> bool {
-    body.class & LAST != 0
+/// Returns true if `echo` carries the last position of a stopping broker.
+pub(super) fn is_last(echo: &LossReport) -> bool {
+    probe::is_probe(echo.copies) && probe::parse(echo.copies).1 == LAST_ECHO
 }
 
-/// Records the last acknowledgement of the broker `from`, which is in `incarnation`.
-pub(super) fn on_last(shared: &Shared, tenant: &Tenant, from: BrokerIndex, incarnation: u64, body: &Delivered) {
-    if let Some(class) = Class::from_code(body.class & !LAST).filter(|class| class.is_reliable())
-        && body.incarnation == shared.incarnation()
-    {
-        shared.reliable.flows(tenant.key()).of(class).outgoing.lock().closed(from, incarnation, body.through);
+/// Records the last position of the broker `from`, which is in `incarnation`.
+pub(super) fn on_last(shared: &Shared, tenant: &Tenant, from: BrokerIndex, incarnation: u64, echo: &LossReport) {
+    let is_current = echo.incarnation == shared.incarnation() && incarnation == shared.reliable.incarnation(from);
+    // An echo is not sealed. A relay that forged one could have a sealed message stored twice.
+    if is_current && !tenant.seal().is_on() {
+        let (class, _) = probe::parse(echo.copies);
+        shared.reliable.flows(tenant.key()).of(class).outgoing.lock().closed(from, incarnation, echo.received);
     }
 }

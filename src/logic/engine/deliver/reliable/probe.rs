@@ -23,6 +23,12 @@ pub(super) const fn is_probe(copies: u64) -> bool {
     copies & PROBE_BIT != 0
 }
 
+/// Returns the field `copies` of a probe for a flow of `class`, which is sent at the time `sent`.
+pub(super) fn encode(class: Class, sent: Time) -> u64 {
+    let class_bit = if class == Class::Bulk { BULK_BIT } else { 0 };
+    PROBE_BIT | class_bit | sent.0
+}
+
 /// Returns the class of a probe's flow, and the time at which its origin has sent it.
 pub(super) const fn parse(copies: u64) -> (Class, Time) {
     let class = if copies & BULK_BIT == 0 { Class::Ctrl } else { Class::Bulk };
@@ -31,8 +37,7 @@ pub(super) const fn parse(copies: u64) -> (Class, Time) {
 
 /// Queues a probe behind the tenant's messages of `class`. If the probe is lost, the origin sends another one.
 pub(super) fn send(shared: &Shared, tenant: &Tenant, class: Class, target: BrokerIndex, now: Time) {
-    let class_bit = if class == Class::Bulk { BULK_BIT } else { 0 };
-    let copies = PROBE_BIT | class_bit | now.0;
+    let copies = encode(class, now);
     let query = LossQuery { class: Class::Tele.code(), incarnation: shared.incarnation(), copies };
     routed::send_behind(shared, tenant, class, target, || Control::from(query), now);
 }

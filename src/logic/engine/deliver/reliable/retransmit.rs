@@ -435,7 +435,7 @@ pub(crate) fn on_routed(
 ) -> Option<Control> {
     let mut retransmitter = Retransmitter { shared, tenant, now, batch };
     match control {
-        Control::Delivered(body) if closing::is_last(&body) => {
+        Control::LossReport(body) if closing::is_last(&body) => {
             closing::on_last(shared, tenant, from, incarnation, &body)
         }
         Control::Delivered(body) => retransmitter.on_delivered(from, incarnation, &body),

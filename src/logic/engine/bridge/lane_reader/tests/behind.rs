@@ -141,7 +141,8 @@ fn without_memory_one_lane_of_a_tenant_has_a_list_of_subscribers() {
     let lanes = 2..8;
     for lane in lanes.clone() {
         let mut frames = announce();
-        frames.unsplit(Relayed { class: Class::Tele, ..relayed(u64::from(lane), OWN) }.encode());
+        frames.unsplit(sender(10 + lane, "tenantA"));
+        frames.unsplit(Relayed { class: Class::Tele, sender: 10 + lane, ..relayed(1, OWN) }.encode());
         reader.on_chunk(slice(lane, Some((Class::Tele, "tenantA")), &frames).freeze(), NOW, &mut arrivals).unwrap();
     }
     node.carry_out(&mut arrivals);
@@ -177,4 +178,25 @@ fn messages_beside_new_interest_are_not_overtaken_while_it_is_committed() {
     node.carry_out(&mut arrivals);
     assert_eq!(messages(&alice.read()), ["x.y=1", "x.y=3"]);
     assert_eq!((drops(&node, "tenantA", DropReason::Late), received(&node)), (1, 2));
+}
+
+#[test]
+fn a_paused_delivery_does_not_continue_after_a_later_message() {
+    let (mut node, mut alice, mut stalled) = region_a();
+    let bob = node.client("tenantA", "bob");
+    node.subscribe_many(&bob, (0..10_000).map(|_| "x.y".to_owned()));
+    let mut detour = node.reader(0);
+    arrive(&mut node, &mut detour, &slice(1, Some((Class::Live, "tenantA")), &announce())).unwrap();
+
+    let mut arrivals = Arrivals::default();
+    round(&mut stalled, 1, &[relayed(1, OWN).encode()], &mut arrivals);
+    node.carry_out(&mut arrivals);
+    assert!(stalled.is_behind() && alice.read().is_empty());
+    arrive(&mut node, &mut detour, &slice(1, None, &Relayed { name: "z", ..relayed(2, OWN) }.encode())).unwrap();
+    while stalled.is_behind() {
+        stalled.catch_up(NOW, &mut arrivals).unwrap();
+        node.carry_out(&mut arrivals);
+    }
+    assert_eq!(messages(&alice.read()), ["z=p"]);
+    assert_eq!(drops(&node, "tenantA", DropReason::Late), 1);
 }

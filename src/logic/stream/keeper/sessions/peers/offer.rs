@@ -103,7 +103,8 @@ impl Sessions {
             if loss != Loss::Never && !is_retained {
                 return self.count_loss(keeper, number, Class::Live, DropReason::Congested);
             }
-            if loss == Loss::Never && is_wanted {
+            // An uncounted author may be small, and its acknowledgement would wait behind those of the large ones.
+            if loss == Loss::Never && is_wanted && !self.trimming.uncounted.contains(&number) {
                 self.maintenance.slowing_peer = Some(number);
             }
         }
