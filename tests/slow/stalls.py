@@ -171,7 +171,7 @@ async def home() -> str:
                 await asyncio.sleep(2)
 
         count = await send_through([await to_stream(chain)], restart_twice())
-        same(await counted_losses(chain), [], "copies that count as lost")
+        same(await chain.total("dropped_total", 'reason="target-gone"'), 0, "copies that were given up")
         return f"{count} messages"
 
 

@@ -251,14 +251,6 @@ fn run(seed: u64) -> Result<usize, Violation> {
 #[test]
 fn a_short_interruption_only_delays_messages() {
     let seeds = super::shifted(0..super::seeds());
-    let mut failed = 0;
-    let published = seeds.map(|seed| {
-        run(seed).unwrap_or_else(|violation| {
-            failed += 1;
-            println!("seed {seed}: {violation}");
-            0
-        })
-    });
+    let published = seeds.map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
     assert!(published.sum::<usize>() > 0);
-    assert_eq!(failed, 0);
 }
