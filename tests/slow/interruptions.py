@@ -59,15 +59,17 @@ async def restart(chain: Chain, name: str, seconds: float) -> None:
     await chain.start_broker(name)
 
 
-async def counted_losses(chain: Chain) -> list[str]:
-    """Returns the series in which the running brokers count lost copies."""
-    return [
-        f"{name} {metric}{labels} {count:g}"
+async def counted_losses(chain: Chain, *labels: str) -> dict[str, float]:
+    """Returns the series in which the running brokers count lost copies, if they have all these labels."""
+    return {
+        f"{name} {metric}{found}": count
         for name, broker in chain.brokers.items()
         for metric in ("lost_total", "dropped_total")
-        for labels, count in (await broker.metrics(metric)).items()
-        if count and 'tenant="acme"' in labels and not any(f'reason="{reason}"' in labels for reason in HARMLESS)
-    ]
+        for found, count in (await broker.metrics(metric)).items()
+        if count
+        and all(label in found for label in ('tenant="acme"', *labels))
+        and not any(f'reason="{reason}"' in found for reason in HARMLESS)
+    }
 
 
 class Sender(Receipts):
@@ -96,9 +98,18 @@ class Sender(Receipts):
         require(self.numbers == list(range(self.sent)), f"{self.name}: {missing} of {self.sent} lost, or not in order")
 
 
-async def of_class(chain: Chain, traffic_class: str) -> Sender:
+class LossySender(Sender):
+    async def verify(self) -> None:
+        """Checks that no message has arrived twice or out of order."""
+        await self.publish(numbered(self.sent, SMALL_BYTES))
+        await until(f"a last message of {self.name} has arrived", lambda: self.numbers[-1:] == [self.sent], 40)
+        require(self.numbers == sorted(set(self.numbers)), f"{self.name}: messages are repeated or not in order")
+        self.sent += 1
+
+
+async def of_class(chain: Chain, traffic_class: str, kind: type[Sender] = Sender) -> Sender:
     flow = await Flow.open(chain, traffic_class, name=traffic_class)
-    sender = Sender(traffic_class, lambda payload: flow.publisher.publish(flow.subject, payload))
+    sender = kind(traffic_class, lambda payload: flow.publisher.publish(flow.subject, payload))
     sender.numbers = flow.numbers
     return sender
 
@@ -166,12 +177,25 @@ async def after(seconds: float, interruption: Awaitable[None]) -> None:
     await interruption
 
 
+async def verify_counts(chain: Chain, missed: int) -> None:
+    """Checks that the brokers have counted the `missed` messages of `live`, and nothing if there are none."""
+
+    async def is_covered() -> bool:
+        return sum((await counted_losses(chain, 'class="live"')).values()) >= missed
+
+    await until(f"the brokers have counted {missed} messages", is_covered, 40)
+    counted = await counted_losses(chain)
+    wrong = {series: count for series, count in counted.items() if not missed or 'class="live"' not in series}
+    same(wrong, {}, "copies that count as lost")
+
+
 async def at_random(seed: int) -> str:
-    """random interruptions lose and repeat nothing"""
+    """random interruptions only delay reliable messages"""
     chance = random.Random(seed)
     async with chain_of(home="b", **DIAMOND) as chain:
         senders = [await of_class(chain, "ctrl"), await of_class(chain, "bulk")]
-        senders += [await with_qos_1(chain), await to_stream(chain)]
+        live = await of_class(chain, "live", LossySender)
+        senders += [await with_qos_1(chain), await to_stream(chain), live]
         kinds: dict[str, Callable[[float], Awaitable[None]]] = {
             "a freezes": lambda seconds: freeze(chain, "a", seconds),
             "b freezes": lambda seconds: freeze(chain, "b", seconds),
@@ -193,8 +217,9 @@ async def at_random(seed: int) -> str:
         try:
             starts = [after(chance.uniform(0, 2), kinds[kind](seconds)) for kind, seconds in story.items()]
             count = await send_through(senders, *starts)
-            same(await counted_losses(chain), [], "copies that count as lost")
+            missed = live.sent - len(live.numbers)
+            await verify_counts(chain, missed)
         except Exception as error:
             error.add_note(told)
             raise
-        return f"{told}; {count} messages"
+        return f"{told}; {count} messages, of which {missed} in live are lost"

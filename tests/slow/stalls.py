@@ -55,7 +55,7 @@ async def freeze() -> str:
             await interruptions.freeze(chain, "relay", 12)
 
         count = await send_through(senders, freeze_twice())
-        same(await counted_losses(chain), [], "copies that count as lost")
+        same(await counted_losses(chain), {}, "copies that count as lost")
         return f"{count} messages"
 
 
@@ -64,7 +64,7 @@ async def cut() -> str:
     async with chain_of(home="b", **DIAMOND) as chain:
         senders = [await of_class(chain, "live"), await to_stream(chain)]
         count = await send_through(senders, interruptions.cut(chain, 2))
-        same(await counted_losses(chain), [], "copies that count as lost")
+        same(await counted_losses(chain), {}, "copies that count as lost")
         return f"{count} messages"
 
 
