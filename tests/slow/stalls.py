@@ -23,7 +23,7 @@ from slow.chain import Chain
 from slow.interruptions import DIAMOND, chain_of, counted_losses, of_class, send_through, to_stream, with_qos_1
 from slow.loads import api, connect_to_store, fill_stream
 from slow.processes import run_and_exit, run_case
-from slow.traffic import Flow, Receipts, payload_rate
+from slow.traffic import Flow, Receipts, numbered, payload_rate
 
 KBIT = 1000
 SEEDS_AT_A_TIME = 4
@@ -66,6 +66,30 @@ async def cut() -> str:
         count = await send_through(senders, interruptions.cut(chain, 2))
         same(await counted_losses(chain), {}, "copies that count as lost")
         return f"{count} messages"
+
+
+async def first_jobs() -> str:
+    """a tenant's first jobs at a broker reach the workers behind a cut"""
+    count = 20
+    async with chain_of() as chain:
+        receipts = Receipts()
+
+        async def on_job(job: Msg) -> None:
+            receipts.add(job.data)
+
+        worker = await chain.connect("b")
+        await worker.subscribe("jobs", "workers", cb=on_job)
+        await worker.flush(60)
+        # A trace at the relay does not make `a` ask for filters.
+        await chain.brokers["relay"].await_route("jobs", "acme/app@a")
+        chain.in_background(interruptions.cut(chain, 12))
+        await until("b has lost the relay", chain.brokers["b"].is_cut_off)
+        producer = await chain.connect("a")
+        for number in range(count):
+            await producer.publish("T.acme.ctrl.jobs", numbered(number))
+        await until("all jobs have arrived", lambda: len(receipts.numbers) >= count, 40)
+        same(receipts.numbers, list(range(count)), "numbers")
+        return ""
 
 
 async def acknowledgements() -> str:
@@ -250,7 +274,7 @@ async def tls_first() -> str:
         return ""
 
 
-ALL_CASES = (freeze, cut, acknowledgements, subscriber, origin, tele, restarts, home, download, tls_first)
+ALL_CASES = (freeze, cut, first_jobs, acknowledgements, subscriber, origin, tele, restarts, home, download, tls_first)
 CASES = {case.__name__: case for case in ALL_CASES}
 
 

@@ -7,7 +7,7 @@
 //! [`Table::search`] is the entry point. It has a budget of work, and pauses when the budget is spent. So a subject
 //! with very many subscribers cannot prolong its tenant's turn. The search can resume because the table is immutable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -45,6 +45,14 @@ pub use withheld::{Withheld, Withholding};
 /// Origin of the entries for the remembered subjects of streams. No broker has this number.
 const REMEMBERED: BrokerIndex = BrokerIndex(u32::MAX);
 
+/// Brokers whose filters are not known here, see [`Table::unsynced`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Unsynced {
+    pub(crate) brokers: Vec<BrokerIndex>,
+    pub(crate) outdated: BTreeMap<BrokerIndex, Resync>,
+    pub(crate) expected: BTreeSet<BrokerIndex>,
+}
+
 /// Immutable routing table.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
@@ -52,8 +60,7 @@ pub struct Table {
     trie: Trie,
     routes: Arc<Routes>,
     in_sync: bool,
-    unsynced: Arc<[BrokerIndex]>,
-    outdated: Arc<BTreeMap<BrokerIndex, Resync>>,
+    unsynced: Arc<Unsynced>,
     is_unopened: bool,
     has_lost_streams: bool,
     far_streams: FarStreams,
@@ -79,13 +86,18 @@ impl Table {
     /// Returns the brokers that have subscribers whose filters are not known here. They receive every message, or lose
     /// it.
     pub fn unsynced(&self) -> &[BrokerIndex] {
-        &self.unsynced
+        &self.unsynced.brokers
     }
 
     /// Returns the unsynced brokers of which only new subscriptions are unknown. A copy that matches none of their
     /// known filters is *speculative*.
     pub fn outdated(&self) -> &BTreeMap<BrokerIndex, Resync> {
-        &self.outdated
+        &self.unsynced.outdated
+    }
+
+    /// Returns true if the filters of an unsynced broker will arrive once there is a path.
+    pub fn expects_filters(&self, broker: BrokerIndex) -> bool {
+        self.unsynced.expected.contains(&broker)
     }
 
     /// Returns true if this broker is a store of the tenant, and has not read the subjects of its streams yet. A home
@@ -154,14 +166,12 @@ impl Table {
         self.routes = routes;
     }
 
-    pub(crate) fn set_sync(
-        &mut self,
-        unsynced: Vec<BrokerIndex>,
-        outdated: BTreeMap<BrokerIndex, Resync>,
-        in_sync: bool,
-    ) {
-        self.unsynced = unsynced.into();
-        self.outdated = Arc::new(outdated);
+    pub(crate) fn has_sync(&self, unsynced: &Unsynced, in_sync: bool) -> bool {
+        *self.unsynced == *unsynced && self.in_sync == in_sync
+    }
+
+    pub(crate) fn set_sync(&mut self, unsynced: Unsynced, in_sync: bool) {
+        self.unsynced = Arc::new(unsynced);
         self.in_sync = in_sync;
     }
 

@@ -15,7 +15,7 @@ use super::cell::reached;
 use crate::act::subscription;
 use crate::broker::{Broker, QueuedCommand};
 use crate::client::Publish;
-use crate::oracle::{MessageId, Violation};
+use crate::oracle::{MessageId, Subscription, Violation};
 use crate::plan::Plan;
 use crate::random::Random;
 use crate::world::World;
@@ -86,6 +86,20 @@ impl Books {
         broker.commands.extend(commands.into_iter().map(QueuedCommand::Reader));
     }
 
+    /// Connects the only member of a queue group for `a.>` to a random broker, and returns that client.
+    pub(super) fn add_worker(&mut self) -> u32 {
+        let nodes: Vec<_> = self.clients.keys().copied().collect();
+        let (node, client) = (*self.world.random.pick(&nodes).unwrap(), self.world.next_client);
+        self.world.connect_to(node, TENANT, false);
+        let member = Subscription { queue: Some("workers".to_owned()), ..subscription("a.>".to_owned(), Some(TENANT)) };
+        self.world.subscribe_to(client, "a.>", member);
+        client
+    }
+
+    pub(super) fn has_got(&self, client: u32, sent: &Sent) -> bool {
+        self.world.oracle.messages[&sent.id].deliveries.iter().any(|(receiver, _)| *receiver == client)
+    }
+
     pub(super) fn publish(&mut self, client: u32) {
         let is_job = self.world.random.chance(50);
         let name = format!("a.{}.{}", if is_job { "job" } else { "news" }, self.world.stats.published);
@@ -115,12 +129,13 @@ impl Books {
         Ok(())
     }
 
-    /// Disconnects the client of a broker, and forgets its messages that have no acknowledgement.
+    /// Disconnects the clients of a broker, and forgets their messages that have no acknowledgement.
     pub(super) fn leave(&mut self, node: usize) {
         let Some(client) = self.clients.remove(&node) else { return };
         let unacknowledged = &self.world.clients[&client].acks;
         self.sent.retain(|sent| sent.client != client || !unacknowledged.contains(&sent.seq));
-        self.world.disconnect(client);
+        let here = self.world.clients.values().filter(|client| client.node == node).map(|client| client.number);
+        here.collect::<Vec<_>>().into_iter().for_each(|client| self.world.disconnect(client));
     }
 
     pub(super) fn store(&mut self) {
@@ -148,9 +163,8 @@ impl Books {
     /// Returns the number of other brokers whose subscriber has not got a message, and true if it has missed its
     /// stream.
     pub(super) fn missing(&self, sent: &Sent) -> (usize, bool) {
-        let got = &self.world.oracle.messages[&sent.id].deliveries;
         let others = self.clients.values().filter(|client| **client != sent.client);
-        let subscribers = others.filter(|client| !got.iter().any(|(has, _)| has == *client)).count();
+        let subscribers = others.filter(|client| !self.has_got(**client, sent)).count();
         (subscribers, sent.is_job && !self.stored.contains_key(&sent.name))
     }
 }

@@ -209,7 +209,11 @@ impl Scene {
 fn run(seed: u64) -> Result<usize, Violation> {
     let Some(mut books) = Books::new(seed)? else { return Ok(0) };
     let publishers = books.clients.clone();
-    publishers.values().for_each(|client| books.publish(*client));
+    let worker = books.add_worker();
+    books.rest()?;
+    // The other brokers know no filters yet.
+    let early: Vec<_> = publishers.values().filter(|_| books.world.random.chance(60)).collect();
+    early.into_iter().for_each(|client| books.publish(*client));
     books.rest()?;
     books.world.active_faults.pace_micros = 30_000;
     let bridges_before = books.world.next_bridge;
@@ -230,6 +234,8 @@ fn run(seed: u64) -> Result<usize, Violation> {
     // A home cannot tell an unreachable origin which messages it has accepted.
     let stops_home = events.iter().any(|event| matches!(event.stall, Stall::Stop(node) if node == books.home));
     let may_miss_stream = stops_home && events.len() > 1;
+    // The oracle does not follow the jobs of a worker that has left.
+    let has_worker = books.world.clients.contains_key(&worker);
     let mut missed = 0;
     for sent in &books.sent {
         let (subscribers, misses_stream) = books.missing(sent);
@@ -237,13 +243,21 @@ fn run(seed: u64) -> Result<usize, Violation> {
         ensure!(!misses_stream || may_miss_stream, "{name} has missed its stream in {story:?}");
         ensure!(books.stored.get(name).is_none_or(|count| *count == 1), "{name} is stored twice in {story:?}");
         ensure!(subscribers == 0 || !(class.is_reliable() || keeps_all), "{name} of {class:?} is lost in {story:?}");
-        missed += subscribers as u64 + u64::from(misses_stream);
+        let has_no_worker = has_worker && !books.has_got(worker, sent);
+        ensure!(
+            !has_no_worker || !(class.is_reliable() || keeps_all),
+            "{name} has missed the queue group in {story:?}"
+        );
+        missed += subscribers.max(has_no_worker.into()) as u64 + u64::from(misses_stream);
     }
     let counted = books.counted();
     ensure!(counted >= missed, "{missed} copies are missing, and {counted} are counted, in {story:?}");
     // A second interruption can hide from an origin that a client has left. The copies for that client are counted.
     let may_miss_leaver = has_stop && events.len() > 1;
-    ensure!(may_miss_leaver || (missed == 0) == (counted == 0), "{counted} copies count as lost in {story:?}");
+    ensure!(
+        may_miss_leaver || !has_worker || (missed == 0) == (counted == 0),
+        "{counted} copies count as lost in {story:?}"
+    );
     ensure!(may_miss_leaver || given_up == 0, "a drain has given up {given_up} messages in {story:?}");
     Ok(books.sent.len())
 }

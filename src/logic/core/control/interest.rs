@@ -34,7 +34,7 @@ use crate::mesh::interest::stream::{Pull, Streams, Update};
 use crate::mesh::interest::{Change, Interest, LocalInterest};
 use crate::mesh::routes::BrokerIndex;
 use crate::name::Class;
-use crate::table::Resync;
+use crate::table::{Resync, Unsynced};
 use crate::time::{Time, Timers};
 
 mod inboxes;
@@ -147,7 +147,8 @@ impl Following {
             let account = mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
             let mut pulled = RemoteInterest::new(mesh.tables.list_number(tenant, origin), account);
             pulled.set_baseline(is_publishing && !homes.contains(&origin));
-            FollowedOrigin { pulled, is_reachable: mesh.tables.routes(tenant).hop(origin).is_some(), purpose }
+            let is_reachable = mesh.tables.routes(tenant).hop(origin).is_some();
+            FollowedOrigin { pulled, is_reachable, is_new: is_publishing, purpose }
         });
         followed.purpose = purpose;
     }
@@ -178,6 +179,13 @@ impl Following {
         self.origins.iter().filter_map(outdated).collect()
     }
 
+    /// Returns those of the `unsynced` origins whose lists are requested, and fit into the tenant's memory so far.
+    fn expected(&self, unsynced: &[BrokerIndex]) -> BTreeSet<BrokerIndex> {
+        let is_expected =
+            |origin: &BrokerIndex| self.origins.get(origin).is_some_and(|followed| !followed.pulled.is_overfull());
+        unsynced.iter().copied().filter(is_expected).collect()
+    }
+
     /// Returns the time at which following stops, or `None` while there are publishers.
     fn ends_at(&self) -> Option<Time> {
         if self.publishers.is_empty() { Some(self.idle_since.plus_millis(PUBLISHER_IDLE_MS)) } else { None }
@@ -189,6 +197,8 @@ impl Following {
 struct FollowedOrigin {
     pulled: RemoteInterest,
     is_reachable: bool,
+    /// True if the origin has appeared or restarted while publishers were sending, so that all its subscriptions are new.
+    is_new: bool,
     purpose: Purpose,
 }
 
@@ -215,7 +225,7 @@ impl FollowedOrigin {
         if self.is_reachable {
             matches!(self.pulled.trust(), Trust::Current | Trust::Unconfirmed)
         } else {
-            self.pulled.was_complete()
+            self.pulled.was_complete() || self.is_new
         }
     }
 
@@ -353,6 +363,7 @@ impl Interests {
                 && presences.incarnation_of(broker) > 0
             {
                 followed.void(&mut mesh.tables, *tenant, broker);
+                followed.is_new = true;
                 voided.push(*tenant);
             }
         }
@@ -494,7 +505,7 @@ impl Interests {
         update: Update,
     ) {
         let Some(followed) = self.followed(tenant, origin) else { return };
-        let trust_before = followed.pulled.trust();
+        let (trust_before, was_overfull) = (followed.pulled.trust(), followed.pulled.is_overfull());
         let outcome = followed.pulled.on_update(update, mesh.now, INTEREST_FILTERS_MAX);
         let trust = followed.pulled.trust();
         let UpdateOutcome { changes, list: number, acknowledgement, is_overfull, is_broken } = outcome;
@@ -518,7 +529,7 @@ impl Interests {
         if trust == Trust::Current && (changes_streams || trust != trust_before) {
             self.note_stream_subjects(mesh, tenant, origin);
         }
-        if trust != trust_before {
+        if trust != trust_before || (is_overfull && !was_overfull) {
             self.refresh(mesh, presences, tenant);
         }
     }
@@ -536,7 +547,8 @@ impl Interests {
         let in_sync =
             self.is_view_complete(mesh, tenant) && mesh.is_started() && !awaits_takeover(mesh, tenant, home_broker);
         let outdated = self.following(tenant).map(Following::outdated).unwrap_or_default();
-        mesh.tables.set_sync(tenant, unsynced, outdated, in_sync);
+        let expected = self.following(tenant).map(|following| following.expected(&unsynced)).unwrap_or_default();
+        mesh.tables.set_sync(tenant, Unsynced { brokers: unsynced, outdated, expected }, in_sync);
     }
 
     /// Starts and stops following origins. `present` is the sorted list of brokers with presence. If there is a

@@ -10,7 +10,7 @@ use crate::limits::VOID_REMOVED_MAX;
 use crate::mesh::interest::{Change, Interest, List, Members};
 use crate::mesh::routes::{BrokerIndex, Routes};
 use crate::name::{Class, RawFilter};
-use crate::table::{RemoteInterest, Resync, Table};
+use crate::table::{RemoteInterest, Table, Unsynced};
 use crate::tenant::{Tenant, Tenants};
 
 /// Identifier of a list of interest in the table of a tenant.
@@ -102,20 +102,12 @@ impl Tables {
     }
 
     /// Sets the brokers whose interest is unknown or outdated, and whether the view of the mesh is complete.
-    pub(super) fn set_sync(
-        &mut self,
-        tenant: TenantKey,
-        unsynced: Vec<BrokerIndex>,
-        outdated: BTreeMap<BrokerIndex, Resync>,
-        in_sync: bool,
-    ) {
-        let is_same = self.read(tenant, |table| {
-            table.unsynced() == unsynced && *table.outdated() == outdated && table.in_sync() == in_sync
-        });
+    pub(super) fn set_sync(&mut self, tenant: TenantKey, unsynced: Unsynced, in_sync: bool) {
+        let is_same = self.read(tenant, |table| table.has_sync(&unsynced, in_sync));
         if is_same == Some(false)
             && let Some(table) = self.change(tenant)
         {
-            table.set_sync(unsynced, outdated, in_sync);
+            table.set_sync(unsynced, in_sync);
         }
     }
 

@@ -71,6 +71,8 @@ pub struct Match {
     /// Target brokers that get a message of a reliable class only because their filters are
     /// [outdated](Table::outdated).
     pub speculative: Box<[BrokerIndex]>,
+    /// Target brokers whose filters are still on their way. They may have further queue groups.
+    pub unresolved: Box<[BrokerIndex]>,
     /// Brokers that want the name if they are the tenant's home. `None` is this broker.
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
     /// Interest of this broker's store of MQTT sessions.
@@ -123,11 +125,13 @@ impl Match {
 
     /// Removes the unreachable brokers that are only presumed to want the name.
     pub fn forget_presumed(&mut self) {
+        let (mut presumed, reachable): (Vec<_>, _) = self.unresolved.iter().partition(|at| self.missed.contains(at));
+        self.unresolved = reachable.into();
         if let Some(unreached) = &mut self.unreached {
-            let presumed = std::mem::take(&mut unreached.presumed);
-            unreached.copies -= presumed.len();
-            self.missed.retain(|broker| !presumed.contains(broker));
+            unreached.copies -= unreached.presumed.len();
+            presumed.append(&mut unreached.presumed);
         }
+        self.missed.retain(|broker| !presumed.contains(broker));
         self.unreached.take_if(|unreached| unreached.copies == 0);
     }
 
@@ -142,6 +146,7 @@ impl Match {
             + self.groups.len()
             + self.edges.len()
             + self.homes.len()
+            + self.unresolved.len()
             + self
                 .unreached
                 .as_ref()
@@ -485,8 +490,10 @@ impl<'t> Search<'t> {
     /// Completes the result after the last matching filter.
     fn finish(mut self) -> Match {
         let presumed: Vec<_> = self.table.unsynced().iter().copied().filter(|at| self.is_presumed(*at)).collect();
-        // A kept copy names no queue group, so it reaches only plain subscribers. Its broker still counts as unreached.
         let presumed_missed: Vec<_> = presumed.iter().copied().filter(|broker| self.is_kept_for(*broker)).collect();
+        // A kept copy reaches queue groups only if the filters follow.
+        let is_served = |broker: &BrokerIndex| self.is_kept_for(*broker) && self.table.expects_filters(*broker);
+        let presumed = presumed.into_iter().filter(|broker| !is_served(broker)).collect();
         let unreached = self.take_unreached(presumed);
         let mut unsynced = self.unsynced_targets();
         self.add_presumed_homes(&unsynced);
@@ -506,6 +513,8 @@ impl<'t> Search<'t> {
         }
         // Unsynced brokers receive every message, and may have responders.
         unsynced.extend(&presumed_missed);
+        let is_unknown = |at: &BrokerIndex| table.expects_filters(*at) && !table.outdated().contains_key(at);
+        matched.unresolved = unsynced.iter().copied().filter(is_unknown).collect();
         brokers.extend(&unsynced);
         responding.extend(unsynced);
 
@@ -572,6 +581,7 @@ impl Match {
             observers: Vec::new(),
             lossy: Vec::new(),
             speculative: Box::default(),
+            unresolved: Box::default(),
             homes: Vec::new(),
             queued: Interest::NONE,
             is_unopened: false,

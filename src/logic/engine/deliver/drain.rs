@@ -146,10 +146,13 @@ impl Drain {
     }
 }
 
-/// Returns true if copies have lost their target, and may still get another one.
+/// Returns true if messages may still get another target, because theirs is lost or not known yet.
 fn has_orphans(shared: &Shared) -> bool {
     let all_flows = shared.reliable.tenants.read();
-    all_flows.values().flat_map(|flows| flows.both()).any(|flow| !flow.orphans.lock().is_empty())
+    all_flows
+        .values()
+        .flat_map(|flows| flows.both())
+        .any(|flow| !flow.orphans.lock().is_empty() || !flow.unresolved.lock().is_empty())
 }
 
 fn describe(shared: &Shared, (key, target): (TenantKey, BrokerIndex), copies: Copies) -> Option<Unacknowledged> {

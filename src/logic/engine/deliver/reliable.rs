@@ -36,6 +36,7 @@ mod probe;
 mod request;
 mod retransmit;
 mod sending;
+pub(crate) mod unresolved;
 pub(crate) mod windows;
 
 pub(crate) use arrival::{Arrived, arrive, arrive_with};

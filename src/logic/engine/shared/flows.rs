@@ -6,7 +6,7 @@
 //! Each tenant has one `Flow` for each of the two reliable classes. The `Outgoing` half holds messages that entered at
 //! this broker, and the `Incoming` half holds messages of other origins. Each half has its own lock.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -15,12 +15,12 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use glocal_core::delivery::reliable::Budget;
 use glocal_core::delivery::reliable::incoming::{Deliverer, Incoming};
-use glocal_core::delivery::reliable::outgoing::{Groups, Orphan, Outgoing, Snapshot};
+use glocal_core::delivery::reliable::outgoing::{Groups, Orphan, Outgoing, Receipt, Snapshot};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::RELIABLE_NODE_BYTES_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::stored::StoredReceivers;
-use glocal_core::name::{Class, Destination, RawName};
+use glocal_core::name::{Class, Destination, QueueGroup, RawName};
 use glocal_core::queue::claims::Claims;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account, MemoryLimits, Pool, Reserved};
@@ -228,6 +228,26 @@ pub(crate) struct Flow {
     pub(crate) waiters: Mutex<Vec<Arc<SessionHandle>>>,
     /// Copies for targets that have restarted or were abandoned. The next ticks find other targets for them.
     pub(crate) orphans: Mutex<VecDeque<(BrokerIndex, Orphan<Arc<StoredMessage>>)>>,
+    /// Messages that wait for the filters of a broker, see [`crate::deliver::reliable::unresolved`]. The flow of `ctrl`
+    /// also has those of the unacknowledged classes.
+    pub(crate) unresolved: Mutex<VecDeque<Unresolved>>,
+}
+
+/// Message that may have further queue groups.
+#[derive(Debug)]
+pub(crate) struct Unresolved {
+    pub(crate) class: Class,
+    pub(crate) seq: u64,
+    pub(crate) stored: StoredMessage,
+    /// Size that is reserved in the flow's budget.
+    pub(crate) bytes: usize,
+    /// Brokers whose filters were missing at the time of the publish.
+    pub(crate) brokers: Box<[BrokerIndex]>,
+    /// Queue groups that were known at the time of the publish.
+    pub(crate) served: BTreeSet<QueueGroup>,
+    /// `None` in an unacknowledged class.
+    pub(crate) receipt: Option<Receipt>,
+    pub(crate) kept_at: Time,
 }
 
 impl Flow {
@@ -242,6 +262,7 @@ impl Flow {
             claims: Arc::default(),
             waiters: Mutex::default(),
             orphans: Mutex::default(),
+            unresolved: Mutex::default(),
         })
     }
 
@@ -251,6 +272,7 @@ impl Flow {
             && self.outgoing.lock().is_idle()
             && self.incoming.lock().is_idle()
             && self.orphans.lock().is_empty()
+            && self.unresolved.lock().is_empty()
     }
 
     /// Wakes all sessions that wait for capacity.

@@ -113,12 +113,20 @@ fn acknowledged_messages_are_kept_for_a_broker_whose_filters_were_never_asked_fo
     assert!(world.nodes[1].close_session(7));
     world.pass(crate::limits::PUBLISHER_IDLE_MS);
     world.down(1);
+    assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [1; 4], "without a publisher, no filters will follow");
+    let tenant = world.key("tenantA");
+    world.nodes[1].publish_from(8, tenant);
+    world.run();
     assert_eq!(
         Class::ALL.map(|class| wanted(&world, class).1),
         Class::ALL.map(|class| usize::from(class.is_reliable()))
     );
-    assert_eq!(Class::ALL.map(|class| unreached(&world, class)), [1; 4], "a queue group there would miss it");
+    assert_eq!(
+        Class::ALL.map(|class| unreached(&world, class)),
+        Class::ALL.map(|class| usize::from(!class.is_reliable()))
+    );
     let mut found = world.find_in(Class::Ctrl, 1, "tenantA", "x");
+    assert_eq!(*found.unresolved, [BrokerIndex(2)]);
     assert!(found.far_responders, "a kept request may still be answered");
     found.forget_presumed();
     assert!(found.missed.is_empty());

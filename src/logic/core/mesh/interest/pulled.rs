@@ -81,6 +81,8 @@ pub(crate) struct RemoteInterest {
     was_complete: bool,
     /// True if the list has all subscriptions that publishers here have served so far.
     has_baseline: bool,
+    /// True if a filter has been refused for lack of memory since the list was last complete.
+    is_overfull: bool,
     /// Start of the current stream.
     requested_at: Time,
     /// Minimum time from `requested_at` to the start of the next stream, in milliseconds.
@@ -191,6 +193,7 @@ impl RemoteInterest {
         apply(list, update.changes, filters_max, &mut outcome);
         if outcome.is_overfull {
             self.has_baseline = false;
+            self.is_overfull = true;
         }
 
         if let Some(sum) = update.complete {
@@ -228,6 +231,7 @@ impl RemoteInterest {
         self.complete = true;
         self.was_complete = true;
         self.has_baseline = true;
+        self.is_overfull = false;
         self.retry_ms = 0;
         self.end_wait();
         if let Some(new) = self.staging.take() {
@@ -321,6 +325,11 @@ impl RemoteInterest {
     /// Returns true if the list is complete and current, as far as is known.
     pub(crate) const fn is_complete(&self) -> bool {
         self.complete && !self.is_overdue
+    }
+
+    /// Returns true if the list exceeds a limit, so that it may never be complete.
+    pub(crate) const fn is_overfull(&self) -> bool {
+        self.is_overfull
     }
 
     /// Returns how far the list can be trusted.

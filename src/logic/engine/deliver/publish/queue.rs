@@ -21,7 +21,7 @@ use crate::deliver::batch::Batch;
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::Uncollected;
 use crate::deliver::reliable::windows::{is_overdue, spare_bytes};
-use crate::deliver::reliable::{self, Retransmitter};
+use crate::deliver::reliable::{self, Retransmitter, unresolved};
 use crate::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX, WORK_KEPT};
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
@@ -69,6 +69,9 @@ pub(super) fn for_brokers(
         progress.counted_brokers.extend(subscribed.map(|broker| broker.target.broker));
     }
     progress.awaited.expect_answers(publisher, message, brokers);
+    if !found.unresolved.is_empty() && !message.groups_only {
+        keep_unresolved(publisher, found, message, &mut progress.awaited, now, batch);
+    }
 
     if message.destination.class().is_reliable() {
         batch.work.add(WORK_KEPT);
@@ -90,6 +93,22 @@ pub(super) fn for_brokers(
 
     let targets = brokers.drain(..).map(|broker| TargetGroups { counts: broker.counts(), ..broker.target }).collect();
     relay_to(publisher.shared, &found.routes, targets, message, now, batch)
+}
+
+/// Stores a message for the queue groups that are not known yet.
+#[cold]
+fn keep_unresolved(
+    publisher: &Publisher<'_>,
+    found: &Match,
+    message: &Message<'_>,
+    awaited: &mut Awaited,
+    now: Time,
+    batch: &mut Batch,
+) {
+    let flows = publisher.shared.reliable.flows(message.tenant.key());
+    let flow = flows.of(message.destination.class());
+    let receipt = message.destination.class().is_reliable().then(|| awaited.receipt(flow, publisher));
+    unresolved::keep(flow, found, message, awaited.requester(), receipt, now, batch);
 }
 
 /// Stores a message in a reliable class until the brokers acknowledge it, and collects the copies that may be sent now.

@@ -22,7 +22,7 @@ use super::retransmit::{Replacement, Retransmitter};
 use crate::deliver::routed;
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
-use crate::shared::flows::{RequestKey, RequestTarget};
+use crate::shared::flows::{RequestKey, RequestTarget, StoredMessage};
 
 /// Returns true if the origin keeps a message of another broker, and so expects a report if it is not delivered here.
 pub(crate) fn is_kept(message: &Message<'_>) -> bool {
@@ -82,13 +82,25 @@ impl Retransmitter<'_> {
         drop(requests);
 
         for (target, group) in redirects {
-            let groups = Groups::from_iter([group]);
-            let step = TargetGroups::plain(target).step;
-            let sending =
-                Sending { seq: body.seq, target, groups, step, message: Arc::clone(&stored), is_retransmission: false };
-            self.send(class, &[sending]);
+            self.send_to_member(class, body.seq, &stored, target, group);
         }
         stored.lose_answers(self.tenant, class, lost, self.batch);
         true
+    }
+
+    /// Sends a message of an unacknowledged class to the member of a group at `target`.
+    pub(super) fn send_to_member(
+        &mut self,
+        class: Class,
+        seq: u64,
+        stored: &Arc<StoredMessage>,
+        target: BrokerIndex,
+        group: QueueGroup,
+    ) {
+        let (groups, step) = (Groups::from_iter([group]), TargetGroups::plain(target).step);
+        self.send(
+            class,
+            &[Sending { seq, target, groups, step, message: Arc::clone(stored), is_retransmission: false }],
+        );
     }
 }

@@ -17,7 +17,7 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::mark_of;
 use glocal_core::name::{Class, Destination, NodeId, QueueGroup, RawName};
 use glocal_core::site::home_form;
-use glocal_core::table::choose_local;
+use glocal_core::table::{GroupMatch, choose_local};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::Unsendable;
@@ -52,6 +52,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
         let mut retransmitter = Retransmitter { shared, tenant, now, batch };
         for flow in flows.both() {
             retransmitter.adopt_orphans(flow);
+            retransmitter.resolve(flow);
             retransmitter.send_due(flow);
             is_behind |= retransmitter.admit_deferred(flow);
             is_behind |= !flow.orphans.lock().is_empty();
@@ -275,16 +276,7 @@ impl Retransmitter<'_> {
             match self.choose_other_member(flow.class, 0, &stored, group) {
                 Some(Replacement::Here) => {}
                 Some(Replacement::There(broker)) => {
-                    let groups = Groups::from_iter([group.clone()]);
-                    let wanted = MessageTarget {
-                        broker,
-                        groups,
-                        has_plain_subscribers: false,
-                        counts_for_receipt: true,
-                        incarnation: 0,
-                        first_hop: None,
-                    };
-                    self.accept(flow, &stored, bytes, &mut [wanted], receipt);
+                    self.accept(flow, &stored, bytes, &mut [member_at(broker, group)], receipt);
                 }
                 None => {
                     lose(reason);
@@ -338,10 +330,19 @@ impl Retransmitter<'_> {
         let found = self.tenant.table().find(class, message.destination.raw(), &self.tenant.section());
         self.batch.work.add(WORK_DECISION);
         self.batch.work.add_many(found.weight(), WORK_FOUND);
-        let members = found.group(group)?;
+        self.choose_among(found.group(group)?, stored, &message)
+    }
+
+    /// Like [`Self::choose_other_member`], for a group whose members are found already.
+    pub(super) fn choose_among(
+        &mut self,
+        members: &GroupMatch,
+        stored: &StoredMessage,
+        message: &Message<'_>,
+    ) -> Option<Replacement> {
         self.batch.begin();
         if let Some(sub) = choose_local(members, message.seed(), |sub| !sub.has_reached_max())
-            && self.batch.deliver_to(sub, &message)
+            && self.batch.deliver_to(sub, message)
         {
             return Some(Replacement::Here);
         }
@@ -354,6 +355,18 @@ impl Retransmitter<'_> {
 pub(super) enum Replacement {
     Here,
     There(BrokerIndex),
+}
+
+/// Returns a target that gets a message only for a member of `group`.
+pub(super) fn member_at(broker: BrokerIndex, group: &QueueGroup) -> MessageTarget {
+    MessageTarget {
+        broker,
+        groups: Groups::from_iter([group.clone()]),
+        has_plain_subscribers: false,
+        counts_for_receipt: true,
+        incarnation: 0,
+        first_hop: None,
+    }
 }
 
 /// Returns the flows of all tenants.

@@ -185,6 +185,7 @@ fn a_caller_that_does_not_read_never_delays_the_owner() {
         cast.answer(Class::Ctrl, reply, home::LARGE);
         cast.line.carry();
     }
+    cast.line.pass(RELIABLE_TICK_MS);
     assert!(cast.line.is_idle(), "all answers are acknowledged");
     let dropped = cast.line.nodes[A].tenant("private").counters().class(Class::Ctrl).drops(DropReason::Congested);
     assert!(dropped > 0);

@@ -200,6 +200,7 @@ fn a_broker_without_the_homes_interest_sends_it_everything() {
     }
     assert!(!line.nodes[A].tenant("tenantA").table().in_sync());
     line.carry();
+    line.pass(RELIABLE_TICK_MS);
     assert_eq!(line.subjects(), ["x.y"]);
     assert!(line.is_idle());
 }

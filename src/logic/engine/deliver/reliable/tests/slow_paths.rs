@@ -185,6 +185,10 @@ fn a_first_publish_just_after_a_cut_is_kept_although_no_filter_is_known() {
     let mut line = Line::new();
     let mut far = line.client(B, "far");
     line.say(B, &mut far, subscribe(1, "x.>"));
+    let [mut far_worker, mut near_worker, mut other] = [B, A, B].map(|at| line.client(at, "worker"));
+    line.say(B, &mut far_worker, in_group(1, "x.>", "far"));
+    line.say(B, &mut other, in_group(1, "x.>", "near"));
+    line.say(A, &mut near_worker, in_group(1, "x.>", "near"));
     line.follow_for(PUBLISHER_IDLE_MS);
     line.cut = true;
     line.cut_region_a();
@@ -196,7 +200,10 @@ fn a_first_publish_just_after_a_cut_is_kept_although_no_filter_is_known() {
     line.cut = false;
     line.reconnect(0, [line.nodes[G].shared.incarnation(), line.nodes[A].shared.incarnation()]);
     assert_eq!(line.drain_numbers(&mut far), [1]);
-    assert_eq!(line.drops(A, Class::Bulk, DropReason::NoRoute), 1, "a queue group there would have missed it");
+    line.follow_for(1_000);
+    line.pass(RELIABLE_TICK_MS);
+    assert_eq!([&mut far_worker, &mut near_worker, &mut other].map(|one| messages(&one.read()).len()), [1, 1, 0]);
+    assert_eq!((line.drops(A, Class::Bulk, DropReason::NoRoute), line.is_idle()), (0, true));
 }
 
 /// Begins a drain of region-a that gives up unreachable targets after 18 s.
