@@ -528,6 +528,13 @@ impl Control {
         }
     }
 
+    /// Notes that another broker, which has a store of `tenant`, has closed its sessions and is about to stop.
+    pub fn note_stop(&mut self, tenant: TenantKey, store: BrokerIndex, incarnation: u64) {
+        if incarnation == self.presence.incarnation_of(store) {
+            self.interest.note_stop(&self.mesh, tenant, store, incarnation);
+        }
+    }
+
     /// Advances the clock.
     pub fn advance_clock(&mut self, now: Time) {
         self.mesh.now = self.mesh.now.max(now);

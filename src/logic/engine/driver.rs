@@ -422,6 +422,8 @@ impl Driver {
                 Some(update) => self.control.update(tenant, origin, incarnation, update),
                 None => self.control.count_drop(tenant, Class::Ctrl, DropReason::Malformed),
             },
+            // The reader passes on only the last position of a stopping store.
+            wire::Control::LossReport(_) => self.control.note_stop(tenant, origin, incarnation),
             _ => self.control.count_drop(tenant, Class::Ctrl, DropReason::Malformed),
         }
     }

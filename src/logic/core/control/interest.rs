@@ -76,6 +76,9 @@ struct TenantInterest {
     following: Option<Following>,
     /// Number of subscriptions here that may listen to a push consumer.
     listener_candidates: usize,
+    /// Homes that have stopped cleanly, with their last incarnation. Their presence stands only for their streams, until
+    /// the list of a later incarnation has arrived.
+    stopped: BTreeMap<BrokerIndex, u64>,
 }
 
 impl TenantInterest {
@@ -147,8 +150,7 @@ impl Following {
             let account = mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
             let mut pulled = RemoteInterest::new(mesh.tables.list_number(tenant, origin), account);
             pulled.set_baseline(is_publishing && !homes.contains(&origin));
-            let is_reachable = mesh.tables.routes(tenant).hop(origin).is_some();
-            FollowedOrigin { pulled, is_reachable, is_new: is_publishing, purpose }
+            FollowedOrigin { pulled, is_reachable: mesh.tables.routes(tenant).hop(origin).is_some(), purpose }
         });
         followed.purpose = purpose;
     }
@@ -197,8 +199,6 @@ impl Following {
 struct FollowedOrigin {
     pulled: RemoteInterest,
     is_reachable: bool,
-    /// True if the origin has appeared or restarted while publishers were sending, so that all its subscriptions are new.
-    is_new: bool,
     purpose: Purpose,
 }
 
@@ -225,7 +225,7 @@ impl FollowedOrigin {
         if self.is_reachable {
             matches!(self.pulled.trust(), Trust::Current | Trust::Unconfirmed)
         } else {
-            self.pulled.was_complete() || self.is_new
+            self.pulled.was_complete()
         }
     }
 
@@ -363,12 +363,19 @@ impl Interests {
                 && presences.incarnation_of(broker) > 0
             {
                 followed.void(&mut mesh.tables, *tenant, broker);
-                followed.is_new = true;
                 voided.push(*tenant);
             }
         }
         for tenant in voided {
             self.refresh(mesh, presences, tenant);
+        }
+    }
+
+    /// Notes that a store has closed its sessions and is about to stop. Only the subjects of a home are remembered, so a
+    /// site may still want any message.
+    pub(super) fn note_stop(&mut self, mesh: &Mesh, tenant: TenantKey, store: BrokerIndex, incarnation: u64) {
+        if remote_homes(mesh, tenant).contains(&store) {
+            self.tenants.entry(tenant).or_default().stopped.insert(store, incarnation);
         }
     }
 
@@ -526,6 +533,12 @@ impl Interests {
         if is_broken {
             self.needs_requests.insert(tenant);
         }
+        if trust == Trust::Current
+            && let Some(state) = self.tenants.get_mut(&tenant)
+            && state.stopped.get(&origin).is_some_and(|last| *last != presences.incarnation_of(origin))
+        {
+            state.stopped.remove(&origin);
+        }
         if trust == Trust::Current && (changes_streams || trust != trust_before) {
             self.note_stream_subjects(mesh, tenant, origin);
         }
@@ -543,6 +556,10 @@ impl Interests {
         self.update_origins(mesh, tenant, home_broker, &mut unsynced);
         if let Some(following) = self.following(tenant) {
             unsynced.retain(|origin| following.origins.get(origin).is_none_or(|followed| !followed.is_known()));
+        }
+        if let Some(state) = self.tenants.get(&tenant) {
+            let routes = mesh.tables.routes(tenant);
+            unsynced.retain(|origin| !state.stopped.contains_key(origin) || routes.hop(*origin).is_some());
         }
         let in_sync =
             self.is_view_complete(mesh, tenant) && mesh.is_started() && !awaits_takeover(mesh, tenant, home_broker);

@@ -52,16 +52,25 @@ pub(crate) fn is_closed(shared: &Shared, tenant: &Tenant) -> bool {
 }
 
 /// Returns true if `echo` carries the last position of a stopping broker.
-pub(super) fn is_last(echo: &LossReport) -> bool {
+pub(crate) fn is_last(echo: &LossReport) -> bool {
     probe::is_probe(echo.copies) && probe::parse(echo.copies).1 == LAST_ECHO
 }
 
-/// Records the last position of the broker `from`, which is in `incarnation`.
-pub(super) fn on_last(shared: &Shared, tenant: &Tenant, from: BrokerIndex, incarnation: u64, echo: &LossReport) {
+/// Records the last position of the broker `from`, which is in `incarnation`. Returns true if the control task must
+/// learn of the stop.
+pub(super) fn on_last(
+    shared: &Shared,
+    tenant: &Tenant,
+    from: BrokerIndex,
+    incarnation: u64,
+    echo: &LossReport,
+) -> bool {
     let is_current = echo.incarnation == shared.incarnation() && incarnation == shared.reliable.incarnation(from);
     // An echo is not sealed. A relay that forged one could have a sealed message stored twice.
     if is_current && !tenant.seal().is_on() {
         let (class, _) = probe::parse(echo.copies);
         shared.reliable.flows(tenant.key()).of(class).outgoing.lock().closed(from, incarnation, echo.received);
+        return class == Class::Ctrl && !tenant.key().is_granted();
     }
+    false
 }

@@ -449,7 +449,7 @@ pub(crate) fn on_routed(
     let mut retransmitter = Retransmitter { shared, tenant, now, batch };
     match control {
         Control::LossReport(body) if closing::is_last(&body) => {
-            closing::on_last(shared, tenant, from, incarnation, &body)
+            return closing::on_last(shared, tenant, from, incarnation, &body).then(|| body.into());
         }
         Control::Delivered(body) => retransmitter.on_delivered(from, incarnation, &body),
         Control::LossQuery(body) if probe::is_probe(body.copies) => probe::echo(shared, tenant, from, &body, now),
