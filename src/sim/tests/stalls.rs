@@ -258,7 +258,7 @@ fn run(seed: u64) -> Result<usize, Violation> {
         may_miss_leaver || !has_worker || (missed == 0) == (counted == 0),
         "{counted} copies count as lost in {story:?}"
     );
-    ensure!(may_miss_leaver || given_up == 0, "a drain has given up {given_up} messages in {story:?}");
+    ensure!(given_up == 0, "a drain has given up {given_up} messages in {story:?}");
     Ok(books.sent.len())
 }
 

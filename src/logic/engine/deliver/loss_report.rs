@@ -14,7 +14,6 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::{Control, LossQuery, LossReport};
 
-use crate::deliver::reliable::closing;
 use crate::deliver::routed;
 use crate::shared::Shared;
 use crate::shared::link::Handles;
@@ -130,7 +129,6 @@ pub(crate) fn on_routed(
             let body = LossReport { class: code, incarnation, copies, received };
             routed::send(shared, tenant, from, &body.into(), now);
         }
-        Control::LossReport(echo) if closing::is_last(&echo) => return Some(echo.into()),
         Control::LossReport(LossReport { class, incarnation, copies, received }) => {
             let class = Class::from_code(class)?;
             if incarnation != shared.incarnation() {
