@@ -12,6 +12,7 @@
 //! An [inquiry](glocal_core::inquiry) and its response travel in the same way, to and from the broker that it names.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use glocal_core::access::bundle::Home;
 use glocal_core::call::is_reply_subject;
@@ -32,7 +33,6 @@ use glocal_wire::control::Undelivered;
 use parking_lot::Mutex;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::reliable::closing;
 use crate::deliver::{answer, routed};
 use crate::message::{Full, Message};
 use crate::shared::Shared;
@@ -228,6 +228,12 @@ fn class_for_refusal(shared: &Shared, message: &Message<'_>, found: &Match) -> O
     if must_refuse { Some(message.destination.class()) } else { None }
 }
 
+/// Returns true if the tenant's store on this broker accepts no more copies.
+pub(crate) fn is_closed(shared: &Shared, tenant: &Tenant) -> bool {
+    shared.reliable.are_stores_closed.load(Ordering::Relaxed)
+        && tenant.section().store_at(&shared.node).is_some_and(|store| !store.terms.home.is_cell())
+}
+
 /// Queues a message that another broker has sent to `group`. Returns false if this broker is not its store, or does not
 /// want it.
 ///
@@ -240,7 +246,7 @@ pub(crate) fn accept(
     group: HomeGroup,
     now: Time,
 ) -> Result<bool, Full> {
-    if closing::is_closed(shared, message.tenant) {
+    if is_closed(shared, message.tenant) {
         return Err(Full);
     }
     let wanted = HomeCopy::from_anywhere(shared, message.tenant, message.destination.raw(), found);

@@ -16,7 +16,7 @@ use glocal_core::time::Time;
 use glocal_wire::control::LossReport;
 
 use super::probe;
-use crate::deliver::routed;
+use crate::deliver::{home, routed};
 use crate::shared::Shared;
 
 /// Time in the echo that carries the last position. No probe is that old, so a broker that does not know this use of an
@@ -29,7 +29,7 @@ pub fn close_stores(shared: &Shared, now: Time) {
     shared.reliable.are_stores_closed.store(true, Ordering::Relaxed);
     let origins = BTreeMap::from_iter(shared.reliable.incarnations.read().clone());
     let tenants = shared.tenants();
-    for tenant in tenants.iter().filter(|tenant| is_closed(shared, tenant)).flat_map(Tenant::handles) {
+    for tenant in tenants.iter().filter(|tenant| home::is_closed(shared, tenant)).flat_map(Tenant::handles) {
         let flows = shared.reliable.flows(tenant.key());
         for (origin, incarnation) in
             origins.iter().filter(|(origin, _)| tenant.table().routes().hop(**origin).is_some())
@@ -43,12 +43,6 @@ pub fn close_stores(shared: &Shared, now: Time) {
             }
         }
     }
-}
-
-/// Returns true if the tenant's store on this broker accepts no more copies.
-pub(crate) fn is_closed(shared: &Shared, tenant: &Tenant) -> bool {
-    shared.reliable.are_stores_closed.load(Ordering::Relaxed)
-        && tenant.section().store_at(&shared.node).is_some_and(|store| !store.terms.home.is_cell())
 }
 
 /// Returns true if `echo` carries the last position of a stopping broker.
