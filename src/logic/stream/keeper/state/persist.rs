@@ -158,7 +158,8 @@ impl Keeper {
         if read.end < PENDING_ROWS.end && !self.catalog.consumers.is_empty() {
             return Some(PENDING_ROWS);
         }
-        if read.end < KeyRange::SOURCES.end && !self.catalog.replicating_streams().is_empty() {
+        // A stream without sources may still have the position of a former one.
+        if read.end < KeyRange::SOURCES.end && !self.catalog.streams.is_empty() {
             return Some(KeyRange::SOURCES);
         }
         if read.end.kind < Kind::Session && self.sessions.is_some() {
