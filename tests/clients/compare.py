@@ -147,9 +147,11 @@ def run_suite(client, server, options):
         if suite.poll() is None:
             suite.kill()
             suite.wait(10)
-    if not results:
+    # A suite that fails without a failed scenario has crashed.
+    if not results or (suite.returncode != 0 and all(result["ok"] for result in results.values())):
         text = "".join(iter(noise.get, None))
-        results["suite"] = {"scenario": "suite", "outcome": {}, "ok": False, "error": f"said nothing: {text[-400:]}"}
+        error = f"ended with the status {suite.returncode}: {text[-400:]}"
+        results["suite"] = {"scenario": "suite", "outcome": {}, "ok": False, "error": error}
     return results
 
 

@@ -197,10 +197,13 @@ async function inboxPrefix(s) {
   s.expect("prefix", reply.string().startsWith(`_INBOX.${s.prefix}.me.`), true);
 }
 
+// Counts the responses, because a pause of the machine would exceed a small limit on outstanding pings.
 async function pings(s) {
-  const client = await s.connect({ pingInterval: 100, maxPingOut: 2 });
+  const client = await s.connect({ pingInterval: 100, maxPingOut: ANSWER_MS / 100 });
   const subscription = s.subscribe(client, s.subject("p"));
-  await sleep(1000);
+  // A ping is the only pending one if the one before it has its response.
+  const answered = () => client.events.filter((e) => e.type === "ping" && e.pendingPings === 1).length - 1;
+  await s.until(() => answered() >= 10, undefined, "tenth pong");
   client.publish(s.subject("p"), "x");
   s.expect("open after ten pings", (await s.take(subscription, 1)).length, 1);
   s.expect("events", client.events.filter((e) => e.type !== "ping"), []);

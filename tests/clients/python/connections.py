@@ -209,9 +209,10 @@ async def inbox_prefix(s):
 
 
 async def pings(s):
-    client = await s.connect(ping_interval=0.1, max_outstanding_pings=2)
+    """Counts the responses, because a pause of the machine would exceed a small limit on outstanding pings."""
+    client = await s.connect(ping_interval=0.1, max_outstanding_pings=10 * ANSWER_S)
     subscription = await client.subscribe(s.subject("p"))
-    await asyncio.sleep(1)
+    await s.until(lambda: client._pongs_received >= 10, what="tenth pong")
     await client.publish(s.subject("p"), b"x")
     s.expect("open after ten pings", len(await s.take(subscription, 1)), 1)
     s.expect("events", client.events, [])

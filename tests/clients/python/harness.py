@@ -53,7 +53,7 @@ def arguments():
 
 
 def emit(value):
-    sys.stdout.write(json.dumps(value, sort_keys=True) + "\n")
+    sys.stdout.write(json.dumps(value, sort_keys=True, default=repr) + "\n")
     sys.stdout.flush()
 
 
