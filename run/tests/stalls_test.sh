@@ -14,7 +14,7 @@ usage: run/tests/stalls_test.sh [--short] [--seeds FIRST..LAST] [CASE…]
 
 Each case has brokers of its own. All cases run in parallel, for about a minute.
 
-  CASE       freeze cut first_jobs acknowledgements subscriber origin tele restarts home download tls_first
+  CASE       freeze cut first_jobs acknowledgements subscriber stuck_member origin tele restarts home unseen_restart download tls_first
   --seeds    in place of the cases, random freezes, cuts and stops, four seeds at a time
   --short    a smaller download, and no bounds on speed
 

@@ -29,6 +29,8 @@ KBIT = 1000
 SEEDS_AT_A_TIME = 4
 # Default of the setting `drain_ms`, in seconds.
 DRAIN_SECONDS = 20
+# Most bytes that a session has taken from its queue and not written: one write, its encrypted copy, and a run of frames.
+IN_ONE_WRITE_BYTES = 3 * 64 * 1024
 
 
 def read_options() -> argparse.Namespace:
@@ -114,13 +116,13 @@ async def acknowledgements() -> str:
         return ""
 
 
-def read_steadily(reader: Connection, receipts: Receipts) -> None:
-    """Reads 500 kB each second, until the broker closes the connection."""
+def read_steadily(reader: Connection, receipts: Receipts, bytes_per_second: int = 500_000) -> None:
+    """Reads until the broker closes the connection."""
     with reader, contextlib.suppress(OSError):
         while True:
             if payload := reader.next().payload:
                 receipts.add(payload)
-                time.sleep(len(payload) / 500_000)
+                time.sleep(len(payload) / bytes_per_second)
 
 
 async def subscriber() -> str:
@@ -199,6 +201,67 @@ async def home() -> str:
         return f"{count} messages"
 
 
+async def unseen_restart() -> str:
+    """a home that restarts behind a cut stores each publish once"""
+    async with chain_of(home="b") as chain:
+        sender = await to_stream(chain)
+
+        async def store_count() -> int:
+            return int((await api(await connect_to_store(chain, "b", "home"), "home", "STREAM.INFO.orders"))["state"]["messages"])
+
+        before = await store_count()
+        ends = asyncio.Event()
+        sending = asyncio.create_task(sender.run(ends))
+        await asyncio.sleep(1)
+        # The cut loses publishes, and also the acknowledgements of some that are stored.
+        chain.link.is_cut = True
+        await interruptions.restart(chain, "b", 0)
+        chain.link.is_cut = False
+        await asyncio.sleep(2)
+        ends.set()
+        await sending
+        await until("the last publish is stored", lambda: sender.numbers[-1:] >= [sender.sent - 1], 40)
+        same(await store_count() - before, sender.sent, "stored messages")
+        same(await chain.total("dropped_total", 'reason="target-gone"'), 0, "copies that were given up")
+        return f"{sender.sent} messages"
+
+
+async def stuck_member() -> str:
+    """a broker that stops passes the queued jobs of a member to another one"""
+    count, size = 400, 10_000
+    async with chain_of() as chain:
+        port = chain.brokers["b"].config["nats_port"]
+        stuck = await asyncio.to_thread(Connection.greeted, "127.0.0.1", port, tls_of("acme/app@a"))
+        stuck.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+        stuck.log_in().send(b"SUB jobs workers 1\r\n")
+        await asyncio.to_thread(stuck.round_trip)
+        await chain.brokers["a"].await_route("jobs", "acme/app@a")
+        producer = await chain.connect("a")
+        for number in range(count):
+            await producer.publish(f"T.acme.{'live' if number % 2 else 'bulk'}.jobs", numbered(number, size))
+
+        async def has_all_jobs() -> bool:
+            queued = [await chain.brokers["b"].count("copies_total", "acme", kind) for kind in ("live", "bulk")]
+            return sum(queued) >= count
+
+        await until("b has queued all jobs", has_all_jobs)
+        passed_on, written = Receipts(), Receipts()
+
+        async def on_job(job: Msg) -> None:
+            passed_on.add(job.data)
+
+        worker = await chain.connect("a")
+        await worker.subscribe("jobs", "workers", cb=on_job)
+        await worker.flush(60)
+        await chain.stop_broker("b")
+        await asyncio.to_thread(read_steadily, stuck, written, 10**9)
+        # One write was under way when the connection closed, and nobody knows how much of it has arrived.
+        at_least = count - len(written.numbers) - IN_ONE_WRITE_BYTES // size
+        await until("the other member has the jobs", lambda: len(passed_on.numbers) >= max(at_least, 1), 20)
+        require(len(set(written.numbers + passed_on.numbers)) == len(written.numbers + passed_on.numbers), "a job ran twice")
+        return f"{len(written.numbers)} jobs were written, and {len(passed_on.numbers)} of {count} passed on"
+
+
 async def slowest_job(chain: Chain, until_done: asyncio.Future[object]) -> float:
     """Stores jobs and changes at the home while `b` pulls and watches them. Returns the longest delay, in seconds."""
     near = (await chain.connect("a")).jetstream()
@@ -274,8 +337,8 @@ async def tls_first() -> str:
         return ""
 
 
-ALL_CASES = (freeze, cut, first_jobs, acknowledgements, subscriber, origin, tele, restarts, home, download, tls_first)
-CASES = {case.__name__: case for case in ALL_CASES}
+STOPS = (subscriber, stuck_member, origin, tele, restarts, home, unseen_restart)
+CASES = {case.__name__: case for case in (freeze, cut, first_jobs, acknowledgements, *STOPS, download, tls_first)}
 
 
 async def run_seeds(first: int, last: int) -> None:

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_config::{ClientAuth, SOCKET};
+use glocal_engine::deliver::reliable::closing::clean_stops;
 use glocal_engine::driver::Driver;
 use glocal_engine::session::advisory::Advisor;
 use glocal_files::SECRET;
@@ -31,7 +32,7 @@ use crate::home;
 use crate::ops::problems::look::keep_inspecting;
 use crate::ops::{admin, inquiry};
 use crate::start::{Listening, Prepared, StartError};
-use crate::state_dir::StateLock;
+use crate::state_dir::{StateLock, stops_file};
 use crate::tasks::stream_subjects::{SubjectsFile, UnwrittenChanges};
 use crate::tasks::{advisories, control_task, incarnation, log_summary, reliable_task};
 use crate::trust::ServerCertificates;
@@ -200,6 +201,7 @@ impl Node {
         if tokio::time::timeout(STOP_TIMEOUT, self.context.tasks.wait()).await.is_err() {
             tracing::warn!("some connections did not end in time");
         }
+        stops_file::write(&self.context.config().state_dir, &clean_stops(&self.context.shared));
         self.meter.stop(&self.context, survey.as_ref());
         // The home may have stored removals after the last summary.
         self.context.ops.removals.summarise();

@@ -39,10 +39,10 @@ use glocal_core::quota::memory::{Owner, ReadGrant, Reading};
 use glocal_core::quota::rate::BatchPause;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
-use glocal_engine::deliver::drain::AWAITED_CLASSES;
 use glocal_engine::driver::Command;
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::event::Event as Advisory;
+use glocal_engine::session::jobs::{Handover, has_queued};
 use glocal_engine::session::machine::{CloseReason, Machine};
 use glocal_engine::session::written::Account;
 use glocal_net::handshakes::HandshakeSlot;
@@ -548,15 +548,13 @@ where
     async fn follow_shutdown(&mut self, now: Time) -> Result<(), End<M::End>> {
         let Some(shutdown) = self.shutdown.as_mut().filter(|shutdown| now >= shutdown.due_at) else { return Ok(()) };
         let Some(handle) = self.machine.handle() else { return Err(End::Ours(Deny::ShuttingDown)) };
-        let has_queued = handle
-            .inbox()
-            .with(|lanes| AWAITED_CLASSES.into_iter().any(|class| lanes.oldest_queued_at(class).is_some()));
-        let has_backlog = has_queued || self.machine.holds_messages();
+        let has_backlog = has_queued(handle) || self.machine.holds_messages();
         match shutdown.step(has_backlog, self.pump.take_progress(), now) {
             Step::Continue => self.pump.set_patient(true),
             Step::Unsubscribe => {
+                let list = Command::ListMembers { session: handle.id(), members: shutdown.members.clone() };
                 let close = Command::CloseSession { session: handle.id() };
-                self.context.control_for(self.machine.principal(), vec![close]).await;
+                self.context.control_for(self.machine.principal(), vec![list, close]).await;
             }
             Step::Close => {
                 if has_backlog {
@@ -622,6 +620,20 @@ where
         }
     }
 
+    /// Passes the queued jobs of a closed session to other members, if the broker is stopping.
+    async fn hand_on_jobs(&mut self, handle: &Arc<SessionHandle>) {
+        let Self { context, pump, effects, shutdown: Some(shutdown), .. } = self else { return };
+        let Some(mut handover) = Handover::begin(&context.shared, handle, &shutdown.members) else { return };
+        context.control_for(handle.principal(), handover.find_members().into()).await;
+        pump.complete_frame(handle, context.clock);
+        while let Some(next_turn) = handover.take_turn(context.clock.now(), pump.drops(), effects)
+            && next_turn < shutdown.ends_at
+        {
+            turns::pause().await;
+            tokio::time::sleep_until(context.clock.instant(next_turn)).await;
+        }
+    }
+
     /// Returns the frame that tells the client about the end, and counts a failure.
     fn last_frame(&self, end: &End<M::End>) -> Bytes {
         let mut last = BytesMut::new();
@@ -651,10 +663,17 @@ where
         let last = self.last_frame(end);
         let handle = self.machine.handle().map(Arc::clone);
         if let Some(handle) = &handle {
-            let close = Command::CloseSession { session: handle.id() };
-            self.context.control_for(self.machine.principal(), vec![close]).await;
+            let session = handle.id();
+            let list = self
+                .shutdown
+                .iter()
+                .map(|shutdown| Command::ListMembers { session, members: shutdown.members.clone() });
+            let commands = list.chain([Command::CloseSession { session }]).collect();
+            self.context.control_for(self.machine.principal(), commands).await;
             handle.inbox().close();
             self.end_pulls().await;
+            // The future is boxed, so that it takes no memory in a running session.
+            Box::pin(self.hand_on_jobs(handle)).await;
         }
 
         self.pump.finish(handle.as_deref(), last, self.context.clock).await;

@@ -103,10 +103,12 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     if let Err(error) = crate::context::home::missing_streams::detect(&config, &bundle) {
         tracing::warn!("{}: the list of missing streams cannot be kept: {error}", config.state_dir.display());
     }
+    let clean_stops = state_dir::stops_file::read(&config.state_dir);
     let incarnation = state_dir::next_incarnation(&config.state_dir)?;
 
     let clock = Clock::start();
     let (shared, driver) = assemble(&config, &trust, incarnation, clock)?;
+    *shared.reliable.clean_stops.write() = clean_stops;
     let reloader = Reloader::new(raw, holding, &shared, files, signer);
     findings.hand_to(&reloader, clock.now());
     Ok(Prepared { config: Arc::new(config), trust, shared, driver, clock, reloader, lock })

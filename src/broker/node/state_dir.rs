@@ -3,6 +3,7 @@
 
 pub mod absence_file;
 pub mod restored_clock;
+pub(crate) mod stops_file;
 
 use std::fs::{File, TryLockError};
 use std::io::{Error, ErrorKind};

@@ -31,6 +31,7 @@ use crate::deliver::routed::{self, RoutedControl};
 use crate::deliver::{loss_report, reclaim, reliable};
 use crate::limits::PRESENCE_PENDING_MAX;
 use crate::message::encoder;
+use crate::session::jobs::Members;
 use crate::shared::Shared;
 use crate::shared::link_state::Outbox;
 
@@ -78,6 +79,13 @@ pub enum Command {
     AnnounceInboxes {
         /// Session.
         session: u64,
+    },
+    /// Add the session's subscriptions in queue groups to `members`, because the broker stops.
+    ListMembers {
+        /// Session.
+        session: u64,
+        /// List for the result.
+        members: Members,
     },
     /// The session has closed.
     CloseSession {
@@ -327,6 +335,10 @@ impl Driver {
             }
             Command::Unsubscribe { session, sid, max } => self.control.unsubscribe(session, sid, max),
             Command::AnnounceInboxes { session } => self.control.announce_inboxes_of(session),
+            Command::ListMembers { session, members } => {
+                let subs = self.control.subscriptions_of(session);
+                members.0.lock().extend(subs.filter(|sub| sub.queue().is_some()).cloned());
+            }
             Command::CloseSession { session } => {
                 if !self.control.close_session(session) {
                     return Outcome::Closing(session);
@@ -422,8 +434,11 @@ impl Driver {
                 Some(update) => self.control.update(tenant, origin, incarnation, update),
                 None => self.control.count_drop(tenant, Class::Ctrl, DropReason::Malformed),
             },
-            // The reader passes on only the last position of a stopping store.
-            wire::Control::LossReport(_) => self.control.note_stop(tenant, origin, incarnation),
+            // The reader passes on only the notice that a store is closed.
+            wire::Control::LossReport(_) => {
+                self.shared.reliable.closed_stores.write().insert((tenant, origin), incarnation);
+                self.control.note_stop(tenant, origin, incarnation);
+            }
             _ => self.control.count_drop(tenant, Class::Ctrl, DropReason::Malformed),
         }
     }

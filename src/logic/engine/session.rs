@@ -7,6 +7,7 @@ pub mod advisory;
 pub mod client;
 pub mod event;
 pub mod home_port;
+pub mod jobs;
 pub mod machine;
 pub mod mqtt;
 pub mod native;

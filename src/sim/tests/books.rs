@@ -4,7 +4,9 @@
 //! Each broker has a subscriber to `a.>`, and one broker stores `a.job.>`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use glocal_core::access::bundle::Sealing;
 use glocal_core::count::Drop;
 use glocal_core::limits::PUBLISHER_IDLE_MS;
 use glocal_core::name::{Class, RawFilter};
@@ -18,6 +20,7 @@ use crate::client::Publish;
 use crate::oracle::{MessageId, Subscription, Violation};
 use crate::plan::Plan;
 use crate::random::Random;
+use crate::test_leaves::Leaves;
 use crate::world::World;
 
 pub(super) const TENANT: usize = 0;
@@ -39,6 +42,10 @@ pub(super) struct Books {
     /// Number of times that the store has got each name.
     pub(super) stored: BTreeMap<String, usize>,
     pub(super) sent: Vec<Sent>,
+    /// Clients that have left.
+    pub(super) left: Vec<u32>,
+    /// Keys of all brokers and of the tenant, if it is sealed.
+    sealing: Option<(Leaves, Sealing)>,
 }
 
 impl Books {
@@ -69,7 +76,8 @@ impl Books {
         // The stream is created long after the home has announced its subscriber.
         world.sleep(world.now.plus_millis(2 * PUBLISHER_IDLE_MS));
         world.rest()?;
-        let mut books = Self { world, home, port: None, clients, stored: BTreeMap::new(), sent: Vec::new() };
+        let (stored, sent, left) = Default::default();
+        let mut books = Self { world, home, port: None, clients, stored, sent, left, sealing: None };
         books.open_store();
         books.world.rest()?;
         books.world.sleep(books.world.now.plus_millis(2 * PUBLISHER_IDLE_MS));
@@ -77,8 +85,36 @@ impl Books {
         Ok(Some(books))
     }
 
+    /// Seals the tenant edge to edge, with all brokers as members.
+    pub(super) fn seal(&mut self) {
+        let plan = &self.world.plan;
+        let leaves = Leaves::new(plan.nodes.iter().cloned());
+        let sealing = leaves.seal(&plan.tenants[TENANT], |_| true);
+        self.sealing = Some((leaves, sealing));
+        (0..plan.nodes.len()).for_each(|node| self.unlock(node));
+    }
+
+    fn unlock(&self, node: usize) {
+        let (Some((leaves, sealing)), Some(broker)) = (&self.sealing, &self.world.brokers[node]) else { return };
+        let name = &self.world.plan.nodes[node];
+        let mut sections = self.world.plan.sections();
+        Arc::make_mut(&mut sections[TENANT]).set_sealing(sealing);
+        broker.tenants.renew(sections).unwrap();
+        broker.tenants.unlock(name, self.world.now, |id, sealing| leaves.unwrap(name, id, sealing));
+    }
+
+    /// Starts a broker again, with its keys and its store.
+    pub(super) fn restart(&mut self, node: usize) -> Result<(), Violation> {
+        self.world.restart(node)?;
+        self.unlock(node);
+        if node == self.home {
+            self.open_store();
+        }
+        Ok(())
+    }
+
     /// Subscribes the store to its subjects, as the home does at each start.
-    pub(super) fn open_store(&mut self) {
+    fn open_store(&mut self) {
         let tenant = self.world.plan.tenants[TENANT].as_str();
         let broker = self.world.brokers[self.home].as_mut().unwrap();
         let port = self.port.insert(Port::open(&broker.shared, broker.shared.tenant(tenant).unwrap()));
@@ -86,10 +122,9 @@ impl Books {
         broker.commands.extend(commands.into_iter().map(QueuedCommand::Reader));
     }
 
-    /// Connects the only member of a queue group for `a.>` to a random broker, and returns that client.
-    pub(super) fn add_worker(&mut self) -> u32 {
-        let nodes: Vec<_> = self.clients.keys().copied().collect();
-        let (node, client) = (*self.world.random.pick(&nodes).unwrap(), self.world.next_client);
+    /// Connects a member of a queue group for `a.>` to a broker, and returns that client.
+    pub(super) fn add_worker(&mut self, node: usize) -> u32 {
+        let client = self.world.next_client;
         self.world.connect_to(node, TENANT, false);
         let member = Subscription { queue: Some("workers".to_owned()), ..subscription("a.>".to_owned(), Some(TENANT)) };
         self.world.subscribe_to(client, "a.>", member);
@@ -135,7 +170,9 @@ impl Books {
         let unacknowledged = &self.world.clients[&client].acks;
         self.sent.retain(|sent| sent.client != client || !unacknowledged.contains(&sent.seq));
         let here = self.world.clients.values().filter(|client| client.node == node).map(|client| client.number);
-        here.collect::<Vec<_>>().into_iter().for_each(|client| self.world.disconnect(client));
+        let here: Vec<_> = here.collect();
+        here.iter().for_each(|client| self.world.disconnect(*client));
+        self.left.extend(here);
     }
 
     pub(super) fn store(&mut self) {

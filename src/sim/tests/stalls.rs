@@ -2,7 +2,7 @@
 //! messages of `ctrl` and `bulk`, and the messages for a store.
 //!
 //! Each broker has a client that publishes and subscribes to `a.>`, and one broker stores `a.job.>`. The simulator has
-//! no shutdown of sessions, so a client leaves before its broker stops.
+//! no shutdown of sessions, so a client leaves before its broker stops. The tenant is sealed in some seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,8 +10,9 @@ use std::sync::Arc;
 use glocal_core::name::Class;
 use glocal_core::time::Time;
 use glocal_engine::deliver::drain::{Drain, patience_ms};
-use glocal_engine::deliver::reliable::closing::close_stores;
+use glocal_engine::deliver::reliable::closing::{clean_stops, close_stores};
 use glocal_engine::driver::Command;
+use glocal_engine::shared::flows::CleanStop;
 
 use super::books::{Books, TENANT};
 use crate::broker::QueuedCommand;
@@ -73,6 +74,10 @@ struct Scene {
     publishers: BTreeMap<usize, u32>,
     /// Messages that a drain has given up.
     given_up: usize,
+    /// The file that each stopped broker has written.
+    clean_stops: BTreeMap<usize, Vec<CleanStop>>,
+    /// True if a broker starts without that file, as after a kill.
+    loses_stops: bool,
 }
 
 impl Scene {
@@ -157,7 +162,9 @@ impl Scene {
                 }
             }
             (Phase::Flushing(drain, at), Stall::Stop(node)) if now >= at => {
-                let left = drain.finish(&shared_of(&self.books, node), now);
+                let shared = shared_of(&self.books, node);
+                let left = drain.finish(&shared, now);
+                self.clean_stops.insert(node, clean_stops(&shared));
                 self.given_up += left.iter().map(|left| left.messages).sum::<usize>();
                 self.books.store();
                 self.cut_edges_of(node);
@@ -165,10 +172,9 @@ impl Scene {
                 Phase::Lasting
             }
             (Phase::Lasting, Stall::Stop(node)) if now >= event.ends_at => {
-                self.books.world.restart(node)?;
-                if node == self.books.home {
-                    self.books.open_store();
-                }
+                self.books.restart(node)?;
+                let clean_stops = self.clean_stops.remove(&node).filter(|_| !self.loses_stops);
+                *shared_of(&self.books, node).reliable.clean_stops.write() = clean_stops.unwrap_or_default();
                 Phase::Starting(now.plus_millis(STARTUP_MS))
             }
             (Phase::Lasting, stall) if now >= event.ends_at => {
@@ -206,10 +212,18 @@ impl Scene {
 }
 
 /// Returns the number of messages that were published.
-fn run(seed: u64) -> Result<usize, Violation> {
+fn run(seed: u64, loses_stops: bool) -> Result<usize, Violation> {
     let Some(mut books) = Books::new(seed)? else { return Ok(0) };
+    if books.world.random.chance(25) {
+        books.seal();
+    }
     let publishers = books.clients.clone();
-    let worker = books.add_worker();
+    let mut nodes: Vec<_> = publishers.keys().copied().collect();
+    let mut workers = Vec::new();
+    for _ in 0..books.world.random.between(1, 2) {
+        let node = nodes.swap_remove(books.world.random.below(nodes.len()));
+        workers.push(books.add_worker(node));
+    }
     books.rest()?;
     // The other brokers know no filters yet.
     let early: Vec<_> = publishers.values().filter(|_| books.world.random.chance(60)).collect();
@@ -218,7 +232,7 @@ fn run(seed: u64) -> Result<usize, Violation> {
     books.world.active_faults.pace_micros = 30_000;
     let bridges_before = books.world.next_bridge;
 
-    let mut scene = Scene { books, publishers, given_up: 0 };
+    let mut scene = Scene { books, publishers, given_up: 0, clean_stops: BTreeMap::new(), loses_stops };
     let mut events = scene.draw_events();
     let story: Vec<_> =
         events.iter().map(|event| (event.stall, event.ends_at.micros_since(event.begins_at) / 1_000)).collect();
@@ -231,40 +245,41 @@ fn run(seed: u64) -> Result<usize, Violation> {
     // Messages of `live` and `tele` that are in transit on the old path arrive too late after a change of the route.
     let has_one_path = carrying.count() < books.clients.len();
     let keeps_all = books.world.next_bridge == bridges_before && has_one_path;
-    // A home cannot tell an unreachable origin which messages it has accepted.
-    let stops_home = events.iter().any(|event| matches!(event.stall, Stall::Stop(node) if node == books.home));
-    let may_miss_stream = stops_home && events.len() > 1;
-    // The oracle does not follow the jobs of a worker that has left.
-    let has_worker = books.world.clients.contains_key(&worker);
-    let mut missed = 0;
+    let has_worker = workers.iter().any(|worker| !books.left.contains(worker));
+    let (mut missed, mut missed_by_leavers) = (0, 0);
     for sent in &books.sent {
         let (subscribers, misses_stream) = books.missing(sent);
         let (name, class): (_, Class) = (&sent.name, books.world.oracle.messages[&sent.id].class);
-        ensure!(!misses_stream || may_miss_stream, "{name} has missed its stream in {story:?}");
+        ensure!(!misses_stream || loses_stops, "{name} has missed its stream in {story:?}");
         ensure!(books.stored.get(name).is_none_or(|count| *count == 1), "{name} is stored twice in {story:?}");
         ensure!(subscribers == 0 || !(class.is_reliable() || keeps_all), "{name} of {class:?} is lost in {story:?}");
-        let has_no_worker = has_worker && !books.has_got(worker, sent);
-        ensure!(
-            !has_no_worker || !(class.is_reliable() || keeps_all),
-            "{name} has missed the queue group in {story:?}"
-        );
-        missed += subscribers.max(has_no_worker.into()) as u64 + u64::from(misses_stream);
+        let misses_group = has_worker && !workers.iter().any(|worker| books.has_got(*worker, sent));
+        ensure!(!misses_group || !(class.is_reliable() || keeps_all), "{name} has missed the queue group in {story:?}");
+        missed += subscribers.max(misses_group.into()) as u64 + u64::from(misses_stream);
+        missed_by_leavers += books.left.iter().filter(|client| !books.has_got(**client, sent)).count() as u64;
     }
     let counted = books.counted();
     ensure!(counted >= missed, "{missed} copies are missing, and {counted} are counted, in {story:?}");
-    // A second interruption can hide from an origin that a client has left. The copies for that client are counted.
-    let may_miss_leaver = has_stop && events.len() > 1;
-    ensure!(
-        may_miss_leaver || !has_worker || (missed == 0) == (counted == 0),
-        "{counted} copies count as lost in {story:?}"
-    );
+    // A second interruption can hide from an origin that a client has left. That client misses the copies for it.
+    let excused = if has_stop && events.len() > 1 { missed_by_leavers } else { 0 };
+    ensure!(missed > 0 || loses_stops || counted <= excused, "{counted} copies count as lost in {story:?}");
     ensure!(given_up == 0, "a drain has given up {given_up} messages in {story:?}");
     Ok(books.sent.len())
 }
 
+fn run_seeds(count: u64, loses_stops: bool) {
+    let seeds = super::shifted(0..count);
+    let published =
+        seeds.map(|seed| run(seed, loses_stops).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
+    assert!(published.sum::<usize>() > 0);
+}
+
 #[test]
 fn a_short_interruption_only_delays_messages() {
-    let seeds = super::shifted(0..super::seeds());
-    let published = seeds.map(|seed| run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
-    assert!(published.sum::<usize>() > 0);
+    run_seeds(super::seeds(), false);
+}
+
+#[test]
+fn a_home_that_knows_nothing_of_its_stop_stores_no_message_twice() {
+    run_seeds(super::seeds() / 2, true);
 }

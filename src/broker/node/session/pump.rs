@@ -519,6 +519,14 @@ impl<S: Transport> Pump<S> {
         Ok(())
     }
 
+    /// Moves the rest of a partly taken frame from the lanes to the pending output.
+    pub(super) fn complete_frame(&mut self, handle: &SessionHandle, clock: Clock) {
+        handle
+            .inbox()
+            .with(|lanes| lanes.fill(lanes.unfinished_bytes(), clock.now(), &mut self.parts, &mut self.drops));
+        self.out.extend(self.parts.drain(..));
+    }
+
     /// Writes the queued frames and one last frame within a time limit, and closes the stream.
     pub(super) async fn finish(&mut self, handle: Option<&SessionHandle>, last: Bytes, clock: Clock) {
         let last_bytes = last.len();
@@ -528,11 +536,10 @@ impl<S: Transport> Pump<S> {
         let write = async {
             if let Some(handle) = handle {
                 handle.inbox().with(|lanes| {
-                    lanes.fill_parts(LARGE_WRITE_BYTES, WRITE_PARTS, clock.now(), &mut self.parts, &mut self.drops);
-                    // The last frame must not begin in the middle of another frame.
-                    lanes.fill(lanes.unfinished_bytes(), clock.now(), &mut self.parts, &mut self.drops);
+                    lanes.fill_parts(LARGE_WRITE_BYTES, WRITE_PARTS, clock.now(), &mut self.parts, &mut self.drops)
                 });
-                self.out.extend(self.parts.drain(..));
+                // The last frame must not begin in the middle of another frame.
+                self.complete_frame(handle, clock);
             }
             self.write(last);
             self.write_out().await?;

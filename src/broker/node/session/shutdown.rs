@@ -2,12 +2,14 @@
 //!
 //! The session first gets its share of `lame_duck_ms`, in which its client may move to another broker. Then it loses its
 //! subscriptions, so that its queue stops growing, and new jobs go to other members. It stays open while its client
-//! reads that queue, because the publishers may have acknowledgements for these messages.
+//! reads that queue, because the publishers may have acknowledgements for these messages. When it closes, the jobs
+//! that are left pass to other members.
 
 use glocal_config::Config;
 use glocal_core::limits::{RELIABLE_TICK_MS, SLOW_CONSUMER_MS_MAX};
 use glocal_core::time::Time;
 use glocal_engine::deliver::drain::patience_ms;
+use glocal_engine::session::jobs::Members;
 
 /// Next step of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,16 +24,21 @@ pub(super) enum Step {
 pub(super) struct Shutdown {
     /// Time of the next call of [`Self::step`].
     pub(super) due_at: Time,
-    ends_at: Time,
+    pub(super) ends_at: Time,
+    /// Earlier end for a member of a queue group, which needs time to pass its jobs on.
+    member_ends_at: Time,
+    pub(super) members: Members,
     /// Time at which the client last read something. It is `None` while the session has its subscriptions.
     read_at: Option<Time>,
 }
 
 impl Shutdown {
-    pub(super) const fn begin(config: &Config, session: u64, now: Time) -> Self {
+    pub(super) fn begin(config: &Config, session: u64, now: Time) -> Self {
         Self {
             due_at: now.plus_millis(delay_ms(config.lame_duck_ms, session)),
             ends_at: now.plus_millis(config.lame_duck_ms + patience_ms(config.drain_ms)),
+            member_ends_at: now.plus_millis(config.lame_duck_ms + patience_ms(patience_ms(config.drain_ms))),
+            members: Members::default(),
             read_at: None,
         }
     }
@@ -47,7 +54,8 @@ impl Shutdown {
         if has_read {
             *read_at = now;
         }
-        let waits_until = read_at.plus_millis(SLOW_CONSUMER_MS_MAX).min(self.ends_at);
+        let ends_at = if self.members.is_empty() { self.ends_at } else { self.member_ends_at };
+        let waits_until = read_at.plus_millis(SLOW_CONSUMER_MS_MAX).min(ends_at);
         if has_backlog && now < waits_until { Step::Continue } else { Step::Close }
     }
 }
@@ -67,7 +75,8 @@ mod tests {
 
     /// Returns the time at which a session with a backlog closes, if its client reads until `reads_until_ms`.
     fn closes_at_ms(reads_until_ms: u64) -> u64 {
-        let mut shutdown = Shutdown { due_at: Time(0), ends_at: Time::from_millis(18_000), read_at: None };
+        let (ends_at, member_ends_at, members) = (Time::from_millis(18_000), Time(0), Members::default());
+        let mut shutdown = Shutdown { due_at: Time(0), ends_at, member_ends_at, members, read_at: None };
         assert_eq!(shutdown.step(false, false, Time(0)), Step::Unsubscribe);
         loop {
             let now = shutdown.due_at;

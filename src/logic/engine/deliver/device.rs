@@ -5,10 +5,12 @@
 //! names nor their targets, so it needs no permission for them. The home checks the client's permissions on the
 //! retained messages themselves.
 //!
-//! The messages that a member of a shared subscription hands on are the exception: they reach one other member.
+//! The messages that a member of a queue group hands on are the exception: they reach one other member. Native and NATS
+//! sessions hand messages on, too.
 
 use std::sync::Arc;
 
+use glocal_core::access::identity::Principal;
 use glocal_core::hash::mix;
 use glocal_core::home::HomeGroup;
 use glocal_core::home_broker::HomeBroker;
@@ -25,10 +27,21 @@ use crate::deliver::batch::Batch;
 use crate::deliver::health;
 use crate::deliver::publish::{TargetBroker, publish_to_broker, queue_for_broker};
 use crate::limits::{WORK_DECISION, WORK_KEPT};
-use crate::message::record::Record;
 use crate::message::sender::Sender;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
+
+/// Message for a queue group that its chosen member has not got.
+#[derive(Clone, Copy)]
+pub(crate) struct Job<'j> {
+    pub(crate) group: &'j QueueGroup,
+    pub(crate) class: Class,
+    pub(crate) name: RawName<'j>,
+    pub(crate) reply: &'j [u8],
+    pub(crate) headers: &'j [u8],
+    pub(crate) payload: &'j [u8],
+    pub(crate) ttl_ms: Option<u32>,
+}
 
 /// Session for which the broker sends.
 #[derive(Clone, Copy)]
@@ -96,22 +109,14 @@ impl<'d> Device<'d> {
             && publish_to_broker(self.shared, self.session, table.routes(), target, &message, now, batch).is_ok()
     }
 
-    /// Gives a message of a shared subscription to another member. Returns false if there is none. Unless the session
-    /// `is_closing`, only a reachable member that is not known to be parked counts.
+    /// Gives a job to another member. Returns false if there is none. Unless the session `is_closing`, only a reachable
+    /// member that is not known to be parked counts.
     ///
-    /// The message only moves within its tenant's memory, so it needs no capacity check. `turn` spreads the choice.
-    pub(crate) fn hand_on(
-        self,
-        record: &Record<'_>,
-        class: Class,
-        turn: u64,
-        is_closing: bool,
-        now: Time,
-        batch: &mut Batch,
-    ) -> bool {
+    /// The message only moves within its tenant's memory, so it needs no capacity check. `turn` numbers the session's
+    /// jobs from 1, and spreads the choice.
+    pub(crate) fn hand_on(self, job: Job<'_>, turn: u64, is_closing: bool, now: Time, batch: &mut Batch) -> bool {
         let Self { shared, tenant, session, sender } = self;
-        let group = record.share.and_then(|share| QueueGroup::parse(std::str::from_utf8(share.group).ok()?).ok());
-        let (Some(group), Ok(name)) = (group, RawName::parse(record.name)) else { return false };
+        let Job { group, class, name, reply, headers, payload, ttl_ms } = job;
         let found = tenant.table().find(class, name, &tenant.section());
         batch.work.add(WORK_DECISION + WORK_KEPT);
         batch.work.add_many(found.weight(), WORK_FOUND);
@@ -119,12 +124,14 @@ impl<'d> Device<'d> {
         let is_other = |sub: &Subscription| !sub.has_reached_max() && sub.session().id() != session.id();
         let health = |broker| health::of_path(shared, tenant, class, broker, now);
         let seed = mix(session.id()).wrapping_add(turn);
-        let member = found.group(&group).and_then(|members| choose(members, seed, is_other, health));
+        let member = found.group(group).and_then(|members| choose(members, seed, is_other, health));
         let message = Message {
-            reply: record.reply,
-            reply_token: if record.reply.is_empty() { None } else { Some(session.id()) },
-            headers: record.headers,
-            payload: record.payload,
+            reply,
+            reply_token: if reply.is_empty() { None } else { Some(session.id()) },
+            headers,
+            payload,
+            ttl_ms,
+            seq: turn,
             redelivered: true,
             groups_only: true,
             ..Message::template(tenant, Destination::of(tenant.id(), class, name), sender, shared.incarnation())
@@ -133,7 +140,7 @@ impl<'d> Device<'d> {
         match member {
             Some(Member::Local(sub)) if is_closing || !sub.session().is_parked() => batch.deliver_to(sub, &message),
             Some(Member::Remote(broker)) if is_closing || found.routes.hop(broker).is_some() => {
-                let target = TargetBroker::member(broker, &group);
+                let target = TargetBroker::member(broker, group);
                 queue_for_broker(shared, session, &found.routes, target, &message, now, batch);
                 true
             }
@@ -146,4 +153,11 @@ impl<'d> Device<'d> {
         let pattern = Message::template(self.tenant, destination, self.sender, self.shared.incarnation());
         Message { payload, groups_only: true, ..pattern }
     }
+}
+
+/// Returns the sender of the jobs that `session` hands on. Their publishers are no longer known, and the session must
+/// not appear as their sender. So they get an anonymous one, as when a stream republishes a message.
+pub(crate) fn anonymous_sender(shared: &Shared, session: &SessionHandle) -> Arc<Sender> {
+    let anonymous = Principal::announced(session.principal().tenant().clone(), None, None);
+    Sender::local(shared.numbers.next_sender(), shared.own, session.id(), &anonymous)
 }

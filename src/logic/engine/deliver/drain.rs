@@ -132,7 +132,7 @@ impl Drain {
                 let outgoing = flow.outgoing.lock();
                 let in_windows = outgoing.awaited(self.cutoff).filter(|(target, message)| {
                     // Two brokers that stop together would otherwise wait for each other's stores.
-                    let can_accept = routes.hop(*target).is_some() && !outgoing.is_closed(*target);
+                    let can_accept = routes.hop(*target).is_some() && !shared.reliable.is_store_closed(key, *target);
                     can_accept || message.is_irreplaceable(shared, tenant, flow.class, *target)
                 });
                 for target in deferred.awaited().chain(in_windows.map(|(target, _)| target)) {

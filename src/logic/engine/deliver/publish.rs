@@ -31,6 +31,7 @@ use glocal_core::time::Time;
 
 use crate::deliver::answer;
 use crate::deliver::batch::Batch;
+use crate::deliver::forward::relay_to;
 use crate::deliver::home::{HomeCopy, ReceivingStore, enqueue};
 use crate::deliver::local::Uncollected;
 use crate::deliver::queued::Ingress;
@@ -607,9 +608,13 @@ pub(crate) fn queue_for_broker(
     now: Time,
     batch: &mut Batch,
 ) {
+    batch.begin();
+    if !message.destination.class().is_reliable() {
+        relay_to(shared, routes, [broker.target].into_iter().collect(), message, now, batch);
+        return;
+    }
     let publisher = Publisher { shared, session, number: None, is_granted: false, ingress: None };
     let mut brokers = TargetBrokers::new();
     brokers.push(broker);
-    batch.begin();
     queue::for_brokers_reliably(&publisher, routes, message, &mut brokers, &mut Awaited::default(), now, batch);
 }

@@ -40,9 +40,12 @@ use crate::message::sender::Sender;
 use crate::shared::home_queues::Queues;
 use crate::shared::pullers::Pullers;
 
+mod clean_stop;
 pub(crate) mod deferred;
 mod waiting;
 
+pub use clean_stop::CleanStop;
+pub(crate) use clean_stop::LastDelivered;
 use deferred::Deferred;
 pub(crate) use deferred::DeferredMessage;
 pub(crate) use waiting::{CompositeAck, Waiting};
@@ -333,6 +336,10 @@ pub struct Reliable {
     pub home: Queues,
     /// True once a stopping broker accepts no more messages of other brokers for its stores.
     pub(crate) are_stores_closed: AtomicBool,
+    /// Other brokers that have closed their store of a tenant, with the incarnation in which they did so.
+    pub(crate) closed_stores: RwLock<HashMap<(TenantKey, BrokerIndex), u64>>,
+    /// The latest stops of this broker, oldest first. No other stop lies between or after them.
+    pub clean_stops: RwLock<Vec<CleanStop>>,
     /// Sessions that must be notified when their tenant's home changes.
     pub(crate) pullers: Pullers,
     /// Known incarnations of other brokers. Control frames of all other incarnations are refused.
@@ -363,6 +370,8 @@ impl Reliable {
             memory,
             kept: Arc::new(Pool::new(bounds)),
             are_stores_closed: AtomicBool::new(false),
+            closed_stores: RwLock::default(),
+            clean_stops: RwLock::default(),
             next_deliverer: AtomicU64::new(TICK.0 + 1),
         }
     }
@@ -402,6 +411,12 @@ impl Reliable {
     /// Returns the incarnation of another broker, or zero if it is unknown.
     pub(crate) fn incarnation(&self, broker: BrokerIndex) -> u64 {
         self.incarnations.read().get(&broker).copied().unwrap_or(0)
+    }
+
+    /// Returns true if another broker is stopping, and has closed its store of a tenant.
+    pub(crate) fn is_store_closed(&self, tenant: TenantKey, broker: BrokerIndex) -> bool {
+        let closed_in = self.closed_stores.read().get(&(tenant.own(), broker)).copied();
+        closed_in == Some(self.incarnation(broker))
     }
 
     /// Returns the flows for one key of a tenant, and marks them as active. The first call creates them. The tenant's

@@ -224,10 +224,18 @@ impl<M> Incoming<M> {
         Some(Acknowledgement { incarnation: flow.incarnation, through: flow.acknowledged, gap })
     }
 
-    /// Returns the number of the last delivered message of an origin in `incarnation`, or zero if there is none.
-    #[must_use]
-    pub fn last_delivered(&self, origin: BrokerIndex, incarnation: u64) -> u64 {
-        self.flows.get(&origin).filter(|flow| flow.incarnation == incarnation).map_or(0, |flow| flow.delivered)
+    /// Returns each origin with its incarnation, and the number of its last delivered message.
+    pub fn last_delivered(&self) -> impl Iterator<Item = (BrokerIndex, u64, u64)> + '_ {
+        self.flows.iter().map(|(origin, flow)| (*origin, flow.incarnation, flow.delivered))
+    }
+
+    /// Records that the messages of an origin up to `seq` were delivered before this broker restarted. It has no effect
+    /// if another incarnation of the origin is known.
+    pub fn resume(&mut self, origin: BrokerIndex, incarnation: u64, seq: u64, now: Time) {
+        let flow = self.flows.entry(origin).or_insert_with(|| Flow::new(incarnation, now));
+        if flow.incarnation == incarnation {
+            flow.delivered = flow.delivered.max(seq);
+        }
     }
 
     /// Records a probe, which shows that the origin still awaits an acknowledgement. Returns true if the origin's next

@@ -79,7 +79,7 @@ pub struct Step {
     /// Distance to the previous message that this target may not have, or zero if there is none.
     pub back: u32,
     /// Incarnation of the target, or zero if it is unknown. The target does not deliver a copy with zero, and only
-    /// responds with its incarnation.
+    /// responds with its incarnation. A copy for a store keeps the incarnation to which it was first sent.
     pub incarnation: u64,
 }
 
@@ -231,14 +231,6 @@ struct OpenReceipt<R> {
     targets: u32,
 }
 
-/// Position at which a stopping broker has closed its stores.
-#[derive(Debug)]
-struct Closed {
-    incarnation: u64,
-    /// Sequence number of the last message that they have accepted.
-    through: u64,
-}
-
 /// Messages of one tenant and class that have entered at this broker.
 #[derive(Debug)]
 pub struct Outgoing<M, R> {
@@ -247,8 +239,6 @@ pub struct Outgoing<M, R> {
     receipts: HashMap<u64, OpenReceipt<R>>,
     newest_receipt: u64,
     targets: BTreeMap<BrokerIndex, Target>,
-    /// Stopping brokers that have closed their stores. Such a broker need not be a target yet.
-    closed: BTreeMap<BrokerIndex, Closed>,
     kept_bytes: usize,
 }
 
@@ -260,7 +250,6 @@ impl<M, R> Default for Outgoing<M, R> {
             receipts: HashMap::new(),
             newest_receipt: 0,
             targets: BTreeMap::new(),
-            closed: BTreeMap::new(),
             kept_bytes: 0,
         }
     }

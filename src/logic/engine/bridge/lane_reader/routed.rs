@@ -79,9 +79,10 @@ impl Lane {
         // Reports about this broker's own messages do not concern the control task. Each handler returns the frame if
         // it is not of its kind.
         let batch = &mut arrivals.batch;
-        let unhandled = match reliable::on_routed(shared, tenant, origin, incarnation, control, now, batch) {
-            Some(Control::LossReport(echo)) if reliable::closing::is_last(&echo) => Some(echo.into()),
-            other => other.and_then(|other| loss_report::on_routed(shared, tenant, origin, incarnation, other, now)),
+        let unhandled = match control {
+            Control::LossReport(notice) if reliable::closing::is_notice(&notice) => Some(notice.into()),
+            other => reliable::on_routed(shared, tenant, origin, incarnation, other, now, batch)
+                .and_then(|other| loss_report::on_routed(shared, tenant, origin, incarnation, other, now)),
         };
         let Some(control) = unhandled else { return Ok(()) };
 

@@ -20,6 +20,7 @@ use glocal_core::time::Time;
 use glocal_wire::control::Memberless;
 use smallvec::SmallVec;
 
+use super::closing;
 use crate::deliver::batch::Batch;
 use crate::deliver::local::{DeliveryStep, GroupChoice, Uncollected, members};
 use crate::deliver::queued::{marked_receivers, queue_arrived, takes_from_store};
@@ -84,7 +85,9 @@ pub(crate) fn arrive_with(
         counters.dropped(DropReason::Early, 1);
         return true;
     }
-    if step.incarnation != shared.incarnation() {
+    if step.incarnation != shared.incarnation()
+        && !closing::resume(shared, flow, message, groups, step.incarnation, now)
+    {
         // The origin does not know this incarnation yet. The acknowledgement contains it.
         counters.dropped(DropReason::Late, 1);
         owe_ack(batch, flow, tenant, arrived, Some(message.incarnation));

@@ -3,7 +3,7 @@
 //!
 //! `tick` visits only tenants whose flows have work. It sends lost messages again, also over a new path, and gives
 //! up targets that stay unreachable. A target's presence, bridge or responses show when it has restarted. Its plain
-//! copies are then lost, and messages of queue groups go to another member.
+//! copies are then lost, messages of queue groups go to another member, and those for its stores stay (`closing`).
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -24,7 +24,7 @@ use glocal_wire::control::Unsendable;
 use glocal_wire::control::{Ack, Control, Delivered, LossReport, Memberless, NoResponders, clip};
 use smallvec::SmallVec;
 
-use super::{acknowledge_publishes, closing, flush_if_large, probe, refuse};
+use super::{acknowledge_publishes, flush_if_large, probe, refuse};
 use crate::deliver::batch::{Batch, Refused};
 use crate::deliver::unreached::Missed;
 use crate::limits::{WORK_DECISION, WORK_PUBLISH};
@@ -52,7 +52,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
         let mut retransmitter = Retransmitter { shared, tenant, now, batch };
         for flow in flows.both() {
             retransmitter.adopt_orphans(flow);
-            retransmitter.resolve(flow);
+            is_behind |= retransmitter.resolve(flow);
             retransmitter.send_due(flow);
             is_behind |= retransmitter.admit_deferred(flow);
             is_behind |= !flow.orphans.lock().is_empty();
@@ -448,9 +448,6 @@ pub(crate) fn on_routed(
 ) -> Option<Control> {
     let mut retransmitter = Retransmitter { shared, tenant, now, batch };
     match control {
-        Control::LossReport(body) if closing::is_last(&body) => {
-            return closing::on_last(shared, tenant, from, incarnation, &body).then(|| body.into());
-        }
         Control::Delivered(body) => retransmitter.on_delivered(from, incarnation, &body),
         Control::LossQuery(body) if probe::is_probe(body.copies) => probe::echo(shared, tenant, from, &body, now),
         Control::LossReport(body) if probe::is_probe(body.copies) => retransmitter.on_echo(from, &body),

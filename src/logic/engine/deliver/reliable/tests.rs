@@ -30,6 +30,7 @@ mod home;
 mod home_turns;
 mod hostile;
 mod inquiry;
+mod jobs;
 mod largest;
 mod listeners;
 mod loss_report;
@@ -39,10 +40,12 @@ mod prepared;
 mod pulls;
 mod replies;
 mod request;
+mod restarts;
 mod sealed;
 mod sites;
 mod slow_paths;
 mod speculative;
+mod unresolved;
 
 /// Indexes of the brokers in the line. The global broker is in the middle.
 const G: usize = 0;

@@ -2,7 +2,8 @@
 //!
 //! A broker learns the filters of others when a tenant begins to publish there. Until then they get every message, but
 //! only for their plain subscribers, because the origin must choose each group's member. So the origin keeps an
-//! *unresolved* message, and serves the groups that are new to it once the filters have arrived.
+//! *unresolved* message, and serves the groups that are new to it once the filters have arrived. A message that cannot
+//! wait for them counts as dropped, because it may have missed a group.
 
 use std::sync::Arc;
 
@@ -16,13 +17,14 @@ use glocal_core::time::Time;
 
 use super::acknowledge_publishes;
 use super::retransmit::{Replacement, Retransmitter, member_at};
+use super::windows::spare_bytes;
 use crate::deliver::batch::Batch;
-use crate::limits::{REQUESTS_BYTES_MAX, WORK_PUBLISH};
+use crate::limits::WORK_PUBLISH;
 use crate::message::Message;
 use crate::shared::flows::{Flow, Requester, StoredMessage, Unresolved};
 
 /// Longest wait for filters, in milliseconds. A broker that never sends them cannot hold a message for longer.
-const UNRESOLVED_MS_MAX: u64 = 2 * RELIABLE_GIVE_UP_MS;
+pub(super) const UNRESOLVED_MS_MAX: u64 = 2 * RELIABLE_GIVE_UP_MS;
 
 /// Keeps a message that has served the groups in `found`. In a reliable class, its `receipt` stays open meanwhile.
 pub(crate) fn keep(
@@ -37,11 +39,9 @@ pub(crate) fn keep(
     let bytes = message.stored_bytes() + found.groups.len() * size_of::<QueueGroup>() + size_of_val(&*found.unresolved);
     if let Some(receipt) = receipt {
         flow.outgoing.lock().retain(receipt);
-    } else if flow.budget.used() + bytes > REQUESTS_BYTES_MAX {
-        // Nothing slows the publishers of this class. Without an interruption, a group is unlikely to miss the message.
-        if found.unresolved.iter().any(|broker| found.routes.hop(*broker).is_some_and(|hop| hop.is_silent)) {
-            message.counters().dropped(Drop::NoRoute, 1);
-        }
+    } else if flow.budget.used() + bytes > spare_bytes(message.tenant) / 2 {
+        // No window slows the publishers of this class. The other half of the spare memory stays free for `ctrl`.
+        message.counters().dropped(Drop::NoRoute, 1);
         return;
     }
     flow.budget.reserve(bytes);
@@ -59,24 +59,33 @@ pub(crate) fn keep(
 }
 
 impl Retransmitter<'_> {
-    /// Serves the further groups of the messages that wait no longer, for about one turn.
-    pub(super) fn resolve(&mut self, flow: &Flow) {
+    /// Serves the further groups of the messages that wait no longer. Returns true if the turn has ended before that
+    /// was done.
+    pub(super) fn resolve(&mut self, flow: &Flow) -> bool {
         let began = self.batch.work.units();
         while self.batch.work.units() - began < TURN_WORK {
+            let is_due = |message: &Unresolved| {
+                self.now >= message.kept_at.plus_millis(UNRESOLVED_MS_MAX) || !self.lacks_filters(message)
+            };
             let mut unresolved = flow.unresolved.lock();
-            if unresolved.front().is_none_or(|message| self.awaits_filters(message)) {
-                return;
+            if !unresolved.front().is_some_and(is_due) {
+                return false;
             }
-            let Some(message) = unresolved.pop_front() else { return };
+            let Some(message) = unresolved.pop_front() else { return false };
             drop(unresolved);
+            if self.lacks_filters(&message) {
+                self.tenant.counters().class(message.class).dropped(Drop::NoRoute, 1);
+            }
             self.serve_further_groups(flow, message);
         }
+        true
     }
 
-    fn awaits_filters(&self, message: &Unresolved) -> bool {
+    /// Returns true while filters that may match the message are still expected.
+    fn lacks_filters(&self, message: &Unresolved) -> bool {
         let table = self.tenant.table();
         let is_awaited = |at: &BrokerIndex| table.expects_filters(*at) && table.routes().is_routed_or_missed(*at);
-        self.now < message.kept_at.plus_millis(UNRESOLVED_MS_MAX) && message.brokers.iter().any(is_awaited)
+        message.brokers.iter().any(is_awaited)
     }
 
     fn serve_further_groups(&mut self, flow: &Flow, message: Unresolved) {

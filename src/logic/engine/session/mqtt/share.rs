@@ -5,12 +5,11 @@
 //! keeps the messages that no connected member accepts. A QoS 2 delivery that has begun is never passed on (MQTT 5,
 //! section 4.8.2).
 
-use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::hash::fnv1a;
 use glocal_core::limits::{PUBLISHER_WAIT_MS_MAX, QUEUE_GROUP_BYTES_MAX};
 use glocal_core::mqtt::expiry::renewed_seconds;
-use glocal_core::name::Class;
+use glocal_core::name::{Class, QueueGroup, RawName};
 use glocal_core::sender;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::headers::{Facts, with_expiry};
@@ -18,11 +17,10 @@ use glocal_wire::mqtt::names::has_dollar;
 
 use super::outbox::Arrival;
 use super::state::{Phase, State};
-use crate::deliver::device::Device;
+use crate::deliver::device::{Device, Job, anonymous_sender};
 use crate::limits::WORK_SESSION_COPY;
 use crate::message::record::Record;
-use crate::message::sender::Sender;
-use crate::session::client::{Effects, Identity};
+use crate::session::client::Effects;
 
 /// Returns the queue group of a shared subscription: `<name>/<filter>` if the filter has wildcards. If that is too
 /// long, a hash replaces the filter, and the name is truncated as far as needed.
@@ -121,16 +119,14 @@ impl State {
                 headers = Some(with_expiry(headers.as_deref().unwrap_or(record.headers), left));
             }
         }
-        let record = Record { headers: headers.as_deref().unwrap_or(record.headers), ..*record };
-        // The publisher is no longer known, and this session must not appear as the sender. The message therefore gets
-        // an anonymous sender, as when a stream republishes it, and keeps the header that names the original sender.
-        let sender = leaving.sender.get_or_init(|| {
-            let Identity { shared, principal, id, .. } = &self.identity;
-            let anonymous = Principal::announced(principal.tenant().clone(), None, None);
-            Sender::local(shared.numbers.next_sender(), shared.own, *id, &anonymous)
-        });
+        let group = std::str::from_utf8(share.group).ok().and_then(|group| QueueGroup::parse(group).ok());
+        let (Some(group), Ok(name)) = (group, RawName::parse(record.name)) else { return false };
+        let Record { reply, payload, .. } = *record;
+        let headers = headers.as_deref().unwrap_or(record.headers);
+        let job = Job { group: &group, class: arrival.class, name, reply, headers, payload, ttl_ms: None };
+        let sender = leaving.sender.get_or_init(|| anonymous_sender(&self.identity.shared, self.handle()));
         leaving.turn.add(1);
         let device = Device { sender, ..self.client.device(&self.identity) };
-        device.hand_on(&record, arrival.class, leaving.turn.value(), is_closing, now, &mut effects.batch)
+        device.hand_on(job, leaving.turn.value(), is_closing, now, &mut effects.batch)
     }
 }

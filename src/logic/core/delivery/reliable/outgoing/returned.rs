@@ -2,11 +2,11 @@
 //! has restarted, is unreachable, has no member of a queue group, or can never receive them.
 
 use std::collections::VecDeque;
-use std::collections::btree_map::Entry;
 
 use smallvec::SmallVec;
 
-use super::{Budget, Closed, Orphan, Outgoing, UnackedCopy};
+use super::target::InDoubt;
+use super::{Budget, Orphan, Outgoing, UnackedCopy};
 use crate::delivery::reliable::window::Window;
 use crate::home::HomeGroup;
 use crate::mesh::routes::BrokerIndex;
@@ -16,13 +16,9 @@ impl<M: Clone, R> Outgoing<M, R> {
     /// Records the incarnation of a broker. Returns the copies that the previous incarnation has not acknowledged. An
     /// incarnation that is not newer has no effect.
     ///
-    /// A store outlasts a restart, unlike a subscriber. So it gets the copies that it has certainly not accepted:
-    /// those that were never sent, and those after the position in [`Self::closed`].
+    /// A store outlasts a restart, unlike a subscriber, so its copies stay. Those that were sent are *in doubt*: only
+    /// the target can know whether it has accepted them.
     pub fn restarted(&mut self, broker: BrokerIndex, incarnation: u64, budget: &Budget) -> Vec<Orphan<M>> {
-        let closed = match self.closed.entry(broker) {
-            Entry::Occupied(closed) if closed.get().incarnation < incarnation => Some(closed.remove()),
-            _ => None,
-        };
         let Some(target) = self.targets.get_mut(&broker).filter(|target| target.incarnation < incarnation) else {
             return Vec::new();
         };
@@ -32,24 +28,12 @@ impl<M: Clone, R> Outgoing<M, R> {
             target.rewind(0);
             return Vec::new();
         }
-        target.newest_sent = 0;
+        let first = target.copies.front().map_or(u64::MAX, |copy| copy.seq);
+        // After two restarts, the target must account for both of its earlier incarnations.
+        let since = if first <= target.in_doubt.through { target.in_doubt.incarnation } else { ended };
+        target.in_doubt = InDoubt { incarnation: since, through: target.newest_sent };
         target.window = Window::default();
-        if let Some(Closed { through, .. }) = closed.filter(|closed| closed.incarnation == ended) {
-            target.copies.iter_mut().filter(|copy| copy.seq > through).for_each(|copy| copy.sent = None);
-        }
-        let is_for_store = |copy: &UnackedCopy| copy.groups.first().and_then(HomeGroup::of).is_some();
-        self.give_up_except(broker, budget, |copy| copy.sent.is_none() && is_for_store(copy))
-    }
-
-    /// Records that the stores of a broker accept no message after `through` in this `incarnation`.
-    pub fn closed(&mut self, broker: BrokerIndex, incarnation: u64, through: u64) {
-        self.closed.insert(broker, Closed { incarnation, through });
-    }
-
-    /// Returns true if a broker is stopping, and has closed its stores.
-    #[must_use]
-    pub fn is_closed(&self, broker: BrokerIndex) -> bool {
-        self.closed.contains_key(&broker)
+        self.give_up_except(broker, budget, |copy| copy.groups.first().and_then(HomeGroup::of).is_some())
     }
 
     /// Records that a broker is in `incarnation` and never had a later one. Copies for a later incarnation are
@@ -65,7 +49,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         self.give_up_except(broker, budget, |_| false)
     }
 
-    fn give_up_except(
+    pub(super) fn give_up_except(
         &mut self,
         broker: BrokerIndex,
         budget: &Budget,
@@ -99,7 +83,6 @@ impl<M: Clone, R> Outgoing<M, R> {
             orphans.extend(self.give_up(broker, budget).into_iter().map(|orphan| (broker, orphan)));
         }
         self.targets.clear();
-        self.closed.clear();
         orphans
     }
 

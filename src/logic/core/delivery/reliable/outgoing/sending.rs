@@ -74,8 +74,8 @@ impl<M: Clone, R> Outgoing<M, R> {
                 due.orphans.extend(self.refuse(seq, [broker], budget));
                 return;
             }
-            RouteStatus::Gone => {
-                let orphans = self.give_up(broker, budget);
+            RouteStatus::Gone { through } => {
+                let orphans = self.give_up_except(broker, budget, |copy| copy.seq > through);
                 due.orphans.extend(orphans.into_iter().map(|orphan| (broker, orphan)));
                 return;
             }

@@ -41,6 +41,15 @@ pub(super) struct DoneCopy {
     pub(super) counts_for_receipt: bool,
 }
 
+/// Copies that an earlier incarnation of the target may have accepted. They stay addressed to that incarnation, so that
+/// the target accepts them only if it can recognise the duplicates among them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct InDoubt {
+    pub(super) incarnation: u64,
+    /// Sequence number of the last such copy.
+    pub(super) through: u64,
+}
+
 /// Result of [`Target::check_route`].
 pub(super) enum RouteStatus {
     /// Copies can be sent.
@@ -49,14 +58,15 @@ pub(super) enum RouteStatus {
     Unreachable,
     /// The path delivers later messages, but not the first one, `seq`, which must be abandoned.
     Blocked { seq: u64 },
-    /// All copies must be abandoned.
-    Gone,
+    /// All copies up to the sequence number `through` must be abandoned.
+    Gone { through: u64 },
 }
 
 /// Broker to which copies are sent.
 #[derive(Debug, Default)]
 pub(super) struct Target {
     pub(super) incarnation: u64,
+    pub(super) in_doubt: InDoubt,
     pub(super) copies: VecDeque<UnackedCopy>,
     /// Number of copies in flight. These are a prefix of `copies`.
     pub(super) in_flight_count: usize,
@@ -83,6 +93,8 @@ pub(super) struct Target {
     not_before: Time,
     /// Probe that has proved the loss of the first copy, or of its acknowledgement.
     loss_proof: Option<Time>,
+    /// True if the retransmission after that probe was lost, too.
+    is_lost_again: bool,
     /// True if the first copy must be retransmitted.
     is_first_lost: bool,
     /// True if the target has later copies, but not the first one.
@@ -195,6 +207,7 @@ impl Target {
 
     fn forget_loss(&mut self, now: Time) {
         self.loss_proof = None;
+        self.is_lost_again = false;
         self.is_first_lost = false;
         self.probing.restart(now);
     }
@@ -219,7 +232,7 @@ impl Target {
         self.window.smooth(now.micros_since(probe));
         if self.probing.echoed(probe, now) {
             self.window.lost(seq, self.newest_sent);
-            self.loss_proof = Some(probe);
+            self.is_lost_again = self.loss_proof.replace(probe).is_some();
             self.is_first_lost = true;
         }
     }
@@ -256,13 +269,14 @@ impl Target {
 
     /// Adopts the current route, and checks whether copies must be abandoned.
     pub(super) fn check_route(&mut self, route: Option<Route>, now: Time) -> RouteStatus {
+        const ALL_GONE: RouteStatus = RouteStatus::Gone { through: u64::MAX };
         let has_lasted = |since: Time, millis| now >= since.plus_millis(millis);
         if has_lasted(self.last_acknowledgement, RELIABLE_SILENT_MS_MAX) {
-            return RouteStatus::Gone;
+            return ALL_GONE;
         }
         let Some(Route { first_hop, round_trip_ms }) = route else {
             let since = *self.unreachable_since.get_or_insert(now);
-            return if has_lasted(since, RELIABLE_GIVE_UP_MS) { RouteStatus::Gone } else { RouteStatus::Unreachable };
+            return if has_lasted(since, RELIABLE_GIVE_UP_MS) { ALL_GONE } else { RouteStatus::Unreachable };
         };
         self.route_micros = round_trip_ms.saturating_mul(1000);
         let has_returned = self.unreachable_since.take().is_some();
@@ -277,6 +291,12 @@ impl Target {
             self.probing.force_probe(now);
         }
 
+        // A target that was killed drops the copies in doubt. One loss does not show that, because a target also drops
+        // the messages that arrive before their origin's incarnation is known.
+        if self.is_lost_again && self.first_in_flight().is_some_and(|first| first.seq <= self.in_doubt.through) {
+            return RouteStatus::Gone { through: self.in_doubt.through };
+        }
+
         let has_repair_failed = self.is_first_lost && self.probing.has_repair_timed_out(now);
         if !has_repair_failed {
             return RouteStatus::Open;
@@ -284,7 +304,7 @@ impl Target {
         match self.first_in_flight() {
             Some(first) if self.has_gap => RouteStatus::Blocked { seq: first.seq },
             // A target that acknowledges the retransmissions has the copy, and waits for a subscriber.
-            Some(_) if has_lasted(self.last_acknowledgement, RELIABLE_GIVE_UP_MS) => RouteStatus::Gone,
+            Some(_) if has_lasted(self.last_acknowledgement, RELIABLE_GIVE_UP_MS) => ALL_GONE,
             _ => RouteStatus::Open,
         }
     }
@@ -353,6 +373,7 @@ impl Target {
         copy.sent = Some(now);
         copy.delivered_before = self.delivered;
         self.newest_sent = self.newest_sent.max(copy.seq);
-        Some((copy, Step { back, incarnation: self.incarnation }))
+        let incarnation = if copy.seq <= self.in_doubt.through { self.in_doubt.incarnation } else { self.incarnation };
+        Some((copy, Step { back, incarnation }))
     }
 }

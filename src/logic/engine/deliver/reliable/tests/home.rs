@@ -219,6 +219,8 @@ fn no_responders_means_that_nothing_was_stored() {
     line.cut = true;
     set_incarnation(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
     line.pass(RELIABLE_TICK_MS);
+    assert_eq!(line.drops(A, Class::Bulk, DropReason::TargetGone), 0, "it is sent again");
+    line.pass(glocal_core::limits::RELIABLE_SILENT_MS_MAX);
     assert_eq!(line.drops(A, Class::Bulk, DropReason::TargetGone), 1);
     assert!(!has_no_responders(&mut alice), "the home may have stored it before its restart");
 

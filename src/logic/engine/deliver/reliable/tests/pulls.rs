@@ -18,7 +18,7 @@ impl Line {
     }
 
     /// Returns a NATS client in region-a with a subscribed inbox.
-    fn nats_client(&mut self, lang: &str) -> Client<crate::session::nats::NatsSession> {
+    pub(super) fn nats_client(&mut self, lang: &str) -> Client<crate::session::nats::NatsSession> {
         let shared = Arc::clone(&self.nodes[A].shared);
         let info = crate::session::nats::info(
             &shared,
