@@ -12,6 +12,7 @@ use glocal_core::time::Time;
 use glocal_engine::deliver::drain::{Drain, patience_ms};
 use glocal_engine::deliver::reliable::closing::{clean_stops, close_stores};
 use glocal_engine::driver::Command;
+use glocal_engine::session::machine::Machine as _;
 use glocal_engine::shared::flows::CleanStop;
 
 use super::books::{Books, TENANT};
@@ -72,6 +73,8 @@ struct Scene {
     books: Books,
     /// Clients that publish, by their broker.
     publishers: BTreeMap<usize, u32>,
+    /// Members of the queue group.
+    workers: Vec<u32>,
     /// Messages that a drain has given up.
     given_up: usize,
     /// The file that each stopped broker has written.
@@ -133,6 +136,12 @@ impl Scene {
             Stall::Renewal(node) => self.cut_edges_of(node),
             Stall::Stop(node) => {
                 self.publishers.remove(&node);
+                // As in a real shutdown, a member loses its subscription first, and then reads its queue.
+                let members = self.workers.iter().filter_map(|worker| world.clients.get(worker));
+                for session in members.filter(|member| member.node == node).map(|member| member.session.id()) {
+                    let commands = &mut world.brokers[node].as_mut().unwrap().commands;
+                    commands.push_back(QueuedCommand::Client(0, Command::CloseSession { session }));
+                }
                 return Phase::Leaving(world.now.plus_millis(LEAVING_MS));
             }
         }
@@ -232,13 +241,13 @@ fn run(seed: u64, loses_stops: bool) -> Result<usize, Violation> {
     books.world.active_faults.pace_micros = 30_000;
     let bridges_before = books.world.next_bridge;
 
-    let mut scene = Scene { books, publishers, given_up: 0, clean_stops: BTreeMap::new(), loses_stops };
+    let mut scene = Scene { books, publishers, workers, given_up: 0, clean_stops: BTreeMap::new(), loses_stops };
     let mut events = scene.draw_events();
     let story: Vec<_> =
         events.iter().map(|event| (event.stall, event.ends_at.micros_since(event.begins_at) / 1_000)).collect();
     scene.play(&mut events)?;
 
-    let Scene { books, given_up, .. } = scene;
+    let Scene { books, workers, given_up, .. } = scene;
     let plan = &books.world.plan;
     let has_stop = events.iter().any(|event| matches!(event.stall, Stall::Stop(_)));
     let carrying = plan.edges.iter().filter(|edge| edge.effective().contains(&TENANT));
