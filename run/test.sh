@@ -144,7 +144,7 @@ start_downloads() {
 doc_tests() { GLOCAL_GUARDS_BUILD=1 cargo test --workspace --locked --doc --quiet; }
 
 # The tests of these crates have no sockets and no short deadlines, so they pass at a low priority.
-COMPUTING='package(glocal-core) | package(glocal-wire) | package(glocal-engine) | package(glocal-stream) | package(glocal-sim)'
+COMPUTING='package(glocal-core) | package(glocal-wire) | package(glocal-engine) | package(glocal-stream) | package(glocal-host) | package(glocal-sim)'
 # These check nothing but a bound, so 'run/long.sh release' runs them.
 SKIPPED=(--skip _by_measurement)
 

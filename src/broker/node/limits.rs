@@ -55,9 +55,6 @@ pub const TENANT_CHANGE_SECONDS: u64 = 60;
 /// Longest time that a starting broker waits for the subjects of its stored streams before it serves clients, in
 /// milliseconds.
 pub const HOME_START_MS_MAX: u64 = 5_000;
-/// Maximum number of stored tenants that a starting home opens at once. A tenant that sends a request waits only for
-/// these.
-pub const HOME_OPENING_MAX: usize = 16;
 
 /// Memory reserved for an HTTP connection in addition to its session's, in bytes: the request head, the pipe, and the
 /// pipe's buffers.
@@ -100,10 +97,6 @@ pub const TURN_PLACES_SPARE: usize = 1;
 /// Maximum number of writes of a session in one turn, about 50 µs each. Otherwise the turn of a client that reads fast
 /// enough would never end.
 pub const TURN_WRITES_MAX: usize = 4;
-
-/// Time for which a standby broker keeps the subscriptions of its last term, in milliseconds. Another broker that saw
-/// them removed before the end of the term would report "no responders" to its publishers.
-pub const CELL_LINGER_MS: u64 = 2_000;
 
 /// Memory reserved for one tunnel, in bytes: its queue, and the read buffers of the socket, TLS and QUIC's endpoint.
 pub const TUNNEL_BYTES: usize = 256 * 1024;

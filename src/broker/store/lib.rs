@@ -52,7 +52,6 @@ mod page_copies;
 mod postgres;
 mod quarantine;
 mod recent_heads;
-mod role;
 mod segment;
 mod stamp;
 #[cfg(test)]
@@ -72,4 +71,3 @@ pub use local::Local;
 pub use postgres::{
     CellStatus, Database, DatabaseUrl, GuestUrl, Session, SessionError, SettingNames, Setup, TlsSource, UrlError,
 };
-pub use role::Role;

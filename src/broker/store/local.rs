@@ -13,14 +13,14 @@ use glocal_core::limits::STORE_CACHE_BYTES;
 use glocal_core::name::TenantId;
 use glocal_os::handoff;
 use glocal_stream::home::Track;
-use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Rows, Store, TenantChanges, Term};
+use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Role, Rows, Store, TenantChanges, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 use crate::backend::Backend;
 use crate::embedded::Embedded;
 use crate::limits::{Limits, STORE_READS_MAX, STORE_RETRY_MS};
 use crate::postgres::Postgres;
-use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, StoreError, TenantState};
+use crate::{CellStatus, Database, DiskUse, EncryptedStore, StoreError, TenantState};
 
 /// Length of the pause after a maintenance step, as a multiple of the step's duration. Maintenance thus runs for about
 /// a quarter of the time.

@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 use glocal_core::name::TenantId;
 use glocal_core::time::Time;
+use glocal_stream::store::Role;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 use tokio_postgres::error::SqlState;
@@ -57,6 +58,7 @@ use self::setup::{OwnerRow, READ_OWNER, VERSION};
 use self::statement::Call;
 use self::vacuum::{Churn, Group};
 pub use self::wording::SettingNames;
+use crate::StoreError;
 use crate::edit::{self, Edits};
 use crate::heads::TenantHead;
 use crate::lag::Lag;
@@ -66,7 +68,6 @@ use crate::limits::{
 };
 use crate::memtable::Memtable;
 use crate::memtables::Memtables;
-use crate::{Role, StoreError};
 
 /// Size of the checksum with which each row of the log begins.
 const ENTRY_CHECKSUM_BYTES: usize = size_of::<u64>();

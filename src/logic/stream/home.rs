@@ -20,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
 use glocal_core::jetstream::ApiError;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::COMMIT_DELAY_MS_MAX;
@@ -28,13 +27,12 @@ use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::quota::memory::{Account, Reserved};
-use glocal_core::quota::rate::RateLimits;
 use glocal_core::quota::turns::{Turns, Usage};
 use glocal_core::time::{Time, Timers};
 
 use crate::Now;
 use crate::clock::earliest;
-use crate::keeper::{Address, Answer, Keeper, Operation, Permissions, Quota, Sites, Step};
+use crate::keeper::{Address, Answer, Keeper, Operation, Step};
 pub use crate::keeper::{DropCounts, Totals};
 use crate::key::Key;
 use crate::limits::{
@@ -47,6 +45,7 @@ mod cycle;
 mod member;
 mod pace;
 mod survey;
+mod terms;
 mod throttle;
 mod unsent;
 
@@ -54,6 +53,7 @@ pub use cycle::Track;
 use cycle::{Cycle, Tracks, Unconfirmed};
 use member::{Access, Audited, Member};
 pub use survey::Survey;
+pub use terms::Terms;
 use throttle::Throttle;
 
 /// Time for which the backlog track keeps its cycles and turns short after both tracks were in use at once, in
@@ -164,52 +164,26 @@ impl Default for Home {
 }
 
 impl Home {
-    /// Adds a tenant, or changes its quota and weight. `secret` is a random number for a tenant without rows.
-    pub fn set(&mut self, tenant: TenantKey, quota: Quota, weight: u32, memory: &Arc<Account>, secret: u128) {
+    /// Adds a tenant, or changes its terms. `secret` is a random number for a tenant without rows. Returns true if the
+    /// store begins or ceases to keep MQTT sessions. The caller must then [reopen](Self::reopen) a tenant that it had.
+    pub fn set(&mut self, tenant: TenantKey, terms: Terms, memory: &Arc<Account>, secret: u128) -> bool {
+        let Terms { quota, weight, rates, sites, is_draining, retained, mqtt, permissions } = terms;
         let member = self
             .members
             .entry(tenant)
             .or_insert_with(|| Box::new(Member::new(Keeper::new(quota, secret), Reserved::new(Arc::clone(memory)))));
-        member.keeper.quota = quota;
-        member.weight = weight;
         self.woken.insert(tenant);
-    }
-
-    /// Sets the rates for the work that a tenant causes without a publish, such as redeliveries. By default there are
-    /// none.
-    pub fn set_rates(&mut self, tenant: TenantKey, limits: RateLimits) {
-        if let Some(member) = self.wake_member(tenant) {
-            member.keeper.set_rates(limits);
+        member.weight = weight;
+        member.is_draining = is_draining;
+        let keeper = &mut member.keeper;
+        keeper.quota = quota;
+        keeper.set_rates(rates);
+        keeper.set_sites(sites);
+        keeper.set_retained(retained);
+        if let Some(permissions) = permissions {
+            keeper.set_permissions(permissions);
         }
-    }
-
-    /// Sets the permissions of a tenant's store, through which it looks up the permissions of the clients on whose
-    /// behalf it works. Without them, the store refuses the work of sources, mirrors, `subject_transform` and
-    /// `republish`, and refuses new schedules and dead letters when they are due.
-    pub fn set_permissions(&mut self, tenant: TenantKey, store: Arc<dyn Permissions>) {
-        if let Some(member) = self.wake_member(tenant) {
-            member.keeper.set_permissions(store);
-        }
-    }
-
-    /// Sets which of a tenant's stores this is, and which sites the tenant has. The default is the home, without sites.
-    pub fn set_sites(&mut self, tenant: TenantKey, sites: Sites) {
-        if let Some(member) = self.wake_member(tenant) {
-            member.keeper.set_sites(sites);
-        }
-    }
-
-    /// Sets the terms on which a tenant's store keeps MQTT sessions. By default it keeps none. Returns true if the
-    /// caller must [reopen](Self::reopen) the tenant.
-    pub fn set_mqtt(&mut self, tenant: TenantKey, terms: Option<MqttTerms>) -> bool {
-        self.wake_member(tenant).is_some_and(|member| member.keeper.set_mqtt(terms))
-    }
-
-    /// Sets the limits of a tenant's retained messages for the time in which its store keeps no sessions.
-    pub fn set_retained(&mut self, tenant: TenantKey, terms: RetainedTerms) {
-        if let Some(member) = self.wake_member(tenant) {
-            member.keeper.set_retained(terms);
-        }
+        keeper.set_mqtt(mqtt)
     }
 
     /// Sets whether a tenant's site, or its home for `None`, is reachable. The default is true. Each call with `true`
@@ -281,13 +255,6 @@ impl Home {
         let has_begun = is_leaving && !self.is_leaving;
         self.is_leaving = is_leaving;
         has_begun && self.wake_deferring()
-    }
-
-    /// Sets whether a tenant's store is about to be removed. If so, none of its changes is deferred.
-    pub fn set_draining(&mut self, tenant: TenantKey, is_draining: bool) {
-        if let Some(member) = self.wake_member(tenant) {
-            member.is_draining = is_draining;
-        }
     }
 
     /// Sets whether the store's checkpoints lag behind its commits. If so, the tenants that write heavily are

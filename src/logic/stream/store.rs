@@ -9,6 +9,10 @@ use glocal_core::name::TenantId;
 
 use crate::key::{Key, Kind};
 
+mod role;
+
+pub use role::Role;
+
 /// Weight of a deleted range besides its rows, in rows. It keeps the pages that one checkpoint copies well below the
 /// reserve.
 const RANGE_WEIGHT: u64 = 4;

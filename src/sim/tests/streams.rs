@@ -14,7 +14,7 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::quota::memory::{MemoryLimits, Pool};
 use glocal_core::time::{Time, UnixTime};
 use glocal_stream::Now;
-use glocal_stream::home::{Action, Changes, Home, Track};
+use glocal_stream::home::{Action, Changes, Home, Terms, Track};
 use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Sites, Target};
 use glocal_stream::key::Key;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Source, Term};
@@ -195,13 +195,21 @@ impl World {
     fn crash(&mut self) {
         self.events.retain(|_, event| matches!(event, Event::Apply(_)));
         self.home = Home::default();
-        (0..self.tenants).for_each(|tenant| {
-            let tenant = TenantKey(tenant);
-            self.home.set(tenant, self.quota, 1, &self.pool.open(tenant), self.random.bits().into());
-            self.home.set_permissions(tenant, Arc::new(Owner));
-            self.home.set_sites(tenant, self.sites.clone());
-            self.home.set_mqtt(tenant, self.mqtt);
-        });
+        for tenant in (0..self.tenants).map(TenantKey) {
+            self.home.set(tenant, self.terms(), &self.pool.open(tenant), self.random.bits().into());
+        }
+    }
+
+    fn terms(&self) -> Terms {
+        let (sites, mqtt) = (self.sites.clone(), self.mqtt);
+        Terms { sites, mqtt, permissions: Some(Arc::new(Owner)), ..Terms::new(self.quota) }
+    }
+
+    /// Gives a tenant other terms, as a new bundle does.
+    fn change_terms(&mut self, tenant: TenantKey, change: impl FnOnce(&mut Terms)) {
+        let mut terms = self.terms();
+        change(&mut terms);
+        self.home.set(tenant, terms, &self.pool.account(tenant).unwrap(), 0);
     }
 
     fn operation(&mut self, subject: &str, header: &str, payload: &str) -> Operation {

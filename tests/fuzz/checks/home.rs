@@ -10,7 +10,7 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::quota::memory::{MemoryLimits, Pool};
 use glocal_core::time::Time;
 use glocal_stream::Now;
-use glocal_stream::home::{Action, Home};
+use glocal_stream::home::{Action, Home, Terms};
 use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota};
 use glocal_stream::store::{KeyRange, Row, Rows, Term};
 
@@ -89,7 +89,7 @@ impl Site {
             compresses: true,
         };
         let mut home = Home::default();
-        home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
+        home.set(TENANT, Terms::new(quota), &memory.open(TENANT), 1);
         Self { home, rows, elapsed_ms: 0 }
     }
 

@@ -14,7 +14,7 @@ use glocal_core::quota::memory::{MemoryLimits, Pool};
 use glocal_core::time::Time;
 use glocal_store::{Import, ImportTarget, Keys, Local};
 use glocal_stream::Now;
-use glocal_stream::home::{Action, Changes, Home};
+use glocal_stream::home::{Action, Changes, Home, Terms};
 use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Target};
 use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
@@ -104,11 +104,12 @@ impl Site {
             compresses: true,
         };
         let mut home = Home::default();
-        home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
+        let mut terms = Terms::new(quota);
         // Since 0.7.0, a schedule names its publisher. Earlier ones must run without any rights.
         if sample.is_since(V0_7) {
-            home.set_permissions(TENANT, Arc::new(Everything));
+            terms.permissions = Some(Arc::new(Everything));
         }
+        home.set(TENANT, terms, &memory.open(TENANT), 1);
         Self { home, store, tenant: tenant(id), elapsed_ms: 0, sample }
     }
 

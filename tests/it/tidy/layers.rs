@@ -16,6 +16,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/logic/settings/", "core"),
     ("src/logic/engine/", "core wire"),
     ("src/logic/stream/", "core"),
+    ("src/logic/host/", "core engine stream"),
     ("src/io/files/", ""),
     ("src/io/os/", "core"),
     ("src/io/net/", "core os"),
@@ -25,7 +26,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/broker/http/", "core stream client"),
     ("src/broker/config/", "core pki settings files os client store"),
     ("src/broker/protocol/", "core engine files os"),
-    ("src/broker/node/", "core wire pki settings engine stream files os net client store http config protocol"),
+    ("src/broker/node/", "core wire pki settings engine stream host files os net client store http config protocol"),
     ("src/admin/fabric/", "core wire pki settings files protocol"),
     ("src/admin/controller/", "core wire pki files os net client enroll http config protocol node fabric"),
     ("src/admin/tenant/", "core wire settings stream client fabric"),
@@ -84,6 +85,7 @@ const WITHOUT_IO: &[&str] = &[
     "src/logic/settings/",
     "src/logic/engine/",
     "src/logic/stream/",
+    "src/logic/host/",
     "src/sim/",
 ];
 const IO_WORDS: &[&str] =

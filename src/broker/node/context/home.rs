@@ -7,26 +7,24 @@ pub mod missing_streams;
 pub(crate) mod recent;
 pub(crate) mod shortages;
 
-use std::collections::BTreeMap;
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_config::limits::STORE_MEMORY_PER_CACHE;
 use glocal_config::{Config, StreamStore, memory};
-use glocal_core::access::bundle::{Section, Store};
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
-use glocal_core::name::{NodeId, TenantId};
+use glocal_core::name::TenantId;
 use glocal_core::quota::memory::SetAside;
 use glocal_engine::inquiry::stored::EndCommand;
 use glocal_engine::inquiry::usage::Query;
 use glocal_engine::shared::Shared;
+use glocal_host::{Figures, HomeRefusal, SiteBytes};
 use glocal_store::{Database, Local, SettingNames};
-use glocal_stream::home::{Faults, Survey};
-use glocal_stream::keeper::{SessionsReport, Totals};
-use glocal_stream::store::error_chain;
+use glocal_stream::home::Survey;
+use glocal_stream::keeper::SessionsReport;
+use glocal_stream::store::{Role, error_chain};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
@@ -62,33 +60,6 @@ pub struct Streams {
     /// Usage as of the last completed [`Request::Figures`].
     pub(crate) figures: Mutex<Figures>,
 }
-
-/// Sums over all tenants of the home.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Figures {
-    pub(crate) totals: Totals,
-    pub(crate) faults: Faults,
-}
-
-/// Reason why the home does not serve streams. It is shown as one line for operators.
-#[derive(Clone, Debug)]
-pub(crate) struct HomeRefusal {
-    /// Tenant of the streams, or `None` if the reason concerns the whole cell.
-    pub(crate) tenant: Option<TenantId>,
-    pub(crate) reason: String,
-}
-
-impl fmt::Display for HomeRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.tenant {
-            Some(tenant) => write!(f, "streams of '{tenant}': {}", self.reason),
-            None => f.write_str(&self.reason),
-        }
-    }
-}
-
-/// Size of the stored messages of each open tenant whose site this broker is; `None` while its rows are not read.
-pub(crate) type SiteBytes = BTreeMap<TenantKey, Option<u64>>;
 
 /// Request to the home's task.
 #[derive(Debug)]
@@ -147,7 +118,7 @@ impl Streams {
 
     /// Returns true if the store is the database of a cell.
     pub(crate) fn has_database(&self) -> bool {
-        *self.store.role().borrow() != glocal_store::Role::Embedded
+        *self.store.role().borrow() != Role::Embedded
     }
 
     /// Reserves the memory that the open store needs.
@@ -264,24 +235,4 @@ pub(crate) fn database_tls(
         (key, error_chain(&error))
     })?;
     database_client_config(verifier, identity).map_err(|error| (wording.url, error_chain(&error)))
-}
-
-/// Returns the home or site of a tenant that a broker with or without a database serves.
-pub(crate) fn served_store<'s>(section: &'s Section, node: &NodeId, has_database: bool) -> Option<Store<'s>> {
-    section.store_at(node).filter(|store| store_mismatch(store, has_database).is_none())
-}
-
-/// Returns the reason if a broker with or without a database cannot serve a home or site that names it.
-pub(crate) fn store_mismatch(store: &Store<'_>, has_database: bool) -> Option<&'static str> {
-    let reason = if store.site.is_some() {
-        "the plan names this broker as a site, but it has stream_store, and a site needs the embedded store; name another \
-         broker, or remove the key and restart it"
-    } else if has_database {
-        "the plan names this broker alone as the home, but it has stream_store and serves only a cell; write the home as a \
-         list, or remove the key"
-    } else {
-        "the plan lists this broker in a cell, but it has no stream_store; set the key and restart it, or remove it from \
-         the list"
-    };
-    if store.terms.home.is_cell() == has_database { None } else { Some(reason) }
 }

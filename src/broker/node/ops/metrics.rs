@@ -14,6 +14,7 @@ use glocal_core::listener::Listener;
 use glocal_core::name::Class;
 use glocal_core::tenant::Tenant;
 use glocal_engine::shared::link::EdgeLanes;
+use glocal_host::Figures;
 use glocal_protocol::certificates::EndingCertificates;
 use glocal_protocol::health::Reason;
 use glocal_protocol::problems::Problem;
@@ -32,7 +33,6 @@ use crate::context::Context;
 use crate::context::controller::enroll_proxy::Outcome;
 use crate::context::edges::attach::AttachRefusal;
 use crate::context::edges::status::{EdgeStatus, Failure};
-use crate::context::home::Figures;
 use crate::context::reloader::BundleRefusal;
 use crate::reload::awaited;
 
@@ -226,7 +226,7 @@ impl NodeCollector {
     /// Adds this broker's state in its cell, if it belongs to one.
     fn cell(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let Some(cell) = self.context.streams.store().cell_status() else { return Ok(()) };
-        let is_active = cell.role != glocal_store::Role::Standby;
+        let is_active = cell.role != glocal_stream::store::Role::Standby;
         gauges(e, "cell_active", "1 if this broker is the active one of its cell", one(is_active.into()))?;
         gauges(e, "cell_answers", "1 if it is active and its lease holds", one(cell.may_answer.into()))?;
         gauges(

@@ -7,11 +7,11 @@ use glocal_core::limits::BUNDLE_GRACE_SECONDS;
 use glocal_core::name::TenantId;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
+use glocal_host::SiteBytes;
 use glocal_protocol::status::{Outlook, SiteOutlook};
 use glocal_store::DiskUse;
 
 use crate::context::Context;
-use crate::context::home::SiteBytes;
 use crate::context::home::growth::{Growth, Rate, seconds_until_full};
 
 /// Time for which a report waits for a busy store. It is well below the deadline of the request.

@@ -120,7 +120,7 @@ fn is_store_in(config: &Config, bundle: &Bundle) -> bool {
 fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
     let has_database = config.stream_store.is_some();
     let text = bundle.sections().find_map(|section| {
-        let reason = home::store_mismatch(&section.store_at(&config.node)?, has_database)?;
+        let reason = glocal_host::placement::store_mismatch(&section.store_at(&config.node)?, has_database)?;
         Some(format!("streams of '{}': {reason}", section.tenant))
     })?;
     Some(Note { is_warning: true, problem: Problem::new(Location::file(&config.file), "stream_store", text) })

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use glocal_core::time::Time;
+use glocal_stream::store::Role;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
@@ -18,8 +19,8 @@ use super::setup::{OwnerRow, READ_OWNER, cell_keys};
 use super::statement::Call;
 use super::vacuum::Group;
 use super::{CellState, Postgres, now};
+use crate::StoreError;
 use crate::limits::{HANDOVER_MS_MAX, RELEASE_MS_MAX, RESPONSE_TIMEOUT_MS, TUPLE_BYTES};
-use crate::{Role, StoreError};
 
 const TAKE: Call = Call { function: "glocal_take", columns: "term, number" };
 const RENEW: Call = Call::to("glocal_renew");

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use glocal_stream::store::Role;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -17,7 +18,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use crate::backend::Backend;
 use crate::limits::Limits;
 use crate::postgres::Postgres;
-use crate::{Database, DatabaseUrl, Local, Role};
+use crate::{Database, DatabaseUrl, Local};
 
 /// Time that is enough for anything on a busy machine, in milliseconds.
 pub(super) const TIMEOUT_MS: u64 = 90_000;

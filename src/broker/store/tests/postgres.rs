@@ -6,13 +6,13 @@ use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges};
+use glocal_stream::store::{CommitError, KeyRange, Role, Row, Store, TenantChanges};
 
 use super::cluster::{Cluster, Fault, LARGE_BYTES, Relay, TIMEOUT_MS, await_active, await_that, started};
 use super::conformance::read;
 use super::{REPLACE, Random, SMALL, Site, key, refused, row, tenant, writes};
 use crate::limits::{LOG_ROWS_MAX, Limits, PAGE_ROWS_MAX, RENEW_MS, TAKEOVER_MS};
-use crate::{DatabaseUrl, EncryptedStore, Import, Keys, Local, Role};
+use crate::{DatabaseUrl, EncryptedStore, Import, Keys, Local};
 
 /// Commits in a new term.
 pub(super) async fn put(store: &Local, name: &str, rows: &[Row]) {

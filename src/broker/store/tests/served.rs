@@ -11,7 +11,7 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::quota::memory::Pool;
 use glocal_core::time::Time;
 use glocal_stream::Now;
-use glocal_stream::home::{Action, Changes, Home};
+use glocal_stream::home::{Action, Changes, Home, Terms};
 use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Target};
 use glocal_stream::store::TenantChanges;
 
@@ -59,8 +59,7 @@ impl Served {
         let pool = Arc::<Pool>::default();
         let mut home = Home::default();
         for key in (0..tenants).map(|number| TenantKey(number.into())) {
-            home.set(key, QUOTA, 1, &pool.open(key), 7);
-            home.set_permissions(key, Arc::new(Owner));
+            home.set(key, Terms { permissions: Some(Arc::new(Owner)), ..Terms::new(QUOTA) }, &pool.open(key), 7);
         }
         Self { site, home, millis: 0, requests: 0, answers: BTreeMap::new(), is_behind: false }
     }

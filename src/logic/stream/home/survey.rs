@@ -150,7 +150,7 @@ mod tests {
         };
         let mut home = Home::default();
         for number in 0..=u32::try_from(2 * SURVEY_STEP_ITEMS).unwrap() {
-            home.set(TenantKey(number), quota, 1, &memory, 7);
+            home.set(TenantKey(number), crate::home::Terms::new(quota), &memory, 7);
         }
         home.members.get_mut(&TenantKey(0)).unwrap().keeper.lost.refused = 3;
         let mut survey = Survey::default();

@@ -23,7 +23,7 @@ use glocal_engine::session::client::Effects;
 use glocal_engine::session::home_port::{Port, Response};
 use glocal_engine::shared::home_queues::token;
 use glocal_stream::Now;
-use glocal_stream::home::{Action, Changes, Home};
+use glocal_stream::home::{Action, Changes, Home, Terms};
 use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Target};
 use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row, Rows, Term};
@@ -145,8 +145,7 @@ impl<'r, 'm> Run<'r, 'm> {
         let inbox = format!("{}z", "a.".repeat(INBOX_TOKENS)).into();
         let address = Address { inbox, origin: shared.own, token: token(session.id(), shared.incarnation()) };
         let mut home = Home::default();
-        home.set(tenant.key(), QUOTA, 1, tenant.memory(), 1);
-        home.set_permissions(tenant.key(), Arc::new(Owner));
+        home.set(tenant.key(), Terms { permissions: Some(Arc::new(Owner)), ..Terms::new(QUOTA) }, tenant.memory(), 1);
         Some(Self {
             port: Port::open(shared, Arc::clone(&tenant)),
             advisor: Advisor::new(Arc::clone(shared)),

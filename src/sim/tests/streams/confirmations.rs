@@ -70,7 +70,7 @@ fn a_lost_confirmation_causes_no_repeat_at_the_home() {
 fn a_stop_a_drain_a_full_disk_and_old_age_store_the_confirmation() {
     let causes: [fn(&mut Stores); 4] = [
         |stores| assert!(stores.worlds[PLANT].home.set_leaving(true)),
-        |stores| stores.worlds[PLANT].home.set_draining(TENANT, true),
+        |stores| stores.worlds[PLANT].change_terms(TENANT, |terms| terms.is_draining = true),
         |stores| stores.worlds[PLANT].home.set_full(true),
         |stores| stores.pass(DEFERRED_MS_MAX),
     ];

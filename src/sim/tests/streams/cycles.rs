@@ -225,7 +225,7 @@ fn while_the_store_is_behind_only_the_tenants_that_fill_it_wait() {
 #[test]
 fn busy_tenants_share_the_commits_by_weight() {
     let mut world = World::new(1, 2, &json!({}));
-    world.home.set(SECOND, QUOTA, 3, &world.pool.account(SECOND).unwrap(), 0);
+    world.change_terms(SECOND, |terms| terms.weight = 3);
     for round in 0..60 {
         if round == 10 {
             // The first tenant has had the home to itself while the second one read its rows.
@@ -245,13 +245,10 @@ fn busy_tenants_share_the_commits_by_weight() {
 #[test]
 fn the_backlogs_of_copies_share_the_commits_by_weight() {
     let [mut origin, mut world] = [1, 2].map(|seed| World::new(seed, 2, &json!({})));
-    world.home.set(SECOND, QUOTA, 3, &world.pool.account(SECOND).unwrap(), 0);
     origin.sites = Sites { own: SiteName::parse("plant").ok(), ..Sites::default() };
-    for (tenant, backlog) in [(FIRST, 2500), (SECOND, 5000)] {
-        world.home.set_sites(
-            tenant,
-            Sites { own: None, all: origin.sites.own.iter().cloned().collect(), ..Sites::default() },
-        );
+    world.sites.all.extend(origin.sites.own.clone());
+    for (tenant, weight, backlog) in [(FIRST, 1, 2500), (SECOND, 3, 5000)] {
+        world.change_terms(tenant, |terms| terms.weight = weight);
         origin.ask(tenant, "STREAM.CREATE.S", &json!({ "name": "S", "subjects": ["s"] }));
         (0..backlog).for_each(|_| _ = origin.send(tenant, "s", "", &"x".repeat(256)));
     }

@@ -102,14 +102,14 @@ impl Stores {
         let world = &mut self.worlds[store];
         let used = world.home.totals().bytes;
         world.quota.bytes = if world.quota.bytes == SMALL.bytes { used + 3000 } else { SMALL.bytes };
-        world.home.set(TENANT, world.quota, 1, &world.pool.open(TENANT), 0);
+        world.change_terms(TENANT, |_| ());
     }
 
     /// Switches the compression of one store, as if a new bundle had reached only that one.
     pub(super) fn toggle_compression(&mut self, store: usize) {
         let world = &mut self.worlds[store];
         world.quota.compresses = !world.quota.compresses;
-        world.home.set(TENANT, world.quota, 1, &world.pool.open(TENANT), 0);
+        world.change_terms(TENANT, |_| ());
     }
 
     /// Stops a store, and starts it with other rows. Its earlier messages may still arrive.

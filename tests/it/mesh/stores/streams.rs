@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use glocal_client::{Acknowledgement, Client, ErrorKind, Publish, Pulled, RequestError, Scheme, StreamError, Streams};
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
-use glocal_node::limits::HOME_OPENING_MAX;
+use glocal_host::HOME_OPENING_MAX;
 use serde_json::{Value, json};
 
 use crate::support::fabric::{Fabric, Shape};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::name::{SiteName, TenantId};
+use glocal_host::placement::served_store;
 use glocal_os::user;
 use glocal_protocol::streams::{
     Action, Checked, Command, Confirmed, Done, Exported, Finding, HandedOver, Interim, TenantCount,
@@ -19,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::audit;
 use crate::context::Context;
-use crate::context::home::served_store;
 use crate::ops::backup;
 use crate::state_dir::STORE_FILE;
 

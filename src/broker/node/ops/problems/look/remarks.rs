@@ -5,6 +5,7 @@ use glocal_core::limits::PROBLEM_ONGOING_MS;
 use glocal_core::name::{SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::shell_word;
+use glocal_host::HomeRefusal;
 use glocal_net::tunnel::congestion_advice;
 use glocal_protocol::health::Reason;
 use glocal_protocol::last_backup::LastBackup;
@@ -13,7 +14,6 @@ use glocal_stream::keeper::{Gap, Receiver};
 
 use super::View;
 use crate::context::controller::enrolment;
-use crate::context::home::HomeRefusal;
 use crate::context::home::recent::Count;
 use crate::context::home::shortages::Shortage;
 use crate::ops::problems::facts::{Remark, Store};

@@ -3,7 +3,8 @@
 use glocal_core::access::bundle;
 use glocal_core::keys::TenantKey;
 use glocal_protocol::status::{Cell, Outlook};
-use glocal_store::{CellStatus, Role};
+use glocal_store::CellStatus;
+use glocal_stream::store::Role;
 
 use super::View;
 use crate::context::home::recent::Count;

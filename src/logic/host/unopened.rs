@@ -13,26 +13,29 @@ use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_stream::store::OwnError;
 
-use super::{JobResult, Task};
-use crate::limits::HOME_OPENING_MAX;
+use crate::{Environment, Host, Job, JobResult};
 
-impl Task {
+/// Maximum number of stored tenants that a starting home opens at once. A tenant that sends a request waits only for
+/// these.
+pub const HOME_OPENING_MAX: usize = 16;
+
+impl<E: Environment> Host<E> {
     /// Marks the tenants that have rows. If the store cannot list them, all tenants are marked, and each reports the
     /// error and retries.
-    pub(super) fn on_listed(&mut self, listed: Result<Vec<TenantId>, OwnError>) {
-        let tenants = self.context.shared.tenants();
+    pub(crate) fn on_listed(&mut self, listed: Result<Vec<TenantId>, OwnError>) {
+        let tenants = self.shared.tenants();
         let mut stored: Vec<_> = match listed {
             Ok(ids) => ids.iter().filter_map(|id| tenants.by_id(id.as_str())).map(|tenant| tenant.key()).collect(),
             Err(_) => tenants.iter().map(|tenant| tenant.key()).collect(),
         };
         // After a move, a tenant is opened even without rows, so that the log reports the missing import.
-        let node = &self.context.shared.node;
+        let node = &self.shared.node;
         let moved = tenants
             .iter()
             .filter(|tenant| tenant.section().store_at(node).is_some_and(|store| store.terms.generation > 1));
         stored.extend(moved.map(|tenant| tenant.key()));
         // A tenant whose streams are lost is opened, too, so that publishers learn of the loss.
-        let lost = tenants.iter().filter(|tenant| self.context.streams.missing.contains(tenant.id()));
+        let lost = tenants.iter().filter(|tenant| self.environment.has_lost_streams(tenant.id()));
         stored.extend(lost.map(|tenant| tenant.key()));
         stored.sort_unstable();
         stored.dedup();
@@ -43,8 +46,8 @@ impl Task {
 
     /// Marks the tenants whose site this broker is, without waiting for the store's list of tenants. Without the mark,
     /// their publishes would go to their main store meanwhile.
-    pub(super) fn mark_sites(&mut self) {
-        let shared = &self.context.shared;
+    pub(crate) fn mark_sites(&mut self) {
+        let shared = &self.shared;
         let is_site =
             |tenant: &&Arc<Tenant>| tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some());
         let sites: Vec<_> = shared.tenants().iter().filter(is_site).map(|tenant| tenant.key()).collect();
@@ -62,15 +65,12 @@ impl Task {
         stored.retain(|key| !is_open(key) && !self.unopened.contains(key));
         stored.retain(|key| self.terms(*key).is_some());
 
-        let control = self.context.control.clone();
-        self.jobs.spawn(async move {
-            control.apply(mark_commands(&stored, true)).await;
-            JobResult::Marked(stored)
-        });
+        let commands = mark_commands(&stored, true);
+        self.environment.start(Job::Apply { tenant: None, commands, done: JobResult::Marked(stored) });
     }
 
     /// Notes that the marks are in force. From now on, no message for a stream can bypass the home.
-    pub(super) fn on_marked(&mut self, tenants: Vec<TenantKey>) {
+    pub(crate) fn on_marked(&mut self, tenants: Vec<TenantKey>) {
         self.listings -= 1;
         for tenant in tenants {
             if self.served.contains_key(&tenant) {
@@ -82,14 +82,14 @@ impl Task {
     }
 
     /// Notes that a tenant needs no opening in the background.
-    pub(super) fn skip_unopened(&mut self, tenant: TenantKey) {
+    pub(crate) fn skip_unopened(&mut self, tenant: TenantKey) {
         if self.unopened.remove(&tenant) {
             self.marked.insert(tenant);
         }
     }
 
     /// Opens the next stored tenants, up to [`HOME_OPENING_MAX`] at once, and removes the marks of those that are open.
-    pub(super) fn open_stored(&mut self) {
+    pub(crate) fn open_stored(&mut self) {
         while self.opening.len() < HOME_OPENING_MAX
             && let Some(&tenant) = self.unopened.first()
         {
@@ -103,11 +103,8 @@ impl Task {
         }
         self.marked.retain(|tenant| self.opening.contains(tenant));
         self.unmarkings += 1;
-        let control = self.context.control.clone();
-        self.jobs.spawn(async move {
-            control.apply(mark_commands(&opened, false)).await;
-            JobResult::Unmarked
-        });
+        let commands = mark_commands(&opened, false);
+        self.environment.start(Job::Apply { tenant: None, commands, done: JobResult::Unmarked });
     }
 }
 

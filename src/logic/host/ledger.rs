@@ -11,7 +11,7 @@ use glocal_stream::keeper::Totals;
 
 /// Sums over all tenants since the node's start.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     sums: Counts,
     tenants: BTreeMap<TenantKey, SummedCounts>,
 }
@@ -36,7 +36,7 @@ struct SummedCounts {
 impl Ledger {
     /// Adds the growth of a tenant's counts. The caller must also call it when the rows were read, before any
     /// operation.
-    pub(super) fn note(&mut self, tenant: TenantKey, now: &Totals) {
+    pub(crate) fn note(&mut self, tenant: TenantKey, now: &Totals) {
         let seen = self.tenants.entry(tenant).or_default();
         let starts_again = std::mem::take(&mut seen.starts_again);
         let follow = |sum: &mut u64, highest: &mut u64, now: u64| {
@@ -55,12 +55,12 @@ impl Ledger {
     }
 
     /// Notes that the rows of a tenant may be replaced.
-    pub(super) fn start_again(&mut self, tenant: TenantKey) {
+    pub(crate) fn start_again(&mut self, tenant: TenantKey) {
         self.tenants.entry(tenant).or_default().starts_again = true;
     }
 
     /// Returns the current usage with the counters of the ledger.
-    pub(super) const fn with_counters(&self, usage: Totals) -> Totals {
+    pub(crate) const fn with_counters(&self, usage: Totals) -> Totals {
         let Counts { published, delivered, acknowledged, dead, stale_acknowledgements } = self.sums;
         Totals { published, delivered, acknowledged, dead, stale_acknowledgements, ..usage }
     }

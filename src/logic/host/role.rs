@@ -7,28 +7,27 @@
 //! and the actions wait until the lease is renewed in the same term. With the embedded store, the role never changes
 //! and the lease never expires.
 
-use std::time::Duration;
-
-use futures_util::future::join_all;
 use glocal_core::keys::TenantKey;
 use glocal_engine::driver::Command;
-use glocal_store::Role;
 use glocal_stream::Now;
 use glocal_stream::home::Action;
+use glocal_stream::store::Role;
 
-use super::{JobResult, Task};
-use crate::context::home::store_mismatch;
-use crate::limits::CELL_LINGER_MS;
+use crate::placement::store_mismatch;
+use crate::{Effect, Environment, Host, Job, JobResult};
 
-impl Task {
+/// Time for which a standby broker keeps the subscriptions of its last term, in milliseconds. Another broker that saw
+/// them removed before the end of the term would report "no responders" to its publishers.
+const CELL_LINGER_MS: u64 = 2_000;
+
+impl<E: Environment> Host<E> {
     /// Returns true if no other broker can have changed the rows that the home has read.
-    pub(super) fn may_answer(&self) -> bool {
-        // Check the lease before the role, because the lease may already be that of a later term.
-        self.context.streams.store().may_answer() && *self.roles.borrow() == self.role
+    pub(crate) fn may_answer(&self) -> bool {
+        self.environment.may_answer(self.role)
     }
 
     /// Lets the home decide, and returns the actions that may be carried out.
-    pub(super) fn allowed_actions(&mut self, now: Now) -> Vec<Action> {
+    pub(crate) fn allowed_actions(&mut self, now: Now) -> Vec<Action> {
         let mut allowed = self.home.take_settled();
         // The home is not polled while actions are withheld, so their list needs no limit.
         if self.withheld.is_empty() {
@@ -45,8 +44,7 @@ impl Task {
     }
 
     /// Adopts a new role of the store: forgets all tenants, and begins again if this broker is active.
-    pub(super) fn follow_role(&mut self) {
-        let role = *self.roles.borrow();
+    pub fn follow_role(&mut self, role: Role) {
         if role == self.role {
             return;
         }
@@ -60,7 +58,7 @@ impl Task {
 
     /// Announces a new term to the mesh, once this broker's routing tables accept the messages of all stored tenants.
     /// Also announces the end of the term.
-    pub(super) fn announce_term(&mut self) {
+    pub(crate) fn announce_term(&mut self) {
         let term = match self.role {
             Role::Active { term } if self.listings == 0 || term == self.announced_term => term,
             Role::Active { .. } | Role::Standby | Role::Embedded => 0,
@@ -71,33 +69,22 @@ impl Task {
         }
         self.announced_term = term;
         self.is_announcing_term = true;
-        let control = self.context.control.clone();
-        self.jobs.spawn(async move {
-            control.apply(vec![Command::Term(term)]).await;
-            JobResult::TermAnnounced
-        });
+        let commands = vec![Command::Term(term)];
+        self.environment.start(Job::Apply { tenant: None, commands, done: JobResult::TermAnnounced });
     }
 
     /// Applies the commands that close the ports of tenants. On a standby, they first wait for [`CELL_LINGER_MS`].
-    pub(super) fn close_ports(&mut self, closings: Vec<(TenantKey, Command)>) {
+    pub(crate) fn close_ports(&mut self, closings: Vec<(TenantKey, Command)>) {
         if closings.is_empty() {
             return;
         }
-        let linger = Duration::from_millis(if self.role == Role::Standby { CELL_LINGER_MS } else { 0 });
-        let control = self.context.control.clone();
-        let stop = self.context.stop.clone();
-        self.jobs.spawn(async move {
-            if !linger.is_zero() && stop.run_until_cancelled(tokio::time::sleep(linger)).await.is_none() {
-                return JobResult::Nothing;
-            }
-            join_all(closings.into_iter().map(|(tenant, close)| control.apply_for(tenant, vec![close]))).await;
-            JobResult::Nothing
-        });
+        let linger_ms = if self.role == Role::Standby { CELL_LINGER_MS } else { 0 };
+        self.environment.start(Job::ClosePorts { closings, linger_ms });
     }
 
     /// Compares the homes and sites that name this broker with its kind of store.
-    pub(super) fn review_homes(&mut self) {
-        let shared = &self.context.shared;
+    pub(crate) fn review_homes(&mut self) {
+        let shared = &self.shared;
         let has_database = self.role != Role::Embedded;
         let mut unfit = Vec::new();
         let mut cell = None;
@@ -112,22 +99,21 @@ impl Task {
             }
         }
         // A broker that no cell lists must not take the database over, because it would get no messages.
-        self.context.streams.store().set_candidate(cell.is_some());
+        self.environment.apply(Effect::Candidate(cell.is_some()));
         self.cell = cell;
         if unfit != self.mismatched
             && let Some(&(tenant, reason)) = unfit.first()
             && let Some(first) = self.id(tenant)
         {
-            tracing::warn!(tenants = unfit.len(), "streams of '{first}': {reason}");
+            self.environment.apply(Effect::Mismatched { tenants: unfit.len(), first, reason });
         }
         self.mismatched = unfit;
     }
 
     /// Returns a warning if a broker outside this broker's cell holds the database. In that case, no broker serves this
     /// cell's tenants.
-    pub(super) fn foreign_holder(&self) -> Option<String> {
+    pub(crate) fn foreign_holder(&self, active: &str) -> Option<String> {
         let cell = self.cell.as_ref()?;
-        let active = self.context.streams.store().cell_status()?.active?;
         if cell.brokers().iter().any(|broker| broker.to_string() == active) {
             return None;
         }
@@ -135,7 +121,7 @@ impl Task {
     }
 
     /// Returns the tenants whose home or site names this broker but does not fit its store, with the reason.
-    pub(super) fn mismatches(&self) -> impl Iterator<Item = (TenantKey, &str)> {
+    pub(crate) fn mismatches(&self) -> impl Iterator<Item = (TenantKey, &str)> {
         self.mismatched.iter().map(|(tenant, reason)| (*tenant, *reason))
     }
 }

@@ -4,18 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::limits::USAGE_ROWS_MAX;
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, StoreState};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
-use glocal_engine::inquiry::usage::{Query, Sort};
-use glocal_stream::keeper::SessionsReport;
 
-use super::{JobResult, Task};
+use crate::{Effect, Environment, Host, JobResult};
 
 /// Changes of one session store's subscription filters (*interests*) that are not in the routing table yet.
 #[derive(Default)]
-pub(super) struct Interests {
+pub(crate) struct Interests {
     commands: Vec<Command>,
     /// True while the control task applies earlier commands.
     is_applying: bool,
@@ -31,17 +28,17 @@ impl Interests {
     }
 }
 
-impl Task {
+impl<E: Environment> Host<E> {
     /// Returns true if this broker stores the MQTT sessions of a tenant.
-    pub(super) fn stores_sessions(&self, tenant: &Tenant) -> bool {
+    pub(crate) fn stores_sessions(&self, tenant: &Tenant) -> bool {
         let section = tenant.section();
         section.mqtt().is_some() && self.store_in(&section).is_some()
     }
 
     /// Marks the MQTT session stores that are not open yet as opening, so that publishers wait for them. Turns off
     /// those that this broker does not serve.
-    pub(super) fn review_session_stores(&self) {
-        for tenant in self.context.shared.tenants().iter() {
+    pub(crate) fn review_session_stores(&self) {
+        for tenant in self.shared.tenants().iter() {
             if !self.stores_sessions(tenant) {
                 tenant.set_session_store(StoreState::Off);
             } else if !self.served.contains_key(&tenant.key()) && tenant.session_store() != StoreState::Open {
@@ -52,13 +49,13 @@ impl Task {
 
     /// Marks the session stores of tenants without rows as open. They have no sessions, so a message need not load
     /// them.
-    pub(super) fn open_empty_session_stores(&self, stored: &[TenantKey]) {
+    pub(crate) fn open_empty_session_stores(&self, stored: &[TenantKey]) {
         let is_empty = |tenant: &&Arc<Tenant>| {
             let key = tenant.key();
             let is_home = self.store_in(&tenant.section()).is_some_and(|store| store.site.is_none());
             is_home && !self.served.contains_key(&key) && stored.binary_search(&key).is_err()
         };
-        let tenants = self.context.shared.tenants();
+        let tenants = self.shared.tenants();
         let mut opened = BTreeSet::new();
         for tenant in tenants.iter().filter(is_empty) {
             if tenant.session_store() == StoreState::Opening {
@@ -67,22 +64,13 @@ impl Task {
             }
         }
         if !opened.is_empty() {
-            self.context.shared.wake_devices(|tenant| opened.contains(tenant));
+            self.shared.wake_devices(|tenant| opened.contains(tenant));
         }
-    }
-
-    pub(super) fn survey_sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
-        // A tenant without rows is not opened until it stores something.
-        let state = self.context.shared.tenants().by_key(tenant).map(|tenant| tenant.session_store());
-        if state == Some(StoreState::Open) && !self.served.contains_key(&tenant) {
-            return Some(SessionsReport::default());
-        }
-        self.home.survey_sessions(tenant, query.limit.min(USAGE_ROWS_MAX), query.sort == Sort::Drops, self.now())
     }
 
     /// Carries out a notice. [`Self::apply_interests`] must follow.
-    pub(super) fn on_notice(&mut self, key: TenantKey, notice: Notice) {
-        let shared = &self.context.shared;
+    pub(crate) fn on_notice(&mut self, key: TenantKey, notice: Notice) {
+        let shared = &self.shared;
         let tenants = shared.tenants();
         let Some(tenant) = tenants.by_key(key) else { return };
         match (notice, self.served.get_mut(&key)) {
@@ -95,7 +83,7 @@ impl Task {
             (Notice::Dropped { class, reason, messages }, _) => {
                 tenant.counters().class(class).dropped(reason, messages);
             }
-            (Notice::Ended(end, ended), _) => self.context.streams.endings.finish(&end, ended),
+            (Notice::Ended(end, ended), _) => self.environment.apply(Effect::Ended(end, ended)),
             (Notice::Loaded(all), Some(served)) => {
                 served.port.set_interests(shared, all, &mut served.interests.commands);
             }
@@ -117,7 +105,7 @@ impl Task {
     }
 
     /// Begins the next change of the routing table for a tenant's session store.
-    pub(super) fn apply_interests(&mut self, key: TenantKey) {
+    pub(crate) fn apply_interests(&mut self, key: TenantKey) {
         let Some(interests) = self.served.get_mut(&key).map(|served| &mut served.interests) else { return };
         if interests.is_applying {
             // One change runs at a time. This function is called again when it completes.
@@ -133,16 +121,16 @@ impl Task {
             self.on_notice(key, Notice::State(StoreState::Open));
         }
         for (attachment, event) in answers {
-            self.context.shared.notify_device(attachment, event);
+            self.shared.notify_device(attachment, event);
         }
     }
 
-    pub(super) fn on_interested(&mut self, key: TenantKey, answers: Vec<(Attachment, Event)>) {
+    pub(crate) fn on_interested(&mut self, key: TenantKey, answers: Vec<(Attachment, Event)>) {
         if let Some(served) = self.served.get_mut(&key) {
             served.interests.is_applying = false;
         }
         for (attachment, event) in answers {
-            self.context.shared.notify_device(attachment, event);
+            self.shared.notify_device(attachment, event);
         }
         self.apply_interests(key);
     }

@@ -11,7 +11,7 @@ const HOME_RETRY_MS: u64 = 2;
 
 /// Tenants that have unsent messages, and the schedule of their retries.
 #[derive(Default)]
-pub(super) struct Retries {
+pub(crate) struct Retries {
     /// Tenants with messages that wait for queue space, or for the tenant's own turns.
     waiting: BTreeSet<TenantKey>,
     /// Time of the next retry for the tenants in `waiting`.
@@ -25,7 +25,7 @@ pub(super) struct Retries {
 impl Retries {
     /// Schedules the next retry of a tenant. `is_publishing` is true while it has unsent advisories or republished
     /// messages.
-    pub(super) fn note(&mut self, tenant: TenantKey, port: &Port, is_publishing: bool) {
+    pub(crate) fn note(&mut self, tenant: TenantKey, port: &Port, is_publishing: bool) {
         if port.is_behind() {
             self.behind.insert(tenant);
         } else if port.is_waiting() || is_publishing {
@@ -34,7 +34,7 @@ impl Retries {
     }
 
     /// Removes and returns the tenants that are retried in this turn.
-    pub(super) fn take_due(&mut self, now: Time) -> BTreeSet<TenantKey> {
+    pub(crate) fn take_due(&mut self, now: Time) -> BTreeSet<TenantKey> {
         let mut due = BTreeSet::new();
         if now >= self.retries_at {
             self.retries_at = now.plus_millis(HOME_RETRY_MS);
@@ -50,7 +50,7 @@ impl Retries {
     }
 
     /// Returns the time of the next call of [`Self::take_due`].
-    pub(super) fn wakes_at(&self) -> Option<Time> {
+    pub(crate) fn wakes_at(&self) -> Option<Time> {
         if !self.behind.is_empty() {
             Some(Time::IMMEDIATELY)
         } else if !self.waiting.is_empty() {
