@@ -187,6 +187,10 @@ impl Books {
 
     /// Returns the number of copies that all incarnations of all brokers have counted as lost.
     pub(super) fn counted(&self) -> u64 {
+        self.counted_in(&Class::ALL)
+    }
+
+    pub(super) fn counted_in(&self, classes: &[Class]) -> u64 {
         let id = self.world.plan.tenants[TENANT].as_str();
         let all = self.world.counters.iter().flat_map(|tenants| tenants.iter());
         let tenants = all.filter(|tenant| tenant.id().as_str() == id);
@@ -194,7 +198,7 @@ impl Books {
             let counters = tenant.counters().class(class);
             counters.lost.value() + counters.drops(Drop::NoRoute) + counters.drops(Drop::TargetGone)
         };
-        tenants.map(|tenant| Class::ALL.map(|class| of_class(tenant, class)).iter().sum::<u64>()).sum()
+        tenants.map(|tenant| classes.iter().map(|class| of_class(tenant, *class)).sum::<u64>()).sum()
     }
 
     /// Returns the number of other brokers whose subscriber has not got a message, and true if it has missed its

@@ -223,7 +223,8 @@ impl Scene {
 /// Returns the number of messages that were published.
 fn run(seed: u64, loses_stops: bool) -> Result<usize, Violation> {
     let Some(mut books) = Books::new(seed)? else { return Ok(0) };
-    if books.world.random.chance(25) {
+    let is_sealed = books.world.random.chance(25);
+    if is_sealed {
         books.seal();
     }
     let publishers = books.clients.clone();
@@ -269,8 +270,11 @@ fn run(seed: u64, loses_stops: bool) -> Result<usize, Violation> {
     }
     let counted = books.counted();
     ensure!(counted >= missed, "{missed} copies are missing, and {counted} are counted, in {story:?}");
-    // A second interruption can hide from an origin that a client has left. That client misses the copies for it.
-    let excused = if has_stop && events.len() > 1 { missed_by_leavers } else { 0 };
+    // A client that has left really misses a copy if a second interruption hides its departure from the origin, or if
+    // it was the last member of its group.
+    let excused = if has_stop && (events.len() > 1 || !has_worker) { missed_by_leavers } else { 0 };
+    // A restarted broker really drops `live` and `tele` that were sealed for its last incarnation.
+    let counted = if has_stop && is_sealed { books.counted_in(&[Class::Ctrl, Class::Bulk]) } else { counted };
     ensure!(missed > 0 || loses_stops || counted <= excused, "{counted} copies count as lost in {story:?}");
     ensure!(given_up == 0, "a drain has given up {given_up} messages in {story:?}");
     Ok(books.sent.len())
