@@ -79,13 +79,12 @@ impl World {
 
     /// Connects a client of `tenant` to one broker.
     pub(crate) fn connect_to(&mut self, node: usize, tenant: usize, superuser: bool) {
-        let Some(broker) = self.brokers[node].as_ref() else { return };
-        let number = self.next_client;
-        self.next_client += 1;
+        let Some(shared) = self.brokers[node].as_ref().map(|broker| Arc::clone(&broker.shared)) else { return };
+        let number = self.next_sender();
         let role = if superuser { Role::Superuser } else { Role::Tenant };
         let (id, name) = (&self.plan.tenants[tenant], &self.plan.nodes[node]);
         let Some(principal) = client_principal(id, name, number, role) else { return };
-        let session = NativeSession::new(Arc::clone(&broker.shared), principal, self.random.bits(), None);
+        let session = NativeSession::new(shared, principal, self.random.bits(), None);
         let echo = self.random.chance(75);
         let sender_name = format!("{}/agent{number}", name.region());
         let view = ClientView {

@@ -99,6 +99,21 @@ impl Broker {
         self.commands.extend(Command::end_finished(batch).map(QueuedCommand::Reader));
     }
 
+    /// Queues the commands of a sender that waits for them, see [`Self::has_commands_of`].
+    pub(crate) fn queue_commands(&mut self, sender: u32, commands: Vec<Command>) {
+        self.commands.extend(commands.into_iter().map(|command| QueuedCommand::Client(sender, command)));
+    }
+
+    /// Returns true if a command of this sender has not taken effect yet.
+    #[cfg(test)]
+    pub(crate) fn has_commands_of(&self, sender: u32) -> bool {
+        self.waiting_clients.iter().any(|(number, _)| *number == sender)
+            || self
+                .commands
+                .iter()
+                .any(|queued| matches!(queued, QueuedCommand::Client(number, _) if *number == sender))
+    }
+
     /// Returns the link of an edge of the plan.
     pub(crate) fn link(&self, edge: usize) -> Option<Arc<Link>> {
         self.shared.link(self.key(edge)?)

@@ -41,6 +41,7 @@ pub mod meter;
 pub mod oracle;
 mod plan;
 pub mod random;
+mod rows;
 pub mod run;
 pub mod stats;
 mod tap;

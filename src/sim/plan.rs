@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Grant, GrantAccess, Head, Section, Site, StreamTerms};
+use glocal_core::access::bundle::{Grant, GrantAccess, Head, MqttTerms, Section, Site, StreamTerms};
 use glocal_core::limits::EDGE_LANE_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, RawFilter, SiteName, TenantId};
 use glocal_core::queue::sched::{ClassConfig, HdwrrConfig};
@@ -66,8 +66,10 @@ pub(crate) struct Plan {
     pub(crate) weights: Vec<u32>,
     /// Home of the first tenant, if it has no sites.
     pub(crate) home: Option<usize>,
-    /// Brokers with a site of the first tenant, whose home is then the first broker. No store runs there.
+    /// Brokers with a site of the first tenant, whose home is then the first broker.
     pub(crate) sites: Vec<usize>,
+    /// Limits of the MQTT sessions that these sites and their home store.
+    pub(crate) mqtt: Option<MqttTerms>,
     /// True if these sites are confined.
     pub(crate) confines_sites: bool,
     payload_bytes_max: u32,
@@ -122,6 +124,7 @@ impl Plan {
             weights: Vec::new(),
             home: None,
             sites: Vec::new(),
+            mqtt: None,
             confines_sites: false,
             payload_bytes_max: 256 * 1024,
             lane_bytes_max: if has_small_lanes { random.between(2_000, 30_000) } else { EDGE_LANE_BYTES_MAX },
@@ -155,6 +158,7 @@ impl Plan {
             weights: weights.to_vec(),
             home: None,
             sites: Vec::new(),
+            mqtt: None,
             confines_sites: false,
             payload_bytes_max: glocal_core::limits::MAX_PAYLOAD_BYTES_DEFAULT,
             lane_bytes_max: EDGE_LANE_BYTES_MAX,
@@ -232,6 +236,7 @@ impl Plan {
             |node: &usize| Some(Site::new(SiteName::parse(&format!("s{node}")).ok()?, self.nodes[*node].clone()));
         section.set_streams(Some(StreamTerms::new(self.nodes[0].clone())));
         section.set_sites(self.sites.iter().filter_map(site).collect());
+        section.set_mqtt(self.mqtt);
         if self.confines_sites {
             section.confine_sites();
         }

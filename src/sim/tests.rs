@@ -7,6 +7,7 @@ use crate::stats::Stats;
 mod books;
 mod cell;
 mod cuts;
+mod mqtt;
 mod one_broker;
 mod sealed;
 mod slow_paths;

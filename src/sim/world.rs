@@ -143,6 +143,12 @@ impl World {
         }
     }
 
+    /// Returns a number for a new sender of commands, such as a client.
+    pub(crate) const fn next_sender(&mut self) -> u32 {
+        self.next_client += 1;
+        self.next_client - 1
+    }
+
     /// Restarts a crashed broker with a new incarnation.
     pub(crate) fn restart(&mut self, node: usize) -> Result<(), Violation> {
         if self.brokers[node].is_some() {
@@ -242,7 +248,7 @@ impl World {
         client.effects.denials.clear();
         client.effects.allowances.clear();
         client.pending_commands += client.effects.commands.len();
-        broker.commands.extend(client.effects.commands.drain(..).map(|command| QueuedCommand::Client(number, command)));
+        broker.queue_commands(number, std::mem::take(&mut client.effects.commands));
         // Sometimes delay the flush, so that other tasks run between a turn and its flush.
         if !hurry && self.random.chance(10) {
             client.has_unflushed_batch = true;

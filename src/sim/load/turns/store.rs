@@ -4,7 +4,6 @@
 //! The measurement performs the home's actions as the node's tasks do: a port sends the responses, and an internal
 //! session publishes advisories and republished messages. One client session receives all of them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -22,15 +21,14 @@ use glocal_engine::session::advisory::{Advisor, AdvisoryPublisher, Next};
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::home_port::{Port, Response};
 use glocal_engine::shared::home_queues::token;
-use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home, Terms};
 use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Target};
-use glocal_stream::key::Key;
-use glocal_stream::store::{KeyRange, Row, Rows, Term};
+use glocal_stream::store::Term;
 
 use crate::filters::site::{Site, sites};
 use crate::meter::{Kind, Meter};
 use crate::oracle::Violation;
+use crate::rows::{RowMap, clock_at};
 
 mod input;
 mod messages;
@@ -53,8 +51,6 @@ const REST_MS: u64 = 100;
 const WAIT_MS: u64 = 60_000;
 /// Minimum time between two rounds, in microseconds.
 const ROUND_MICROS_MIN: u64 = 100;
-/// Wall-clock time at which a measurement starts, in nanoseconds since 1970.
-const START_UNIX_NS: u64 = 1_800_000_000_000_000_000;
 /// Text by which an error response is recognised.
 const ERROR_MARK: &[u8] = b"\"error\":{\"";
 /// Number of positions at the start of a response that are searched for [`ERROR_MARK`].
@@ -74,7 +70,7 @@ struct Run<'r, 'm> {
     site: Site,
     tenant: Arc<Tenant>,
     home: Home,
-    rows: BTreeMap<Key, Bytes>,
+    rows: RowMap,
     port: Port,
     advisor: Advisor,
     publishers: Vec<AdvisoryPublisher>,
@@ -152,7 +148,7 @@ impl<'r, 'm> Run<'r, 'm> {
             site,
             tenant,
             home,
-            rows: BTreeMap::new(),
+            rows: RowMap::default(),
             publishers: Vec::new(),
             effects: Effects::default(),
             session,
@@ -217,10 +213,6 @@ impl<'r, 'm> Run<'r, 'm> {
         self.home.offer(self.tenant.key(), operation);
     }
 
-    const fn clock(&self) -> Now {
-        Now { time: self.now, unix_ns: START_UNIX_NS + self.now.0 * 1000 }
-    }
-
     /// Gives a turn to the home, its port and its publisher. Returns false if none has work soon.
     fn round(&mut self) -> bool {
         let is_sending = self.port.is_waiting() || !self.publishers.is_empty();
@@ -232,7 +224,7 @@ impl<'r, 'm> Run<'r, 'm> {
         self.rounds += 1;
         self.now = time.max(self.now.plus_micros(ROUND_MICROS_MIN));
 
-        let now = self.clock();
+        let now = clock_at(self.now);
         let mut actions = Vec::new();
         run_uncounted(self.meter, Kind::Steps, || actions = self.home.poll(now));
         for action in actions {
@@ -254,16 +246,16 @@ impl<'r, 'm> Run<'r, 'm> {
     }
 
     fn carry_out(&mut self, action: Action) {
-        let now = self.clock();
+        let now = clock_at(self.now);
         match action {
             Action::Own(tenant) => self.home.owned(tenant, Ok(Term(1)), now),
             Action::Read(tenant, ranges) => {
-                let rows = self.read(&ranges);
+                let rows = self.rows.read(&ranges, STREAM_READ_BYTES);
                 run_uncounted(self.meter, Kind::Rows, || self.home.read(tenant, Ok(rows), now));
             }
             Action::Commit(track, changes) => {
-                for changes in changes {
-                    self.apply(changes);
+                for Changes { deleted, written, .. } in changes {
+                    self.rows.change(&deleted, written);
                 }
                 run_uncounted(self.meter, Kind::Stored, || self.home.stored(track, &Ok(()), now));
             }
@@ -275,33 +267,6 @@ impl<'r, 'm> Run<'r, 'm> {
             Action::Send(_, answers) => self.send(answers),
             Action::Announce(..) | Action::Report(..) => {}
         }
-    }
-
-    /// Reads the rows in `ranges`, up to the size of one read. The unread ranges are returned in `rest`.
-    fn read(&self, ranges: &[KeyRange]) -> Rows {
-        let mut left = STREAM_READ_BYTES;
-        let mut rows = Rows::default();
-        let mut ranges = ranges.iter();
-        while let Some(range) = ranges.next() {
-            for (&key, value) in self.rows.range(range.start..range.end) {
-                if left == 0 {
-                    rows.rest.push(KeyRange::new(key, range.end));
-                    rows.rest.extend(ranges);
-                    return rows;
-                }
-                left = left.saturating_sub(value.len());
-                rows.rows.push(Row { key, value: value.clone() });
-            }
-        }
-        rows
-    }
-
-    fn apply(&mut self, Changes { deleted, written, .. }: Changes) {
-        let keys = deleted.iter().flat_map(|range| self.rows.range(range.start..range.end)).map(|(key, _)| *key);
-        for key in keys.collect::<Vec<_>>() {
-            self.rows.remove(&key);
-        }
-        self.rows.extend(written.into_iter().map(|row| (row.key, row.value)));
     }
 
     fn send(&mut self, answers: Vec<Answer>) {
