@@ -11,6 +11,7 @@ use glocal_core::time::Time;
 
 use super::deliver::Offer;
 use super::entry::{Audience, DemandLevel};
+use super::filters::Demand;
 use super::{Number, Sessions};
 use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::Keeper;
@@ -128,6 +129,9 @@ impl Sessions {
         let is_for_clients = !matches!(fan_out.here, Audience::Nobody | Audience::Silent);
         let is_for_peers = fan_out.elsewhere != Audience::Nobody;
         let is_for_newcomers = fan_out.here == Audience::Silent && self.newcomers.may_have_any(keeper.now);
+        let as_receiver = |demand: &Demand| {
+            (is_for_peers && demand.peer != fan_out.source).then_some((demand.peer, demand.want as u64))
+        };
         let mut receivers = Vec::new();
         let mut subscriptions_seen = 0;
         let lookups = self.filters.find(message.name, |holders| {
@@ -139,9 +143,9 @@ impl Sessions {
                     holders.subscriptions().filter(|subscription| self.newcomers.contains(*subscription, keeper.now)),
                 );
             }
-            let peers = holders.peers.iter().filter(|demand| is_for_peers && demand.peer != fan_out.source);
-            receivers.extend(peers.map(|demand| (demand.peer, demand.want as u64)));
+            receivers.extend(holders.peers.iter().filter_map(as_receiver));
         });
+        receivers.extend(self.assumed_for_hidden(message.name).iter().filter_map(as_receiver));
         if is_for_peers {
             self.add_unchecked(keeper, fan_out, message, &mut receivers);
         }

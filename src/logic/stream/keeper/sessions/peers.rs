@@ -8,7 +8,7 @@
 //!
 //! The queue also carries the filters of its store, so a filter arrives before the later messages of its client. A
 //! digest at the beginning of each run of batches detects lists of filters that differ, for example after a restore.
-//! [`unchecked`] describes the behaviour until the digest arrives.
+//! [`unchecked`] and [`unknown`] describe the behaviour until the lists agree.
 //!
 //! # Retained messages
 //!
@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::time::Time;
 
-use super::entry::{ForPeer, Item};
+use super::entry::{DemandLevel, ForPeer, Item};
 use super::filters::Demand;
 use super::queues::Slot;
 use super::{Number, Sessions};
@@ -45,6 +45,7 @@ mod restore;
 mod send;
 mod take;
 mod unchecked;
+mod unknown;
 mod wants;
 mod wire;
 
@@ -138,7 +139,8 @@ impl Sessions {
         self.confinement.clone_from(&keeper.sites.confinement);
         self.review_peers(keeper);
         if keeper.site().is_some() && self.peer_number(None).is_none() {
-            self.add_peer(keeper, None);
+            let home = self.add_peer(keeper, None);
+            self.assume_all_topics(keeper, home, DemandLevel::Persistent);
         }
         for number in self.peers.keys().copied().collect::<Vec<_>>() {
             self.skip_sequences(keeper, number);

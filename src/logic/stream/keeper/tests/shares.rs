@@ -351,6 +351,40 @@ fn a_filter_that_the_home_has_refused_returns_when_its_name_has_room() {
 }
 
 #[test]
+fn a_site_without_memory_for_a_filter_queues_every_message_until_it_has_the_filter() {
+    for prefix in ["orders", "%24orders"] {
+        let mut devices = small_stores(MqttTerms::default());
+        let [at_home, at_site] = [HOME, PLANT].map(|store| devices.add("greedy", store));
+        devices.stores.homes[HOME].keeper.memory_bytes_max = u64::MAX;
+        (0..100).for_each(|index| devices.subscribe(at_site, &format!("own.{index}"), 1));
+        let topic = format!("{prefix}.{}", "x".repeat(500));
+        devices.subscribe(at_home, &topic, 1);
+        devices.pass(1000);
+        assert_eq!(devices.dropped(DropReason::Interest), 1);
+        // A real subscription to all topics comes and goes.
+        devices.subscribe(at_home, ">", 0);
+        devices.unsubscribe(at_home, ">");
+        devices.pass(1000);
+
+        devices.cut(Some(PLANT));
+        devices.publish(at_site, &topic, "1 2");
+        devices.kill(PLANT);
+        devices.connect(at_site);
+        devices.publish(at_site, &topic, "3");
+        devices.cut(None);
+        devices.pass(8000);
+        assert_eq!(devices.words(at_home), "1 2 3", "{prefix}");
+
+        (0..100).for_each(|index| devices.unsubscribe(at_site, &format!("own.{index}")));
+        devices.pass(1000);
+        devices.cut(Some(PLANT));
+        let queued = devices.queued(PLANT);
+        devices.publish(at_site, "unwanted", "4");
+        assert_eq!(devices.queued(PLANT), queued, "{prefix}");
+    }
+}
+
+#[test]
 fn retained_values_for_subscriptions_keep_to_the_rate_and_each_name_has_its_turn() {
     for at in [HOME, PLANT] {
         let mut devices = Devices::new(false, MqttTerms::default());

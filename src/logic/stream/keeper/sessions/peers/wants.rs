@@ -48,7 +48,11 @@ impl Sessions {
         if is_new && want != DemandLevel::Nothing && !self.admit_want(keeper, filter, demand) {
             return;
         }
-        self.set_want(keeper, filter, demand);
+        if self.lowers_assumed_demand(filter, demand) {
+            self.assume_all_topics(keeper, number, want);
+        } else {
+            self.set_want(keeper, filter, demand);
+        }
         if want <= DemandLevel::Values && self.peers.get(&number).is_some_and(|peer| !peer.refused_payers.is_empty()) {
             // A refused filter may fit now.
             self.ready.insert(number);
@@ -77,6 +81,7 @@ impl Sessions {
         if !is_admitted {
             keeper.count_dropped(DropReason::Interest, 1);
             self.note_refused(keeper, peer, payer);
+            self.assume_all_topics(keeper, peer, want);
         }
         is_admitted
     }
@@ -101,7 +106,7 @@ impl Sessions {
         }
     }
 
-    fn demand_of(&self, peer: Number, filter: &RawFilter) -> Demand {
+    pub(super) fn demand_of(&self, peer: Number, filter: &RawFilter) -> Demand {
         self.filters.all.get(filter).map_or(Demand { peer, ..Demand::default() }, |holders| holders.demand_of(peer))
     }
 
