@@ -273,8 +273,10 @@ fn run(seed: u64, loses_stops: bool) -> Result<usize, Violation> {
     // A client that has left really misses a copy if a second interruption hides its departure from the origin, or if
     // it was the last member of its group.
     let excused = if has_stop && (events.len() > 1 || !has_worker) { missed_by_leavers } else { 0 };
-    // A restarted broker really drops `live` and `tele` that were sealed for its last incarnation.
-    let counted = if has_stop && is_sealed { books.counted_in(&[Class::Ctrl, Class::Bulk]) } else { counted };
+    // A restarted broker really drops `live` and `tele` that were sealed for its last incarnation, or overtaken on
+    // another path, even if it has no subscriber.
+    let may_be_late = has_stop && (is_sealed || !has_one_path);
+    let counted = if may_be_late { books.counted_in(&[Class::Ctrl, Class::Bulk]) } else { counted };
     ensure!(missed > 0 || loses_stops || counted <= excused, "{counted} copies count as lost in {story:?}");
     ensure!(given_up == 0, "a drain has given up {given_up} messages in {story:?}");
     Ok(books.sent.len())
