@@ -22,16 +22,16 @@ use glocal_core::mesh::topology::{LinkError, LinkMessage};
 use glocal_core::name::{Class, QueueGroup};
 use glocal_core::policy::{Permit, Read};
 use glocal_core::queue::sched::{Placement, Pushed, QueuedFrame};
-use glocal_core::queue::session::SessionHandle;
+use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::time::Time;
 use glocal_wire::control as wire;
+use parking_lot::Mutex;
 
 use crate::deliver::batch::Batch;
 use crate::deliver::routed::{self, RoutedControl};
 use crate::deliver::{loss_report, reclaim, reliable};
 use crate::limits::PRESENCE_PENDING_MAX;
 use crate::message::encoder;
-use crate::session::jobs::Members;
 use crate::shared::Shared;
 use crate::shared::link_state::Outbox;
 
@@ -230,6 +230,18 @@ impl Command {
             Self::RoutedControl(routed) => Some(routed.tenant.key()),
             _ => None,
         }
+    }
+}
+
+/// A session's subscriptions in queue groups. They outlast their removal from the routing table here.
+#[derive(Clone, Debug, Default)]
+pub struct Members(pub(crate) Arc<Mutex<Vec<Arc<Subscription>>>>);
+
+impl Members {
+    /// Returns true if the session is in no queue group.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
     }
 }
 

@@ -9,7 +9,7 @@ use glocal_config::Config;
 use glocal_core::limits::{RELIABLE_TICK_MS, SLOW_CONSUMER_MS_MAX};
 use glocal_core::time::Time;
 use glocal_engine::deliver::drain::patience_ms;
-use glocal_engine::session::jobs::Members;
+use glocal_engine::driver::Members;
 
 /// Next step of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,11 +16,10 @@ use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use glocal_wire::nats::client::{ClientLimits, ServerNext, ServerOp, next_server_op};
-use parking_lot::Mutex;
 
 use crate::deliver::device::{Device, Job, anonymous_sender};
 use crate::deliver::drain::AWAITED_CLASSES;
-use crate::driver::Command;
+use crate::driver::{Command, Members};
 use crate::limits::WORK_SESSION_COPY;
 use crate::message::sender::Sender;
 use crate::session::client::Effects;
@@ -29,18 +28,6 @@ use crate::shared::Shared;
 /// Limits for frames that this broker has encoded itself.
 const NO_LIMITS: ClientLimits =
     ClientLimits { line_bytes_max: u32::MAX as usize, payload_bytes_max: u32::MAX as usize };
-
-/// A session's subscriptions in queue groups. They outlast their removal from the routing table here.
-#[derive(Clone, Debug, Default)]
-pub struct Members(pub(crate) Arc<Mutex<Vec<Arc<Subscription>>>>);
-
-impl Members {
-    /// Returns true if the session is in no queue group.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
-    }
-}
 
 /// Progress of a closing session that passes its jobs on.
 #[derive(Debug)]

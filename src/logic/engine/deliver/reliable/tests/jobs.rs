@@ -3,9 +3,10 @@
 use glocal_core::queue::sched::Drops;
 
 use super::*;
+use crate::driver::Members;
 use crate::limits::SHARED_PAYLOAD_BYTES_MIN;
 use crate::session::client::Effects;
-use crate::session::jobs::{Handover, Members};
+use crate::session::jobs::Handover;
 use crate::session::machine::Machine;
 
 const CLASSES: [Class; 3] = [Class::Ctrl, Class::Bulk, Class::Live];
