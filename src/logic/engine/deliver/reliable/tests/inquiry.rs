@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use glocal_core::access::bundle::AgentRule;
 use glocal_core::access::identity::Role;
-use glocal_core::limits::{LIVE_AGE_MS_MAX, LIVE_BURST_FACTOR};
+use glocal_core::limits::{LIVE_AGE_MS_MAX, LIVE_BURST_FACTOR, RELIABLE_SILENT_MS_MAX};
 
 use super::*;
 use crate::fixtures::{filter, label, node};
@@ -136,9 +136,7 @@ fn an_inquiry_that_is_lost_with_its_broker_is_no_lost_message() {
     let mut alice = line.publisher("alice");
     line.cut = true;
     line.inquire(&mut alice, ASK_B, "_INBOX.a");
-    line.cut = false;
-    set_incarnation(&line.nodes[A].shared, line.nodes[B].shared.own, 8);
-    line.pass(RELIABLE_TICK_MS);
+    line.pass(RELIABLE_SILENT_MS_MAX);
     assert_eq!([DropReason::TargetGone, DropReason::Gone].map(|reason| line.drops(A, Class::Ctrl, reason)), [0, 1]);
 }
 
