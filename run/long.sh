@@ -462,7 +462,7 @@ part_models() {
     GLOCAL_SIM_SEEDS=120 GLOCAL_GUARDS_BUILD=1 cargo test -p glocal-sim --lib --test guards -- promises_hold without_the_receivers \
         bundles_change tests::cell:: tests::sealed:: tests::tiers:: &&
         GLOCAL_SIM_SEEDS=1 cargo test -p glocal-sim a_hundred_brokers &&
-        GLOCAL_SIM_SEEDS=500 cargo test -p glocal-sim --lib tests::mqtt &&
+        GLOCAL_SIM_SEEDS=1500 cargo test -p glocal-sim --lib tests::mqtt &&
         cargo test --workspace --lib &&
         PROPTEST_CASES=1024 cargo test -p glocal-engine --lib prepared_copies &&
         GLOCAL_STREAM_SEEDS=$TEST_SEED..$((TEST_SEED + 2000)) cargo test -p glocal-sim --lib streams -- --nocapture --skip copies_keep --skip sessions_keep &&

@@ -219,7 +219,7 @@ fn draw_message(random: &mut Random, version: Version, now: Time) -> Published {
 #[test]
 fn stored_sessions_keep_their_five_guarantees() {
     let mut owed = 0;
-    for seed in super::shifted(0..super::seeds()) {
+    for seed in super::shifted(0..super::seeds().div_ceil(3)) {
         let (mut fabric, start) = Fabric::draw(seed).unwrap();
         fabric.world.event_log = Some(Vec::new());
         owed += fabric.play(start).unwrap_or_else(|violation| {

@@ -464,3 +464,18 @@ fn a_queued_message_outlasts_the_rule_that_has_permitted_it() {
     devices.connect(reader);
     assert_eq!((devices.words(reader).as_str(), devices.dropped(DropReason::Revoked)), ("permitted", 0));
 }
+
+#[test]
+fn a_site_queues_every_message_until_it_knows_the_filters_of_its_home() {
+    let mut devices = Devices::without_sessions(false);
+    devices.stores.cut = Some(PLANT);
+    for store in [HOME, PLANT] {
+        devices.store_sessions(store, MqttTerms::default());
+    }
+    let office = devices.add_subscriber("office", HOME, "readings", 1);
+    let press = devices.add("press", PLANT);
+    devices.publish(press, "readings", "1 2");
+    devices.cut(None);
+    devices.pass(8000);
+    assert_eq!(devices.words(office), "1 2");
+}
