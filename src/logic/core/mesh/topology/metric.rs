@@ -111,6 +111,7 @@ impl Topology {
             own.quality.penalties.note_failure(now);
         }
         self.update_metric(key);
+        self.announce_cost(key, now);
     }
 
     /// Returns the parts of the cost of each edge of this broker.
@@ -220,7 +221,7 @@ impl OwnEdge {
 
     /// Returns the penalties for loss and for flapping. An edge without an alternative has none, because they would
     /// move no route.
-    fn penalties(&self, now: Time) -> [u32; 2] {
+    pub(super) fn penalties(&self, now: Time) -> [u32; 2] {
         if self.quality.has_alternative != Some(true) {
             return [0; 2];
         }

@@ -272,8 +272,9 @@ impl Topology {
     }
 
     /// Announces a changed cost, if this is the lesser end, the difference is more than jitter, and the last
-    /// announcement is old enough.
-    fn announce_cost(&mut self, key: EdgeKey, now: Time) {
+    /// announcement is old enough. A new penalty for flapping does not wait, or routes would return to the edge at the
+    /// end of its silence.
+    pub(super) fn announce_cost(&mut self, key: EdgeKey, now: Time) {
         let Some(own) = self.own_edges.get(&key) else { return };
         if own.end != LESSER_END || !(own.has_new_metric || own.quality.distance.is_measured()) {
             return;
@@ -291,7 +292,9 @@ impl Topology {
         let exceeds_jitter = cost.abs_diff(known) > 1.max(known.saturating_sub(metric) / 4);
         let differs = exceeds_jitter || (own.has_new_metric && cost != known);
         let is_held_down = announced.is_some_and(|announced| now < announced.plus_millis(LINK_COST_HOLD_MS));
-        if own.epoch != Some(epoch) || !differs || is_held_down {
+        let [_, flapping] = own.penalties(now);
+        let lacks_penalty = flapping > 0 && known <= own.metric;
+        if own.epoch != Some(epoch) || !differs || (is_held_down && !lacks_penalty) {
             return;
         }
 

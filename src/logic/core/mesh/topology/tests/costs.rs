@@ -175,6 +175,18 @@ fn a_penalty_lasts_while_the_edge_flaps_and_survives_a_new_bridge() {
 }
 
 #[test]
+fn the_penalty_for_flapping_does_not_wait_for_the_hold_down_of_another_cost() {
+    let mut run = Run::new(&ring(3));
+    run.cut(3);
+    while run.changes == 0 {
+        run.pass(1, Weather { rtt_ms: 400, ..CLEAR });
+    }
+    run.mesh.node(0).set_silent(key(0), true);
+    run.mesh.run_until_idle();
+    assert!(run.cost().is_some_and(|cost| cost > 2_000), "{:?}", run.cost());
+}
+
+#[test]
 fn an_edge_without_an_alternative_announces_no_penalty() {
     let mut run = Run::new(&[[0, 1], [0, 2]]);
     let records = run.mesh.records;
