@@ -54,8 +54,11 @@ pub(super) fn check_messages(devices: &[Device], subscriber: &Device, ordered_si
             continue;
         }
         if arrived.insert(id) {
-            let earlier = latest.insert(publisher, number);
-            let is_in_order = earlier < Some(number) || message.sent_at < ordered_since;
+            let earlier = latest.get(&publisher).copied();
+            latest.insert(publisher, number.max(earlier.unwrap_or(0)));
+            // If the first copy of a message has expired, the publisher's retransmission is the first that arrives.
+            let is_in_order =
+                earlier < Some(number) || message.sent_at < ordered_since || message.expiry_seconds.is_some();
             ensure!(is_in_order, "device {name} gets {id:?} after {earlier:?}: {message:?}");
         } else {
             ensure!(delivery.qos != Qos::Two, "device {name} gets {id:?} twice: {message:?}");
