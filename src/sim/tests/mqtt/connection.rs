@@ -24,6 +24,8 @@ pub(super) struct Connection {
     input: BytesMut,
     /// Whole packets that the device has not read.
     pub(super) output: BytesMut,
+    /// Time at which the session has written these packets.
+    pub(super) written_at: Time,
     pub(super) is_open: bool,
     session: MqttSession,
     effects: Effects,
@@ -42,6 +44,7 @@ impl Connection {
             node,
             input: BytesMut::new(),
             output: BytesMut::new(),
+            written_at: world.now,
             is_open: true,
             session: MqttSession::new(shared, Arc::clone(parked), principal, world.random.bits(), None),
             effects: Effects::default(),
@@ -96,6 +99,7 @@ impl Connection {
     fn carry_out(&mut self, broker: &mut Broker, stays_open: bool, now: Time) {
         self.effects.flush(&broker.shared, now);
         self.output.extend(self.effects.replies.split());
+        self.written_at = now;
         broker.queue_commands(self.sender, std::mem::take(&mut self.effects.commands));
         if !stays_open {
             self.close(now);

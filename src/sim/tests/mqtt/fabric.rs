@@ -168,7 +168,7 @@ impl Fabric {
             Connection::open(world, device.node, device.number, &processes[device.node].as_ref().unwrap().parked)
         });
         let received = device.received.len();
-        device.read(&connection.output.split(), now)?;
+        device.read(&connection.output.split(), connection.written_at)?;
         for delivery in &device.received[received..] {
             world.log_event(|| format!("device {index} gets {:?}", delivery.message));
         }
