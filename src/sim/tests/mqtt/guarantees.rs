@@ -110,9 +110,12 @@ pub(super) fn check_values(devices: &[Device], reference: &Device) -> Result<(),
     Ok(())
 }
 
-/// Returns the last retained message that a device has received for each topic.
+/// Returns the last retained message that a device has received for each topic. Duplicates do not count: MQTT lets a
+/// retransmission with QoS 1 follow a later message with QoS 2, which the device does not get again.
 fn values_of(devices: &[Device], device: &Device) -> BTreeMap<&'static str, MessageId> {
-    let messages = device.received.iter().map(|Delivery { message: id, .. }| (*id, devices[id.0].published[id.1]));
+    let mut seen = BTreeSet::new();
+    let news = device.received.iter().filter(|delivery| seen.insert(delivery.message) || delivery.is_value);
+    let messages = news.map(|Delivery { message: id, .. }| (*id, devices[id.0].published[id.1]));
     messages.filter(|(_, message)| message.is_retained).map(|(id, message)| (message.topic, id)).collect()
 }
 
